@@ -62,22 +62,22 @@ async fn main() -> Result<(), BoxError> {
     let listener = TcpListener::bind(listen).await?;
     println!("listening on {}", listener.local_addr()?);
     loop {
-        let (stream, from) = listener.accept().await?;
+        let (stream, peer) = listener.accept().await?;
         let server = Arc::clone(&server);
         tokio::spawn(async move {
-            match server.serve(stream, from).await {
-                Ok(summary) => println!("{from} {summary}"),
-                Err(error) => println!("{from} was not served: {error}"),
+            match server.serve(stream, peer).await {
+                Ok(summary) => println!("{peer} {summary}"),
+                Err(error) => println!("{peer} was not served: {error}"),
             }
         });
     }
 }
 
 impl Server {
-    async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, BoxError> {
+    async fn serve(&self, mut stream: TcpStream, peer: SocketAddr) -> Result<String, BoxError> {
         let (client, identity): (MaybeTlsStream, _) = match &self.terminator {
             None => {
-                let name = Some(from.ip().to_string());
+                let name = Some(peer.ip().to_string());
                 (stream.into(), Identity { common_name: name, ..Identity::default() })
             }
             Some(terminator) => {

@@ -39,7 +39,7 @@ use crate::admin::tables;
 use crate::node;
 use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
-use admin_api::{AdminArgs, NodeArgs, ViewArgs, view};
+use admin_api::{AdminArgs, NodeArgs, ViewArgs, print_view};
 use all_nodes::NodeScopeArgs;
 use backends::BackendsArgs;
 use configuration::{CheckArgs, ConfigArgs, FileArgs, RunArgs};
@@ -50,10 +50,10 @@ use events::EventArgs;
 use init::command::InitArgs;
 use keys::command::KeysCommand;
 use limits::LimitsArgs;
-use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, CutDrainArgs, UnbanArgs};
+use overrides::{BackendCommand, BackendSelectorArgs, BanArgs, DrainCommandArgs, UnbanArgs};
 use packaging::{CompletionsArgs, ManPagesArgs};
 use show_config::ConfigCommand;
-use test_tools::{BackendArgs, CertsArgs, ClientArgs};
+use test_tools::{BackendServerArgs, CertsArgs, ClientArgs};
 use top::TopArgs;
 
 /// A TCP, TLS and HTTP load balancer with built-in clustering.
@@ -121,7 +121,7 @@ enum Command {
     /// List active bans
     Bans(ViewArgs),
     /// Stop sending new connections to a backend
-    Drain(CutDrainArgs),
+    Drain(DrainCommandArgs),
     /// Return a drained backend to service
     Undrain(BackendSelectorArgs),
     /// Add, remove or reweight a backend on every node. The override lasts until a reload changes
@@ -148,7 +148,7 @@ enum Command {
     Certs(CertsArgs),
     /// Run a test backend that identifies itself in its responses. By default it prints and replies
     /// to each line it receives
-    BackendServer(BackendArgs),
+    BackendServer(BackendServerArgs),
     /// Run a test client that sends lines and prints the replies. Prints a summary on exit, and
     /// exits 1 if it received no reply
     Client(ClientArgs),
@@ -164,8 +164,8 @@ enum Command {
 
 impl Cli {
     /// Parses the command line. The first element is the program name.
-    fn read(argv: &[OsString]) -> Result<Cli, clap::Error> {
-        let mut command = help::grouped(Cli::command());
+    fn parse_args(argv: &[OsString]) -> Result<Cli, clap::Error> {
+        let mut command = help::with_grouped_help(Cli::command());
         let matches = command.try_get_matches_from_mut(argv)?;
         Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
@@ -183,7 +183,7 @@ impl Cli {
 /// Reads the command line and runs the command.
 pub fn main() -> ExitCode {
     let argv = hints::translate_args(std::env::args_os().collect());
-    let command = match Cli::read(&argv) {
+    let command = match Cli::parse_args(&argv) {
         Ok(cli) => cli.into_command(),
         Err(error) => match hints::hint(&error, &argv) {
             Some(hint) => return fail(&hint, 2),
@@ -200,19 +200,19 @@ pub fn main() -> ExitCode {
         },
         Command::Config(command) => show_config::run(&command),
         Command::Demo => return demo::demo(),
-        Command::Members(args) => view(&args, "/api/v1/members", tables::members),
+        Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
         Command::Rules(args) => {
-            all_nodes::show(&args, "/api/v1/rules", tables::rules, tables::rules_of_all_nodes)
+            all_nodes::print_scoped_view(&args, "/api/v1/rules", tables::render_rules, tables::render_rules_all_nodes)
         }
-        Command::Status(args) => view(&args, "/api/v1/status", |status, _| tables::status(status)),
+        Command::Status(args) => print_view(&args, "/api/v1/status", |status, _| tables::render_status(status)),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
         Command::Top(args) => top::top(&args),
         Command::Ban(args) => overrides::ban(&args),
         Command::Unban(args) => overrides::unban(&args),
-        Command::Bans(args) => view(&args, CommandKind::Ban.path(), tables::bans),
+        Command::Bans(args) => print_view(&args, CommandKind::Ban.path(), tables::render_bans),
         Command::Drain(args) => overrides::drain(&args),
         Command::Undrain(args) => overrides::undrain(&args),
         Command::Backend(command) => overrides::change_backend(&command),
@@ -221,8 +221,8 @@ pub fn main() -> ExitCode {
         Command::Leave(args) => admin_api::leave(&args),
         Command::Forget(args) => forget::forget(&args),
         Command::Keys(command) => keys::command::run(command),
-        Command::Certs(args) => test_tools::make_certs(args),
-        Command::BackendServer(args) => test_tools::backend(&args),
+        Command::Certs(args) => test_tools::run_certs(args),
+        Command::BackendServer(args) => test_tools::run_backend_server(&args),
         Command::Client(args) => test_tools::run_client(args),
         Command::Bench(command) => bench::command::run(command),
         Command::Completions(args) => packaging::completions(&args, Cli::command()),
@@ -252,11 +252,11 @@ mod tests {
     }
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
-        Cli::read(&argv(line))
+        Cli::parse_args(&argv(line))
     }
 
     /// Returns whether `line` selects `run` or `check`, and the configuration path.
-    fn selected(line: &str) -> (&'static str, PathBuf) {
+    fn command_and_path(line: &str) -> (&'static str, PathBuf) {
         match parse(line).unwrap().into_command() {
             Command::Run(args) => ("run", args.path_args.path()),
             Command::Check(args) => ("check", args.path_args.path()),
@@ -264,8 +264,8 @@ mod tests {
         }
     }
 
-    fn config(line: &str) -> PathBuf {
-        selected(line).1
+    fn config_path(line: &str) -> PathBuf {
+        command_and_path(line).1
     }
 
     #[test]
@@ -275,12 +275,12 @@ mod tests {
 
     #[test]
     fn run_is_the_default_command() {
-        assert_eq!(config("tidegate"), Path::new("lb.yaml"));
-        assert_eq!(config("tidegate -c a.yaml"), Path::new("a.yaml"));
-        assert_eq!(config("tidegate run --config a.yaml"), Path::new("a.yaml"));
-        assert_eq!(config("tidegate check -c a.yaml"), Path::new("a.yaml"));
-        assert_eq!(config("tidegate check a.yaml"), Path::new("a.yaml"));
-        assert_eq!(config("tidegate run a.yaml"), Path::new("a.yaml"));
+        assert_eq!(config_path("tidegate"), Path::new("lb.yaml"));
+        assert_eq!(config_path("tidegate -c a.yaml"), Path::new("a.yaml"));
+        assert_eq!(config_path("tidegate run --config a.yaml"), Path::new("a.yaml"));
+        assert_eq!(config_path("tidegate check -c a.yaml"), Path::new("a.yaml"));
+        assert_eq!(config_path("tidegate check a.yaml"), Path::new("a.yaml"));
+        assert_eq!(config_path("tidegate run a.yaml"), Path::new("a.yaml"));
     }
 
     #[test]
@@ -300,7 +300,7 @@ mod tests {
             ("tidegate run -f a.yaml", "run", "a.yaml"),
             ("tidegate run -c -", "run", "-"),
         ] {
-            assert_eq!(selected(line), (command, file.into()), "{line}");
+            assert_eq!(command_and_path(line), (command, file.into()), "{line}");
         }
     }
 

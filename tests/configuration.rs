@@ -21,7 +21,7 @@ use tidegate::cli::certs::{self, CertsOptions};
 use tidegate::config::effective::{ShowOptions, show};
 use tidegate::config::{Loaded, load, parse};
 
-use pages::{all_pages, blocks, examples};
+use pages::{all_pages, fenced_blocks, examples};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -105,7 +105,7 @@ fn every_example_in_the_pages_loads() {
 fn every_yaml_block_is_an_example_or_a_compose_file() {
     for page in all_pages() {
         let loaded = examples(&page);
-        for (line, _, text) in blocks(&page, "yaml") {
+        for (line, _, text) in fenced_blocks(&page, "yaml") {
             assert!(
                 loaded.iter().any(|(at, _)| *at == line) || text.starts_with("services:"),
                 "{}:{line}: no test loads this block; fence it as `yaml top` or `yaml rule`",
@@ -140,7 +140,7 @@ fn with_certificates(file: &Path) -> Result<Loaded, String> {
             wrong_ca: false,
             force: false,
         };
-        certs::make(&wanted).unwrap();
+        certs::generate(&wanted).unwrap();
     }
     let copy = dir.path().join("cluster-configs").join(file.file_name().unwrap());
     fs::create_dir(copy.parent().unwrap()).unwrap();

@@ -11,16 +11,16 @@ mod requests;
 mod rules;
 mod status;
 
-pub use all_nodes::{FromNodes, NodeAnswer, NodeMissing};
+pub use all_nodes::{NodeResponses, NodeResponse, MissingNode};
 pub use backends::{Backend, Backends, CheckResult, Circuit};
 pub use events::{Event, Events};
 pub use limits::{Limit, Limits};
 pub use members::{Member, Members};
 pub use overrides::{BackendOverride, Ban, Bans};
-pub use peers::{AbsentLink, PeerLink, PeerLinks};
+pub use peers::{AbsentPeerLink, PeerLink, PeerLinks};
 pub use requests::{Latency, Requests};
 pub use rules::{Route, Rule, Rules};
 pub use status::{
     CertificateStatus, ConfigStatus, GossipStatus, ReloadResult, RuleChange, StateStatus, Status,
-    TicketStatus, Unserved,
+    TicketStatus, UnservedRule,
 };

@@ -5,36 +5,36 @@ pub(super) const INDEX: &str = include_str!("dashboard/index.html");
 /// Served instead of the dashboard to a browser without a session.
 pub(super) const SIGN_IN: &str = include_str!("dashboard/sign-in.html");
 /// The Content Security Policy: a page can only load files from its own node and connect to it.
-pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+pub(super) const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-const STYLE: &str = "text/css; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS_TYPE: &str = "text/css; charset=utf-8";
+const JAVASCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 
 /// The content type and content of the file at `path`.
 pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
     Some(match path.strip_prefix("/dashboard/")? {
-        "style.css" => (STYLE, include_str!("dashboard/style.css")),
-        "manual.css" => (STYLE, include_str!("manual/manual.css")),
-        "manual.js" => (SCRIPT, include_str!("manual/manual.js")),
-        "main.js" => (SCRIPT, include_str!("dashboard/main.js")),
-        "actions.js" => (SCRIPT, include_str!("dashboard/actions.js")),
-        "backends.js" => (SCRIPT, include_str!("dashboard/backends.js")),
-        "chart.js" => (SCRIPT, include_str!("dashboard/chart.js")),
-        "detail.js" => (SCRIPT, include_str!("dashboard/detail.js")),
-        "events.js" => (SCRIPT, include_str!("dashboard/events.js")),
-        "history.js" => (SCRIPT, include_str!("dashboard/history.js")),
-        "limits.js" => (SCRIPT, include_str!("dashboard/limits.js")),
-        "settings.js" => (SCRIPT, include_str!("dashboard/settings.js")),
-        "statuses.js" => (SCRIPT, include_str!("dashboard/statuses.js")),
-        "traffic.js" => (SCRIPT, include_str!("dashboard/traffic.js")),
-        "dom.js" => (SCRIPT, include_str!("dashboard/dom.js")),
-        "plot.js" => (SCRIPT, include_str!("dashboard/plot.js")),
-        "sections.js" => (SCRIPT, include_str!("dashboard/sections.js")),
-        "sign-in.js" => (SCRIPT, include_str!("dashboard/sign-in.js")),
-        "stream.js" => (SCRIPT, include_str!("dashboard/stream.js")),
-        "traffic.css" => (STYLE, include_str!("dashboard/traffic.css")),
-        "format.js" => (SCRIPT, include_str!("dashboard/format.js")),
+        "style.css" => (CSS_TYPE, include_str!("dashboard/style.css")),
+        "manual.css" => (CSS_TYPE, include_str!("manual/manual.css")),
+        "manual.js" => (JAVASCRIPT_TYPE, include_str!("manual/manual.js")),
+        "main.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/main.js")),
+        "actions.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/actions.js")),
+        "backends.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/backends.js")),
+        "chart.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/chart.js")),
+        "detail.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/detail.js")),
+        "events.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/events.js")),
+        "history.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/history.js")),
+        "limits.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/limits.js")),
+        "settings.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/settings.js")),
+        "statuses.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/statuses.js")),
+        "traffic.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/traffic.js")),
+        "dom.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/dom.js")),
+        "plot.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/plot.js")),
+        "sections.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sections.js")),
+        "sign-in.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/sign-in.js")),
+        "stream.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/stream.js")),
+        "traffic.css" => (CSS_TYPE, include_str!("dashboard/traffic.css")),
+        "format.js" => (JAVASCRIPT_TYPE, include_str!("dashboard/format.js")),
         _ => return None,
     })
 }
@@ -44,25 +44,26 @@ mod tests {
     use super::*;
     use crate::base::text::steers;
 
+    /// Compares the `INVISIBLE` character class in `dom.js` with the set that the CLI masks.
     #[test]
-    fn dashboard_escapes_the_same_characters_as_terminal_output() {
+    fn dashboard_and_terminal_escape_same_characters() {
         let (_, script) = find("/dashboard/dom.js").unwrap();
         let (_, list) = script.split_once("INVISIBLE = /[").unwrap();
         let (list, _) = list.split_once("]/").unwrap();
         let mut codes = list.split("\\u{").skip(1).map(|part| {
-            let (code, then) = part.split_once('}').unwrap();
-            (u32::from_str_radix(code, 16).unwrap(), then == "-")
+            let (code, separator) = part.split_once('}').unwrap();
+            (u32::from_str_radix(code, 16).unwrap(), separator == "-")
         });
         let mut ranges = Vec::new();
         while let Some((first, is_range)) = codes.next() {
             let last = if is_range { codes.next().unwrap().0 } else { first };
             ranges.push(first..=last);
         }
-        let listed =
+        let is_listed =
             |character: char| ranges.iter().any(|range| range.contains(&u32::from(character)));
         // Control characters are below this range and have no effect on a page.
-        let others =
-            ('\u{a0}'..=char::MAX).filter(|character| steers(*character) != listed(*character));
-        assert_eq!(others.collect::<String>().escape_unicode().to_string(), "");
+        let mismatches =
+            ('\u{a0}'..=char::MAX).filter(|character| steers(*character) != is_listed(*character));
+        assert_eq!(mismatches.collect::<String>().escape_unicode().to_string(), "");
     }
 }

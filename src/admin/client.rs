@@ -10,20 +10,20 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::api_types::{ConfigStatus, FromNodes, NodeAnswer, Status};
+use super::api_types::{ConfigStatus, NodeResponses, NodeResponse, Status};
 use super::commands::CommandKind;
-use super::connections::{self, ConnectionFilter, Killed};
+use super::connections::{self, ConnectionFilter, KillResult};
 use crate::net::tls::Trust;
 
 pub use self::error::ClientError;
 pub use self::target::{DEFAULT_URL, Target, TargetError};
 
 /// Default timeout for a complete response.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default timeout of a reload.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The polling interval while waiting for a reload to finish.
-const RELOAD_POLL: Duration = Duration::from_millis(20);
+const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A client of one node.
 #[derive(Clone, Debug)]
@@ -43,24 +43,24 @@ struct ErrorBody {
 }
 
 #[derive(Deserialize)]
-struct DoneBody {
+struct CommandResponse {
     done: String,
 }
 
 #[derive(Deserialize)]
-struct Reloading {
+struct ReloadResponse {
     reload: u64,
 }
 
 #[derive(Deserialize)]
-struct Readiness {
+struct ReadinessResponse {
     reasons: Vec<String>,
 }
 
 impl Client {
     /// A client of the node at `target`, with the token if there is one.
     pub fn new(target: Target, token: Option<String>) -> Self {
-        Client { target, token, trust: Trust::System, timeout: TIMEOUT }
+        Client { target, token, trust: Trust::System, timeout: DEFAULT_TIMEOUT }
     }
 
     /// Verifies the node's certificate with `trust` instead of the system CAs.
@@ -77,7 +77,7 @@ impl Client {
     ///
     /// # Errors
     /// The request failed or was rejected.
-    pub async fn view<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), ClientError> {
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), ClientError> {
         let (status, body) = self.send(Method::GET, path, None).await?;
         self.expect_status(StatusCode::OK, status, &body)?;
         let parsed = serde_json::from_str(&body)
@@ -89,7 +89,7 @@ impl Client {
     ///
     /// # Errors
     /// The request failed or was rejected.
-    pub async fn text(&self, path: &str) -> Result<String, ClientError> {
+    pub async fn get_text(&self, path: &str) -> Result<String, ClientError> {
         let (status, body) = self.send(Method::GET, path, None).await?;
         self.expect_status(StatusCode::OK, status, &body)?;
         Ok(body)
@@ -99,10 +99,10 @@ impl Client {
     ///
     /// # Errors
     /// The node is unreachable or not ready.
-    pub async fn ready(&self) -> Result<(), ClientError> {
+    pub async fn check_ready(&self) -> Result<(), ClientError> {
         let (status, body) = self.send(Method::GET, "/readyz", None).await?;
         if status == StatusCode::SERVICE_UNAVAILABLE
-            && let Ok(readiness) = serde_json::from_str::<Readiness>(&body)
+            && let Ok(readiness) = serde_json::from_str::<ReadinessResponse>(&body)
         {
             return Err(ClientError::NotReady(self.target.clone(), readiness.reasons.join("; ")));
         }
@@ -117,19 +117,19 @@ impl Client {
     pub async fn reload(&self) -> Result<ConfigStatus, ClientError> {
         let (status, body) = self.send(Method::POST, "/api/v1/reload", None).await?;
         self.expect_status(StatusCode::ACCEPTED, status, &body)?;
-        let Reloading { reload } = serde_json::from_str(&body)
+        let ReloadResponse { reload } = serde_json::from_str(&body)
             .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
-        let done = async {
+        let wait_for_result = async {
             loop {
-                let (_, status) = self.view::<Status>("/api/v1/status").await?;
+                let (_, status) = self.get_json::<Status>("/api/v1/status").await?;
                 if status.config.reloads >= reload {
-                    return Ok(status.config.after(reload));
+                    return Ok(status.config.as_of_reload(reload));
                 }
-                tokio::time::sleep(RELOAD_POLL).await;
+                tokio::time::sleep(RELOAD_POLL_INTERVAL).await;
             }
         };
         // A reload can be slow, because it waits for the first health checks of new backends.
-        tokio::time::timeout(RELOAD_TIMEOUT, done)
+        tokio::time::timeout(RELOAD_TIMEOUT, wait_for_result)
             .await
             .unwrap_or_else(|_| Err(ClientError::TimedOut(self.target.clone(), RELOAD_TIMEOUT)))
     }
@@ -161,9 +161,9 @@ impl Client {
         }
         let body = text;
         self.expect_status(StatusCode::OK, status, &body)?;
-        let done: DoneBody = serde_json::from_str(&body)
+        let response: CommandResponse = serde_json::from_str(&body)
             .map_err(|error| ClientError::NotTidegate(self.target.clone(), error.to_string()))?;
-        Ok(done.done)
+        Ok(response.done)
     }
 
     /// Closes the connections that match `filter`, on this node or on all nodes.
@@ -174,39 +174,39 @@ impl Client {
         &self,
         filter: &ConnectionFilter,
         all_nodes: bool,
-    ) -> Result<FromNodes<Killed>, ClientError> {
+    ) -> Result<NodeResponses<KillResult>, ClientError> {
         let not_tidegate = |error: serde_json::Error| {
             ClientError::NotTidegate(self.target.clone(), error.to_string())
         };
         let path = if all_nodes { "?nodes=all" } else { "" };
         let path = format!("{}{path}", connections::KILL_PATH);
         let body = serde_json::to_value(filter).map_err(not_tidegate)?;
-        let (status, answer) = self.send(Method::POST, &path, Some(&body)).await?;
-        self.expect_status(StatusCode::OK, status, &answer)?;
+        let (status, response) = self.send(Method::POST, &path, Some(&body)).await?;
+        self.expect_status(StatusCode::OK, status, &response)?;
         if all_nodes {
-            return serde_json::from_str(&answer).map_err(not_tidegate);
+            return serde_json::from_str(&response).map_err(not_tidegate);
         }
-        let answer = serde_json::from_str(&answer).map_err(not_tidegate)?;
-        let own = NodeAnswer { node: String::new(), answer };
-        Ok(FromNodes { nodes: vec![own], missing: Vec::new() })
+        let killed = serde_json::from_str(&response).map_err(not_tidegate)?;
+        let local = NodeResponse { node: String::new(), answer: killed };
+        Ok(NodeResponses { nodes: vec![local], missing: Vec::new() })
     }
 
     fn expect_status(
         &self,
-        want: StatusCode,
+        expected: StatusCode,
         actual: StatusCode,
         body: &str,
     ) -> Result<(), ClientError> {
-        if actual == want {
+        if actual == expected {
             return Ok(());
         }
         let target = self.target.clone();
         Err(match serde_json::from_str::<ErrorBody>(body) {
             Ok(body) if actual == StatusCode::UNAUTHORIZED => {
-                ClientError::Token(target, body.error)
+                ClientError::Unauthorized(target, body.error)
             }
-            Ok(body) if !body.last_of.is_empty() => ClientError::LastUsable(target, body.last_of),
-            Ok(body) => ClientError::Refused(target, body.error),
+            Ok(body) if !body.last_of.is_empty() => ClientError::LastUsableBackend(target, body.last_of),
+            Ok(body) => ClientError::Rejected(target, body.error),
             Err(_) => ClientError::NotTidegate(target, format!("it returned {actual}")),
         })
     }
@@ -227,13 +227,13 @@ mod tests {
     use super::*;
     use crate::base::drain::{DrainSignal, drain_signal};
 
-    fn plain(listener: &TcpListener) -> Target {
-        Target { at: listener.local_addr().unwrap().into(), tls: false }
+    fn plaintext_target(listener: &TcpListener) -> Target {
+        Target { endpoint: listener.local_addr().unwrap().into(), tls: false }
     }
 
-    async fn node(fake: FakeNode, token: Option<&str>) -> (Arc<FakeNode>, Target, DrainSignal) {
+    async fn start_fake_node(fake: FakeNode, token: Option<&str>) -> (Arc<FakeNode>, Target, DrainSignal) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = plain(&listener);
+        let target = plaintext_target(&listener);
         let fake = Arc::new(fake);
         let (signal, drain) = drain_signal();
         let plan = ServerPlan::new(token.map(str::to_owned));
@@ -244,7 +244,7 @@ mod tests {
     /// A server that sends `bytes` on every connection and closes it.
     async fn serve_bytes(bytes: &'static [u8]) -> Target {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = plain(&listener);
+        let target = plaintext_target(&listener);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut head = [0; 1024];
@@ -256,45 +256,45 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn https_to_a_plaintext_listener_suggests_the_http_url() {
-        let (_fake, plain, _signal) = node(FakeNode::busy(), None).await;
-        let target = Target { tls: true, ..plain.clone() };
-        let error = Client::new(target.clone(), None).ready().await.unwrap_err();
-        assert_eq!(error.to_string(), format!("{target} does not use TLS: use {plain}"));
+    async fn https_to_plaintext_listener_suggests_http_url() {
+        let (_fake, http_target, _signal) = start_fake_node(FakeNode::sample(), None).await;
+        let target = Target { tls: true, ..http_target.clone() };
+        let error = Client::new(target.clone(), None).check_ready().await.unwrap_err();
+        assert_eq!(error.to_string(), format!("{target} does not use TLS: use {http_target}"));
     }
 
     #[tokio::test]
-    async fn a_view_returns_the_raw_json() {
-        let (fake, target, _signal) = node(FakeNode::busy(), Some("t")).await;
+    async fn get_json_returns_raw_and_parsed_body() {
+        let (fake, target, _signal) = start_fake_node(FakeNode::sample(), Some("t")).await;
         let client = Client::new(target, Some("t".into()));
-        let (text, members) = client.view::<Members>("/api/v1/members").await.unwrap();
+        let (text, members) = client.get_json::<Members>("/api/v1/members").await.unwrap();
         assert_eq!(members, fake.members);
         assert_eq!(text, serde_json::to_string(&fake.members).unwrap() + "\n");
     }
 
     #[tokio::test]
-    async fn leave_and_ready_reach_the_node() {
-        let (fake, target, _signal) = node(FakeNode::busy(), None).await;
+    async fn sends_readiness_and_leave_requests() {
+        let (fake, target, _signal) = start_fake_node(FakeNode::sample(), None).await;
         let client = Client::new(target, None);
-        client.ready().await.unwrap();
+        client.check_ready().await.unwrap();
         client.leave().await.unwrap();
-        assert_eq!(fake.left.load(Ordering::Relaxed), 1);
+        assert_eq!(fake.leave_calls.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]
-    async fn commands_send_the_token_and_report_rejections() {
-        let (fake, target, _signal) = node(FakeNode::busy(), Some("t")).await;
+    async fn commands_send_token_and_report_rejections() {
+        let (fake, target, _signal) = start_fake_node(FakeNode::sample(), Some("t")).await;
         let body = serde_json::json!({ "client": "203.0.113.7", "for": "10m", "cut": true });
         let error = Client::new(target.clone(), None)
             .run_command(CommandKind::Ban, &body)
             .await
             .unwrap_err();
-        assert!(matches!(error, ClientError::Token(..)), "{error}");
+        assert!(matches!(error, ClientError::Unauthorized(..)), "{error}");
         let client = Client::new(target, Some("t".into()));
         assert_eq!(client.run_command(CommandKind::Ban, &body).await.unwrap(), "done");
-        let (client_net, length) = ("203.0.113.7/32".parse().unwrap(), Duration::from_secs(600));
-        let want = Command::Ban { client: client_net, length: Some(length), cut: true };
-        assert_eq!(fake.commands.lock()[..], [want]);
+        let (client_net, duration) = ("203.0.113.7/32".parse().unwrap(), Duration::from_secs(600));
+        let expected = Command::Ban { client: client_net, duration: Some(duration), close_connections: true };
+        assert_eq!(fake.commands.lock()[..], [expected]);
         let error = client.run_command(CommandKind::Drain, &body).await.unwrap_err().to_string();
         assert!(error.contains("unknown field `client`"), "{error}");
     }
@@ -302,20 +302,20 @@ mod tests {
     #[tokio::test]
     async fn errors_describe_the_failure() {
         let message = |error: ClientError| error.to_string();
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let unused = Target { at: free.local_addr().unwrap().into(), tls: false };
-        drop(free);
-        let error = Client::new(unused, None).ready().await.unwrap_err();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let closed_port = Target { endpoint: listener.local_addr().unwrap().into(), tls: false };
+        drop(listener);
+        let error = Client::new(closed_port, None).check_ready().await.unwrap_err();
         assert!(message(error).contains("start one with `tidegate run`"));
 
-        let unready = FakeNode { not_ready: vec!["draining".into()], ..FakeNode::busy() };
-        let (_fake, target, _signal) = node(unready, Some("t")).await;
+        let unready = FakeNode { not_ready: vec!["draining".into()], ..FakeNode::sample() };
+        let (_fake, target, _signal) = start_fake_node(unready, Some("t")).await;
         let client = Client::new(target, None);
-        assert!(message(client.ready().await.unwrap_err()).ends_with("is not ready: draining"));
-        let error = client.view::<Members>("/api/v1/members").await.unwrap_err();
+        assert!(message(client.check_ready().await.unwrap_err()).ends_with("is not ready: draining"));
+        let error = client.get_json::<Members>("/api/v1/members").await.unwrap_err();
         assert!(message(error).contains("--token-file"));
         let error = client.leave().await.unwrap_err();
-        assert!(matches!(error, ClientError::Token(..)));
+        assert!(matches!(error, ClientError::Unauthorized(..)));
 
         for bytes in [
             &b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"[..],
@@ -325,15 +325,15 @@ mod tests {
             b"",
         ] {
             let client = Client::new(serve_bytes(bytes).await, None);
-            let error = client.view::<Members>("/api/v1/members").await.unwrap_err();
+            let error = client.get_json::<Members>("/api/v1/members").await.unwrap_err();
             assert!(matches!(error, ClientError::NotTidegate(..)), "{bytes:?}: {error}");
         }
 
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let target = plain(&silent);
+        let target = plaintext_target(&silent);
         let client = Client::new(target, None).with_timeout(Duration::from_millis(100));
         assert!(
-            message(client.ready().await.unwrap_err()).contains("did not respond within 100ms")
+            message(client.check_ready().await.unwrap_err()).contains("did not respond within 100ms")
         );
     }
 }

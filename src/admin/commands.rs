@@ -28,12 +28,12 @@ use serde::de::DeserializeOwned;
 use crate::base::text::steers;
 use crate::base::{Endpoint, parse_duration};
 
-/// Largest body accepted, bytes.
-pub const MAX_BODY: usize = 4096;
+/// Maximum size of a request body, in bytes.
+pub const MAX_BODY_BYTES: usize = 4096;
 /// The shortest IPv4 and IPv6 prefixes that can be banned without `wide`.
 const MIN_PREFIX_LEN: (u8, u8) = (8, 16);
 /// Maximum duration of a temporary ban.
-const MAX_BAN: Duration = Duration::from_secs(366 * 24 * 3600);
+const MAX_BAN_DURATION: Duration = Duration::from_secs(366 * 24 * 3600);
 /// Largest weight, as in the configuration.
 const MAX_WEIGHT: u32 = 65_535;
 
@@ -45,9 +45,9 @@ pub enum Command {
         /// The network.
         client: IpNet,
         /// The duration; `None` for a permanent ban.
-        length: Option<Duration>,
+        duration: Option<Duration>,
         /// Whether to also close open connections.
-        cut: bool,
+        close_connections: bool,
     },
     /// Lift a ban.
     Unban {
@@ -61,7 +61,7 @@ pub enum Command {
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
         /// Whether to also close open connections.
-        cut: bool,
+        close_connections: bool,
     },
     /// Use a drained backend again.
     Undrain(BackendSelector),
@@ -69,7 +69,7 @@ pub enum Command {
     Add {
         /// The backend.
         selector: BackendSelector,
-        /// Its weight; `None`: the default.
+        /// The weight; `None` for the default.
         weight: Option<u32>,
     },
     /// Remove a backend.
@@ -83,14 +83,14 @@ pub enum Command {
     SetWeight {
         /// The backend.
         selector: BackendSelector,
-        /// Its weight.
+        /// The new weight.
         weight: u32,
         /// Whether to reject the command if this is the last usable backend.
         keep_last: bool,
     },
     /// Stop expecting a node that is gone.
     Forget {
-        /// Its name, gossip address or node ID.
+        /// The node's name, gossip address or ID.
         node: String,
     },
 }
@@ -133,24 +133,24 @@ pub enum CommandKind {
 pub enum CommandError {
     /// The request is malformed.
     Invalid(String),
-    /// Its backend, rule or ban does not exist.
+    /// The backend, rule or ban does not exist.
     NotFound(String),
     /// The command conflicts with the current state.
     Conflict(String),
     /// `keep_last` is set, and these rules and routes would lose their last usable backend.
-    LastUsable(Vec<String>),
+    LastUsableBackend(Vec<String>),
 }
 
 impl CommandError {
     /// The error message, with a hint.
-    pub fn text(&self) -> Cow<'_, str> {
+    pub fn message(&self) -> Cow<'_, str> {
         match self {
             CommandError::Invalid(text)
             | CommandError::NotFound(text)
             | CommandError::Conflict(text) => text.into(),
-            CommandError::LastUsable(of) => {
+            CommandError::LastUsableBackend(pools) => {
                 let hint = "omit `keep_last` to proceed anyway";
-                format!("it is the last usable backend of {}; {hint}", of.join(", ")).into()
+                format!("it is the last usable backend of {}; {hint}", pools.join(", ")).into()
             }
         }
     }
@@ -231,7 +231,7 @@ struct ForgetBody {
 }
 
 impl CommandKind {
-    /// The path that it is sent to.
+    /// The request path for this kind of command.
     pub fn path(self) -> &'static str {
         match self {
             CommandKind::Ban => "/api/v1/bans",
@@ -249,54 +249,54 @@ impl CommandKind {
     ///
     /// # Errors
     /// The body is invalid.
-    pub fn read(self, body: &[u8]) -> Result<Command, CommandError> {
+    pub fn parse_command(self, body: &[u8]) -> Result<Command, CommandError> {
         match self {
             CommandKind::Ban => {
-                let body: BanBody = parse(body)?;
+                let body: BanBody = parse_body(body)?;
                 let client = parse_client(&body.client)?;
-                if too_wide(&client) && !body.wide {
+                if is_too_wide(&client) && !body.wide {
                     return Err(CommandError::Invalid(format!(
                         "{client} covers a large part of the address space: confirm with `--wide` \
                          (API: \"wide\": true)"
                     )));
                 }
-                let length = body.length.as_deref().map(parse_ban_duration).transpose()?;
-                Ok(Command::Ban { client, length, cut: body.cut })
+                let duration = body.length.as_deref().map(parse_ban_duration).transpose()?;
+                Ok(Command::Ban { client, duration, close_connections: body.cut })
             }
             CommandKind::Unban => {
-                let body: UnbanBody = parse(body)?;
+                let body: UnbanBody = parse_body(body)?;
                 Ok(Command::Unban { client: parse_client(&body.client)? })
             }
             CommandKind::Drain => {
-                let DrainBody { backend, rule, route, keep_last, cut } = parse(body)?;
-                let selector = selector(BackendBody { backend, rule, route })?;
-                Ok(Command::Drain { selector, keep_last, cut })
+                let DrainBody { backend, rule, route, keep_last, cut } = parse_body(body)?;
+                let selector = parse_selector(BackendBody { backend, rule, route })?;
+                Ok(Command::Drain { selector, keep_last, close_connections: cut })
             }
-            CommandKind::Forget => Ok(Command::Forget { node: parse::<ForgetBody>(body)?.node }),
-            CommandKind::Undrain => Ok(Command::Undrain(selector(parse(body)?)?)),
+            CommandKind::Forget => Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node }),
+            CommandKind::Undrain => Ok(Command::Undrain(parse_selector(parse_body(body)?)?)),
             CommandKind::Remove => {
-                let RemoveBody { backend, rule, route, keep_last } = parse(body)?;
-                let selector = selector(BackendBody { backend, rule, route })?;
+                let RemoveBody { backend, rule, route, keep_last } = parse_body(body)?;
+                let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Remove { selector, keep_last })
             }
             CommandKind::Add => {
-                let AddBody { backend, rule, route, weight } = parse(body)?;
+                let AddBody { backend, rule, route, weight } = parse_body(body)?;
                 let weight = weight.map(parse_weight).transpose()?;
-                let selector = selector(BackendBody { backend, rule, route })?;
+                let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Add { selector, weight })
             }
             CommandKind::SetWeight => {
-                let WeightBody { backend, rule, route, weight, keep_last } = parse(body)?;
+                let WeightBody { backend, rule, route, weight, keep_last } = parse_body(body)?;
                 let missing = || CommandError::Invalid("`weight` is missing".to_owned());
                 let weight = parse_weight(weight.ok_or_else(missing)?)?;
-                let selector = selector(BackendBody { backend, rule, route })?;
+                let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::SetWeight { selector, weight, keep_last })
             }
         }
     }
 }
 
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
     serde_json::from_slice(body)
         .map_err(|error| CommandError::Invalid(format!("invalid request body: {error}")))
 }
@@ -305,32 +305,32 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError>
 pub(super) fn parse_client(text: &str) -> Result<IpNet, CommandError> {
     let network = match text.parse::<IpAddr>() {
         Ok(ip) => Ok(IpNet::from(ip.to_canonical())),
-        Err(_) => text.parse::<IpNet>().map(|network| unmap(network.trunc())),
+        Err(_) => text.parse::<IpNet>().map(|network| to_canonical_network(network.trunc())),
     };
     network.map_err(|_| {
         // The access log and `connections` show clients with a port, so users may paste one.
         if let Ok(address) = text.parse::<SocketAddr>() {
             let ip = address.ip().to_canonical();
-            let what = format!("`{address}` includes a port; use `{ip}`");
-            return CommandError::Invalid(what);
+            let message = format!("`{address}` includes a port; use `{ip}`");
+            return CommandError::Invalid(message);
         }
-        let what = "is neither an address nor a network; use a value such as `203.0.113.7`, `203.0.113.0/24` or `2001:db8::/32`";
-        CommandError::Invalid(format!("`{}` {what}", printable(text)))
+        let problem = "is neither an address nor a network; use a value such as `203.0.113.7`, `203.0.113.0/24` or `2001:db8::/32`";
+        CommandError::Invalid(format!("`{}` {problem}", sanitize(text)))
     })
 }
 
 /// Converts a network of IPv4-mapped addresses to the IPv4 network.
-fn unmap(network: IpNet) -> IpNet {
-    let length = network.prefix_len().checked_sub(96);
-    match (network.addr().to_canonical(), length) {
-        (IpAddr::V4(ip), Some(length)) if matches!(network, IpNet::V6(_)) => {
-            IpNet::new(ip.into(), length).unwrap_or(network)
+fn to_canonical_network(network: IpNet) -> IpNet {
+    let prefix_len = network.prefix_len().checked_sub(96);
+    match (network.addr().to_canonical(), prefix_len) {
+        (IpAddr::V4(ip), Some(prefix_len)) if matches!(network, IpNet::V6(_)) => {
+            IpNet::new(ip.into(), prefix_len).unwrap_or(network)
         }
         _ => network,
     }
 }
 
-fn too_wide(network: &IpNet) -> bool {
+fn is_too_wide(network: &IpNet) -> bool {
     match network {
         IpNet::V4(net) => net.prefix_len() < MIN_PREFIX_LEN.0,
         IpNet::V6(net) => net.prefix_len() < MIN_PREFIX_LEN.1,
@@ -338,23 +338,23 @@ fn too_wide(network: &IpNet) -> bool {
 }
 
 fn parse_ban_duration(text: &str) -> Result<Duration, CommandError> {
-    let wrong = |what: &str, hint: &str| {
-        let text = printable(text);
+    let invalid_duration = |problem: &str, hint: &str| {
+        let text = sanitize(text);
         CommandError::Invalid(format!(
-            "`{text}` {what}; {hint}, or omit `--for` for a permanent ban"
+            "`{text}` {problem}; {hint}, or omit `--for` for a permanent ban"
         ))
     };
-    let length = parse_duration(text).map_err(|e| wrong(&e.to_string(), &e.remedy()))?;
-    if length < Duration::from_secs(1) {
-        return Err(wrong("is shorter than a second", "use at least 1s"));
+    let duration = parse_duration(text).map_err(|e| invalid_duration(&e.to_string(), &e.remedy()))?;
+    if duration < Duration::from_secs(1) {
+        return Err(invalid_duration("is shorter than a second", "use at least 1s"));
     }
-    if length > MAX_BAN {
-        return Err(wrong("is longer than a year", "use at most 366d"));
+    if duration > MAX_BAN_DURATION {
+        return Err(invalid_duration("is longer than a year", "use at most 366d"));
     }
-    Ok(length)
+    Ok(duration)
 }
 
-fn selector(body: BackendBody) -> Result<BackendSelector, CommandError> {
+fn parse_selector(body: BackendBody) -> Result<BackendSelector, CommandError> {
     let backend: Endpoint =
         body.backend.parse().map_err(|error| CommandError::Invalid(format!("{error}")))?;
     if backend.port == 0 {
@@ -371,7 +371,7 @@ fn parse_weight(weight: u32) -> Result<u32, CommandError> {
 }
 
 /// Truncates untrusted text and removes control characters, for use in a message.
-pub(super) fn printable(text: &str) -> String {
+pub(super) fn sanitize(text: &str) -> String {
     text.chars().filter(|c| !steers(*c)).take(64).collect()
 }
 
@@ -379,13 +379,13 @@ pub(super) fn printable(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn ban(body: &str) -> Result<Command, CommandError> {
-        CommandKind::Ban.read(body.as_bytes())
+    fn parse_ban(body: &str) -> Result<Command, CommandError> {
+        CommandKind::Ban.parse_command(body.as_bytes())
     }
 
     #[test]
-    fn a_client_is_an_address_or_a_network() {
-        for (written, expected) in [
+    fn parses_client_as_address_or_network() {
+        for (input, expected) in [
             ("203.0.113.7", "203.0.113.7/32"),
             ("203.0.113.7/24", "203.0.113.0/24"),
             ("::ffff:203.0.113.7", "203.0.113.7/32"),
@@ -393,67 +393,67 @@ mod tests {
             ("::ffff:10.1.0.0/112", "10.1.0.0/16"),
             ("10.0.0.0/8", "10.0.0.0/8"),
         ] {
-            let read = ban(&format!(r#"{{"client": "{written}"}}"#)).unwrap();
+            let command = parse_ban(&format!(r#"{{"client": "{input}"}}"#)).unwrap();
             let client = expected.parse().unwrap();
-            assert_eq!(read, Command::Ban { client, length: None, cut: false }, "{written}");
+            assert_eq!(command, Command::Ban { client, duration: None, close_connections: false }, "{input}");
         }
-        for (logged, expected) in
+        for (with_port, expected) in
             [("10.0.0.1:80", "`10.0.0.1`"), ("[2001:db8::1]:80", "`2001:db8::1`")]
         {
-            let error = ban(&format!(r#"{{"client": "{logged}"}}"#)).unwrap_err();
-            assert!(error.text().ends_with(&format!("use {expected}")), "{error:?}");
+            let error = parse_ban(&format!(r#"{{"client": "{with_port}"}}"#)).unwrap_err();
+            assert!(error.message().ends_with(&format!("use {expected}")), "{error:?}");
         }
-        for wrong in ["", "localhost", "10.0.0", "10.0.0.0/33", "*"] {
-            let error = ban(&format!(r#"{{"client": "{wrong}"}}"#)).unwrap_err();
-            assert!(error.text().contains("neither an address nor a network"), "{error:?}");
+        for invalid in ["", "localhost", "10.0.0", "10.0.0.0/33", "*"] {
+            let error = parse_ban(&format!(r#"{{"client": "{invalid}"}}"#)).unwrap_err();
+            assert!(error.message().contains("neither an address nor a network"), "{error:?}");
         }
     }
 
     #[test]
-    fn a_very_wide_ban_requires_confirmation() {
+    fn wide_ban_requires_confirmation() {
         for wide in ["0.0.0.0/0", "::/0", "128.0.0.0/7", "2000::/3", "::ffff:0:0/96"] {
-            let error = ban(&format!(r#"{{"client": "{wide}"}}"#)).unwrap_err();
-            assert!(error.text().contains("--wide"), "{error:?}");
-            ban(&format!(r#"{{"client": "{wide}", "wide": true}}"#)).unwrap();
+            let error = parse_ban(&format!(r#"{{"client": "{wide}"}}"#)).unwrap_err();
+            assert!(error.message().contains("--wide"), "{error:?}");
+            parse_ban(&format!(r#"{{"client": "{wide}", "wide": true}}"#)).unwrap();
         }
     }
 
     #[test]
     fn ban_durations_are_parsed_and_bounded() {
-        let length =
-            |text: &str| match ban(&format!(r#"{{"client": "10.0.0.1", "for": "{text}"}}"#)) {
-                Ok(Command::Ban { length, .. }) => length,
+        let ban_duration =
+            |text: &str| match parse_ban(&format!(r#"{{"client": "10.0.0.1", "for": "{text}"}}"#)) {
+                Ok(Command::Ban { duration, .. }) => duration,
                 _ => None,
             };
-        assert_eq!(length("10m"), Some(Duration::from_secs(600)));
-        assert_eq!(length("1h 30m"), Some(Duration::from_secs(5400)));
-        for wrong in ["", "10", "soon", "0s", "10ms", "2y", "-1m"] {
-            assert_eq!(length(wrong), None, "{wrong}");
+        assert_eq!(ban_duration("10m"), Some(Duration::from_secs(600)));
+        assert_eq!(ban_duration("1h 30m"), Some(Duration::from_secs(5400)));
+        for invalid in ["", "10", "soon", "0s", "10ms", "2y", "-1m"] {
+            assert_eq!(ban_duration(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn an_invalid_body_is_rejected_with_its_reason() {
-        let error = ban(r#"{"client": "10.0.0.1", "fro": "10m"}"#).unwrap_err();
-        assert!(error.text().contains("unknown field `fro`"), "{error:?}");
+    fn rejects_invalid_body_with_reason() {
+        let error = parse_ban(r#"{"client": "10.0.0.1", "fro": "10m"}"#).unwrap_err();
+        assert!(error.message().contains("unknown field `fro`"), "{error:?}");
         for body in [&b""[..], b"{", b"[]", b"\xff", b"{\"client\": 1}"] {
             assert!(
-                matches!(CommandKind::Ban.read(body), Err(CommandError::Invalid(_))),
+                matches!(CommandKind::Ban.parse_command(body), Err(CommandError::Invalid(_))),
                 "{body:?}"
             );
         }
-        let weigh = |body: &str| CommandKind::SetWeight.read(body.as_bytes()).unwrap_err();
-        assert!(weigh(r#"{"backend": "a:1"}"#).text().contains("`weight` is missing"));
-        assert!(weigh(r#"{"backend": "a:1", "weight": 70000}"#).text().contains("65535"));
-        assert!(weigh(r#"{"backend": "a", "weight": 1}"#).text().contains("no port"));
-        assert!(weigh(r#"{"backend": "a:0", "weight": 1}"#).text().contains("port 0"));
+        let weight_error = |body: &str| CommandKind::SetWeight.parse_command(body.as_bytes()).unwrap_err();
+        assert!(weight_error(r#"{"backend": "a:1"}"#).message().contains("`weight` is missing"));
+        assert!(weight_error(r#"{"backend": "a:1", "weight": 70000}"#).message().contains("65535"));
+        assert!(weight_error(r#"{"backend": "a", "weight": 1}"#).message().contains("no port"));
+        assert!(weight_error(r#"{"backend": "a:0", "weight": 1}"#).message().contains("port 0"));
     }
 
     #[test]
-    fn the_route_is_optional() {
+    fn route_is_optional() {
         let selector = |kind: CommandKind, route: &str| {
             let body = format!(r#"{{"backend": "a:1", "weight": 1{route}}}"#);
-            match kind.read(body.as_bytes()).unwrap() {
+            match kind.parse_command(body.as_bytes()).unwrap() {
                 Command::Add { selector, .. } | Command::SetWeight { selector, .. } => selector,
                 other => panic!("{other:?}"),
             }

@@ -10,7 +10,7 @@
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::commands::{CommandError, parse, parse_client};
+use super::commands::{CommandError, parse_body, parse_client};
 use super::query::Query;
 use crate::base::{Endpoint, RuleName};
 use crate::proxy::{ConnectionId, ConnectionOrder, MOST_ROWS};
@@ -69,10 +69,10 @@ pub struct ConnectionQuery {
 /// An operation on connections. This type is part of the protocol between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum AboutConnections {
+pub enum ConnectionOperation {
     /// List connections and return [`Connections`].
     List(ConnectionQuery),
-    /// Close connections and return [`Killed`].
+    /// Close connections and return [`KillResult`].
     Kill(ConnectionFilter),
 }
 
@@ -135,7 +135,7 @@ pub struct Connection {
 
 /// `POST /api/v1/connections/kill`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Killed {
+pub struct KillResult {
     /// Connections that were closed.
     pub killed: u64,
     /// Connections that could not be inspected in time and remain open.
@@ -147,7 +147,7 @@ impl ConnectionFilter {
     ///
     /// # Errors
     /// A value is invalid.
-    pub fn read(&self) -> Result<ConnectionSelector, CommandError> {
+    pub fn to_selector(&self) -> Result<ConnectionSelector, CommandError> {
         let invalid = |error: &dyn std::fmt::Display| CommandError::Invalid(error.to_string());
         let id = self.id.as_deref().map(str::parse::<ConnectionId>).transpose();
         let backend = self.backend.as_deref().map(str::parse::<Endpoint>).transpose();
@@ -165,12 +165,12 @@ impl ConnectionFilter {
     /// # Errors
     /// A value is invalid.
     pub(super) fn from_body(body: &[u8]) -> Result<ConnectionFilter, CommandError> {
-        let filter: ConnectionFilter = parse(body)?;
+        let filter: ConnectionFilter = parse_body(body)?;
         if filter == ConnectionFilter::default() {
-            let what = "select the connections to close with `id`, `client`, `backend` or `rule`";
-            return Err(CommandError::Invalid(what.to_owned()));
+            let message = "select the connections to close with `id`, `client`, `backend` or `rule`";
+            return Err(CommandError::Invalid(message.to_owned()));
         }
-        filter.read().map(|_| filter)
+        filter.to_selector().map(|_| filter)
     }
 }
 
@@ -182,14 +182,14 @@ impl ConnectionQuery {
     pub(super) fn parse(query: &Query) -> Result<ConnectionQuery, CommandError> {
         // Ignoring a misspelled parameter would list too many connections.
         query.reject_unknown(&["id", "client", "backend", "rule", "sort", "limit", "nodes"])?;
-        let text = |name| query.get(name).map(str::to_owned);
-        let [id, client, backend, rule] = ["id", "client", "backend", "rule"].map(text);
+        let param = |name| query.get(name).map(str::to_owned);
+        let [id, client, backend, rule] = ["id", "client", "backend", "rule"].map(param);
         let filter = ConnectionFilter { id, client, backend, rule };
-        filter.read()?;
-        let sort = query.get("sort").map(|sort| ConnectionOrder::deserialize(sort_name(sort)));
+        filter.to_selector()?;
+        let sort = query.get("sort").map(|sort| ConnectionOrder::deserialize(str_deserializer(sort)));
         let sort = sort.transpose().map_err(|_| {
-            let known = "`bytes`, `upload`, `download`, `oldest`, `newest` or `idle`";
-            CommandError::Invalid(format!("`sort` must be {known}"))
+            let valid_values = "`bytes`, `upload`, `download`, `oldest`, `newest` or `idle`";
+            CommandError::Invalid(format!("`sort` must be {valid_values}"))
         })?;
         let limit = query.get("limit").map(str::parse::<usize>).transpose().ok();
         let limit = limit.map(|limit| limit.unwrap_or(DEFAULT_LIMIT)).filter(|n| *n <= MOST_ROWS);
@@ -214,7 +214,7 @@ impl ConnectionQuery {
     }
 }
 
-fn sort_name(text: &str) -> serde::de::value::StrDeserializer<'_, serde::de::value::Error> {
+fn str_deserializer(text: &str) -> serde::de::value::StrDeserializer<'_, serde::de::value::Error> {
     serde::de::IntoDeserializer::into_deserializer(text)
 }
 
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_round_trips_through_its_uri() {
+    fn query_round_trips_through_uri() {
         let filter = ConnectionFilter {
             id: Some("1f-8c31d2aa".into()),
             client: Some("2001:db8::/32".into()),
@@ -265,13 +265,13 @@ mod tests {
         };
         let query = ConnectionQuery { filter, sort: ConnectionOrder::Newest, limit: 7 };
         assert_eq!(parse_uri(&query.uri(true)).unwrap(), query);
-        let plain = parse_uri(PATH).unwrap();
-        assert_eq!((plain.limit, plain.sort), (DEFAULT_LIMIT, ConnectionOrder::Bytes));
-        assert_eq!(plain.filter, ConnectionFilter::default());
+        let defaults = parse_uri(PATH).unwrap();
+        assert_eq!((defaults.limit, defaults.sort), (DEFAULT_LIMIT, ConnectionOrder::Bytes));
+        assert_eq!(defaults.filter, ConnectionFilter::default());
     }
 
     #[test]
-    fn invalid_parameters_are_rejected_with_a_hint() {
+    fn rejects_invalid_parameters_with_hint() {
         for (query, hint) in [
             ("clinet=10.0.0.1", "`clinet`"),
             ("client=here", "neither an address nor a network"),
@@ -282,16 +282,16 @@ mod tests {
             ("limit=10001", "from 0 to 10000"),
         ] {
             let error = parse_uri(&format!("{PATH}?{query}")).unwrap_err();
-            assert!(error.text().contains(hint), "{query}: {error:?}");
+            assert!(error.message().contains(hint), "{query}: {error:?}");
         }
     }
 
     #[test]
-    fn an_empty_kill_filter_is_rejected() {
+    fn rejects_empty_kill_filter() {
         for body in ["{}", r#"{"rule": null}"#, "", r#"{"clients": "10.0.0.1"}"#, "[]"] {
             assert!(ConnectionFilter::from_body(body.as_bytes()).is_err(), "{body}");
         }
         let filter = ConnectionFilter::from_body(br#"{"client": "::ffff:10.0.0.1"}"#).unwrap();
-        assert_eq!(filter.read().unwrap().client, Some("10.0.0.1/32".parse().unwrap()));
+        assert_eq!(filter.to_selector().unwrap().client, Some("10.0.0.1/32".parse().unwrap()));
     }
 }

@@ -26,8 +26,8 @@ pub struct EventQuery {
 }
 
 impl EventQuery {
-    /// Whether an event of this kind is wanted.
-    pub fn wants(&self, kind: &str) -> bool {
+    /// Whether the query selects events of this kind.
+    pub fn matches_kind(&self, kind: &str) -> bool {
         self.kinds.is_empty() || self.kinds.iter().any(|wanted| wanted == kind)
     }
 
@@ -43,16 +43,16 @@ impl EventQuery {
         let kinds: Vec<String> = kinds.map(str::to_owned).collect();
         let known = |kind: &String| EventKind::ALL.iter().any(|known| known.name() == kind);
         if let Some(unknown) = kinds.iter().find(|kind| !known(kind)) {
-            let all: Vec<&str> = EventKind::ALL.iter().map(|kind| kind.name()).collect();
+            let kind_names: Vec<&str> = EventKind::ALL.iter().map(|kind| kind.name()).collect();
             return Err(format!(
                 "unknown event kind `{unknown}`; expected one of {}",
-                all.join(", ")
+                kind_names.join(", ")
             ));
         }
         // A browser sends its last cursor in this header when it reconnects.
-        let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
+        let last_event_id = headers.get("last-event-id").and_then(|id| id.to_str().ok());
         Ok(EventQuery {
-            after: last.or(query.get("after")).filter(|after| !after.is_empty()).map(str::to_owned),
+            after: last_event_id.or(query.get("after")).filter(|after| !after.is_empty()).map(str::to_owned),
             since: duration("since", DEFAULT_SINCE)?,
             kinds,
             wait: duration("wait", Duration::ZERO)?.min(MAX_WAIT),
@@ -64,19 +64,19 @@ impl EventQuery {
 mod tests {
     use super::*;
 
-    fn read(query: &str) -> Result<EventQuery, String> {
+    fn parse_query(query: &str) -> Result<EventQuery, String> {
         EventQuery::parse(&Query::parse(&format!("/?{query}").parse().unwrap()), &HeaderMap::new())
     }
 
     #[test]
-    fn parses_a_query_and_rejects_invalid_values_with_a_hint() {
-        let query = read("since=10m&kind=node_failed,client_banned&wait=5m&after=").unwrap();
+    fn parses_query_and_rejects_invalid_values() {
+        let query = parse_query("since=10m&kind=node_failed,client_banned&wait=5m&after=").unwrap();
         assert_eq!((query.since, query.wait), (Duration::from_secs(600), MAX_WAIT));
-        assert!(query.wants("client_banned") && !query.wants("backend_up"));
+        assert!(query.matches_kind("client_banned") && !query.matches_kind("backend_up"));
         assert_eq!(query.after, None);
-        assert!(read("").unwrap().wants("whatever a later version has"));
-        assert!(read("kind=banned").unwrap_err().contains("client_banned"));
-        assert!(read("wait=soon").unwrap_err().contains("20s"));
+        assert!(parse_query("").unwrap().matches_kind("whatever a later version has"));
+        assert!(parse_query("kind=banned").unwrap_err().contains("client_banned"));
+        assert!(parse_query("wait=soon").unwrap_err().contains("20s"));
     }
 
     #[test]

@@ -21,14 +21,14 @@ const RETRY_MS: u32 = 1000;
 /// The event name in a stream that also carries other messages.
 const EVENT_NAME: &str = "event: happened\n";
 
-/// Streams `first` and all later events until `ends`, after which the client reconnects.
+/// Streams `first` and all later events until `deadline`, after which the client reconnects.
 pub(super) fn stream(
     api: Arc<dyn NodeApi>,
     query: EventQuery,
     first: Events,
-    ends: Instant,
+    deadline: Instant,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    named_stream(api, query, first, ends, "")
+    named_stream(api, query, first, deadline, "")
 }
 
 /// Streams the events that match `query` under the name `happened`, for merging with another
@@ -36,58 +36,58 @@ pub(super) fn stream(
 pub(super) fn named_events(
     api: Arc<dyn NodeApi>,
     query: EventQuery,
-    ends: Instant,
+    deadline: Instant,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    let begin = async move {
+    let open_stream = async move {
         // The response has already started, so an invalid cursor cannot be reported. Ignore it
         // instead.
-        let from_now = EventQuery { after: None, ..query.clone() };
+        let without_cursor = EventQuery { after: None, ..query.clone() };
         let first = match api.events(&query).await {
             Ok(first) => first,
-            Err(_) => api.events(&from_now).await.ok()?,
+            Err(_) => api.events(&without_cursor).await.ok()?,
         };
-        Some(named_stream(api, query, first, ends, EVENT_NAME))
+        Some(named_stream(api, query, first, deadline, EVENT_NAME))
     };
-    once(begin).filter_map(ready).flatten()
+    once(open_stream).filter_map(ready).flatten()
 }
 
 fn named_stream(
     api: Arc<dyn NodeApi>,
     query: EventQuery,
     first: Events,
-    ends: Instant,
+    deadline: Instant,
     name: &'static str,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    let begin = format!("retry: {RETRY_MS}\n\n{}", encode(&first, name));
-    let begin = Frame::data(Bytes::from(begin));
+    let preamble = format!("retry: {RETRY_MS}\n\n{}", encode(&first, name));
+    let first_frame = Frame::data(Bytes::from(preamble));
     let query = EventQuery { after: Some(first.next), wait: KEEPALIVE_INTERVAL, ..query };
-    unfold((api, query, Some(begin), ends), move |(api, mut query, begin, ends)| async move {
-        if let Some(begin) = begin {
-            return Some((Ok(begin), (api, query, None, ends)));
+    unfold((api, query, Some(first_frame), deadline), move |(api, mut query, first_frame, deadline)| async move {
+        if let Some(first_frame) = first_frame {
+            return Some((Ok(first_frame), (api, query, None, deadline)));
         }
-        if time::now() >= ends {
+        if time::now() >= deadline {
             return None;
         }
         let started = time::now();
-        let events = timeout_at(ends.into(), api.events(&query)).await.ok()?.ok()?;
+        let events = timeout_at(deadline.into(), api.events(&query)).await.ok()?.ok()?;
         // A node that is shutting down returns early without events. End the stream then.
         let is_shutting_down =
             events.events.is_empty() && time::now() - started < KEEPALIVE_INTERVAL / 2;
-        let ends = if is_shutting_down { started } else { ends };
+        let deadline = if is_shutting_down { started } else { deadline };
         let frame = Frame::data(Bytes::from(encode(&events, name)));
         query.after = Some(events.next);
-        Some((Ok(frame), (api, query, None, ends)))
+        Some((Ok(frame), (api, query, None, deadline)))
     })
 }
 
 /// Merges two streams until either ends.
 pub(super) fn merge<T: Send>(
-    one: impl Stream<Item = T> + Send,
-    other: impl Stream<Item = T> + Send,
+    left: impl Stream<Item = T> + Send,
+    right: impl Stream<Item = T> + Send,
 ) -> impl Stream<Item = T> + Send {
-    let one = one.map(Some).chain(once(ready(None)));
-    let other = other.map(Some).chain(once(ready(None)));
-    select(one, other).take_while(|item| ready(item.is_some())).filter_map(ready)
+    let left = left.map(Some).chain(once(ready(None)));
+    let right = right.map(Some).chain(once(ready(None)));
+    select(left, right).take_while(|item| ready(item.is_some())).filter_map(ready)
 }
 
 /// Encodes one message per event, followed by the cursor of the whole batch as the ID.

@@ -10,16 +10,16 @@ use tokio::sync::watch;
 
 use super::api_types::{
     Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, CheckResult, Circuit,
-    ConfigStatus, Event, Events, FromNodes, GossipStatus, Limit, Limits, Member, Members,
-    NodeAnswer, NodeMissing, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
+    ConfigStatus, Event, Events, NodeResponses, GossipStatus, Limit, Limits, Member, Members,
+    NodeResponse, MissingNode, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
 };
 use super::commands::{Command, CommandError};
-use super::connections::AboutConnections;
+use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClient, LimitedClients};
 use super::node_api::{ApiFuture, NodeApi};
-use super::overview::{Overview, Plots};
-use super::shown_config::{ConfigQuery, ShownConfig};
+use super::overview::{Overview, SeriesByName};
+use super::running_config::{ConfigQuery, RunningConfig};
 use super::views::View;
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
@@ -36,7 +36,7 @@ pub(crate) struct FakeNode {
     pub(crate) backends: Backends,
     pub(crate) limits: Limits,
     pub(crate) not_ready: Vec<String>,
-    pub(crate) left: AtomicU64,
+    pub(crate) leave_calls: AtomicU64,
     pub(crate) bans: Bans,
     pub(crate) commands: Mutex<Vec<Command>>,
     /// The error of every command, if there is one.
@@ -45,7 +45,7 @@ pub(crate) struct FakeNode {
 
 impl FakeNode {
     /// One node of a three-node cluster with one failed member, a rule, two backends and a limit.
-    pub(crate) fn busy() -> Self {
+    pub(crate) fn sample() -> Self {
         FakeNode {
             status: Status {
                 node: "n1".into(),
@@ -148,7 +148,7 @@ impl FakeNode {
                 }],
             },
             not_ready: vec![],
-            left: AtomicU64::new(0),
+            leave_calls: AtomicU64::new(0),
             bans: Bans {
                 bans: vec![
                     Ban {
@@ -181,7 +181,7 @@ impl FakeNode {
                 }],
                 next: String::new(),
                 left_off: 0,
-                missing: vec![NodeMissing { node: "n3".into(), why: "is asleep".into() }],
+                missing: vec![MissingNode { node: "n3".into(), why: "is asleep".into() }],
             },
             certificate: None,
             overview: Overview { node: "n1".into(), ..Overview::default() },
@@ -225,15 +225,15 @@ fn backend(ip: &str, state: &str, active: u64, connect_failures: u64) -> Backend
         last_check: if state == "up" { "connected".into() } else { "connection refused".into() },
         votes: BTreeMap::from([("n1".into(), state.into()), ("n2".into(), "up".into())]),
         opinions: BTreeMap::from([
-            ("n1".into(), opinion(state, 125.0)),
-            ("n2".into(), opinion("up", 61.0)),
+            ("n1".into(), check_result(state, 125.0)),
+            ("n2".into(), check_result("up", 61.0)),
         ]),
         checked_here: true,
         circuit: Some(Circuit { state: "closed".into(), ..Circuit::default() }),
     }
 }
 
-fn opinion(verdict: &str, since_s: f64) -> CheckResult {
+fn check_result(verdict: &str, since_s: f64) -> CheckResult {
     CheckResult { verdict: verdict.into(), since_s, streak: 9, latency_ms: Some(0.7), seq: 1 }
 }
 
@@ -264,29 +264,29 @@ impl NodeApi for FakeNode {
 
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
-        let shown = LimitedClients { clients: vec![client], ..LimitedClients::default() };
-        Box::pin(async { shown })
+        let clients = LimitedClients { clients: vec![client], ..LimitedClients::default() };
+        Box::pin(async { clients })
     }
 
-    fn config(&self, query: &ConfigQuery) -> Result<ShownConfig, String> {
+    fn config(&self, query: &ConfigQuery) -> Result<RunningConfig, String> {
         match query.rule.as_deref() {
             None | Some("web") => {
-                Ok(ShownConfig { yaml: format!("{query:?}"), ..ShownConfig::default() })
+                Ok(RunningConfig { yaml: format!("{query:?}"), ..RunningConfig::default() })
             }
             Some(_) => Err("there is no such rule".to_owned()),
         }
     }
 
-    fn view_of_all(&self, view: View) -> ApiFuture<'_, FromNodes<Box<RawValue>>> {
+    fn view_all_nodes(&self, view: View) -> ApiFuture<'_, NodeResponses<Box<RawValue>>> {
         Box::pin(async move {
-            let answer = self.view(view).unwrap();
-            let missing = NodeMissing { node: "n2".into(), why: "is asleep".into() };
-            let nodes = vec![NodeAnswer { node: "n1".into(), answer }];
-            FromNodes { nodes, missing: vec![missing] }
+            let response = self.view(view).unwrap();
+            let missing = MissingNode { node: "n2".into(), why: "is asleep".into() };
+            let nodes = vec![NodeResponse { node: "n1".into(), answer: response }];
+            NodeResponses { nodes, missing: vec![missing] }
         })
     }
 
-    fn peer_links(&self) -> ApiFuture<'_, PeerLinks> {
+    fn probe_peers(&self) -> ApiFuture<'_, PeerLinks> {
         let link = PeerLink { node: "n2".into(), asked: true, ..PeerLink::default() };
         Box::pin(std::future::ready(PeerLinks { peers: vec![link], absent: Vec::new() }))
     }
@@ -301,45 +301,45 @@ impl NodeApi for FakeNode {
         })
     }
 
-    fn overviews(&self) -> watch::Receiver<Arc<Overview>> {
+    fn subscribe_overview(&self) -> watch::Receiver<Arc<Overview>> {
         let (sender, receiver) = watch::channel(Arc::default());
         sender.send_replace(Arc::new(self.overview.clone()));
         receiver
     }
 
-    fn overview_plots(&self) -> ApiFuture<'_, Plots> {
-        Box::pin(async { Plots::new() })
+    fn overview_series(&self) -> ApiFuture<'_, SeriesByName> {
+        Box::pin(async { SeriesByName::new() })
     }
 
     fn admin_certificate(&self) -> Option<Arc<Certificate>> {
         self.certificate.clone()
     }
 
-    fn about_connections(
+    fn run_connection_operation(
         &self,
-        asked: AboutConnections,
+        operation: ConnectionOperation,
         all_nodes: bool,
     ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
-        let answer = serde_json::json!({ "asked": asked, "everywhere": all_nodes });
-        Box::pin(async move { Ok(serde_json::value::to_raw_value(&answer).unwrap()) })
+        let response = serde_json::json!({ "asked": operation, "everywhere": all_nodes });
+        Box::pin(async move { Ok(serde_json::value::to_raw_value(&response).unwrap()) })
     }
 
     fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>> {
-        let done = match &self.command_error {
+        let result = match &self.command_error {
             Some(error) => Err(error.clone()),
             None => {
                 self.commands.lock().push(command);
                 Ok("done".to_owned())
             }
         };
-        Box::pin(async { done })
+        Box::pin(async { result })
     }
 
-    fn collect(&self, out: &mut dyn Sink) {
-        out.flag("tidegate_ready", "1 if the node is ready.", &[], self.ready().is_ok());
+    fn collect_metrics(&self, out: &mut dyn Sink) {
+        out.flag("tidegate_ready", "1 if the node is ready.", &[], self.check_ready().is_ok());
     }
 
-    fn ready(&self) -> Result<(), Vec<String>> {
+    fn check_ready(&self) -> Result<(), Vec<String>> {
         if self.not_ready.is_empty() { Ok(()) } else { Err(self.not_ready.clone()) }
     }
 
@@ -348,6 +348,6 @@ impl NodeApi for FakeNode {
     }
 
     fn leave(&self) {
-        self.left.fetch_add(1, Ordering::Relaxed);
+        self.leave_calls.fetch_add(1, Ordering::Relaxed);
     }
 }

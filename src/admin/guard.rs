@@ -16,10 +16,10 @@ use aws_lc_rs::digest::{self, Digest, SHA256};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, HOST, HeaderName, ORIGIN};
 
-use super::link::Link;
+use super::connection_info::ConnectionInfo;
 use super::session::Sessions;
 
-pub use rotation::CurrentGuard;
+pub use rotation::RotatingGuard;
 
 /// The rules that a request must pass.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ pub struct Guard {
     /// Browser sessions, if a token is required.
     sessions: Option<Sessions>,
     /// The origins of trusted reverse proxies, in lowercase.
-    trusted: Vec<String>,
+    trusted_origins: Vec<String>,
 }
 
 /// The reason for rejecting a request.
@@ -58,7 +58,7 @@ pub enum Rejection {
 
 impl Rejection {
     /// The error message, with a hint.
-    pub fn text(self) -> &'static str {
+    pub fn message(self) -> &'static str {
         match self {
             Rejection::NoToken => {
                 "a token is required: send `Authorization: Bearer …` with the content of \
@@ -94,33 +94,33 @@ impl Guard {
         Guard {
             token: token.map(|token| digest::digest(&SHA256, token.as_bytes())),
             sessions: token.map(|token| Sessions::new(&rand::random(), token)),
-            trusted: Vec::new(),
+            trusted_origins: Vec::new(),
         }
     }
 
     /// Treats pages from `origins`, which are reverse proxies, as same-origin.
-    pub fn trusting(self, origins: Vec<String>) -> Self {
-        Guard { trusted: origins, ..self }
+    pub fn with_trusted_origins(self, origins: Vec<String>) -> Self {
+        Guard { trusted_origins: origins, ..self }
     }
 
     /// Whether the request comes from a page that a trusted proxy serves over HTTPS.
     pub fn is_behind_https_proxy(&self, headers: &HeaderMap) -> bool {
         let origin = single_value(headers, ORIGIN).unwrap_or_default();
-        self.trusts(origin) && origin.starts_with("https://")
+        self.is_trusted_origin(origin) && origin.starts_with("https://")
     }
 
-    fn trusts(&self, origin: &str) -> bool {
-        self.trusted.iter().any(|trusted| trusted == origin)
+    fn is_trusted_origin(&self, origin: &str) -> bool {
+        self.trusted_origins.iter().any(|trusted| trusted == origin)
     }
 
     /// Whether `host[:port]` is the name of a trusted proxy, which may forward its own `Host`.
     fn is_trusted_host(&self, host: &str) -> bool {
-        let names = self.trusted.iter().filter_map(|origin| origin.split_once("://"));
-        names.map(|(_, of)| without_port(of)).any(|of| of.eq_ignore_ascii_case(without_port(host)))
+        let names = self.trusted_origins.iter().filter_map(|origin| origin.split_once("://"));
+        names.map(|(_, name)| without_port(name)).any(|name| name.eq_ignore_ascii_case(without_port(host)))
     }
 
-    fn is_same_origin(&self, origin: &str, link: Link, host: &str) -> bool {
-        is_origin(origin, link, host) || self.trusts(origin)
+    fn is_same_origin(&self, origin: &str, conn: ConnectionInfo, host: &str) -> bool {
+        origin_matches_host(origin, conn, host) || self.is_trusted_origin(origin)
     }
 
     /// Browser sessions; `None` if no token is required.
@@ -133,13 +133,13 @@ impl Guard {
     ///
     /// # Errors
     /// `Host` is another name.
-    pub fn authorize_reading(&self, link: Link, headers: &HeaderMap) -> Result<(), Rejection> {
+    pub fn authorize_read(&self, conn: ConnectionInfo, headers: &HeaderMap) -> Result<(), Rejection> {
         // Browsers always send `Host`, so a request without it does not come from a website.
-        if self.token.is_some() || !link.is_local() || !headers.contains_key(HOST) {
+        if self.token.is_some() || !conn.is_local() || !headers.contains_key(HOST) {
             return Ok(());
         }
         match single_value(headers, HOST) {
-            Some(host) if host.is_empty() || is_loopback_host(host) || is_address(host) => Ok(()),
+            Some(host) if host.is_empty() || is_loopback_host(host) || is_ip_literal(host) => Ok(()),
             _ => Err(Rejection::ForeignHost),
         }
     }
@@ -155,32 +155,34 @@ impl Guard {
     /// The reason for rejecting the request.
     pub fn authenticate(&self, headers: &HeaderMap) -> Result<(), Rejection> {
         let Some(token) = &self.token else { return Ok(()) };
-        let given = single_value(headers, AUTHORIZATION).ok_or(Rejection::NoToken)?;
-        let (scheme, given) = given.split_once(' ').ok_or(Rejection::NoToken)?;
+        let presented = single_value(headers, AUTHORIZATION).ok_or(Rejection::NoToken)?;
+        let (scheme, presented) = presented.split_once(' ').ok_or(Rejection::NoToken)?;
         if !scheme.eq_ignore_ascii_case("bearer") {
             return Err(Rejection::NoToken);
         }
-        let given = digest::digest(&SHA256, given.trim().as_bytes());
-        verify_slices_are_equal(token.as_ref(), given.as_ref()).map_err(|_| Rejection::WrongToken)
+        let presented = digest::digest(&SHA256, presented.trim().as_bytes());
+        verify_slices_are_equal(token.as_ref(), presented.as_ref()).map_err(|_| Rejection::WrongToken)
     }
 
-    /// Why a page from `origin` that was loaded over `link` cannot make changes; `None` if it can.
-    pub fn read_only(
+    /// The reason why a page from `origin`, loaded over `conn`, cannot make changes; `None` if it
+    /// can.
+    pub fn read_only_reason(
         &self,
-        link: Link,
+        conn: ConnectionInfo,
         headers: &HeaderMap,
         origin: Option<&str>,
     ) -> Option<Rejection> {
         let host = single_value(headers, HOST).unwrap_or_default();
-        let foreign = origin.is_some_and(|origin| !self.is_same_origin(origin, link, host));
-        self.check_link(link).or(foreign.then_some(Rejection::UnknownProxy))
+        let is_cross_origin = origin.is_some_and(|origin| !self.is_same_origin(origin, conn, host));
+        self.check_transport(conn).or(is_cross_origin.then_some(Rejection::UnknownProxy))
     }
 
-    fn check_link(&self, link: Link) -> Option<Rejection> {
+    /// Rejects changes from a remote browser unless they are protected by both a token and TLS.
+    fn check_transport(&self, conn: ConnectionInfo) -> Option<Rejection> {
         match &self.token {
-            _ if link.is_local() => None,
+            _ if conn.is_local() => None,
             None => Some(Rejection::TokenNotConfigured),
-            Some(_) => (!link.secure).then_some(Rejection::NoTls),
+            Some(_) => (!conn.is_tls).then_some(Rejection::NoTls),
         }
     }
 
@@ -190,31 +192,31 @@ impl Guard {
     ///
     /// # Errors
     /// The reason for rejecting the request.
-    pub fn authorize_page_change(
+    pub fn authorize_session_change(
         &self,
-        link: Link,
+        conn: ConnectionInfo,
         headers: &HeaderMap,
         now: u64,
     ) -> Result<(), Rejection> {
         let host = single_value(headers, HOST).ok_or(Rejection::ForeignHost)?;
         let origin = single_value(headers, ORIGIN).ok_or(Rejection::ForeignOrigin)?;
-        if !self.is_same_origin(origin, link, host) {
+        if !self.is_same_origin(origin, conn, host) {
             return Err(Rejection::ForeignOrigin);
         }
-        if let Some(rejection) = self.check_link(link) {
+        if let Some(rejection) = self.check_transport(conn) {
             return Err(rejection);
         }
-        let presented =
-            self.sessions.as_ref().is_some_and(|sessions| sessions.may_change(headers, now));
-        if presented { Ok(()) } else { Err(Rejection::MissingChangeToken) }
+        let has_change_token =
+            self.sessions.as_ref().is_some_and(|sessions| sessions.has_change_token(headers, now));
+        if has_change_token { Ok(()) } else { Err(Rejection::MissingChangeToken) }
     }
 
     /// Authorizes a change. Call [`Guard::authenticate`] first.
     ///
     /// # Errors
     /// The reason for rejecting the request.
-    pub fn authorize_change(&self, link: Link, headers: &HeaderMap) -> Result<(), Rejection> {
-        if !link.is_local() {
+    pub fn authorize_change(&self, conn: ConnectionInfo, headers: &HeaderMap) -> Result<(), Rejection> {
+        if !conn.is_local() {
             return if self.token.is_some() { Ok(()) } else { Err(Rejection::TokenNotConfigured) };
         }
         let host = single_value(headers, HOST).ok_or(Rejection::ForeignHost)?;
@@ -225,7 +227,7 @@ impl Guard {
             return Ok(());
         }
         if single_value(headers, ORIGIN)
-            .is_some_and(|origin| self.is_same_origin(origin, link, host))
+            .is_some_and(|origin| self.is_same_origin(origin, conn, host))
         {
             Ok(())
         } else {
@@ -241,14 +243,14 @@ fn single_value(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     if values.next().is_some() { None } else { first.to_str().ok() }
 }
 
-/// Whether `origin` matches `host` and the scheme of `link`.
-fn is_origin(origin: &str, link: Link, host: &str) -> bool {
-    let scheme = if link.secure { "https://" } else { "http://" };
-    origin.strip_prefix(scheme).is_some_and(|from| from.eq_ignore_ascii_case(host))
+/// Whether `origin` matches `host` and the scheme of `conn`.
+fn origin_matches_host(origin: &str, conn: ConnectionInfo, host: &str) -> bool {
+    let scheme = if conn.is_tls { "https://" } else { "http://" };
+    origin.strip_prefix(scheme).is_some_and(|authority| authority.eq_ignore_ascii_case(host))
 }
 
 /// Whether `host[:port]` is an IP address, which cannot be rebound.
-fn is_address(host: &str) -> bool {
+fn is_ip_literal(host: &str) -> bool {
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.parse::<SocketAddr>().is_ok() || bare.parse::<IpAddr>().is_ok()
 }
@@ -281,8 +283,8 @@ mod tests {
 
     const LOOPBACK: &str = "127.0.0.1:9900";
 
-    fn link(local: &str, secure: bool) -> Link {
-        Link { local: local.parse().unwrap(), secure, has_tls: secure }
+    fn connection_to(local: &str, secure: bool) -> ConnectionInfo {
+        ConnectionInfo { local_addr: local.parse().unwrap(), is_tls: secure, listener_has_tls: secure }
     }
 
     fn headers(pairs: &[(HeaderName, &str)]) -> HeaderMap {
@@ -293,14 +295,14 @@ mod tests {
         headers
     }
 
-    fn change(host: &str, origin: Option<&str>) -> Result<(), Rejection> {
+    fn try_change(host: &str, origin: Option<&str>) -> Result<(), Rejection> {
         let mut pairs = vec![(HOST, host)];
         pairs.extend(origin.map(|origin| (ORIGIN, origin)));
-        Guard::new(None).authorize_change(link(LOOPBACK, false), &headers(&pairs))
+        Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &headers(&pairs))
     }
 
     #[test]
-    fn accepts_only_the_exact_token() {
+    fn accepts_only_exact_token() {
         let guard = Guard::new(Some("s3cret"));
         let authenticate = |value: &str| guard.authenticate(&headers(&[(AUTHORIZATION, value)]));
         assert_eq!(authenticate("Bearer s3cret"), Ok(()));
@@ -308,8 +310,8 @@ mod tests {
         for wrong in ["Bearer s3cre", "Bearer s3cret1", "Bearer S3cret", "Bearer  "] {
             assert_eq!(authenticate(wrong), Err(Rejection::WrongToken), "{wrong}");
         }
-        for none in ["s3cret", "Basic s3cret", "Bearer", ""] {
-            assert_eq!(authenticate(none), Err(Rejection::NoToken), "{none}");
+        for malformed in ["s3cret", "Basic s3cret", "Bearer", ""] {
+            assert_eq!(authenticate(malformed), Err(Rejection::NoToken), "{malformed}");
         }
         assert_eq!(guard.authenticate(&HeaderMap::new()), Err(Rejection::NoToken));
         let two = headers(&[(AUTHORIZATION, "Bearer s3cret"), (AUTHORIZATION, "Bearer x")]);
@@ -319,54 +321,54 @@ mod tests {
 
     #[test]
     fn dns_rebinding_cannot_make_changes() {
-        for own in
+        for local_host in
             ["127.0.0.1:9900", "localhost", "LOCALHOST:1", "[::1]:9900", "[::1]", "127.9.9.9"]
         {
-            assert_eq!(change(own, None), Ok(()), "{own}");
+            assert_eq!(try_change(local_host, None), Ok(()), "{local_host}");
         }
         for foreign in
             ["evil.example:9900", "localhost.evil.example", "10.0.0.1", "", "127.0.0.1.nip.io"]
         {
-            assert_eq!(change(foreign, None), Err(Rejection::ForeignHost), "{foreign}");
+            assert_eq!(try_change(foreign, None), Err(Rejection::ForeignHost), "{foreign}");
         }
-        let none = Guard::new(None).authorize_change(link(LOOPBACK, false), &HeaderMap::new());
-        assert_eq!(none, Err(Rejection::ForeignHost));
+        let without_host = Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &HeaderMap::new());
+        assert_eq!(without_host, Err(Rejection::ForeignHost));
     }
 
     #[test]
-    fn a_session_allows_changes_only_from_the_same_origin() {
+    fn session_changes_require_same_origin() {
         let guard = Guard::new(Some("s3cret"));
-        let session = guard.sessions().unwrap().begin(0, true);
-        let (cookie, change) = (session.cookie, HeaderName::from_static(CHANGE_HEADER));
-        let own = [(HOST, "node1:9900"), (COOKIE, &*cookie), (change, &*session.change)];
-        let change = |local: &str, secure, origin: &str| {
-            let mut headers = headers(&own);
+        let session = guard.sessions().unwrap().create(0, true);
+        let (cookie, change_header) = (session.cookie, HeaderName::from_static(CHANGE_HEADER));
+        let session_headers = [(HOST, "node1:9900"), (COOKIE, &*cookie), (change_header, &*session.change_token)];
+        let try_session_change = |local: &str, secure, origin: &str| {
+            let mut headers = headers(&session_headers);
             headers.insert(ORIGIN, HeaderValue::from_str(origin).unwrap());
-            guard.authorize_page_change(link(local, secure), &headers, 0)
+            guard.authorize_session_change(connection_to(local, secure), &headers, 0)
         };
-        assert_eq!(change("10.0.0.1:9900", true, "https://node1:9900"), Ok(()));
-        assert_eq!(change("10.0.0.1:9900", false, "http://node1:9900"), Err(Rejection::NoTls));
-        assert_eq!(change(LOOPBACK, false, "http://node1:9900"), Ok(()));
+        assert_eq!(try_session_change("10.0.0.1:9900", true, "https://node1:9900"), Ok(()));
+        assert_eq!(try_session_change("10.0.0.1:9900", false, "http://node1:9900"), Err(Rejection::NoTls));
+        assert_eq!(try_session_change(LOOPBACK, false, "http://node1:9900"), Ok(()));
         for foreign in ["https://node1", "http://node1:9900", "https://evil.example", "null", ""] {
             assert_eq!(
-                change("10.0.0.1:9900", true, foreign),
+                try_session_change("10.0.0.1:9900", true, foreign),
                 Err(Rejection::ForeignOrigin),
                 "{foreign}"
             );
         }
-        let none = headers(&[(HOST, "node1:9900")]);
-        let none = guard.authorize_page_change(link(LOOPBACK, true), &none, 0);
-        assert_eq!(none, Err(Rejection::ForeignOrigin));
+        let without_origin = headers(&[(HOST, "node1:9900")]);
+        let result = guard.authorize_session_change(connection_to(LOOPBACK, true), &without_origin, 0);
+        assert_eq!(result, Err(Rejection::ForeignOrigin));
     }
 
     #[test]
-    fn dns_rebinding_cannot_read_a_listener_without_a_token() {
+    fn dns_rebinding_cannot_read_tokenless_listener() {
         let read = |guard: &Guard, local, host: &str| {
-            guard.authorize_reading(link(local, false), &headers(&[(HOST, host)]))
+            guard.authorize_read(connection_to(local, false), &headers(&[(HOST, host)]))
         };
         let (open, guarded) = (Guard::new(None), Guard::new(Some("t")));
-        for own in ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"] {
-            assert_eq!(read(&open, LOOPBACK, own), Ok(()), "{own}");
+        for allowed_host in ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"] {
+            assert_eq!(read(&open, LOOPBACK, allowed_host), Ok(()), "{allowed_host}");
         }
         assert_eq!(read(&open, LOOPBACK, "evil.example:9900"), Err(Rejection::ForeignHost));
         assert_eq!(read(&guarded, LOOPBACK, "node1:9900"), Ok(()));
@@ -374,54 +376,54 @@ mod tests {
 
     #[test]
     fn cross_origin_changes_are_rejected() {
-        assert_eq!(change("localhost:9900", Some("http://localhost:9900")), Ok(()));
+        assert_eq!(try_change("localhost:9900", Some("http://localhost:9900")), Ok(()));
         for foreign in
             ["http://evil.example", "http://localhost:3000", "null", "https://localhost:9900"]
         {
-            let rejected = change("localhost:9900", Some(foreign));
+            let rejected = try_change("localhost:9900", Some(foreign));
             assert_eq!(rejected, Err(Rejection::ForeignOrigin), "{foreign}");
         }
     }
 
     #[test]
-    fn a_page_behind_a_trusted_proxy_can_make_changes() {
-        let (own, local) = ("https://ops.example", link(LOOPBACK, false));
-        let guard = Guard::new(Some("s3cret")).trusting(vec![own.to_owned()]);
-        let session = guard.sessions().unwrap().begin(0, true);
-        let change = |host: &str, origin: &str| {
-            let presented = HeaderName::from_static(CHANGE_HEADER);
-            let all = [
+    fn trusted_proxy_origin_can_make_changes() {
+        let (proxy_origin, local) = ("https://ops.example", connection_to(LOOPBACK, false));
+        let guard = Guard::new(Some("s3cret")).with_trusted_origins(vec![proxy_origin.to_owned()]);
+        let session = guard.sessions().unwrap().create(0, true);
+        let authorize_both = |host: &str, origin: &str| {
+            let change_header = HeaderName::from_static(CHANGE_HEADER);
+            let pairs = [
                 (HOST, host),
                 (ORIGIN, origin),
                 (COOKIE, &session.cookie),
-                (presented, &session.change),
+                (change_header, &session.change_token),
             ];
-            let headers = headers(&all);
-            let (page, call) = (
-                guard.authorize_page_change(local, &headers, 0),
+            let headers = headers(&pairs);
+            let (session_result, api_result) = (
+                guard.authorize_session_change(local, &headers, 0),
                 guard.authorize_change(local, &headers),
             );
-            assert_eq!(guard.read_only(local, &headers, Some(origin)).is_none(), page.is_ok());
-            assert_eq!(guard.is_behind_https_proxy(&headers), origin == own);
-            (page, call)
+            assert_eq!(guard.read_only_reason(local, &headers, Some(origin)).is_none(), session_result.is_ok());
+            assert_eq!(guard.is_behind_https_proxy(&headers), origin == proxy_origin);
+            (session_result, api_result)
         };
         // The `Host` that nginx sends by default, and the ones it sends when it preserves the
         // header.
         for host in [LOOPBACK, "ops.example", "ops.example:443"] {
-            assert_eq!(change(host, own), (Ok(()), Ok(())), "{host}");
+            assert_eq!(authorize_both(host, proxy_origin), (Ok(()), Ok(())), "{host}");
             for foreign in ["https://evil.example", "https://ops.example:8443", "null"] {
                 let rejected = Err(Rejection::ForeignOrigin);
-                assert_eq!(change(host, foreign), (rejected, rejected), "{host} {foreign}");
+                assert_eq!(authorize_both(host, foreign), (rejected, rejected), "{host} {foreign}");
             }
         }
         // A name rebound to loopback.
-        assert_eq!(change("evil.example", "http://evil.example").1, Err(Rejection::ForeignHost));
+        assert_eq!(authorize_both("evil.example", "http://evil.example").1, Err(Rejection::ForeignHost));
     }
 
     #[test]
-    fn a_page_behind_an_unknown_proxy_is_read_only() {
-        let (guard, local) = (Guard::new(None), link(LOOPBACK, false));
-        let read_only = |origin| guard.read_only(local, &headers(&[(HOST, LOOPBACK)]), origin);
+    fn untrusted_proxy_origin_is_read_only() {
+        let (guard, local) = (Guard::new(None), connection_to(LOOPBACK, false));
+        let read_only = |origin| guard.read_only_reason(local, &headers(&[(HOST, LOOPBACK)]), origin);
         assert_eq!(read_only(Some("https://ops.example")), Some(Rejection::UnknownProxy));
         assert_eq!(read_only(Some("http://127.0.0.1:9900")), None);
         assert_eq!(read_only(None), None);
@@ -429,9 +431,9 @@ mod tests {
 
     #[test]
     fn remote_changes_require_a_token() {
-        let outside = link("10.0.0.1:9900", false);
-        let change = |guard: Guard| guard.authorize_change(outside, &HeaderMap::new());
-        assert_eq!(change(Guard::new(None)), Err(Rejection::TokenNotConfigured));
-        assert_eq!(change(Guard::new(Some("t"))), Ok(()));
+        let remote = connection_to("10.0.0.1:9900", false);
+        let try_remote_change = |guard: Guard| guard.authorize_change(remote, &HeaderMap::new());
+        assert_eq!(try_remote_change(Guard::new(None)), Err(Rejection::TokenNotConfigured));
+        assert_eq!(try_remote_change(Guard::new(Some("t"))), Ok(()));
     }
 }

@@ -5,16 +5,16 @@ use std::cmp::Ordering;
 /// A duration in seconds, with at most two units: `0s`, `42s`, `3m12s`, `2d4h`.
 pub fn seconds(seconds: f64) -> String {
     // The cast saturates and converts NaN to 0.
-    let whole = seconds.max(0.0) as u64;
-    let (minutes, hours, days) = (whole / 60, whole / 3_600, whole / 86_400);
-    let two = |large: u64, unit: char, small: u64, lesser: char| {
-        if small == 0 { format!("{large}{unit}") } else { format!("{large}{unit}{small}{lesser}") }
+    let total_seconds = seconds.max(0.0) as u64;
+    let (minutes, hours, days) = (total_seconds / 60, total_seconds / 3_600, total_seconds / 86_400);
+    let two_units = |major: u64, major_unit: char, minor: u64, minor_unit: char| {
+        if minor == 0 { format!("{major}{major_unit}") } else { format!("{major}{major_unit}{minor}{minor_unit}") }
     };
-    match whole {
-        0..60 => format!("{whole}s"),
-        60..3_600 => two(minutes, 'm', whole % 60, 's'),
-        3_600..86_400 => two(hours, 'h', minutes % 60, 'm'),
-        _ => two(days, 'd', hours % 24, 'h'),
+    match total_seconds {
+        0..60 => format!("{total_seconds}s"),
+        60..3_600 => two_units(minutes, 'm', total_seconds % 60, 's'),
+        3_600..86_400 => two_units(hours, 'h', minutes % 60, 'm'),
+        _ => two_units(days, 'd', hours % 24, 'h'),
     }
 }
 
@@ -62,18 +62,18 @@ pub fn rate(value: f64) -> String {
     }
 }
 
-/// A rate limit: `written` ("10 per day") if the node sent it. Older nodes send only `per_second`,
-/// which is shown in the shortest unit that makes it a whole number.
-pub fn limit(written: &str, per_second: f64) -> String {
-    if !written.is_empty() {
-        return written.to_owned();
+/// Formats a rate limit, using `configured` ("10 per day") if the node sent it. Older nodes send
+/// only `per_second`, which is shown in the shortest unit that makes it an integer.
+pub fn limit(configured: &str, per_second: f64) -> String {
+    if !configured.is_empty() {
+        return configured.to_owned();
     }
     let units = [("second", 1.0), ("minute", 60.0), ("hour", 3600.0), ("day", 86_400.0)];
     let counts = units.map(|(unit, seconds)| (unit, per_second * seconds));
-    let is_whole = |count: f64| count >= 0.5 && (count - count.round()).abs() < 1e-6;
-    let whole = counts.iter().find(|(_, count)| is_whole(*count));
+    let is_integer = |count: f64| count >= 0.5 && (count - count.round()).abs() < 1e-6;
+    let integer_rate = counts.iter().find(|(_, count)| is_integer(*count));
     let (unit, count) =
-        whole.or_else(|| counts.iter().find(|(_, count)| *count >= 1.0)).unwrap_or(&counts[3]);
+        integer_rate.or_else(|| counts.iter().find(|(_, count)| *count >= 1.0)).unwrap_or(&counts[3]);
     format!("{} per {unit}", (count * 1000.0).round() / 1000.0)
 }
 
@@ -90,10 +90,10 @@ pub fn list(names: &[String]) -> String {
 
 /// Natural sort order, which compares runs of digits as numbers: `lb-2` sorts before `lb-10`, and
 /// `10.0.0.9` before `10.0.0.10`.
-pub fn natural_order(one: &str, other: &str) -> Ordering {
-    let (mut a, mut b) = (one, other);
+pub fn natural_order(left: &str, right: &str) -> Ordering {
+    let (mut a, mut b) = (left, right);
     loop {
-        let order = match (split_number(a), split_number(b)) {
+        let ordering = match (split_number(a), split_number(b)) {
             // Without leading zeros the longer one is greater.
             ((Some(first), rest_a), (Some(second), rest_b)) => {
                 (a, b) = (rest_a, rest_b);
@@ -101,17 +101,17 @@ pub fn natural_order(one: &str, other: &str) -> Ordering {
             }
             _ => {
                 let (mut rest_a, mut rest_b) = (a.chars(), b.chars());
-                let order = match (rest_a.next(), rest_b.next()) {
+                let ordering = match (rest_a.next(), rest_b.next()) {
                     // The names are equal except for any leading zeros.
-                    (None, None) => return one.cmp(other),
+                    (None, None) => return left.cmp(right),
                     (first, second) => first.cmp(&second),
                 };
                 (a, b) = (rest_a.as_str(), rest_b.as_str());
-                order
+                ordering
             }
         };
-        if order.is_ne() {
-            return order;
+        if ordering.is_ne() {
+            return ordering;
         }
     }
 }
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn sorts_names_in_natural_order() {
         let mut names = ["lb-10", "lb", "lb-2", "a9b10", "a9b9", "", "lb-02", "lb-x", "7", "70"];
-        names.sort_by(|one, other| natural_order(one, other));
+        names.sort_by(|left, right| natural_order(left, right));
         assert_eq!(names, ["", "7", "70", "a9b9", "a9b10", "lb", "lb-02", "lb-2", "lb-10", "lb-x"]);
     }
 
@@ -151,24 +151,24 @@ mod tests {
             "lc-1",
             "é",
         ];
-        for (at, one) in sorted.iter().enumerate() {
-            for (there, other) in sorted.iter().enumerate() {
-                assert_eq!(natural_order(one, other), at.cmp(&there), "{one:?} {other:?}");
+        for (left_index, left) in sorted.iter().enumerate() {
+            for (right_index, right) in sorted.iter().enumerate() {
+                assert_eq!(natural_order(left, right), left_index.cmp(&right_index), "{left:?} {right:?}");
             }
         }
     }
 
     #[test]
-    fn limits_of_older_nodes_get_a_readable_unit() {
+    fn per_second_limit_gets_readable_unit() {
         assert_eq!(limit("60 per minute", 1.0), "60 per minute");
-        for (per_second, want) in [
+        for (per_second, expected) in [
             (300.0, "300 per second"),
             (100.0 / 60.0, "100 per minute"),
             (10.0 / 86_400.0, "10 per day"),
             (1.0 / 7.0, "8.571 per minute"),
             (1.0 / (30.0 * 86_400.0), "0.033 per day"),
         ] {
-            assert_eq!(limit("", per_second), want);
+            assert_eq!(limit("", per_second), expected);
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn durations_have_at_most_two_units() {
-        for (given, want) in [
+        for (input, expected) in [
             (0.2, "0s"),
             (-1.0, "0s"),
             (f64::NAN, "0s"),
@@ -192,13 +192,13 @@ mod tests {
             (7_500.0, "2h5m"),
             (187_200.0, "2d4h"),
         ] {
-            assert_eq!(seconds(given), want, "{given}");
+            assert_eq!(seconds(input), expected, "{input}");
         }
     }
 
     #[test]
-    fn sizes_never_show_1024() {
-        for (given, want) in [
+    fn sizes_roll_over_to_next_unit_at_1024() {
+        for (input, expected) in [
             (0, "0 B"),
             (1_023, "1023 B"),
             (1_024, "1.0 KiB"),
@@ -206,13 +206,13 @@ mod tests {
             ((1 << 20) - 1, "1.0 MiB"),
             (u64::MAX, "16.0 EiB"),
         ] {
-            assert_eq!(bytes(given), want);
+            assert_eq!(bytes(input), expected);
         }
     }
 
     #[test]
-    fn counts_stay_short() {
-        for (given, want) in [
+    fn large_counts_are_abbreviated() {
+        for (input, expected) in [
             (99_999, "99999"),
             (100_000, "100k"),
             (999_499, "999k"),
@@ -220,7 +220,7 @@ mod tests {
             (12_345_678, "12.3M"),
             (u64::MAX, "18.4E"),
         ] {
-            assert_eq!(count(given), want);
+            assert_eq!(count(input), expected);
         }
         assert_eq!((rate(300.0), rate(0.5)), ("300".to_owned(), "0.50".to_owned()));
     }

@@ -19,7 +19,7 @@ pub struct LimitedClients {
     /// Ordered by rejections, highest first.
     pub clients: Vec<LimitedClient>,
     /// The limits with rejections in the last 5 minutes.
-    pub limits: Vec<LimitRefusals>,
+    pub limits: Vec<LimitRejections>,
     /// The number of clients omitted because of the requested or maximum list size.
     pub left_out: u64,
     /// Whether `left_out` is a lower bound, because the nodes may have omitted different clients.
@@ -66,14 +66,14 @@ pub struct LimitedClient {
 /// The total rejections of one limit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LimitRefusals {
+pub struct LimitRejections {
     /// As in [`LimitedClient`].
     pub limit: String,
     /// As in [`LimitedClient`].
     pub counts: String,
-    /// In the last ten seconds.
+    /// Rejections in the last 10 seconds.
     pub refused_10s: u64,
-    /// In the last five minutes.
+    /// Rejections in the last 5 minutes.
     pub refused_5m: u64,
     /// Rejections in the last 5 minutes that could not be attributed to a client.
     pub unnamed_5m: u64,
@@ -115,50 +115,50 @@ pub fn is_limit_of(name: &str, rule: &str) -> bool {
 
 impl LimitedClients {
     /// Merges the result of another node.
-    pub fn join(&mut self, other: LimitedClients) {
+    pub fn merge(&mut self, other: LimitedClients) {
         // The clients that one node omitted may overlap with those of the other node, so the larger
         // of the two totals is a lower bound.
-        let all = |of: &LimitedClients| of.clients.len() as u64 + of.left_out;
-        let (all, both) = (all(self).max(all(&other)), all(self) > 0 && all(&other) > 0);
-        self.or_more |= other.or_more || both && self.left_out + other.left_out > 0;
+        let total_clients = |report: &LimitedClients| report.clients.len() as u64 + report.left_out;
+        let (min_total, both_have_clients) = (total_clients(self).max(total_clients(&other)), total_clients(self) > 0 && total_clients(&other) > 0);
+        self.or_more |= other.or_more || both_have_clients && self.left_out + other.left_out > 0;
         let key = |client: &LimitedClient| {
             let LimitedClient { limit, counts, by, client, .. } = client;
             (limit.clone(), counts.clone(), by.clone(), client.clone())
         };
-        let mut known: BTreeMap<_, usize> =
-            self.clients.iter().enumerate().map(|(at, client)| (key(client), at)).collect();
+        let mut index_by_key: BTreeMap<_, usize> =
+            self.clients.iter().enumerate().map(|(index, client)| (key(client), index)).collect();
         for client in other.clients {
-            match known.get(&key(&client)) {
-                Some(at) => self.clients[*at].join(client),
+            match index_by_key.get(&key(&client)) {
+                Some(index) => self.clients[*index].merge(client),
                 None => {
-                    known.insert(key(&client), self.clients.len());
+                    index_by_key.insert(key(&client), self.clients.len());
                     self.clients.push(client);
                 }
             }
         }
         for limit in other.limits {
-            let same = |own: &&mut LimitRefusals| {
-                (&own.limit, &own.counts) == (&limit.limit, &limit.counts)
+            let is_same_limit = |existing: &&mut LimitRejections| {
+                (&existing.limit, &existing.counts) == (&limit.limit, &limit.counts)
             };
-            match self.limits.iter_mut().find(same) {
-                Some(own) => {
-                    own.refused_10s += limit.refused_10s;
-                    own.refused_5m += limit.refused_5m;
-                    own.unnamed_5m += limit.unnamed_5m;
+            match self.limits.iter_mut().find(is_same_limit) {
+                Some(existing) => {
+                    existing.refused_10s += limit.refused_10s;
+                    existing.refused_5m += limit.refused_5m;
+                    existing.unnamed_5m += limit.unnamed_5m;
                 }
                 None => self.limits.push(limit),
             }
         }
-        self.left_out = all.saturating_sub(self.clients.len() as u64);
+        self.left_out = min_total.saturating_sub(self.clients.len() as u64);
         self.missing.extend(other.missing);
     }
 
     /// Keeps up to `max` clients that pass `matches`, ordered by rejections.
-    pub fn select(&mut self, matches: impl Fn(&LimitedClient) -> bool, max: Option<usize>) {
+    pub fn retain_top(&mut self, matches: impl Fn(&LimitedClient) -> bool, max: Option<usize>) {
         self.clients.retain(matches);
-        let refused = |client: &LimitedClient| (client.refused_10s, client.refused_5m);
+        let rejections = |client: &LimitedClient| (client.refused_10s, client.refused_5m);
         self.clients
-            .sort_by(|a, b| refused(b).cmp(&refused(a)).then_with(|| a.client.cmp(&b.client)));
+            .sort_by(|a, b| rejections(b).cmp(&rejections(a)).then_with(|| a.client.cmp(&b.client)));
         let max = max.unwrap_or(MAX_CLIENTS).min(MAX_CLIENTS);
         self.left_out += self.clients.len().saturating_sub(max) as u64;
         self.clients.truncate(max);
@@ -166,26 +166,26 @@ impl LimitedClients {
 }
 
 impl LimitedClient {
-    fn join(&mut self, other: LimitedClient) {
+    fn merge(&mut self, other: LimitedClient) {
         self.refused_10s += other.refused_10s;
         self.refused_5m += other.refused_5m;
         self.last_s = self.last_s.min(other.last_s);
         self.asked = match (self.asked, other.asked) {
-            (Some(own), Some(other)) => Some(own + other),
-            (own, other) => own.or(other),
+            (Some(existing), Some(other)) => Some(existing + other),
+            (existing, other) => existing.or(other),
         };
         if other.allowed > self.allowed
             || other.allowed == self.allowed && self.allowed_text.is_empty()
         {
             (self.allowed, self.allowed_text) = (other.allowed, other.allowed_text);
         }
-        for (node, refused) in other.nodes {
-            *self.nodes.entry(node).or_default() += refused;
+        for (node, rejections) in other.nodes {
+            *self.nodes.entry(node).or_default() += rejections;
         }
     }
 
     /// Whether the client is `name`, or overlaps the network `name`.
-    pub fn is_called(&self, name: &str) -> bool {
+    pub fn matches_name(&self, name: &str) -> bool {
         if self.client == name {
             return true;
         }
@@ -193,10 +193,10 @@ impl LimitedClient {
             text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from)).ok()
         };
         // A client that is keyed by network matches each address in that network.
-        let (Some(client), Some(asked)) = (network(&self.client), network(name)) else {
+        let (Some(client), Some(requested)) = (network(&self.client), network(name)) else {
             return false;
         };
-        self.by == "address" && (asked.contains(&client) || client.contains(&asked))
+        self.by == "address" && (requested.contains(&client) || client.contains(&requested))
     }
 }
 
@@ -204,85 +204,85 @@ impl LimitedClient {
 mod tests {
     use super::*;
 
-    fn client(limit: &str, client: &str, node: &str, refused: u64) -> LimitedClient {
+    fn client(limit: &str, client: &str, node: &str, rejections: u64) -> LimitedClient {
         LimitedClient {
             limit: limit.into(),
             counts: "connections".into(),
             by: "address".into(),
             client: client.into(),
-            refused_10s: refused / 2,
-            refused_5m: refused,
-            asked: Some(refused as f64),
+            refused_10s: rejections / 2,
+            refused_5m: rejections,
+            asked: Some(rejections as f64),
             allowed: 5.0,
-            nodes: BTreeMap::from([(node.into(), refused)]),
+            nodes: BTreeMap::from([(node.into(), rejections)]),
             ..LimitedClient::default()
         }
     }
 
-    fn refusals(refused: u64, unnamed: u64) -> LimitRefusals {
+    fn limit_rejections(rejections: u64, unattributed: u64) -> LimitRejections {
         let (limit, counts) = ("web".to_owned(), "connections".to_owned());
-        LimitRefusals { limit, counts, refused_5m: refused, unnamed_5m: unnamed, refused_10s: 0 }
+        LimitRejections { limit, counts, refused_5m: rejections, unnamed_5m: unattributed, refused_10s: 0 }
     }
 
     #[test]
-    fn rows_of_one_client_are_merged_across_nodes() {
-        let mut all = LimitedClients {
+    fn merges_client_rows_across_nodes() {
+        let mut merged = LimitedClients {
             clients: vec![client("web", "10.0.0.1", "n1", 10), client("web", "10.0.0.2", "n1", 30)],
-            limits: vec![refusals(40, 0)],
+            limits: vec![limit_rejections(40, 0)],
             ..LimitedClients::default()
         };
-        all.join(LimitedClients {
+        merged.merge(LimitedClients {
             clients: vec![client("web", "10.0.0.1", "n2", 90), client("api", "10.0.0.1", "n2", 2)],
-            limits: vec![refusals(95, 5)],
+            limits: vec![limit_rejections(95, 5)],
             ..LimitedClients::default()
         });
-        all.select(|_| true, Some(2));
-        assert_eq!(all.left_out, 1);
-        assert_eq!(all.limits, [refusals(135, 5)]);
-        let first = &all.clients[0];
+        merged.retain_top(|_| true, Some(2));
+        assert_eq!(merged.left_out, 1);
+        assert_eq!(merged.limits, [limit_rejections(135, 5)]);
+        let first = &merged.clients[0];
         assert_eq!((&*first.client, first.refused_5m, first.asked), ("10.0.0.1", 100, Some(100.0)));
         assert_eq!(first.nodes, BTreeMap::from([("n1".into(), 10), ("n2".into(), 90)]));
-        assert_eq!(all.clients[1].client, "10.0.0.2");
+        assert_eq!(merged.clients[1].client, "10.0.0.2");
     }
 
     #[test]
-    fn a_client_that_several_nodes_leave_out_counts_once() {
-        let of = |node: &str, clients: std::ops::Range<u64>| {
+    fn client_omitted_by_several_nodes_counts_once() {
+        let report_from = |node: &str, clients: std::ops::Range<u64>| {
             let clients = clients.map(|n| client("web", &n.to_string(), node, 10_000 - n));
-            let mut of = LimitedClients { clients: clients.collect(), ..Default::default() };
-            of.select(|_| true, None);
-            of
+            let mut report = LimitedClients { clients: clients.collect(), ..Default::default() };
+            report.retain_top(|_| true, None);
+            report
         };
-        let mut all = LimitedClients::default();
-        all.join(of("n1", 0..1500));
-        assert_eq!((all.left_out, all.or_more), (500, false));
+        let mut merged = LimitedClients::default();
+        merged.merge(report_from("n1", 0..1500));
+        assert_eq!((merged.left_out, merged.or_more), (500, false));
         for node in ["n2", "n3"] {
-            all.join(of(node, 0..1500));
-            assert_eq!((all.clients.len(), all.left_out, all.or_more), (1000, 500, true));
+            merged.merge(report_from(node, 0..1500));
+            assert_eq!((merged.clients.len(), merged.left_out, merged.or_more), (1000, 500, true));
         }
         // No other node reports these clients.
-        all.join(of("n4", 1500..3000));
-        all.select(|_| true, Some(20));
-        assert_eq!((all.left_out, all.or_more), (1980, true));
+        merged.merge(report_from("n4", 1500..3000));
+        merged.retain_top(|_| true, Some(20));
+        assert_eq!((merged.left_out, merged.or_more), (1980, true));
         // The count is exact if no node omits clients.
-        let mut few = LimitedClients::default();
-        few.join(of("n1", 0..30));
-        few.join(of("n2", 10..40));
-        few.select(|_| true, Some(20));
-        assert_eq!((few.left_out, few.or_more), (20, false));
+        let mut complete = LimitedClients::default();
+        complete.merge(report_from("n1", 0..30));
+        complete.merge(report_from("n2", 10..40));
+        complete.retain_top(|_| true, Some(20));
+        assert_eq!((complete.left_out, complete.or_more), (20, false));
     }
 
     #[test]
-    fn a_client_matches_its_name_and_overlapping_networks() {
-        let called =
-            |client_name: &str, name: &str| client("web", client_name, "n1", 1).is_called(name);
-        assert!(called("10.0.0.1", "10.0.0.1") && called("10.0.0.1", "10.0.0.0/8"));
-        assert!(called("2001:db8:1:2::/64", "2001:db8:1:2::7") && called("acme", "acme"));
-        assert!(!called("10.0.0.1", "10.0.0.2") && !called("10.0.0.1", "2001:db8::/32"));
+    fn client_matches_name_and_overlapping_networks() {
+        let is_match =
+            |client_name: &str, name: &str| client("web", client_name, "n1", 1).matches_name(name);
+        assert!(is_match("10.0.0.1", "10.0.0.1") && is_match("10.0.0.1", "10.0.0.0/8"));
+        assert!(is_match("2001:db8:1:2::/64", "2001:db8:1:2::7") && is_match("acme", "acme"));
+        assert!(!is_match("10.0.0.1", "10.0.0.2") && !is_match("10.0.0.1", "2001:db8::/32"));
     }
 
     #[test]
-    fn a_rule_has_its_own_limits_and_those_of_its_routes() {
+    fn rule_filter_includes_route_limits() {
         assert!(
             ["web", "web#2", "web/api", "web/api#2"].iter().all(|name| is_limit_of(name, "web"))
         );

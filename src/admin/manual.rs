@@ -33,7 +33,7 @@ impl Page {
     }
 
     /// Renders the page. `query` is the text that the reader searched for.
-    pub(super) fn html(self, query: Option<&str>) -> String {
+    pub(super) fn render(self, query: Option<&str>) -> String {
         match self {
             Page::Contents => {
                 let body = markdown::render(&navigation::contents());
@@ -41,7 +41,7 @@ impl Page {
             }
             Page::Search => {
                 let query = search::truncate(query.unwrap_or_default());
-                layout("Search", query, &navigation::sidebar(None), &search::results(query))
+                layout("Search", query, &navigation::sidebar(None), &search::render_results(query))
             }
             Page::Document(document) => {
                 let sections = markdown::sections(document.text);

@@ -8,7 +8,7 @@ use prometheus::proto::{
 use prometheus::{Encoder, TextEncoder};
 
 use super::node_api::NodeApi;
-use super::process::Process;
+use super::process::ProcessMetrics;
 use crate::base::PhaseHistogram;
 use crate::base::metrics::{Labels, Sample, Sink};
 
@@ -21,8 +21,8 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The encoder rejected a metric, which indicates a bug.
 pub fn render(api: &dyn NodeApi) -> Result<Vec<u8>, prometheus::Error> {
     let mut scrape = Scrape::default();
-    api.collect(&mut scrape);
-    Process::read().collect(&mut scrape);
+    api.collect_metrics(&mut scrape);
+    ProcessMetrics::read().collect(&mut scrape);
     scrape.encode()
 }
 
@@ -51,7 +51,7 @@ impl Sink for Scrape {
             Sample::Gauge(value) => (MetricType::GAUGE, Value::Number(value)),
             Sample::Flag(value) => (MetricType::GAUGE, Value::Number(u8::from(value).into())),
             Sample::Histogram(value) => {
-                (MetricType::HISTOGRAM, Value::Histogram(cumulative(value)))
+                (MetricType::HISTOGRAM, Value::Histogram(cumulative_histogram(value)))
             }
         };
         let label_names = labels.iter().map(|(name, _)| *name);
@@ -124,7 +124,7 @@ impl Family {
 }
 
 /// Converts counts per bucket to cumulative counts. The encoder adds the `+Inf` bucket.
-fn cumulative(source: &PhaseHistogram) -> Histogram {
+fn cumulative_histogram(source: &PhaseHistogram) -> Histogram {
     let mut total = 0;
     let buckets = source.bounds.iter().zip(&source.counts).map(|(bound, count)| {
         total += count;
@@ -144,7 +144,7 @@ fn cumulative(source: &PhaseHistogram) -> Histogram {
 mod tests {
     use super::*;
 
-    fn encoded(collect: impl FnOnce(&mut Scrape)) -> String {
+    fn encode_samples(collect: impl FnOnce(&mut Scrape)) -> String {
         let mut scrape = Scrape::default();
         collect(&mut scrape);
         String::from_utf8(scrape.encode().unwrap()).unwrap()
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn samples_are_grouped_by_metric_and_duplicates_are_summed() {
-        let text = encoded(|out| {
+        let text = encode_samples(|out| {
             out.counter("a_total", "A.", &[("rule", "web")], 1);
             out.gauge("b", "B.", &[], 0.5);
             out.counter("a_total", "A.", &[("rule", "api")], 0);
@@ -165,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn a_duplicate_flag_is_set_if_any_sample_is_set() {
-        let text = encoded(|out| {
+    fn duplicate_flag_is_set_if_any_sample_is_set() {
+        let text = encode_samples(|out| {
             for is_up in [false, true, true, false] {
                 out.flag("up", "Up.", &[("backend", "10.0.0.8:80")], is_up);
             }
@@ -178,7 +178,7 @@ mod tests {
     fn histogram_buckets_are_cumulative_and_end_at_infinity() {
         let histogram =
             PhaseHistogram { phase: "", bounds: &[0.1, 1.0], counts: vec![1, 2, 3], sum: 9.5 };
-        let text = encoded(|out| out.histogram("h_seconds", "H.", &[], &histogram));
+        let text = encode_samples(|out| out.histogram("h_seconds", "H.", &[], &histogram));
         let expected = "h_seconds_bucket{le=\"0.1\"} 1\nh_seconds_bucket{le=\"1\"} 3\n\
                         h_seconds_bucket{le=\"+Inf\"} 6\nh_seconds_sum 9.5\nh_seconds_count 6\n";
         assert!(text.ends_with(expected), "{text}");
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn label_values_are_escaped() {
-        let text = encoded(|out| out.gauge("g", "G.", &[("rule", "a\"} 1\nb{x=\"\\")], 1.0));
+        let text = encode_samples(|out| out.gauge("g", "G.", &[("rule", "a\"} 1\nb{x=\"\\")], 1.0));
         assert!(text.ends_with("g{rule=\"a\\\"} 1\\nb{x=\\\"\\\\\"} 1\n"), "{text}");
     }
 }

@@ -14,7 +14,7 @@ mod event_stream;
 pub mod guard;
 pub mod humanize;
 pub mod limited_clients;
-mod link;
+mod connection_info;
 mod manual;
 pub mod metrics;
 pub mod node_api;
@@ -24,7 +24,7 @@ mod query;
 pub mod routes;
 pub mod server;
 pub mod session;
-pub mod shown_config;
+pub mod running_config;
 pub mod tables;
 pub mod views;
 

@@ -8,17 +8,17 @@ use tokio::sync::watch;
 
 use super::api_types;
 use super::commands::{Command, CommandError};
-use super::connections::AboutConnections;
+use super::connections::ConnectionOperation;
 use super::event_query::EventQuery;
 use super::limited_clients::{ClientFilter, LimitedClients};
-use super::overview::{Overview, Plots};
-use super::shown_config::{ConfigQuery, ShownConfig};
+use super::overview::{Overview, SeriesByName};
+use super::running_config::{ConfigQuery, RunningConfig};
 use super::views::View;
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
 
 /// The error message for a node that has stopped. Clients compare it, so it must not change.
-pub const STOPPED: &str = "this node has stopped";
+pub const NODE_STOPPED: &str = "this node has stopped";
 
 /// A response that may have to wait for peers.
 pub type ApiFuture<'a, T> = BoxFuture<'a, T>;
@@ -43,7 +43,7 @@ pub trait NodeApi: Send + Sync {
     ///
     /// # Errors
     /// There is no such rule.
-    fn config(&self, query: &ConfigQuery) -> Result<ShownConfig, String>;
+    fn config(&self, query: &ConfigQuery) -> Result<RunningConfig, String>;
     /// This node's `view`, as JSON.
     ///
     /// # Errors
@@ -59,9 +59,9 @@ pub trait NodeApi: Send + Sync {
         }
     }
     /// The `view` of every node in the cluster.
-    fn view_of_all(&self, view: View) -> ApiFuture<'_, api_types::FromNodes<Box<RawValue>>>;
+    fn view_all_nodes(&self, view: View) -> ApiFuture<'_, api_types::NodeResponses<Box<RawValue>>>;
     /// Tests connectivity to and from each peer.
-    fn peer_links(&self) -> ApiFuture<'_, api_types::PeerLinks>;
+    fn probe_peers(&self) -> ApiFuture<'_, api_types::PeerLinks>;
     /// Events of the whole cluster.
     ///
     /// # Errors
@@ -71,16 +71,16 @@ pub trait NodeApi: Send + Sync {
         query: &'a EventQuery,
     ) -> ApiFuture<'a, Result<api_types::Events, String>>;
     /// Subscribes to the cluster overview, which is updated every second.
-    fn overviews(&self) -> watch::Receiver<Arc<Overview>>;
+    fn subscribe_overview(&self) -> watch::Receiver<Arc<Overview>>;
     /// The time series of the last few minutes.
-    fn overview_plots(&self) -> ApiFuture<'_, Plots>;
+    fn overview_series(&self) -> ApiFuture<'_, SeriesByName>;
     /// Lists or closes connections on this node or on all nodes, and returns the result as JSON.
     ///
     /// # Errors
     /// The request is invalid or the node has stopped.
-    fn about_connections(
+    fn run_connection_operation(
         &self,
-        operation: AboutConnections,
+        operation: ConnectionOperation,
         all_nodes: bool,
     ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>>;
     /// Runs a command for the whole cluster and returns a description of its effect.
@@ -89,9 +89,9 @@ pub trait NodeApi: Send + Sync {
     /// The command was rejected.
     fn run_command(&self, command: Command) -> ApiFuture<'_, Result<String, CommandError>>;
     /// Reports all metrics of the node.
-    fn collect(&self, out: &mut dyn Sink);
+    fn collect_metrics(&self, out: &mut dyn Sink);
     /// `Err` with the reasons when `/readyz` should fail.
-    fn ready(&self) -> Result<(), Vec<String>>;
+    fn check_ready(&self) -> Result<(), Vec<String>>;
     /// Reopens the access log and requests a reload. Returns the value that `config.reloads` in the
     /// status will have once the current file has been read.
     ///

@@ -1,14 +1,14 @@
-//! The cluster overview for the dashboard and `tidegate top`. Each node reports a [`NodePart`],
-//! [`joined`] merges these with the queried node's own views, and [`verdict`] summarizes the
+//! The cluster overview for the dashboard and `tidegate top`. Each node sends a [`NodeReport`],
+//! [`aggregate`] merges these with the queried node's own views, and [`summary`] summarizes the
 //! health.
 //!
 //! Timestamps are Unix seconds. Elapsed and remaining times are provided for one-off requests. The
 //! [`stream`] clears them, because they would change every row every second.
 
 pub mod history;
-pub mod joined;
+pub mod aggregate;
 pub mod stream;
-pub mod verdict;
+pub mod summary;
 
 use std::collections::BTreeMap;
 
@@ -17,20 +17,20 @@ use serde::{Deserialize, Serialize};
 use super::api_types::{Ban, CertificateStatus};
 use super::limited_clients::{LimitedClient, LimitedClients};
 use history::backends::BackendReport;
-use history::{Points, Subject, Traffic};
-use verdict::Verdict;
+use history::{TimeSeries, SeriesKey, TrafficRates};
+use summary::HealthSummary;
 
 /// `GET /api/v1/overview`. Rates cover the last few seconds and are summed over all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
     /// The queried node.
     pub node: String,
-    /// Its version.
+    /// The queried node's version.
     pub version: String,
     /// Why this client cannot make changes; `None` if it can.
     pub read_only: Option<String>,
     /// The health summary.
-    pub verdict: Verdict,
+    pub verdict: HealthSummary,
     /// Rules, each followed by its routes.
     pub rules: Vec<RuleRow>,
     /// Backends, by rule.
@@ -196,7 +196,7 @@ pub struct NodeRow {
     pub config: String,
     /// Whether its configuration differs from that of the majority.
     pub drift: bool,
-    /// When this state began, if known.
+    /// When the configuration drift began, if known.
     pub drift_since: Option<f64>,
     /// Version.
     pub version: String,
@@ -239,24 +239,24 @@ pub struct CertificateRow {
 }
 
 /// The time series of the last few minutes, by `rule` or `rule/route`.
-pub type Plots = BTreeMap<String, Points>;
+pub type SeriesByName = BTreeMap<String, TimeSeries>;
 
 /// One node's contribution to the overview. This type is part of the protocol between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodePart {
+pub struct NodeReport {
     /// Why the node is not ready; empty if it is.
     pub not_ready: Vec<String>,
     /// Problems that need an operator's attention.
-    pub faults: Vec<Fault>,
+    pub faults: Vec<NodeProblem>,
     /// Open client connections.
     pub connections: u64,
-    /// The current rates of its rules, routes and limits.
-    pub traffic: Vec<(Subject, Traffic)>,
+    /// The current rates of the node's rules, routes and limits.
+    pub traffic: Vec<(SeriesKey, TrafficRates)>,
     /// Open connections by rule.
     pub active: BTreeMap<String, u64>,
     /// The occupancy of rules and routes that have a concurrency limit or queued clients.
-    pub fullness: Vec<(Subject, Fullness)>,
+    pub fullness: Vec<(SeriesKey, Occupancy)>,
     /// The backends that this node's own checks report as down.
     pub down: Vec<DownBackend>,
     /// Recent traffic per backend. Older nodes do not send this field.
@@ -268,13 +268,13 @@ pub struct NodePart {
     /// The certificates and related files in use.
     pub certificates: Vec<CertificateStatus>,
     /// The time series, if they were requested.
-    pub points: Vec<(Subject, Points)>,
+    pub points: Vec<(SeriesKey, TimeSeries)>,
 }
 
 /// The concurrency and queue length of a rule or route.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Fullness {
+pub struct Occupancy {
     /// Connections, or a route's requests, that count toward the limit.
     pub active: u64,
     /// The concurrency limit.
@@ -287,7 +287,7 @@ pub struct Fullness {
     pub longest_wait_s: f64,
 }
 
-impl Fullness {
+impl Occupancy {
     /// Adds the entries of another queue.
     pub fn add_waiting(&mut self, waiting: u64, longest_wait_s: f64) {
         self.waiting += waiting;
@@ -295,12 +295,12 @@ impl Fullness {
     }
 
     /// Merges another node's values for the same rule or route.
-    fn add(&mut self, other: &Fullness) {
+    fn add(&mut self, other: &Occupancy) {
         self.active += other.active;
         self.limit = match (self.limit, other.limit) {
-            (Some(one), Some(more)) if other.shared => Some(one.max(more)),
-            (Some(one), Some(more)) => Some(one + more),
-            (one, other) => one.or(other),
+            (Some(limit), Some(other_limit)) if other.shared => Some(limit.max(other_limit)),
+            (Some(limit), Some(other_limit)) => Some(limit + other_limit),
+            (limit, other_limit) => limit.or(other_limit),
         };
         self.add_waiting(other.waiting, other.longest_wait_s);
     }
@@ -308,12 +308,12 @@ impl Fullness {
 
 /// A problem that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Fault {
+pub struct NodeProblem {
     /// Description.
     pub text: String,
     /// The runbook heading for this problem.
     pub help: String,
-    /// When this state began.
+    /// When the problem began.
     #[serde(default)]
     pub since: Option<f64>,
 }
@@ -323,7 +323,7 @@ pub struct Fault {
 pub struct DownBackend {
     /// `rule` or `rule/route`.
     pub rule: String,
-    /// Its address.
+    /// The backend's address.
     pub address: String,
     /// The result of the last health check.
     pub why: String,
@@ -331,7 +331,7 @@ pub struct DownBackend {
 
 impl Overview {
     /// Clears the fields that change merely because time passes.
-    fn without_ages(mut self) -> Overview {
+    fn without_relative_times(mut self) -> Overview {
         self.verdict.problems.iter_mut().for_each(|problem| problem.since_s = None);
         self.backends.iter_mut().for_each(|backend| backend.since_s = None);
         self.nodes.iter_mut().for_each(|node| node.since_s = 0.0);

@@ -9,7 +9,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Metrics of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessMetrics {
     /// User and system time, seconds.
     pub cpu_seconds: Option<f64>,
     /// Start time in Unix seconds.
@@ -26,20 +26,20 @@ pub struct Process {
     pub max_fds: Option<u64>,
 }
 
-impl Process {
+impl ProcessMetrics {
     /// Reads `/proc/self`, which takes a few hundred microseconds.
     pub fn read() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let (stat, status) = (read("/proc/self/stat"), read("/proc/self/status"));
-        let booted = read("/proc/stat").lines().find_map(|line| {
+        let boot_time = read("/proc/stat").lines().find_map(|line| {
             line.strip_prefix("btime ").and_then(|seconds| seconds.trim().parse::<f64>().ok())
         });
-        let after_boot = stat_field(&stat, 22).map(|ticks| ticks / TICKS_PER_SECOND);
-        Process {
+        let started_after_boot = stat_field(&stat, 22).map(|ticks| ticks / TICKS_PER_SECOND);
+        ProcessMetrics {
             cpu_seconds: stat_field(&stat, 14)
                 .zip(stat_field(&stat, 15))
                 .map(|(user, system)| (user + system) / TICKS_PER_SECOND),
-            start_time: booted.zip(after_boot).map(|(boot, after)| boot + after),
+            start_time: boot_time.zip(started_after_boot).map(|(boot, after)| boot + after),
             resident_bytes: status_field(&status, "VmRSS:").map(|kib| kib * 1024),
             virtual_bytes: status_field(&status, "VmSize:").map(|kib| kib * 1024),
             threads: status_field(&status, "Threads:"),
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_fields_are_found_after_a_command_name_with_spaces_and_parentheses() {
+    fn parses_stat_with_spaces_and_parentheses_in_command() {
         let stat = "12 (a b) c) S 1 2 3 4 5 6 7 8 9 10 700 50 0 0 20 0 4 0 4200 1 2";
         assert_eq!(stat_field(stat, 14), Some(700.0));
         assert_eq!(stat_field(stat, 15), Some(50.0));
@@ -104,13 +104,13 @@ mod tests {
 
     #[test]
     fn reads_plausible_values_for_this_process() {
-        let before = Process::read();
+        let before = ProcessMetrics::read();
         let _file = fs::File::open("/proc/self/stat").unwrap();
-        let seen = Process::read();
-        assert!(seen.resident_bytes.unwrap() > 1 << 20);
-        assert!(seen.virtual_bytes >= seen.resident_bytes);
-        assert!(seen.threads.unwrap() >= 1 && before.open_fds.unwrap() >= 3);
-        let age = crate::base::time::unix_ms() as f64 / 1e3 - seen.start_time.unwrap();
+        let metrics = ProcessMetrics::read();
+        assert!(metrics.resident_bytes.unwrap() > 1 << 20);
+        assert!(metrics.virtual_bytes >= metrics.resident_bytes);
+        assert!(metrics.threads.unwrap() >= 1 && before.open_fds.unwrap() >= 3);
+        let age = crate::base::time::unix_ms() as f64 / 1e3 - metrics.start_time.unwrap();
         assert!((-2.0..86_400.0).contains(&age), "started {age} s ago");
     }
 }

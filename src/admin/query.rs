@@ -2,7 +2,7 @@
 
 use hyper::Uri;
 
-use super::commands::{CommandError, printable};
+use super::commands::{CommandError, sanitize};
 
 /// Percent-decoded query parameters. If a name is repeated, the first value is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ impl Query {
     pub(super) fn reject_unknown(&self, known: &[&str]) -> Result<(), CommandError> {
         let unknown = self.0.iter().find(|(name, _)| !known.contains(&name.as_str()));
         unknown.map_or(Ok(()), |(name, _)| {
-            let (name, known) = (printable(name), known.join("`, `"));
+            let (name, known) = (sanitize(name), known.join("`, `"));
             Err(CommandError::Invalid(format!(
                 "unknown parameter `{name}`; expected one of `{known}`"
             )))
@@ -36,7 +36,7 @@ impl Query {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(of, _)| of == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 }
 
@@ -63,8 +63,8 @@ mod tests {
     #[test]
     fn decodes_form_encoded_parameters() {
         let query = Query::parse(&"/?a=1&b=x%2Cy+z&c&a=2&d=%zz%4&e=%C3%A4".parse().unwrap());
-        let want = [("a", "1"), ("b", "x,y z"), ("c", ""), ("d", "%zz%4"), ("e", "ä")];
-        for (name, value) in want {
+        let expected = [("a", "1"), ("b", "x,y z"), ("c", ""), ("d", "%zz%4"), ("e", "ä")];
+        for (name, value) in expected {
             assert_eq!(query.get(name), Some(value), "{name}");
         }
         assert_eq!(query.get("f"), None);

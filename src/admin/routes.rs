@@ -16,31 +16,31 @@ use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
 use self::response::{
-    EVENT_STREAM, HTML, command_error_response, error, json, page_with, rejection_response,
-    respond, streamed,
+    EVENT_STREAM, HTML, command_error_response, error, json, with_html_page, rejection_response,
+    respond, event_stream_response,
 };
 use self::route::Route;
 use super::api_types::Events;
 use super::commands::CommandError;
-use super::connections::{AboutConnections, ConnectionFilter, ConnectionQuery};
+use super::connections::{ConnectionOperation, ConnectionFilter, ConnectionQuery};
 use super::event_query::EventQuery;
 use super::event_stream;
 use super::guard::{Guard, Rejection};
 use super::limited_clients::ClientFilter;
-use super::link::Link;
+use super::connection_info::ConnectionInfo;
 use super::node_api::NodeApi;
 use super::overview::{self, Overview};
 use super::query::Query;
 use super::session::NewSession;
-use super::shown_config::ConfigQuery;
+use super::running_config::ConfigQuery;
 use super::{assets, metrics};
 use crate::base::time;
 
-pub use self::response::{Body, HttpResponse, body_timeout, too_large};
+pub use self::response::{Body, HttpResponse, body_timeout, body_too_large};
 
 /// An authorized request.
 #[derive(Clone, Debug)]
-pub struct Authorized {
+pub struct AuthorizedRequest {
     route: Route,
     query: Query,
     headers: HeaderMap,
@@ -50,7 +50,7 @@ pub struct Authorized {
     session: Option<NewSession>,
 }
 
-impl Authorized {
+impl AuthorizedRequest {
     /// Whether [`stream`] handles the request.
     pub fn is_stream(&self, method: &Method) -> bool {
         let streamed = [Route::EventStream, Route::OverviewStream].contains(&self.route);
@@ -63,34 +63,34 @@ impl Authorized {
     }
 }
 
-/// Authorizes the request `head`, which arrived on `link`.
+/// Authorizes the request `head`, which arrived on `conn`.
 ///
 /// # Errors
 /// The error response, if the request is rejected.
-pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, Box<HttpResponse>> {
+pub fn authorize(head: &Parts, conn: ConnectionInfo, guard: &Guard) -> Result<AuthorizedRequest, Box<HttpResponse>> {
     let route = Route::find(head.uri.path(), &head.method);
     let now = time::unix_ms() / 1000;
     // An Authorization header takes precedence over a cookie, because it indicates an API client.
     // Signing in always requires the token, so that a cookie cannot extend its own session.
-    let signs_in = route == Some(Route::Session) && head.method == Method::POST;
-    let uses_token = signs_in || head.headers.contains_key(AUTHORIZATION);
-    let by_session = !uses_token && guard.has_session(&head.headers, now);
-    if link.must_use_tls() && !route.is_some_and(Route::is_public) {
+    let is_sign_in = route == Some(Route::Session) && head.method == Method::POST;
+    let uses_token = is_sign_in || head.headers.contains_key(AUTHORIZATION);
+    let uses_session = !uses_token && guard.has_session(&head.headers, now);
+    if conn.must_use_tls() && !route.is_some_and(Route::is_public) {
         return Err(Box::new(rejection_response(Rejection::TlsRequired)));
     }
     if !route.is_some_and(Route::accepts_any_host)
-        && let Err(rejection) = guard.authorize_reading(link, &head.headers)
+        && let Err(rejection) = guard.authorize_read(conn, &head.headers)
     {
         return Err(Box::new(rejection_response(rejection)));
     }
     // Authenticate before routing, so that clients without the token cannot discover paths.
     if !route.is_some_and(Route::is_public)
-        && !by_session
+        && !uses_session
         && let Err(rejection) = guard.authenticate(&head.headers)
     {
-        let sign_in = route == Some(Route::Index) && head.method == Method::GET;
-        return Err(Box::new(if sign_in {
-            page_with(rejection_response(rejection), assets::SIGN_IN)
+        let show_sign_in_page = route == Some(Route::Index) && head.method == Method::GET;
+        return Err(Box::new(if show_sign_in_page {
+            with_html_page(rejection_response(rejection), assets::SIGN_IN)
         } else {
             rejection_response(rejection)
         }));
@@ -99,160 +99,160 @@ pub fn authorize(head: &Parts, link: Link, guard: &Guard) -> Result<Authorized, 
         let message = "unknown path; see /docs/admin-api for the available endpoints";
         return Err(Box::new(error(StatusCode::NOT_FOUND, message)));
     };
-    if !route.accepts(&head.method) {
-        let message = format!("method not allowed; this path accepts {}", route.allow());
+    if !route.accepts_method(&head.method) {
+        let message = format!("method not allowed; this path accepts {}", route.allowed_methods());
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, &message);
-        response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allow()));
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static(route.allowed_methods()));
         return Err(Box::new(response));
     }
     if route.is_mutating() {
-        let authorized = match by_session {
-            true => guard.authorize_page_change(link, &head.headers, now),
-            false => guard.authorize_change(link, &head.headers),
+        let authorized = match uses_session {
+            true => guard.authorize_session_change(conn, &head.headers, now),
+            false => guard.authorize_change(conn, &head.headers),
         };
         authorized.map_err(|rejection| Box::new(rejection_response(rejection)))?;
     }
     let sessions = guard.sessions().filter(|_| route == Route::Session);
     let query = Query::parse(&head.uri);
-    let secure = link.secure || guard.is_behind_https_proxy(&head.headers);
-    Ok(Authorized {
+    let secure = conn.is_tls || guard.is_behind_https_proxy(&head.headers);
+    Ok(AuthorizedRequest {
         route,
         headers: head.headers.clone(),
-        read_only: guard.read_only(link, &head.headers, query.get("origin")),
+        read_only: guard.read_only_reason(conn, &head.headers, query.get("origin")),
         query,
         session: sessions.map(|sessions| match head.method == Method::DELETE {
-            true => NewSession { cookie: sessions.end(), change: String::new() },
-            false => sessions.begin(now, secure),
+            true => NewSession { cookie: sessions.removal_cookie(), change_token: String::new() },
+            false => sessions.create(now, secure),
         }),
     })
 }
 
 /// Handles an authorized request. `body` is empty for routes without one. HEAD is handled like GET,
 /// and the server omits the body.
-pub async fn handle(request: Authorized, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
-    let Authorized { route, query, headers, read_only, session } = request;
+pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) -> HttpResponse {
+    let AuthorizedRequest { route, query, headers, read_only, session } = request;
     match route {
-        Route::Index => page_with(respond(StatusCode::OK, HTML, ""), assets::INDEX),
+        Route::Index => with_html_page(respond(StatusCode::OK, HTML, ""), assets::INDEX),
         Route::Manual(page) => {
-            page_with(respond(StatusCode::OK, HTML, ""), page.html(query.get("q")))
+            with_html_page(respond(StatusCode::OK, HTML, ""), page.render(query.get("q")))
         }
-        Route::Asset(kind, text) => respond(StatusCode::OK, kind, text),
+        Route::Asset(content_type, text) => respond(StatusCode::OK, content_type, text),
         Route::Session => {
-            let change = session.as_ref().map(|session| &session.change);
-            let mut response = json(StatusCode::OK, &json!({ "change": change }));
+            let change_token = session.as_ref().map(|session| &session.change_token);
+            let mut response = json(StatusCode::OK, &json!({ "change": change_token }));
             let cookie = session.and_then(|new| HeaderValue::from_str(&new.cookie).ok());
             response.headers_mut().extend(cookie.map(|cookie| (SET_COOKIE, cookie)));
             response
         }
-        Route::Overview => match overview::stream::next(api.overviews()).await {
+        Route::Overview => match overview::stream::next_overview(api.subscribe_overview()).await {
             Some(overview) => {
-                let read_only = read_only.map(|rejection| rejection.text().to_owned());
+                let read_only = read_only.map(|rejection| rejection.message().to_owned());
                 json(StatusCode::OK, &Overview { read_only, ..Overview::clone(&overview) })
             }
             None => error(StatusCode::SERVICE_UNAVAILABLE, "this node has stopped"),
         },
         Route::Live => json(StatusCode::OK, &json!({ "alive": true })),
-        Route::Ready => ready(api),
+        Route::Ready => readyz_response(api),
         Route::Metrics => match metrics::render(api) {
             Ok(text) => respond(StatusCode::OK, metrics::CONTENT_TYPE, text),
             Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
         },
         Route::View(view) => match query.all_nodes() {
-            Ok(true) => json(StatusCode::OK, &api.view_of_all(view).await),
-            Err(rejected) => command_error_response(&rejected),
+            Ok(true) => json(StatusCode::OK, &api.view_all_nodes(view).await),
+            Err(rejection) => command_error_response(&rejection),
             Ok(false) => match api.view(view) {
-                Ok(shown) => json(StatusCode::OK, &shown),
+                Ok(view_json) => json(StatusCode::OK, &view_json),
                 Err(cause) => error(StatusCode::INTERNAL_SERVER_ERROR, &cause.to_string()),
             },
         },
-        Route::Peers => json(StatusCode::OK, &api.peer_links().await),
-        Route::Events => match events(&query, &headers, api).await {
+        Route::Peers => json(StatusCode::OK, &api.probe_peers().await),
+        Route::Events => match query_events(&query, &headers, api).await {
             Ok((_, events)) => json(StatusCode::OK, &events),
-            Err(why) => error(StatusCode::BAD_REQUEST, &why),
+            Err(reason) => error(StatusCode::BAD_REQUEST, &reason),
         },
         Route::Connections => {
-            let request = ConnectionQuery::parse(&query).map(AboutConnections::List);
-            about_connections(request, &query, api).await
+            let request = ConnectionQuery::parse(&query).map(ConnectionOperation::List);
+            connections_response(request, &query, api).await
         }
         Route::KillConnections => {
-            let request = ConnectionFilter::from_body(body).map(AboutConnections::Kill);
-            about_connections(request, &query, api).await
+            let request = ConnectionFilter::from_body(body).map(ConnectionOperation::Kill);
+            connections_response(request, &query, api).await
         }
         // Only HEAD reaches this point; `stream` handles GET.
         Route::EventStream | Route::OverviewStream => respond(StatusCode::OK, EVENT_STREAM, ""),
         Route::LimitedClients => match ClientFilter::parse(&query) {
             Ok(filter) => json(StatusCode::OK, &api.limited_clients(filter).await),
-            Err(rejected) => command_error_response(&rejected),
+            Err(rejection) => command_error_response(&rejection),
         },
-        Route::Config => config(&query, api),
+        Route::Config => config_response(&query, api),
         Route::Reload => match api.reload() {
             Ok(number) => json(StatusCode::ACCEPTED, &json!({ "reload": number })),
-            Err(why) => error(StatusCode::CONFLICT, &why),
+            Err(reason) => error(StatusCode::CONFLICT, &reason),
         },
         Route::Leave => {
             api.leave();
             json(StatusCode::ACCEPTED, &json!({ "leaving": true }))
         }
         Route::Command(kind) => {
-            let done = match kind.read(body) {
+            let result = match kind.parse_command(body) {
                 Ok(command) => api.run_command(command).await,
-                Err(rejected) => Err(rejected),
+                Err(rejection) => Err(rejection),
             };
-            match done {
-                Ok(done) => json(StatusCode::OK, &json!({ "done": done })),
-                Err(rejected) => command_error_response(&rejected),
+            match result {
+                Ok(message) => json(StatusCode::OK, &json!({ "done": message })),
+                Err(rejection) => command_error_response(&rejection),
             }
         }
     }
 }
 
-async fn about_connections(
-    request: Result<AboutConnections, CommandError>,
+async fn connections_response(
+    request: Result<ConnectionOperation, CommandError>,
     query: &Query,
     api: &dyn NodeApi,
 ) -> HttpResponse {
     let (request, all_nodes) = match (request, query.all_nodes()) {
         (Ok(request), Ok(all_nodes)) => (request, all_nodes),
-        (Err(rejected), _) | (_, Err(rejected)) => return command_error_response(&rejected),
+        (Err(rejection), _) | (_, Err(rejection)) => return command_error_response(&rejection),
     };
-    match api.about_connections(request, all_nodes).await {
-        Ok(answer) => json(StatusCode::OK, &answer),
-        Err(rejected) => command_error_response(&rejected),
+    match api.run_connection_operation(request, all_nodes).await {
+        Ok(result) => json(StatusCode::OK, &result),
+        Err(rejection) => command_error_response(&rejection),
     }
 }
 
-/// Starts an event stream. The stream ends cleanly at `closes`, before its connection is closed,
+/// Starts an event stream. The stream ends cleanly at `deadline`, before its connection is closed,
 /// because browsers treat a truncated stream as an error.
-pub async fn stream(request: Authorized, api: &Arc<dyn NodeApi>, closes: Instant) -> HttpResponse {
+pub async fn stream(request: AuthorizedRequest, api: &Arc<dyn NodeApi>, deadline: Instant) -> HttpResponse {
     if request.route == Route::OverviewStream {
-        let mut response = streamed();
-        let read_only = request.read_only.map(Rejection::text);
-        let overviews = overview::stream::stream(Arc::clone(api), read_only, closes);
+        let mut response = event_stream_response();
+        let read_only = request.read_only.map(Rejection::message);
+        let overviews = overview::stream::stream(Arc::clone(api), read_only, deadline);
         if request.query.get("since").is_none() {
             *response.body_mut() = StreamBody::new(overviews).boxed_unsync();
             return response;
         }
         let query = match EventQuery::parse(&request.query, &request.headers) {
             Ok(query) => query,
-            Err(why) => return error(StatusCode::BAD_REQUEST, &why),
+            Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
         };
-        let events = event_stream::named_events(Arc::clone(api), query, closes);
+        let events = event_stream::named_events(Arc::clone(api), query, deadline);
         *response.body_mut() =
             StreamBody::new(event_stream::merge(overviews, events)).boxed_unsync();
         return response;
     }
-    match events(&request.query, &request.headers, &**api).await {
+    match query_events(&request.query, &request.headers, &**api).await {
         Ok((query, first)) => {
-            let mut response = streamed();
-            let events = event_stream::stream(Arc::clone(api), query, first, closes);
+            let mut response = event_stream_response();
+            let events = event_stream::stream(Arc::clone(api), query, first, deadline);
             *response.body_mut() = StreamBody::new(events).boxed_unsync();
             response
         }
-        Err(why) => error(StatusCode::BAD_REQUEST, &why),
+        Err(reason) => error(StatusCode::BAD_REQUEST, &reason),
     }
 }
 
-async fn events(
+async fn query_events(
     query: &Query,
     headers: &HeaderMap,
     api: &dyn NodeApi,
@@ -263,16 +263,16 @@ async fn events(
 }
 
 /// The response of the readiness listener, for any path.
-pub fn readiness(api: &dyn NodeApi) -> HttpResponse {
-    let (status, text) = match api.ready() {
+pub fn readiness_probe_response(api: &dyn NodeApi) -> HttpResponse {
+    let (status, text) = match api.check_ready() {
         Ok(()) => (StatusCode::OK, "ready\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n"),
     };
     respond(status, "text/plain; charset=utf-8", text)
 }
 
-fn ready(api: &dyn NodeApi) -> HttpResponse {
-    match api.ready() {
+fn readyz_response(api: &dyn NodeApi) -> HttpResponse {
+    match api.check_ready() {
         Ok(()) => json(StatusCode::OK, &json!({ "ready": true, "reasons": [] })),
         Err(reasons) => {
             let body = json!({ "ready": false, "reasons": reasons });
@@ -281,15 +281,15 @@ fn ready(api: &dyn NodeApi) -> HttpResponse {
     }
 }
 
-fn config(query: &Query, api: &dyn NodeApi) -> HttpResponse {
+fn config_response(query: &Query, api: &dyn NodeApi) -> HttpResponse {
     let request = match ConfigQuery::parse(query) {
         Ok(request) => request,
-        Err(rejected) => return command_error_response(&rejected),
+        Err(rejection) => return command_error_response(&rejection),
     };
     match (query.get("format"), api.config(&request)) {
         (None | Some("json"), Ok(config)) => json(StatusCode::OK, &config),
         (Some("yaml"), Ok(config)) => respond(StatusCode::OK, "application/yaml", config.yaml),
         (Some(_), Ok(_)) => error(StatusCode::BAD_REQUEST, "`format` must be `json` or `yaml`"),
-        (_, Err(why)) => error(StatusCode::NOT_FOUND, &why),
+        (_, Err(reason)) => error(StatusCode::NOT_FOUND, &reason),
     }
 }

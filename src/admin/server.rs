@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::commands::MAX_BODY;
+use super::commands::MAX_BODY_BYTES;
 use super::node_api::NodeApi;
 use super::routes;
 use crate::base::{DrainWatch, Draining, time};
@@ -30,10 +30,10 @@ use crate::net;
 use reauthorize::Credentials;
 use tls::TerminatorCache;
 
-pub use super::link::Link;
+pub use super::connection_info::ConnectionInfo;
 
 /// Maximum size of the request headers. hyper returns 431 for larger ones.
-const MAX_HEAD: usize = 16 * 1024;
+const MAX_HEADER_BYTES: usize = 16 * 1024;
 /// Maximum number of request headers.
 const MAX_HEADERS: usize = 64;
 /// Time that an in-flight response gets to finish when its connection is closed.
@@ -41,7 +41,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 /// Header timeout of the readiness listener.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed accept, such as `EMFILE`, to avoid a busy loop.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// File descriptors reserved for this listener. A node that has run out must still respond to
 /// probes, or it would be restarted for being busy.
 const SPARE_DESCRIPTORS: usize = 8;
@@ -79,7 +79,7 @@ impl ServerPlan {
     }
 }
 
-struct Shared {
+struct ServerState {
     plan: ServerPlan,
     terminators: TerminatorCache,
     scope: Scope,
@@ -108,8 +108,8 @@ pub async fn serve(
     let (scope, terminators) = (Scope::Admin(credentials.clone()), TerminatorCache::default());
     let has_token = plan.token.is_some();
     tokio::select! {
-        () = serve_scope(Shared { plan, terminators, scope, api }, listener, drain) => {}
-        never = credentials.follow_token(), if has_token => match never {},
+        () = serve_scope(ServerState { plan, terminators, scope, api }, listener, drain) => {}
+        never = credentials.watch_token(), if has_token => match never {},
     }
 }
 
@@ -122,14 +122,14 @@ pub async fn serve_readiness(listener: TcpListener, api: Arc<dyn NodeApi>, drain
         ..ServerPlan::new(None)
     };
     let (scope, terminators) = (Scope::Readiness, TerminatorCache::default());
-    serve_scope(Shared { plan, terminators, scope, api }, listener, drain).await;
+    serve_scope(ServerState { plan, terminators, scope, api }, listener, drain).await;
 }
 
-async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatch) {
-    let shared = Arc::new(shared);
+async fn serve_scope(state: ServerState, listener: TcpListener, mut drain: DrainWatch) {
+    let state = Arc::new(state);
     let mut connections = Connections::default();
     let mut spare = SpareDescriptors::default();
-    let mut failing = false;
+    let mut accept_failing = false;
     loop {
         let accepted = tokio::select! {
             biased;
@@ -139,16 +139,16 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
         };
         match accepted {
             Ok(stream) => {
-                failing = false;
-                connections.evict_oldest(shared.plan.max_connections);
-                connections.add(handle_connection(stream, Arc::clone(&shared), drain.clone()));
+                accept_failing = false;
+                connections.evict_oldest(state.plan.max_connections);
+                connections.add(handle_connection(stream, Arc::clone(&state), drain.clone()));
             }
             Err(error) => {
                 // Log only the first of consecutive failures, which repeat ten times per second.
-                if !std::mem::replace(&mut failing, true) {
+                if !std::mem::replace(&mut accept_failing, true) {
                     tracing::warn!(%error, "admin listener accept failed; retrying");
                 }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -157,52 +157,52 @@ async fn serve_scope(shared: Shared, listener: TcpListener, mut drain: DrainWatc
 }
 
 /// Serves one connection, terminating TLS if the client starts a handshake.
-async fn handle_connection(stream: TcpStream, shared: Arc<Shared>, drain: DrainWatch) {
-    let Ok(local) = stream.local_addr() else { return };
+async fn handle_connection(stream: TcpStream, state: Arc<ServerState>, drain: DrainWatch) {
+    let Ok(local_addr) = stream.local_addr() else { return };
     // TCP_NODELAY only affects latency, so a failure is harmless.
     let _ = stream.set_nodelay(true);
-    let certificate = match shared.scope {
-        Scope::Admin(_) => shared.api.admin_certificate(),
+    let certificate = match state.scope {
+        Scope::Admin(_) => state.api.admin_certificate(),
         Scope::Readiness => None,
     };
-    let mut link = Link { local, secure: false, has_tls: certificate.is_some() };
-    let header_timeout = shared.plan.header_timeout;
+    let mut conn = ConnectionInfo { local_addr, is_tls: false, listener_has_tls: certificate.is_some() };
+    let header_timeout = state.plan.header_timeout;
     if let Some(certificate) = certificate {
-        match tls::begins_with_tls(&stream, header_timeout).await {
+        match tls::detect_tls(&stream, header_timeout).await {
             None => return,
             Some(false) => {}
             Some(true) => {
-                link.secure = true;
+                conn.is_tls = true;
                 // Configuration validation has already checked this certificate.
-                let Ok(terminator) = shared.terminators.get(certificate) else { return };
+                let Ok(terminator) = state.terminators.get(certificate) else { return };
                 let accepted =
                     tokio::time::timeout(header_timeout, terminator.accept_plainly(stream));
                 let Ok(Ok((stream, _))) = accepted.await else { return };
-                return serve_connection(stream, link, shared, drain).await;
+                return serve_connection(stream, conn, state, drain).await;
             }
         }
     }
-    serve_connection(stream, link, shared, drain).await;
+    serve_connection(stream, conn, state, drain).await;
 }
 
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    link: Link,
-    shared: Arc<Shared>,
+    conn: ConnectionInfo,
+    state: Arc<ServerState>,
     mut drain: DrainWatch,
 ) {
-    let closes = time::now() + shared.plan.max_age;
+    let close_at = time::now() + state.plan.max_age;
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(shared.plan.header_timeout)
-        .max_buf_size(MAX_HEAD)
+        .header_read_timeout(state.plan.header_timeout)
+        .max_buf_size(MAX_HEADER_BYTES)
         .max_headers(MAX_HEADERS)
         .half_close(true)
-        .keep_alive(matches!(shared.scope, Scope::Admin(_)));
+        .keep_alive(matches!(state.scope, Scope::Admin(_)));
     let service = service_fn(move |request| {
-        let shared = Arc::clone(&shared);
-        async move { Ok::<_, Infallible>(handle(request, link, closes, &shared).await) }
+        let state = Arc::clone(&state);
+        async move { Ok::<_, Infallible>(handle(request, conn, close_at, &state).await) }
     });
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
@@ -210,7 +210,7 @@ async fn serve_connection(
         // Malformed requests, resets and timeouts are client errors and are not logged.
         _ = connection.as_mut() => return,
         () = drain.reached(Draining::Over) => {}
-        () = tokio::time::sleep_until(closes.into()) => {}
+        () = tokio::time::sleep_until(close_at.into()) => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = tokio::time::timeout(CLOSE_GRACE, connection).await;
@@ -218,46 +218,46 @@ async fn serve_connection(
 
 async fn handle(
     request: hyper::Request<hyper::body::Incoming>,
-    link: Link,
-    closes: Instant,
-    shared: &Shared,
+    conn: ConnectionInfo,
+    close_at: Instant,
+    state: &ServerState,
 ) -> routes::HttpResponse {
-    let Scope::Admin(credentials) = &shared.scope else { return routes::readiness(&*shared.api) };
+    let Scope::Admin(credentials) = &state.scope else { return routes::readiness_probe_response(&*state.api) };
     let (head, body) = request.into_parts();
-    let authorized = match credentials.authorize(&head, link) {
+    let authorized = match credentials.authorize(&head, conn) {
         Ok(authorized) => authorized,
         Err(rejection) => return *rejection,
     };
     if head.method == Method::GET {
         // Streams and long polls outlast the moment at which they were authorized.
         let is_stream = authorized.is_stream(&head.method);
-        let mut revoked = Box::pin(credentials.clone().revoked(head, link));
-        let responding = async {
+        let mut revoked = Box::pin(credentials.clone().wait_for_revocation(head, conn));
+        let response_future = async {
             match is_stream {
-                true => routes::stream(authorized, &shared.api, closes).await,
-                false => routes::handle(authorized, &[], &*shared.api).await,
+                true => routes::stream(authorized, &state.api, close_at).await,
+                false => routes::handle(authorized, &[], &*state.api).await,
             }
         };
         let response = tokio::select! {
-            response = responding => response,
+            response = response_future => response,
             rejection = &mut revoked => return *rejection,
         };
         return match is_stream {
-            true => response.map(|body| reauthorize::end_at(body, revoked)),
+            true => response.map(|body| reauthorize::end_body_when(body, revoked)),
             false => response,
         };
     }
     if !authorized.has_body() {
-        return routes::handle(authorized, &[], &*shared.api).await;
+        return routes::handle(authorized, &[], &*state.api).await;
     }
-    let read = Limited::new(body, MAX_BODY).collect();
-    match tokio::time::timeout(shared.plan.header_timeout, read).await {
+    let read_body = Limited::new(body, MAX_BODY_BYTES).collect();
+    match tokio::time::timeout(state.plan.header_timeout, read_body).await {
         // The token may have expired while the body was arriving.
-        Ok(Ok(body)) => match credentials.authorize(&head, link) {
-            Ok(authorized) => routes::handle(authorized, &body.to_bytes(), &*shared.api).await,
+        Ok(Ok(body)) => match credentials.authorize(&head, conn) {
+            Ok(authorized) => routes::handle(authorized, &body.to_bytes(), &*state.api).await,
             Err(rejection) => *rejection,
         },
-        Ok(Err(_)) => routes::too_large(),
+        Ok(Err(_)) => routes::body_too_large(),
         Err(_) => routes::body_timeout(),
     }
 }
@@ -313,7 +313,7 @@ impl Connections {
         self.by_age.push_back(self.tasks.spawn(connection));
     }
 
-    /// Closes the oldest until there is room for one more within `max`.
+    /// Closes the oldest connections until there is room for one more within `max`.
     fn evict_oldest(&mut self, max: usize) {
         if self.by_age.len() < max {
             return;
@@ -339,8 +339,8 @@ impl Connections {
 
     async fn join_all(mut self) {
         // Each task finishes within CLOSE_GRACE. This timeout covers one that is not scheduled.
-        let ended = async { while self.tasks.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(CLOSE_GRACE * 2, ended).await;
+        let all_finished = async { while self.tasks.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(CLOSE_GRACE * 2, all_finished).await;
     }
 }
 

@@ -20,14 +20,14 @@ const COOKIE_PREFIX: &str = "tidegate_session_";
 /// The header that carries the change token.
 pub const CHANGE_HEADER: &str = "x-tidegate-change";
 /// Long enough for a working day.
-const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// Issues and verifies sessions.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     key: Key,
     /// The cookie's name.
-    name: String,
+    cookie_name: String,
 }
 
 /// The credentials of a new session.
@@ -36,29 +36,29 @@ pub struct NewSession {
     /// The value of `Set-Cookie`.
     pub cookie: String,
     /// The change token.
-    pub change: String,
+    pub change_token: String,
 }
 
 impl Sessions {
     /// Derives the session key from `token` and a random `secret`.
     pub fn new(secret: &[u8; 32], token: &str) -> Sessions {
         let key = Key::new(HMAC_SHA256, &[secret, token.as_bytes()].concat());
-        let own = Base64UrlUnpadded::encode_string(&sign(&key, b"name").as_ref()[..6]);
-        Sessions { key, name: format!("{COOKIE_PREFIX}{own}") }
+        let suffix = Base64UrlUnpadded::encode_string(&sign(&key, b"name").as_ref()[..6]);
+        Sessions { key, cookie_name: format!("{COOKIE_PREFIX}{suffix}") }
     }
 
     /// Starts a session at `now`, in Unix seconds. `secure` restricts the cookie to HTTPS.
-    pub fn begin(&self, now: u64, secure: bool) -> NewSession {
-        let expires = (now + LIFETIME.as_secs()).to_string();
+    pub fn create(&self, now: u64, secure: bool) -> NewSession {
+        let expires = (now + SESSION_LIFETIME.as_secs()).to_string();
         let value = format!("{expires}.{}", self.mac("read", &expires));
         NewSession {
-            cookie: self.cookie(&value, LIFETIME, secure),
-            change: self.mac("change", &expires),
+            cookie: self.cookie(&value, SESSION_LIFETIME, secure),
+            change_token: self.mac("change", &expires),
         }
     }
 
     /// The value of `Set-Cookie` that ends a session.
-    pub fn end(&self) -> String {
+    pub fn removal_cookie(&self) -> String {
         self.cookie("", Duration::ZERO, false)
     }
 
@@ -68,7 +68,7 @@ impl Sessions {
     }
 
     /// Whether the request has a valid session cookie and the matching change token.
-    pub fn may_change(&self, headers: &HeaderMap, now: u64) -> bool {
+    pub fn has_change_token(&self, headers: &HeaderMap, now: u64) -> bool {
         let presented = headers.get(CHANGE_HEADER).and_then(|value| value.to_str().ok());
         let expires = self.expiry(headers, now);
         expires.zip(presented).is_some_and(|(expires, mac)| self.verify_mac("change", expires, mac))
@@ -79,8 +79,8 @@ impl Sessions {
         // Other cookies of this host may not be valid UTF-8.
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|c| *c == b';'));
-        let own = cookies.filter_map(|cookie| str::from_utf8(cookie.trim_ascii()).ok());
-        let values = own.filter_map(|cookie| cookie.strip_prefix(&self.name)?.strip_prefix('='));
+        let utf8_cookies = cookies.filter_map(|cookie| str::from_utf8(cookie.trim_ascii()).ok());
+        let values = utf8_cookies.filter_map(|cookie| cookie.strip_prefix(&self.cookie_name)?.strip_prefix('='));
         let mut valid = values.filter_map(|value| {
             let (expires, mac) = value.split_once('.')?;
             let is_valid = expires.parse::<u64>().is_ok_and(|expires| now < expires);
@@ -101,7 +101,7 @@ impl Sessions {
     }
 
     fn cookie(&self, value: &str, lifetime: Duration, secure: bool) -> String {
-        let (name, seconds) = (&self.name, lifetime.as_secs());
+        let (name, seconds) = (&self.cookie_name, lifetime.as_secs());
         let secure = if secure { "; Secure" } else { "" };
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
     }
@@ -115,58 +115,58 @@ mod tests {
 
     const NOW: u64 = 1_798_000_000;
 
-    fn with(cookie: &str) -> HeaderMap {
+    fn cookie_headers(cookie: &str) -> HeaderMap {
         HeaderMap::from_iter([(COOKIE, HeaderValue::from_bytes(cookie.as_bytes()).unwrap())])
     }
 
     #[test]
-    fn a_session_is_bound_to_its_lifetime_token_and_process() {
+    fn session_is_bound_to_lifetime_token_and_process() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
-        let set = sessions.begin(NOW, true).cookie;
-        assert!(set.ends_with("; Path=/; HttpOnly; SameSite=Strict; Secure"), "{set}");
-        let cookie = set.split(';').next().unwrap();
-        assert!(sessions.is_valid(&with(cookie), NOW));
+        let set_cookie = sessions.create(NOW, true).cookie;
+        assert!(set_cookie.ends_with("; Path=/; HttpOnly; SameSite=Strict; Secure"), "{set_cookie}");
+        let cookie = set_cookie.split(';').next().unwrap();
+        assert!(sessions.is_valid(&cookie_headers(cookie), NOW));
         assert!(
             sessions
-                .is_valid(&with(&format!("a=Jürgen; {cookie}; c=d")), NOW + LIFETIME.as_secs() - 1)
+                .is_valid(&cookie_headers(&format!("a=Jürgen; {cookie}; c=d")), NOW + SESSION_LIFETIME.as_secs() - 1)
         );
-        assert!(!sessions.is_valid(&with(cookie), NOW + LIFETIME.as_secs()));
-        assert!(!Sessions::new(&[7; 32], "other").is_valid(&with(cookie), NOW));
+        assert!(!sessions.is_valid(&cookie_headers(cookie), NOW + SESSION_LIFETIME.as_secs()));
+        assert!(!Sessions::new(&[7; 32], "other").is_valid(&cookie_headers(cookie), NOW));
         let other = Sessions::new(&[8; 32], "s3cret");
-        assert!(!other.is_valid(&with(cookie), NOW));
-        assert_ne!(other.name, sessions.name, "the cookies would overwrite each other");
+        assert!(!other.is_valid(&cookie_headers(cookie), NOW));
+        assert_ne!(other.cookie_name, sessions.cookie_name, "the cookies would overwrite each other");
     }
 
     #[test]
-    fn the_cookie_alone_does_not_allow_changes() {
+    fn cookie_alone_does_not_allow_changes() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
-        let session = sessions.begin(NOW, true);
+        let session = sessions.create(NOW, true);
         let cookie = session.cookie.split(';').next().unwrap();
-        let mut headers = with(cookie);
-        assert!(!sessions.may_change(&headers, NOW));
-        let change = HeaderName::from_static(CHANGE_HEADER);
-        let read = cookie.split_once('.').unwrap().1;
-        for (presented, may) in [(&*session.change, true), (read, false), ("", false)] {
-            headers.insert(change.clone(), HeaderValue::from_str(presented).unwrap());
-            assert_eq!(sessions.may_change(&headers, NOW), may, "{presented}");
+        let mut headers = cookie_headers(cookie);
+        assert!(!sessions.has_change_token(&headers, NOW));
+        let change_header = HeaderName::from_static(CHANGE_HEADER);
+        let read_mac = cookie.split_once('.').unwrap().1;
+        for (presented, expected) in [(&*session.change_token, true), (read_mac, false), ("", false)] {
+            headers.insert(change_header.clone(), HeaderValue::from_str(presented).unwrap());
+            assert_eq!(sessions.has_change_token(&headers, NOW), expected, "{presented}");
         }
     }
 
     #[test]
     fn forged_cookies_are_rejected() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
-        let cookie = sessions.begin(NOW, false).cookie;
+        let cookie = sessions.create(NOW, false).cookie;
         let (expires, mac) = cookie.split(';').next().unwrap().split_once('.').unwrap();
-        let later = expires.replace("=179", "=279");
+        let extended_expiry = expires.replace("=179", "=279");
         for forged in [
-            format!("{later}.{mac}"),
+            format!("{extended_expiry}.{mac}"),
             expires.to_owned(),
             format!("{expires}."),
             format!("x{expires}.{mac}"),
-            format!("{}=.{mac}", sessions.name),
+            format!("{}=.{mac}", sessions.cookie_name),
             format!("{expires}.{}", &mac[1..]),
         ] {
-            assert!(!sessions.is_valid(&with(&forged), NOW), "{forged}");
+            assert!(!sessions.is_valid(&cookie_headers(&forged), NOW), "{forged}");
         }
         assert!(!sessions.is_valid(&HeaderMap::new(), NOW));
     }

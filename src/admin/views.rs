@@ -23,7 +23,7 @@ pub enum View {
 
 impl View {
     /// The view at `path`.
-    pub fn at(path: &str) -> Option<View> {
+    pub fn from_path(path: &str) -> Option<View> {
         Some(match path {
             "/api/v1/status" => View::Status,
             "/api/v1/members" => View::Members,

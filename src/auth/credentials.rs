@@ -59,9 +59,9 @@ impl fmt::Debug for Credentials {
 mod tests {
     use super::*;
 
-    fn read(value: &str) -> Option<(String, Vec<u8>)> {
-        let read = Credentials::parse(value.as_bytes())?;
-        Some((read.user().to_owned(), read.password().to_owned()))
+    fn parse(value: &str) -> Option<(String, Vec<u8>)> {
+        let credentials = Credentials::parse(value.as_bytes())?;
+        Some((credentials.user().to_owned(), credentials.password().to_owned()))
     }
 
     fn basic(text: &[u8]) -> String {
@@ -72,13 +72,13 @@ mod tests {
     fn first_colon_separates_user_and_password() {
         let expected = |user: &str, password: &[u8]| Some((user.to_owned(), password.to_vec()));
         // Examples from RFC 7617.
-        assert_eq!(read("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="), expected("Aladdin", b"open sesame"));
-        assert_eq!(read("Basic dGVzdDoxMjPCow=="), expected("test", "123£".as_bytes()));
-        assert_eq!(read("bAsIc  dGVzdDoxMjPCow"), expected("test", "123£".as_bytes()));
-        assert_eq!(read(&basic(b"a:b:c")), expected("a", b"b:c"));
-        assert_eq!(read(&basic(b":")), expected("", b""));
+        assert_eq!(parse("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="), expected("Aladdin", b"open sesame"));
+        assert_eq!(parse("Basic dGVzdDoxMjPCow=="), expected("test", "123£".as_bytes()));
+        assert_eq!(parse("bAsIc  dGVzdDoxMjPCow"), expected("test", "123£".as_bytes()));
+        assert_eq!(parse(&basic(b"a:b:c")), expected("a", b"b:c"));
+        assert_eq!(parse(&basic(b":")), expected("", b""));
         assert_eq!(
-            read(&basic(b"a:\xe4")),
+            parse(&basic(b"a:\xe4")),
             expected("a", b"\xe4"),
             "Latin-1, as old clients send it"
         );
@@ -100,7 +100,7 @@ mod tests {
             &basic(b"\xe4:b"),
             &long,
         ] {
-            assert_eq!(read(value), None, "{value}");
+            assert_eq!(parse(value), None, "{value}");
         }
     }
 

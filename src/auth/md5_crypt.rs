@@ -20,23 +20,23 @@ pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {
     initial.update(password);
     initial.update(magic);
     initial.update(salt);
-    for piece in password.chunks(16) {
-        initial.update(&alternate[..piece.len()]);
+    for chunk in password.chunks(16) {
+        initial.update(&alternate[..chunk.len()]);
     }
     let mut bits = password.len();
     while bits > 0 {
         initial.update(if bits & 1 == 1 { &[0] } else { &password[..1] });
         bits >>= 1;
     }
-    let mut last = <[u8; 16]>::from(initial.finalize());
+    let mut hash = <[u8; 16]>::from(initial.finalize());
     for round in 0..1000 {
-        let (one, other) =
-            if round % 2 == 1 { (password, &last[..]) } else { (&last[..], password) };
+        let (first, second) =
+            if round % 2 == 1 { (password, &hash[..]) } else { (&hash[..], password) };
         let salt = if round % 3 == 0 { &[][..] } else { salt };
-        let again = if round % 7 == 0 { &[][..] } else { password };
-        last = digest(&[one, salt, again, other]);
+        let repeated_password = if round % 7 == 0 { &[][..] } else { password };
+        hash = digest(&[first, salt, repeated_password, second]);
     }
-    encode(&last)
+    encode(&hash)
 }
 
 /// Encodes each group of three bytes as four characters, least significant bits first.

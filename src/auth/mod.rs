@@ -7,13 +7,13 @@
 //! ```
 
 pub mod credentials;
-pub mod known;
+pub mod cache;
 pub mod md5_crypt;
 pub mod password_hash;
 mod sha_crypt;
 pub mod users;
 
 pub use credentials::Credentials;
-pub use known::{CredentialsTag, KnownCredentials, TagKey};
+pub use cache::{CredentialsTag, CredentialsCache, TagKey};
 pub use password_hash::PasswordHash;
-pub use users::{UserFault, Users};
+pub use users::{HtpasswdError, Users};

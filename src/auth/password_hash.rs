@@ -59,16 +59,16 @@ enum Kind {
 
 /// The reason that a password hash was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HashFault {
+pub enum HashError {
     /// Traditional DES crypt.
     #[error("DES crypt hashes are not accepted, because they ignore all but 8 characters")]
     DesCrypt,
     /// The prefix is known, but the rest is malformed.
     #[error("the password hash is truncated or malformed")]
-    Damaged,
+    Malformed,
     /// One login would use too much CPU time or memory.
     #[error("verifying the password hash would take many seconds or more than 1 GiB")]
-    TooSlow,
+    TooExpensive,
     /// Copied from a Docker Compose file, where `$` is escaped as `$$`.
     #[error("every `$` in the password hash is doubled, as in a Docker Compose label")]
     DoubledDollars,
@@ -83,14 +83,14 @@ pub enum HashFault {
     Unknown,
 }
 
-impl HashFault {
+impl HashError {
     /// Returns a hint on how to fix the hash.
     pub fn hint(self) -> &'static str {
         match self {
-            HashFault::TooSlow => "regenerate it with a lower cost, such as `htpasswd -B -C 10`",
-            HashFault::DoubledDollars => "replace each `$$` with `$`",
-            HashFault::Quoted => "remove the quotes",
-            HashFault::Damaged => {
+            HashError::TooExpensive => "regenerate it with a lower cost, such as `htpasswd -B -C 10`",
+            HashError::DoubledDollars => "replace each `$$` with `$`",
+            HashError::Quoted => "remove the quotes",
+            HashError::Malformed => {
                 "regenerate it with `htpasswd -B`; shells and Docker Compose remove an unquoted `$name`"
             }
             _ => "regenerate it with `htpasswd -B`",
@@ -103,8 +103,8 @@ impl PasswordHash {
     ///
     /// # Errors
     /// The hash is malformed, unsupported or too expensive.
-    pub fn parse(text: &str) -> Result<Self, HashFault> {
-        let kind = Kind::of(text)?;
+    pub fn parse(text: &str) -> Result<Self, HashError> {
+        let kind = Kind::detect(text)?;
         let text = &*if kind == Kind::Bcrypt { canonical_bcrypt(text) } else { text.to_owned() };
         let (well_formed, within_limits) = match kind {
             Kind::Bcrypt => {
@@ -132,14 +132,14 @@ impl PasswordHash {
             Kind::Sha1 => (decode_sha1(text).is_some(), true),
         };
         match (well_formed, within_limits) {
-            (false, _) => Err(HashFault::Damaged),
-            (true, false) => Err(HashFault::TooSlow),
+            (false, _) => Err(HashError::Malformed),
+            (true, false) => Err(HashError::TooExpensive),
             (true, true) => Ok(PasswordHash { kind, text: text.into() }),
         }
     }
 
     /// Whether `password` matches. Takes from a microsecond to several seconds of CPU time.
-    pub fn is_of(&self, password: &[u8]) -> bool {
+    pub fn verify(&self, password: &[u8]) -> bool {
         match self.kind {
             Kind::Bcrypt => bcrypt::verify(password, &self.text).unwrap_or(false),
             Kind::Argon2 => Argon2::default().verify_password(password, &*self.text).is_ok(),
@@ -176,15 +176,15 @@ impl fmt::Debug for PasswordHash {
 }
 
 impl Kind {
-    fn of(text: &str) -> Result<Self, HashFault> {
-        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|start| text.starts_with(start));
+    fn detect(text: &str) -> Result<Self, HashError> {
+        let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| text.starts_with(prefix));
         if has_prefix(&["$$2", "$$apr1$$", "$$argon2", "$$1$$", "$$5$$", "$$6$$"]) {
-            Err(HashFault::DoubledDollars)
+            Err(HashError::DoubledDollars)
         } else if text.contains(['$', '{']) && text.trim_end_matches(',').ends_with(['"', '\'']) {
-            Err(HashFault::Quoted)
+            Err(HashError::Quoted)
         } else if let Some((_, name)) = UNSUPPORTED.iter().find(|(prefix, _)| has_prefix(&[prefix]))
         {
-            Err(HashFault::Unsupported(name))
+            Err(HashError::Unsupported(name))
         } else if has_prefix(&["$2y$", "$2b$", "$2a$", "$2x$"]) {
             Ok(Kind::Bcrypt)
         } else if has_prefix(&["$argon2id$", "$argon2i$", "$argon2d$"]) {
@@ -200,9 +200,9 @@ impl Kind {
         } else if text.len() == 13
             && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"./".contains(&b))
         {
-            Err(HashFault::DesCrypt)
+            Err(HashError::DesCrypt)
         } else {
-            Err(HashFault::Unknown)
+            Err(HashError::Unknown)
         }
     }
 }
@@ -211,10 +211,10 @@ impl Kind {
 /// the library requires them to be zero.
 fn canonical_bcrypt(text: &str) -> String {
     const ALPHABET: &str = "./ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-    const LAST_OF_SALT: std::ops::Range<usize> = 28..29;
+    const LAST_SALT_CHAR: std::ops::Range<usize> = 28..29;
     let mut canonical = text.to_owned();
-    if let Some(value) = text.get(LAST_OF_SALT).and_then(|last| ALPHABET.find(last)) {
-        canonical.replace_range(LAST_OF_SALT, &ALPHABET[value & 0x30..][..1]);
+    if let Some(value) = text.get(LAST_SALT_CHAR).and_then(|last| ALPHABET.find(last)) {
+        canonical.replace_range(LAST_SALT_CHAR, &ALPHABET[value & 0x30..][..1]);
     }
     canonical
 }
@@ -243,9 +243,9 @@ mod tests {
     fn every_scheme_accepts_only_the_right_password() {
         for text in HASHES_OF_SECRET {
             let hash = PasswordHash::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert!(hash.is_of(b"secret"), "{text}");
-            for other in [&b""[..], b"secre", b"secrets", b"Secret", b"secret\0"] {
-                assert!(!hash.is_of(other), "{text}: {other:?}");
+            assert!(hash.verify(b"secret"), "{text}");
+            for wrong in [&b""[..], b"secre", b"secrets", b"Secret", b"secret\0"] {
+                assert!(!hash.verify(wrong), "{text}: {wrong:?}");
             }
             assert!(!format!("{hash:?}").contains(&text[text.len() - 8..]));
         }
@@ -271,7 +271,7 @@ mod tests {
             "$apr1$ä b!$O0pVV37hmOU0bRWLOs.R3/",
         ] {
             let hash = PasswordHash::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            assert!(hash.is_of(b"secret") && !hash.is_of(b"Secret"), "{text}");
+            assert!(hash.verify(b"secret") && !hash.verify(b"Secret"), "{text}");
         }
     }
 
@@ -284,7 +284,7 @@ mod tests {
                 "$apr1$longlong$42crRvDv7VzPOYZHeSNC50",
             ),
         ] {
-            assert!(PasswordHash::parse(text).unwrap().is_of(password.as_bytes()), "{text}");
+            assert!(PasswordHash::parse(text).unwrap().verify(password.as_bytes()), "{text}");
         }
     }
 
@@ -292,23 +292,23 @@ mod tests {
     fn unusable_hashes_are_rejected_with_the_cause() {
         let bcrypt = HASHES_OF_SECRET[0];
         for (text, error) in [
-            ("secret", HashFault::Unknown),
-            ("", HashFault::Unknown),
-            ("rqXexS6ZhobKA", HashFault::DesCrypt),
-            ("{SSHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", HashFault::Unsupported("salted SHA-1")),
-            ("$y$j9T$abcdefgh$IUWJt2doU4Kf6E", HashFault::Unsupported("yescrypt")),
-            (&bcrypt.replace('$', "$$"), HashFault::DoubledDollars),
-            (&HASHES_OF_SECRET[1].replace('$', "$$"), HashFault::DoubledDollars),
-            (&format!("'{bcrypt}'"), HashFault::Quoted),
-            ("{SHA}5en6G6MezRro", HashFault::Damaged),
-            ("$apr1$lZL6V/ci$eIMz/iKDkbtys/uU7LEK", HashFault::Damaged),
-            ("$6$salt$short", HashFault::Damaged),
-            ("$argon2id$v=19$m=4096,t=3,p=1$c29tZXNhbHQ", HashFault::Damaged),
-            (&bcrypt[..59], HashFault::Damaged),
-            (&bcrypt.replacen("$05$", "$03$", 1), HashFault::Damaged),
-            (&bcrypt.replacen("$05$", "$17$", 1), HashFault::TooSlow),
-            (&HASHES_OF_SECRET[6].replacen("m=4096", "m=9999999", 1), HashFault::TooSlow),
-            (&HASHES_OF_SECRET[4].replacen("$6$", "$6$rounds=99999999$", 1), HashFault::TooSlow),
+            ("secret", HashError::Unknown),
+            ("", HashError::Unknown),
+            ("rqXexS6ZhobKA", HashError::DesCrypt),
+            ("{SSHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", HashError::Unsupported("salted SHA-1")),
+            ("$y$j9T$abcdefgh$IUWJt2doU4Kf6E", HashError::Unsupported("yescrypt")),
+            (&bcrypt.replace('$', "$$"), HashError::DoubledDollars),
+            (&HASHES_OF_SECRET[1].replace('$', "$$"), HashError::DoubledDollars),
+            (&format!("'{bcrypt}'"), HashError::Quoted),
+            ("{SHA}5en6G6MezRro", HashError::Malformed),
+            ("$apr1$lZL6V/ci$eIMz/iKDkbtys/uU7LEK", HashError::Malformed),
+            ("$6$salt$short", HashError::Malformed),
+            ("$argon2id$v=19$m=4096,t=3,p=1$c29tZXNhbHQ", HashError::Malformed),
+            (&bcrypt[..59], HashError::Malformed),
+            (&bcrypt.replacen("$05$", "$03$", 1), HashError::Malformed),
+            (&bcrypt.replacen("$05$", "$17$", 1), HashError::TooExpensive),
+            (&HASHES_OF_SECRET[6].replacen("m=4096", "m=9999999", 1), HashError::TooExpensive),
+            (&HASHES_OF_SECRET[4].replacen("$6$", "$6$rounds=99999999$", 1), HashError::TooExpensive),
         ] {
             assert_eq!(PasswordHash::parse(text), Err(error), "{text}");
         }

@@ -28,8 +28,8 @@ impl<'a> ShaCrypt<'a> {
             None => (Params::RECOMMENDED_ROUNDS, rest),
         };
         let (salt, checksum) = rest.rsplit_once('$').unwrap_or(("", rest));
-        let complete = checksum.len() == if is_sha512 { 86 } else { 43 };
-        (complete && rounds >= Params::ROUNDS_MIN).then_some(ShaCrypt {
+        let is_complete = checksum.len() == if is_sha512 { 86 } else { 43 };
+        (is_complete && rounds >= Params::ROUNDS_MIN).then_some(ShaCrypt {
             is_sha512,
             rounds,
             salt,

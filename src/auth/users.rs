@@ -15,19 +15,19 @@ pub struct Users {
     /// Sorted by name.
     users: Vec<(Box<str>, PasswordHash)>,
     /// The line number of the first weak hash, and the number of weak hashes.
-    weak: Option<(u64, usize)>,
+    weak_hashes: Option<(u64, usize)>,
 }
 
 /// An invalid line in an htpasswd file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {what}")]
-pub struct UserFault {
+#[error("line {line}: {cause}")]
+pub struct HtpasswdError {
     /// The line number, counted from 1.
     pub line: u64,
     /// The cause.
-    pub what: String,
+    pub cause: String,
     /// A hint on how to fix the line.
-    pub remedy: String,
+    pub hint: String,
 }
 
 impl Users {
@@ -36,7 +36,7 @@ impl Users {
     ///
     /// # Errors
     /// Every invalid line.
-    pub fn parse(text: &str) -> Result<Users, Vec<UserFault>> {
+    pub fn parse(text: &str) -> Result<Users, Vec<HtpasswdError>> {
         let (mut users, mut errors) = (Vec::new(), Vec::new());
         let (mut first_weak, mut weak_count) = (None, 0);
         for (line, text) in entries(text) {
@@ -49,22 +49,22 @@ impl Users {
                     }
                     users.push((name.into(), line, hash));
                 }
-                Err((what, hint)) => errors.push(UserFault { line, what, remedy: hint.into() }),
+                Err((cause, hint)) => errors.push(HtpasswdError { line, cause, hint: hint.into() }),
             }
         }
         users.sort_by(|(a, ..): &(Box<str>, u64, _), (b, ..)| a.cmp(b));
         for pair in users.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
-            let what = format!("the user is already defined on line {}", pair[0].1);
-            errors.push(UserFault {
+            let cause = format!("the user is already defined on line {}", pair[0].1);
+            errors.push(HtpasswdError {
                 line: pair[1].1,
-                what,
-                remedy: "remove one of the two entries".into(),
+                cause,
+                hint: "remove one of the two entries".into(),
             });
         }
         errors.sort_by_key(|error| error.line);
         let users = users.into_iter().map(|(name, _, hash)| (name, hash)).collect();
-        let weak = first_weak.map(|line| (line, weak_count));
-        if errors.is_empty() { Ok(Users { users, weak }) } else { Err(errors) }
+        let weak_hashes = first_weak.map(|line| (line, weak_count));
+        if errors.is_empty() { Ok(Users { users, weak_hashes }) } else { Err(errors) }
     }
 
     /// Applies the revocations in `text`, a new version of the file that has invalid lines.
@@ -92,14 +92,14 @@ impl Users {
 
     /// Returns the password hash of user `name`.
     pub fn get(&self, name: &str) -> Option<&PasswordHash> {
-        let at = self.users.binary_search_by(|(known, _)| (**known).cmp(name)).ok()?;
-        Some(&self.users[at].1)
+        let index = self.users.binary_search_by(|(candidate, _)| (**candidate).cmp(name)).ok()?;
+        Some(&self.users[index].1)
     }
 
     /// Returns a hash to verify for an unknown user, so that response time does not reveal which
-    /// users exist. The same `number` selects the same hash. Returns `None` if there are no users.
-    pub fn decoy(&self, number: usize) -> Option<&PasswordHash> {
-        Some(&self.users[number.checked_rem(self.users.len())?].1)
+    /// users exist. The same `seed` selects the same hash. Returns `None` if there are no users.
+    pub fn decoy_hash(&self, seed: usize) -> Option<&PasswordHash> {
+        Some(&self.users[seed.checked_rem(self.users.len())?].1)
     }
 
     /// Returns the number of users.
@@ -108,8 +108,8 @@ impl Users {
     }
 
     /// Returns the line number of the first weak hash, and the number of weak hashes.
-    pub fn weak(&self) -> Option<(u64, usize)> {
-        self.weak
+    pub fn weak_hashes(&self) -> Option<(u64, usize)> {
+        self.weak_hashes
     }
 }
 
@@ -149,17 +149,17 @@ fn parse_entry(entry: &str) -> Result<(&str, Option<PasswordHash>), (String, &'s
         });
     };
     let (hash, comment) = rest.split_once(':').unwrap_or((rest, ""));
-    if is_lock(hash) {
+    if is_lock_marker(hash) {
         return Ok((name, None));
     }
     let hash = PasswordHash::parse(hash).map_err(|error| {
         if comment.len() == 32 && comment.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let what = "this is an htdigest line, and digest authentication is not supported";
-            return (what.to_owned(), "add users with `htpasswd -B`");
+            let cause = "this is an htdigest line, and digest authentication is not supported";
+            return (cause.to_owned(), "add users with `htpasswd -B`");
         }
         if is_base64_entry(hash.trim()) {
-            let what = "the value is base64-encoded, as in the `data` of a Kubernetes Secret";
-            return (what.to_owned(), "decode the value with `base64 -d`, and use only that");
+            let cause = "the value is base64-encoded, as in the `data` of a Kubernetes Secret";
+            return (cause.to_owned(), "decode the value with `base64 -d`, and use only that");
         }
         (error.to_string(), error.hint())
     })?;
@@ -168,7 +168,7 @@ fn parse_entry(entry: &str) -> Result<(&str, Option<PasswordHash>), (String, &'s
 
 /// Whether `hash` is a lock marker, alone or in front of a hash. A plaintext password that happens
 /// to start with one is still an error.
-fn is_lock(hash: &str) -> bool {
+fn is_lock_marker(hash: &str) -> bool {
     let rest = hash.trim_start_matches(['!', '*']);
     rest.len() < hash.len() && (rest.is_empty() || rest.starts_with(['$', '{']))
 }
@@ -193,13 +193,13 @@ mod tests {
         let users = Users::parse(&text).unwrap();
         assert_eq!(users.count(), 3);
         for name in ["bob", "älice", "c d"] {
-            assert!(users.get(name).is_some_and(|hash| hash.is_of(b"secret")), "{name}");
+            assert!(users.get(name).is_some_and(|hash| hash.verify(b"secret")), "{name}");
         }
         for name in ["", "eve", "# off", "bo", "Bob", "c"] {
             assert!(users.get(name).is_none(), "{name}");
         }
-        assert_eq!(users.weak(), Some((3, 3)));
-        assert_eq!(users.decoy(7), users.decoy(7));
+        assert_eq!(users.weak_hashes(), Some((3, 3)));
+        assert_eq!(users.decoy_hash(7), users.decoy_hash(7));
     }
 
     #[test]
@@ -216,10 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_have_no_active_user() {
+    fn accepts_file_without_active_users() {
         for text in ["", "\n# nobody\n", &format!("a:!{SHA}\nb:*\nc:!!\n")] {
             let users = Users::parse(text).unwrap();
-            assert_eq!((users.count(), users.decoy(7)), (0, None), "{text}");
+            assert_eq!((users.count(), users.decoy_hash(7)), (0, None), "{text}");
         }
         assert!(Users::parse("a:!plaintext").is_err());
     }
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn errors_name_the_cause() {
         let encoded = Base64::encode_string(format!("alice:{SHA}\n").as_bytes());
-        for (text, cause) in [
+        for (text, expected) in [
             (&*encoded, "Kubernetes Secret"),
             (&format!("  auth: {encoded}"), "Kubernetes Secret"),
             ("alice:$$apr1$$TPJZfxPy$$raeEsv2c1I3enWVb36w9S0", "Docker Compose"),
@@ -248,22 +248,22 @@ mod tests {
             (&format!("\"alice:{SHA}\""), "quotes"),
         ] {
             let error = &Users::parse(text).unwrap_err()[0];
-            assert!(error.what.contains(cause), "{text}: {error}");
+            assert!(error.cause.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn an_invalid_file_revokes_users_but_adds_none() {
+    fn invalid_file_revokes_users_but_adds_none() {
         let users =
             Users::parse(&["a", "b", "c", "d", "e"].map(|n| format!("{n}:{SHA}\n")).concat());
         let (users, changed) = (users.unwrap(), SHA.replace("5en6", "6en6"));
-        let left = users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
-        assert_eq!(left.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a"]);
+        let remaining = users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
+        assert_eq!(remaining.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a"]);
         assert_eq!(users.without_revoked("<html>\nerror: 404"), users);
     }
 
     #[test]
-    fn an_invalid_line_revokes_its_user_even_if_it_is_the_only_line() {
+    fn invalid_line_revokes_its_user_even_as_only_line() {
         let users = Users::parse(&format!("alice:{SHA}")).unwrap();
         for text in
             ["alice:DISABLED", "alice:x", "alice:", "alice", "alice:*LK*", "alice:$y$j9T$a$b"]

@@ -4,13 +4,13 @@ use super::parts::PARTS;
 
 /// Latencies within this ratio count as equal. Otherwise a marginally faster backend would get all
 /// traffic at low load.
-const ALIKE: f32 = 1.25;
+const LATENCY_TOLERANCE_RATIO: f32 = 1.25;
 /// An additional tolerance, in microseconds.
-const QUICK: f32 = 1000.0;
+const LATENCY_TOLERANCE_MICROS: f32 = 1000.0;
 
 /// Maximum number of requests in flight to a backend with unknown latency before others are
 /// preferred. It is more than one because the first request may be a long poll.
-const UNKNOWN: u32 = 3;
+const MAX_IN_FLIGHT_WITHOUT_LATENCY: u32 = 3;
 
 /// Connections per weight, compared without division.
 #[derive(Clone, Copy, Debug)]
@@ -21,10 +21,10 @@ pub(super) struct RelativeLoad {
 
 impl RelativeLoad {
     /// The load including the next connection, so that an idle backend with a high weight beats an
-    /// idle one with a low weight. `parts` is the current load and `handicap` multiplies it; both
+    /// idle one with a low weight. `load` is the current load and `handicap` multiplies it; both
     /// are in [`PARTS`].
-    pub(super) fn with_one_more(parts: u64, weight: u32, handicap: u64) -> Self {
-        let connections = parts.saturating_add(PARTS).saturating_mul(handicap);
+    pub(super) fn with_next_connection(load: u64, weight: u32, handicap: u64) -> Self {
+        let connections = load.saturating_add(PARTS).saturating_mul(handicap);
         RelativeLoad { connections, weight: u64::from(weight) }
     }
 
@@ -38,12 +38,11 @@ impl RelativeLoad {
     }
 }
 
-/// What `peak_ewma` compares.
+/// The cost that the `peak_ewma` policy compares.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
     pub(super) load: RelativeLoad,
-    /// Requests in flight.
-    pub(super) under_way: u32,
+    pub(super) in_flight: u32,
     /// In microseconds; `None` if unknown.
     pub(super) latency: Option<f32>,
 }
@@ -51,18 +50,18 @@ pub(super) struct Cost {
 impl Cost {
     pub(super) fn less_than(self, other: Cost) -> bool {
         match (self.latency, other.latency) {
-            (Some(own), Some(others)) if !are_alike(own, others) => {
-                self.load.value() * own < other.load.value() * others
+            (Some(latency), Some(other_latency)) if !is_within_tolerance(latency, other_latency) => {
+                self.load.value() * latency < other.load.value() * other_latency
             }
-            (None, Some(_)) if self.under_way >= UNKNOWN => false,
-            (Some(_), None) if other.under_way >= UNKNOWN => true,
+            (None, Some(_)) if self.in_flight >= MAX_IN_FLIGHT_WITHOUT_LATENCY => false,
+            (Some(_), None) if other.in_flight >= MAX_IN_FLIGHT_WITHOUT_LATENCY => true,
             _ => self.load.less_than(other.load),
         }
     }
 }
 
-fn are_alike(one: f32, other: f32) -> bool {
-    one.max(other) <= one.min(other) * ALIKE + QUICK
+fn is_within_tolerance(a: f32, b: f32) -> bool {
+    a.max(b) <= a.min(b) * LATENCY_TOLERANCE_RATIO + LATENCY_TOLERANCE_MICROS
 }
 
 #[cfg(test)]
@@ -71,15 +70,15 @@ mod tests {
 
     fn cost(connections: u64, latency_ms: Option<f32>) -> Cost {
         Cost {
-            load: RelativeLoad::with_one_more(connections * PARTS, 1, PARTS),
-            under_way: connections as u32,
+            load: RelativeLoad::with_next_connection(connections * PARTS, 1, PARTS),
+            in_flight: connections as u32,
             latency: latency_ms.map(|ms| ms * 1000.0),
         }
     }
 
     #[test]
-    fn the_sooner_answer_costs_less_and_alike_latencies_leave_it_to_the_load() {
-        for (less, more) in [
+    fn cost_compares_latency_and_falls_back_to_load() {
+        for (cheaper, costlier) in [
             ((9, Some(10.0)), (1, Some(100.0))),
             ((0, Some(100.0)), (11, Some(10.0))),
             // Nearly equal latencies.
@@ -90,18 +89,18 @@ mod tests {
             ((99, Some(10.0)), (3, None)),
             ((4, None), (5, None)),
         ] {
-            let (less, more) = (cost(less.0, less.1), cost(more.0, more.1));
-            assert!(less.less_than(more) && !more.less_than(less), "{less:?} {more:?}");
+            let (cheaper, costlier) = (cost(cheaper.0, cheaper.1), cost(costlier.0, costlier.1));
+            assert!(cheaper.less_than(costlier) && !costlier.less_than(cheaper), "{cheaper:?} {costlier:?}");
         }
         let equal = [cost(1, Some(10.0)), cost(1, Some(11.0))];
         assert!(!equal[0].less_than(equal[1]) && !equal[1].less_than(equal[0]));
     }
 
     #[test]
-    fn an_unknown_backend_that_fails_is_not_taken_for_a_new_one() {
+    fn failing_backend_without_latency_is_not_preferred() {
         let failing = Cost {
-            load: RelativeLoad::with_one_more(0, 1, 1000 * PARTS),
-            under_way: 0,
+            load: RelativeLoad::with_next_connection(0, 1, 1000 * PARTS),
+            in_flight: 0,
             latency: None,
         };
         assert!(!failing.less_than(cost(99, Some(10.0))));

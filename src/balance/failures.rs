@@ -10,11 +10,11 @@
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::fading::Fading;
+use super::decay::DecayingValue;
 use super::parts::PARTS;
 
 /// Weight of one result in the failure share.
-const STEP: f32 = 1.0 / 8.0;
+const SAMPLE_WEIGHT: f32 = 1.0 / 8.0;
 /// A smaller failure share is rounded to zero.
 const MIN_SHARE: f32 = 1.0 / 256.0;
 /// Maximum handicap, as a multiple of the load.
@@ -34,7 +34,7 @@ const SCORE_LIFETIME: Duration = Duration::from_secs(600);
 /// read the clock.
 #[derive(Debug, Default)]
 pub struct FailureShare {
-    share: Fading,
+    share: DecayingValue,
     score: AtomicU8,
 }
 
@@ -42,7 +42,7 @@ impl FailureShare {
     /// Records a failed connect, request or session. `now` counts from any fixed origin.
     pub fn failed(&self, now: Duration) {
         let share = self.share.value(now);
-        self.share.set(now, share + (1.0 - share) * STEP);
+        self.share.set(now, share + (1.0 - share) * SAMPLE_WEIGHT);
         self.score.store((self.score.load(Relaxed) + FAILURE_SCORE).min(MAX_SCORE), Relaxed);
     }
 
@@ -52,7 +52,7 @@ impl FailureShare {
             return;
         }
         let (now, score) = (now(), self.score.load(Relaxed) / 2);
-        let share = self.share.value(now) * (1.0 - STEP);
+        let share = self.share.value(now) * (1.0 - SAMPLE_WEIGHT);
         self.score.store(score, Relaxed);
         // The share also stores the time of the last result, so it stays set while there is a score.
         self.share
@@ -66,7 +66,7 @@ impl FailureShare {
             return PARTS;
         }
         let now = now();
-        if self.share.written(now).1 >= SCORE_LIFETIME {
+        if self.share.raw_value_and_age(now).1 >= SCORE_LIFETIME {
             self.score.store(0, Relaxed);
             return PARTS;
         }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_backend_does_not_read_the_clock() {
+    fn healthy_backend_does_not_read_clock() {
         let share = FailureShare::default();
         share.succeeded(|| panic!("the clock was read"));
         assert_eq!(share.handicap(|| panic!("the clock was read")), PARTS);
@@ -109,15 +109,15 @@ mod tests {
     }
 
     #[test]
-    fn the_penalty_grows_with_the_failure_rate() {
+    fn penalty_grows_with_failure_rate() {
         assert!((PARTS + 1..2 * PARTS).contains(&after_failures(2).handicap(|| NOW)));
         assert_eq!(after_failures(100).handicap(|| NOW), 65_536 * PARTS);
-        let half = FailureShare::default();
+        let half_failing = FailureShare::default();
         for _ in 0..100 {
-            half.succeeded(|| NOW);
-            half.failed(NOW);
+            half_failing.succeeded(|| NOW);
+            half_failing.failed(NOW);
         }
-        assert!((3 * PARTS..5 * PARTS).contains(&half.handicap(|| NOW)));
+        assert!((3 * PARTS..5 * PARTS).contains(&half_failing.handicap(|| NOW)));
     }
 
     #[test]
@@ -130,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn without_results_the_penalty_shrinks_and_finally_expires() {
+    fn penalty_decays_and_expires_without_results() {
         let share = after_failures(100);
-        let later = share.handicap(|| NOW + Duration::from_secs(300));
-        assert!((PARTS + 1..2 * PARTS).contains(&later));
+        let later_penalty = share.handicap(|| NOW + Duration::from_secs(300));
+        assert!((PARTS + 1..2 * PARTS).contains(&later_penalty));
         assert_eq!(share.handicap(|| NOW + SCORE_LIFETIME), PARTS);
     }
 }

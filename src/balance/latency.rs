@@ -13,57 +13,57 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::fading::{Fading, LIFETIME, rest};
+use super::decay::{DecayingValue, TIME_CONSTANT, decay_factor};
 
 /// A response that takes this many times the average is a peak.
-const PEAK: f32 = 4.0;
+const PEAK_FACTOR: f32 = 4.0;
 /// The minimum baseline for detecting a peak, in microseconds.
-const QUICK: f32 = 1000.0;
+const MIN_BASELINE_MICROS: f32 = 1000.0;
 
 /// A backend's peak-sensitive moving average latency, for the `peak_ewma` policy.
 #[derive(Debug, Default)]
 pub struct PeakLatency {
     /// In microseconds.
-    average: Fading,
+    average: DecayingValue,
     /// The last response was a peak and has not been counted.
-    peaked: AtomicBool,
+    last_was_peak: AtomicBool,
     /// The average consists of one response, which may be a peak.
-    is_first: AtomicBool,
+    has_single_sample: AtomicBool,
 }
 
 impl PeakLatency {
     /// Records a response's time to first byte. `now` counts from any fixed origin.
     pub fn add(&self, now: Duration, latency: Duration) {
         let latency = (latency.as_secs_f32() * 1e6).max(1.0);
-        let (average, age) = self.average.written(now);
-        if average == 0.0 || age >= LIFETIME {
-            self.peaked.store(false, Ordering::Relaxed);
-            self.is_first.store(true, Ordering::Relaxed);
+        let (average, age) = self.average.raw_value_and_age(now);
+        if average == 0.0 || age >= TIME_CONSTANT {
+            self.last_was_peak.store(false, Ordering::Relaxed);
+            self.has_single_sample.store(true, Ordering::Relaxed);
             return self.average.set(now, latency);
         }
-        if self.is_first.load(Ordering::Relaxed) {
-            self.is_first.store(false, Ordering::Relaxed);
-            if average > latency.max(QUICK) * PEAK {
+        if self.has_single_sample.load(Ordering::Relaxed) {
+            self.has_single_sample.store(false, Ordering::Relaxed);
+            if average > latency.max(MIN_BASELINE_MICROS) * PEAK_FACTOR {
                 return self.average.set(now, latency);
             }
         }
-        let peak = latency > average.max(QUICK) * PEAK;
-        if peak != self.peaked.load(Ordering::Relaxed) {
-            self.peaked.store(peak, Ordering::Relaxed);
-            if peak {
+        let is_peak = latency > average.max(MIN_BASELINE_MICROS) * PEAK_FACTOR;
+        if is_peak != self.last_was_peak.load(Ordering::Relaxed) {
+            self.last_was_peak.store(is_peak, Ordering::Relaxed);
+            if is_peak {
                 return;
             }
         }
-        let rest = rest(age);
-        let next =
-            if latency > average { latency } else { average * rest + latency * (1.0 - rest) };
-        self.average.set(now, next);
+        let decay = decay_factor(age);
+        let new_average =
+            if latency > average { latency } else { average * decay + latency * (1.0 - decay) };
+        self.average.set(now, new_average);
     }
 
     /// The average in microseconds; `None` if there is no recent sample.
     pub fn get(&self, now: Duration) -> Option<f32> {
-        let (average, age) = self.average.written(now);
-        (average > 0.0 && age < LIFETIME).then_some(average)
+        let (average, age) = self.average.raw_value_and_age(now);
+        (average > 0.0 && age < TIME_CONSTANT).then_some(average)
     }
 }
 
@@ -74,41 +74,41 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// The average in milliseconds after responses with these latencies, one per millisecond.
-    fn after(answers: impl IntoIterator<Item = u32>) -> u32 {
+    fn average_after(latencies_ms: impl IntoIterator<Item = u32>) -> u32 {
         let latency = PeakLatency::default();
         let mut now = Duration::from_secs(7);
-        for answer in answers {
+        for latency_ms in latencies_ms {
             now += MS;
-            latency.add(now, MS * answer);
+            latency.add(now, MS * latency_ms);
         }
         (latency.get(now).unwrap() / 1000.0).round() as u32
     }
 
     #[test]
-    fn a_slower_answer_counts_at_once_and_a_quicker_one_slowly() {
-        assert_eq!(after([10, 20, 10, 10]), 20);
-        let ten_seconds = 10_000;
-        let faded = after([10, 30].into_iter().chain([10; 10_000]));
-        assert!((16..19).contains(&faded), "{faded} ms after {ten_seconds} ms");
+    fn average_rises_immediately_and_decays_slowly() {
+        assert_eq!(average_after([10, 20, 10, 10]), 20);
+        let elapsed_ms = 10_000;
+        let decayed = average_after([10, 30].into_iter().chain([10; 10_000]));
+        assert!((16..19).contains(&decayed), "{decayed} ms after {elapsed_ms} ms");
     }
 
     #[test]
-    fn one_peak_is_that_requests_and_two_are_the_backends() {
-        assert_eq!(after([10, 30_000, 10, 10]), 10, "a long poll");
-        assert_eq!(after([10, 30_000, 10, 30_000, 10]), 10, "and another");
-        assert_eq!(after([30_000, 10, 10]), 10, "the first of all");
-        assert_eq!(after([10, 5000, 5000]), 5000, "it hangs");
+    fn single_peak_is_ignored_but_consecutive_peaks_count() {
+        assert_eq!(average_after([10, 30_000, 10, 10]), 10, "a long poll");
+        assert_eq!(average_after([10, 30_000, 10, 30_000, 10]), 10, "two separate long polls");
+        assert_eq!(average_after([30_000, 10, 10]), 10, "a slow first response");
+        assert_eq!(average_after([10, 5000, 5000]), 5000, "a hanging backend");
     }
 
     #[test]
-    fn what_is_old_is_unknown_and_the_next_answer_counts_as_the_first() {
+    fn stale_average_is_unknown_and_replaced_by_next_sample() {
         let latency = PeakLatency::default();
-        let at = Duration::from_secs;
-        assert_eq!(latency.get(at(1)), None);
-        latency.add(at(1), at(5));
-        assert_eq!(latency.get(at(10)), Some(5e6));
-        assert_eq!(latency.get(at(11)), None);
-        latency.add(at(12), MS);
-        assert_eq!(latency.get(at(12)).map(f32::round), Some(1000.0));
+        let secs = Duration::from_secs;
+        assert_eq!(latency.get(secs(1)), None);
+        latency.add(secs(1), secs(5));
+        assert_eq!(latency.get(secs(10)), Some(5e6));
+        assert_eq!(latency.get(secs(11)), None);
+        latency.add(secs(12), MS);
+        assert_eq!(latency.get(secs(12)).map(f32::round), Some(1000.0));
     }
 }

@@ -31,7 +31,7 @@ pub struct BackendLoad {
     pub own: AtomicU32,
     /// The peers' connection count (high 32 bits) and the fraction of it that applies (low 32
     /// bits), packed so that reads are consistent.
-    elsewhere: AtomicU64,
+    remote: AtomicU64,
     /// Recent failures of this node's requests and connections.
     pub failures: FailureShare,
     /// The latency of this node's requests, if the policy uses it.
@@ -46,7 +46,7 @@ impl BackendLoad {
 
     /// The peers' connections, as last reported.
     pub fn elsewhere(&self) -> u32 {
-        (self.elsewhere.load(Ordering::Relaxed) >> 32) as u32
+        (self.remote.load(Ordering::Relaxed) >> 32) as u32
     }
 
     /// The connections of the whole cluster, as last reported.
@@ -56,17 +56,17 @@ impl BackendLoad {
 
     /// Local connections plus the applicable fraction of the peers' connections, in [`PARTS`].
     pub fn effective_load(&self) -> u64 {
-        let word = self.elsewhere.load(Ordering::Relaxed);
-        u64::from(self.own()) * PARTS + (word >> 32) * (word & 0xffff_ffff)
+        let packed = self.remote.load(Ordering::Relaxed);
+        u64::from(self.own()) * PARTS + (packed >> 32) * (packed & 0xffff_ffff)
     }
 
     /// Records that peers have `count` connections, and that this node has `share` (0 to 1) of all
     /// connections.
     pub fn update_elsewhere(&self, count: u64, share: f64) {
-        let part = (2.0 * share * PARTS as f64).clamp(0.0, PARTS as f64) as u64;
-        let word = count.min(u32::MAX.into()) << 32 | part;
-        if self.elsewhere.load(Ordering::Relaxed) != word {
-            self.elsewhere.store(word, Ordering::Relaxed);
+        let remote_fraction = (2.0 * share * PARTS as f64).clamp(0.0, PARTS as f64) as u64;
+        let packed = count.min(u32::MAX.into()) << 32 | remote_fraction;
+        if self.remote.load(Ordering::Relaxed) != packed {
+            self.remote.store(packed, Ordering::Relaxed);
         }
     }
 }
@@ -78,7 +78,7 @@ pub struct LoadTable(RwLock<BTreeMap<BackendKey, Vec<Weak<BackendLoad>>>>);
 /// One backend, as it is reported to peers.
 #[derive(Clone, Debug)]
 pub struct LoadEntry {
-    /// Its rule and address.
+    /// The backend's rule and address.
     pub key: BackendKey,
     /// This node's connections.
     pub own: u32,
@@ -97,23 +97,23 @@ impl LoadTable {
 
     /// All backends that are in use or still have connections. Also removes unreferenced counters.
     pub fn entries(&self) -> Vec<LoadEntry> {
-        let mut all = Vec::new();
-        let mut gone = false;
-        for (key, gauges) in &*self.0.read() {
-            let held: Vec<Arc<BackendLoad>> = gauges.iter().filter_map(Weak::upgrade).collect();
-            gone |= held.len() < gauges.len();
-            if !held.is_empty() {
-                let own = held.iter().map(|load| load.own()).fold(0, u32::saturating_add);
-                all.push(LoadEntry { key: key.clone(), own, loads: held });
+        let mut entries = Vec::new();
+        let mut has_dropped = false;
+        for (key, counters) in &*self.0.read() {
+            let live: Vec<Arc<BackendLoad>> = counters.iter().filter_map(Weak::upgrade).collect();
+            has_dropped |= live.len() < counters.len();
+            if !live.is_empty() {
+                let local_count = live.iter().map(|load| load.own()).fold(0, u32::saturating_add);
+                entries.push(LoadEntry { key: key.clone(), own: local_count, loads: live });
             }
         }
-        if gone {
-            self.0.write().retain(|_, gauges| {
-                gauges.retain(|load| load.strong_count() > 0);
-                !gauges.is_empty()
+        if has_dropped {
+            self.0.write().retain(|_, counters| {
+                counters.retain(|load| load.strong_count() > 0);
+                !counters.is_empty()
             });
         }
-        all
+        entries
     }
 }
 
@@ -121,36 +121,36 @@ impl LoadTable {
 mod tests {
     use super::*;
 
-    fn load(own: u32) -> BackendLoad {
-        BackendLoad { own: AtomicU32::new(own), ..BackendLoad::default() }
+    fn backend_load(local_count: u32) -> BackendLoad {
+        BackendLoad { own: AtomicU32::new(local_count), ..BackendLoad::default() }
     }
 
     #[test]
-    fn alone_nothing_but_the_own_count_is_seen() {
-        let load = load(7);
+    fn standalone_node_sees_only_local_count() {
+        let load = backend_load(7);
         assert_eq!((load.load(), load.effective_load(), load.elsewhere()), (7, 7 * PARTS, 0));
         load.update_elsewhere(0, 1.0);
         assert_eq!((load.load(), load.effective_load()), (7, 7 * PARTS));
     }
 
     #[test]
-    fn a_node_takes_on_twice_its_share_of_what_is_reported() {
-        let load = load(10);
+    fn remote_load_is_weighted_by_twice_the_local_share() {
+        let load = backend_load(10);
         load.update_elsewhere(40, 0.125);
         assert_eq!((load.load(), load.effective_load()), (50, 20 * PARTS));
         load.own.store(11, Ordering::Relaxed);
         assert_eq!(
             (load.load(), load.effective_load()),
             (51, 21 * PARTS),
-            "own ones count in full"
+            "local connections count in full"
         );
         load.update_elsewhere(40, 0.9);
-        assert_eq!(load.effective_load(), 51 * PARTS, "but never more than there are");
+        assert_eq!(load.effective_load(), 51 * PARTS, "the remote fraction is capped at 1");
     }
 
     #[test]
-    fn the_largest_counts_fit() {
-        let load = load(u32::MAX);
+    fn extreme_counts_do_not_overflow() {
+        let load = backend_load(u32::MAX);
         load.update_elsewhere(u64::MAX, f64::INFINITY);
         assert_eq!((load.load(), load.elsewhere()), (u32::MAX, u32::MAX));
         assert_eq!(load.effective_load(), 2 * u64::from(u32::MAX) * PARTS);
@@ -159,16 +159,16 @@ mod tests {
     }
 
     #[test]
-    fn a_table_sums_all_loads_of_a_backend_and_drops_those_without_a_reference() {
+    fn table_sums_counters_and_drops_unreferenced_ones() {
         let table = LoadTable::default();
         let key = BackendKey { rule: "web".into(), address: ([10, 0, 0, 1], 80).into() };
-        let (one, two) = (table.add(&key), table.add(&key));
-        one.own.store(2, Ordering::Relaxed);
-        two.own.store(3, Ordering::Relaxed);
+        let (first, second) = (table.add(&key), table.add(&key));
+        first.own.store(2, Ordering::Relaxed);
+        second.own.store(3, Ordering::Relaxed);
         assert_eq!(table.entries()[0].own, 5);
-        drop(one);
+        drop(first);
         assert_eq!(table.entries()[0].own, 3);
-        drop(two);
+        drop(second);
         assert!(table.entries().is_empty() && table.0.read().is_empty());
     }
 }

@@ -6,13 +6,13 @@
 //! the next, and no backend is repeated.
 //!
 //! ```text
-//!    BackendLoad: connections, own and the cluster's; failures; latency
+//!    BackendLoad: local and remote connections, failures, latency
 //!                                ↓
 //! backends + policy → Selector ── PickSeed (number, noise, client) → Candidates → 2, 0, 1
 //! ```
 
 mod cost;
-mod fading;
+mod decay;
 mod failures;
 mod latency;
 mod load;
@@ -69,4 +69,4 @@ pub struct WeightedBackend {
 }
 
 #[cfg(test)]
-mod simulated;
+mod simulation;

@@ -12,7 +12,7 @@ pub struct PickSeed {
 }
 
 impl PickSeed {
-    /// The seed of connection `number` in a pool whose own seed is `seed`.
+    /// The seed of connection `number` in the pool with the given `seed`.
     pub fn new(seed: u64, number: u64, client: u64) -> Self {
         PickSeed { number, noise: mix(seed ^ mix(number)), client }
     }
@@ -29,7 +29,7 @@ pub(super) fn mix(mut bits: u64) -> u64 {
 
 /// A number below `bound`, from uniform `bits`; 0 when `bound` is 0. The bias of the
 /// multiply-shift is below `bound / 2^64`.
-pub(super) fn below(bits: u64, bound: u64) -> u64 {
+pub(super) fn random_below(bits: u64, bound: u64) -> u64 {
     ((u128::from(bits) * u128::from(bound)) >> 64) as u64
 }
 
@@ -38,15 +38,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_draw_below_a_bound_reaches_both_ends_and_not_the_bound() {
-        assert_eq!((below(0, 7), below(u64::MAX, 7), below(u64::MAX, 0)), (0, 6, 0));
+    fn random_below_covers_range_and_excludes_bound() {
+        assert_eq!((random_below(0, 7), random_below(u64::MAX, 7), random_below(u64::MAX, 0)), (0, 6, 0));
     }
 
     #[test]
-    fn connections_of_one_pool_draw_differently() {
-        let a = PickSeed::new(1, 0, 0).noise;
-        assert_ne!(a, PickSeed::new(1, 1, 0).noise);
-        assert_ne!(a, PickSeed::new(2, 0, 0).noise);
-        assert_eq!(a, PickSeed::new(1, 0, 9).noise);
+    fn noise_depends_only_on_pool_seed_and_connection_number() {
+        let noise = PickSeed::new(1, 0, 0).noise;
+        assert_ne!(noise, PickSeed::new(1, 1, 0).noise);
+        assert_ne!(noise, PickSeed::new(2, 0, 0).noise);
+        assert_eq!(noise, PickSeed::new(1, 0, 9).noise);
     }
 }

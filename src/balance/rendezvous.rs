@@ -26,13 +26,13 @@ pub fn belongs_to(
     backend: &WeightedBackend,
     mut others: impl Iterator<Item = WeightedBackend>,
 ) -> bool {
-    let own = score(client, backend);
-    others.all(|other| score(client, &other) <= own)
+    let backend_score = score(client, backend);
+    others.all(|other| score(client, &other) <= backend_score)
 }
 
 /// The connection bound for a backend of `weight` when a pool with `load` connections gets one
 /// more: 5/4 of its share, plus slack.
-pub(super) fn bound(load: u64, weight: u32, total_weight: u64) -> u64 {
+pub(super) fn load_bound(load: u64, weight: u32, total_weight: u64) -> u64 {
     let share = u128::from(load + 1) * u128::from(weight) * 5;
     (share.div_ceil(u128::from(total_weight.max(1)) * 4) as u64).saturating_add(SLACK)
 }
@@ -42,22 +42,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_is_five_quarters_of_the_share_and_slack() {
-        assert_eq!(bound(999, 1, 2), 625 + SLACK);
-        assert_eq!(bound(999, 1, 4), 313 + SLACK);
-        assert_eq!(bound(0, 1, 3), 1 + SLACK);
+    fn load_bound_is_125_percent_of_share_plus_slack() {
+        assert_eq!(load_bound(999, 1, 2), 625 + SLACK);
+        assert_eq!(load_bound(999, 1, 4), 313 + SLACK);
+        assert_eq!(load_bound(0, 1, 3), 1 + SLACK);
     }
 
     #[test]
     fn every_client_belongs_to_one_backend() {
-        let all = [1, 2, 3].map(|id| WeightedBackend { id, weight: 1 });
-        let owners =
-            |client| all.iter().filter(|one| belongs_to(client, one, all.iter().copied())).count();
-        assert!((0..1000).all(|client| owners(client) == 1));
+        let backends = [1, 2, 3].map(|id| WeightedBackend { id, weight: 1 });
+        let owner_count =
+            |client| backends.iter().filter(|backend| belongs_to(client, backend, backends.iter().copied())).count();
+        assert!((0..1000).all(|client| owner_count(client) == 1));
     }
 
     #[test]
-    fn scores_win_by_weight() {
+    fn wins_are_proportional_to_weight() {
         let light = WeightedBackend { id: 1, weight: 1 };
         let heavy = WeightedBackend { id: 2, weight: 3 };
         let wins = (0..40_000).filter(|&c| score(mix(c), &heavy) > score(mix(c), &light)).count();

@@ -6,15 +6,15 @@
 
 use super::cost::{Cost, RelativeLoad};
 use super::parts::PARTS;
-use super::pick::{below, mix};
-use super::rendezvous::{bound, score};
+use super::pick::{random_below, mix};
+use super::rendezvous::{load_bound, score};
 use super::sampler::WeightedSampler;
-use super::smooth_wrr::sequence;
+use super::smooth_wrr::build_sequence;
 use super::tried::TriedSet;
 use super::{PickSeed, Policy, WeightedBackend};
 
 /// Random draws for a retry before the whole sequence is scanned.
-const DRAWS: usize = 8;
+const MAX_DRAWS: usize = 8;
 /// A failing backend is on trial for at least 1/32 of its weighted share of the picks.
 const MAX_TRIAL_PENALTY: u64 = 32 * PARTS;
 
@@ -56,35 +56,35 @@ pub trait Loads {
 pub struct Selector {
     backends: Box<[WeightedBackend]>,
     total_weight: u64,
-    method: Method,
+    compiled: CompiledPolicy,
 }
 
 #[derive(Debug)]
-enum Method {
-    Sequence(Box<[u32]>),
-    Least,
-    TwoChoices(WeightedSampler),
-    Quicker(WeightedSampler),
-    Rendezvous,
+enum CompiledPolicy {
+    RoundRobin(Box<[u32]>),
+    LeastConnections,
+    PowerOfTwo(WeightedSampler),
+    PeakEwma(WeightedSampler),
+    ConsistentHash,
     Random(WeightedSampler),
 }
 
 impl Selector {
     /// Compiles `policy` for `backends`. Backends with weight 0 are never selected.
     pub fn new(policy: Policy, backends: &[WeightedBackend]) -> Self {
-        let method = match policy {
+        let compiled = match policy {
             Policy::WeightedRoundRobin => {
                 let weights: Vec<_> = backends.iter().map(|backend| backend.weight).collect();
-                Method::Sequence(sequence(&weights))
+                CompiledPolicy::RoundRobin(build_sequence(&weights))
             }
-            Policy::LeastConnections => Method::Least,
-            Policy::PowerOfTwo => Method::TwoChoices(WeightedSampler::new(backends)),
-            Policy::PeakEwma => Method::Quicker(WeightedSampler::new(backends)),
-            Policy::ConsistentHash => Method::Rendezvous,
-            Policy::Random => Method::Random(WeightedSampler::new(backends)),
+            Policy::LeastConnections => CompiledPolicy::LeastConnections,
+            Policy::PowerOfTwo => CompiledPolicy::PowerOfTwo(WeightedSampler::new(backends)),
+            Policy::PeakEwma => CompiledPolicy::PeakEwma(WeightedSampler::new(backends)),
+            Policy::ConsistentHash => CompiledPolicy::ConsistentHash,
+            Policy::Random => CompiledPolicy::Random(WeightedSampler::new(backends)),
         };
         let total_weight = backends.iter().map(|backend| u64::from(backend.weight)).sum();
-        Selector { backends: backends.into(), total_weight, method }
+        Selector { backends: backends.into(), total_weight, compiled }
     }
 
     /// The backends for one connection in order of preference, computed lazily.
@@ -107,22 +107,22 @@ impl<L: Loads> Iterator for Candidates<'_, L> {
     type Item = usize;
 
     fn next(&mut self) -> Option<usize> {
-        let chosen = match &self.selector.method {
-            Method::Sequence(sequence) => self.next_in(sequence),
-            Method::Least => self.least(),
-            Method::TwoChoices(sampler) => {
-                let draws = [self.bits(), self.bits()];
-                let load = |index| self.full_load(index);
-                self.two_choices(sampler, draws, |one, two| load(two).less_than(load(one)))
+        let chosen = match &self.selector.compiled {
+            CompiledPolicy::RoundRobin(sequence) => self.pick_round_robin(sequence),
+            CompiledPolicy::LeastConnections => self.pick_least_loaded(),
+            CompiledPolicy::PowerOfTwo(sampler) => {
+                let draws = [self.next_random(), self.next_random()];
+                let load = |index| self.cluster_load(index);
+                self.pick_best_of_two(sampler, draws, |first, second| load(second).less_than(load(first)))
             }
-            Method::Quicker(sampler) => {
-                let draws = [self.bits(), self.bits()];
+            CompiledPolicy::PeakEwma(sampler) => {
+                let draws = [self.next_random(), self.next_random()];
                 let cost = |index| self.cost(index);
-                self.two_choices(sampler, draws, |one, two| cost(two).less_than(cost(one)))
+                self.pick_best_of_two(sampler, draws, |first, second| cost(second).less_than(cost(first)))
             }
-            Method::Rendezvous => self.rendezvous(),
-            Method::Random(sampler) => {
-                let bits = self.bits();
+            CompiledPolicy::ConsistentHash => self.pick_by_hash(),
+            CompiledPolicy::Random(sampler) => {
+                let bits = self.next_random();
                 sampler.draw(bits, &self.tried)
             }
         }?;
@@ -132,7 +132,7 @@ impl<L: Loads> Iterator for Candidates<'_, L> {
 }
 
 impl<L: Loads> Candidates<'_, L> {
-    fn bits(&mut self) -> u64 {
+    fn next_random(&mut self) -> u64 {
         self.noise = mix(self.noise);
         self.noise
     }
@@ -140,24 +140,24 @@ impl<L: Loads> Candidates<'_, L> {
     /// The backend at this connection's round-robin position. A retry does not advance the
     /// position, so first choices stay exact. It draws a random position instead, because the next
     /// backend in line would otherwise receive a dead backend's whole share.
-    fn next_in(&mut self, sequence: &[u32]) -> Option<usize> {
+    fn pick_round_robin(&mut self, sequence: &[u32]) -> Option<usize> {
         let length = sequence.len() as u64;
-        let mut place = self.seed.number.checked_rem(length)? as usize;
-        for _ in 0..DRAWS {
-            let index = sequence[place] as usize;
+        let mut position = self.seed.number.checked_rem(length)? as usize;
+        for _ in 0..MAX_DRAWS {
+            let index = sequence[position] as usize;
             if !self.tried.contains(index) {
                 return Some(index);
             }
-            place = below(self.bits(), length) as usize;
+            position = random_below(self.next_random(), length) as usize;
         }
         // Nearly all backends were tried, so scan for a remaining one.
-        let (before, from) = sequence.split_at(place);
-        let mut order = from.iter().chain(before).map(|&index| index as usize);
+        let (head, tail) = sequence.split_at(position);
+        let mut order = tail.iter().chain(head).map(|&index| index as usize);
         order.find(|&index| !self.tried.contains(index))
     }
 
     /// The index at which a scan starts. It rotates, so that equally loaded backends take turns.
-    fn start(&self) -> usize {
+    fn scan_start(&self) -> usize {
         self.seed.number.checked_rem(self.selector.backends.len() as u64).unwrap_or(0) as usize
     }
 
@@ -171,28 +171,28 @@ impl<L: Loads> Candidates<'_, L> {
             .filter(|(index, backend)| backend.weight > 0 && !self.tried.contains(*index))
     }
 
-    fn least(&self) -> Option<usize> {
-        let start = self.start_at_healthy();
-        self.least_available(start).or_else(|| self.least_with_penalty(start))
+    fn pick_least_loaded(&self) -> Option<usize> {
+        let start = self.healthy_scan_start();
+        self.least_loaded_available(start).or_else(|| self.least_loaded_with_penalty(start))
     }
 
-    /// As [`Candidates::start`], but the turn of a failing backend goes to a random other one.
-    /// Otherwise its neighbor would get two turns.
-    fn start_at_healthy(&self) -> usize {
+    /// Like [`Candidates::scan_start`], but the turn of a failing backend goes to a random other
+    /// one. Otherwise its neighbor would get two turns.
+    fn healthy_scan_start(&self) -> usize {
         let count = self.selector.backends.len() as u64;
-        let (mut start, mut noise) = (self.start(), self.noise);
-        for _ in 0..DRAWS {
+        let (mut start, mut noise) = (self.scan_start(), self.noise);
+        for _ in 0..MAX_DRAWS {
             if count == 0 || self.loads.failure_penalty(start) <= PARTS {
                 break;
             }
             noise = mix(noise);
-            start = below(noise, count) as usize;
+            start = random_below(noise, count) as usize;
         }
         start
     }
 
-    /// The least loaded backend, skipping those that slow start or failures hold back for this pick.
-    fn least_available(&self, start: usize) -> Option<usize> {
+    /// The least loaded backend, skipping any that slow start or failures exclude from this pick.
+    fn least_loaded_available(&self, start: usize) -> Option<usize> {
         let mut best: Option<(usize, RelativeLoad)> = None;
         for (index, backend) in self.untried(start) {
             let penalty = self.loads.failure_penalty(index);
@@ -203,26 +203,26 @@ impl<L: Loads> Candidates<'_, L> {
             }
             let load = self.relative_load(index, self.loads.effective_load(index), PARTS);
             // A backend on trial wins ties, because trials are its only way to recover.
-            let is_better = best.is_none_or(|(_, least)| match is_failing {
-                true => !least.less_than(load),
-                false => load.less_than(least),
+            let is_better = best.is_none_or(|(_, best_load)| match is_failing {
+                true => !best_load.less_than(load),
+                false => load.less_than(best_load),
             });
-            if is_better && !self.is_held_back(index, backend.weight) {
+            if is_better && !self.is_throttled_by_slow_start(index, backend.weight) {
                 best = Some((index, load));
             }
         }
         best.map(|(index, _)| index)
     }
 
-    /// The fallback when every remaining backend is held back.
-    fn least_with_penalty(&self, start: usize) -> Option<usize> {
+    /// The fallback when every remaining backend is failing or throttled by slow start.
+    fn least_loaded_with_penalty(&self, start: usize) -> Option<usize> {
         let loads = self.untried(start).map(|(index, _)| {
-            let (parts, penalty) =
+            let (load_parts, penalty) =
                 (self.loads.effective_load(index), self.loads.failure_penalty(index));
-            (index, self.relative_load(index, parts, penalty))
+            (index, self.relative_load(index, load_parts, penalty))
         });
-        let least = loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
-        least.map(|(index, _)| index)
+        let least_loaded = loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
+        least_loaded.map(|(index, _)| index)
     }
 
     /// Whether the failing backend `index` is on trial for this pick. The probability is
@@ -230,27 +230,27 @@ impl<L: Loads> Candidates<'_, L> {
     fn wins_trial(&self, index: usize, penalty: u64, weight: u32, total_weight: u64) -> bool {
         let bits = mix(!self.seed.noise ^ index as u64);
         let bound = total_weight.saturating_mul(penalty.min(MAX_TRIAL_PENALTY));
-        below(bits, bound) < u64::from(weight) * PARTS
+        random_below(bits, bound) < u64::from(weight) * PARTS
     }
 
     /// Whether backend `index` is skipped because it is in slow start. With the fewest connections
     /// it would win every pick, so it is limited to 1.5 times its current weighted share.
-    fn is_held_back(&self, index: usize, weight: u32) -> bool {
+    fn is_throttled_by_slow_start(&self, index: usize, weight: u32) -> bool {
         self.loads.whole_weight(index, weight) > weight && {
-            let drawn = below(mix(self.seed.noise ^ index as u64), 2 * self.selector.total_weight);
+            let drawn = random_below(mix(self.seed.noise ^ index as u64), 2 * self.selector.total_weight);
             drawn >= 3 * u64::from(weight)
         }
     }
 
     /// Draws two backends by weight, and takes the second if `is_better(first, second)`.
-    fn two_choices(
+    fn pick_best_of_two(
         &self,
         sampler: &WeightedSampler,
-        [one, two]: [u64; 2],
+        [first_bits, second_bits]: [u64; 2],
         is_better: impl Fn(usize, usize) -> bool,
     ) -> Option<usize> {
-        let first = sampler.draw(one, &self.tried)?;
-        let Some(second) = sampler.draw_other(two, first, &self.tried) else {
+        let first = sampler.draw(first_bits, &self.tried)?;
+        let Some(second) = sampler.draw_other(second_bits, first, &self.tried) else {
             return Some(first);
         };
         let penalties = [first, second].map(|index| self.loads.failure_penalty(index));
@@ -269,39 +269,39 @@ impl<L: Loads> Candidates<'_, L> {
     /// Scales existing connections by the current weight, but the next connection by the full
     /// weight. At 10% weight that one connection would count as ten, and a quiet pool would never
     /// warm the backend up.
-    fn relative_load(&self, index: usize, parts: u64, penalty: u64) -> RelativeLoad {
+    fn relative_load(&self, index: usize, load_parts: u64, penalty: u64) -> RelativeLoad {
         let weight = self.selector.backends[index].weight;
-        let whole = self.loads.whole_weight(index, weight).max(weight);
-        let parts = match whole > weight {
-            true => (u128::from(parts) * u128::from(whole) / u128::from(weight.max(1))) as u64,
-            false => parts,
+        let full_weight = self.loads.whole_weight(index, weight).max(weight);
+        let load_parts = match full_weight > weight {
+            true => (u128::from(load_parts) * u128::from(full_weight) / u128::from(weight.max(1))) as u64,
+            false => load_parts,
         };
         let factor = self.loads.handicap(index).saturating_mul(penalty) / PARTS;
-        RelativeLoad::with_one_more(parts, whole, factor)
+        RelativeLoad::with_next_connection(load_parts, full_weight, factor)
     }
 
     /// The relative load of backend `index`, counting the connections of all nodes.
-    fn full_load(&self, index: usize) -> RelativeLoad {
+    fn cluster_load(&self, index: usize) -> RelativeLoad {
         self.relative_load(index, u64::from(self.loads.load(index)) * PARTS, PARTS)
     }
 
     fn cost(&self, index: usize) -> Cost {
         Cost {
-            load: self.full_load(index),
-            under_way: self.loads.load(index),
+            load: self.cluster_load(index),
+            in_flight: self.loads.load(index),
             latency: self.loads.latency(index),
         }
     }
 
     /// The highest-scoring backend within its load bound, or else the highest-scoring overall.
-    fn rendezvous(&self) -> Option<usize> {
+    fn pick_by_hash(&self) -> Option<usize> {
         let count = self.selector.backends.len();
-        let load: u64 = (0..count).map(|index| u64::from(self.loads.load(index))).sum();
+        let total_load: u64 = (0..count).map(|index| u64::from(self.loads.load(index))).sum();
         let mut best: Option<(usize, (bool, f64))> = None;
-        for (index, backend) in self.untried(self.start()) {
-            let most = bound(load, backend.weight, self.selector.total_weight);
-            let within = u64::from(self.loads.load(index)) < most;
-            let rank = (within, score(self.seed.client, &backend));
+        for (index, backend) in self.untried(self.scan_start()) {
+            let max_load = load_bound(total_load, backend.weight, self.selector.total_weight);
+            let is_within_bound = u64::from(self.loads.load(index)) < max_load;
+            let rank = (is_within_bound, score(self.seed.client, &backend));
             if best.is_none_or(|(_, highest)| rank > highest) {
                 best = Some((index, rank));
             }

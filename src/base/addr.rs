@@ -59,10 +59,10 @@ impl ListenAddr {
     /// Whether both listeners could accept the same connection. Port 0 is assigned by the kernel
     /// and never overlaps.
     pub fn overlaps(self, other: ListenAddr) -> bool {
-        let (one, two) = (self.0, other.0);
-        one.port() == two.port()
-            && one.port() != 0
-            && (self.covers(two.ip()) || other.covers(one.ip()))
+        let (first, second) = (self.0, other.0);
+        first.port() == second.port()
+            && first.port() != 0
+            && (self.covers(second.ip()) || other.covers(first.ip()))
     }
 }
 
@@ -135,17 +135,17 @@ impl FromStr for Endpoint {
             return Ok(addr.into());
         }
         // The error is printed, and `text` may be a URL with a password.
-        let quoted = || super::redact::redact(text).into_owned();
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(quoted()))?;
+        let redacted = || super::redact::redact(text).into_owned();
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(redacted()))?;
         if port.is_empty() {
-            return Err(EndpointError::NoPort(quoted()));
+            return Err(EndpointError::NoPort(redacted()));
         }
         if !port.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(EndpointError::BadPort(quoted()));
+            return Err(EndpointError::BadPort(redacted()));
         }
-        let port = port.parse().map_err(|_| EndpointError::BadPort(quoted()))?;
+        let port = port.parse().map_err(|_| EndpointError::BadPort(redacted()))?;
         if !is_dns_name(host) {
-            return Err(EndpointError::BadHost(quoted()));
+            return Err(EndpointError::BadHost(redacted()));
         }
         Ok(Endpoint { host: Host::Name(host.to_ascii_lowercase().into()), port })
     }
@@ -182,9 +182,9 @@ mod tests {
 
     #[test]
     fn mapped_address_displays_as_ipv4() {
-        let shown = |text: &str| ClientAddr(text.parse().unwrap()).to_string();
-        assert_eq!(shown("[::ffff:192.0.2.1]:80"), "192.0.2.1:80");
-        assert_eq!(shown("[fe80::1%2]:80"), "[fe80::1%2]:80");
+        let display = |text: &str| ClientAddr(text.parse().unwrap()).to_string();
+        assert_eq!(display("[::ffff:192.0.2.1]:80"), "192.0.2.1:80");
+        assert_eq!(display("[fe80::1%2]:80"), "[fe80::1%2]:80");
     }
 
     #[test]
@@ -229,15 +229,15 @@ mod tests {
 
     #[test]
     fn wildcard_listener_overlaps_covered_addresses() {
-        let overlap = |a: &str, b: &str| {
+        let overlaps = |a: &str, b: &str| {
             let [a, b] = [a, b].map(|text| ListenAddr(text.parse().unwrap()));
             assert_eq!(a.overlaps(b), b.overlaps(a));
             a.overlaps(b)
         };
-        assert!(overlap("0.0.0.0:80", "10.0.0.1:80") && overlap("[::]:80", "10.0.0.1:80"));
-        assert!(overlap("10.0.0.1:80", "10.0.0.1:80") && overlap("[::]:80", "0.0.0.0:80"));
-        assert!(!overlap("0.0.0.0:80", "10.0.0.1:81") && !overlap("0.0.0.0:80", "[::1]:80"));
-        assert!(!overlap("0.0.0.0:0", "10.0.0.1:0"));
+        assert!(overlaps("0.0.0.0:80", "10.0.0.1:80") && overlaps("[::]:80", "10.0.0.1:80"));
+        assert!(overlaps("10.0.0.1:80", "10.0.0.1:80") && overlaps("[::]:80", "0.0.0.0:80"));
+        assert!(!overlaps("0.0.0.0:80", "10.0.0.1:81") && !overlaps("0.0.0.0:80", "[::1]:80"));
+        assert!(!overlaps("0.0.0.0:0", "10.0.0.1:0"));
     }
 
     #[test]

@@ -84,8 +84,8 @@ mod tests {
     #[test]
     fn view_sees_updates_while_loaded_values_stay_unchanged() {
         let (publisher, view) = publish_and_view(1);
-        let kept = view.load_full();
+        let snapshot = view.load_full();
         publisher.publish(2);
-        assert_eq!((*kept, **view.load()), (1, 2));
+        assert_eq!((*snapshot, **view.load()), (1, 2));
     }
 }

@@ -37,11 +37,11 @@ impl DrainSignal {
     /// Advances to `stage`, unless that stage has already been reached.
     pub fn advance(&self, stage: Draining) {
         self.0.send_if_modified(|current| {
-            let later = stage > *current;
-            if later {
+            let is_later = stage > *current;
+            if is_later {
                 *current = stage;
             }
-            later
+            is_later
         });
     }
 }

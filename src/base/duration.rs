@@ -55,18 +55,18 @@ impl std::error::Error for DurationError {}
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-        let zero = text.bytes().all(|byte| byte == b'0');
-        return if zero { Ok(Duration::ZERO) } else { Err(DurationError::NoUnit(text.to_owned())) };
+        let is_zero = text.bytes().all(|byte| byte == b'0');
+        return if is_zero { Ok(Duration::ZERO) } else { Err(DurationError::NoUnit(text.to_owned())) };
     }
     // humantime would parse `1 0s` as 10 seconds.
     let words: Vec<&str> = text.split_whitespace().collect();
-    let digit = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit() || c == '.');
+    let is_numeric = |c: Option<char>| c.is_some_and(|c| c.is_ascii_digit() || c == '.');
     let splits_number =
-        |pair: &[&str]| digit(pair[0].chars().last()) && digit(pair[1].chars().next());
+        |pair: &[&str]| is_numeric(pair[0].chars().last()) && is_numeric(pair[1].chars().next());
     if words.windows(2).any(splits_number) {
         return Err(DurationError::Unreadable);
     }
-    if let Some(number) = months(text) {
+    if let Some(number) = number_before_month_unit(text) {
         return Err(DurationError::Months(number.to_owned()));
     }
     humantime::parse_duration(text).map_err(|error| match error {
@@ -76,12 +76,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 }
 
 /// Returns the number before the unit `M`, if that unit occurs.
-fn months(text: &str) -> Option<&str> {
-    let ends_unit = |at: usize| !text[at + 1..].starts_with(|c: char| c.is_alphabetic());
-    let (at, _) = text.match_indices('M').find(|(at, _)| ends_unit(*at))?;
-    let before = text[..at].trim_end();
-    let digits = before.len() - before.bytes().rev().take_while(u8::is_ascii_digit).count();
-    (digits < before.len()).then_some(&before[digits..])
+fn number_before_month_unit(text: &str) -> Option<&str> {
+    let ends_unit = |index: usize| !text[index + 1..].starts_with(|c: char| c.is_alphabetic());
+    let (index, _) = text.match_indices('M').find(|(index, _)| ends_unit(*index))?;
+    let prefix = text[..index].trim_end();
+    let digits_start = prefix.len() - prefix.bytes().rev().take_while(u8::is_ascii_digit).count();
+    (digits_start < prefix.len()).then_some(&prefix[digits_start..])
 }
 
 #[cfg(test)]
@@ -108,16 +108,16 @@ mod tests {
         for invalid in ["", "s", "-3s", "3 s s", "1 0s", "1 .5s", "3x", "1s,5", "³s", "M", "∞"] {
             assert_eq!(parse_duration(invalid), Err(DurationError::Unreadable), "{invalid}");
         }
-        let long = "99999999999999999999s";
-        assert_eq!(parse_duration(long), Err(DurationError::OutOfRange));
+        let overflowing = "99999999999999999999s";
+        assert_eq!(parse_duration(overflowing), Err(DurationError::OutOfRange));
     }
 
     #[test]
     fn ambiguous_values_get_a_hint_with_both_meanings() {
-        let remedy = |text| parse_duration(text).unwrap_err().remedy();
-        assert_eq!(remedy("3"), "write `3s` for seconds, `3ms` for milliseconds");
-        assert_eq!(remedy("10M"), "write `10m` for minutes, `300d` for months");
-        assert_eq!(remedy("1h 2 M"), "write `2m` for minutes, `60d` for months");
-        assert!(remedy("1.5").contains("`1.5s`"));
+        let hint = |text| parse_duration(text).unwrap_err().remedy();
+        assert_eq!(hint("3"), "write `3s` for seconds, `3ms` for milliseconds");
+        assert_eq!(hint("10M"), "write `10m` for minutes, `300d` for months");
+        assert_eq!(hint("1h 2 M"), "write `2m` for minutes, `60d` for months");
+        assert!(hint("1.5").contains("`1.5s`"));
     }
 }

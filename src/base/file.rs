@@ -14,11 +14,11 @@ use super::text::decode;
 /// The file cannot be opened, or is a directory, FIFO, socket or device.
 pub fn open(path: &Path) -> io::Result<File> {
     // Check first, because merely opening some devices has side effects.
-    must_be_regular(&fs::metadata(path)?)?;
+    ensure_regular_file(&fs::metadata(path)?)?;
     // The file may have been replaced since the first check, so open it without blocking and check
     // again.
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
-    must_be_regular(&file.metadata()?)?;
+    ensure_regular_file(&file.metadata()?)?;
     Ok(file)
 }
 
@@ -51,12 +51,12 @@ pub fn read_text(file: File, max_bytes: u64) -> io::Result<String> {
 /// # Errors
 /// `path` exists and is not a regular file.
 pub fn may_be_replaced(path: &Path) -> io::Result<()> {
-    fs::metadata(path).map_or(Ok(()), |metadata| must_be_regular(&metadata))
+    fs::metadata(path).map_or(Ok(()), |metadata| ensure_regular_file(&metadata))
 }
 
-fn must_be_regular(metadata: &Metadata) -> io::Result<()> {
+fn ensure_regular_file(metadata: &Metadata) -> io::Result<()> {
     let kind = metadata.file_type();
-    let what = if kind.is_file() {
+    let description = if kind.is_file() {
         return Ok(());
     } else if kind.is_dir() {
         "a directory"
@@ -67,7 +67,7 @@ fn must_be_regular(metadata: &Metadata) -> io::Result<()> {
     } else {
         "a device"
     };
-    Err(io::Error::other(format!("it is {what}, not a regular file")))
+    Err(io::Error::other(format!("it is {description}, not a regular file")))
 }
 
 #[cfg(test)]
@@ -86,9 +86,9 @@ mod tests {
         let (sender, receiver) = mpsc::channel();
         let path = path.to_owned();
         std::thread::spawn(move || sender.send([open(&path), open_typed(&path)]));
-        let [strict, typed] = receiver.recv_timeout(Duration::from_secs(20)).expect("open blocked");
+        let [strict, from_cli] = receiver.recv_timeout(Duration::from_secs(20)).expect("open blocked");
         let message = strict.unwrap_err().to_string();
-        assert_eq!(typed.unwrap_err().to_string(), message);
+        assert_eq!(from_cli.unwrap_err().to_string(), message);
         message
     }
 

@@ -66,23 +66,23 @@ const MARKERS: &[(&str, FileKind)] = &[
 
 impl FileKind {
     /// Identifies a binary or text file.
-    pub fn of(bytes: &[u8]) -> Option<FileKind> {
-        FileKind::of_binary(bytes).or_else(|| of_text(String::from_utf8_lossy(bytes).trim()))
+    pub fn detect(bytes: &[u8]) -> Option<FileKind> {
+        FileKind::detect_binary(bytes).or_else(|| detect_text(String::from_utf8_lossy(bytes).trim()))
     }
 
     /// Identifies a binary file.
-    pub fn of_binary(bytes: &[u8]) -> Option<FileKind> {
+    pub fn detect_binary(bytes: &[u8]) -> Option<FileKind> {
         if bytes.starts_with(b"\xfe\xed\xfe\xed") || bytes.starts_with(b"\xce\xce\xce\xce") {
             return Some(FileKind::JavaKeystore);
         }
-        let [(SEQUENCE, content), ..] = elements(bytes)[..] else { return None };
-        Some(match elements(content)[..] {
+        let [(SEQUENCE, content), ..] = asn1_elements(bytes)[..] else { return None };
+        Some(match asn1_elements(content)[..] {
             [(INTEGER, [3]), (SEQUENCE, _), ..] => FileKind::Pkcs12,
             [(INTEGER, [0 | 1]), _, ..] => FileKind::PrivateKey,
             [(OID, oid), ..] if oid.starts_with(PKCS7_ARC) => FileKind::Pkcs7,
             [(SEQUENCE, _), (OCTET_STRING, _)] => FileKind::EncryptedKey,
             [(SEQUENCE, _), (BIT_STRING, _)] => FileKind::PublicKey,
-            [(SEQUENCE, signed), (SEQUENCE, _), (BIT_STRING, _)] => match elements(signed)[..] {
+            [(SEQUENCE, signed), (SEQUENCE, _), (BIT_STRING, _)] => match asn1_elements(signed)[..] {
                 [(CONTEXT_0, _), ..] => FileKind::Certificate,
                 [(INTEGER, _), _, _, (CONTEXT_0, _)] => FileKind::SigningRequest,
                 [_, _, _, (UTC_TIME | GENERALIZED_TIME, _), ..] => FileKind::RevocationList,
@@ -93,7 +93,7 @@ impl FileKind {
     }
 }
 
-fn of_text(text: &str) -> Option<FileKind> {
+fn detect_text(text: &str) -> Option<FileKind> {
     if text.is_empty() {
         return Some(FileKind::Empty);
     }
@@ -110,7 +110,7 @@ fn of_text(text: &str) -> Option<FileKind> {
 }
 
 /// The tags and contents of the first few ASN.1 elements in `bytes`.
-fn elements(mut bytes: &[u8]) -> Vec<(u8, &[u8])> {
+fn asn1_elements(mut bytes: &[u8]) -> Vec<(u8, &[u8])> {
     const MAX_ELEMENTS: usize = 5;
     let next = || {
         let [tag, first, rest @ ..] = bytes else { return None };
@@ -119,8 +119,8 @@ fn elements(mut bytes: &[u8]) -> Vec<(u8, &[u8])> {
             // An indefinite length, which some PKCS#12 writers use.
             0x80 => (rest.len(), rest),
             long @ 0x81..=0x83 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(long & 0x7f))?;
-                (digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest)
+                let (length_bytes, rest) = rest.split_at_checked(usize::from(long & 0x7f))?;
+                (length_bytes.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit)), rest)
             }
             _ => return None,
         };

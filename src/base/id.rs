@@ -55,7 +55,7 @@ impl fmt::Display for Actor {
     }
 }
 
-macro_rules! name {
+macro_rules! name_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,11 +75,11 @@ macro_rules! name {
     };
 }
 
-name!(
+name_type!(
     /// A rule's name, which is unique within a configuration and the same on every node.
     RuleName
 );
-name!(
+name_type!(
     /// A node's human-readable name.
     NodeName
 );

@@ -16,8 +16,8 @@ pub struct Identity {
 impl Identity {
     /// Returns the common name, then the URIs, then the DNS names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        let texts = self.uris.iter().chain(&self.dns).map(String::as_str);
-        self.common_name.as_deref().into_iter().chain(texts)
+        let alt_names = self.uris.iter().chain(&self.dns).map(String::as_str);
+        self.common_name.as_deref().into_iter().chain(alt_names)
     }
 
     /// Returns the first of [`Identity::names`], which logs and limits use.

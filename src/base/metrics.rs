@@ -71,7 +71,7 @@ impl TestSink {
     #[track_caller]
     pub(crate) fn assert_contains(&self, lines: &[&str]) {
         for line in lines {
-            assert!(self.0.iter().any(|have| have == line), "missing `{line}` in {:#?}", self.0);
+            assert!(self.0.iter().any(|recorded| recorded == line), "missing `{line}` in {:#?}", self.0);
         }
     }
 }

@@ -21,19 +21,20 @@ pub enum Syntax {
     Malformed,
 }
 
-/// `value` with its userinfo and its secret parameters masked.
+/// Returns `value` with its userinfo and its secret parameters masked.
 pub fn redact(value: &str) -> Cow<'_, str> {
     let value = redact_userinfo(value, Syntax::Malformed);
     let parameters = secret_parameters(&value);
     mask(value, parameters.into_iter().map(|(_, secret)| secret))
 }
 
-/// `value` with the userinfo of each URL masked.
+/// Returns `value` with the userinfo of each URL masked.
 pub fn redact_userinfo(value: &str, syntax: Syntax) -> Cow<'_, str> {
-    mask(value.into(), userinfo(value, syntax))
+    mask(value.into(), userinfo_ranges(value, syntax))
 }
 
-/// `path` for a message. A URL that was written in place of a file name has its userinfo masked.
+/// Formats `path` for a message. If a URL was written in place of a file name, its userinfo is
+/// masked.
 pub fn redact_path(path: &Path) -> String {
     let path = path.to_string_lossy();
     let (directory, url) = path.split_at(path.find(":/").unwrap_or(path.len()));
@@ -43,48 +44,48 @@ pub fn redact_path(path: &Path) -> String {
 
 /// The positions of `user:password` or `token` in each URL of `value`, including URLs in a query. The
 /// ranges are in ascending order, do not overlap and exclude the `@`.
-pub fn userinfo(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
-    let mut found: Vec<Range<usize>> = Vec::new();
-    let Some((first_at, last_at)) = value.find('@').zip(value.rfind('@')) else { return found };
-    let (head, before) = (&value[..first_at], &value[..last_at]);
-    let after_slashes = |colon: usize| last_at - before[colon + 1..].trim_start_matches('/').len();
-    let without_scheme = (syntax == Syntax::Malformed && !head.contains("://")).then(|| {
+pub fn userinfo_ranges(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
+    let mut ranges: Vec<Range<usize>> = Vec::new();
+    let Some((first_at, last_at)) = value.find('@').zip(value.rfind('@')) else { return ranges };
+    let (before_first_at, before_last_at) = (&value[..first_at], &value[..last_at]);
+    let after_slashes = |colon: usize| last_at - before_last_at[colon + 1..].trim_start_matches('/').len();
+    let without_scheme = (syntax == Syntax::Malformed && !before_first_at.contains("://")).then(|| {
         // A URL that was normalized as a file path has only one slash left.
-        before.find(":/").filter(|_| before.starts_with('/')).map_or(0, after_slashes)
+        before_last_at.find(":/").filter(|_| before_last_at.starts_with('/')).map_or(0, after_slashes)
     });
-    let with_scheme = before.match_indices("://").map(|(colon, _)| after_slashes(colon));
+    let with_scheme = before_last_at.match_indices("://").map(|(colon, _)| after_slashes(colon));
     for start in without_scheme.into_iter().chain(with_scheme) {
-        if found.last().is_some_and(|previous| start <= previous.end) {
+        if ranges.last().is_some_and(|previous| start <= previous.end) {
             continue;
         }
-        let length = userinfo_length(&before[start..], start > 0, syntax);
-        found.extend(length.filter(|length| *length > 0).map(|length| start..start + length));
+        let length = userinfo_length(&before_last_at[start..], start > 0, syntax);
+        ranges.extend(length.filter(|length| *length > 0).map(|length| start..start + length));
     }
-    found
+    ranges
 }
 
 /// The start of the name and the position of the value of each `name=value` pair that may be a
 /// credential. Pairs are separated as in a query or in a database connection string.
 pub fn secret_parameters(value: &str) -> Vec<(usize, Range<usize>)> {
-    let (mut found, mut start) = (Vec::new(), 0);
+    let (mut parameters, mut start) = (Vec::new(), 0);
     for pair in value.split(['?', '&', ';', ' ']) {
         if let Some((name, secret)) = pair.split_once('=')
             && !secret.is_empty()
             && (names_secret(name) || looks_secret(secret))
         {
-            found.push((start, start + name.len() + 1..start + pair.len()));
+            parameters.push((start, start + name.len() + 1..start + pair.len()));
         }
         start += pair.len() + 1;
     }
-    found
+    parameters
 }
 
 /// Whether `text` contains `secret` or a part of it. A server that echoes its input may truncate it,
 /// escape some characters or change their case.
-pub fn echoes(text: &[u8], secret: &[u8]) -> bool {
-    const MIN_PART: usize = 4;
-    let length = secret.len().clamp(1, MIN_PART);
-    secret.windows(length).any(|part| text.windows(length).any(|at| at.eq_ignore_ascii_case(part)))
+pub fn contains_secret_part(text: &[u8], secret: &[u8]) -> bool {
+    const MIN_PART_LEN: usize = 4;
+    let length = secret.len().clamp(1, MIN_PART_LEN);
+    secret.windows(length).any(|part| text.windows(length).any(|window| window.eq_ignore_ascii_case(part)))
 }
 
 /// The length of the userinfo in `text`, which runs from the start of an authority to the last `@`.
@@ -102,8 +103,8 @@ fn userinfo_length(text: &str, has_scheme: bool, syntax: Syntax) -> Option<usize
     }
     // An unescaped delimiter in a password leaves something that is not a port.
     let is_port = |port: &str| port.parse::<u16>().is_ok() || port.ends_with([']', '}']);
-    let is_cut = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
-    authority.rfind('@').or(is_cut.then_some(text.len()))
+    let has_invalid_port = authority.rsplit_once(':').is_some_and(|(_, port)| !is_port(port));
+    authority.rfind('@').or(has_invalid_port.then_some(text.len()))
 }
 
 /// Masks `secrets`, which must be in ascending order.
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_userinfo_of_every_url_in_a_value_is_masked() {
+    fn userinfo_of_every_url_is_masked() {
         for (value, masked) in [
             ("https://sso/login?next=https://app:pw@db", "https://sso/login?next=https://***@db"),
             ("https://token@sso/?next=https://app:pw@db", "https://***@sso/?next=https://***@db"),

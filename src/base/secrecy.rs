@@ -75,7 +75,7 @@ pub fn names_subject(name: &str) -> bool {
 pub fn looks_secret(value: &str) -> bool {
     let (first, rest) = value.split_once(' ').unwrap_or((value, ""));
     names_scheme(first) && !rest.trim().is_empty()
-        || value.split([' ', ',', ';', '=', '&']).any(is_random)
+        || value.split([' ', ',', ';', '=', '&']).any(looks_random)
 }
 
 /// Whether `word` is an authentication scheme such as `Bearer`.
@@ -86,7 +86,7 @@ pub fn names_scheme(word: &str) -> bool {
 }
 
 /// Whether `word` is a long mix of letters and digits in the base64 alphabets, and is not a path.
-fn is_random(word: &str) -> bool {
+fn looks_random(word: &str) -> bool {
     let is_token_char = |byte: u8| byte.is_ascii_alphanumeric() || b"+/_-".contains(&byte);
     let count_of = |kind: fn(&u8) -> bool| word.as_bytes().iter().filter(|byte| kind(byte)).count();
     word.len() >= MIN_RANDOM_LEN

@@ -35,13 +35,13 @@ mod tests {
 
     #[tokio::test]
     async fn aborting_the_handle_ends_the_task() {
-        let (alive, ended) = oneshot::channel::<()>();
+        let (alive, receiver) = oneshot::channel::<()>();
         let handle = spawn_supervised("test", async move {
             let _alive = alive;
             std::future::pending::<()>().await;
         });
         tokio::task::yield_now().await;
         handle.abort();
-        assert!(ended.await.is_err());
+        assert!(receiver.await.is_err());
     }
 }

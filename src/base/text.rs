@@ -26,7 +26,7 @@ impl From<TextError> for io::Error {
 /// # Errors
 /// The content is not valid UTF-8 or UTF-16.
 pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
-    let (unit, units): (fn([u8; 2]) -> u16, _) = match &*bytes {
+    let (to_unit, units): (fn([u8; 2]) -> u16, _) = match &*bytes {
         [0xff, 0xfe, units @ ..] => (u16::from_le_bytes, units),
         [0xfe, 0xff, units @ ..] => (u16::from_be_bytes, units),
         _ => {
@@ -39,9 +39,9 @@ pub fn decode(mut bytes: Vec<u8>) -> Result<String, TextError> {
             });
         }
     };
-    let (units, odd) = units.as_chunks::<2>();
-    let units: Vec<u16> = units.iter().map(|bytes| unit(*bytes)).collect();
-    String::from_utf16(&units).ok().filter(|_| odd.is_empty()).ok_or(TextError::Utf16)
+    let (units, remainder) = units.as_chunks::<2>();
+    let units: Vec<u16> = units.iter().map(|bytes| to_unit(*bytes)).collect();
+    String::from_utf16(&units).ok().filter(|_| remainder.is_empty()).ok_or(TextError::Utf16)
 }
 
 /// Whether the character is unsafe to print to a terminal: a control character, an invisible
@@ -121,7 +121,7 @@ pub fn first_fault(errors: &str, location: &str) -> String {
     let first = lines.next().unwrap_or_default();
     match lines.count() {
         0 => first.to_owned(),
-        more => format!("{} errors ({location}), the first: {first}", more + 1),
+        remaining => format!("{} errors ({location}), the first: {first}", remaining + 1),
     }
 }
 
@@ -132,18 +132,18 @@ mod tests {
     #[test]
     fn decodes_utf8_and_utf16() {
         let text = "geheim: ä\n";
-        let marked = || "\u{feff}".encode_utf16().chain(text.encode_utf16());
+        let with_bom = || "\u{feff}".encode_utf16().chain(text.encode_utf16());
         for bytes in [
             text.as_bytes().to_vec(),
             format!("\u{feff}{text}").into_bytes(),
-            marked().flat_map(u16::to_le_bytes).collect(),
-            marked().flat_map(u16::to_be_bytes).collect(),
+            with_bom().flat_map(u16::to_le_bytes).collect(),
+            with_bom().flat_map(u16::to_be_bytes).collect(),
         ] {
             assert_eq!(decode(bytes).as_deref(), Ok(text));
         }
         assert_eq!(decode(b"a\nb\xe4\n".to_vec()), Err(TextError::Utf8(2)));
         assert_eq!(decode(b"\xff\xfea".to_vec()), Err(TextError::Utf16));
-        assert_eq!(decode(b"\xff\xfe\x00\xd8".to_vec()), Err(TextError::Utf16), "half a pair");
+        assert_eq!(decode(b"\xff\xfe\x00\xd8".to_vec()), Err(TextError::Utf16), "unpaired surrogate");
     }
 
     #[test]

@@ -82,19 +82,19 @@ mod tests {
     fn replace_sets_permissions_and_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let [path, temp_path] = ["file", "file.new"].map(|name| dir.path().join(name));
-        let seen = || {
+        let file_state = || {
             let mode = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
             (fs::read_to_string(&path).unwrap(), mode, fs::read_dir(dir.path()).unwrap().count())
         };
         replace(&path, b"one", Access { mode: 0o666, owner: None }).unwrap();
-        assert_eq!(seen(), ("one".to_owned(), 0o666, 1));
+        assert_eq!(file_state(), ("one".to_owned(), 0o666, 1));
         // A leftover from a crash, with different permissions.
         fs::write(&temp_path, "half").unwrap();
         replace_by(&temp_path, &path, b"two", Access::PRIVATE).unwrap();
-        assert_eq!(seen(), ("two".to_owned(), 0o600, 1));
+        assert_eq!(file_state(), ("two".to_owned(), 0o600, 1));
         let error = create(&path, b"three", Access::PRIVATE).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
-        assert_eq!(seen(), ("two".to_owned(), 0o600, 1));
+        assert_eq!(file_state(), ("two".to_owned(), 0o600, 1));
     }
 
     #[test]

@@ -61,87 +61,88 @@ pub(super) enum Format {
     Json,
 }
 
-pub(super) fn view<T: DeserializeOwned>(
+/// Fetches `path` from the admin API, and prints the response as a table or as JSON.
+pub(super) fn print_view<T: DeserializeOwned>(
     args: &ViewArgs,
     path: &str,
-    table: impl Fn(&T, Width) -> String,
+    format_table: impl Fn(&T, Width) -> String,
 ) -> Result<(), CliError> {
-    view_checked(args, path, table, async |_, _| Ok(()))
+    print_view_checked(args, path, format_table, async |_, _| Ok(()))
 }
 
-/// Like [`view`], but runs `found` on the response first and prints nothing if it fails.
-pub(super) fn view_checked<T: DeserializeOwned>(
+/// Like [`print_view`], but runs `check` on the response first and prints nothing if it fails.
+pub(super) fn print_view_checked<T: DeserializeOwned>(
     args: &ViewArgs,
     path: &str,
-    table: impl Fn(&T, Width) -> String,
-    found: impl AsyncFn(&Client, &T) -> Result<(), CliError>,
+    format_table: impl Fn(&T, Width) -> String,
+    check: impl AsyncFn(&Client, &T) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let client = client(&args.node)?;
+    let client = admin_client(&args.node)?;
     let (json, parsed) = block_on(async {
-        let (json, parsed) = client.view::<T>(path).await.map_err(failed)?;
-        found(&client, &parsed).await.map(|()| (json, parsed))
+        let (json, parsed) = client.get_json::<T>(path).await.map_err(failed)?;
+        check(&client, &parsed).await.map(|()| (json, parsed))
     })??;
-    print(&if args.format == Format::Json { json } else { table(&parsed, terminal_width()) })
+    print(&if args.format == Format::Json { json } else { format_table(&parsed, terminal_width()) })
 }
 
 /// Appends the parameters that have a value to `path`, percent-encoded.
 pub(super) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
-    let encoded = |byte: u8| match byte {
+    let percent_encode = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => {
             char::from(byte).to_string()
         }
         other => format!("%{other:02X}"),
     };
-    let given = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
-    let given = given.enumerate().map(|(at, (name, value))| {
-        let separator = if at == 0 { '?' } else { '&' };
-        format!("{separator}{name}={}", value.bytes().map(encoded).collect::<String>())
+    let present = parameters.iter().filter_map(|(name, value)| Some((name, (*value)?)));
+    let pairs = present.enumerate().map(|(index, (name, value))| {
+        let separator = if index == 0 { '?' } else { '&' };
+        format!("{separator}{name}={}", value.bytes().map(percent_encode).collect::<String>())
     });
-    path.to_owned() + &given.collect::<String>()
+    path.to_owned() + &pairs.collect::<String>()
 }
 
 pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
     // Probes need no token, so none is read.
-    let client = Client::new(target(args)?, None).with_trust(trust(args)?);
+    let client = Client::new(admin_target(args)?, None).with_trust(load_trust_roots(args)?);
     let client = client.with_timeout(HEALTH_TIMEOUT);
-    block_on(client.ready())?.map_err(failed)?;
+    block_on(client.check_ready())?.map_err(failed)?;
     print("ready\n")
 }
 
 pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
-    let config = block_on(client(args)?.reload())?.map_err(failed)?;
+    let config = block_on(admin_client(args)?.reload())?.map_err(failed)?;
     if config.ok {
-        return print(&tables::reloaded(&config));
+        return print(&tables::render_reload_result(&config));
     }
-    let faults = config.error.unwrap_or_default();
+    let errors = config.error.unwrap_or_default();
     Err(CliError::Failed(format!(
-        "the configuration was rejected; the previous configuration stays active:\n{faults}"
+        "the configuration was rejected; the previous configuration stays active:\n{errors}"
     )))
 }
 
 pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
-    let client = client(args)?;
+    let client = admin_client(args)?;
     block_on(client.leave())?.map_err(failed)?;
     print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
 }
 
-pub(super) fn client(args: &NodeArgs) -> Result<Client, CliError> {
-    let target = target(&args.at)?;
-    let file = args.token_file.clone().or_else(|| from_env("TIDEGATE_TOKEN_FILE").map(Into::into));
-    let token = file.map(|file| token(&file)).transpose()?;
-    Ok(Client::new(target, token).with_trust(trust(&args.at)?))
+pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
+    let target = admin_target(&args.at)?;
+    let file = args.token_file.clone().or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
+    let token = file.map(|file| read_token(&file)).transpose()?;
+    Ok(Client::new(target, token).with_trust(load_trust_roots(&args.at)?))
 }
 
 /// The trust roots for the admin API's certificate.
-fn trust(args: &AdminArgs) -> Result<Trust, CliError> {
-    let file = args.admin_ca.clone().or_else(|| from_env("TIDEGATE_ADMIN_CA").map(Into::into));
+fn load_trust_roots(args: &AdminArgs) -> Result<Trust, CliError> {
+    let file = args.admin_ca.clone().or_else(|| non_empty_env_var("TIDEGATE_ADMIN_CA").map(Into::into));
     let roots = file.map(Roots::read).transpose().map_err(failed)?;
     Ok(roots.map_or(Trust::System, |roots| Trust::Roots(roots.into())))
 }
 
 /// The admin API's URL, from `--admin`, the environment or the default, in that order.
-fn target(args: &AdminArgs) -> Result<Target, CliError> {
-    match (&args.admin, from_env("TIDEGATE_ADMIN")) {
+fn admin_target(args: &AdminArgs) -> Result<Target, CliError> {
+    match (&args.admin, non_empty_env_var("TIDEGATE_ADMIN")) {
         (Some(target), _) => Ok(target.clone()),
         (None, Some(text)) => text
             .parse()
@@ -150,11 +151,11 @@ fn target(args: &AdminArgs) -> Result<Target, CliError> {
     }
 }
 
-fn from_env(name: &str) -> Option<String> {
+fn non_empty_env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-fn token(file: &Path) -> Result<String, CliError> {
+fn read_token(file: &Path) -> Result<String, CliError> {
     let text = open_typed(file).and_then(|file| read_text(file, 4096)).map_err(|error| {
         CliError::Failed(format!("cannot read the token file {}: {error}", file.display()))
     })?;
@@ -166,7 +167,7 @@ fn token(file: &Path) -> Result<String, CliError> {
 }
 
 /// Parses a duration argument.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_duration_arg(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|error| format!("it {error}; {}", error.remedy()))
 }
 
@@ -176,8 +177,8 @@ mod tests {
 
     #[test]
     fn invalid_duration_error_shows_an_example() {
-        assert_eq!(duration("24h"), Ok(Duration::from_secs(86_400)));
-        assert!(duration("yesterday").unwrap_err().contains("for example `3s`"));
+        assert_eq!(parse_duration_arg("24h"), Ok(Duration::from_secs(86_400)));
+        assert!(parse_duration_arg("yesterday").unwrap_err().contains("for example `3s`"));
     }
 
     #[test]

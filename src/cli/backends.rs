@@ -6,9 +6,9 @@ use crate::admin::tables;
 use clap::Args;
 use serde_json::Value;
 
-use super::admin_api::{Format, ViewArgs, client, view};
+use super::admin_api::{Format, ViewArgs, admin_client, print_view};
 use super::console::{CliError, block_on, failed, print, terminal_width};
-use super::names::Names;
+use super::names::NameValidator;
 
 const PATH: &str = "/api/v1/backends";
 
@@ -22,23 +22,23 @@ pub(super) struct BackendsArgs {
 }
 
 pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
-    let Some(rule) = &args.rule else { return view(&args.view, PATH, tables::backends) };
-    let client = client(&args.view.node)?;
+    let Some(rule) = &args.rule else { return print_view(&args.view, PATH, tables::render_backends) };
+    let client = admin_client(&args.view.node)?;
     let matches_rule = |name: &str| is_limit_of(name, rule);
-    let (json, mut all) = block_on(client.view::<Backends>(PATH))?.map_err(failed)?;
-    all.backends.retain(|backend| matches_rule(&backend.rule));
-    if all.backends.is_empty() {
-        block_on(Names { client: &client, local: false }.check_rule(rule, true))??;
+    let (json, mut response) = block_on(client.get_json::<Backends>(PATH))?.map_err(failed)?;
+    response.backends.retain(|backend| matches_rule(&backend.rule));
+    if response.backends.is_empty() {
+        block_on(NameValidator { client: &client, local: false }.check_rule(rule, true))??;
     }
     print(&match args.view.format {
         Format::Json => {
             // Filter the raw JSON, to keep fields that this version does not know.
-            let mut all: Value = serde_json::from_str(&json).map_err(failed)?;
-            if let Some(backends) = all.get_mut("backends").and_then(Value::as_array_mut) {
+            let mut response: Value = serde_json::from_str(&json).map_err(failed)?;
+            if let Some(backends) = response.get_mut("backends").and_then(Value::as_array_mut) {
                 backends.retain(|backend| backend["rule"].as_str().is_some_and(matches_rule));
             }
-            format!("{all}\n")
+            format!("{response}\n")
         }
-        Format::Table => tables::backends(&all, terminal_width()),
+        Format::Table => tables::render_backends(&response, terminal_width()),
     })
 }

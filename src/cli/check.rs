@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use super::user::switch_to_user;
 use crate::base::redact::redact_path;
 use crate::config::{self, Plan};
-use crate::net::may_write;
+use crate::net::is_writable;
 use crate::node::print_failure;
 use crate::proxy::AccessLogOutput;
 
@@ -19,22 +19,22 @@ const SYSTEMD_LOG_DIR: &str = "/var/log/tidegate";
 /// Exits 0 if it is valid and 1 otherwise.
 pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     if let Some(name) = user
-        && let Err(why) = switch_to_user(name)
+        && let Err(error) = switch_to_user(name)
     {
-        return print_failure(&why);
+        return print_failure(&error);
     }
     let file = config::name_of(path);
     let mut out = std::io::stdout().lock();
     // Fails only when stdout is closed; the exit code still shows the result.
     match config::load(path) {
         Ok(loaded) => {
-            let unwritable = unwritable(&loaded.plan, user);
-            if !unwritable.is_empty() {
+            let path_errors = unwritable_path_errors(&loaded.plan, user);
+            if !path_errors.is_empty() {
                 // A warning may name the cause, such as a syslog URL that is used as a path.
                 for warning in &loaded.warnings {
                     let _ = writeln!(out, "warning: {}", warning.in_file(&file));
                 }
-                for message in unwritable {
+                for message in path_errors {
                     let _ = writeln!(out, "{file}: {message}");
                 }
                 return ExitCode::FAILURE;
@@ -52,11 +52,11 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
 /// Returns an error message for each path that the node could not write. Permissions are checked
 /// only if the process has switched to `user`. Directories that the node or systemd creates may be
 /// absent.
-pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
-    let permission_error = |key: &str, path: &Path, at: &Path| {
-        let user = user.filter(|_| at.exists() && !may_write(at))?;
-        let (path, at) = (redact_path(path), redact_path(at));
-        Some(format!("{key}: `{user}` cannot write {path}; run `chown {user} {at}`"))
+pub(super) fn unwritable_path_errors(plan: &Plan, user: Option<&str>) -> Vec<String> {
+    let permission_error = |key: &str, path: &Path, checked_path: &Path| {
+        let user = user.filter(|_| checked_path.exists() && !is_writable(checked_path))?;
+        let (path, checked_path) = (redact_path(path), redact_path(checked_path));
+        Some(format!("{key}: `{user}` cannot write {path}; run `chown {user} {checked_path}`"))
     };
     let log = match plan.access_log.as_ref().map(|log| &log.output) {
         Some(AccessLogOutput::File(log)) => absolute(Path::new(".").join(log)).ok(),
@@ -64,12 +64,12 @@ pub(super) fn unwritable(plan: &Plan, user: Option<&str>) -> Vec<String> {
     };
     let log = log.and_then(|log| {
         let dir = log.parent()?;
-        let at = if log.exists() { &log } else { dir };
-        log_path_error(&log, dir).or_else(|| permission_error("access_log.output", &log, at))
+        let checked_path = if log.exists() { &log } else { dir };
+        log_path_error(&log, dir).or_else(|| permission_error("access_log.output", &log, checked_path))
     });
-    let state = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
-    let state = state.and_then(|state| permission_error("cluster.state_dir", state, state));
-    log.into_iter().chain(state).collect()
+    let state_dir = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
+    let state_dir = state_dir.and_then(|state_dir| permission_error("cluster.state_dir", state_dir, state_dir));
+    log.into_iter().chain(state_dir).collect()
 }
 
 /// Returns why no user could open the access log `log` in `dir`.

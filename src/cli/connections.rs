@@ -2,15 +2,15 @@
 
 use std::io::{self, IsTerminal};
 
-use crate::admin::api_types::{FromNodes, NodeAnswer};
+use crate::admin::api_types::{NodeResponses, NodeResponse};
 use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
 use crate::admin::{Client, tables};
 use crate::proxy::ConnectionOrder;
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::admin_api::{NodeArgs, ViewArgs, client, view_checked};
-use super::console::{CliError, block_on, confirmed, failed, print};
-use super::names::Names;
+use super::admin_api::{NodeArgs, ViewArgs, admin_client, print_view_checked};
+use super::console::{CliError, block_on, confirm, failed, print};
+use super::names::NameValidator;
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -82,12 +82,12 @@ impl FilterArgs {
     }
 
     /// If nothing was found, checks that the rule and backend in the filter exist.
-    async fn check_names(&self, client: &Client, found: u64) -> Result<(), CliError> {
-        let names = Names { client, local: self.local };
-        if let (Some(rule), 0) = (&self.rule, found) {
+    async fn check_names(&self, client: &Client, match_count: u64) -> Result<(), CliError> {
+        let names = NameValidator { client, local: self.local };
+        if let (Some(rule), 0) = (&self.rule, match_count) {
             names.check_rule(rule, false).await?;
         }
-        if let (Some(backend), 0) = (&self.backend, found) {
+        if let (Some(backend), 0) = (&self.backend, match_count) {
             names.warn_unknown_backend(backend).await?;
         }
         Ok(())
@@ -116,22 +116,22 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
     let uri = query.uri(!args.selection.local);
     let selection = &args.selection;
     match selection.local {
-        true => view_checked(
+        true => print_view_checked(
             &args.view,
             &uri,
-            |own: &Connections, width| {
-                let own = NodeAnswer { node: String::new(), answer: own.clone() };
-                let all = FromNodes { nodes: vec![own], missing: Vec::new() };
-                tables::connections(&all, &query, width)
+            |local: &Connections, width| {
+                let local = NodeResponse { node: String::new(), answer: local.clone() };
+                let views = NodeResponses { nodes: vec![local], missing: Vec::new() };
+                tables::render_connections(&views, &query, width)
             },
-            async |client, own| selection.check_names(client, own.total).await,
+            async |client, local| selection.check_names(client, local.total).await,
         ),
-        false => view_checked(
+        false => print_view_checked(
             &args.view,
             &uri,
-            |all: &FromNodes<Connections>, width| tables::connections(all, &query, width),
-            async |client, all| {
-                let total = all.nodes.iter().map(|node| node.answer.total).sum();
+            |views: &NodeResponses<Connections>, width| tables::render_connections(views, &query, width),
+            async |client, views| {
+                let total = views.nodes.iter().map(|node| node.answer.total).sum();
                 selection.check_names(client, total).await
             },
         ),
@@ -145,23 +145,23 @@ fn kill(args: &KillArgs) -> Result<(), CliError> {
             "specify which connections to close: an ID, `--client`, `--backend` or `--rule`";
         return Err(CliError::Usage(message.to_owned()));
     }
-    let (client, all_nodes) = (client(&args.node)?, !args.selection.local);
+    let (client, all_nodes) = (admin_client(&args.node)?, !args.selection.local);
     if !args.force
         && args.id.is_none()
-        && let Some(all) = block_on(count_if_all_match(&client, &filter, all_nodes))??
+        && let Some(open_count) = block_on(count_if_all_match(&client, &filter, all_nodes))??
     {
-        let message = format!("this would close all {all} open connections");
+        let message = format!("this would close all {open_count} open connections");
         if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
             return Err(CliError::Failed(format!("{message}; add `--force` to proceed")));
         }
-        if !confirmed(&message).map_err(failed)? {
+        if !confirm(&message).map_err(failed)? {
             return Err(CliError::Failed("nothing was changed".to_owned()));
         }
     }
     let killed = block_on(client.kill_connections(&filter, all_nodes))?.map_err(failed)?;
     let closed: u64 = killed.nodes.iter().map(|node| node.answer.killed).sum();
     block_on(args.selection.check_names(&client, closed))??;
-    print(&tables::killed(&killed))?;
+    print(&tables::render_kill_result(&killed))?;
     // IDs are unique, so missing nodes do not matter once the connection was found.
     match killed.missing.is_empty() || args.id.is_some() && closed > 0 {
         true => Ok(()),
@@ -178,10 +178,10 @@ async fn count_if_all_match(
     let filter = filter.clone();
     let uri = ConnectionQuery { filter, sort: ConnectionOrder::Bytes, limit: 0 }.uri(all_nodes);
     let nodes: Vec<Connections> = match all_nodes {
-        false => vec![client.view(&uri).await.map_err(failed)?.1],
+        false => vec![client.get_json(&uri).await.map_err(failed)?.1],
         true => {
-            let (_, all) = client.view::<FromNodes<Connections>>(&uri).await.map_err(failed)?;
-            all.nodes.into_iter().map(|node| node.answer).collect()
+            let (_, views) = client.get_json::<NodeResponses<Connections>>(&uri).await.map_err(failed)?;
+            views.nodes.into_iter().map(|node| node.answer).collect()
         }
     };
     let live: u64 = nodes.iter().map(|node| node.live).sum();

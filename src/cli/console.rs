@@ -37,7 +37,7 @@ pub(super) fn print_note(text: std::fmt::Arguments<'_>) {
 }
 
 /// Prompts for confirmation on the terminal.
-pub(super) fn confirmed(warning: &str) -> io::Result<bool> {
+pub(super) fn confirm(warning: &str) -> io::Result<bool> {
     write!(io::stderr(), "{}. Continue? [y/N] ", masked_lines(warning))?;
     let mut input = String::new();
     io::stdin().read_line(&mut input)?;
@@ -51,7 +51,7 @@ pub(super) fn terminal_width() -> Width {
 }
 
 /// Whether the terminal lacks support for escape sequences.
-pub(super) fn is_dumb() -> bool {
+pub(super) fn is_dumb_terminal() -> bool {
     std::env::var_os("TERM").is_none_or(|name| name.is_empty() || name == "dumb")
 }
 
@@ -62,7 +62,7 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, CliError
 }
 
 /// Resolves at SIGINT or SIGTERM.
-pub(super) fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+pub(super) fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

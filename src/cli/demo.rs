@@ -14,13 +14,13 @@ use crate::config::{self, LogFormat, LogPlan};
 use crate::net::raise_descriptor_limit;
 use crate::node::{Node, StopSignals, control_runtime, logging, print_failure};
 
-const NODES: usize = 3;
-const BACKENDS: usize = 3;
+const NODE_COUNT: usize = 3;
+const BACKEND_COUNT: usize = 3;
 /// Cluster-wide limit of the `limited` rule, in connections per second.
-const LIMIT: u32 = 5;
-/// Cluster-wide limit of the `routed` rule, in requests per [`WINDOW`] seconds.
-const REQUESTS: usize = 10;
-const WINDOW: u32 = 10;
+const CONNECTION_RATE_LIMIT: u32 = 5;
+/// Cluster-wide limit of the `routed` rule, in requests per [`WINDOW_SECS`] seconds.
+const REQUEST_LIMIT: usize = 10;
+const WINDOW_SECS: u32 = 10;
 
 /// The ports that every node uses. Each node has its own loopback address, like three separate
 /// hosts, so that the configurations match.
@@ -35,9 +35,9 @@ struct Ports {
     gossip: u16,
 }
 
-/// Node `at`'s address: 127.0.0.1, 127.0.0.2, …
-fn host(at: usize) -> Ipv4Addr {
-    Ipv4Addr::new(127, 0, 0, at as u8 + 1)
+/// Returns the address of the node at `index`: 127.0.0.1, 127.0.0.2, …
+fn node_ip(index: usize) -> Ipv4Addr {
+    Ipv4Addr::new(127, 0, 0, index as u8 + 1)
 }
 
 /// Runs until Ctrl-C or SIGTERM. Exit codes: 0, or 1 when something could not be started.
@@ -58,13 +58,13 @@ async fn run() -> ExitCode {
             return print_failure(&format_args!("cannot install signal handlers: {error}"));
         }
     };
-    let (end, drain) = drain_signal();
+    let (backend_drain_signal, drain) = drain_signal();
     let started = async {
         let backends = start_backends(&drain).await?;
         let ports = pick_ports()?;
         let mut nodes: Vec<Arc<Node>> = Vec::new();
-        for at in 0..NODES {
-            let text = configuration(at, &ports, &backends);
+        for index in 0..NODE_COUNT {
+            let text = node_config(index, &ports, &backends);
             let plan = config::parse(&text, "demo.yaml", Path::new(""))?.plan;
             let node = Node::start(plan).await?;
             tokio::spawn(drain_on_leave(Arc::clone(&node)));
@@ -78,26 +78,26 @@ async fn run() -> ExitCode {
             Err(error) => return print_failure(&error),
         },
         // Nothing has been printed yet, so there are no clients to drain.
-        _ = stop.received() => return ExitCode::SUCCESS,
+        _ = stop.recv() => return ExitCode::SUCCESS,
     };
     // The demo keeps running even if stdout is closed.
-    let _ = std::io::stdout().write_all(guide(&ports).as_bytes());
+    let _ = std::io::stdout().write_all(usage_guide(&ports).as_bytes());
 
-    stop.received().await;
-    let ends: Vec<_> =
+    stop.recv().await;
+    let drain_tasks: Vec<_> =
         nodes.into_iter().map(|node| tokio::spawn(async move { node.drain().await })).collect();
     let drained = async {
-        for end in ends {
+        for task in drain_tasks {
             // A panic has already been printed to stderr.
-            let _ = end.await;
+            let _ = task.await;
         }
     };
     tokio::select! {
         () = drained => {}
         // A second signal skips the drain.
-        _ = stop.received() => {}
+        _ = stop.recv() => {}
     }
-    drop(end);
+    drop(backend_drain_signal);
     ExitCode::SUCCESS
 }
 
@@ -109,10 +109,10 @@ async fn drain_on_leave(node: Arc<Node>) {
 
 async fn start_backends(drain: &DrainWatch) -> std::io::Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
-    for at in 1..=BACKENDS {
+    for index in 1..=BACKEND_COUNT {
         let listener = tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         addresses.push(listener.local_addr()?);
-        let backend = Backend::quiet(format!("backend{at}"), Mode::Http);
+        let backend = Backend::quiet(format!("backend{index}"), Mode::Http);
         tokio::spawn(backend.serve(listener, drain.clone()));
     }
     Ok(addresses)
@@ -121,44 +121,44 @@ async fn start_backends(drain: &DrainWatch) -> std::io::Result<Vec<SocketAddr>> 
 /// Picks the default ports, or free ones if they are in use.
 fn pick_ports() -> std::io::Result<Ports> {
     Ok(Ports {
-        web: pick(8080, |address| TcpListener::bind(address)?.local_addr())?,
-        limited: pick(8081, |address| TcpListener::bind(address)?.local_addr())?,
-        routed: pick(8082, |address| TcpListener::bind(address)?.local_addr())?,
-        admin: pick(9900, |address| TcpListener::bind(address)?.local_addr())?,
-        gossip: pick(9090, |address| UdpSocket::bind(address)?.local_addr())?,
+        web: pick_port(8080, |address| TcpListener::bind(address)?.local_addr())?,
+        limited: pick_port(8081, |address| TcpListener::bind(address)?.local_addr())?,
+        routed: pick_port(8082, |address| TcpListener::bind(address)?.local_addr())?,
+        admin: pick_port(9900, |address| TcpListener::bind(address)?.local_addr())?,
+        gossip: pick_port(9090, |address| UdpSocket::bind(address)?.local_addr())?,
     })
 }
 
 /// A port that is free on every node's address: `preferred`, or whatever the system offers.
-fn pick(
+fn pick_port(
     preferred: u16,
     bind: impl Fn(SocketAddr) -> std::io::Result<SocketAddr>,
 ) -> std::io::Result<u16> {
-    let on = |at: usize, port: u16| SocketAddr::from((host(at), port));
-    let free = |port: u16| (0..NODES).try_for_each(|at| bind(on(at, port)).map(drop));
-    if free(preferred).is_ok() {
+    let address_of = |index: usize, port: u16| SocketAddr::from((node_ip(index), port));
+    let try_bind_all = |port: u16| (0..NODE_COUNT).try_for_each(|index| bind(address_of(index, port)).map(drop));
+    if try_bind_all(preferred).is_ok() {
         return Ok(preferred);
     }
-    let mut last = bind(on(0, 0))?.port();
+    let mut candidate = bind(address_of(0, 0))?.port();
     for _ in 0..16 {
-        if free(last).is_ok() {
+        if try_bind_all(candidate).is_ok() {
             break;
         }
-        last = bind(on(0, 0))?.port();
+        candidate = bind(address_of(0, 0))?.port();
     }
-    Ok(last)
+    Ok(candidate)
 }
 
-/// The configuration file of node `at`.
-fn configuration(at: usize, ports: &Ports, backends: &[SocketAddr]) -> String {
-    let quoted = |all: &mut dyn Iterator<Item = SocketAddr>| {
-        all.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
+/// Returns the configuration file of the node at `index`.
+fn node_config(index: usize, ports: &Ports, backends: &[SocketAddr]) -> String {
+    let quoted = |addresses: &mut dyn Iterator<Item = SocketAddr>| {
+        addresses.map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ")
     };
-    let others = (0..NODES).filter(|other| *other != at);
-    let peers = quoted(&mut others.map(|other| (host(other), ports.gossip).into()));
+    let others = (0..NODE_COUNT).filter(|other| *other != index);
+    let peers = quoted(&mut others.map(|other| (node_ip(other), ports.gossip).into()));
     let (first, rest) = backends.split_at(1);
     let [first, rest, backends] =
-        [first, rest, backends].map(|all| quoted(&mut all.iter().copied()));
+        [first, rest, backends].map(|addresses| quoted(&mut addresses.iter().copied()));
     format!(
         r#"workers: 1
 shutdown_timeout: 1s
@@ -171,11 +171,11 @@ rules:
   - name: limited
     listen: "{host}:{limited}"
     backends: [{backends}]
-    rate_limit: {{ connections_per_second: {LIMIT}, burst: {LIMIT} }}
+    rate_limit: {{ connections_per_second: {CONNECTION_RATE_LIMIT}, burst: {CONNECTION_RATE_LIMIT} }}
   - name: routed
     listen: "{host}:{routed}"
     protocol: http
-    rate_limit: {{ type: fixed_window, limit: {REQUESTS}, window: {WINDOW}s }}
+    rate_limit: {{ type: fixed_window, limit: {REQUEST_LIMIT}, window: {WINDOW_SECS}s }}
     routes:
       - name: a
         match: {{ path_prefix: /apiA }}
@@ -190,40 +190,40 @@ cluster:
   bind_addr: "{host}:{gossip}"
   peers: [{peers}]
 "#,
-        host = host(at),
+        host = node_ip(index),
         admin = ports.admin,
         web = ports.web,
         limited = ports.limited,
         routed = ports.routed,
         gossip = ports.gossip,
-        name = at + 1,
+        name = index + 1,
     )
 }
 
-fn guide(ports: &Ports) -> String {
+fn usage_guide(ports: &Ports) -> String {
     let Ports { web, limited, routed, admin, gossip } = ports;
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());
     let mut text = String::from(
         "tidegate demo: three nodes and three backends in one process. Press Ctrl-C to \
          stop.\n\n",
     );
-    for at in 0..NODES {
-        let (name, host) = (at + 1, host(at));
+    for index in 0..NODE_COUNT {
+        let (name, host) = (index + 1, node_ip(index));
         let _ = writeln!(
             text,
             "  n{name}: web {host}:{web}   limited {host}:{limited}   routed {host}:{routed}   \
              admin http://{host}:{admin}   gossip {host}:{gossip}"
         );
     }
-    let everywhere = |port: &u16, path: &str| {
-        let all: Vec<String> = (0..NODES).map(|at| format!("{}:{port}{path}", host(at))).collect();
-        all.join(" ")
+    let on_all_nodes = |port: &u16, path: &str| {
+        let addresses: Vec<String> = (0..NODE_COUNT).map(|index| format!("{}:{port}{path}", node_ip(index))).collect();
+        addresses.join(" ")
     };
-    let (all_limited, all_routed) = (everywhere(limited, ""), everywhere(routed, "/apiA"));
+    let (all_limited, all_routed) = (on_all_nodes(limited, ""), on_all_nodes(routed, "/apiA"));
     // Send more than two windows' worth, because a window may end during the loop.
-    let rounds: Vec<String> = (0..=2 * REQUESTS / NODES).map(|i| (i + 1).to_string()).collect();
+    let rounds: Vec<String> = (0..=2 * REQUEST_LIMIT / NODE_COUNT).map(|i| (i + 1).to_string()).collect();
     let rounds = rounds.join(" ");
-    let (first, second, last) = (host(0), host(1), host(NODES - 1));
+    let (first, second, last) = (node_ip(0), node_ip(1), node_ip(NODE_COUNT - 1));
     let _ = write!(
         text,
         "
@@ -232,13 +232,13 @@ Try these commands in another terminal:
   Send a request to each node; every node balances across all backends
     curl http://{first}:{web} http://{second}:{web} http://{last}:{web}
 
-  Exceed the cluster-wide limit of {LIMIT} connections per second; the excess is rejected
+  Exceed the cluster-wide limit of {CONNECTION_RATE_LIMIT} connections per second; the excess is rejected
     (for i in 1 2 3 4 5 6; do for a in {all_limited}; do {{ curl -s http://$a || echo refused by $a; }} & done; done; wait)
 
   Route by path: /apiA goes to backend1, and /apiB goes to the others with the prefix stripped
     curl http://{first}:{routed}/apiA/users http://{first}:{routed}/apiB/users
 
-  Exceed the cluster-wide limit of {REQUESTS} requests per {WINDOW} seconds; the excess gets 429 with Retry-After
+  Exceed the cluster-wide limit of {REQUEST_LIMIT} requests per {WINDOW_SECS} seconds; the excess gets 429 with Retry-After
     for i in {rounds}; do for a in {all_routed}; do curl -s -o /dev/null -w '%{{http_code}} ' http://$a; done; done; echo
     curl -i http://{second}:{routed}/apiA
 

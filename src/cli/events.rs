@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use crate::admin::api_types::{Event, Events, NodeMissing};
-use crate::admin::node_api::STOPPED;
+use crate::admin::api_types::{Event, Events, MissingNode};
+use crate::admin::node_api::NODE_STOPPED;
 use crate::admin::{Client, ClientError};
 use crate::base::text::masked;
 use crate::net::reader_gone;
 use clap::Args;
 use tokio::time::sleep;
 
-use super::admin_api::{Format, JsonArgs, NodeArgs, client, duration};
+use super::admin_api::{Format, JsonArgs, NodeArgs, admin_client, parse_duration_arg};
 use super::console::{CliError, block_on, failed, print, print_note};
 
 /// Duration of a long poll for new events.
-const LONG_POLL: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed beyond the long poll, because the node queries its peers.
 const POLL_GRACE: Duration = Duration::from_secs(10);
 /// Delay before retrying a node that did not respond.
@@ -28,7 +28,7 @@ pub(super) struct EventArgs {
     #[arg(long, short)]
     follow: bool,
     /// Show events from this far back
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration_arg)]
     since: Duration,
     /// Show only events of this kind, such as `backend_down` or `node_failed`. May be repeated
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
@@ -41,23 +41,23 @@ pub(super) struct EventArgs {
 }
 
 pub(super) fn events(args: &EventArgs) -> Result<(), CliError> {
-    let client = client(&args.node)?.with_timeout(LONG_POLL + POLL_GRACE);
+    let client = admin_client(&args.node)?.with_timeout(LONG_POLL_TIMEOUT + POLL_GRACE);
     block_on(async {
         tokio::select! {
-            done = read(args, &client) => done,
+            result = print_events(args, &client) => result,
             // The reader closed the pipe, as `| head -1` does.
             () = reader_gone() => Ok(()),
         }
     })?
 }
 
-async fn read(args: &EventArgs, client: &Client) -> Result<(), CliError> {
-    let mut position = format!("since={}s", args.since.as_secs());
+async fn print_events(args: &EventArgs, client: &Client) -> Result<(), CliError> {
+    let mut cursor = format!("since={}s", args.since.as_secs());
     let (mut missing, mut disconnected) = (Vec::new(), false);
     loop {
-        let events = match client.view::<Events>(&path(args, &position)).await {
+        let events = match client.get_json::<Events>(&events_path(args, &cursor)).await {
             Ok((_, events)) => events,
-            Err(error) if args.follow && position.starts_with("after") && is_transient(&error) => {
+            Err(error) if args.follow && cursor.starts_with("after") && is_transient(&error) => {
                 if !std::mem::replace(&mut disconnected, true) {
                     print_note(format_args!("the node is not responding; retrying"));
                 }
@@ -73,10 +73,10 @@ async fn read(args: &EventArgs, client: &Client) -> Result<(), CliError> {
             print_note(format_args!("{} older events are no longer available", events.left_off));
         }
         // Report each missing node once per outage.
-        for NodeMissing { node, why } in
+        for MissingNode { node, why: reason } in
             events.missing.iter().filter(|entry| !missing.contains(*entry))
         {
-            print_note(format_args!("events from {node} are missing: it {why}"));
+            print_note(format_args!("events from {node} are missing: it {reason}"));
         }
         for event in &events.events {
             print(&format_event(event, args.format)?)?;
@@ -85,24 +85,24 @@ async fn read(args: &EventArgs, client: &Client) -> Result<(), CliError> {
             return Ok(());
         }
         missing = events.missing;
-        position = format!("after={}", events.next);
+        cursor = format!("after={}", events.next);
     }
 }
 
 /// Builds the request path. The first request does not wait, so that missing nodes are reported
 /// immediately.
-fn path(args: &EventArgs, position: &str) -> String {
+fn events_path(args: &EventArgs, cursor: &str) -> String {
     let kinds =
         if args.kind.is_empty() { String::new() } else { format!("&kind={}", args.kind.join(",")) };
-    let wait = if position.starts_with("after") { LONG_POLL.as_secs() } else { 0 };
-    format!("/api/v1/events?{position}&wait={wait}s{kinds}")
+    let wait = if cursor.starts_with("after") { LONG_POLL_TIMEOUT.as_secs() } else { 0 };
+    format!("/api/v1/events?{cursor}&wait={wait}s{kinds}")
 }
 
 /// Whether the error is expected while a node restarts.
 fn is_transient(error: &ClientError) -> bool {
     match error {
-        ClientError::Refused(_, why) => why == STOPPED,
-        other => !matches!(other, ClientError::Token(..) | ClientError::NoAddress(..)),
+        ClientError::Rejected(_, reason) => reason == NODE_STOPPED,
+        other => !matches!(other, ClientError::Unauthorized(..) | ClientError::Resolve(..)),
     }
 }
 

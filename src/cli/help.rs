@@ -30,8 +30,8 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Installs the grouped top-level help. The help of subcommands is unchanged.
-pub(super) fn grouped(command: Command) -> Command {
-    let commands = commands(&command);
+pub(super) fn with_grouped_help(command: Command) -> Command {
+    let commands = format_command_list(&command);
     command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} \
          {{usage}}\n\n{commands}Options:\n{{options}}\n\nRun `tidegate COMMAND --help` for \
@@ -39,27 +39,27 @@ pub(super) fn grouped(command: Command) -> Command {
     ))
 }
 
-fn commands(command: &Command) -> String {
-    let visible = || command.get_subcommands().filter(|one| !one.is_hide_set());
-    let width = visible().map(|one| one.get_name().len()).max().unwrap_or(0) + 2;
+fn format_command_list(command: &Command) -> String {
+    let visible = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
+    let width = visible().map(|subcommand| subcommand.get_name().len()).max().unwrap_or(0) + 2;
     let mut text = String::new();
-    let mut add = |title: &str, group: Vec<&Command>| {
+    let mut add_group = |title: &str, group: Vec<&Command>| {
         if group.is_empty() {
             return;
         }
         text += &format!("{title}:\n");
-        for one in group {
-            let about = one.get_about().map(ToString::to_string).unwrap_or_default();
-            text += &format!("  {:width$}{}\n", one.get_name(), first_sentence(&about));
+        for subcommand in group {
+            let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
+            text += &format!("  {:width$}{}\n", subcommand.get_name(), first_sentence(&about));
         }
         text.push('\n');
     };
     for (title, names) in GROUPS {
-        let find = |name: &&str| visible().find(|one| one.get_name() == *name);
-        add(title, names.iter().filter_map(find).collect());
+        let find = |name: &&str| visible().find(|subcommand| subcommand.get_name() == *name);
+        add_group(title, names.iter().filter_map(find).collect());
     }
-    let grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
-    add("Other commands", visible().filter(|one| !grouped(one.get_name())).collect());
+    let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
+    add_group("Other commands", visible().filter(|subcommand| !is_grouped(subcommand.get_name())).collect());
     text
 }
 
@@ -75,20 +75,20 @@ mod tests {
 
     #[test]
     fn help_lists_every_command_once_in_group_order() {
-        let mut command = grouped(super::super::Cli::command());
+        let mut command = with_grouped_help(super::super::Cli::command());
         let help = command.render_help().to_string();
-        let at = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
+        let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
         assert!(
-            at("Common commands:\n  run ") < at("\n  ban ") && at("\n  ban ") < at("\n  demo ")
+            position("Common commands:\n  run ") < position("\n  ban ") && position("\n  ban ") < position("\n  demo ")
         );
-        assert!(at("\n  client ") < at("Options:\n"), "{help}");
-        let all = super::super::Cli::command();
-        for one in all.get_subcommands().filter(|one| !one.is_hide_set()) {
-            let line = format!("\n  {} ", one.get_name());
+        assert!(position("\n  client ") < position("Options:\n"), "{help}");
+        let cli = super::super::Cli::command();
+        for subcommand in cli.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            let line = format!("\n  {} ", subcommand.get_name());
             assert_eq!(help.matches(&line).count(), 1, "{line:?} in:\n{help}");
         }
         for name in GROUPS.iter().flat_map(|(_, names)| *names) {
-            at(&format!("\n  {name} "));
+            position(&format!("\n  {name} "));
         }
     }
 }

@@ -8,10 +8,10 @@ use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use ipnet::IpNet;
 
-use super::admin_api::duration;
+use super::admin_api::parse_duration_arg;
 
 /// Unsupported commands and their hints.
-const COMMANDS: &[(&[&str], &str)] = &[
+const COMMAND_HINTS: &[(&[&str], &str)] = &[
     (
         &["start", "serve", "up", "daemon"],
         "use `tidegate run FILE` to run a node in the foreground, or `systemctl start \
@@ -86,7 +86,7 @@ const COMMANDS: &[(&[&str], &str)] = &[
 ];
 
 /// Unsupported top-level options and their hints.
-const OPTIONS: &[(&[&str], &str)] = &[
+const OPTION_HINTS: &[(&[&str], &str)] = &[
     (
         &["-D", "-W", "-Ws", "-db", "-p", "-g", "-d", "--daemon"],
         "`tidegate run FILE` always runs in the foreground; use `systemctl start tidegate` to \
@@ -100,52 +100,52 @@ const OPTIONS: &[(&[&str], &str)] = &[
 ];
 
 /// Rewrites HAProxy's `-c -f FILE` to `-t -f FILE`, and `-t FILE` to `-t -c FILE`.
-pub(super) fn translate_args(mut words: Vec<OsString>) -> Vec<OsString> {
-    let is = |word: Option<&OsString>, all: &[&str]| {
-        word.is_some_and(|word| all.iter().any(|one| word == one))
+pub(super) fn translate_args(mut args: Vec<OsString>) -> Vec<OsString> {
+    let is_any_of = |word: Option<&OsString>, flags: &[&str]| {
+        word.is_some_and(|word| flags.iter().any(|flag| word == flag))
     };
-    let option = |word: &OsString| {
+    let is_option = |word: &OsString| {
         let bytes = word.as_encoded_bytes();
         bytes.starts_with(b"-") && bytes.len() > 1
     };
-    if !words.get(1).is_some_and(option) {
-        return words;
+    if !args.get(1).is_some_and(is_option) {
+        return args;
     }
-    let has_file_flag = words.iter().any(|word| word == "-f");
-    let without_value = |at: &usize| words[*at] == "-c" && words.get(at + 1).is_none_or(option);
-    if has_file_flag && let Some(at) = (1..words.len()).find(without_value) {
-        words[at] = "-t".into();
+    let has_file_flag = args.iter().any(|word| word == "-f");
+    let is_bare_check_flag = |index: &usize| args[*index] == "-c" && args.get(index + 1).is_none_or(is_option);
+    if has_file_flag && let Some(index) = (1..args.len()).find(is_bare_check_flag) {
+        args[index] = "-t".into();
     }
-    if words.len() == 3 && is(words.get(1), &["-t", "--test"]) && !option(&words[2]) {
-        words.insert(2, "-c".into());
+    if args.len() == 3 && is_any_of(args.get(1), &["-t", "--test"]) && !is_option(&args[2]) {
+        args.insert(2, "-c".into());
     }
-    words
+    args
 }
 
 /// Returns a one-line hint if `error` looks like the syntax of another proxy.
-pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
+pub(super) fn hint(error: &clap::Error, args: &[OsString]) -> Option<String> {
     if !matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument) {
         return None;
     }
-    let first = words.get(1)?.to_str()?;
+    let first = args.get(1)?.to_str()?;
     let find = |table: &[(&[&str], &'static str)], word: &str| {
-        table.iter().find(|(foreign, _)| foreign.contains(&word)).map(|(_, native)| *native)
+        table.iter().find(|(foreign, _)| foreign.contains(&word)).map(|(_, advice)| *advice)
     };
     if first == "-s" {
         // nginx -s SIGNAL
-        let native = match words.get(2).and_then(|word| word.to_str()) {
+        let advice = match args.get(2).and_then(|word| word.to_str()) {
             Some("stop" | "quit") => "use `tidegate leave` to shut down a node gracefully",
             _ => "use `tidegate reload` to reload the configuration and reopen the access log",
         };
-        return Some(format!("`-s` is not supported: {native}"));
+        return Some(format!("`-s` is not supported: {advice}"));
     }
-    let mut typed = words[1..].iter().filter_map(|word| word.to_str());
-    let found = match first.starts_with('-') {
-        true => typed.find_map(|word| Some((word, find(OPTIONS, word)?))),
-        false => find(COMMANDS, first).map(|native| (first, native)),
+    let mut typed_args = args[1..].iter().filter_map(|word| word.to_str());
+    let matched = match first.starts_with('-') {
+        true => typed_args.find_map(|word| Some((word, find(OPTION_HINTS, word)?))),
+        false => find(COMMAND_HINTS, first).map(|advice| (first, advice)),
     };
-    if let Some((foreign, native)) = found {
-        return Some(format!("`{foreign}` is not supported: {native}"));
+    if let Some((foreign, advice)) = matched {
+        return Some(format!("`{foreign}` is not supported: {advice}"));
     }
     let kinds = [ContextKind::InvalidArg, ContextKind::InvalidSubcommand];
     let unexpected = kinds.into_iter().find_map(|kind| match error.get(kind) {
@@ -153,14 +153,14 @@ pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
         _ => None,
     });
     if let Some(word) = unexpected {
-        return misplaced(word, words);
+        return unexpected_argument_hint(word, args);
     }
     // A file name was given in place of a command.
-    let wrong = match error.get(ContextKind::InvalidSubcommand) {
+    let is_unknown_command = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(word)) => word == first,
         _ => false,
     };
-    (wrong && is_quotable(first) && is_config_file(first)).then(|| {
+    (is_unknown_command && is_quotable(first) && is_config_file(first)).then(|| {
         format!(
             "`{first}` is not a command: use `tidegate run {first}` to run that file, or \
              `tidegate check {first}` to validate it"
@@ -169,17 +169,17 @@ pub(super) fn hint(error: &clap::Error, words: &[OsString]) -> Option<String> {
 }
 
 /// Returns a hint for `word`, an unexpected argument to a valid command.
-fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
+fn unexpected_argument_hint(word: &str, args: &[OsString]) -> Option<String> {
     let root = super::Cli::command();
     let mut command = &root;
     let mut path = Vec::new();
-    for inner in words[1..].iter().map_while(|word| word.to_str()) {
-        let Some(found) = command.find_subcommand(inner) else { break };
-        command = found;
-        path.push(inner);
+    for name in args[1..].iter().map_while(|word| word.to_str()) {
+        let Some(subcommand) = command.find_subcommand(name) else { break };
+        command = subcommand;
+        path.push(name);
     }
     let path = path.join(" ");
-    let native = match (&*path, word) {
+    let advice = match (&*path, word) {
         ("config", "check" | "validate" | "test") => {
             "use `tidegate check FILE` to validate a configuration"
         }
@@ -188,19 +188,19 @@ fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
         }
         _ => "",
     };
-    if !native.is_empty() {
-        return Some(format!("`{path} {word}` is not supported: {native}"));
+    if !advice.is_empty() {
+        return Some(format!("`{path} {word}` is not supported: {advice}"));
     }
-    let plain = !word.starts_with('-') && is_quotable(word);
-    if path == "reload" && (plain || ["-c", "-f", "--config"].contains(&word)) {
-        let native =
+    let is_positional = !word.starts_with('-') && is_quotable(word);
+    if path == "reload" && (is_positional || ["-c", "-f", "--config"].contains(&word)) {
+        let advice =
             "takes no configuration file: it rereads the file that the node was started with";
-        return Some(format!("`tidegate reload` {native}"));
+        return Some(format!("`tidegate reload` {advice}"));
     }
     let is_client = word.parse::<IpNet>().is_ok() || word.parse::<IpAddr>().is_ok();
     let option = match &*path {
-        _ if !plain => return None,
-        "ban" if duration(word).is_ok() => "for",
+        _ if !is_positional => return None,
+        "ban" if parse_duration_arg(word).is_ok() => "for",
         _ if command.get_positionals().next().is_some() => {
             return Some(format!(
                 "`tidegate {path}` takes one target at a time: run it again for `{word}`"
@@ -210,7 +210,7 @@ fn misplaced(word: &str, words: &[OsString]) -> Option<String> {
         _ if word.contains(':') => "backend",
         _ => "rule",
     };
-    let has_option = command.get_arguments().any(|one| one.get_long() == Some(option));
+    let has_option = command.get_arguments().any(|argument| argument.get_long() == Some(option));
     has_option.then(|| format!("unexpected argument `{word}`: use `--{option} {word}`"))
 }
 
@@ -228,13 +228,13 @@ fn is_config_file(word: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn words(line: &str) -> Vec<OsString> {
+    fn to_args(line: &str) -> Vec<OsString> {
         line.split_whitespace().map(OsString::from).collect()
     }
 
     #[test]
     fn check_flags_of_other_proxies_are_translated() {
-        for (foreign, native) in [
+        for (foreign, expected) in [
             ("tidegate -c -f a.yaml", "tidegate -t -f a.yaml"),
             ("tidegate -f a.yaml -c", "tidegate -f a.yaml -t"),
             ("tidegate -t a.yaml", "tidegate -t -c a.yaml"),
@@ -247,21 +247,21 @@ mod tests {
             ("tidegate run -c -f", "tidegate run -c -f"),
             ("tidegate", "tidegate"),
         ] {
-            assert_eq!(translate_args(words(foreign)), words(native), "{foreign}");
+            assert_eq!(translate_args(to_args(foreign)), to_args(expected), "{foreign}");
         }
     }
 
     #[test]
     fn hints_mention_only_existing_commands() {
-        let native = super::super::Cli::command();
-        for foreign in COMMANDS.iter().flat_map(|(foreign, _)| *foreign) {
-            assert!(native.find_subcommand(foreign).is_none(), "`{foreign}` is ours as well");
+        let cli = super::super::Cli::command();
+        for foreign in COMMAND_HINTS.iter().flat_map(|(foreign, _)| *foreign) {
+            assert!(cli.find_subcommand(foreign).is_none(), "`{foreign}` is a real tidegate command");
         }
-        let texts = COMMANDS.iter().chain(OPTIONS).map(|(_, text)| text);
+        let texts = COMMAND_HINTS.iter().chain(OPTION_HINTS).map(|(_, text)| text);
         for text in texts {
-            for named in text.split('`').filter_map(|part| part.strip_prefix("tidegate ")) {
-                let command = named.split(' ').next().unwrap();
-                let exists = command.starts_with('-') || native.find_subcommand(command).is_some();
+            for invocation in text.split('`').filter_map(|part| part.strip_prefix("tidegate ")) {
+                let command = invocation.split(' ').next().unwrap();
+                let exists = command.starts_with('-') || cli.find_subcommand(command).is_some();
                 assert!(exists, "there is no `tidegate {command}`");
             }
         }

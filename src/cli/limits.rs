@@ -4,10 +4,10 @@ use crate::admin::limited_clients::LimitedClients;
 use crate::admin::tables;
 use clap::Args;
 
-use super::admin_api::{view_checked, with_query};
+use super::admin_api::{print_view_checked, with_query};
 use super::all_nodes::{self, NodeScopeArgs};
 use super::console::CliError;
-use super::names::{Names, check_client};
+use super::names::{NameValidator, check_client};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct LimitsArgs {
@@ -32,11 +32,11 @@ pub(super) struct LimitsArgs {
 
 pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
     if !args.clients {
-        return all_nodes::show(
+        return all_nodes::print_scoped_view(
             &args.scope,
             "/api/v1/limits",
-            tables::limits,
-            tables::limits_of_all_nodes,
+            tables::render_limits,
+            tables::render_limits_all_nodes,
         );
     }
     args.client.as_deref().map_or(Ok(()), check_client)?;
@@ -48,13 +48,13 @@ pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
         ("nodes", (!args.local).then_some("all")),
     ];
     let path = with_query("/api/v1/limits/clients", &query);
-    view_checked::<LimitedClients>(
+    print_view_checked::<LimitedClients>(
         &args.scope.view,
         &path,
-        tables::limited_clients,
-        async |client, found| match &args.rule {
-            Some(rule) if found.clients.is_empty() && found.limits.is_empty() => {
-                Names { client, local: args.local }.check_rule(rule, true).await
+        tables::render_limited_clients,
+        async |client, response| match &args.rule {
+            Some(rule) if response.clients.is_empty() && response.limits.is_empty() => {
+                NameValidator { client, local: args.local }.check_rule(rule, true).await
             }
             _ => Ok(()),
         },

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::admin::Client;
-use crate::admin::api_types::{Backends, FromNodes, NodeMissing, Rules};
+use crate::admin::api_types::{Backends, NodeResponses, MissingNode, Rules};
 use crate::config::nearest;
 use ipnet::IpNet;
 
@@ -15,41 +15,41 @@ use super::console::{CliError, failed, print_note};
 const MAX_LISTED: usize = 20;
 
 /// Looks up rule and backend names through the admin API.
-pub(super) struct Names<'a> {
+pub(super) struct NameValidator<'a> {
     pub(super) client: &'a Client,
     /// Query only the node that `client` connects to.
     pub(super) local: bool,
 }
 
-impl Names<'_> {
+impl NameValidator<'_> {
     /// Fetches `path` from each queried node, and lists the nodes that did not respond.
-    async fn all<T: serde::de::DeserializeOwned>(
+    async fn fetch_all<T: serde::de::DeserializeOwned>(
         &self,
         path: &str,
-    ) -> Result<(Vec<T>, Vec<NodeMissing>), CliError> {
+    ) -> Result<(Vec<T>, Vec<MissingNode>), CliError> {
         if self.local {
-            let (_, own) = self.client.view::<T>(path).await.map_err(failed)?;
-            return Ok((vec![own], Vec::new()));
+            let (_, view) = self.client.get_json::<T>(path).await.map_err(failed)?;
+            return Ok((vec![view], Vec::new()));
         }
         let path = format!("{path}?nodes=all");
-        let (_, all) = self.client.view::<FromNodes<T>>(&path).await.map_err(failed)?;
-        Ok((all.nodes.into_iter().map(|node| node.answer).collect(), all.missing))
+        let (_, views) = self.client.get_json::<NodeResponses<T>>(&path).await.map_err(failed)?;
+        Ok((views.nodes.into_iter().map(|node| node.answer).collect(), views.missing))
     }
 
-    /// Checks that `rule` exists. With `routes`, it may also name a route, such as `web/api`.
+    /// Checks that `rule` exists. With `allow_routes`, it may also name a route, such as `web/api`.
     ///
     /// # Errors
     /// Every node responded, and none has the rule.
-    pub(super) async fn check_rule(&self, rule: &str, routes: bool) -> Result<(), CliError> {
-        let (nodes, missing) = self.all::<Rules>("/api/v1/rules").await?;
+    pub(super) async fn check_rule(&self, rule: &str, allow_routes: bool) -> Result<(), CliError> {
+        let (nodes, missing) = self.fetch_all::<Rules>("/api/v1/rules").await?;
         let mut names = BTreeSet::new();
         for rule in nodes.into_iter().flat_map(|item| item.rules) {
-            let named = rule.routes.iter().filter(|route| routes && !route.name.is_empty());
-            names.extend(named.map(|route| format!("{}/{}", rule.name, route.name)));
+            let named_routes = rule.routes.iter().filter(|route| allow_routes && !route.name.is_empty());
+            names.extend(named_routes.map(|route| format!("{}/{}", rule.name, route.name)));
             names.insert(rule.name);
         }
         // Strip the `#2` suffix that selects a rule's second limit or a route's second group.
-        let base_name = if routes { rule.split('#').next().unwrap_or(rule) } else { rule };
+        let base_name = if allow_routes { rule.split('#').next().unwrap_or(rule) } else { rule };
         // A node that is still starting has no rules yet.
         if names.contains(base_name) || names.is_empty() {
             return Ok(());
@@ -63,10 +63,10 @@ impl Names<'_> {
         Ok(())
     }
 
-    /// Warns if no node has `backend`. This is not an error, because connections can outlive a
-    /// removed backend.
+    /// Warns if no node has `backend`. This is not an error, because connections can stay open
+    /// after their backend is removed.
     pub(super) async fn warn_unknown_backend(&self, backend: &str) -> Result<(), CliError> {
-        let (nodes, _) = self.all::<Backends>("/api/v1/backends").await?;
+        let (nodes, _) = self.fetch_all::<Backends>("/api/v1/backends").await?;
         let backends = nodes.into_iter().flat_map(|item| item.backends);
         let names: BTreeSet<String> = backends.flat_map(|item| [item.name, item.address]).collect();
         if !names.contains(backend) && !names.is_empty() {
@@ -80,23 +80,23 @@ impl Names<'_> {
 }
 
 fn hint(name: &str, known: &BTreeSet<String>) -> String {
-    if let Some(near) = nearest(name, known.iter().map(String::as_str)) {
-        return format!("; did you mean `{near}`?");
+    if let Some(suggestion) = nearest(name, known.iter().map(String::as_str)) {
+        return format!("; did you mean `{suggestion}`?");
     }
-    let more = if known.len() > MAX_LISTED { ", …" } else { "" };
+    let ellipsis = if known.len() > MAX_LISTED { ", …" } else { "" };
     let known: Vec<&str> = known.iter().take(MAX_LISTED).map(String::as_str).collect();
     if known.is_empty() {
         String::new()
     } else {
-        format!("; available: {}{more}", known.join(", "))
+        format!("; available: {}{ellipsis}", known.join(", "))
     }
 }
 
 /// Rejects a malformed IPv4 address or network. Other values pass, because a client may also be an
 /// identity or a rate limit key.
 pub(super) fn check_client(client: &str) -> Result<(), CliError> {
-    let numbers = client.bytes().all(|byte| byte.is_ascii_digit() || b"./".contains(&byte));
-    let looks_like_ipv4 = numbers && client.matches('.').count() == 3;
+    let is_numeric = client.bytes().all(|byte| byte.is_ascii_digit() || b"./".contains(&byte));
+    let looks_like_ipv4 = is_numeric && client.matches('.').count() == 3;
     if looks_like_ipv4 && client.parse::<IpAddr>().is_err() && client.parse::<IpNet>().is_err() {
         let message = format!(
             "`{client}` is not a valid IP address or network; expected a value such as \

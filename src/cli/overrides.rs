@@ -8,8 +8,8 @@ use crate::base::text::masked_lines;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::admin_api::{NodeArgs, client};
-use super::console::{CliError, block_on, confirmed, failed, print};
+use super::admin_api::{NodeArgs, admin_client};
+use super::console::{CliError, block_on, confirm, failed, print};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct BanArgs {
@@ -37,7 +37,7 @@ pub(super) struct UnbanArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct CutDrainArgs {
+pub(super) struct DrainCommandArgs {
     /// Also close the backend's open connections on every node
     #[arg(long)]
     cut: bool,
@@ -76,7 +76,7 @@ pub(super) enum BackendCommand {
         /// Add the backend at this host and port, for example 10.0.0.9:8081
         backend: String,
         /// Set the backend's relative share of traffic [default: 1, or its configured weight]
-        #[arg(long, value_parser = weight)]
+        #[arg(long, value_parser = parse_weight)]
         weight: Option<u32>,
         /// Add the backend to this rule. Optional if there is only one rule
         #[arg(long)]
@@ -110,7 +110,7 @@ pub(super) enum BackendCommand {
         /// Select the backend by the address it was configured or added with
         backend: String,
         /// Set this relative share of traffic; 0 sends the backend no new traffic
-        #[arg(value_parser = weight)]
+        #[arg(value_parser = parse_weight)]
         weight: u32,
         /// Apply to this rule. Optional if only one rule has the backend
         #[arg(long)]
@@ -128,13 +128,13 @@ pub(super) enum BackendCommand {
     },
 }
 
-fn weight(text: &str) -> Result<u32, &'static str> {
+fn parse_weight(text: &str) -> Result<u32, &'static str> {
     text.parse().map_err(|_| "expected an integer from 0 to 65535")
 }
 
 pub(super) fn ban(args: &BanArgs) -> Result<(), CliError> {
-    let BanArgs { client, length, cut, wide, node } = args;
-    let body = json!({ "client": client, "for": length, "cut": cut, "wide": wide });
+    let BanArgs { client, length: duration, cut, wide, node } = args;
+    let body = json!({ "client": client, "for": duration, "cut": cut, "wide": wide });
     run_command(node, CommandKind::Ban, &body)
 }
 
@@ -142,9 +142,9 @@ pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Unban, &json!({ "client": args.client }))
 }
 
-pub(super) fn drain(args: &CutDrainArgs) -> Result<(), CliError> {
-    let CutDrainArgs { cut, drain: DrainArgs { what, force } } = args;
-    let BackendSelectorArgs { backend, rule, route, node } = what;
+pub(super) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
+    let DrainCommandArgs { cut, drain: DrainArgs { what: selector, force } } = args;
+    let BackendSelectorArgs { backend, rule, route, node } = selector;
     let mut body = selector_body(backend, rule, route);
     // Nodes of version 0.1.0 reject this field.
     if *cut {
@@ -170,19 +170,19 @@ fn remove_from_service(
         return run_command(node, kind, &body);
     }
     body["keep_last"] = json!(true);
-    let last_of = match block_on(client(node)?.run_command(kind, &body))? {
-        Err(ClientError::LastUsable(_, last_of)) => last_of.join(", "),
-        done => return print_result(&done.map_err(failed)?),
+    let pools = match block_on(admin_client(node)?.run_command(kind, &body))? {
+        Err(ClientError::LastUsableBackend(_, pools)) => pools.join(", "),
+        result => return print_result(&result.map_err(failed)?),
     };
     let backend = body["backend"].as_str().unwrap_or_default();
-    let what = format!(
-        "{backend} is the last available backend of {last_of}: without it, clients will be \
+    let warning = format!(
+        "{backend} is the last available backend of {pools}: without it, clients will be \
          rejected"
     );
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(CliError::Failed(format!("{what}; add `--force` to proceed")));
+        return Err(CliError::Failed(format!("{warning}; add `--force` to proceed")));
     }
-    if !confirmed(&what).map_err(failed)? {
+    if !confirm(&warning).map_err(failed)? {
         return Err(CliError::Failed("nothing was changed".to_owned()));
     }
     body["keep_last"] = json!(false);
@@ -230,11 +230,11 @@ pub(super) fn run_command(
     kind: CommandKind,
     body: &serde_json::Value,
 ) -> Result<(), CliError> {
-    let client = client(node)?;
+    let client = admin_client(node)?;
     print_result(&block_on(client.run_command(kind, body))?.map_err(failed)?)
 }
 
 /// Masks control characters, because the text contains rule, node and backend names.
-fn print_result(done: &str) -> Result<(), CliError> {
-    print(&format!("{}\n", masked_lines(done)))
+fn print_result(message: &str) -> Result<(), CliError> {
+    print(&format!("{}\n", masked_lines(message)))
 }

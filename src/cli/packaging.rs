@@ -84,20 +84,20 @@ pub(super) fn man_pages(args: &ManPagesArgs, command: Command) -> Result<(), Cli
 }
 
 fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
-    for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
-        write_pages(inner, directory)?;
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        write_pages(subcommand, directory)?;
     }
     let source = format!("tidegate {}", env!("CARGO_PKG_VERSION"));
     let page = Man::new(command.clone()).source(source).manual("tidegate");
     let mut file = File::create(directory.join(page.get_filename()))?;
     page.render(&mut file)?;
     if command.get_name() == "tidegate" {
-        more().to_writer(&mut file)?;
+        extra_sections().to_writer(&mut file)?;
     }
     file.flush()
 }
 
-fn more() -> Roff {
+fn extra_sections() -> Roff {
     let mut page = Roff::new();
     for (section, entries) in EXTRA_SECTIONS {
         page.control("SH", [section]);
@@ -116,7 +116,7 @@ mod tests {
     use crate::cli::Cli;
 
     #[test]
-    fn every_command_has_a_page_unless_it_is_hidden() {
+    fn visible_commands_have_man_pages() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("man1");
         man_pages(&ManPagesArgs { directory: directory.clone() }, Cli::command()).unwrap();

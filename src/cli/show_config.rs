@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::admin::shown_config::ShownConfig;
+use crate::admin::running_config::RunningConfig;
 use crate::config;
 use crate::config::effective::{ShowOptions, show};
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::admin_api::{JsonArgs, NodeArgs, client, with_query};
+use super::admin_api::{JsonArgs, NodeArgs, admin_client, with_query};
 use super::console::{CliError, block_on, failed, print};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -59,19 +59,19 @@ pub(super) fn run(command: &ConfigCommand) -> Result<(), CliError> {
 fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
     let plan = config::load(file).map_err(failed)?.plan;
     let options = ShowOptions { changed: args.changed, rule: args.rule.clone() };
-    let shown = show(&plan, &options, &[]).map_err(CliError::Failed)?;
+    let effective = show(&plan, &options, &[]).map_err(CliError::Failed)?;
     if args.format == Format::Yaml {
-        return print(&shown.to_yaml());
+        return print(&effective.to_yaml());
     }
-    let (config, origins) = (shown.to_json(), shown.origins());
-    let shown = ShownConfig { digest: plan.digest, config, origins, yaml: String::new() };
-    print(&(serde_json::to_string(&shown).map_err(failed)? + "\n"))
+    let (config, origins) = (effective.to_json(), effective.origins());
+    let output = RunningConfig { digest: plan.digest, config, origins, yaml: String::new() };
+    print(&(serde_json::to_string(&output).map_err(failed)? + "\n"))
 }
 
 fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let format = (args.format == Format::Yaml).then_some("yaml");
     let changed = args.changed.then_some("true");
     let query = [("changed", changed), ("rule", args.rule.as_deref()), ("format", format)];
-    let client = client(&args.node)?;
-    print(&block_on(client.text(&with_query("/api/v1/config", &query)))?.map_err(failed)?)
+    let client = admin_client(&args.node)?;
+    print(&block_on(client.get_text(&with_query("/api/v1/config", &query)))?.map_err(failed)?)
 }

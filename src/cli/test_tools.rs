@@ -11,7 +11,7 @@ use crate::net::reader_gone;
 use crate::net::tls::{CertificateFiles, Terminator};
 use clap::Args;
 
-use super::console::{CliError, block_on, failed, print, stop_signal};
+use super::console::{CliError, block_on, failed, print, shutdown_signal};
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct CertsArgs {
@@ -41,9 +41,9 @@ pub(super) struct CertsArgs {
 }
 
 #[derive(Args, Clone, Debug)]
-pub(super) struct BackendArgs {
+pub(super) struct BackendServerArgs {
     /// Listen on this address
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081", value_parser = listen_address)]
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081", value_parser = parse_listen_address)]
     listen: SocketAddr,
     /// Use this name in responses [default: the listen address]
     #[arg(long)]
@@ -105,64 +105,64 @@ pub(super) struct ClientArgs {
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Wait this long between lines: a fixed duration, or a range to choose from at random
-    #[arg(long, value_name = "TIMES", default_value = "200ms..1000ms", value_parser = times)]
-    interval: Times,
+    #[arg(long, value_name = "TIMES", default_value = "200ms..1000ms", value_parser = parse_millis_range)]
+    interval: MillisRange,
 }
 
-pub(super) fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+pub(super) fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse().map_err(|_| "expected an address and port, for example `127.0.0.1:8081`")
 }
 
 /// A range of durations, in milliseconds.
-type Times = std::ops::RangeInclusive<u64>;
+type MillisRange = std::ops::RangeInclusive<u64>;
 
-fn times(text: &str) -> Result<Times, String> {
-    let ms = |text: &str| match parse_duration(text) {
+fn parse_millis_range(text: &str) -> Result<MillisRange, String> {
+    let parse_ms = |text: &str| match parse_duration(text) {
         Ok(time) => u64::try_from(time.as_millis()).map_err(|error| error.to_string()),
         Err(error) => Err(format!("`{text}` {error}; {}", error.remedy())),
     };
-    let (from, to) = text.split_once("..").unwrap_or((text, text));
-    let times = ms(from)?..=ms(to)?;
-    if times.is_empty() {
+    let (min, max) = text.split_once("..").unwrap_or((text, text));
+    let range = parse_ms(min)?..=parse_ms(max)?;
+    if range.is_empty() {
         return Err(
             "the range ends before it starts; expected a value such as `200ms..1s`".to_owned()
         );
     }
-    Ok(times)
+    Ok(range)
 }
 
-pub(super) fn make_certs(args: CertsArgs) -> Result<(), CliError> {
-    let CertsArgs { dir, clients, named, server_names, days, wrong_ca, force } = args;
+pub(super) fn run_certs(args: CertsArgs) -> Result<(), CliError> {
+    let CertsArgs { dir, clients, named: client_names, server_names, days, wrong_ca, force } = args;
     let options = CertsOptions { dir, clients, server_names, days, wrong_ca, force };
-    print(&match named.is_empty() {
-        true => certs::make(&options).map_err(failed)?,
-        false => certs::add(&options, &named).map_err(failed)?,
+    print(&match client_names.is_empty() {
+        true => certs::generate(&options).map_err(failed)?,
+        false => certs::add_clients(&options, &client_names).map_err(failed)?,
     })
 }
 
-pub(super) fn backend(args: &BackendArgs) -> Result<(), CliError> {
+pub(super) fn run_backend_server(args: &BackendServerArgs) -> Result<(), CliError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(failed)?.block_on(async {
         let tls = backend_tls(args)?;
-        let bind = |error| {
+        let bind_error = |error| {
             let hint = "choose another `--listen`";
             CliError::Failed(format!("cannot listen on {}: {error}; {hint}", args.listen))
         };
-        let listener = tokio::net::TcpListener::bind(args.listen).await.map_err(bind)?;
-        let address = listener.local_addr().map_err(bind)?;
+        let listener = tokio::net::TcpListener::bind(args.listen).await.map_err(bind_error)?;
+        let address = listener.local_addr().map_err(bind_error)?;
         let name = args.name.clone().unwrap_or_else(|| address.to_string());
-        let (mode, what) = match (args.http, args.echo || args.greet) {
+        let (mode, mode_label) = match (args.http, args.echo || args.greet) {
             (true, _) => (Mode::Http, "http"),
             (_, true) => (Mode::Echo { greet: args.greet }, "echo"),
             (false, false) => (Mode::Lines, "replies to each line"),
         };
-        let over = match (&tls, &args.client_ca) {
+        let tls_label = match (&tls, &args.client_ca) {
             (None, _) => "",
             (Some(_), None) => ", over TLS",
             (Some(_), Some(_)) => ", over TLS, client certificate required",
         };
-        let stopped = stop_signal().map_err(failed)?;
-        print(&format!("backend {name} listening on {address} ({what}{over})\n"))?;
+        let shutdown = shutdown_signal().map_err(failed)?;
+        print(&format!("backend {name} listening on {address} ({mode_label}{tls_label})\n"))?;
         let proxy_protocol = args.proxy_protocol;
         // A closed stdout must not affect clients.
         let print_line = Box::new(|line: &str| drop(print(&format!("{line}\n"))));
@@ -170,28 +170,28 @@ pub(super) fn backend(args: &BackendArgs) -> Result<(), CliError> {
         let (_signal, drain) = drain_signal();
         tokio::select! {
             () = backend.serve(listener, drain) => {}
-            () = stopped => {}
+            () = shutdown => {}
         }
         Ok(())
     })
 }
 
-fn backend_tls(args: &BackendArgs) -> Result<Option<Terminator>, CliError> {
+fn backend_tls(args: &BackendServerArgs) -> Result<Option<Terminator>, CliError> {
     let (Some(cert), Some(key)) = (args.cert.clone(), args.key.clone()) else { return Ok(None) };
     let files = CertificateFiles { cert, key, ocsp: None };
-    backend_server::terminator(files, args.client_ca.clone()).map(Some).map_err(failed)
+    backend_server::build_terminator(files, args.client_ca.clone()).map(Some).map_err(failed)
 }
 
 pub(super) fn run_client(args: ClientArgs) -> Result<(), CliError> {
-    let ClientArgs { connect, id, certs, ca, server_name, plain, count, interval, .. } = args;
+    let ClientArgs { connect: target, id, certs, ca, server_name, plain, count, interval, .. } = args;
     let name = id.clone().unwrap_or_else(|| "client".to_owned());
-    let pair = args.cert.zip(args.key);
-    let credentials = Credentials { dir: certs, id, ca, pair, server_name };
-    let tls = (!plain).then(|| credentials.read()).transpose().map_err(failed)?;
-    let options = client::ClientOptions { connect, name, tls, count, interval };
+    let cert_and_key = args.cert.zip(args.key);
+    let credentials = Credentials { dir: certs, id, ca, cert_and_key, server_name };
+    let tls = (!plain).then(|| credentials.load()).transpose().map_err(failed)?;
+    let options = client::ClientOptions { target, name, tls, count, interval };
     let summary = block_on(async {
-        let signal = stop_signal().map_err(failed)?;
-        let stopped = async {
+        let signal = shutdown_signal().map_err(failed)?;
+        let shutdown = async {
             tokio::select! {
                 () = signal => {}
                 () = reader_gone() => {}
@@ -199,7 +199,7 @@ pub(super) fn run_client(args: ClientArgs) -> Result<(), CliError> {
         };
         // Ignore write errors: `reader_gone` stops the client if stdout is closed.
         let print_line = |line: &str| drop(print(&format!("{line}\n")));
-        client::run(&options, stopped, &print_line).await.map_err(failed)
+        client::run(&options, shutdown, &print_line).await.map_err(failed)
     })??;
     print(&summary.to_string())?;
     match summary.replies() {

@@ -20,23 +20,23 @@ use crate::admin::Client;
 use crate::admin::api_types::{Event, Events};
 use crate::admin::client::ClientError;
 use crate::admin::overview::Overview;
-use crate::admin::tables::reloaded;
+use crate::admin::tables::render_reload_result;
 use clap::Args;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, KeyEvent, KeyEventKind};
 use ratatui::crossterm::style::force_color_output;
 
-use super::admin_api::{NodeArgs, client};
-use super::console::{CliError, block_on, failed, is_dumb};
+use super::admin_api::{NodeArgs, admin_client};
+use super::console::{CliError, block_on, failed, is_dumb_terminal};
 use actions::Action;
-use keys::{Effect, press};
+use keys::{Effect, handle_key};
 use state::State;
 use terminal::{Signal, redraw, reinitialize, suspend, watch_signals};
 
 /// Delay before retrying a node that did not respond.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Duration of a long poll for new events.
-const LONG_POLL: Duration = Duration::from_secs(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time allowed beyond the long poll, because the node queries its peers.
 const POLL_GRACE: Duration = Duration::from_secs(10);
 
@@ -54,25 +54,25 @@ enum Message {
     Signal(Signal),
     Overview(Result<Box<Overview>, String>),
     Events(Vec<Event>),
-    Done(Result<String, ClientError>, Action),
+    ActionFinished(Result<String, ClientError>, Action),
     /// Keyboard input has ended.
-    Closed,
+    InputClosed,
 }
 
 pub(super) fn top(args: &TopArgs) -> Result<(), CliError> {
-    if is_dumb() || !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
-        let what = "`top` needs a terminal (`ssh -t`, `docker exec -it`); for one-time output, use \
+    if is_dumb_terminal() || !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
+        let usage = "`top` needs a terminal (`ssh -t`, `docker exec -it`); for one-time output, use \
              `tidegate status`, `rules` or `backends`";
-        return Err(CliError::Usage(what.to_owned()));
+        return Err(CliError::Usage(usage.to_owned()));
     }
-    let client = client(&args.node)?;
+    let client = admin_client(&args.node)?;
     // Query once before entering the alternate screen, so that a wrong address produces a normal
     // error message.
-    let first = block_on(overview(&client))?.map_err(failed)?;
-    let (sender, message) = channel();
-    let spawn_worker = |work: fn(&Client, &Sender<Message>)| {
+    let initial_overview = block_on(fetch_overview(&client))?.map_err(failed)?;
+    let (sender, receiver) = channel();
+    let spawn_worker = |worker: fn(&Client, &Sender<Message>)| {
         let (client, sender) = (client.clone(), sender.clone());
-        spawn(move || work(&client, &sender));
+        spawn(move || worker(&client, &sender));
     };
     spawn_worker(|_, sender| {
         // Without signal handlers, the terminal is still restored on every other exit path.
@@ -83,15 +83,15 @@ pub(super) fn top(args: &TopArgs) -> Result<(), CliError> {
     // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init().map_err(failed)?;
     spawn_worker(|_, sender| read_keys(sender));
-    let mut state = State::new(first);
-    state.colored = std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+    let mut state = State::new(initial_overview);
+    state.colored = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     // With `NO_COLOR`, crossterm would reset bold and reverse video at every omitted color.
     force_color_output(true);
-    let done = run(&mut terminal, state, &client, &sender, &message);
+    let result = run(&mut terminal, state, &client, &sender, &receiver);
     // Dropping the terminal shows the cursor again.
     drop(terminal);
     ratatui::restore();
-    done.map_err(failed)
+    result.map_err(failed)
 }
 
 fn run(
@@ -99,15 +99,15 @@ fn run(
     mut state: State,
     client: &Client,
     sender: &Sender<Message>,
-    message: &Receiver<Message>,
+    receiver: &Receiver<Message>,
 ) -> io::Result<()> {
     loop {
         terminal.draw(|frame| screen::draw(frame, &mut state))?;
         // Handle all pending messages before the next redraw.
-        let Ok(first) = message.recv() else { return Ok(()) };
-        for message in std::iter::once(first).chain(message.try_iter()) {
+        let Ok(first) = receiver.recv() else { return Ok(()) };
+        for message in std::iter::once(first).chain(receiver.try_iter()) {
             match message {
-                Message::Key(key) => match press(&mut state, key) {
+                Message::Key(key) => match handle_key(&mut state, key) {
                     Some(Effect::Quit) => return Ok(()),
                     Some(Effect::Suspend) => suspend(terminal)?,
                     Some(Effect::Redraw) => redraw(terminal)?,
@@ -116,11 +116,11 @@ fn run(
                     }
                     None => {}
                 },
-                Message::Signal(Signal::End) | Message::Closed => return Ok(()),
+                Message::Signal(Signal::Terminate) | Message::InputClosed => return Ok(()),
                 Message::Signal(Signal::Resumed) => reinitialize(terminal)?,
                 Message::Overview(overview) => state.update(overview),
                 Message::Events(events) => state.add_events(events),
-                Message::Done(done, action) => state.done(done, action),
+                Message::ActionFinished(result, action) => state.show_action_result(result, action),
                 Message::Resized => {}
             }
         }
@@ -133,9 +133,9 @@ fn read_keys(sender: &Sender<Message>) {
             Ok(event::Event::Key(key)) if key.kind != KeyEventKind::Release => Message::Key(key),
             Ok(event::Event::Resize(..)) => Message::Resized,
             Ok(_) => continue,
-            Err(_) => Message::Closed,
+            Err(_) => Message::InputClosed,
         };
-        let closed = matches!(message, Message::Closed);
+        let closed = matches!(message, Message::InputClosed);
         if sender.send(message).is_err() || closed {
             return;
         }
@@ -145,37 +145,37 @@ fn read_keys(sender: &Sender<Message>) {
 /// Polls the overview. The node holds each request until its next overview, once per second.
 fn watch_overview(client: &Client, sender: &Sender<Message>) {
     loop {
-        let overview = match block_on(overview(client)) {
+        let overview = match block_on(fetch_overview(client)) {
             Ok(Ok(overview)) => Ok(Box::new(overview)),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("cannot query the node".to_owned()),
         };
-        let failed = overview.is_err();
+        let has_failed = overview.is_err();
         if sender.send(Message::Overview(overview)).is_err() {
             return;
         }
-        if failed {
+        if has_failed {
             sleep(RETRY_DELAY);
         }
     }
 }
 
-async fn overview(client: &Client) -> Result<Overview, ClientError> {
-    client.view::<Overview>("/api/v1/overview").await.map(|(_, overview)| overview)
+async fn fetch_overview(client: &Client) -> Result<Overview, ClientError> {
+    client.get_json::<Overview>("/api/v1/overview").await.map(|(_, overview)| overview)
 }
 
 /// Fetches the last day's events, then follows new ones. The cursor stays valid if the node
 /// restarts.
 fn watch_events(client: &Client, sender: &Sender<Message>) {
-    let client = client.clone().with_timeout(LONG_POLL + POLL_GRACE);
-    let mut position = "since=24h".to_owned();
+    let client = client.clone().with_timeout(LONG_POLL_TIMEOUT + POLL_GRACE);
+    let mut cursor = "since=24h".to_owned();
     loop {
-        let path = format!("/api/v1/events?{position}");
-        let Ok(Ok((_, events))) = block_on(client.view::<Events>(&path)) else {
+        let path = format!("/api/v1/events?{cursor}");
+        let Ok(Ok((_, events))) = block_on(client.get_json::<Events>(&path)) else {
             sleep(RETRY_DELAY);
             continue;
         };
-        position = format!("after={}&wait={}s", events.next, LONG_POLL.as_secs());
+        cursor = format!("after={}&wait={}s", events.next, LONG_POLL_TIMEOUT.as_secs());
         if sender.send(Message::Events(events.events)).is_err() {
             return;
         }
@@ -185,21 +185,21 @@ fn watch_events(client: &Client, sender: &Sender<Message>) {
 /// Runs a confirmed action on a background thread.
 fn run_action(client: Client, action: Action, sender: Sender<Message>) {
     spawn(move || {
-        let done = block_on(async {
+        let result = block_on(async {
             let Some((kind, body)) = action.command() else {
                 let config = client.reload().await?;
                 return Ok(match &config.error {
                     Some(errors) if !config.ok => {
                         format!("rejected; the previous configuration stays active:\n{errors}")
                     }
-                    _ => reloaded(&config),
+                    _ => render_reload_result(&config),
                 });
             };
             client.run_command(kind, &body).await
         });
-        if let Ok(done) = done {
+        if let Ok(result) = result {
             // The UI may have exited.
-            let _ = sender.send(Message::Done(done, action));
+            let _ = sender.send(Message::ActionFinished(result, action));
         }
     });
 }

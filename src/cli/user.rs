@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::net::become_user;
+use crate::net::switch_user;
 
 /// A user's UID and groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct User {
-    pub(super) id: u32,
-    pub(super) group: u32,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
     /// Supplementary groups.
     pub(super) groups: Vec<u32>,
 }
@@ -21,34 +21,34 @@ pub(super) fn switch_to_user(name: &str) -> Result<(), String> {
     let read = |path: &str| {
         fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))
     };
-    let user = find(name, &read("/etc/passwd")?, &read("/etc/group").unwrap_or_default());
+    let user = parse_user(name, &read("/etc/passwd")?, &read("/etc/group").unwrap_or_default());
     let user = user.ok_or_else(|| {
         format!("user `{name}` not found in /etc/passwd; specify the user that runs the node")
     })?;
-    become_user(user.id, user.group, &user.groups)
+    switch_user(user.uid, user.gid, &user.groups)
         .map_err(|error| format!("cannot switch to user `{name}`: {error}; `--as` requires root"))
 }
 
 /// Looks up the user `name`, without supplementary groups.
-pub(super) fn user_named(name: &str) -> Option<User> {
-    find(name, &fs::read_to_string("/etc/passwd").ok()?, "")
+pub(super) fn find_user(name: &str) -> Option<User> {
+    parse_user(name, &fs::read_to_string("/etc/passwd").ok()?, "")
 }
 
 /// Looks `name` up in the text of passwd(5) and group(5).
-fn find(name: &str, passwd: &str, group: &str) -> Option<User> {
-    let (id, own) = passwd.lines().find_map(|line| {
+fn parse_user(name: &str, passwd: &str, group_file: &str) -> Option<User> {
+    let (uid, primary_gid) = passwd.lines().find_map(|line| {
         let mut fields = line.split(':');
-        let found = fields.next()? == name;
-        let (id, group) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
-        found.then_some((id, group))
+        let is_match = fields.next()? == name;
+        let (uid, gid) = (fields.nth(1)?.parse().ok()?, fields.next()?.parse().ok()?);
+        is_match.then_some((uid, gid))
     })?;
-    let groups = group.lines().filter_map(|line| {
+    let groups = group_file.lines().filter_map(|line| {
         let mut fields = line.split(':').skip(2);
-        let number = fields.next()?.parse().ok()?;
-        let member = fields.next()?.split(',').any(|member| member.trim() == name);
-        member.then_some(number)
+        let gid = fields.next()?.parse().ok()?;
+        let is_member = fields.next()?.split(',').any(|is_member| is_member.trim() == name);
+        is_member.then_some(gid)
     });
-    Some(User { id, group: own, groups: groups.collect() })
+    Some(User { uid, gid: primary_gid, groups: groups.collect() })
 }
 
 #[cfg(test)]
@@ -69,10 +69,10 @@ tidegate:x:997:
 
     #[test]
     fn lookup_returns_primary_and_supplementary_groups() {
-        let user = User { id: 998, group: 997, groups: vec![110] };
-        assert_eq!(find("tidegate", PASSWD, GROUP), Some(user));
-        assert_eq!(find("broken", PASSWD, GROUP), None);
-        assert_eq!(find("nobody", PASSWD, GROUP), None);
+        let user = User { uid: 998, gid: 997, groups: vec![110] };
+        assert_eq!(parse_user("tidegate", PASSWD, GROUP), Some(user));
+        assert_eq!(parse_user("broken", PASSWD, GROUP), None);
+        assert_eq!(parse_user("nobody", PASSWD, GROUP), None);
         assert!(
             switch_to_user("no such user").unwrap_err().contains("user `no such user` not found")
         );
@@ -81,7 +81,7 @@ tidegate:x:997:
     proptest! {
         #[test]
         fn parsing_never_panics(name in ".*", passwd in "[a:,0-9\n]*", group in "[a:,0-9\n]*") {
-            let _ = (find(&name, &passwd, &group), find("a", &passwd, &group));
+            let _ = (parse_user(&name, &passwd, &group), parse_user("a", &passwd, &group));
         }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::ClusterPlan;
-use super::interfaces::{self, source_towards};
-use super::seeds::{RESOLVE_TIMEOUT, resolve};
+use super::interfaces::{self, route_source_address};
+use super::seeds::{RESOLVE_TIMEOUT, resolve_seeds};
 use super::transport::public_ip::is_public;
 use crate::base::{Endpoint, Host};
 use crate::net::{Resolver, has_address};
@@ -20,7 +20,7 @@ const FIRST_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the address to advertise, and whether it is only a guess. Prefers the configured
 /// address, then the bound address, then the source address of the route to the first peer.
-pub(super) async fn find_address(
+pub(super) async fn find_advertise_address(
     plan: &ClusterPlan,
     bound: SocketAddr,
     resolver: &Resolver,
@@ -34,39 +34,39 @@ pub(super) async fn find_address(
         return (bound, false);
     }
     let peers = &plan.peers;
-    let literal: Vec<SocketAddr> = peers.iter().filter_map(Endpoint::literal).collect();
-    let mut known = towards(literal.iter().copied(), port, source_towards);
-    if literal.len() < peers.len() && known.is_none_or(|ip| ip.is_loopback()) {
-        let seeds = resolve(resolver, peers, RESOLVE_TIMEOUT);
+    let literal_peers: Vec<SocketAddr> = peers.iter().filter_map(Endpoint::literal).collect();
+    let mut source_ip = source_address_for_peers(literal_peers.iter().copied(), port, route_source_address);
+    if literal_peers.len() < peers.len() && source_ip.is_none_or(|ip| ip.is_loopback()) {
+        let seeds = resolve_seeds(resolver, peers, RESOLVE_TIMEOUT);
         let seeds = timeout(FIRST_RESOLVE_TIMEOUT, seeds).await.ok();
         // A name that does not resolve yet may belong to another host.
-        let all = seeds.as_ref().is_some_and(|seeds| seeds.failed.is_empty());
-        known = seeds.and_then(|seeds| towards(seeds.addresses, port, source_towards));
-        known = known.filter(|ip| all || !ip.is_loopback());
+        let all_resolved = seeds.as_ref().is_some_and(|seeds| seeds.errors.is_empty());
+        source_ip = seeds.and_then(|seeds| source_address_for_peers(seeds.addresses, port, route_source_address));
+        source_ip = source_ip.filter(|ip| all_resolved || !ip.is_loopback());
     }
-    if let Some(ip) = known {
+    if let Some(ip) = source_ip {
         return (SocketAddr::new(ip, port), ip.is_loopback());
     }
     // Any private address will do to learn the default route.
-    let by_route = source_towards(([10, 255, 255, 255], 9).into());
+    let route_ip = route_source_address(([10, 255, 255, 255], 9).into());
     // The host name may resolve to a stale address, or to one that reaches this host by NAT.
-    let by_name = own_by_name(resolver).await;
-    let by_name = by_name.filter(|ip| by_route.is_some() || has_address((*ip, 0).into()));
-    let ip = by_name.or(by_route).unwrap_or_else(|| without_route(plan, bound));
+    let hostname_ip = resolve_local_hostname(resolver).await;
+    let hostname_ip = hostname_ip.filter(|ip| route_ip.is_some() || has_address((*ip, 0).into()));
+    let ip = hostname_ip.or(route_ip).unwrap_or_else(|| address_without_default_route(plan, bound));
     (SocketAddr::new(ip, port), true)
 }
 
 /// Returns the only address of a host without a default route. If it has none or several, returns
 /// the loopback address, which the first peer will correct.
-fn without_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
-    let private = !(plan.insecure || plan.keys.is_some());
-    let addresses = interfaces::addresses();
-    only_address(&addresses, bound.is_ipv6(), private).unwrap_or_else(|| {
-        let named: Vec<String> =
+fn address_without_default_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
+    let private_only = !(plan.insecure || plan.keys.is_some());
+    let addresses = interfaces::interface_addresses();
+    sole_candidate_address(&addresses, bound.is_ipv6(), private_only).unwrap_or_else(|| {
+        let descriptions: Vec<String> =
             addresses.iter().map(|(name, ip)| format!("{ip} ({name})")).collect();
         tracing::warn!(
             target: LOG,
-            addresses = named.join(", "),
+            addresses = descriptions.join(", "),
             "cannot determine the address to advertise because there is no default route; \
              using the loopback address until a peer joins; set `cluster.advertise_addr`"
         );
@@ -75,7 +75,7 @@ fn without_route(plan: &ClusterPlan, bound: SocketAddr) -> IpAddr {
 }
 
 /// Resolves this host's name, which container runtimes write to `/etc/hosts`.
-async fn own_by_name(resolver: &Resolver) -> Option<IpAddr> {
+async fn resolve_local_hostname(resolver: &Resolver) -> Option<IpAddr> {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     let host = Host::Name(name.trim().into());
     let resolved = timeout(FIRST_RESOLVE_TIMEOUT, resolver.resolve(&host)).await;
@@ -84,35 +84,35 @@ async fn own_by_name(resolver: &Resolver) -> Option<IpAddr> {
 }
 
 /// Picks the address to advertise from `addresses` (interface name and IP), if there is exactly one
-/// candidate. With `private`, public addresses are excluded.
-pub(super) fn only_address(
+/// candidate. With `private_only`, public addresses are excluded.
+pub(super) fn sole_candidate_address(
     addresses: &[(String, IpAddr)],
     ipv6: bool,
-    private: bool,
+    private_only: bool,
 ) -> Option<IpAddr> {
-    let of = |v6: bool| {
+    let candidates = |v6: bool| {
         let mut found: Vec<IpAddr> = addresses.iter().map(|(_, ip)| *ip).collect();
-        found.retain(|ip| ip.is_ipv6() == v6 && !(private && is_public(*ip)));
+        found.retain(|ip| ip.is_ipv6() == v6 && !(private_only && is_public(*ip)));
         found
     };
-    match (&of(false)[..], &of(true)[..]) {
-        ([one], _) => Some(*one),
-        ([], [one]) if ipv6 => Some(*one),
+    match (&candidates(false)[..], &candidates(true)[..]) {
+        ([ip], _) => Some(*ip),
+        ([], [ip]) if ipv6 => Some(*ip),
         _ => None,
     }
 }
 
-/// Returns the address at which `peers` can reach a node that listens on `port`, using the `source`
+/// Returns the address at which `peers` can reach a node that listens on `port`, using the source
 /// address of the route to each peer. Returns a loopback address only if all peers are on loopback,
 /// because remote peers could not reply to it. A loopback peer with the same port is skipped: it is
 /// this node, listed under its own host name.
-pub(super) fn towards(
+pub(super) fn source_address_for_peers(
     peers: impl IntoIterator<Item = SocketAddr>,
     port: u16,
-    source: impl Fn(SocketAddr) -> Option<IpAddr>,
+    route_source: impl Fn(SocketAddr) -> Option<IpAddr>,
 ) -> Option<IpAddr> {
-    let others = peers.into_iter().filter(|peer| !(peer.ip().is_loopback() && peer.port() == port));
-    let sources: Vec<IpAddr> = others.filter_map(source).collect();
+    let other_peers = peers.into_iter().filter(|peer| !(peer.ip().is_loopback() && peer.port() == port));
+    let sources: Vec<IpAddr> = other_peers.filter_map(route_source).collect();
     sources.iter().find(|ip| !ip.is_loopback()).or(sources.first()).copied()
 }
 
@@ -121,23 +121,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_without_a_default_route_is_found_at_its_only_address() {
-        let found = |addresses: &[&str], ipv6, private| {
-            let named = |ip: &&str| ("eth".to_owned(), ip.parse().unwrap());
-            let addresses: Vec<_> = addresses.iter().map(named).collect();
-            only_address(&addresses, ipv6, private).map(|ip| ip.to_string()).unwrap_or_default()
+    fn host_without_default_route_advertises_its_only_address() {
+        let select = |addresses: &[&str], ipv6, private_only| {
+            let with_interface = |ip: &&str| ("eth".to_owned(), ip.parse().unwrap());
+            let addresses: Vec<_> = addresses.iter().map(with_interface).collect();
+            sole_candidate_address(&addresses, ipv6, private_only).map(|ip| ip.to_string()).unwrap_or_default()
         };
-        assert_eq!(found(&["10.0.0.5", "fd00::5"], true, true), "10.0.0.5");
-        assert_eq!(found(&["10.0.0.5", "8.8.8.8"], false, true), "10.0.0.5");
-        assert_eq!(found(&["10.0.0.5", "8.8.8.8"], false, false), "");
-        assert_eq!(found(&["10.0.0.5", "192.168.56.5"], false, true), "");
-        assert_eq!(found(&["fd00::5"], true, true), "fd00::5");
-        assert_eq!(found(&["fd00::5"], false, true), "");
-        assert_eq!(found(&[], true, false), "");
+        assert_eq!(select(&["10.0.0.5", "fd00::5"], true, true), "10.0.0.5");
+        assert_eq!(select(&["10.0.0.5", "8.8.8.8"], false, true), "10.0.0.5");
+        assert_eq!(select(&["10.0.0.5", "8.8.8.8"], false, false), "");
+        assert_eq!(select(&["10.0.0.5", "192.168.56.5"], false, true), "");
+        assert_eq!(select(&["fd00::5"], true, true), "fd00::5");
+        assert_eq!(select(&["fd00::5"], false, true), "");
+        assert_eq!(select(&[], true, false), "");
     }
 
     #[test]
-    fn a_loopback_address_is_advertised_only_when_all_peers_are_there() {
+    fn advertises_loopback_only_if_all_peers_are_on_loopback() {
         // The host can reach only loopback and one network.
         let source = |peer: SocketAddr| match peer.ip() {
             ip if ip.is_loopback() => Some(IpAddr::from([127, 0, 0, 1])),
@@ -146,7 +146,7 @@ mod tests {
         };
         let advertised = |peers: &[&str]| {
             let peers = peers.iter().map(|peer| peer.parse().unwrap());
-            towards(peers, 9090, source).map(|ip| ip.to_string()).unwrap_or_default()
+            source_address_for_peers(peers, 9090, source).map(|ip| ip.to_string()).unwrap_or_default()
         };
         // Debian's `/etc/hosts` has the host's own name at 127.0.1.1.
         assert_eq!(advertised(&["127.0.1.1:9090", "10.0.0.6:9090"]), "10.0.0.5");

@@ -21,15 +21,15 @@ use tokio::sync::{Notify, oneshot};
 
 use self::event_loop::AgentLoop;
 use super::ClusterPlan;
-use super::advertise::find_address;
-use super::calls::PeerAnswer;
+use super::advertise::find_advertise_address;
+use super::calls::PeerResponse;
 use super::deps::ClusterDeps;
-use super::interfaces::own_address_towards;
+use super::interfaces::local_address_for_remote;
 use super::limits::owner_client::{AgentClock, QueuedRequest};
 use super::limits::usage_store::UsageStore;
 use super::machine::{GossipMachine, MachineDeps, Setup};
 use super::membership::roster::MemberView;
-use super::plan::SyncAt;
+use super::plan::SyncAddress;
 use super::state::{State, StateWriter};
 use super::status::{AgentStatus, PublishedVotes};
 use super::tickets;
@@ -40,9 +40,9 @@ use crate::net::raise_thread_priority;
 const LOG: &str = "tidegate::cluster::shell";
 
 /// Receive buffer of the socket, in bytes.
-pub const RECEIVE_BUFFER: usize = 1 << 20;
+pub const RECEIVE_BUFFER_SIZE: usize = 1 << 20;
 /// Maximum time that a leaving node spends copying rate limit usage to its peers.
-pub(super) const MAX_HANDOVER: Duration = Duration::from_secs(20);
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A command to the agent.
 pub(super) enum AgentCommand {
@@ -51,7 +51,7 @@ pub(super) enum AgentCommand {
     /// Leave, and report when that is done.
     Leave(oneshot::Sender<()>),
     /// Query all peers, or only the named peer.
-    Call { to: Option<NodeName>, question: Vec<u8>, answers: oneshot::Sender<Vec<PeerAnswer>> },
+    Call { to: Option<NodeName>, query: Vec<u8>, responses: oneshot::Sender<Vec<PeerResponse>> },
     /// Request a datagram from all peers, or only from the peer with this ID.
     Ping(Option<NodeId>),
     /// Forget a node that is gone, and report when the member list reflects that.
@@ -63,13 +63,13 @@ pub(super) struct Agent {
     pub(super) plan: ClusterPlan,
     pub(super) deps: ClusterDeps,
     pub(super) socket: UdpSocket,
-    pub(super) bound: SocketAddr,
+    pub(super) bound_address: SocketAddr,
     /// Accepts the peers' connections for push/pull.
     pub(super) listener: TcpListener,
-    pub(super) sync: SyncAt,
+    pub(super) sync_address: SyncAddress,
     pub(super) status: Arc<AgentStatus>,
     pub(super) members: Publisher<Vec<MemberView>>,
-    /// Tells workers whether the agent is running and how long their requests wait.
+    /// Lets workers see whether the agent is running and how long their requests wait.
     pub(super) clock: Arc<AgentClock>,
     pub(super) votes: Publisher<PublishedVotes>,
     /// Wakes the agent when workers have something urgent.
@@ -106,9 +106,9 @@ pub(super) fn run(
             return;
         }
     };
-    enlarge_buffer(&agent.socket);
-    let (address, guessed) =
-        runtime.block_on(find_address(&agent.plan, agent.bound, &agent.deps.resolver));
+    enlarge_receive_buffer(&agent.socket);
+    let (address, address_guessed) =
+        runtime.block_on(find_advertise_address(&agent.plan, agent.bound_address, &agent.deps.resolver));
     *agent.status.address.lock() = address;
     // `Cluster::start` returns when the first status is published, or the agent has failed.
     let mut ready = Some(move || drop(ready.send(Ok(address))));
@@ -118,11 +118,11 @@ pub(super) fn run(
         }
     };
     loop {
-        let ended = catch_unwind(AssertUnwindSafe(|| {
-            run_once(&runtime, &agent, &mut commands, &mut requests, guessed, &mut report_ready)
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            run_once(&runtime, &agent, &mut commands, &mut requests, address_guessed, &mut report_ready)
         }));
         report_ready();
-        match ended {
+        match result {
             Ok(Ok(())) => return,
             Ok(Err(error)) => {
                 tracing::error!(target: LOG, %error, "the gossip socket failed; retrying")
@@ -143,13 +143,13 @@ fn run_once(
     agent: &Agent,
     commands: &mut Receiver<AgentCommand>,
     requests: &mut Receiver<QueuedRequest>,
-    guessed: bool,
+    address_guessed: bool,
     ready: &mut dyn FnMut(),
 ) -> io::Result<()> {
-    let machine = agent.new_machine(guessed)?;
+    let machine = agent.new_machine(address_guessed)?;
     runtime.block_on(async {
-        let mut agent_loop = AgentLoop::open(agent, machine, guessed)?;
-        agent_loop.begin();
+        let mut agent_loop = AgentLoop::open(agent, machine, address_guessed)?;
+        agent_loop.publish_initial_status();
         ready();
         agent_loop.run(commands, requests).await;
         Ok(())
@@ -157,21 +157,21 @@ fn run_once(
 }
 
 impl Agent {
-    fn new_machine(&self, guessed: bool) -> io::Result<GossipMachine> {
-        let actor = Actor { node: self.node, boot: BootId::new(random()?) };
+    fn new_machine(&self, address_guessed: bool) -> io::Result<GossipMachine> {
+        let actor = Actor { node: self.node, boot: BootId::new(random_u64()?) };
         let setup = Setup {
             label: self.plan.label.clone(),
-            digest: self.deps.config_digest.load().to_string(),
-            seeds: !self.plan.peers.is_empty(),
+            config_digest: self.deps.config_digest.load().to_string(),
+            has_seeds: !self.plan.peers.is_empty(),
             profile: self.plan.profile,
             traffic_cap: self.plan.traffic_cap,
-            sync: Some(self.sync),
-            guessed,
-            public: self.plan.insecure,
-            keys: self.status.ring.lock().clone(),
+            sync_address: Some(self.sync_address),
+            address_guessed,
+            allow_public: self.plan.insecure,
+            keys: self.status.keyring.lock().clone(),
             plaintext_until: self.plan.plaintext_until.unwrap_or(0),
             unix_ms: time::unix_ms(),
-            seed: random()?,
+            rng_seed: random_u64()?,
             state: self.state.lock().clone(),
             ..Setup::new(actor, self.plan.node_name.clone(), *self.status.address.lock())
         };
@@ -187,7 +187,7 @@ impl Agent {
             tickets: Arc::clone(&self.deps.tickets),
             events: self.deps.events.clone(),
             random: tickets::system_random(),
-            way_to: Arc::new(own_address_towards),
+            route_lookup: Arc::new(local_address_for_remote),
         };
         let mut machine = GossipMachine::new(setup, deps, time::now());
         if let Some(store) = &self.usage_store {
@@ -199,17 +199,17 @@ impl Agent {
 
 /// Enlarges the receive buffer for bursts. Logs if the kernel grants less, because datagrams that
 /// overflow the buffer are dropped silently.
-fn enlarge_buffer(socket: &UdpSocket) {
+fn enlarge_receive_buffer(socket: &UdpSocket) {
     let socket = socket2::SockRef::from(socket);
-    let got = socket.set_recv_buffer_size(RECEIVE_BUFFER).and_then(|()| socket.recv_buffer_size());
-    match got {
+    let granted = socket.set_recv_buffer_size(RECEIVE_BUFFER_SIZE).and_then(|()| socket.recv_buffer_size());
+    match granted {
         // Linux reports twice what it grants: the other half is for its own bookkeeping.
-        Ok(got) if got / 2 < RECEIVE_BUFFER => tracing::info!(
+        Ok(granted) if granted / 2 < RECEIVE_BUFFER_SIZE => tracing::info!(
             target: LOG,
-            asked = RECEIVE_BUFFER,
-            got = got / 2,
+            asked = RECEIVE_BUFFER_SIZE,
+            got = granted / 2,
             "gossip receive buffer is smaller than requested, so bursts may be dropped; run \
-             `sysctl -w net.core.rmem_max={RECEIVE_BUFFER}` and restart the node"
+             `sysctl -w net.core.rmem_max={RECEIVE_BUFFER_SIZE}` and restart the node"
         ),
         Ok(_) => {}
         Err(error) => {
@@ -218,6 +218,6 @@ fn enlarge_buffer(socket: &UdpSocket) {
     }
 }
 
-pub(super) fn random() -> io::Result<u64> {
+pub(super) fn random_u64() -> io::Result<u64> {
     SysRng.try_next_u64().map_err(io::Error::other)
 }

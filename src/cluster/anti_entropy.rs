@@ -90,7 +90,7 @@ mod tests {
     };
 
     #[test]
-    fn digests_are_more_frequent_for_a_while_after_a_change() {
+    fn change_temporarily_shortens_digest_interval() {
         let (start, mut rng) = (time::now(), StdRng::seed_from_u64(1));
         let mut schedule = AntiEntropy::new(TIMING, start);
         let peer = Identity::unknown(([10, 0, 0, 1], 9090).into());

@@ -7,19 +7,19 @@ impl Cluster {
     /// Reports the metrics of the cluster.
     pub fn collect(&self, out: &mut dyn Sink) {
         let metrics = self.metrics();
-        membership(&self.members(), metrics.drifted, out);
-        gossip(&metrics, out);
-        rate_limits(&metrics, out);
-        permits(&metrics, out);
+        collect_membership(&self.members(), metrics.drifted_members, out);
+        collect_gossip(&metrics, out);
+        collect_rate_limits(&metrics, out);
+        collect_permits(&metrics, out);
     }
 
     /// Reports zeros for the metrics that alerts also expect from a node without a cluster.
     pub fn collect_standalone(out: &mut dyn Sink) {
-        membership(&[], 0, out);
+        collect_membership(&[], 0, out);
     }
 }
 
-fn membership(members: &[MemberView], drifted: u64, out: &mut dyn Sink) {
+fn collect_membership(members: &[MemberView], drifted_members: u64, out: &mut dyn Sink) {
     let help = "Known cluster members, including this node, by state.";
     for state in [MemberState::Alive, MemberState::Suspect, MemberState::Failed, MemberState::Left]
     {
@@ -27,10 +27,10 @@ fn membership(members: &[MemberView], drifted: u64, out: &mut dyn Sink) {
         out.gauge("tidegate_members", help, &[("state", state.label())], count as f64);
     }
     let help = "Live members whose configuration differs from this node's.";
-    out.gauge("tidegate_config_drift", help, &[], drifted as f64);
+    out.gauge("tidegate_config_drift", help, &[], drifted_members as f64);
 }
 
-fn gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
+fn collect_gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     for (direction, kinds) in [("sent", &metrics.sent), ("received", &metrics.received)] {
         for &(kind, datagrams, bytes) in kinds {
             let labels = &[("direction", direction), ("type", kind)];
@@ -57,11 +57,11 @@ fn gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let help = "The failure detector's rating of this node, from 0 (healthy) to 8.";
     out.gauge("tidegate_gossip_health_score", help, &[], metrics.health_score as f64);
     let help = "Time since the gossip agent last ran. It normally runs several times per second.";
-    out.gauge("tidegate_gossip_silent_seconds", help, &[], metrics.silent_ms as f64 / 1000.0);
+    out.gauge("tidegate_gossip_silent_seconds", help, &[], metrics.agent_idle_ms as f64 / 1000.0);
     let help = "Restarts of the gossip agent after a panic.";
     out.counter("tidegate_gossip_restarts_total", help, &[], metrics.restarts);
     let help = "1 while this node has peers but receives nothing from them.";
-    out.flag("tidegate_gossip_alone", help, &[], metrics.alone);
+    out.flag("tidegate_gossip_alone", help, &[], metrics.isolated);
     let help = "Name conflicts between live nodes, plus 1 while another node advertises this \
                 node's address.";
     out.gauge("tidegate_gossip_duplicates", help, &[], metrics.duplicates as f64);
@@ -71,14 +71,14 @@ fn gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let help = "1 if the node accepts only encrypted gossip, 0 if it accepts plaintext.";
     out.flag("tidegate_gossip_authenticated", help, &[], metrics.authenticated);
     let help = "Number of the primary gossip key, or 0 without keys.";
-    let primary = metrics.keys.first().copied().unwrap_or(0);
+    let primary = metrics.key_ids.first().copied().unwrap_or(0);
     out.gauge("tidegate_gossip_sealing_key", help, &[], primary.into());
     let help = "Peer processes that have passed the challenge, so that their encrypted datagrams \
                 are accepted.";
-    out.gauge("tidegate_gossip_known_boots", help, &[], metrics.boots as f64);
+    out.gauge("tidegate_gossip_known_boots", help, &[], metrics.peer_sessions as f64);
 }
 
-fn rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
+fn collect_rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let help = "Keys in this node's owner tables, as owner or backup.";
     out.gauge("tidegate_limit_books_keys", help, &[], metrics.owned_keys as f64);
     let help = "Rows in this node's owner tables, one per key and reporting node.";
@@ -97,21 +97,21 @@ fn rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
                 were waiting) or stuck (the local gossip thread stalled).";
     for (result, count) in [
         ("granted", metrics.requests.granted),
-        ("refused", metrics.requests.refused),
-        ("unanswered", metrics.requests.unanswered),
-        ("crowded", metrics.requests_crowded),
-        ("stuck", metrics.requests_stuck),
+        ("refused", metrics.requests.denied),
+        ("unanswered", metrics.requests.failed),
+        ("crowded", metrics.requests_queue_full),
+        ("stuck", metrics.requests_stalled),
     ] {
         out.counter("tidegate_asks_total", help, &[("result", result)], count);
     }
 }
 
-fn permits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
+fn collect_permits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let permits = &metrics.permits;
     let help = "Keys of cluster-wide limits by this node's role: claimed (it holds or wants \
                 permits), booked (it grants permits) or split (it divides bandwidth).";
     for (role, keys) in
-        [("claimed", permits.claimed), ("booked", permits.booked), ("split", permits.split)]
+        [("claimed", permits.claimed_keys), ("booked", permits.owned_keys), ("split", permits.bandwidth_keys)]
     {
         out.gauge("tidegate_lease_keys", help, &[("role", role)], keys as f64);
     }
@@ -120,8 +120,8 @@ fn permits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     for (event, count) in [
         ("lent", permits.lent),
         ("recalled", permits.recalled),
-        ("full", permits.full),
-        ("crowded", permits.crowded),
+        ("full", permits.limit_reached),
+        ("crowded", permits.table_full),
     ] {
         out.counter("tidegate_leases_total", help, &[("event", event)], count);
     }
@@ -135,7 +135,7 @@ mod tests {
     use crate::base::metrics::TestSink;
 
     #[test]
-    fn values_are_reported_under_their_released_names_and_labels() {
+    fn metrics_keep_released_names_and_labels() {
         let mut metrics = ClusterMetrics {
             sent: vec![("swim", 40, 4_000)],
             received: vec![("swim", 39, 3_900)],
@@ -143,14 +143,14 @@ mod tests {
             probe_rtt: Duration::from_micros(250),
             ..ClusterMetrics::default()
         };
-        metrics.push_pulls.called = 2;
-        metrics.requests.refused = 3;
-        (metrics.permits.booked, metrics.permits.lent) = (5, 11);
+        metrics.push_pulls.outgoing_completed = 2;
+        metrics.requests.denied = 3;
+        (metrics.permits.owned_keys, metrics.permits.lent) = (5, 11);
         let mut sink = TestSink::default();
-        membership(&[], 1, &mut sink);
-        gossip(&metrics, &mut sink);
-        rate_limits(&metrics, &mut sink);
-        permits(&metrics, &mut sink);
+        collect_membership(&[], 1, &mut sink);
+        collect_gossip(&metrics, &mut sink);
+        collect_rate_limits(&metrics, &mut sink);
+        collect_permits(&metrics, &mut sink);
         sink.assert_contains(&[
             "tidegate_members{state=failed} 0",
             "tidegate_config_drift{} 1",

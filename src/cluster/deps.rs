@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::calls::QuestionSender;
+use super::calls::PeerRequestSender;
 use super::overrides::Overrides;
 use crate::balance::LoadTable;
 use crate::base::View;
@@ -35,7 +35,7 @@ pub struct ClusterDeps {
     /// encrypted, and local otherwise.
     pub tickets: Arc<TicketKeys>,
     /// Receives queries from peers.
-    pub questions: QuestionSender,
+    pub queries: PeerRequestSender,
     /// Receives membership events.
     pub events: EventSink,
     /// Digest of the running configuration.
@@ -59,7 +59,7 @@ impl ClusterDeps {
             loads: Arc::default(),
             circuits: Arc::default(),
             tickets: Arc::default(),
-            questions: QuestionSender::closed(),
+            queries: PeerRequestSender::closed(),
             events: EventSink::default(),
             config_digest,
             resolver,

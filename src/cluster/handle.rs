@@ -14,14 +14,14 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use self::votes::PeerVotes;
-use super::agent::{AgentCommand, MAX_HANDOVER};
-use super::calls::{ANSWER_TIMEOUT, MOST_QUESTION, NoAnswer, PeerAnswer};
+use super::agent::{AgentCommand, HANDOVER_TIMEOUT};
+use super::calls::{RESPONSE_TIMEOUT, MAX_QUERY_SIZE, CallError, PeerResponse};
 use super::limits::owner_client::{AgentClock, RequestQueue};
 use super::machine::{AbsentPeer, StartupSync};
 use super::membership::roster::{Contact, MemberState, MemberView};
 use super::metrics::ClusterMetrics;
 use super::status::AgentStatus;
-use super::transport::keyring::{Keyring, RingError};
+use super::transport::keyring::{Keyring, KeyringError};
 use crate::base::{GossipAddr, NodeId, NodeName};
 use crate::health::VoteSource;
 use crate::traffic::OwnerClient;
@@ -34,16 +34,16 @@ pub struct Cluster {
     status: Arc<AgentStatus>,
     requests: Arc<RequestQueue>,
     clock: Arc<AgentClock>,
-    all_below: usize,
+    probe_all_below: usize,
     commands: Option<Sender<AgentCommand>>,
     /// Limits the number of concurrent calls to peers.
-    calls: Semaphore,
+    call_slots: Semaphore,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The agent normally runs every 100 ms. After this long without running, its published votes are
 /// ignored, because they would otherwise apply forever.
-const SILENT_MS: u64 = 3000;
+const MAX_AGENT_STALL_MS: u64 = 3000;
 
 impl Cluster {
     /// All known members, this node first.
@@ -53,7 +53,7 @@ impl Cluster {
 
     /// Votes of alive peers on backends.
     pub fn vote_source(&self) -> Arc<dyn VoteSource> {
-        Arc::new(PeerVotes { status: Arc::clone(&self.status), all_below: self.all_below })
+        Arc::new(PeerVotes { status: Arc::clone(&self.status), probe_all_below: self.probe_all_below })
     }
 
     /// Returns the client that workers use to request tokens and permits from key owners.
@@ -62,8 +62,8 @@ impl Cluster {
     }
 
     /// Whether a peer has responded, or no peers are configured.
-    pub fn answered(&self) -> bool {
-        self.status.answered.load(Ordering::Relaxed)
+    pub fn has_peer_responded(&self) -> bool {
+        self.status.peer_responded.load(Ordering::Relaxed)
     }
 
     /// Returns how far this node has synchronized with its peers since it started.
@@ -73,30 +73,30 @@ impl Cluster {
 
     /// Whether the agent's thread ran recently. It normally runs every 100 ms.
     pub fn is_running(&self) -> bool {
-        self.status.silent_ms() <= SILENT_MS
+        self.status.ms_since_last_run() <= MAX_AGENT_STALL_MS
     }
 
     /// Whether this node is unhealthy rather than its backends: it sees most backends as down while
     /// most peers disagree.
-    pub fn impaired(&self) -> bool {
+    pub fn is_impaired(&self) -> bool {
         self.status.impaired.load(Ordering::Relaxed)
     }
 
     /// Explains why the cluster currently rejects this node, and how to fix it.
-    pub fn fault(&self) -> Option<String> {
-        self.status.fault.lock().clone()
+    pub fn join_error(&self) -> Option<String> {
+        self.status.join_error.lock().clone()
     }
 
     /// If another process appears to be running with this node's ID, explains why and how to fix
     /// it.
-    pub fn duplicate_id(&self) -> Option<String> {
-        self.status.duplicate_id.lock().clone()
+    pub fn duplicate_id_error(&self) -> Option<String> {
+        self.status.duplicate_id_error.lock().clone()
     }
 
-    /// Why this node receives nothing from its peers, as far as the cause is known; `None` when it
-    /// does.
-    pub fn alone(&self) -> Option<String> {
-        self.status.alone.lock().clone()
+    /// Returns the likely reason why this node receives nothing from its peers, or `None` if it is
+    /// not isolated.
+    pub fn isolation_reason(&self) -> Option<String> {
+        self.status.isolation_reason.lock().clone()
     }
 
     /// Returns the connectivity to each active peer.
@@ -105,26 +105,26 @@ impl Cluster {
     }
 
     /// Returns failed peers, and configured peers that are not members.
-    pub fn absent(&self) -> Vec<AbsentPeer> {
-        self.status.absent.lock().clone()
+    pub fn absent_peers(&self) -> Vec<AbsentPeer> {
+        self.status.absent_peers.lock().clone()
     }
 
-    /// Switches gossip encryption to `ring`, and returns whether the keyring changed.
+    /// Switches gossip encryption to `keyring`, and returns whether the keyring changed.
     ///
     /// # Errors
-    /// Fails if `ring` belongs to another cluster. The current keyring is kept.
-    pub fn rekey(&self, ring: &Arc<Keyring>) -> Result<bool, RingError> {
-        let mut current = self.status.ring.lock();
+    /// Fails if `keyring` belongs to another cluster. The current keyring is kept.
+    pub fn rekey(&self, keyring: &Arc<Keyring>) -> Result<bool, KeyringError> {
+        let mut guard = self.status.keyring.lock();
         // A node that started in plaintext has no sessions to rekey, so it needs a restart.
-        let Some(now) = current.as_mut() else { return Ok(false) };
-        if !now.same_cluster(ring) {
-            return Err(RingError::OtherSalt);
+        let Some(current) = guard.as_mut() else { return Ok(false) };
+        if !current.is_same_cluster(keyring) {
+            return Err(KeyringError::SaltMismatch);
         }
-        if now == ring {
+        if current == keyring {
             return Ok(false);
         }
-        // The agent reads it several times a second.
-        *now = Arc::clone(ring);
+        // The agent polls the keyring several times a second.
+        *current = Arc::clone(keyring);
         Ok(true)
     }
 
@@ -132,17 +132,17 @@ impl Cluster {
     pub fn metrics(&self) -> ClusterMetrics {
         let mut metrics = self.status.metrics.lock().clone();
         metrics.restarts = self.status.restarts.load(Ordering::Relaxed);
-        (metrics.requests_crowded, metrics.requests_stuck) = self.clock.failures();
+        (metrics.requests_queue_full, metrics.requests_stalled) = self.clock.failures();
         if let Some(writer) = &self.status.state_writer {
             metrics.state_writes = (writer.written(), writer.errors());
         }
-        metrics.silent_ms = self.status.silent_ms();
+        metrics.agent_idle_ms = self.status.ms_since_last_run();
         metrics
     }
 
     /// Explains why the state currently cannot be written.
-    pub fn state_fault(&self) -> Option<String> {
-        self.status.state_writer.as_ref().and_then(|writer| writer.fault())
+    pub fn state_write_error(&self) -> Option<String> {
+        self.status.state_writer.as_ref().and_then(|writer| writer.last_error())
     }
 
     /// Returns the advertised address, with the actual port if port 0 was configured.
@@ -150,26 +150,26 @@ impl Cluster {
         GossipAddr(*self.status.address.lock())
     }
 
-    /// Sends `question` to all live peers, or only to `to`. Returns each peer's response or error,
-    /// by name. Takes at most [`ANSWER_TIMEOUT`], not counting time queued behind other calls.
-    pub async fn call_peers(&self, to: Option<&NodeName>, question: Vec<u8>) -> Vec<PeerAnswer> {
-        if question.len() > MOST_QUESTION {
-            let why = format!("the query is longer than {MOST_QUESTION} bytes");
-            return self.unanswered(to, &why);
+    /// Sends `query` to all live peers, or only to `to`. Returns each peer's response or error,
+    /// by name. Takes at most [`RESPONSE_TIMEOUT`], not counting time queued behind other calls.
+    pub async fn call_peers(&self, to: Option<&NodeName>, query: Vec<u8>) -> Vec<PeerResponse> {
+        if query.len() > MAX_QUERY_SIZE {
+            let reason = format!("the query is longer than {MAX_QUERY_SIZE} bytes");
+            return self.fail_call(to, &reason);
         }
         // The semaphore is never closed.
-        let _turn = self.calls.acquire().await.ok();
-        let (answers, answered) = oneshot::channel();
-        let command = AgentCommand::Call { to: to.cloned(), question, answers };
+        let _permit = self.call_slots.acquire().await.ok();
+        let (sender, receiver) = oneshot::channel();
+        let command = AgentCommand::Call { to: to.cloned(), query, responses: sender };
         let sent = match &self.commands {
             Some(commands) => commands.send(command).await.is_ok(),
             None => false,
         };
         // The machine enforces the timeout. The extra second covers a stalled agent.
-        let answered = timeout(ANSWER_TIMEOUT + Duration::from_secs(1), answered);
-        match answered.await {
-            Ok(Ok(answers)) if sent => answers,
-            _ => self.unanswered(to, "this node's gossip agent is not running"),
+        let pending = timeout(RESPONSE_TIMEOUT + Duration::from_secs(1), receiver);
+        match pending.await {
+            Ok(Ok(responses)) if sent => responses,
+            _ => self.fail_call(to, "this node's gossip agent is not running"),
         }
     }
 
@@ -179,17 +179,18 @@ impl Cluster {
         self.send(AgentCommand::Ping(to));
     }
 
-    fn unanswered(&self, to: Option<&NodeName>, why: &str) -> Vec<PeerAnswer> {
-        let answer = |member: &MemberView| PeerAnswer {
+    /// Returns a failure with `reason` for each live peer that the call would have queried.
+    fn fail_call(&self, to: Option<&NodeName>, reason: &str) -> Vec<PeerResponse> {
+        let failure = |member: &MemberView| PeerResponse {
             node: member.name.clone(),
-            answer: Err(NoAnswer::Failed(why.to_owned())),
+            result: Err(CallError::Failed(reason.to_owned())),
         };
         let members = self.members();
-        let asked = members.iter().filter(|member| {
+        let targets = members.iter().filter(|member| {
             let alive = matches!(member.state, MemberState::Alive | MemberState::Suspect);
-            !member.own && alive && to.is_none_or(|to| *to == member.name)
+            !member.is_local && alive && to.is_none_or(|to| *to == member.name)
         });
-        asked.map(answer).collect()
+        targets.map(failure).collect()
     }
 
     /// Makes the cluster stop expecting `node`, and returns whether it left the member list. A node
@@ -197,12 +198,12 @@ impl Cluster {
     pub async fn forget(&self, node: NodeId) -> bool {
         let (sender, done) = oneshot::channel();
         self.send(AgentCommand::Forget(node, sender));
-        let _ = timeout(ANSWER_TIMEOUT, done).await;
+        let _ = timeout(RESPONSE_TIMEOUT, done).await;
         self.members().iter().all(|member| member.node_id != node)
     }
 
     /// Announces to all members that this node is going to leave; it stays a member until it does.
-    pub fn leaving(&self) {
+    pub fn announce_leaving(&self) {
         self.send(AgentCommand::Leaving);
     }
 
@@ -212,7 +213,7 @@ impl Cluster {
         self.send(AgentCommand::Leave(sender));
         // An error means that the agent has ended, so this node has left as well. The timeout covers
         // a disk that does not complete the last write of the usage file.
-        let _ = timeout(MAX_HANDOVER + Duration::from_secs(5), done).await;
+        let _ = timeout(HANDOVER_TIMEOUT + Duration::from_secs(5), done).await;
     }
 
     fn send(&self, command: AgentCommand) {

@@ -5,13 +5,13 @@ use std::collections::HashSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// The source address of the route to `peer`.
-pub(super) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = match peer {
+/// Returns the source address of the route to `peer`.
+pub(super) fn route_source_address(peer: SocketAddr) -> Option<IpAddr> {
+    let unspecified: IpAddr = match peer {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((unspecified, 0)).ok()?;
     // Connecting a UDP socket sends nothing; it only looks up the route.
     socket.connect(peer).ok()?;
     let source = socket.local_addr().ok()?.ip();
@@ -19,27 +19,27 @@ pub(super) fn source_towards(peer: SocketAddr) -> Option<IpAddr> {
 }
 
 /// Returns the source address of the route to `peer`, or `None` if `peer` is this host.
-pub(super) fn own_address_towards(peer: SocketAddr) -> Option<IpAddr> {
-    source_towards(peer).filter(|ip| *ip != peer.ip())
+pub(super) fn local_address_for_remote(peer: SocketAddr) -> Option<IpAddr> {
+    route_source_address(peer).filter(|ip| *ip != peer.ip())
 }
 
 /// Returns the name and address of each interface that is up, excluding loopback and link-local
 /// addresses.
-pub(super) fn addresses() -> Vec<(String, IpAddr)> {
+pub(super) fn interface_addresses() -> Vec<(String, IpAddr)> {
     let read =
         |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-    let own = |(interface, neighbour): (String, Ipv4Addr)| {
-        Some((interface, source_towards((neighbour, 9).into())?))
+    let with_source_address = |(interface, neighbor): (String, Ipv4Addr)| {
+        Some((interface, route_source_address((neighbor, 9).into())?))
     };
-    let mut found: Vec<_> = neighbours(&read("route")).into_iter().filter_map(own).collect();
-    found.extend(ipv6(&read("if_inet6")));
+    let mut found: Vec<_> = parse_neighbor_addresses(&read("route")).into_iter().filter_map(with_source_address).collect();
+    found.extend(parse_ipv6_addresses(&read("if_inet6")));
     found.retain(|(interface, ip)| is_up(interface) && !ip.is_loopback());
     let mut seen = HashSet::new();
     found.retain(|(_, ip)| seen.insert(*ip));
     found
 }
 
-/// Needed because an unplugged interface or an empty bridge keeps its address.
+/// Whether `interface` is up. An unplugged interface or an empty bridge keeps its address.
 fn is_up(interface: &str) -> bool {
     let state = fs::read_to_string(format!("/sys/class/net/{interface}/operstate"));
     !state.is_ok_and(|state| state.trim() == "down")
@@ -47,39 +47,39 @@ fn is_up(interface: &str) -> bool {
 
 /// Returns an address in each directly connected network. The columns of `routes` are interface,
 /// destination, gateway and flags, followed by others that are ignored.
-fn neighbours(routes: &str) -> Vec<(String, Ipv4Addr)> {
+fn parse_neighbor_addresses(routes: &str) -> Vec<(String, Ipv4Addr)> {
     const UP: u32 = 1;
     const GATEWAY: u32 = 2;
     const HOST: u32 = 4;
-    let neighbour = |line: &str| {
-        let mut words = line.split_whitespace();
-        let interface = words.next()?;
-        let to = u32::from_str_radix(words.next()?, 16).ok()?;
-        let flags = u32::from_str_radix(words.nth(1)?, 16).ok()?;
-        if flags & (UP | GATEWAY) != UP || to == 0 {
+    let parse_line = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let interface = fields.next()?;
+        let destination = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let flags = u32::from_str_radix(fields.nth(1)?, 16).ok()?;
+        if flags & (UP | GATEWAY) != UP || destination == 0 {
             return None;
         }
-        let network = u32::from(Ipv4Addr::from(to.to_ne_bytes()));
-        let neighbour = if flags & HOST == 0 { network | 1 } else { network };
-        let neighbour = Ipv4Addr::from(neighbour);
-        (!neighbour.is_link_local()).then(|| (interface.to_owned(), neighbour))
+        let network = u32::from(Ipv4Addr::from(destination.to_ne_bytes()));
+        let neighbor = if flags & HOST == 0 { network | 1 } else { network };
+        let neighbor = Ipv4Addr::from(neighbor);
+        (!neighbor.is_link_local()).then(|| (interface.to_owned(), neighbor))
     };
-    routes.lines().skip(1).filter_map(neighbour).collect()
+    routes.lines().skip(1).filter_map(parse_line).collect()
 }
 
 /// Parses stable global IPv6 addresses from lines such as `fd000000000000000000000000000005 02 40
 /// 00 80 eth0`.
-fn ipv6(addresses: &str) -> Vec<(String, IpAddr)> {
+fn parse_ipv6_addresses(addresses: &str) -> Vec<(String, IpAddr)> {
     /// Address flags: temporary, duplicate address detection failed, deprecated, tentative.
-    const PASSING: u32 = 0x01 | 0x08 | 0x20 | 0x40;
-    let address = |line: &str| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let [ip, _, _, scope, flags, interface] = words[..] else { return None };
+    const UNSTABLE_FLAGS: u32 = 0x01 | 0x08 | 0x20 | 0x40;
+    let parse_line = |line: &str| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [ip, _, _, scope, flags, interface] = fields[..] else { return None };
         let flags = u32::from_str_radix(flags, 16).ok()?;
         let ip = Ipv6Addr::from(u128::from_str_radix(ip, 16).ok()?);
-        (scope == "00" && flags & PASSING == 0).then(|| (interface.to_owned(), ip.into()))
+        (scope == "00" && flags & UNSTABLE_FLAGS == 0).then(|| (interface.to_owned(), ip.into()))
     };
-    addresses.lines().filter_map(address).collect()
+    addresses.lines().filter_map(parse_line).collect()
 }
 
 #[cfg(test)]
@@ -87,13 +87,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks_are_read_as_the_kernel_writes_them() {
+    fn parses_proc_route_and_if_inet6() {
         // A default route, two networks, a gateway route, a link-local route and a host route.
-        let words = |[a, b, c, d]: [u8; 4]| format!("{:08X}", u32::from_ne_bytes([a, b, c, d]));
-        let line = |interface: &str, to, flags: u32| {
+        let to_hex = |[a, b, c, d]: [u8; 4]| format!("{:08X}", u32::from_ne_bytes([a, b, c, d]));
+        let line = |interface: &str, destination, flags: u32| {
             format!(
                 "{interface}\t{}\t00000000\t{flags:04X}\t0\t0\t0\t00FFFFFF\t0\t0\t0\n",
-                words(to)
+                to_hex(destination)
             )
         };
         let routes = "Iface\tDestination\tGateway\tFlags\n".to_owned()
@@ -103,7 +103,7 @@ mod tests {
             + &line("eth1", [172, 16, 0, 0], 3)
             + &line("eth1", [169, 254, 0, 0], 1)
             + &line("tun0", [10, 9, 9, 9], 5);
-        let found = neighbours(&routes);
+        let found = parse_neighbor_addresses(&routes);
         let found: Vec<String> = found.iter().map(|(name, ip)| format!("{name} {ip}")).collect();
         assert_eq!(found, ["eth0 10.0.0.1", "eth1 192.168.56.1", "tun0 10.9.9.9"]);
 
@@ -112,12 +112,12 @@ fe800000000000000000000000000005 02 40 20 80     eth0
 fd000000000000000000000000000005 02 40 00 80     eth0
 fd000000000000000000000000000006 02 40 00 01     eth0
 ";
-        assert_eq!(ipv6(addresses), [("eth0".to_owned(), "fd00::5".parse().unwrap())]);
+        assert_eq!(parse_ipv6_addresses(addresses), [("eth0".to_owned(), "fd00::5".parse().unwrap())]);
     }
 
     #[test]
-    fn what_is_found_are_addresses_of_this_host() {
-        for (interface, ip) in addresses() {
+    fn interface_addresses_can_be_bound() {
+        for (interface, ip) in interface_addresses() {
             assert!(!interface.is_empty());
             UdpSocket::bind((ip, 0)).unwrap();
         }

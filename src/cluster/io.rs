@@ -7,12 +7,12 @@ use std::time::Duration;
 use crate::balance::LoadTable;
 use crate::base::events::EventSink;
 use crate::base::{Actor, NodeId, NodeName};
-use crate::cluster::calls::PeerAnswer;
+use crate::cluster::calls::PeerResponse;
 use crate::cluster::calls::pending::CallId;
 use crate::cluster::limits::requests::RequestId;
-use crate::cluster::limits::sync::INTERVAL;
+use crate::cluster::limits::sync::REPORT_INTERVAL;
 use crate::cluster::overrides::Overrides;
-use crate::cluster::plan::SyncAt;
+use crate::cluster::plan::SyncAddress;
 use crate::cluster::profile::Profile;
 use crate::cluster::state::State;
 use crate::cluster::tickets::RandomSource;
@@ -36,21 +36,21 @@ pub struct Setup {
     /// Gossip address that peers send to.
     pub address: SocketAddr,
     /// Whether `address` is a guess, which the first peer may correct.
-    pub guessed: bool,
+    pub address_guessed: bool,
     /// Address of the push/pull listener.
-    pub sync: Option<SyncAt>,
+    pub sync_address: Option<SyncAddress>,
     /// Version of the binary.
     pub version: String,
     /// Digest of the node's configuration.
-    pub digest: String,
+    pub config_digest: String,
     /// Whether seeds are configured.
-    pub seeds: bool,
+    pub has_seeds: bool,
     /// Kind of network between the nodes.
     pub profile: Profile,
     /// Maximum send rate, in bytes per second.
     pub traffic_cap: u64,
     /// Whether public addresses may be used although gossip is plaintext.
-    pub public: bool,
+    pub allow_public: bool,
     /// Gossip encryption keys. Without them, gossip is plaintext.
     pub keys: Option<Arc<Keyring>>,
     /// A node with keys also accepts and sends plaintext until this time, in Unix milliseconds.
@@ -58,13 +58,13 @@ pub struct Setup {
     /// Wall-clock time, in Unix milliseconds.
     pub unix_ms: u64,
     /// Seed for all random values except IDs.
-    pub seed: u64,
+    pub rng_seed: u64,
     /// State saved by the previous run.
     pub state: State,
     /// Maximum interval between reports for a rate limit key whose usage is changing.
-    pub interval: Duration,
+    pub report_interval: Duration,
     /// How long a session ticket secret is used for encryption.
-    pub ticket_span: Duration,
+    pub ticket_lifetime: Duration,
 }
 
 impl Setup {
@@ -75,27 +75,27 @@ impl Setup {
             name,
             label: "default".to_owned(),
             address,
-            guessed: false,
-            sync: None,
+            address_guessed: false,
+            sync_address: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            digest: String::new(),
-            seeds: false,
+            config_digest: String::new(),
+            has_seeds: false,
             profile: Profile::Lan,
             traffic_cap: 3 << 20,
-            public: false,
+            allow_public: false,
             keys: None,
             plaintext_until: 0,
             unix_ms: 0,
-            seed: 0,
+            rng_seed: 0,
             state: State::default(),
-            interval: INTERVAL,
-            ticket_span: TICKET_LIFETIME,
+            report_interval: REPORT_INTERVAL,
+            ticket_lifetime: TICKET_LIFETIME,
         }
     }
 }
 
 /// Returns the source address of the route to a peer, or `None` if the peer is on this host.
-pub type WayTo = Arc<dyn Fn(SocketAddr) -> Option<IpAddr> + Send + Sync>;
+pub type RouteLookup = Arc<dyn Fn(SocketAddr) -> Option<IpAddr> + Send + Sync>;
 
 /// Parts of the node that the machine reads and updates.
 #[derive(Clone)]
@@ -123,7 +123,7 @@ pub struct MachineDeps {
     /// Source of new secrets.
     pub random: RandomSource,
     /// Looks up the address at which another host can reach this one.
-    pub way_to: WayTo,
+    pub route_lookup: RouteLookup,
 }
 
 impl MachineDeps {
@@ -141,7 +141,7 @@ impl MachineDeps {
             tickets: Arc::default(),
             events: EventSink::default(),
             random: Arc::new(|_| false),
-            way_to: Arc::new(|_| None),
+            route_lookup: Arc::new(|_| None),
         }
     }
 }
@@ -165,25 +165,25 @@ pub enum Input<'a> {
         /// The event.
         event: StreamEvent<'a>,
     },
-    /// Query peers. The responses are returned in one [`Output::Answers`].
+    /// Query peers. The responses are returned in one [`Output::CallResults`].
     Call {
         /// ID chosen by the caller.
         call: CallId,
         /// The peer to query, or `None` for all peers.
         to: Option<&'a NodeName>,
-        /// The query, at most [`crate::cluster::calls::MOST_QUESTION`] bytes.
-        question: &'a [u8],
+        /// The query, at most [`crate::cluster::calls::MAX_QUERY_SIZE`] bytes.
+        query: &'a [u8],
     },
     /// Ping the peer with this ID, or all peers. Each replies with a datagram.
     Ping(Option<NodeId>),
-    /// The node's response to [`Output::Question`].
-    Answer {
+    /// The node's response to [`Output::Query`].
+    QueryResponse {
         /// The stream that carried the query.
         stream: StreamId,
         /// The response, or `None` if the node cannot provide one.
-        answer: Option<&'a [u8]>,
+        response: Option<&'a [u8]>,
     },
-    /// Usage or permits changed enough that peers should be told immediately.
+    /// Usage or permits changed enough that peers should be notified immediately.
     Urgent,
     /// A worker's request; its reply is one [`Output::Reply`].
     Request {
@@ -192,14 +192,14 @@ pub enum Input<'a> {
         /// The request.
         request: OwnerRequest,
     },
-    /// The seeds' addresses, requested by [`Output::Resolve`].
+    /// The seeds' addresses, requested by [`Output::ResolveSeeds`].
     Seeds(Vec<SocketAddr>),
     /// Error messages for seeds that did not resolve. Precedes the addresses of the other seeds.
-    Unresolved(Vec<String>),
+    UnresolvedSeeds(Vec<String>),
     /// The wall clock was set to this time, in Unix milliseconds.
     Clock(u64),
     /// The configuration changed.
-    Digest(String),
+    ConfigDigest(String),
     /// The keys changed. Ignored by a node that started without keys.
     Keys(Arc<Keyring>),
     /// The advertised address, if it was determined after startup.
@@ -262,11 +262,11 @@ pub enum Output {
         graceful: bool,
     },
     /// Resolve the seeds again; the reply is [`Input::Seeds`].
-    Resolve,
+    ResolveSeeds,
     /// [`super::machine::GossipMachine::members`] changed.
-    Members,
+    MembersChanged,
     /// [`super::machine::GossipMachine::votes`] changed.
-    Votes,
+    VotesChanged,
     /// The reply to a worker's request.
     Reply {
         /// Id of the request.
@@ -274,19 +274,19 @@ pub enum Output {
         /// The reply.
         reply: OwnerReply,
     },
-    /// A query from a peer. The reply is one [`Input::Answer`].
-    Question {
+    /// A query from a peer. The reply is one [`Input::QueryResponse`].
+    Query {
         /// The peer's stream.
         stream: StreamId,
         /// The query.
-        question: Vec<u8>,
+        query: Vec<u8>,
     },
     /// The results of a call.
-    Answers {
+    CallResults {
         /// ID of the call.
         call: CallId,
         /// The result for each queried peer, by name.
-        answers: Vec<PeerAnswer>,
+        results: Vec<PeerResponse>,
     },
     /// [`super::machine::GossipMachine::state`] changed and should be persisted.
     Persist,

@@ -3,49 +3,49 @@
 use std::time::Duration;
 
 use super::limits::requests::RequestCounts;
-use super::wire::reason::Drops;
+use super::wire::reason::DropCounts;
 use super::wire::{Kind, Reason};
 
 /// Metrics for the permits of cluster-wide concurrency limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PermitMetrics {
     /// Keys for which this node currently holds or wants permits.
-    pub claimed: u64,
+    pub claimed_keys: u64,
     /// Keys for which this node currently lends permits.
-    pub booked: u64,
+    pub owned_keys: u64,
     /// Keys whose bandwidth this node currently divides.
-    pub split: u64,
+    pub bandwidth_keys: u64,
     /// Permits lent as an owner.
     pub lent: u64,
     /// Requests sent to holders to return permits.
     pub recalled: u64,
-    /// Replies telling a holder that a key is at its limit.
-    pub full: u64,
+    /// Replies to a holder that its key is at the limit.
+    pub limit_reached: u64,
     /// Reports discarded because the table was full.
-    pub crowded: u64,
+    pub table_full: u64,
 }
 
-/// Push/pulls since start.
+/// Push/pull counts since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PushPullMetrics {
     /// Outgoing exchanges that completed.
-    pub called: u64,
+    pub outgoing_completed: u64,
     /// Outgoing exchanges that failed.
-    pub failed: u64,
+    pub outgoing_failed: u64,
     /// Incoming exchanges that completed.
-    pub answered: u64,
+    pub incoming_completed: u64,
     /// Incoming exchanges that failed, including those from non-members.
-    pub unanswered: u64,
+    pub incoming_failed: u64,
 }
 
 impl PushPullMetrics {
     /// Returns each count with its role and result labels.
     pub fn labelled(&self) -> Vec<([&'static str; 2], u64)> {
         vec![
-            (["caller", "done"], self.called),
-            (["caller", "failed"], self.failed),
-            (["called", "done"], self.answered),
-            (["called", "failed"], self.unanswered),
+            (["caller", "done"], self.outgoing_completed),
+            (["caller", "failed"], self.outgoing_failed),
+            (["called", "done"], self.incoming_completed),
+            (["called", "failed"], self.incoming_failed),
         ]
     }
 }
@@ -61,10 +61,10 @@ pub struct ClusterMetrics {
     pub dropped: Vec<(&'static str, u64)>,
     /// Whether datagrams are authenticated.
     pub authenticated: bool,
-    /// Numbers of this node's keys, primary key first. Empty if gossip is plaintext.
-    pub keys: Vec<u8>,
+    /// IDs of this node's keys, primary key first. Empty if gossip is plaintext.
+    pub key_ids: Vec<u8>,
     /// Peer processes that passed the challenge.
-    pub boots: u64,
+    pub peer_sessions: u64,
     /// Node IDs that two running processes share.
     pub duplicate_ids: u64,
     /// Rows in the owner tables, one per key and reporting node.
@@ -84,7 +84,7 @@ pub struct ClusterMetrics {
     /// Typical probe round-trip time of the slowest peer.
     pub probe_rtt: Duration,
     /// Alive members whose configuration digest is known and differs from this node's.
-    pub drifted: u64,
+    pub drifted_members: u64,
     /// Local health score, from 0 (healthy) to 8.
     pub health_score: u64,
     /// Times that the traffic cap delayed gossip.
@@ -94,26 +94,26 @@ pub struct ClusterMetrics {
     /// Active members, this node included.
     pub alive: u64,
     /// Whether this node has peers and receives nothing from them.
-    pub alone: bool,
+    pub isolated: bool,
     /// Pairs of live nodes with the same name, plus current claims by other nodes on this node's
     /// address.
     pub duplicates: u64,
     /// Restarts of the agent after a panic or socket failure.
     pub restarts: u64,
     /// Milliseconds since the agent last ran; it runs several times a second.
-    pub silent_ms: u64,
+    pub agent_idle_ms: u64,
     /// Cluster-wide concurrency limits.
     pub permits: PermitMetrics,
     /// Worker requests to key owners.
     pub requests: RequestCounts,
     /// Requests rejected because too many were waiting for the agent.
-    pub requests_crowded: u64,
+    pub requests_queue_full: u64,
     /// Requests that failed because the agent stalled.
-    pub requests_stuck: u64,
+    pub requests_stalled: u64,
     /// Stored overrides, including those that have ended.
     pub overrides: u64,
     /// Overrides rejected because the store was full.
-    pub overrides_refused: u64,
+    pub overrides_rejected: u64,
     /// Successful and failed writes to the state directory.
     pub state_writes: (u64, u64),
     /// Push/pulls.
@@ -121,43 +121,43 @@ pub struct ClusterMetrics {
 }
 
 /// One more than the highest number of a kind.
-const KINDS: usize = 16;
+const KIND_SLOTS: usize = 16;
 
 /// Counts of sent and received datagrams by type, and of dropped datagrams.
 #[derive(Clone, Debug, Default)]
 pub struct DatagramCounts {
     /// Indexed by the kind's number. Some numbers are unused.
-    sent: [(u64, u64); KINDS],
-    received: [(u64, u64); KINDS],
+    sent: [(u64, u64); KIND_SLOTS],
+    received: [(u64, u64); KIND_SLOTS],
     /// Dropped, by reason.
-    pub dropped: Drops,
+    pub dropped: DropCounts,
 }
 
 impl DatagramCounts {
     /// Counts a sent datagram.
-    pub fn sent(&mut self, kind: Kind, bytes: usize) {
-        add(&mut self.sent[kind as usize], bytes);
+    pub fn record_sent(&mut self, kind: Kind, bytes: usize) {
+        add_datagram(&mut self.sent[kind as usize], bytes);
     }
 
     /// Counts sent stream frames, where `bytes` is their total size.
-    pub fn sent_frames(&mut self, frames: usize, bytes: usize) {
-        let (count, all) = &mut self.sent[Kind::PushPull as usize];
+    pub fn record_sent_frames(&mut self, frames: usize, bytes: usize) {
+        let (count, total_bytes) = &mut self.sent[Kind::PushPull as usize];
         *count += frames as u64;
-        *all += bytes as u64;
+        *total_bytes += bytes as u64;
     }
 
     /// Counts a received datagram.
-    pub fn received(&mut self, kind: Kind, bytes: usize) {
-        add(&mut self.received[kind as usize], bytes);
+    pub fn record_received(&mut self, kind: Kind, bytes: usize) {
+        add_datagram(&mut self.received[kind as usize], bytes);
     }
 
     /// Counts a dropped datagram.
-    pub fn drop(&mut self, reason: Reason) {
-        self.dropped.count(reason);
+    pub fn record_dropped(&mut self, reason: Reason) {
+        self.dropped.record(reason);
     }
 
     /// Returns the number of datagrams and bytes sent of `kind`.
-    pub fn sent_of(&self, kind: Kind) -> (u64, u64) {
+    pub fn sent_by_kind(&self, kind: Kind) -> (u64, u64) {
         self.sent[kind as usize]
     }
 
@@ -168,9 +168,9 @@ impl DatagramCounts {
 
     /// Returns the sent and received counts, labelled by kind.
     pub fn labelled(&self) -> [Vec<(&'static str, u64, u64)>; 2] {
-        [&self.sent, &self.received].map(|side| {
+        [&self.sent, &self.received].map(|counts| {
             let labelled = |kind: &Kind| {
-                let (count, bytes) = side[*kind as usize];
+                let (count, bytes) = counts[*kind as usize];
                 (kind.label(), count, bytes)
             };
             Kind::ALL.iter().map(labelled).collect()
@@ -178,7 +178,7 @@ impl DatagramCounts {
     }
 }
 
-fn add((count, bytes): &mut (u64, u64), more: usize) {
+fn add_datagram((count, bytes): &mut (u64, u64), size: usize) {
     *count += 1;
-    *bytes += more as u64;
+    *bytes += size as u64;
 }

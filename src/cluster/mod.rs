@@ -42,16 +42,16 @@ pub mod transport;
 mod verdicts;
 pub mod wire;
 
-pub use agent::RECEIVE_BUFFER;
-pub use calls::{NoAnswer, PeerAnswer, PeerQuestion, QuestionSender};
+pub use agent::RECEIVE_BUFFER_SIZE;
+pub use calls::{CallError, PeerResponse, PeerRequest, PeerRequestSender};
 pub use deps::ClusterDeps;
 pub use handle::{Cluster, ClusterError};
 pub use machine::{AbsentPeer, StartupSync};
 pub use membership::roster::{Contact, MemberState, MemberView};
 pub use metrics::ClusterMetrics;
-pub use plan::{ClusterPlan, Keys, SyncAt};
+pub use plan::{ClusterPlan, Keys, SyncAddress};
 pub use profile::Profile;
 pub use transport::public_ip::is_public;
 
 /// Maximum cluster size. Further joins are rejected and counted.
-pub const MOST_MEMBERS: usize = 4096;
+pub const MAX_MEMBERS: usize = 4096;

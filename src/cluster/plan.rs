@@ -17,7 +17,7 @@ pub struct ClusterPlan {
     /// Address to advertise, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
     /// Address that push/pull is bound to (TCP).
-    pub sync: SocketAddr,
+    pub sync_bind: SocketAddr,
     /// Seeds, which are resolved again on each use.
     pub peers: Vec<Endpoint>,
     /// Name of the node. Defaults to the host name and gossip port.
@@ -47,7 +47,7 @@ pub struct Keys {
     /// Path of the file, which is reloaded when it changes.
     pub file: PathBuf,
     /// The keyring as last read.
-    pub ring: Arc<Keyring>,
+    pub keyring: Arc<Keyring>,
 }
 
 /// Compares only the path, because keys may change at run time without changing the plan.
@@ -61,33 +61,33 @@ impl Eq for Keys {}
 
 /// The advertised push/pull address, relative to the gossip address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SyncAt {
+pub enum SyncAddress {
     /// The gossip address.
-    Gossip,
+    SameAsGossip,
     /// The gossip IP address with a different port.
     Port(u16),
     /// A separate address.
-    At(SocketAddr),
+    Explicit(SocketAddr),
 }
 
-impl SyncAt {
+impl SyncAddress {
     /// Derives the value from the bind addresses of push/pull (`bound`) and `gossip`.
-    pub fn new(bound: SocketAddr, gossip: SocketAddr) -> SyncAt {
+    pub fn new(bound: SocketAddr, gossip: SocketAddr) -> SyncAddress {
         if bound == gossip {
-            SyncAt::Gossip
+            SyncAddress::SameAsGossip
         } else if bound.ip() == gossip.ip() || bound.ip().is_unspecified() {
-            SyncAt::Port(bound.port())
+            SyncAddress::Port(bound.port())
         } else {
-            SyncAt::At(bound)
+            SyncAddress::Explicit(bound)
         }
     }
 
     /// Returns the push/pull address of a node whose gossip address is `advertised`.
-    pub fn beside(self, advertised: SocketAddr) -> SocketAddr {
+    pub fn resolve(self, advertised: SocketAddr) -> SocketAddr {
         match self {
-            SyncAt::Gossip => advertised,
-            SyncAt::Port(port) => SocketAddr::new(advertised.ip(), port),
-            SyncAt::At(address) => address,
+            SyncAddress::SameAsGossip => advertised,
+            SyncAddress::Port(port) => SocketAddr::new(advertised.ip(), port),
+            SyncAddress::Explicit(address) => address,
         }
     }
 }
@@ -97,7 +97,7 @@ impl ClusterPlan {
     pub fn new(bind: SocketAddr, node_name: NodeName) -> Self {
         ClusterPlan {
             bind,
-            sync: bind,
+            sync_bind: bind,
             advertise: None,
             peers: Vec::new(),
             node_name,
@@ -118,16 +118,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn push_pull_is_advertised_beside_gossip() {
-        let at = |bound: &str, gossip: &str, advertised: &str| {
+    fn sync_address_follows_advertised_gossip_address() {
+        let sync_address = |bound: &str, gossip: &str, advertised: &str| {
             let [bound, gossip, advertised] =
                 [bound, gossip, advertised].map(|address| address.parse().unwrap());
-            SyncAt::new(bound, gossip).beside(advertised).to_string()
+            SyncAddress::new(bound, gossip).resolve(advertised).to_string()
         };
         // Behind NAT with port translation, push/pull uses the same mapping as gossip.
-        assert_eq!(at("0.0.0.0:9090", "0.0.0.0:9090", "1.2.3.4:7000"), "1.2.3.4:7000");
-        assert_eq!(at("0.0.0.0:9091", "10.0.0.1:9090", "10.0.0.1:9090"), "10.0.0.1:9091");
-        assert_eq!(at("10.0.0.1:9091", "10.0.0.1:9090", "1.2.3.4:7000"), "1.2.3.4:9091");
-        assert_eq!(at("10.9.0.1:9090", "10.0.0.1:9090", "10.0.0.1:9090"), "10.9.0.1:9090");
+        assert_eq!(sync_address("0.0.0.0:9090", "0.0.0.0:9090", "1.2.3.4:7000"), "1.2.3.4:7000");
+        assert_eq!(sync_address("0.0.0.0:9091", "10.0.0.1:9090", "10.0.0.1:9090"), "10.0.0.1:9091");
+        assert_eq!(sync_address("10.0.0.1:9091", "10.0.0.1:9090", "1.2.3.4:7000"), "1.2.3.4:9091");
+        assert_eq!(sync_address("10.9.0.1:9090", "10.0.0.1:9090", "10.0.0.1:9090"), "10.9.0.1:9090");
     }
 }

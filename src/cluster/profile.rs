@@ -9,7 +9,7 @@ use foca::{Config, PeriodicParams};
 use super::wire::MAX_PAYLOAD;
 
 /// How long foca remembers a member that is down.
-const REMEMBER_DOWN: Duration = Duration::from_secs(600);
+const DOWN_MEMBER_RETENTION: Duration = Duration::from_secs(600);
 
 /// The network between the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,14 +30,14 @@ impl Profile {
         }
     }
 
-    /// foca's settings for a cluster of `nodes`.
-    pub fn config(self, nodes: usize) -> Config {
+    /// Returns foca's settings for a cluster of `cluster_size` nodes.
+    pub fn foca_config(self, cluster_size: usize) -> Config {
         let common = Config {
-            max_transmissions: transmissions(nodes),
+            max_transmissions: max_transmissions(cluster_size),
             probe_period: self.probe_period(),
             probe_rtt: self.probe_period() / 2,
-            suspect_to_down_after: self.suspect(),
-            remove_down_after: Some(REMEMBER_DOWN),
+            suspect_to_down_after: self.suspicion_timeout(),
+            remove_down_after: Some(DOWN_MEMBER_RETENTION),
             max_packet_size: ONE.saturating_add(MAX_PAYLOAD - 1),
             notify_down_members: true,
             // `RejoinSchedule` contacts lost members, and it never stops.
@@ -47,8 +47,8 @@ impl Profile {
         match self {
             Profile::Lan => Config {
                 num_indirect_probes: ONE.saturating_add(2),
-                periodic_announce: every(10_000, ONE),
-                periodic_gossip: every(100, ONE.saturating_add(2)),
+                periodic_announce: periodic(10_000, ONE),
+                periodic_gossip: periodic(100, ONE.saturating_add(2)),
                 ..common
             },
             // Keeps foca's default gossip rate (every 500 ms, to 4 members). Its default probing
@@ -66,7 +66,7 @@ impl Profile {
     }
 
     /// Time that a suspect has to refute the suspicion, regardless of cluster size.
-    pub fn suspect(self) -> Duration {
+    pub fn suspicion_timeout(self) -> Duration {
         match self {
             Profile::Lan => Duration::from_millis(1500),
             Profile::Wan => Duration::from_secs(8),
@@ -74,32 +74,32 @@ impl Profile {
     }
 
     /// Maximum suspicion timeout while this node's local health is poor.
-    pub fn patience(self) -> Duration {
-        4 * self.suspect()
+    pub fn max_suspicion_timeout(self) -> Duration {
+        4 * self.suspicion_timeout()
     }
 
     /// Failed probes further apart than this do not accumulate in the local health score.
-    pub fn memory(self) -> Duration {
+    pub fn probe_failure_window(self) -> Duration {
         10 * self.probe_period()
     }
 
     /// Time until all peers know that a node has failed, allowing for packet loss.
-    pub fn death_is_known(self) -> Duration {
-        4 * self.probe_period() + 4 * self.suspect()
+    pub fn failure_detection_time(self) -> Duration {
+        4 * self.probe_period() + 4 * self.suspicion_timeout()
     }
 }
 
 const ONE: NonZeroUsize = NonZeroUsize::MIN;
 
-fn every(ms: u64, num_members: NonZeroUsize) -> Option<PeriodicParams> {
-    Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members })
+fn periodic(interval_ms: u64, num_members: NonZeroUsize) -> Option<PeriodicParams> {
+    Some(PeriodicParams { frequency: Duration::from_millis(interval_ms), num_members })
 }
 
 /// Number of times that an update is sent. With foca's defaults (2, 4 and 8 for 3, 10 and 100
 /// nodes), some updates never reach all members.
-pub fn transmissions(nodes: usize) -> NonZeroU8 {
-    let wanted = 4.0 * ((nodes + 1) as f64).log10().ceil();
-    NonZeroU8::MIN.saturating_add((wanted as u8).max(10) - 1)
+pub fn max_transmissions(cluster_size: usize) -> NonZeroU8 {
+    let count = 4.0 * ((cluster_size + 1) as f64).log10().ceil();
+    NonZeroU8::MIN.saturating_add((count as u8).max(10) - 1)
 }
 
 #[cfg(test)]
@@ -107,25 +107,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lan_keeps_the_settings_that_were_measured() {
-        let lan = Profile::Lan.config(10);
+    fn lan_profile_keeps_measured_settings() {
+        let lan = Profile::Lan.foca_config(10);
         assert_eq!(lan.probe_period, Duration::from_millis(500));
         assert_eq!(lan.probe_rtt, Duration::from_millis(250));
         assert_eq!(lan.suspect_to_down_after, Duration::from_millis(1500));
         assert_eq!(lan.max_transmissions.get(), 10);
         assert_eq!(lan.num_indirect_probes.get(), 3);
-        assert_eq!(Profile::Lan.death_is_known(), Duration::from_secs(8));
-        assert_eq!(Profile::Lan.memory(), Duration::from_secs(5));
+        assert_eq!(Profile::Lan.failure_detection_time(), Duration::from_secs(8));
+        assert_eq!(Profile::Lan.probe_failure_window(), Duration::from_secs(5));
     }
 
     #[test]
-    fn every_profile_gives_detours_their_time_and_suspects_a_chance() {
+    fn profiles_allow_time_for_indirect_probes_and_refutation() {
         for profile in [Profile::Lan, Profile::Wan] {
-            let config = profile.config(100);
-            assert!(config.probe_rtt < config.probe_period);
-            assert!(config.suspect_to_down_after >= 3 * config.probe_period);
-            assert_eq!(config.max_packet_size.get(), MAX_PAYLOAD);
-            assert_eq!(config.max_transmissions, transmissions(100));
+            let foca_config = profile.foca_config(100);
+            assert!(foca_config.probe_rtt < foca_config.probe_period);
+            assert!(foca_config.suspect_to_down_after >= 3 * foca_config.probe_period);
+            assert_eq!(foca_config.max_packet_size.get(), MAX_PAYLOAD);
+            assert_eq!(foca_config.max_transmissions, max_transmissions(100));
         }
     }
 }

@@ -114,7 +114,7 @@ pub(super) struct Context<'a> {
 pub(super) struct LocalNode {
     pub(super) actor: Actor,
     /// The node has left the cluster, so peers ignore what it sends.
-    pub(super) left: bool,
+    pub(super) has_left: bool,
     /// The node sends and accepts plaintext gossip.
     pub(super) plaintext: bool,
     /// The node may be missing its peers' gossip: its local health score is poor.
@@ -150,7 +150,7 @@ impl Context<'_> {
     /// Whether datagrams to `peer` are encrypted. During a migration from plaintext, this is true
     /// only after the peer has proved that it has a key.
     pub(super) fn encrypts_to(&self, peer: Actor) -> bool {
-        self.sessions.is_some_and(|sessions| !self.local.plaintext || sessions.knows(peer))
+        self.sessions.is_some_and(|sessions| !self.local.plaintext || sessions.has_session(peer))
     }
 
     /// Replies to a worker's request, unless it already has a reply or has timed out.

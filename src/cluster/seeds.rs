@@ -11,32 +11,32 @@ use crate::net::Resolver;
 /// Names that resolve within this time are used without waiting for the others.
 pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time to resolve a name, long enough for each unresponsive name server to time out.
-pub(super) const LONGEST_RESOLVE: Duration = Duration::from_secs(60);
+pub(super) const SLOW_RESOLVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Addresses of the configured peers.
 #[derive(Debug, Default)]
 pub(super) struct Seeds {
     pub(super) addresses: Vec<SocketAddr>,
     /// Error messages for the names that did not resolve.
-    pub(super) failed: Vec<String>,
+    pub(super) errors: Vec<String>,
     /// Whether any lookup timed out.
-    pub(super) late: bool,
+    pub(super) timed_out: bool,
 }
 
-/// Resolves all peers. A name that does not resolve `within` the timeout is omitted, and retried on
+/// Resolves all peers. A name that does not resolve within `time_limit` is omitted, and retried on
 /// the next call.
-pub(super) async fn resolve(resolver: &Resolver, peers: &[Endpoint], within: Duration) -> Seeds {
+pub(super) async fn resolve_seeds(resolver: &Resolver, peers: &[Endpoint], time_limit: Duration) -> Seeds {
     let mut lookups = Vec::new();
     for peer in peers.iter().cloned() {
         let resolver = resolver.clone();
         lookups.push(tokio::spawn(async move {
-            match timeout(within, resolver.resolve(&peer.host)).await {
+            match timeout(time_limit, resolver.resolve(&peer.host)).await {
                 Ok(Ok(resolved)) => {
                     let with_port = |ip: &IpAddr| SocketAddr::new(*ip, peer.port);
                     Ok(resolved.addresses.iter().map(with_port).collect::<Vec<_>>())
                 }
                 Ok(Err(error)) => Err((false, error.to_string())),
-                Err(_) => Err((true, format!("`{peer}` took longer than {within:?} to resolve"))),
+                Err(_) => Err((true, format!("`{peer}` took longer than {time_limit:?} to resolve"))),
             }
         }));
     }
@@ -44,9 +44,9 @@ pub(super) async fn resolve(resolver: &Resolver, peers: &[Endpoint], within: Dur
     for lookup in lookups {
         match lookup.await {
             Ok(Ok(addresses)) => seeds.addresses.extend(addresses),
-            Ok(Err((late, failed))) => {
-                seeds.late |= late;
-                seeds.failed.push(failed);
+            Ok(Err((timed_out, error))) => {
+                seeds.timed_out |= timed_out;
+                seeds.errors.push(error);
             }
             Err(_) => {}
         }
@@ -61,14 +61,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_that_takes_long_holds_up_no_other_and_is_waited_for() {
-        let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let resolver = Resolver::with_nameserver(silent.local_addr().unwrap());
+    async fn slow_lookup_does_not_block_other_seeds() {
+        let unresponsive_server = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let resolver = Resolver::with_nameserver(unresponsive_server.local_addr().unwrap());
         let peers = ["10.0.0.1:9", "slow.test:9"].map(|peer| peer.parse::<Endpoint>().unwrap());
-        for (within, late) in [(Duration::from_millis(50), true), (LONGEST_RESOLVE, false)] {
-            let seeds = resolve(&resolver, &peers, within).await;
+        for (time_limit, timed_out) in [(Duration::from_millis(50), true), (SLOW_RESOLVE_TIMEOUT, false)] {
+            let seeds = resolve_seeds(&resolver, &peers, time_limit).await;
             assert_eq!(seeds.addresses, [SocketAddr::from(([10, 0, 0, 1], 9))]);
-            assert_eq!((seeds.late, seeds.failed.len()), (late, 1), "{seeds:?}");
+            assert_eq!((seeds.timed_out, seeds.errors.len()), (timed_out, 1), "{seeds:?}");
         }
     }
 }

@@ -70,7 +70,7 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     features.extend(rule.http.as_ref().and_then(|http| http.options.sticky.as_ref()).map(sticky));
     let compression = rule.http.as_ref().and_then(|http| http.options.compression.as_ref());
     features.extend(compression.map(|plan| {
-        let codings: Vec<_> = plan.codings.iter().map(|coding| coding.name()).collect();
+        let codings: Vec<_> = plan.encodings.iter().map(|coding| coding.name()).collect();
         format!("compression ({})", codings.join(", "))
     }));
     features.extend(rate_limits(rule, rates));

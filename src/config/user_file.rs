@@ -29,8 +29,8 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
     })?;
     let users = Users::parse(&text).map_err(|errors| {
         let told = errors.iter().take(MAX_REPORTED).map(|error| {
-            let message = format!("{}:{}: {}", path.display(), error.line, error.what);
-            Problem::new(message, error.remedy.clone())
+            let message = format!("{}:{}: {}", path.display(), error.line, error.cause);
+            Problem::new(message, error.hint.clone())
         });
         let mut told: Vec<_> = told.collect();
         if errors.len() > MAX_REPORTED {

@@ -127,7 +127,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
     let trusted = values(&file.trusted_proxies);
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
     let admin = admin(&file.admin, &mut diagnostics);
-    let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync));
+    let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync_bind));
     let health = admin.health.map(|health| ("admin.health_endpoint", health));
     let ours: Vec<_> =
         [("admin.listen", admin.listen)].into_iter().chain(health).chain(sync).collect();

@@ -2,8 +2,8 @@
 //! largest total seen is the newest: loss, duplication and reordering are harmless.
 //!
 //! ```text
-//!   total     0 ──────── tenure begins ───── known ──────────── total
-//!             └ earlier tenures ──────────┘└ merged ┘└─ news ────┘
+//!   total     0 ──────── tenure starts ───── known ──────────── total
+//!             └ earlier tenures ──────────┘└ merged ┘└─ new ─────┘
 //! ```
 //!
 //! An actor that resumes tracking a key starts a new *tenure*, at or above every total that it
@@ -20,17 +20,17 @@ pub struct CounterReport {
     pub total: u32,
     /// The part of `total` spent in the current tenure. Saturates at the maximum value.
     pub tenure: u32,
-    /// How many of the tokens still matter to a node that learns of the key for the first time.
+    /// The tokens spent so recently that a node seeing the key for the first time must debit them.
     pub recent: u32,
 }
 
-/// What is known of one actor's spending of one key.
+/// The highest known total of one actor's spending of one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counter(u32);
 
 impl Counter {
     /// Creates a counter from an actor's first report, and returns the tokens to debit for it.
-    pub fn first(report: CounterReport) -> (Counter, u32) {
+    pub fn from_first_report(report: CounterReport) -> (Counter, u32) {
         (Counter(report.total), report.tenure.min(report.recent))
     }
 
@@ -44,12 +44,12 @@ impl Counter {
             return 0;
         }
         self.0 = report.total;
-        let news = ahead.min(report.tenure);
-        if after_silence { news.min(report.recent) } else { news }
+        let new_tokens = ahead.min(report.tenure);
+        if after_silence { new_tokens.min(report.recent) } else { new_tokens }
     }
 
     /// Counts a token that the actor was granted and will report.
-    pub fn grow(&mut self) {
+    pub fn increment(&mut self) {
         self.0 = self.0.wrapping_add(1);
     }
 
@@ -72,39 +72,39 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merges_sum_up_to_the_newest_total_in_any_order_and_repetition(
-            begin in any::<u32>(),
+        fn debits_sum_to_newest_total_despite_reordering_and_duplicates(
+            initial in any::<u32>(),
             (steps, order) in vec(0..1000u32, 1..40).prop_flat_map(|steps| {
                 let length = steps.len();
                 (Just(steps), vec(0..length, 0..80))
             })
         ) {
-            let mut total = begin;
+            let mut total = initial;
             let totals: Vec<u32> = steps.iter().map(|step| {
                 total = total.wrapping_add(*step);
                 total
             }).collect();
-            let (mut counter, _) = Counter::first(report(begin));
-            let sum: u32 = order.iter().map(|at| counter.merge(report(totals[*at]), false)).sum();
-            let newest = order.iter().copied().max().map_or(begin, |at| totals[at]);
-            prop_assert_eq!(sum, newest.wrapping_sub(begin));
+            let (mut counter, _) = Counter::from_first_report(report(initial));
+            let sum: u32 = order.iter().map(|index| counter.merge(report(totals[*index]), false)).sum();
+            let newest = order.iter().copied().max().map_or(initial, |index| totals[index]);
+            prop_assert_eq!(sum, newest.wrapping_sub(initial));
             prop_assert_eq!(counter.total(), newest);
         }
     }
 
     #[test]
-    fn what_an_earlier_tenure_reported_is_not_new() {
-        let (mut counter, first) =
-            Counter::first(CounterReport { total: 500, tenure: 500, recent: 20 });
-        assert_eq!(first, 20);
+    fn earlier_tenure_is_not_debited_again() {
+        let (mut counter, initial_debit) =
+            Counter::from_first_report(CounterReport { total: 500, tenure: 500, recent: 20 });
+        assert_eq!(initial_debit, 20);
         // The key was evicted, and its new tenure starts above another key's total.
         assert_eq!(counter.merge(CounterReport { total: 903, tenure: 3, recent: 3 }, false), 3);
         assert_eq!(counter.merge(CounterReport { total: 913, tenure: 13, recent: 13 }, false), 10);
     }
 
     #[test]
-    fn after_a_silence_only_what_is_recent_matters() {
-        let (mut counter, _) = Counter::first(report(0));
+    fn debit_after_silence_is_capped_at_recent_usage() {
+        let (mut counter, _) = Counter::from_first_report(report(0));
         assert_eq!(
             counter.merge(CounterReport { total: 1000, tenure: 1000, recent: 30 }, true),
             30

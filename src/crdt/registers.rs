@@ -26,8 +26,8 @@ pub struct Register<V> {
 #[derive(Debug)]
 pub struct Registers<K, V> {
     entries: HashMap<K, Entry<V>>,
-    most: usize,
-    refused: u64,
+    max_keys: usize,
+    rejected: u64,
     /// See [`Registers::full_until`].
     full_until: Option<Instant>,
 }
@@ -35,13 +35,13 @@ pub struct Registers<K, V> {
 #[derive(Debug)]
 struct Entry<V> {
     register: Register<V>,
-    refreshed: Instant,
+    refreshed_at: Instant,
 }
 
 impl<K: Eq + Hash, V> Registers<K, V> {
-    /// Creates an empty map for at most `most` keys.
-    pub fn new(most: usize) -> Self {
-        Registers { entries: HashMap::new(), most, refused: 0, full_until: None }
+    /// Creates an empty map for at most `max_keys` keys.
+    pub fn new(max_keys: usize) -> Self {
+        Registers { entries: HashMap::new(), max_keys, rejected: 0, full_until: None }
     }
 
     /// Stores `register` if it is newer than the known one, and returns whether it was stored. If
@@ -52,7 +52,7 @@ impl<K: Eq + Hash, V> Registers<K, V> {
             let received = (register.version, register.writer);
             if received >= known {
                 // Receiving the same write again shows that it is still current.
-                entry.refreshed = entry.refreshed.max(now);
+                entry.refreshed_at = entry.refreshed_at.max(now);
             }
             let newer = received > known;
             if newer {
@@ -61,11 +61,11 @@ impl<K: Eq + Hash, V> Registers<K, V> {
             }
             return newer;
         }
-        if self.entries.len() >= self.most {
-            self.refused += 1;
+        if self.entries.len() >= self.max_keys {
+            self.rejected += 1;
             return false;
         }
-        self.entries.insert(key, Entry { register, refreshed: now });
+        self.entries.insert(key, Entry { register, refreshed_at: now });
         self.full_until = None;
         true
     }
@@ -87,23 +87,23 @@ impl<K: Eq + Hash, V> Registers<K, V> {
 
     /// Iterates over each key, its register and when it was last received, in arbitrary order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &Register<V>, Instant)> {
-        self.entries.iter().map(|(key, entry)| (key, &entry.register, entry.refreshed))
+        self.entries.iter().map(|(key, entry)| (key, &entry.register, entry.refreshed_at))
     }
 
     /// Retains the entries for which `keep` returns true, given the key, the register and when it
     /// was last received.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &Register<V>, Instant) -> bool) {
-        self.entries.retain(|key, entry| keep(key, &entry.register, entry.refreshed));
+        self.entries.retain(|key, entry| keep(key, &entry.register, entry.refreshed_at));
     }
 
     /// Maximum number of keys.
-    pub fn most(&self) -> usize {
-        self.most
+    pub fn max_keys(&self) -> usize {
+        self.max_keys
     }
 
     /// Whether there is room for one more key.
     pub fn has_room(&self) -> bool {
-        self.entries.len() < self.most
+        self.entries.len() < self.max_keys
     }
 
     /// Returns the time until which no key can be evicted, as found by the last search. This avoids
@@ -128,8 +128,8 @@ impl<K: Eq + Hash, V> Registers<K, V> {
     }
 
     /// Total number of keys rejected because the map was full.
-    pub fn refused(&self) -> u64 {
-        self.refused
+    pub fn rejected(&self) -> u64 {
+        self.rejected
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
         Register { version, writer: actor, value: (version, writer) }
     }
 
-    fn state(writes: &[(u8, u64, u64)]) -> Vec<(u8, (u64, u64))> {
+    fn merged_state(writes: &[(u8, u64, u64)]) -> Vec<(u8, (u64, u64))> {
         let now = now();
         let mut registers = Registers::new(100);
         for &(key, version, writer) in writes {
@@ -165,30 +165,30 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_newest_write_wins_in_every_order(
+        fn newest_write_wins_in_any_order(
             (writes, shuffled) in any_writes().prop_flat_map(|w| (Just(w.clone()), Just(w).prop_shuffle()))
         ) {
-            prop_assert_eq!(state(&writes), state(&shuffled));
+            prop_assert_eq!(merged_state(&writes), merged_state(&shuffled));
         }
 
         #[test]
-        fn merging_twice_changes_nothing(writes in any_writes()) {
-            prop_assert_eq!(state(&writes), state(&[writes.clone(), writes.clone()].concat()));
+        fn merge_is_idempotent(writes in any_writes()) {
+            prop_assert_eq!(merged_state(&writes), merged_state(&[writes.clone(), writes.clone()].concat()));
         }
 
         #[test]
-        fn merging_states_is_associative(a in any_writes(), b in any_writes(), c in any_writes()) {
-            let handed_on = |writes: &[(u8, u64, u64)]| -> Vec<(u8, u64, u64)> {
-                state(writes).into_iter().map(|(k, (v, w))| (k, v, w)).collect()
+        fn merge_is_associative(a in any_writes(), b in any_writes(), c in any_writes()) {
+            let merged_writes = |writes: &[(u8, u64, u64)]| -> Vec<(u8, u64, u64)> {
+                merged_state(writes).into_iter().map(|(k, (v, w))| (k, v, w)).collect()
             };
-            let left = [handed_on(&[a.clone(), b.clone()].concat()), c.clone()].concat();
-            let right = [a, handed_on(&[b, c].concat())].concat();
-            prop_assert_eq!(state(&left), state(&right));
+            let left = [merged_writes(&[a.clone(), b.clone()].concat()), c.clone()].concat();
+            let right = [a, merged_writes(&[b, c].concat())].concat();
+            prop_assert_eq!(merged_state(&left), merged_state(&right));
         }
     }
 
     #[test]
-    fn a_merge_returns_whether_the_register_was_new() {
+    fn merge_returns_whether_register_was_new() {
         let now = now();
         let mut registers = Registers::new(10);
         assert!(registers.merge("a", write(2, 1), now));
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_write_does_not_make_a_register_look_fresh() {
+    fn stale_write_does_not_refresh_register() {
         let start = now();
         let later = start + std::time::Duration::from_secs(1);
         let mut registers = Registers::new(10);
@@ -211,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_are_refused_when_full_and_known_ones_still_change() {
+    fn full_map_rejects_new_keys_but_updates_existing_ones() {
         let now = now();
         let mut registers = Registers::new(1);
         registers.merge("a", write(1, 1), now);
         assert!(!registers.merge("b", write(1, 1), now));
         assert!(registers.merge("a", write(2, 1), now));
-        assert_eq!((registers.len(), registers.refused()), (1, 1));
+        assert_eq!((registers.len(), registers.rejected()), (1, 1));
         registers.retain(|key, _, _| *key != "a");
         assert!(registers.merge("b", write(1, 1), now));
     }

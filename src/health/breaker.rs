@@ -54,13 +54,13 @@ impl BreakerPlan {
 
     /// Classifies a response by its status and its time to first byte. A 404 is not a failure, nor
     /// is a 429, which the client would also get from other backends. A 503 is a failure even with
-    /// `Retry-After`, because the backend is asking for less traffic.
-    pub fn fault(&self, status: u16, took: Duration) -> Option<AnswerFault> {
+    /// `Retry-After`, because the backend is requesting less traffic.
+    pub fn fault(&self, status: u16, latency: Duration) -> Option<AnswerFault> {
         match status {
             500 | 502..=504 => Some(AnswerFault::Status(status)),
             // Latency is irrelevant for protocol upgrades and client errors.
             101 | 400..=499 => None,
-            _ => self.max_latency.filter(|most| took > *most).map(|_| AnswerFault::Late(took)),
+            _ => self.max_latency.filter(|max_latency| latency > *max_latency).map(|_| AnswerFault::Late(latency)),
         }
     }
 }
@@ -69,7 +69,7 @@ impl fmt::Display for AnswerFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             AnswerFault::Status(status) => write!(f, "status {status}"),
-            AnswerFault::Late(took) => write!(f, "slow response: {} ms", took.as_millis()),
+            AnswerFault::Late(latency) => write!(f, "slow response: {} ms", latency.as_millis()),
         }
     }
 }
@@ -79,19 +79,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_has_failed_is_told_from_one_that_refuses() {
+    fn only_500_502_503_and_504_are_failures() {
         let plan = BreakerPlan::default();
-        let fails = |status| plan.fault(status, Duration::from_secs(50)).is_some();
-        let failures: Vec<u16> = (100..=599).filter(|status| fails(*status)).collect();
+        let is_failure = |status| plan.fault(status, Duration::from_secs(50)).is_some();
+        let failures: Vec<u16> = (100..=599).filter(|status| is_failure(*status)).collect();
         assert_eq!(failures, [500, 502, 503, 504]);
     }
 
     #[test]
-    fn an_answer_is_late_only_where_a_latency_is_set() {
-        let most = Duration::from_millis(200);
-        let plan = BreakerPlan { max_latency: Some(most), ..BreakerPlan::default() };
-        let late = most + Duration::from_millis(1);
-        assert_eq!(plan.fault(200, most), None);
+    fn response_over_max_latency_is_a_failure() {
+        let max_latency = Duration::from_millis(200);
+        let plan = BreakerPlan { max_latency: Some(max_latency), ..BreakerPlan::default() };
+        let late = max_latency + Duration::from_millis(1);
+        assert_eq!(plan.fault(200, max_latency), None);
         assert_eq!(plan.fault(200, late), Some(AnswerFault::Late(late)));
         assert_eq!(plan.fault(101, late), None);
         assert_eq!(plan.fault(503, late), Some(AnswerFault::Status(503)));

@@ -60,15 +60,15 @@ impl CheckSharing {
         if self.nodes.len() <= self.all_below {
             return CheckDuty::On;
         }
-        let own = rank(backend, self.own);
-        let before = |node: NodeId| rank(backend, node) < own;
-        let voted = votes.iter().filter(|vote| before(vote.node)).count();
-        if voted >= CHECKERS {
+        let local_rank = rank(backend, self.own);
+        let outranks_local = |node: NodeId| rank(backend, node) < local_rank;
+        let higher_ranked_votes = votes.iter().filter(|vote| outranks_local(vote.node)).count();
+        if higher_ranked_votes >= CHECKERS {
             return CheckDuty::Off;
         }
         let has_no_vote = |node: &&NodeId| votes.iter().all(|vote| vote.node != **node);
-        let next_in_rank = self.nodes.iter().filter(|node| before(**node)).filter(has_no_vote);
-        match voted + next_in_rank.count() < CHECKERS {
+        let next_in_rank = self.nodes.iter().filter(|node| outranks_local(**node)).filter(has_no_vote);
+        match higher_ranked_votes + next_in_rank.count() < CHECKERS {
             true => CheckDuty::On,
             false => CheckDuty::Spare,
         }
@@ -91,29 +91,29 @@ mod tests {
         Vote { observer: "n".into(), node: NodeId(node), report }
     }
 
-    /// The nodes with the `wanted` duty, when `voters` have voted and nodes 1 to `nodes` share.
-    fn with_duty(wanted: CheckDuty, backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
-        let shared: Arc<[NodeId]> = (1..=nodes).map(NodeId).collect();
-        let has = |own: &u64| {
-            let nodes = Arc::clone(&shared);
-            let sharing = CheckSharing { own: NodeId(*own), nodes, all_below: ALL_BELOW };
+    /// The nodes with the `expected` duty in a cluster of `nodes`, after `voters` have voted.
+    fn nodes_with_duty(expected: CheckDuty, backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
+        let members: Arc<[NodeId]> = (1..=nodes).map(NodeId).collect();
+        let has_duty = |local: &u64| {
+            let nodes = Arc::clone(&members);
+            let sharing = CheckSharing { own: NodeId(*local), nodes, all_below: ALL_BELOW };
             let votes: Vec<Vote> =
-                voters.iter().copied().filter(|node| node != own).map(vote).collect();
-            sharing.duty(backend, &votes) == wanted
+                voters.iter().copied().filter(|node| node != local).map(vote).collect();
+            sharing.duty(backend, &votes) == expected
         };
-        (1..=nodes).filter(has).collect()
+        (1..=nodes).filter(has_duty).collect()
     }
 
-    fn on_duty(backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
-        with_duty(CheckDuty::On, backend, nodes, voters)
+    fn checkers(backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
+        nodes_with_duty(CheckDuty::On, backend, nodes, voters)
     }
 
     #[test]
-    fn up_to_the_threshold_every_node_checks() {
+    fn every_node_checks_in_small_cluster() {
         for nodes in 1..=5 {
-            assert_eq!(on_duty(7, nodes, &[1, 2, 3, 4, 5]).len() as u64, nodes);
+            assert_eq!(checkers(7, nodes, &[1, 2, 3, 4, 5]).len() as u64, nodes);
         }
-        assert_eq!(on_duty(7, 6, &[]).len(), CHECKERS);
+        assert_eq!(checkers(7, 6, &[]).len(), CHECKERS);
         let nodes = (1..=40).map(NodeId).collect();
         let sharing = CheckSharing { own: NodeId(9), nodes, all_below: 50 };
         assert_eq!(sharing.duty(7, &[vote(1), vote(2), vote(3), vote(4)]), CheckDuty::On);
@@ -121,13 +121,13 @@ mod tests {
     }
 
     #[test]
-    fn without_votes_the_highest_ranks_check_and_the_others_stand_by() {
+    fn highest_ranked_nodes_check_when_there_are_no_votes() {
         for backend in 0..50 {
-            let on = on_duty(backend, 30, &[]);
-            assert_eq!(on.len(), CHECKERS);
-            assert_eq!(with_duty(CheckDuty::Spare, backend, 30, &[]).len(), 27);
-            assert_eq!(on_duty(backend, 30, &on), on);
-            assert_eq!(with_duty(CheckDuty::Off, backend, 30, &on).len(), 27);
+            let active = checkers(backend, 30, &[]);
+            assert_eq!(active.len(), CHECKERS);
+            assert_eq!(nodes_with_duty(CheckDuty::Spare, backend, 30, &[]).len(), 27);
+            assert_eq!(checkers(backend, 30, &active), active);
+            assert_eq!(nodes_with_duty(CheckDuty::Off, backend, 30, &active).len(), 27);
         }
     }
 
@@ -135,69 +135,69 @@ mod tests {
     fn duties_are_spread_evenly_over_the_nodes() {
         let mut duties = [0_u32; 11];
         for backend in 0..2000 {
-            on_duty(backend, 10, &[]).into_iter().for_each(|node| duties[node as usize] += 1);
+            checkers(backend, 10, &[]).into_iter().for_each(|node| duties[node as usize] += 1);
         }
-        // 2000 × 3 over 10.
+        // The mean is 2000 backends × 3 checkers / 10 nodes = 600.
         assert!(duties[1..].iter().all(|duties| (500..700).contains(duties)), "{duties:?}");
     }
 
     #[test]
-    fn a_lost_checker_is_replaced_by_one_node_and_no_other_changes() {
+    fn dead_checker_is_replaced_without_affecting_others() {
         for backend in 0..200 {
-            let before = on_duty(backend, 20, &[]);
+            let old_checkers = checkers(backend, 20, &[]);
             // The node has died, so it neither votes nor appears in the member list.
-            let gone = before[1];
-            let voters = [before[0], before[2]];
-            let nodes: Arc<[NodeId]> = (1..=20).filter(|node| *node != gone).map(NodeId).collect();
+            let dead_node = old_checkers[1];
+            let voters = [old_checkers[0], old_checkers[2]];
+            let nodes: Arc<[NodeId]> = (1..=20).filter(|node| *node != dead_node).map(NodeId).collect();
             let votes = voters.map(vote);
-            let duty = |own: &NodeId| {
+            let duty = |local: &NodeId| {
                 let sharing =
-                    CheckSharing { own: *own, nodes: Arc::clone(&nodes), all_below: ALL_BELOW };
-                let other_votes = votes.iter().filter(|vote| vote.node != *own).cloned();
+                    CheckSharing { own: *local, nodes: Arc::clone(&nodes), all_below: ALL_BELOW };
+                let other_votes = votes.iter().filter(|vote| vote.node != *local).cloned();
                 sharing.duty(backend, &other_votes.collect::<Vec<_>>())
             };
-            let on: Vec<u64> = nodes
+            let active: Vec<u64> = nodes
                 .iter()
                 .filter(|node| duty(node) == CheckDuty::On)
                 .map(|node| node.0)
                 .collect();
-            assert_eq!(on.len(), CHECKERS);
-            assert!(voters.iter().all(|node| on.contains(node)));
+            assert_eq!(active.len(), CHECKERS);
+            assert!(voters.iter().all(|node| active.contains(node)));
         }
     }
 
     #[test]
-    fn a_member_that_never_votes_takes_no_place() {
+    fn non_voting_member_does_not_displace_checker() {
         for backend in 0..50 {
             // The three highest-ranked nodes have a different configuration.
-            let silent = on_duty(backend, 20, &[]);
-            assert_eq!(with_duty(CheckDuty::Spare, backend, 20, &[]).len(), 17, "they stand by");
+            let silent = checkers(backend, 20, &[]);
+            assert_eq!(nodes_with_duty(CheckDuty::Spare, backend, 20, &[]).len(), 17, "the other nodes are on standby");
             let others: Vec<u64> = (1..=20).filter(|node| !silent.contains(node)).collect();
-            let on = on_duty(backend, 20, &others);
-            let spare = with_duty(CheckDuty::Spare, backend, 20, &others);
+            let active = checkers(backend, 20, &others);
+            let spare = nodes_with_duty(CheckDuty::Spare, backend, 20, &others);
             // Three of the standby nodes are still needed.
-            let needed = others.iter().filter(|node| on.contains(node) || spare.contains(node));
-            assert_eq!(needed.count(), CHECKERS, "{on:?} {spare:?}");
+            let needed = others.iter().filter(|node| active.contains(node) || spare.contains(node));
+            assert_eq!(needed.count(), CHECKERS, "{active:?} {spare:?}");
         }
     }
 
     #[test]
-    fn a_checker_stops_only_when_its_successor_has_voted() {
+    fn checker_stops_only_after_successor_votes() {
         let mut replaced = 0;
         for backend in 0..200 {
             // Node 21 joins.
-            let before = on_duty(backend, 20, &[]);
-            let off = with_duty(CheckDuty::Off, backend, 21, &before);
+            let old_checkers = checkers(backend, 20, &[]);
+            let off = nodes_with_duty(CheckDuty::Off, backend, 21, &old_checkers);
             assert!(
-                before.iter().all(|node| !off.contains(node)),
+                old_checkers.iter().all(|node| !off.contains(node)),
                 "no checker stops for a newcomer"
             );
-            let joined = on_duty(backend, 21, &before);
+            let joined = checkers(backend, 21, &old_checkers);
             let newcomer = joined.into_iter().filter(|node| *node == 21);
-            let voted: Vec<u64> = before.iter().copied().chain(newcomer).collect();
-            let after = on_duty(backend, 21, &voted);
-            assert_eq!(after.len(), CHECKERS);
-            replaced += usize::from(after != before);
+            let voters: Vec<u64> = old_checkers.iter().copied().chain(newcomer).collect();
+            let new_checkers = checkers(backend, 21, &voters);
+            assert_eq!(new_checkers.len(), CHECKERS);
+            replaced += usize::from(new_checkers != old_checkers);
         }
         // The new node should get 3 of every 21 assignments.
         assert!((10..50).contains(&replaced), "{replaced}");

@@ -49,14 +49,14 @@ impl CircuitTable {
     /// The circuit of `backend`. It is the same object while any reference exists, so it persists
     /// across reloads.
     pub fn circuit(&self, backend: &BackendKey) -> Arc<SharedCircuit> {
-        let mut all = self.0.write();
+        let mut circuits = self.0.write();
         let id = backend.id();
-        if let Some(known) = all.get(&id).and_then(Weak::upgrade) {
-            return known;
+        if let Some(existing) = circuits.get(&id).and_then(Weak::upgrade) {
+            return existing;
         }
-        all.retain(|_, circuit| circuit.strong_count() > 0);
+        circuits.retain(|_, circuit| circuit.strong_count() > 0);
         let circuit = Arc::new(SharedCircuit::default());
-        all.insert(id, Arc::downgrade(&circuit));
+        circuits.insert(id, Arc::downgrade(&circuit));
         circuit
     }
 
@@ -67,8 +67,8 @@ impl CircuitTable {
 
     /// All circuits by the id of their backend.
     pub fn all(&self) -> Vec<(u64, Arc<SharedCircuit>)> {
-        let all = self.0.read();
-        all.iter().filter_map(|(id, circuit)| Some((*id, circuit.upgrade()?))).collect()
+        let circuits = self.0.read();
+        circuits.iter().filter_map(|(id, circuit)| Some((*id, circuit.upgrade()?))).collect()
     }
 }
 
@@ -78,12 +78,12 @@ mod tests {
     use crate::base::time;
 
     #[test]
-    fn a_circuit_lives_as_long_as_a_pool_has_it() {
+    fn circuit_lives_while_referenced() {
         let table = CircuitTable::default();
         let key = BackendKey { rule: "web".into(), address: ([10, 0, 0, 1], 80).into() };
         let circuit = table.circuit(&key);
         circuit.with(|circuit| circuit.trip(time::now(), String::new(), Duration::ZERO));
-        assert!(table.circuit(&key).with(|circuit| circuit.is_open()), "a reload has the same");
+        assert!(table.circuit(&key).with(|circuit| circuit.is_open()), "a reload reuses the circuit");
         assert_eq!(table.all().len(), 1);
         drop(circuit);
         assert!(table.all().is_empty() && table.find(key.id()).is_none());

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use super::plan::OutlierPlan;
 
 /// Maximum ejection time, unless `eject_for` is longer.
-const CEILING: Duration = Duration::from_secs(300);
+const MAX_EJECTION_TIME: Duration = Duration::from_secs(300);
 
 /// The ejection state of one backend.
 #[derive(Clone, Debug, Default)]
 pub struct Ejection {
     until: Option<Instant>,
     /// The length and end time of the last ejection.
-    last: Option<(Duration, Instant)>,
+    last_ejection: Option<(Duration, Instant)>,
 }
 
 impl Ejection {
@@ -20,15 +20,15 @@ impl Ejection {
     /// a maximum, and resets once the backend has stayed in service for as long as its last
     /// ejection.
     pub fn eject(&mut self, plan: &OutlierPlan, now: Instant) -> Duration {
-        let length = match self.last {
-            Some((length, end)) if now.saturating_duration_since(end) < length => {
-                (length * 2).min(CEILING.max(plan.eject_for))
+        let duration = match self.last_ejection {
+            Some((duration, end)) if now.saturating_duration_since(end) < duration => {
+                (duration * 2).min(MAX_EJECTION_TIME.max(plan.eject_for))
             }
             _ => plan.eject_for,
         };
-        self.until = Some(now + length);
-        self.last = Some((length, now + length));
-        length
+        self.until = Some(now + duration);
+        self.last_ejection = Some((duration, now + duration));
+        duration
     }
 
     /// When the current ejection ends, if there is one.
@@ -38,20 +38,20 @@ impl Ejection {
 
     /// Ends an expired ejection. Returns whether it did.
     pub fn readmit(&mut self, now: Instant) -> bool {
-        let due = self.until.is_some_and(|until| now >= until);
-        if due {
+        let has_expired = self.until.is_some_and(|until| now >= until);
+        if has_expired {
             self.until = None;
         }
-        due
+        has_expired
     }
 
     /// Ends an ejection early because its cause is gone. Returns whether there was one.
     pub fn cancel(&mut self, now: Instant) -> bool {
-        let out = self.until.take().is_some();
-        if let (true, Some((_, end))) = (out, &mut self.last) {
+        let was_ejected = self.until.take().is_some();
+        if let (true, Some((_, end))) = (was_ejected, &mut self.last_ejection) {
             *end = now;
         }
-        out
+        was_ejected
     }
 }
 
@@ -73,24 +73,24 @@ mod tests {
     use crate::base::Ratio;
 
     #[test]
-    fn each_flap_doubles_up_to_the_ceiling() {
+    fn ejection_time_doubles_up_to_max() {
         let plan = OutlierPlan::default();
         let mut now = Instant::now();
         let mut ejection = Ejection::default();
-        let mut lengths = Vec::new();
+        let mut durations = Vec::new();
         for _ in 0..8 {
-            let length = ejection.eject(&plan, now);
-            assert!(!ejection.readmit(now + length - Duration::from_millis(1)));
-            now += length;
+            let duration = ejection.eject(&plan, now);
+            assert!(!ejection.readmit(now + duration - Duration::from_millis(1)));
+            now += duration;
             assert!(ejection.readmit(now));
             assert_eq!(ejection.until(), None);
-            lengths.push(length.as_secs());
+            durations.push(duration.as_secs());
         }
-        assert_eq!(lengths, [10, 20, 40, 80, 160, 300, 300, 300]);
+        assert_eq!(durations, [10, 20, 40, 80, 160, 300, 300, 300]);
     }
 
     #[test]
-    fn a_good_while_starts_it_over() {
+    fn ejection_time_resets_after_healthy_period() {
         let plan = OutlierPlan::default();
         let now = Instant::now();
         let mut ejection = Ejection::default();
@@ -103,21 +103,21 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_ejection_ends_and_counts_for_the_next() {
+    fn cancelled_ejection_still_counts_toward_backoff() {
         let (plan, now) = (OutlierPlan::default(), Instant::now());
         let mut ejection = Ejection::default();
-        assert!(!ejection.cancel(now), "it was not out");
+        assert!(!ejection.cancel(now), "not ejected");
         ejection.eject(&plan, now);
-        let then = now + Duration::from_secs(2);
-        assert!(ejection.cancel(then));
+        let cancelled_at = now + Duration::from_secs(2);
+        assert!(ejection.cancel(cancelled_at));
         assert_eq!(ejection.until(), None);
         assert!(!ejection.readmit(now + plan.eject_for));
         // It was back in service for less than its last ejection time.
-        assert_eq!(ejection.eject(&plan, then + plan.eject_for / 2), plan.eject_for * 2);
+        assert_eq!(ejection.eject(&plan, cancelled_at + plan.eject_for / 2), plan.eject_for * 2);
     }
 
     #[test]
-    fn the_ejected_share_is_capped() {
+    fn ejected_share_is_capped() {
         let plan = |percent| OutlierPlan {
             max_ejected: Ratio::percent(percent),
             ..OutlierPlan::default()

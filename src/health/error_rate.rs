@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::breaker::BreakerPlan;
 
 /// The sampling interval.
-const SAMPLE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Derives an error rate from samples of cumulative counters, so that requests need no clock read.
 #[derive(Clone, Debug, Default)]
@@ -35,24 +35,24 @@ impl ErrorRate {
         totals: RequestTotals,
         plan: &BreakerPlan,
     ) -> Option<RequestTotals> {
-        let most = plan.error_rate?;
-        let old = |(at, _): &(Instant, _)| now.saturating_duration_since(*at) > Self::WINDOW;
+        let threshold = plan.error_rate?;
+        let is_expired = |(at, _): &(Instant, _)| now.saturating_duration_since(*at) > Self::WINDOW;
         // Keep one sample older than the window as its baseline.
-        while self.samples.get(1).is_some_and(old) {
+        while self.samples.get(1).is_some_and(is_expired) {
             self.samples.pop_front();
         }
-        if self.samples.back().is_none_or(|(at, _)| now >= *at + SAMPLE) {
+        if self.samples.back().is_none_or(|(at, _)| now >= *at + SAMPLE_INTERVAL) {
             self.samples.push_back((now, totals));
         }
-        let before = self.samples.front().map_or(totals, |(_, before)| *before);
-        let lately = RequestTotals {
-            requests: totals.requests.saturating_sub(before.requests),
-            failures: totals.failures.saturating_sub(before.failures),
+        let baseline = self.samples.front().map_or(totals, |(_, baseline)| *baseline);
+        let recent = RequestTotals {
+            requests: totals.requests.saturating_sub(baseline.requests),
+            failures: totals.failures.saturating_sub(baseline.failures),
         };
-        let many = lately.requests >= u64::from(plan.min_requests.max(1));
+        let has_enough_requests = recent.requests >= u64::from(plan.min_requests.max(1));
         // The epsilon compensates for binary rounding, so that 2 of 10 reaches 20%.
-        let least = lately.requests as f32 * most.fraction() - 1e-3;
-        (many && lately.failures as f32 >= least).then_some(lately)
+        let min_failures = recent.requests as f32 * threshold.fraction() - 1e-3;
+        (has_enough_requests && recent.failures as f32 >= min_failures).then_some(recent)
     }
 
     /// Discards all samples.
@@ -73,37 +73,37 @@ mod tests {
     };
 
     /// Adds the given requests and failures each second. Returns the second in which it trips.
-    fn trips(seconds: &[(u64, u64)]) -> Option<usize> {
-        let (mut rate, mut totals, began) =
+    fn seconds_until_trip(seconds: &[(u64, u64)]) -> Option<usize> {
+        let (mut rate, mut totals, start) =
             (ErrorRate::default(), RequestTotals::default(), time::now());
-        rate.check(began, totals, &PLAN());
+        rate.check(start, totals, &PLAN());
         (1..).zip(seconds).find_map(|(second, (requests, failures))| {
             totals.requests += requests;
             totals.failures += failures;
-            let now = began + SAMPLE * second;
+            let now = start + SAMPLE_INTERVAL * second;
             rate.check(now, totals, &PLAN()).map(|_| second as usize)
         })
     }
 
     #[test]
-    fn half_of_the_requests_is_too_much_once_there_are_enough() {
-        assert_eq!(trips(&[(4, 4), (4, 4), (4, 4)]), Some(3));
-        assert_eq!(trips(&[(10, 4); 30]), None);
-        assert_eq!(trips(&[(10, 5)]), Some(1));
+    fn trips_at_threshold_once_min_requests_is_reached() {
+        assert_eq!(seconds_until_trip(&[(4, 4), (4, 4), (4, 4)]), Some(3));
+        assert_eq!(seconds_until_trip(&[(10, 4); 30]), None);
+        assert_eq!(seconds_until_trip(&[(10, 5)]), Some(1));
     }
 
     #[test]
-    fn what_is_long_ago_neither_hides_nor_adds_to_what_is_now() {
-        let good = [(1000, 0); 3];
+    fn requests_outside_window_are_ignored() {
+        let successes = [(1000, 0); 3];
         let quiet = [(0, 0); 12];
-        assert_eq!(trips(&[&good[..], &quiet, &[(10, 10)]].concat()), Some(16));
+        assert_eq!(seconds_until_trip(&[&successes[..], &quiet, &[(10, 10)]].concat()), Some(16));
         // One failure every 5 s never reaches `min_requests`.
         let rare = [(1, 1), (0, 0), (0, 0), (0, 0), (0, 0)].repeat(20);
-        assert_eq!(trips(&rare), None);
+        assert_eq!(seconds_until_trip(&rare), None);
     }
 
     #[test]
-    fn a_backend_that_begins_anew_is_not_judged_by_what_was() {
+    fn reset_discards_earlier_failures() {
         let (mut rate, now) = (ErrorRate::default(), time::now());
         rate.check(now, RequestTotals::default(), &PLAN());
         let totals = RequestTotals { requests: 100, failures: 100 };

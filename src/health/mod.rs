@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!                     ┌────────────── HealthTracker ──────────────┐
-//! checks ─────────────┼→ RiseFall ─→ own verdict ──┐              │
+//! checks ─────────────┼→ RiseFall → local verdict ─┐              │
 //! peers' votes ───────┼────────────────────────────┴→ join ───────┼→ CombinedVerdict ─┐
-//! nodes that share ───┼→ CheckSharing ─→ whether to check at all  │                   │
-//! connect failures ───┴→ check at once ───────────────────────────┘                   │
+//! cluster members ────┼→ CheckSharing ─→ whether to check at all  │                   │
+//! connect failures ───┴→ check immediately ───────────────────────┘                   │
 //! connect failures ───→ Ejection ─────────────────────────────────────────────────────┼→ Condition
-//! requests, peers' ───→ Circuit ──────────────────────────────────────────────────────┤      │
+//! requests, peers ────→ Circuit ──────────────────────────────────────────────────────┤      │
 //! slow start, doubt ──→ percent of the weight ────────────────────────────────────────┘      ↓
 //!                                                                           select → Selection
 //! ```

@@ -51,9 +51,9 @@ pub enum CombinedVerdict {
 /// Combines the local verdict with the peers' votes. A local *down* is final, because this node has
 /// to make the connection. Votes can cast doubt on a local *up*, and decide when there is no local
 /// result.
-pub fn join(own: Option<Verdict>, votes: &[Vote]) -> CombinedVerdict {
+pub fn join(local: Option<Verdict>, votes: &[Vote]) -> CombinedVerdict {
     let peers = majority(votes);
-    match (own, peers) {
+    match (local, peers) {
         (Some(Verdict::Down), _) => CombinedVerdict::Bad,
         // A single peer may itself have a broken network.
         (Some(Verdict::Up), Some(Verdict::Down)) if votes.len() >= 2 => CombinedVerdict::Doubted,
@@ -73,21 +73,21 @@ mod tests {
 
     fn votes(verdicts: &[Verdict]) -> Vec<Vote> {
         let now = crate::base::time::now();
-        let cast = |(node, &verdict): (u64, &Verdict)| Vote {
+        let to_vote = |(node, &verdict): (u64, &Verdict)| Vote {
             observer: "n".into(),
             node: NodeId(node),
             report: HealthReport::first(verdict, now),
         };
-        (0..).zip(verdicts).map(cast).collect()
+        (0..).zip(verdicts).map(to_vote).collect()
     }
 
     #[test]
-    fn own_down_is_final() {
+    fn local_down_is_final() {
         assert_eq!(join(Some(Down), &votes(&[Up, Up, Up])), CombinedVerdict::Bad);
     }
 
     #[test]
-    fn own_up_is_doubted_only_by_a_majority_of_two_or_more() {
+    fn local_up_is_doubted_only_by_majority_of_two_or_more() {
         assert_eq!(join(Some(Up), &votes(&[])), CombinedVerdict::Good);
         assert_eq!(join(Some(Up), &votes(&[Down])), CombinedVerdict::Good);
         assert_eq!(join(Some(Up), &votes(&[Down, Up])), CombinedVerdict::Good);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_own_result_the_majority_speaks() {
+    fn majority_decides_without_local_result() {
         assert_eq!(join(None, &votes(&[])), CombinedVerdict::Unknown);
         assert_eq!(join(None, &votes(&[Down])), CombinedVerdict::Bad);
         assert_eq!(join(None, &votes(&[Up])), CombinedVerdict::Good);

@@ -59,9 +59,9 @@ pub enum CheckKind {
     },
     /// PostgreSQL must be accepting connections. The login itself may fail.
     Postgresql {
-        /// User.
+        /// The user in the startup message.
         user: String,
-        /// Database.
+        /// The database in the startup message.
         database: String,
     },
     /// Redis must reply to PING.
@@ -99,9 +99,9 @@ impl CheckPlan {
     /// The time after one node's verdict by which all nodes with the same check agree. Each may lag
     /// by a full rise or fall, plus the gossip delay.
     pub fn settling(&self) -> Duration {
-        const TRAVEL: Duration = Duration::from_secs(2);
-        let results = self.fall.max(self.rise).saturating_add(1);
-        self.interval.saturating_mul(results) + self.timeout + TRAVEL
+        const GOSSIP_DELAY: Duration = Duration::from_secs(2);
+        let checks = self.fall.max(self.rise).saturating_add(1);
+        self.interval.saturating_mul(checks) + self.timeout + GOSSIP_DELAY
     }
 
     /// How long a result stays valid without a newer one: three missed checks.

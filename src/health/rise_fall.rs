@@ -10,13 +10,13 @@ pub struct RiseFall {
     /// The verdict came from peers, and no local result has confirmed it.
     adopted: bool,
     /// Consecutive results that contradict the verdict.
-    against: u32,
-    /// Consecutive results that agree with it.
-    run: u32,
+    opposing_streak: u32,
+    /// Consecutive results that agree with the verdict.
+    streak: u32,
     /// At least one result was recorded.
     checked: bool,
     /// The next result alone decides the verdict.
-    restarted: bool,
+    was_reset: bool,
 }
 
 impl RiseFall {
@@ -32,7 +32,7 @@ impl RiseFall {
 
     /// The number of consecutive results that agree with the verdict.
     pub fn run(&self) -> u32 {
-        self.run
+        self.streak
     }
 
     /// Whether any result was recorded.
@@ -42,51 +42,51 @@ impl RiseFall {
 
     /// Lets the next result decide alone.
     pub fn reset(&mut self) {
-        self.restarted = true;
-        self.against = 0;
+        self.was_reset = true;
+        self.opposing_streak = 0;
     }
 
     /// Adopts the peers' verdict if there is no local one, and returns it if that is a change. A
     /// node that has checked before still needs `rise` or `fall` results to overturn it, so that
     /// one lost packet after a takeover does not mark the backend down.
-    pub fn adopt(&mut self, peers: Verdict) -> Option<Verdict> {
-        if self.own().is_some() || self.verdict == Some(peers) {
+    pub fn adopt(&mut self, peer_verdict: Verdict) -> Option<Verdict> {
+        if self.own().is_some() || self.verdict == Some(peer_verdict) {
             return None;
         }
-        (self.against, self.run) = (0, 0);
+        (self.opposing_streak, self.streak) = (0, 0);
         self.adopted = true;
-        self.verdict = Some(peers);
+        self.verdict = Some(peer_verdict);
         self.verdict
     }
 
     /// Marks the local verdict as stale. It applies only until peers report a different one.
     pub fn expire(&mut self) {
-        (self.against, self.run) = (0, 0);
+        (self.opposing_streak, self.streak) = (0, 0);
         self.adopted = self.verdict.is_some();
     }
 
     /// Records one result and returns the new verdict if it changed. The first result decides
     /// alone, because waiting for `rise` results would keep a new node out of service for several
     /// intervals.
-    pub fn record(&mut self, good: bool, plan: &CheckPlan) -> Option<Verdict> {
-        let seen = if good { Verdict::Up } else { Verdict::Down };
-        let restarted = std::mem::take(&mut self.restarted);
-        let first = !std::mem::replace(&mut self.checked, true) || restarted;
-        if self.verdict == Some(seen) {
+    pub fn record(&mut self, success: bool, plan: &CheckPlan) -> Option<Verdict> {
+        let observed = if success { Verdict::Up } else { Verdict::Down };
+        let was_reset = std::mem::take(&mut self.was_reset);
+        let is_first = !std::mem::replace(&mut self.checked, true) || was_reset;
+        if self.verdict == Some(observed) {
             self.adopted = false;
-            self.against = 0;
-            self.run = self.run.saturating_add(1);
+            self.opposing_streak = 0;
+            self.streak = self.streak.saturating_add(1);
             return None;
         }
-        self.run = 0;
-        self.against += 1;
-        let needed = if good { plan.rise } else { plan.fall };
-        if !first && self.against < needed {
+        self.streak = 0;
+        self.opposing_streak += 1;
+        let threshold = if success { plan.rise } else { plan.fall };
+        if !is_first && self.opposing_streak < threshold {
             return None;
         }
-        self.run = std::mem::take(&mut self.against);
+        self.streak = std::mem::take(&mut self.opposing_streak);
         self.adopted = false;
-        self.verdict = Some(seen);
+        self.verdict = Some(observed);
         self.verdict
     }
 }
@@ -95,37 +95,37 @@ impl RiseFall {
 mod tests {
     use super::*;
 
-    fn changes(results: &[bool]) -> Vec<Option<Verdict>> {
+    fn transitions(results: &[bool]) -> Vec<Option<Verdict>> {
         let plan = CheckPlan { rise: 2, fall: 3, ..CheckPlan::default() };
         let mut rise_fall = RiseFall::default();
-        results.iter().map(|&good| rise_fall.record(good, &plan)).collect()
+        results.iter().map(|&success| rise_fall.record(success, &plan)).collect()
     }
 
     const UP: Option<Verdict> = Some(Verdict::Up);
     const DOWN: Option<Verdict> = Some(Verdict::Down);
 
     #[test]
-    fn the_first_result_decides_at_once() {
-        assert_eq!(changes(&[true]), [UP]);
-        assert_eq!(changes(&[false]), [DOWN]);
+    fn first_result_decides_immediately() {
+        assert_eq!(transitions(&[true]), [UP]);
+        assert_eq!(transitions(&[false]), [DOWN]);
     }
 
     #[test]
-    fn it_falls_after_fall_failures_in_a_row() {
-        assert_eq!(changes(&[true, false, false, false]), [UP, None, None, DOWN]);
+    fn goes_down_after_consecutive_failures() {
+        assert_eq!(transitions(&[true, false, false, false]), [UP, None, None, DOWN]);
         assert_eq!(
-            changes(&[true, false, false, true, false, false, false]),
+            transitions(&[true, false, false, true, false, false, false]),
             [UP, None, None, None, None, None, DOWN]
         );
     }
 
     #[test]
-    fn it_rises_after_rise_successes_in_a_row() {
-        assert_eq!(changes(&[false, true, false, true, true]), [DOWN, None, None, None, UP]);
+    fn goes_up_after_consecutive_successes() {
+        assert_eq!(transitions(&[false, true, false, true, true]), [DOWN, None, None, None, UP]);
     }
 
     #[test]
-    fn a_reset_lets_one_result_decide_again() {
+    fn first_result_after_reset_decides() {
         let plan = CheckPlan { rise: 2, fall: 3, ..CheckPlan::default() };
         let mut rise_fall = RiseFall::default();
         rise_fall.record(true, &plan);
@@ -136,20 +136,20 @@ mod tests {
     }
 
     #[test]
-    fn an_adopted_verdict_holds_until_own_results_confirm_or_change_it() {
+    fn adopted_verdict_applies_until_local_results_confirm_or_change_it() {
         let plan = CheckPlan { rise: 2, fall: 3, ..CheckPlan::default() };
         let mut rise_fall = RiseFall::default();
         rise_fall.record(false, &plan);
         rise_fall.expire();
         assert_eq!(rise_fall.adopt(Verdict::Up), UP);
         assert_eq!((rise_fall.verdict(), rise_fall.own()), (UP, None));
-        // One failure after a take-over drops no backend, and is not yet an own verdict.
+        // One failure after a takeover neither marks the backend down nor makes a local verdict.
         assert_eq!(rise_fall.record(false, &plan), None);
         assert_eq!((rise_fall.verdict(), rise_fall.own()), (UP, None));
         assert_eq!(rise_fall.record(false, &plan), None);
         assert_eq!(rise_fall.record(false, &plan), DOWN);
         assert_eq!((rise_fall.own(), rise_fall.run()), (DOWN, 3));
-        assert_eq!(rise_fall.adopt(Verdict::Up), None, "own results count more than votes");
+        assert_eq!(rise_fall.adopt(Verdict::Up), None, "local results override votes");
         rise_fall.expire();
         assert_eq!((rise_fall.verdict(), rise_fall.own()), (DOWN, None));
         assert_eq!(rise_fall.adopt(Verdict::Up), UP);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_own_result_counts_more_than_an_adopted_verdict() {
+    fn first_local_result_overrides_adopted_verdict() {
         let mut rise_fall = RiseFall::default();
         rise_fall.adopt(Verdict::Up);
         assert_eq!(rise_fall.record(false, &CheckPlan::default()), DOWN);
@@ -166,13 +166,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_counts_what_agrees_and_ends_with_what_does_not() {
+    fn streak_counts_agreeing_results_and_resets_on_disagreement() {
         let plan = CheckPlan { rise: 2, fall: 3, ..CheckPlan::default() };
         let mut rise_fall = RiseFall::default();
-        let runs = [true, true, false, true, false, false, false, false].map(|good| {
-            rise_fall.record(good, &plan);
+        let streaks = [true, true, false, true, false, false, false, false].map(|success| {
+            rise_fall.record(success, &plan);
             rise_fall.run()
         });
-        assert_eq!(runs, [1, 2, 0, 1, 0, 0, 3, 4]);
+        assert_eq!(streaks, [1, 2, 0, 1, 0, 0, 3, 4]);
     }
 }

@@ -2,14 +2,14 @@
 
 use crate::base::Ratio;
 
-/// What decides whether a backend is used.
+/// The properties that decide whether a backend is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Eligibility {
     /// The configured weight; 0 receives no traffic.
     pub weight: u32,
     /// Used only if no primary backend is usable.
     pub backup: bool,
-    /// Its health.
+    /// The backend's health.
     pub condition: Condition,
 }
 
@@ -44,17 +44,17 @@ pub struct Selection {
 /// because either the checks are wrong or the healthy few would be overloaded. 0 disables this. If
 /// no primary is usable, healthy backups take precedence over panic mode.
 pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
-    let usable = |backup| tier(backends, backup, |c| matches!(c, Condition::Usable { .. }));
-    let unknown = |backup| tier(backends, backup, |c| c == Condition::Unknown);
-    let all = |backup| tier(backends, backup, |_| true);
+    let usable = |backup| filter_tier(backends, backup, |condition| matches!(condition, Condition::Usable { .. }));
+    let unknown = |backup| filter_tier(backends, backup, |condition| condition == Condition::Unknown);
+    let all = |backup| filter_tier(backends, backup, |_| true);
 
     let primaries = usable(false);
     let backups = usable(true);
-    let known = tier(backends, false, |c| c != Condition::Unknown).len();
-    let enough = primaries.len() as f32 >= known as f32 * threshold.fraction();
+    let known_count = filter_tier(backends, false, |condition| condition != Condition::Unknown).len();
+    let has_enough_healthy = primaries.len() as f32 >= known_count as f32 * threshold.fraction();
     if !primaries.is_empty() {
-        let first = if enough { primaries } else { all(false) };
-        return Selection { first, then: backups, panic: !enough };
+        let first = if has_enough_healthy { primaries } else { all(false) };
+        return Selection { first, then: backups, panic: !has_enough_healthy };
     }
     if !backups.is_empty() {
         return Selection { first: backups, ..Selection::default() };
@@ -62,16 +62,16 @@ pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
     // Unchecked backends are better than none, and do not trigger panic mode.
     let (first, then) = (unknown(false), unknown(true));
     if !first.is_empty() || !then.is_empty() {
-        return in_order(first, then, false);
+        return from_tiers(first, then, false);
     }
     if threshold.fraction() > 0.0 {
-        return in_order(all(false), all(true), true);
+        return from_tiers(all(false), all(true), true);
     }
     Selection::default()
 }
 
 /// Builds a selection, promoting the second tier if the first is empty.
-fn in_order(first: Vec<(usize, u32)>, then: Vec<(usize, u32)>, panic: bool) -> Selection {
+fn from_tiers(first: Vec<(usize, u32)>, then: Vec<(usize, u32)>, panic: bool) -> Selection {
     let panic = panic && !(first.is_empty() && then.is_empty());
     match first.is_empty() {
         true => Selection { first: then, then: first, panic },
@@ -79,22 +79,23 @@ fn in_order(first: Vec<(usize, u32)>, then: Vec<(usize, u32)>, panic: bool) -> S
     }
 }
 
-fn tier(
+/// The indexes and effective weights of the primaries or backups with an accepted condition.
+fn filter_tier(
     backends: &[Eligibility],
     backup: bool,
-    wanted: impl Fn(Condition) -> bool,
+    accepts: impl Fn(Condition) -> bool,
 ) -> Vec<(usize, u32)> {
-    let matching = |s: &Eligibility| s.backup == backup && s.weight > 0 && wanted(s.condition);
-    let weigh = |s: &Eligibility| {
-        let percent = match s.condition {
+    let is_match = |backend: &Eligibility| backend.backup == backup && backend.weight > 0 && accepts(backend.condition);
+    let effective_weight = |backend: &Eligibility| {
+        let percent = match backend.condition {
             Condition::Usable { percent } => percent,
             Condition::Unknown | Condition::Out => 100,
         };
         // In hundredths, so that 10% of weight 1 does not round to zero.
-        s.weight.saturating_mul(percent)
+        backend.weight.saturating_mul(percent)
     };
     let numbered = backends.iter().enumerate();
-    numbered.filter(|(_, s)| matching(s)).map(|(index, s)| (index, weigh(s))).collect()
+    numbered.filter(|(_, backend)| is_match(backend)).map(|(index, backend)| (index, effective_weight(backend))).collect()
 }
 
 #[cfg(test)]
@@ -104,7 +105,7 @@ mod tests {
 
     const OK: Condition = Condition::Usable { percent: 100 };
 
-    fn selected(primaries: &[Condition], backups: &[Condition], percent: f32) -> Selection {
+    fn select_from(primaries: &[Condition], backups: &[Condition], percent: f32) -> Selection {
         let eligibility = |backup| move |&condition| Eligibility { weight: 1, backup, condition };
         let primaries = primaries.iter().map(eligibility(false));
         let backends: Vec<_> = primaries.chain(backups.iter().map(eligibility(true))).collect();
@@ -116,51 +117,51 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(selection: Selection, first: &[usize], then: &[usize], panic: bool) {
-        let found = (indexes(&selection.first), indexes(&selection.then), selection.panic);
-        assert_eq!(found, (first.to_vec(), then.to_vec(), panic));
+    fn assert_selection(selection: Selection, first: &[usize], then: &[usize], panic: bool) {
+        let actual = (indexes(&selection.first), indexes(&selection.then), selection.panic);
+        assert_eq!(actual, (first.to_vec(), then.to_vec(), panic));
     }
 
     #[test]
-    fn the_healthy_are_used_and_backups_wait() {
-        check(selected(&[OK, Out, OK], &[OK], 50.0), &[0, 2], &[3], false);
-        check(selected(&[OK, Out], &[], 50.0), &[0], &[], false);
+    fn healthy_primaries_come_before_backups() {
+        assert_selection(select_from(&[OK, Out, OK], &[OK], 50.0), &[0, 2], &[3], false);
+        assert_selection(select_from(&[OK, Out], &[], 50.0), &[0], &[], false);
     }
 
     #[test]
-    fn too_few_healthy_is_a_panic_unless_switched_off() {
-        check(selected(&[OK, Out, Out], &[OK], 50.0), &[0, 1, 2], &[3], true);
-        check(selected(&[OK, Out, Out], &[OK], 0.0), &[0], &[3], false);
-        check(selected(&[Out, Out], &[], 50.0), &[0, 1], &[], true);
-        check(selected(&[Out, Out], &[], 0.0), &[], &[], false);
+    fn too_few_healthy_triggers_panic_mode_unless_disabled() {
+        assert_selection(select_from(&[OK, Out, Out], &[OK], 50.0), &[0, 1, 2], &[3], true);
+        assert_selection(select_from(&[OK, Out, Out], &[OK], 0.0), &[0], &[3], false);
+        assert_selection(select_from(&[Out, Out], &[], 50.0), &[0, 1], &[], true);
+        assert_selection(select_from(&[Out, Out], &[], 0.0), &[], &[], false);
     }
 
     #[test]
-    fn backups_come_before_a_panic() {
-        check(selected(&[Out, Out], &[Out, OK], 50.0), &[3], &[], false);
-        check(selected(&[Out], &[Out], 50.0), &[0], &[1], true);
-        check(selected(&[], &[OK], 50.0), &[0], &[], false);
+    fn healthy_backups_take_precedence_over_panic_mode() {
+        assert_selection(select_from(&[Out, Out], &[Out, OK], 50.0), &[3], &[], false);
+        assert_selection(select_from(&[Out], &[Out], 50.0), &[0], &[1], true);
+        assert_selection(select_from(&[], &[OK], 50.0), &[0], &[], false);
     }
 
     #[test]
-    fn the_unknown_are_used_only_when_none_is_known_to_be_good() {
-        check(selected(&[OK, Unknown, Unknown], &[], 50.0), &[0], &[], false);
-        check(selected(&[Out, Unknown], &[Unknown], 0.0), &[1], &[2], false);
-        check(selected(&[Out], &[Unknown], 50.0), &[1], &[], false);
+    fn unchecked_backends_are_used_only_if_none_is_healthy() {
+        assert_selection(select_from(&[OK, Unknown, Unknown], &[], 50.0), &[0], &[], false);
+        assert_selection(select_from(&[Out, Unknown], &[Unknown], 0.0), &[1], &[2], false);
+        assert_selection(select_from(&[Out], &[Unknown], 50.0), &[1], &[], false);
     }
 
     #[test]
-    fn weight_zero_takes_nothing_even_in_a_panic() {
+    fn zero_weight_is_excluded_even_in_panic_mode() {
         let backend = |weight, condition| Eligibility { weight, backup: false, condition };
         let selection = select(&[backend(0, OK), backend(2, Out)], Ratio::percent(50.0));
-        check(selection, &[1], &[], true);
+        assert_selection(selection, &[1], &[], true);
         assert_eq!(select(&[backend(0, Out)], Ratio::percent(50.0)), Selection::default());
     }
 
     #[test]
-    fn a_weight_is_cut_by_percent_and_a_panic_forgets_that() {
+    fn weight_is_scaled_by_percent() {
         let half = Condition::Usable { percent: 50 };
-        assert_eq!(selected(&[half, OK], &[], 50.0).first, [(0, 50), (1, 100)]);
+        assert_eq!(select_from(&[half, OK], &[], 50.0).first, [(0, 50), (1, 100)]);
         assert_eq!(select(&[], Ratio::percent(50.0)), Selection::default());
     }
 }

@@ -12,22 +12,22 @@ use super::votes::{Vote, majority};
 
 /// How long higher-ranked nodes get to take over a check. They check immediately, and their votes
 /// reach all nodes within 500 ms.
-const GRACE: Duration = Duration::from_secs(2);
+const TAKEOVER_GRACE: Duration = Duration::from_secs(2);
 
 /// The health of one backend at one node.
 #[derive(Clone, Debug, Default)]
 pub struct HealthTracker {
     rise_fall: RiseFall,
     /// When the local verdict expires without a newer result.
-    until: Option<Instant>,
+    expires_at: Option<Instant>,
     latency: Option<Duration>,
     votes: Vec<Vote>,
     /// After a failed connect, this node checks the backend until this time regardless of its duty.
-    own_checks_until: Option<Instant>,
+    forced_checks_until: Option<Instant>,
     /// Other nodes check the backend.
     delegated: bool,
     /// Since when too few nodes have been checking it.
-    too_few_since: Option<Instant>,
+    underchecked_since: Option<Instant>,
 }
 
 /// A change of the verdict.
@@ -61,23 +61,23 @@ pub struct VoteEffect {
 }
 
 impl HealthTracker {
-    /// Applies the result of a check that took `took`.
+    /// Applies the result of a check that took `elapsed`.
     pub fn record_check(
         &mut self,
-        good: bool,
-        took: Duration,
+        success: bool,
+        elapsed: Duration,
         plan: &CheckPlan,
         now: Instant,
     ) -> CheckEffect {
         // One failure is enough if most peers already report the backend down.
-        if !good && self.votes.len() >= 2 && majority(&self.votes) == Some(Verdict::Down) {
+        if !success && self.votes.len() >= 2 && majority(&self.votes) == Some(Verdict::Down) {
             self.rise_fall.reset();
         }
         let first = self.rise_fall.verdict().is_none();
-        let turned = self.rise_fall.record(good, plan).map(|verdict| Transition { verdict, first });
-        if good {
-            let smooth = |before: Duration| (before * 3 + took) / 4;
-            self.latency = Some(self.latency.map_or(took, smooth));
+        let transition = self.rise_fall.record(success, plan).map(|verdict| Transition { verdict, first });
+        if success {
+            let smooth = |previous: Duration| (previous * 3 + elapsed) / 4;
+            self.latency = Some(self.latency.map_or(elapsed, smooth));
         }
         let result = self.rise_fall.own().map(|verdict| CheckResult {
             verdict,
@@ -86,8 +86,8 @@ impl HealthTracker {
             settled: now + plan.settling(),
             until: now + plan.lasting(),
         });
-        self.until = result.map(|result| result.until);
-        CheckEffect { transition: turned, result }
+        self.expires_at = result.map(|result| result.until);
+        CheckEffect { transition, result }
     }
 
     /// Applies the peers' `votes` on `backend` (its [`crate::base::BackendKey::id`]) and updates
@@ -99,38 +99,39 @@ impl HealthTracker {
         sharing: &CheckSharing,
         now: Instant,
     ) -> VoteEffect {
-        if self.until.is_some_and(|until| until <= now) {
-            self.until = None;
+        if self.expires_at.is_some_and(|expires_at| expires_at <= now) {
+            self.expires_at = None;
             self.rise_fall.expire();
         }
-        let before = self.combined();
+        let previous = self.combined();
         self.votes = votes;
         let first = self.rise_fall.verdict().is_none();
-        let (own, peers) = (self.rise_fall.own(), majority(&self.votes));
-        let turned = peers.and_then(|peers| self.rise_fall.adopt(peers));
+        let (local, peer_verdict) = (self.rise_fall.own(), majority(&self.votes));
+        let adopted = peer_verdict.and_then(|peer_verdict| self.rise_fall.adopt(peer_verdict));
         // A node that disagrees with the majority keeps checking: its *down* is final, and its *up*
         // may be correct.
-        let disagrees = own.is_some() && peers.is_some() && own != peers;
-        let by_itself = self.own_checks_until.is_some_and(|until| until > now);
-        let due = self.on_duty(backend, sharing, now) || disagrees || by_itself;
+        let disagrees = local.is_some() && peer_verdict.is_some() && local != peer_verdict;
+        let is_forced = self.forced_checks_until.is_some_and(|until| until > now);
+        let must_check = self.update_duty(backend, sharing, now) || disagrees || is_forced;
         let doubted =
-            before != CombinedVerdict::Doubted && self.combined() == CombinedVerdict::Doubted;
-        let taken_over = std::mem::replace(&mut self.delegated, !due) && due;
+            previous != CombinedVerdict::Doubted && self.combined() == CombinedVerdict::Doubted;
+        let taken_over = std::mem::replace(&mut self.delegated, !must_check) && must_check;
         VoteEffect {
-            transition: turned.map(|verdict| Transition { verdict, first }),
+            transition: adopted.map(|verdict| Transition { verdict, first }),
             check_now: taken_over || doubted,
             doubted,
         }
     }
 
-    fn on_duty(&mut self, backend: u64, sharing: &CheckSharing, now: Instant) -> bool {
+    /// Returns whether this node has to check `backend`, and tracks the takeover grace period.
+    fn update_duty(&mut self, backend: u64, sharing: &CheckSharing, now: Instant) -> bool {
         let duty = sharing.duty(backend, &self.votes);
         if duty != CheckDuty::Spare {
-            self.too_few_since = None;
+            self.underchecked_since = None;
             return duty == CheckDuty::On;
         }
         // A node that is checking continues until enough others do.
-        !self.delegated || now >= *self.too_few_since.get_or_insert(now) + GRACE
+        !self.delegated || now >= *self.underchecked_since.get_or_insert(now) + TAKEOVER_GRACE
     }
 
     /// Handles a failed connect. If checks were delegated, this node now runs them for as long as a
@@ -139,7 +140,7 @@ impl HealthTracker {
         if !self.delegated {
             return false;
         }
-        self.own_checks_until = Some(now + plan.lasting());
+        self.forced_checks_until = Some(now + plan.lasting());
         self.delegated = false;
         true
     }
@@ -190,44 +191,44 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn votes(now: Instant, verdicts: &[Verdict]) -> Vec<Vote> {
-        let cast = |(node, &verdict): (u64, &Verdict)| Vote {
+        let to_vote = |(node, &verdict): (u64, &Verdict)| Vote {
             observer: "n".into(),
             node: NodeId(node),
             report: HealthReport::first(verdict, now),
         };
-        (0..).zip(verdicts).map(cast).collect()
+        (0..).zip(verdicts).map(to_vote).collect()
     }
 
     /// A cluster of 40 nodes in which all voters outrank this node.
-    fn last() -> CheckSharing {
+    fn outranked_sharing() -> CheckSharing {
         let votes = votes(time::now(), &[Up; 3]);
         let mut ids = (100..).map(NodeId);
-        let sharing = |own| CheckSharing {
-            own,
-            nodes: (0..39).map(NodeId).chain([own]).collect(),
+        let sharing = |local| CheckSharing {
+            own: local,
+            nodes: (0..39).map(NodeId).chain([local]).collect(),
             all_below: 5,
         };
-        let own = ids.find(|own| sharing(*own).duty(7, &votes) == CheckDuty::Off).unwrap();
-        sharing(own)
+        let local = ids.find(|local| sharing(*local).duty(7, &votes) == CheckDuty::Off).unwrap();
+        sharing(local)
     }
 
     /// Skips the time that other nodes get to take over a check.
-    fn wait(now: Instant) -> Instant {
-        now + GRACE
+    fn after_grace(now: Instant) -> Instant {
+        now + TAKEOVER_GRACE
     }
 
-    fn record(tracker: &mut HealthTracker, good: bool, now: Instant) -> CheckEffect {
-        tracker.record_check(good, SECOND / 100, &CheckPlan::default(), now)
+    fn record(tracker: &mut HealthTracker, success: bool, now: Instant) -> CheckEffect {
+        tracker.record_check(success, SECOND / 100, &CheckPlan::default(), now)
     }
 
     #[test]
-    fn a_delegated_check_follows_the_majority_and_reports_nothing() {
+    fn delegated_check_follows_majority_without_local_verdict() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
-        let effect = tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &last(), now);
+        let effect = tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
         assert_eq!(effect.transition, Some(Transition { verdict: Up, first: true }));
         assert!(tracker.delegated() && !effect.check_now);
         assert_eq!((tracker.combined(), tracker.own()), (CombinedVerdict::Good, None));
-        let effect = tracker.apply_votes(7, votes(now, &[Up, Down, Down]), &last(), now);
+        let effect = tracker.apply_votes(7, votes(now, &[Up, Down, Down]), &outranked_sharing(), now);
         assert_eq!(effect.transition, Some(Transition { verdict: Down, first: false }));
         assert_eq!((tracker.combined(), tracker.own()), (CombinedVerdict::Bad, None));
         assert!(!effect.check_now, "a dead backend is checked by its checkers alone");
@@ -236,47 +237,47 @@ mod tests {
     #[test]
     fn tied_or_missing_votes_change_only_which_node_checks() {
         let (mut tracker, mut now) = (HealthTracker::default(), time::now());
-        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &last(), now);
-        for left in [&[Up, Down][..], &[Down, Up], &[]] {
-            let effect = tracker.apply_votes(7, votes(now, left), &last(), now);
+        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
+        for remaining in [&[Up, Down][..], &[Down, Up], &[]] {
+            let effect = tracker.apply_votes(7, votes(now, remaining), &outranked_sharing(), now);
             assert_eq!(effect, VoteEffect::default(), "others are next in rank");
-            now = wait(now);
-            let effect = tracker.apply_votes(7, votes(now, left), &last(), now);
+            now = after_grace(now);
+            let effect = tracker.apply_votes(7, votes(now, remaining), &outranked_sharing(), now);
             assert_eq!((tracker.combined(), effect.transition), (CombinedVerdict::Good, None));
-            assert!(effect.check_now && !tracker.delegated(), "no other took it over");
-            let effect = tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &last(), now);
+            assert!(effect.check_now && !tracker.delegated(), "no peer took over");
+            let effect = tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
             assert!(tracker.delegated() && !effect.check_now);
         }
     }
 
     #[test]
-    fn a_checker_goes_on_until_enough_others_check() {
+    fn checker_continues_until_enough_peers_vote() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
         record(&mut tracker, true, now);
-        tracker.apply_votes(7, votes(now, &[Up, Up]), &last(), now);
+        tracker.apply_votes(7, votes(now, &[Up, Up]), &outranked_sharing(), now);
         assert!(!tracker.delegated());
-        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &last(), now);
+        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
         assert!(tracker.delegated());
     }
 
     #[test]
-    fn a_failure_that_most_peers_have_seen_need_not_repeat_itself() {
+    fn one_failure_suffices_when_most_peers_report_down() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
         record(&mut tracker, true, now);
         tracker.apply_votes(7, votes(now, &[Down]), &CheckSharing::alone(), now);
-        assert_eq!(record(&mut tracker, false, now).transition, None, "one may be wrong");
+        assert_eq!(record(&mut tracker, false, now).transition, None, "a single peer may be wrong");
         tracker.apply_votes(7, votes(now, &[Down, Down]), &CheckSharing::alone(), now);
-        let turned = record(&mut tracker, false, now).transition;
-        assert_eq!(turned, Some(Transition { verdict: Down, first: false }));
+        let transition = record(&mut tracker, false, now).transition;
+        assert_eq!(transition, Some(Transition { verdict: Down, first: false }));
     }
 
     #[test]
-    fn taking_over_needs_as_many_failures_as_ever_to_drop_a_backend() {
+    fn fall_threshold_still_applies_after_takeover() {
         let (mut tracker, mut now) = (HealthTracker::default(), time::now());
         record(&mut tracker, true, now);
         now += CheckPlan::default().lasting();
-        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &last(), now);
-        tracker.apply_votes(7, Vec::new(), &last(), now);
+        tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
+        tracker.apply_votes(7, Vec::new(), &outranked_sharing(), now);
         for _ in 0..2 {
             assert_eq!(
                 record(&mut tracker, false, now),
@@ -284,88 +285,88 @@ mod tests {
             );
             assert_eq!(tracker.combined(), CombinedVerdict::Good);
         }
-        let checked = record(&mut tracker, false, now);
-        assert_eq!(checked.transition, Some(Transition { verdict: Down, first: false }));
-        assert_eq!(checked.result.unwrap().streak, 3);
+        let effect = record(&mut tracker, false, now);
+        assert_eq!(effect.transition, Some(Transition { verdict: Down, first: false }));
+        assert_eq!(effect.result.unwrap().streak, 3);
     }
 
     #[test]
-    fn a_node_that_disagrees_with_the_majority_goes_on_checking() {
-        for (good, differing, same) in [(false, Up, Down), (true, Down, Up)] {
+    fn node_keeps_checking_while_it_disagrees_with_majority() {
+        for (success, differing, same) in [(false, Up, Down), (true, Down, Up)] {
             let (mut tracker, now) = (HealthTracker::default(), time::now());
-            record(&mut tracker, good, now);
-            tracker.apply_votes(7, votes(now, &[differing; 3]), &last(), now);
+            record(&mut tracker, success, now);
+            tracker.apply_votes(7, votes(now, &[differing; 3]), &outranked_sharing(), now);
             assert!(!tracker.delegated(), "{differing:?}");
-            tracker.apply_votes(7, votes(now, &[same; 3]), &last(), now);
+            tracker.apply_votes(7, votes(now, &[same; 3]), &outranked_sharing(), now);
             assert!(tracker.delegated(), "{same:?}");
         }
     }
 
     #[test]
-    fn a_failed_connect_makes_a_node_check_by_itself_for_a_while() {
+    fn failed_connect_temporarily_forces_local_checks() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
         let plan = CheckPlan::default();
-        assert!(!tracker.connect_failed(&plan, now), "it checks anyway");
+        assert!(!tracker.connect_failed(&plan, now), "the node already checks");
         let all_up = || votes(now, &[Up, Up, Up]);
-        tracker.apply_votes(7, all_up(), &last(), now);
+        tracker.apply_votes(7, all_up(), &outranked_sharing(), now);
         record(&mut tracker, true, now);
-        tracker.apply_votes(7, all_up(), &last(), now);
+        tracker.apply_votes(7, all_up(), &outranked_sharing(), now);
         assert!(tracker.connect_failed(&plan, now));
         assert!(!tracker.connect_failed(&plan, now), "once is enough");
-        tracker.apply_votes(7, all_up(), &last(), now + SECOND);
+        tracker.apply_votes(7, all_up(), &outranked_sharing(), now + SECOND);
         assert!(!tracker.delegated());
         for _ in 0..3 {
             record(&mut tracker, false, now + SECOND);
         }
-        assert_eq!(tracker.combined(), CombinedVerdict::Bad, "own down is final");
+        assert_eq!(tracker.combined(), CombinedVerdict::Bad, "a local down is final");
         // Much later, it still checks because its verdict differs from the peers'.
         let later = now + plan.lasting() / 2 * 3;
         record(&mut tracker, false, later);
-        tracker.apply_votes(7, all_up(), &last(), later);
+        tracker.apply_votes(7, all_up(), &outranked_sharing(), later);
         assert!(!tracker.delegated());
         for _ in 0..2 {
             record(&mut tracker, true, later);
         }
-        tracker.apply_votes(7, all_up(), &last(), later);
+        tracker.apply_votes(7, all_up(), &outranked_sharing(), later);
         assert!(tracker.delegated());
     }
 
     #[test]
-    fn an_own_verdict_that_is_not_renewed_gives_way_to_the_peers() {
+    fn expired_local_verdict_yields_to_peer_votes() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
         record(&mut tracker, false, now);
-        let lasting = CheckPlan::default().lasting();
-        tracker.apply_votes(7, Vec::new(), &last(), now + lasting);
+        let ttl = CheckPlan::default().lasting();
+        tracker.apply_votes(7, Vec::new(), &outranked_sharing(), now + ttl);
         assert_eq!(
             (tracker.combined(), tracker.own()),
             (CombinedVerdict::Bad, None),
-            "peers have no other"
+            "no peer has voted"
         );
         assert!(!tracker.delegated());
-        let effect = tracker.apply_votes(7, votes(now, &[Up]), &last(), now + lasting);
+        let effect = tracker.apply_votes(7, votes(now, &[Up]), &outranked_sharing(), now + ttl);
         assert_eq!(effect.transition, Some(Transition { verdict: Up, first: false }));
         assert_eq!(tracker.combined(), CombinedVerdict::Good);
     }
 
     #[test]
-    fn a_doubt_is_raised_once_and_checked_at_once() {
+    fn peer_disagreement_triggers_one_immediate_check() {
         let (mut tracker, now) = (HealthTracker::default(), time::now());
         record(&mut tracker, true, now);
-        let doubting = || votes(now, &[Down, Down]);
-        let effect = tracker.apply_votes(7, doubting(), &CheckSharing::alone(), now);
+        let down_votes = || votes(now, &[Down, Down]);
+        let effect = tracker.apply_votes(7, down_votes(), &CheckSharing::alone(), now);
         assert!(effect.doubted && effect.check_now);
         assert_eq!(tracker.combined(), CombinedVerdict::Doubted);
-        let effect = tracker.apply_votes(7, doubting(), &CheckSharing::alone(), now);
+        let effect = tracker.apply_votes(7, down_votes(), &CheckSharing::alone(), now);
         assert!(!effect.doubted && !effect.check_now);
     }
 
     #[test]
-    fn latency_is_smoothed_over_good_checks() {
+    fn latency_is_smoothed_over_successful_checks() {
         let (mut tracker, now, plan) =
             (HealthTracker::default(), time::now(), CheckPlan::default());
-        let mut latency = |good, ms| {
-            let took = Duration::from_millis(ms);
-            tracker.record_check(good, took, &plan, now).result.unwrap().latency
+        let mut latency = |success, ms| {
+            let elapsed = Duration::from_millis(ms);
+            tracker.record_check(success, elapsed, &plan, now).result.unwrap().latency
         };
         assert_eq!(latency(true, 40), Some(Duration::from_millis(40)));
         assert_eq!(latency(true, 80), Some(Duration::from_millis(50)));

@@ -65,7 +65,7 @@ pub struct CheckResult {
     pub until: Instant,
 }
 
-/// This node's own verdict on a backend.
+/// This node's verdict on a backend.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct OwnVerdict {
     /// As reported to peers.
@@ -79,36 +79,36 @@ pub struct OwnVerdict {
 /// This node's verdicts by backend. Health checks write them, and the cluster reports them to
 /// peers.
 #[derive(Debug, Default)]
-pub struct LocalVerdicts(RwLock<Table>);
+pub struct LocalVerdicts(RwLock<VerdictTable>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct VerdictTable {
     /// Every health-checked backend; `None` if this node has no result for it.
-    all: BTreeMap<BackendKey, Option<OwnVerdict>>,
+    entries: BTreeMap<BackendKey, Option<OwnVerdict>>,
     /// The highest `seq` of any removed backend. A backend that returns starts above it, because
     /// peers ignore reports that are not newer than what they have.
-    forgotten_seq: u64,
+    max_removed_seq: u64,
 }
 
 impl LocalVerdicts {
     /// Registers a backend that this node or its peers check.
     pub fn enroll(&self, backend: &BackendKey) {
-        self.0.write().all.entry(backend.clone()).or_default();
+        self.0.write().entries.entry(backend.clone()).or_default();
     }
 
     /// Records the result of a check.
     pub fn record(&self, backend: &BackendKey, now: Instant, result: CheckResult) {
         let CheckResult { verdict, streak, latency, settled, until } = result;
         let mut table = self.0.write();
-        let first = table.forgotten_seq + 1;
-        let entry = table.all.entry(backend.clone()).or_default();
+        let initial_seq = table.max_removed_seq + 1;
+        let entry = table.entries.entry(backend.clone()).or_default();
         match entry {
-            Some(own) if own.report.verdict == verdict => {
-                own.report = HealthReport { streak, latency, ..own.report };
-                own.until = until;
+            Some(local) if local.report.verdict == verdict => {
+                local.report = HealthReport { streak, latency, ..local.report };
+                local.until = until;
             }
             entry => {
-                let seq = entry.map_or(first, |own| own.report.seq + 1);
+                let seq = entry.map_or(initial_seq, |local| local.report.seq + 1);
                 let report = HealthReport { verdict, since: now, streak, latency, seq };
                 *entry = Some(OwnVerdict { report, settled, until });
             }
@@ -118,8 +118,8 @@ impl LocalVerdicts {
     /// Forgets a backend that is no longer used.
     pub fn forget(&self, backend: &BackendKey) {
         let mut table = self.0.write();
-        if let Some(Some(own)) = table.all.remove(backend) {
-            table.forgotten_seq = table.forgotten_seq.max(own.report.seq);
+        if let Some(Some(local)) = table.entries.remove(backend) {
+            table.max_removed_seq = table.max_removed_seq.max(local.report.seq);
         }
     }
 
@@ -127,27 +127,27 @@ impl LocalVerdicts {
     /// next result starts a new verdict, even if it has the same value.
     pub fn outdate(&self, backend: &BackendKey) {
         let mut table = self.0.write();
-        if let Some(own) = table.all.get_mut(backend).and_then(Option::take) {
-            table.forgotten_seq = table.forgotten_seq.max(own.report.seq);
+        if let Some(local) = table.entries.get_mut(backend).and_then(Option::take) {
+            table.max_removed_seq = table.max_removed_seq.max(local.report.seq);
         }
     }
 
     /// The number of registered backends.
     pub fn used(&self) -> usize {
-        self.0.read().all.len()
+        self.0.read().entries.len()
     }
 
     /// The unexpired local verdicts, sorted by backend.
     pub fn fresh(&self, now: Instant) -> Vec<(BackendKey, OwnVerdict)> {
         let table = self.0.read();
-        let known = table.all.iter().filter_map(|(key, own)| Some((key, (*own)?)));
-        known.filter(|(_, own)| own.until > now).map(|(key, own)| (key.clone(), own)).collect()
+        let known = table.entries.iter().filter_map(|(key, local)| Some((key, (*local)?)));
+        known.filter(|(_, local)| local.until > now).map(|(key, local)| (key.clone(), local)).collect()
     }
 
     /// This node's last verdict on one backend.
     pub fn of(&self, rule: &RuleName, address: SocketAddr) -> Option<OwnVerdict> {
         let key = BackendKey { rule: rule.clone(), address };
-        self.0.read().all.get(&key).copied().flatten()
+        self.0.read().entries.get(&key).copied().flatten()
     }
 }
 
@@ -171,22 +171,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_raises_the_sequence_and_moves_since_and_the_settling() {
+    fn only_verdict_change_updates_seq_since_and_settled() {
         let (verdicts, now) = (LocalVerdicts::default(), now());
         let later = now + SECOND;
         verdicts.record(&key(1), now, result(Verdict::Up, 1, now));
         verdicts.record(&key(1), later, result(Verdict::Up, 2, later));
-        let own = verdicts.of(&"web".into(), key(1).address).unwrap();
-        assert_eq!((own.report.seq, own.report.since, own.settled), (1, now, now + SECOND));
-        assert_eq!((own.report.streak, own.report.latency), (2, Some(2 * SECOND)));
-        assert_eq!(own.until, later + 9 * SECOND);
+        let local = verdicts.of(&"web".into(), key(1).address).unwrap();
+        assert_eq!((local.report.seq, local.report.since, local.settled), (1, now, now + SECOND));
+        assert_eq!((local.report.streak, local.report.latency), (2, Some(2 * SECOND)));
+        assert_eq!(local.until, later + 9 * SECOND);
         verdicts.record(&key(1), later, result(Verdict::Down, 3, later));
-        let own = verdicts.of(&"web".into(), key(1).address).unwrap();
-        assert_eq!((own.report.seq, own.report.since, own.settled), (2, later, later + SECOND));
+        let local = verdicts.of(&"web".into(), key(1).address).unwrap();
+        assert_eq!((local.report.seq, local.report.since, local.settled), (2, later, later + SECOND));
     }
 
     #[test]
-    fn a_backend_that_comes_back_is_newer_than_what_peers_have() {
+    fn readded_backend_gets_higher_seq() {
         let (verdicts, now) = (LocalVerdicts::default(), now());
         for verdict in [Verdict::Up, Verdict::Down, Verdict::Up] {
             verdicts.record(&key(1), now, result(verdict, 1, now));
@@ -198,19 +198,19 @@ mod tests {
     }
 
     #[test]
-    fn a_second_outage_is_not_as_old_as_the_first_where_others_saw_what_was_between() {
+    fn outdated_verdict_restarts_even_with_same_value() {
         let (verdicts, now) = (LocalVerdicts::default(), now());
-        let (up, again) = (now + 20 * SECOND, now + 60 * SECOND);
+        let (recovered_at, failed_again_at) = (now + 20 * SECOND, now + 60 * SECOND);
         verdicts.record(&key(1), now, result(Verdict::Down, 1, now));
         verdicts.outdate(&key(1));
-        assert!(verdicts.fresh(up).is_empty() && verdicts.used() == 1);
-        verdicts.record(&key(1), again, result(Verdict::Down, 1, again));
-        let own = verdicts.of(&"web".into(), key(1).address).unwrap();
-        assert_eq!((own.report.since, own.report.seq), (again, 2));
+        assert!(verdicts.fresh(recovered_at).is_empty() && verdicts.used() == 1);
+        verdicts.record(&key(1), failed_again_at, result(Verdict::Down, 1, failed_again_at));
+        let local = verdicts.of(&"web".into(), key(1).address).unwrap();
+        assert_eq!((local.report.since, local.report.seq), (failed_again_at, 2));
     }
 
     #[test]
-    fn a_verdict_that_is_not_renewed_lapses_and_its_backend_is_still_used() {
+    fn verdict_expires_but_backend_stays_registered() {
         let (verdicts, now) = (LocalVerdicts::default(), now());
         verdicts.enroll(&key(1));
         verdicts.enroll(&key(2));
@@ -219,6 +219,6 @@ mod tests {
         assert_eq!(verdicts.fresh(now + 9 * SECOND), []);
         assert_eq!(verdicts.used(), 2);
         verdicts.enroll(&key(1));
-        assert_eq!(verdicts.fresh(now).len(), 1, "enrolling again forgets nothing");
+        assert_eq!(verdicts.fresh(now).len(), 1, "enrolling again keeps the verdict");
     }
 }

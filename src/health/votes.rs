@@ -10,7 +10,7 @@ pub struct Vote {
     pub observer: NodeName,
     /// The ID of that node.
     pub node: NodeId,
-    /// Its report.
+    /// That node's report.
     pub report: HealthReport,
 }
 

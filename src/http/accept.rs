@@ -1,7 +1,7 @@
 //! Selects the format of a local response from the client's `Accept` header (RFC 9110, section
 //! 12.5.1).
 
-use super::field_name::same;
+use super::field_name::names_equal;
 use super::message::Field;
 
 /// The format of a response body.
@@ -17,7 +17,7 @@ pub enum Format {
 }
 
 /// How well a media range matches: its quality in thousandths, its specificity and its position.
-type Fit = (u16, u8, std::cmp::Reverse<usize>);
+type MatchRank = (u16, u8, std::cmp::Reverse<usize>);
 
 /// The formats that a client accepts, in order of preference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,33 +25,33 @@ pub struct Accept([Option<Format>; 3]);
 
 impl Accept {
     /// Used when the client sends no `Accept` header or its request could not be parsed.
-    pub const ANYTHING: Self = Self([Some(Format::Text), Some(Format::Json), Some(Format::Html)]);
+    pub const ANY: Self = Self([Some(Format::Text), Some(Format::Json), Some(Format::Html)]);
 
     /// Parses the `Accept` headers among `fields`.
-    pub fn by(fields: &[Field<'_>]) -> Self {
-        let says = |field: &&Field<'_>| same(field.name, "accept") && !field.value.is_empty();
-        let mut accepts = fields.iter().filter(says).peekable();
+    pub fn from_fields(fields: &[Field<'_>]) -> Self {
+        let is_accept = |field: &&Field<'_>| names_equal(field.name, "accept") && !field.value.is_empty();
+        let mut accepts = fields.iter().filter(is_accept).peekable();
         if accepts.peek().is_none() {
-            return Self::ANYTHING;
+            return Self::ANY;
         }
         let ranges = accepts.flat_map(|field| field.value.split(|byte| *byte == b','));
-        let mut fits: [(Option<Fit>, Format); 3] =
+        let mut ranks: [(Option<MatchRank>, Format); 3] =
             [Format::Text, Format::Json, Format::Html].map(|format| (None, format));
-        for (place, range) in ranges.enumerate() {
+        for (index, range) in ranges.enumerate() {
             let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-            let kind = parts.next().unwrap_or_default();
+            let media_type = parts.next().unwrap_or_default();
             let quality = parts.find_map(quality).unwrap_or(1000);
-            for (fit, format) in &mut fits {
-                let narrow = format.narrowness(kind);
+            for (rank, format) in &mut ranks {
+                let specificity = format.specificity(media_type);
                 // If several ranges match a type, the most specific range applies.
-                if narrow > fit.map_or(0, |(_, narrow, _)| narrow) {
-                    *fit = Some((quality, narrow, std::cmp::Reverse(place)));
+                if specificity > rank.map_or(0, |(_, specificity, _)| specificity) {
+                    *rank = Some((quality, specificity, std::cmp::Reverse(index)));
                 }
             }
         }
         // The sort is stable, so equally preferred formats keep their order.
-        fits.sort_by_key(|(fit, _)| std::cmp::Reverse(*fit));
-        Self(fits.map(|(fit, format)| fit.filter(|fit| fit.0 > 0).map(|_| format)))
+        ranks.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
+        Self(ranks.map(|(rank, format)| rank.filter(|rank| rank.0 > 0).map(|_| format)))
     }
 
     /// The preferred format. Falls back to text if the client accepts none, because a response in
@@ -60,12 +60,12 @@ impl Accept {
         self.0[0].unwrap_or_default()
     }
 
-    /// The preferred format among those for which `there` is true, if any. A client that prefers
-    /// JSON is a program and never gets another format, although its list often ends with `*/*`.
-    pub fn best_of(self, there: impl Fn(Format) -> bool) -> Option<Format> {
-        let mut taken = self.0.into_iter().flatten();
-        let program = self.best() == Format::Json;
-        taken.find(|format| there(*format) && (!program || *format == Format::Json))
+    /// The preferred format among the available formats, if any. A client that prefers JSON is a
+    /// program and never gets another format, although its list often ends with `*/*`.
+    pub fn best_available(self, is_available: impl Fn(Format) -> bool) -> Option<Format> {
+        let mut accepted = self.0.into_iter().flatten();
+        let prefers_json = self.best() == Format::Json;
+        accepted.find(|format| is_available(*format) && (!prefers_json || *format == Format::Json))
     }
 }
 
@@ -81,21 +81,21 @@ impl Format {
 
     /// The specificity of `range`: 3 for an exact match, 2 for `type/*`, 1 for `*/*`, 0 for no
     /// match.
-    fn narrowness(self, range: &[u8]) -> u8 {
-        let is = |known: &str| range.eq_ignore_ascii_case(known.as_bytes());
-        let (named, family) = match self {
-            Self::Text => (is("text/plain"), is("text/*")),
+    fn specificity(self, range: &[u8]) -> u8 {
+        let matches_type = |known: &str| range.eq_ignore_ascii_case(known.as_bytes());
+        let (is_exact, is_subtype_wildcard) = match self {
+            Self::Text => (matches_type("text/plain"), matches_type("text/*")),
             Self::Json => {
-                let suffixed =
+                let has_json_suffix =
                     range.len() > 5 && range[range.len() - 5..].eq_ignore_ascii_case(b"+json");
-                (is("application/json") || suffixed, is("application/*"))
+                (matches_type("application/json") || has_json_suffix, matches_type("application/*"))
             }
-            Self::Html => (is("text/html") || is("application/xhtml+xml"), is("text/*")),
+            Self::Html => (matches_type("text/html") || matches_type("application/xhtml+xml"), matches_type("text/*")),
         };
-        match (named, family) {
+        match (is_exact, is_subtype_wildcard) {
             (true, _) => 3,
             (_, true) => 2,
-            _ => u8::from(is("*/*")),
+            _ => u8::from(matches_type("*/*")),
         }
     }
 }
@@ -103,8 +103,8 @@ impl Format {
 /// Parses a parameter such as `q=0.85` into thousandths. Returns `None` for other parameters.
 fn quality(parameter: &[u8]) -> Option<u16> {
     let value = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="))?;
-    let (whole, digits) = value.split_first()?;
-    if *whole != b'0' {
+    let (integer_part, digits) = value.split_first()?;
+    if *integer_part != b'0' {
         return Some(1000);
     }
     let digits = digits.iter().skip(1).chain(b"000").take(3);
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     fn accept(accept: &str) -> Accept {
-        Accept::by(&[Field { name: "accept", value: accept.as_bytes() }])
+        Accept::from_fields(&[Field { name: "accept", value: accept.as_bytes() }])
     }
 
     fn preferred(text: &str) -> Format {
@@ -124,11 +124,11 @@ mod tests {
     }
 
     #[test]
-    fn terminals_get_text_browsers_pages_and_programs_json() {
-        assert_eq!(Accept::by(&[]).best(), Format::Text);
+    fn selects_format_for_common_clients() {
+        assert_eq!(Accept::from_fields(&[]).best(), Format::Text);
         assert_eq!(preferred("*/*"), Format::Text);
-        let page = "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8";
-        assert_eq!(preferred(page), Format::Html);
+        let browser_accept = "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8";
+        assert_eq!(preferred(browser_accept), Format::Html);
         assert_eq!(preferred("image/avif,image/webp,*/*;q=0.8"), Format::Text);
         assert_eq!(preferred("application/json, text/plain, */*"), Format::Json);
         assert_eq!(preferred("application/json, text/javascript, */*; q=0.01"), Format::Json);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn qualities_decide_and_the_narrowest_range_has_the_say() {
+    fn most_specific_range_sets_quality() {
         assert_eq!(preferred("text/html;q=0.4, application/json;q=0.5"), Format::Json);
         assert_eq!(preferred("text/html;q=0.45, application/json;q=0.4"), Format::Html);
         assert_eq!(preferred("text/plain;q=0, */*"), Format::Json);
@@ -147,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn of_some_forms_the_best_that_the_client_takes_is_chosen_and_programs_get_json_or_nothing() {
-        let best_of = |text: &str, there: &[Format]| accept(text).best_of(|f| there.contains(&f));
-        let page = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
+    fn selects_best_available_format_without_fallback_from_json() {
+        let best_available = |text: &str, available: &[Format]| accept(text).best_available(|f| available.contains(&f));
+        let browser_accept = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
         let (html, json) = (&[Format::Html][..], &[Format::Html, Format::Json][..]);
-        for (text, there, chosen) in [
-            (page, json, Some(Format::Html)),
-            (page, &[Format::Json], Some(Format::Json)),
+        for (text, available, chosen) in [
+            (browser_accept, json, Some(Format::Html)),
+            (browser_accept, &[Format::Json], Some(Format::Json)),
             ("*/*", html, Some(Format::Html)),
             ("text/html", &[Format::Json], None),
             ("application/json", html, None),
@@ -161,8 +161,8 @@ mod tests {
             ("application/json, text/plain, */*", json, Some(Format::Json)),
             ("image/png", html, None),
         ] {
-            assert_eq!(best_of(text, there), chosen, "{text} {there:?}");
+            assert_eq!(best_available(text, available), chosen, "{text} {available:?}");
         }
-        assert_eq!(Accept::ANYTHING.best_of(|format| format == Format::Html), Some(Format::Html));
+        assert_eq!(Accept::ANY.best_available(|format| format == Format::Html), Some(Format::Html));
     }
 }

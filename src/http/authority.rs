@@ -25,7 +25,7 @@ impl<'b> Authority<'b> {
         let (host, port) = text.split_at(end);
         let valid = match host.strip_prefix('[') {
             Some(address) => address.strip_suffix(']')?.parse::<Ipv6Addr>().is_ok(),
-            None => is_name(host.as_bytes()),
+            None => is_reg_name(host.as_bytes()),
         };
         let port = match port.strip_prefix(':') {
             None if port.is_empty() => None,
@@ -40,14 +40,14 @@ impl<'b> Authority<'b> {
     }
 
     /// Whether both name the same host and port. A missing port means `default_port`.
-    pub fn agrees(&self, other: &Authority<'_>, default_port: u16) -> bool {
+    pub fn is_equivalent(&self, other: &Authority<'_>, default_port: u16) -> bool {
         self.host.eq_ignore_ascii_case(other.host)
             && self.port.unwrap_or(default_port) == other.port.unwrap_or(default_port)
     }
 }
 
 /// Whether `name` is a non-empty `reg-name` (RFC 3986, section 3.2.2). IPv4 addresses qualify.
-fn is_name(name: &[u8]) -> bool {
+fn is_reg_name(name: &[u8]) -> bool {
     let is_plain = |part: &[u8]| part.iter().all(|byte| NAME_BYTES[usize::from(*byte)]);
     let is_escaped = |rest: &[u8]| {
         rest.len() >= 2 && rest[..2].iter().all(u8::is_ascii_hexdigit) && is_plain(&rest[2..])
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_with_and_without_a_port_are_read() {
+    fn parses_host_with_optional_port() {
         for (text, host, port) in [
             ("a", "a", None),
             ("Example.ORG.", "Example.ORG.", None),
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn rejects_invalid_authority() {
         for text in [
             "",
             ":80",
@@ -152,15 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn case_and_a_default_port_make_no_difference() {
-        let agree = |one: &str, other: &str| {
+    fn equivalence_ignores_case_and_default_port() {
+        let equivalent = |one: &str, other: &str| {
             let [one, other] = [one, other].map(|text| Authority::parse(text.as_bytes()).unwrap());
-            one.agrees(&other, 80)
+            one.is_equivalent(&other, 80)
         };
-        assert!(agree("a.b", "A.B:80"));
-        assert!(agree("a:", "a"));
-        assert!(agree("a:8080", "a:8080"));
-        assert!(!agree("a:8080", "a"));
-        assert!(!agree("a", "b"));
+        assert!(equivalent("a.b", "A.B:80"));
+        assert!(equivalent("a:", "a"));
+        assert!(equivalent("a:8080", "a:8080"));
+        assert!(!equivalent("a:8080", "a"));
+        assert!(!equivalent("a", "b"));
     }
 }

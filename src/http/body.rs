@@ -24,7 +24,7 @@ pub trait BodyFilter: Send + Sync {
     /// The data cannot be transformed. The response is then aborted.
     fn on_data(&mut self, data: &[u8], end: bool, out: &mut Vec<u8>) -> io::Result<()>;
 
-    /// Appends the data that was held back to `out`. Called when the source has to be waited for.
+    /// Appends any buffered data to `out`. Called when the source has no more data ready.
     ///
     /// # Errors
     /// See [`BodyFilter::on_data`].

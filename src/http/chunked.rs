@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! Size ─► (Padding) ─► (Extension) ─► SizeLf ─► Data ─► DataCr ─► DataLf ─► Size …
-//!                                       └─ of no bytes ─► TrailerStart ─► EndLf ─► Ended
+//!                                       └─ size is 0 ─ ─► TrailerStart ─► EndLf ─► Ended
 //!                                                          ▲   └─► Trailer ─► TrailerLf ─┐
 //!                                                          └─────────────────────────────┘
 //! ```
@@ -18,12 +18,12 @@ use super::message::Field;
 use trailers::{is_forwarded, is_forwarded_name};
 
 /// Maximum number of digits in a chunk size.
-const MOST_DIGITS: u16 = 16;
+const MAX_SIZE_DIGITS: u16 = 16;
 /// Maximum size in bytes of a chunk's extensions, including leading whitespace.
-const LONGEST_EXTENSION: u16 = 256;
+const MAX_EXTENSION_LEN: u16 = 256;
 /// Default limit on the trailer section. It equals the default for headers, because gRPC puts error
 /// details there.
-const LONGEST_TRAILERS: u16 = 32 * 1024;
+const DEFAULT_TRAILER_LIMIT: u16 = 32 * 1024;
 /// The highest limit that can be set; the byte counter must be able to exceed it.
 const MAX_TRAILER_LIMIT: u16 = u16::MAX - 1;
 
@@ -35,7 +35,7 @@ pub enum Output {
     /// Only the content, for HTTP/1.0 recipients.
     Content,
     /// The content, with the allowed trailers kept separately, for callers that reframe the body.
-    Apart,
+    ContentAndTrailers,
 }
 
 /// The result of filtering a buffer.
@@ -43,9 +43,9 @@ pub enum Output {
 pub struct Filtered {
     /// Number of bytes to forward from the front of the buffer.
     pub forward: usize,
-    /// Number of input bytes that belonged to the body. Exceeds `forward` if some were dropped. The
-    /// remaining bytes are untouched and start the next message.
-    pub used: usize,
+    /// Number of input bytes that belonged to the body. Exceeds `forward` if some were dropped. Any
+    /// later bytes are untouched and start the next message.
+    pub consumed: usize,
     /// Number of content bytes, excluding chunk framing.
     pub content: usize,
     /// Whether the body has ended. If so, the caller must still send [`ChunkedBody::trailers`].
@@ -119,13 +119,13 @@ pub struct ChunkedBody {
     output: Output,
     state: State,
     /// Bytes read so far of the size, the rest of the size line, or the trailer section.
-    counted: u16,
+    section_len: u16,
     /// Remaining data bytes in the current chunk.
-    left: u64,
+    remaining: u64,
     /// The allowed trailer lines and the line being read. Does not allocate without trailers.
     trailers: Vec<u8>,
     /// Whether the trailers are gRPC metadata.
-    metadata: bool,
+    is_grpc_metadata: bool,
     /// Limit on the trailer section, in bytes.
     max_trailers: u16,
 }
@@ -137,18 +137,18 @@ impl ChunkedBody {
         Self {
             output,
             state: State::Size,
-            counted: 0,
-            left: 0,
+            section_len: 0,
+            remaining: 0,
             trailers,
-            metadata: false,
-            max_trailers: LONGEST_TRAILERS,
+            is_grpc_metadata: false,
+            max_trailers: DEFAULT_TRAILER_LIMIT,
         }
     }
 
     /// Allows all trailers except connection-specific fields. gRPC keeps trailers separate from
     /// headers, and applications choose their names freely.
-    pub fn with_metadata(self) -> Self {
-        Self { metadata: true, ..self }
+    pub fn with_grpc_metadata(self) -> Self {
+        Self { is_grpc_metadata: true, ..self }
     }
 
     /// Raises the limit on the trailer section to `max_header`. It never goes below the default.
@@ -161,33 +161,33 @@ impl ChunkedBody {
     /// # Errors
     /// The body is malformed. No part of the buffer may be forwarded.
     pub fn filter(&mut self, buffer: &mut [u8]) -> Result<Filtered, ChunkedError> {
-        let mut done = Filtered::default();
-        while done.used < buffer.len() && self.state != State::Ended {
-            let (from, to) = (done.used, done.forward);
+        let mut progress = Filtered::default();
+        while progress.consumed < buffer.len() && self.state != State::Ended {
+            let (read_pos, write_pos) = (progress.consumed, progress.forward);
             if self.state == State::Data {
-                let here = buffer.len() - from;
-                let length = usize::try_from(self.left).map_or(here, |left| left.min(here));
-                if from != to {
-                    buffer.copy_within(from..from + length, to);
+                let available = buffer.len() - read_pos;
+                let length = usize::try_from(self.remaining).map_or(available, |remaining| remaining.min(available));
+                if read_pos != write_pos {
+                    buffer.copy_within(read_pos..read_pos + length, write_pos);
                 }
-                done.used += length;
-                done.forward += length;
-                done.content += length;
-                self.left -= length as u64;
-                if self.left == 0 {
+                progress.consumed += length;
+                progress.forward += length;
+                progress.content += length;
+                self.remaining -= length as u64;
+                if self.remaining == 0 {
                     self.state = State::DataCr;
                 }
             } else {
-                let byte = buffer[from];
-                done.used += 1;
-                if self.step(byte)? && self.output == Output::Chunks {
-                    buffer[to] = byte;
-                    done.forward += 1;
+                let byte = buffer[read_pos];
+                progress.consumed += 1;
+                if self.consume_framing_byte(byte)? && self.output == Output::Chunks {
+                    buffer[write_pos] = byte;
+                    progress.forward += 1;
                 }
             }
         }
-        done.ended = self.state == State::Ended;
-        Ok(done)
+        progress.ended = self.state == State::Ended;
+        Ok(progress)
     }
 
     /// The bytes to send after the body has ended: the allowed trailers and the final empty line.
@@ -209,19 +209,19 @@ impl ChunkedBody {
 
     /// Consumes a framing byte. Returns whether it is part of a body without extensions or
     /// trailers.
-    fn step(&mut self, byte: u8) -> Result<bool, ChunkedError> {
+    fn consume_framing_byte(&mut self, byte: u8) -> Result<bool, ChunkedError> {
         match (self.state, byte) {
-            (State::Size, b'\r') if self.counted > 0 => self.state = State::SizeLf,
-            (State::Size, b';' | b' ' | b'\t') if self.counted > 0 => {
+            (State::Size, b'\r') if self.section_len > 0 => self.state = State::SizeLf,
+            (State::Size, b';' | b' ' | b'\t') if self.section_len > 0 => {
                 self.state = if byte == b';' { State::Extension } else { State::Padding };
-                self.counted = 1;
+                self.section_len = 1;
                 return Ok(false);
             }
             (State::Size, _) => self.add_digit(byte)?,
             (State::Padding | State::Extension, b'\r') => self.state = State::SizeLf,
             (State::Padding, _) => {
-                self.counted += 1;
-                if self.counted > LONGEST_EXTENSION || !matches!(byte, b';' | b' ' | b'\t') {
+                self.section_len += 1;
+                if self.section_len > MAX_EXTENSION_LEN || !matches!(byte, b';' | b' ' | b'\t') {
                     return Err(ChunkedError::Size);
                 }
                 if byte == b';' {
@@ -230,15 +230,15 @@ impl ChunkedBody {
                 return Ok(false);
             }
             (State::Extension, _) => {
-                self.counted += 1;
-                if self.counted > LONGEST_EXTENSION || is_control(byte) {
+                self.section_len += 1;
+                if self.section_len > MAX_EXTENSION_LEN || is_control(byte) {
                     return Err(ChunkedError::Extension);
                 }
                 return Ok(false);
             }
             (State::SizeLf, b'\n') => {
-                self.state = if self.left > 0 { State::Data } else { State::TrailerStart };
-                self.counted = 0;
+                self.state = if self.remaining > 0 { State::Data } else { State::TrailerStart };
+                self.section_len = 0;
             }
             (State::DataCr, b'\r') => self.state = State::DataLf,
             (State::DataLf, b'\n') => self.state = State::Size,
@@ -274,18 +274,18 @@ impl ChunkedBody {
 
     fn add_digit(&mut self, byte: u8) -> Result<(), ChunkedError> {
         let digit = char::from(byte).to_digit(16).ok_or(ChunkedError::Size)?;
-        self.counted += 1;
-        self.left = self.left << 4 | u64::from(digit);
+        self.section_len += 1;
+        self.remaining = self.remaining << 4 | u64::from(digit);
         // Many backends parse the size as a signed integer.
-        if self.counted > MOST_DIGITS || self.left > i64::MAX as u64 {
+        if self.section_len > MAX_SIZE_DIGITS || self.remaining > i64::MAX as u64 {
             return Err(ChunkedError::Size);
         }
         Ok(())
     }
 
     fn add_to_trailer(&mut self, byte: u8) -> Result<(), ChunkedError> {
-        self.counted += 1;
-        if self.counted > self.max_trailers {
+        self.section_len += 1;
+        if self.section_len > self.max_trailers {
             return Err(ChunkedError::TrailersTooLarge);
         }
         if is_control(byte) {
@@ -299,7 +299,7 @@ impl ChunkedBody {
     fn end_trailer(&mut self) -> Result<(), ChunkedError> {
         let start = self.trailers.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let forwarded =
-            is_forwarded(&self.trailers[start..], self.metadata).ok_or(ChunkedError::Trailer)?;
+            is_forwarded(&self.trailers[start..], self.is_grpc_metadata).ok_or(ChunkedError::Trailer)?;
         if forwarded && self.output != Output::Content {
             self.trailers.extend(b"\r\n");
         } else {
@@ -310,18 +310,18 @@ impl ChunkedBody {
 }
 
 /// Applies the rules for the trailers of a chunked body to trailers that arrived as fields.
-/// `metadata` and `max_header` are as for [`ChunkedBody`].
+/// `is_grpc_metadata` and `max_header` are as for [`ChunkedBody`].
 ///
 /// # Errors
 /// The trailers are too large.
 pub fn filter_trailers<'f>(
     fields: impl Iterator<Item = Field<'f>>,
-    metadata: bool,
+    is_grpc_metadata: bool,
     max_header: usize,
 ) -> Result<HeaderList, ChunkedError> {
     let mut size = 0;
     let fields = fields.inspect(|field| size += field.name.len() + 2 + field.value.len());
-    let forwarded = fields.filter(|field| is_forwarded_name(field.name, metadata)).collect();
+    let forwarded = fields.filter(|field| is_forwarded_name(field.name, is_grpc_metadata)).collect();
     match size <= trailer_limit(max_header).into() {
         true => Ok(forwarded),
         false => Err(ChunkedError::TrailersTooLarge),
@@ -329,7 +329,7 @@ pub fn filter_trailers<'f>(
 }
 
 fn trailer_limit(max_header: usize) -> u16 {
-    max_header.clamp(LONGEST_TRAILERS.into(), MAX_TRAILER_LIMIT.into()) as u16
+    max_header.clamp(DEFAULT_TRAILER_LIMIT.into(), MAX_TRAILER_LIMIT.into()) as u16
 }
 
 /// Whether `byte` is forbidden in extensions and trailers.

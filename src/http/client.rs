@@ -45,10 +45,10 @@ impl Scheme {
 
     /// Also accepts `ws` and `wss`, which some proxies send for WebSocket requests.
     fn parse(text: &str) -> Option<Self> {
-        let is = |known: &str| text.eq_ignore_ascii_case(known);
-        if is("https") || is("wss") {
+        let matches_name = |known: &str| text.eq_ignore_ascii_case(known);
+        if matches_name("https") || matches_name("wss") {
             Some(Self::Https)
-        } else if is("http") || is("ws") {
+        } else if matches_name("http") || matches_name("ws") {
             Some(Self::Http)
         } else {
             None
@@ -97,18 +97,18 @@ impl<'b> Origin<'b> {
         }
         // Never combine the two headers: a proxy that sets one may pass the other on from the
         // client.
-        let listed = from_right(head.fields, Role::ForwardedFor).next().is_some();
-        let (client, place, told) = match listed {
-            true => walk(peer, head.fields, trusted),
-            false => walk_forwarded(peer, head.fields, trusted),
+        let has_x_forwarded_for = elements_from_right(head.fields, Role::ForwardedFor).next().is_some();
+        let (client, index, forwarded) = match has_x_forwarded_for {
+            true => find_client_in_x_forwarded_for(peer, head.fields, trusted),
+            false => find_client_in_forwarded(peer, head.fields, trusted),
         };
-        let named = |role| nth_from_right(head.fields, role, place);
-        let scheme = told.scheme.or_else(|| named(Role::ForwardedProto)).and_then(Scheme::parse);
-        let host = told.host.or_else(|| named(Role::ForwardedHost)).filter(|host| is_host(host));
-        let port = named(Role::ForwardedPort).and_then(|port| port.parse().ok());
+        let header_value = |role| nth_from_right(head.fields, role, index);
+        let scheme = forwarded.scheme.or_else(|| header_value(Role::ForwardedProto)).and_then(Scheme::parse);
+        let host = forwarded.host.or_else(|| header_value(Role::ForwardedHost)).filter(|host| is_host(host));
+        let port = header_value(Role::ForwardedPort).and_then(|port| port.parse().ok());
         // Many proxies report the scheme but not the port. This connection's port would then be
         // wrong.
-        let implied = scheme.map(|scheme| {
+        let implied_port = scheme.map(|scheme| {
             port_of(host.unwrap_or(head.host)).unwrap_or_else(|| scheme.default_port())
         });
         Self {
@@ -116,7 +116,7 @@ impl<'b> Origin<'b> {
             client,
             scheme: scheme.unwrap_or(direct.scheme),
             host,
-            port: port.filter(|port| *port != 0).or(implied).unwrap_or(direct.port),
+            port: port.filter(|port| *port != 0).or(implied_port).unwrap_or(direct.port),
             ..direct
         }
     }
@@ -133,10 +133,10 @@ impl Origin<'_> {
     /// Many front proxies pass a client's `X-Forwarded-Host` on, so nothing is derived from it.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
         let Self { connection, trusted, client, scheme, .. } = *self;
-        let names_port = from_right(head.fields, Role::ForwardedPort).next().is_some();
+        let has_forwarded_port = elements_from_right(head.fields, Role::ForwardedPort).next().is_some();
         let port = match port_of(head.host) {
             Some(port) if trusted => port,
-            _ if !names_port && self.host.and_then(port_of) == Some(self.port) => {
+            _ if !has_forwarded_port && self.host.and_then(port_of) == Some(self.port) => {
                 scheme.default_port()
             }
             _ => self.port,
@@ -150,7 +150,7 @@ impl Origin<'_> {
         if self.client == self.connection.peer {
             return hops;
         }
-        for hop in from_right(fields, Role::ForwardedFor) {
+        for hop in elements_from_right(fields, Role::ForwardedFor) {
             hops.push(hop);
             if parse_address(hop) == Some(self.client) {
                 break;
@@ -163,20 +163,19 @@ impl Origin<'_> {
 
 /// Every host that `X-Forwarded-Host` and `Forwarded` name.
 pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b str> {
-    let forwarded = forwarded::from_right(fields).filter_map(|element| element?.host);
-    from_right(fields, Role::ForwardedHost).chain(forwarded)
+    let forwarded = forwarded::elements_from_right(fields).filter_map(|element| element?.host);
+    elements_from_right(fields, Role::ForwardedHost).chain(forwarded)
 }
 
 /// The client address, its index from the right in the lists, and its `Forwarded` element.
-type Found<'b> = (IpAddr, usize, Element<'b>);
+type ClientHop<'b> = (IpAddr, usize, Element<'b>);
 
-/// Finds the client in `X-Forwarded-For`.
-fn walk<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> {
+fn find_client_in_x_forwarded_for<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> ClientHop<'b> {
     let mut last = (peer, 0, Element::default());
-    for (place, element) in from_right(fields, Role::ForwardedFor).enumerate() {
+    for (index, element) in elements_from_right(fields, Role::ForwardedFor).enumerate() {
         // Nothing to the left of an invalid element can be trusted.
         let Some(address) = parse_address(element) else { break };
-        last = (address, place, Element::default());
+        last = (address, index, Element::default());
         if !contains(trusted, address) {
             break;
         }
@@ -184,10 +183,9 @@ fn walk<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> 
     last
 }
 
-/// Finds the client in `Forwarded`.
-fn walk_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> Found<'b> {
+fn find_client_in_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> ClientHop<'b> {
     let mut last = (peer, 0, Element::default());
-    for element in forwarded::from_right(fields).map_while(|element| element) {
+    for element in forwarded::elements_from_right(fields).map_while(|element| element) {
         let Some(address) = parse_address(element.node) else { break };
         last = (address, 0, element);
         if !contains(trusted, address) {
@@ -198,7 +196,7 @@ fn walk_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> 
 }
 
 /// The non-empty list elements of all fields with `role`, from right to left.
-fn from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<Item = &'b str> {
+fn elements_from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<Item = &'b str> {
     let fields = fields.iter().rev().filter(move |field| Role::of(field.name) == role);
     fields
         .flat_map(|field| field.value.rsplit(|byte| *byte == b','))
@@ -209,8 +207,8 @@ fn from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<Item = &'b 
 
 /// The element written by the proxy that reported the client. Proxies that append do so to all
 /// lists, so the index is the same in each. Proxies that overwrite leave a single element.
-fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, place: usize) -> Option<&'b str> {
-    from_right(fields, role).take(place + 1).last()
+fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, index: usize) -> Option<&'b str> {
+    elements_from_right(fields, role).take(index + 1).last()
 }
 
 /// Parses an address with optional port, brackets and zone.
@@ -224,8 +222,8 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     } else {
         text
     };
-    let bare = address.split_once('%').map_or(address, |(address, _zone)| address);
-    let address = match bare.parse::<IpAddr>() {
+    let without_zone = address.split_once('%').map_or(address, |(address, _zone)| address);
+    let address = match without_zone.parse::<IpAddr>() {
         Ok(address) => address,
         Err(_) => {
             let (address, _) = text.split_once(':').filter(|(_, port)| is_port(port))?;
@@ -289,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untrusted_peer_is_the_client_whatever_it_writes() {
+    fn ignores_forwarding_headers_from_untrusted_peer() {
         let origin = origin(
             "203.0.113.9",
             &[
@@ -305,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_is_the_rightmost_address_that_is_not_trusted() {
+    fn client_is_rightmost_untrusted_address() {
         assert_eq!(client("198.51.100.1, 203.0.113.9"), "203.0.113.9");
         assert_eq!(client("198.51.100.1, 203.0.113.9, 10.0.0.2,10.0.0.3"), "203.0.113.9");
         assert_eq!(client("10.0.0.4, 10.0.0.2, 10.0.0.3"), "10.0.0.4");
@@ -313,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn several_fields_are_one_list() {
+    fn repeated_headers_form_one_list() {
         let fields = [("X-Forwarded-For", "203.0.113.9"), ("x-forwarded-for", "10.0.0.2")];
         assert_eq!(origin("10.0.0.1", &fields).client.to_string(), "203.0.113.9");
         let fields = [("X-Forwarded-For", "198.51.100.1"), ("X-Forwarded-For", "203.0.113.9")];
@@ -321,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_in_every_notation_that_proxies_write() {
+    fn parses_all_address_notations() {
         for (text, address) in [
             ("203.0.113.9:4711", "203.0.113.9"),
             ("2001:db8::9", "2001:db8::9"),
@@ -343,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_ends_the_walk_at_the_last_good_address() {
+    fn invalid_element_stops_at_last_valid_address() {
         for garbage in [
             "unknown",
             "_hidden",
@@ -362,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_peer_names_scheme_host_and_port() {
+    fn trusted_peer_sets_scheme_host_and_port() {
         let origin = origin(
             "10.0.0.1",
             &[
@@ -376,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_named_scheme_implies_its_port_and_not_that_of_the_connection() {
+    fn forwarded_scheme_implies_default_port() {
         let port = |fields: &[_]| origin("10.0.0.1", fields).port;
         assert_eq!(port(&[("X-Forwarded-Proto", "https")]), 443);
         assert_eq!(port(&[("X-Forwarded-Proto", "https"), ("X-Forwarded-Port", "8443")]), 8443);
@@ -386,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_list_of_schemes_the_one_beside_the_client_counts() {
+    fn uses_scheme_at_client_index() {
         let scheme = |list, schemes| {
             let fields = [("X-Forwarded-For", list), ("X-Forwarded-Proto", schemes)];
             origin("10.0.0.1", &fields).scheme
@@ -400,12 +398,12 @@ mod tests {
     }
 
     #[test]
-    fn forwarded_names_the_client_where_the_older_list_is_missing() {
+    fn falls_back_to_forwarded_without_x_forwarded_for() {
         let list = "for=198.51.100.1, for=\"203.0.113.9:47\";proto=https;host=a.example:8443, \
                     for=10.0.0.2;proto=http;host=inner";
-        let told = origin("10.0.0.1", &[("Forwarded", list)]);
-        assert_eq!((told.client.to_string(), told.scheme), ("203.0.113.9".into(), Scheme::Https));
-        assert_eq!((told.host, told.port), (Some("a.example:8443"), 8443));
+        let resolved = origin("10.0.0.1", &[("Forwarded", list)]);
+        assert_eq!((resolved.client.to_string(), resolved.scheme), ("203.0.113.9".into(), Scheme::Https));
+        assert_eq!((resolved.host, resolved.port), (Some("a.example:8443"), 8443));
         for (list, client) in [
             ("for=\"[2001:db8::9]\"", "2001:db8::9"),
             ("for=\"203.0.113.9:_a7\"", "203.0.113.9"),
@@ -414,8 +412,8 @@ mod tests {
             ("for=\"x, for=203.0.113.9, for=10.0.0.2", "203.0.113.9"),
             ("proto=https", "10.0.0.1"),
         ] {
-            let told = origin("10.0.0.1", &[("Forwarded", list)]);
-            assert_eq!(told.client.to_string(), client, "{list}");
+            let resolved = origin("10.0.0.1", &[("Forwarded", list)]);
+            assert_eq!(resolved.client.to_string(), client, "{list}");
         }
         let both = [("Forwarded", "for=198.51.100.1"), ("X-Forwarded-For", "203.0.113.9")];
         assert_eq!(origin("10.0.0.1", &both).client.to_string(), "203.0.113.9");
@@ -424,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_could_not_be_one_is_not_taken_over() {
+    fn ignores_invalid_forwarded_host() {
         for host in ["a b", "a/b", "a@b", "<a>", "a\"b"] {
             assert_eq!(origin("10.0.0.1", &[("X-Forwarded-Host", host)]).host, None, "{host}");
         }

@@ -1,9 +1,9 @@
 //! Response compression: encoding negotiation, eligibility, header changes and the encoders.
 //!
 //! ```text
-//!   request ─ accepted, cross_site ─▶ coding ─┐
-//!   response headers ─── eligible, types ─────┴─▶ change ─▶ head for the client
-//!                                                   └─ encoder ─▶ its body
+//!   request ─ accepted, cross_site ─▶ encoding ─┐
+//!   response headers ─── eligible, types ───────┴─▶ change ─▶ response headers
+//!                                                     └─ encoder ─▶ response body
 //! ```
 //!
 //! Compression must never make a response incorrect. If any check rules it out, the client receives
@@ -16,22 +16,22 @@ mod eligible;
 mod encoder;
 mod types;
 
-pub use change::Change;
+pub use change::HeaderChanges;
 pub(crate) use eligible::is_digest;
 pub use encoder::Encoder;
-pub use types::{TypeFault, Types};
+pub use types::{MediaTypeError, MediaTypes};
 
 use std::fmt;
 
-use self::accepted::Accepted;
-use super::cookie::is_cookies;
-use super::field_name::same;
+use self::accepted::AcceptEncoding;
+use super::cookie::is_cookie_header;
+use super::field_name::names_equal;
 use super::head::elements;
 use super::message::{Field, ResponseHead};
 
 /// A content encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Coding {
+pub enum ContentEncoding {
     /// RFC 1952
     Gzip,
     /// RFC 7932
@@ -40,7 +40,7 @@ pub enum Coding {
     Zstd,
 }
 
-impl Coding {
+impl ContentEncoding {
     /// All encodings, ordered by compression ratio at equal CPU cost, best first.
     pub const ALL: [Self; 3] = [Self::Zstd, Self::Brotli, Self::Gzip];
 
@@ -54,7 +54,7 @@ impl Coding {
     }
 }
 
-impl fmt::Display for Coding {
+impl fmt::Display for ContentEncoding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -64,58 +64,58 @@ impl fmt::Display for Coding {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CompressionPlan {
     /// The enabled encodings; never empty. The order breaks ties in the client's preference.
-    pub codings: Vec<Coding>,
+    pub encodings: Vec<ContentEncoding>,
     /// Responses with a known length below this many bytes are not compressed.
     pub min_size: u64,
     /// The media types to compress.
-    pub types: Types,
+    pub types: MediaTypes,
 }
 
 impl Default for CompressionPlan {
     fn default() -> Self {
-        Self { codings: Coding::ALL.to_vec(), min_size: 1024, types: Types::default() }
+        Self { encodings: ContentEncoding::ALL.to_vec(), min_size: 1024, types: MediaTypes::default() }
     }
 }
 
 impl CompressionPlan {
     /// Selects the encoding for a request to `host` with these `fields`. Returns `None` if the
     /// response must not be compressed.
-    pub fn coding_for(&self, fields: &[Field<'_>], host: &str) -> Option<Coding> {
-        let mut accepted = Accepted::default();
-        let (mut has_cookies, mut transforms) = (false, true);
+    pub fn select_encoding(&self, fields: &[Field<'_>], host: &str) -> Option<ContentEncoding> {
+        let mut accepted = AcceptEncoding::default();
+        let (mut has_cookies, mut allows_transform) = (false, true);
         for field in fields {
-            if same(field.name, "accept-encoding") {
+            if names_equal(field.name, "accept-encoding") {
                 accepted.add(field.value);
-            } else if is_cookies(field) {
+            } else if is_cookie_header(field) {
                 has_cookies |= !field.value.is_empty();
-            } else if same(field.name, "cache-control") {
-                transforms &= !forbids_transforming(field.value);
+            } else if names_equal(field.name, "cache-control") {
+                allows_transform &= !forbids_transforming(field.value);
             }
         }
-        let coding = accepted.best(&self.codings).filter(|_| transforms)?;
-        (!has_cookies || !cross_site::is_cross_site(fields, host)).then_some(coding)
+        let encoding = accepted.best(&self.encodings).filter(|_| allows_transform)?;
+        (!has_cookies || !cross_site::is_cross_site(fields, host)).then_some(encoding)
     }
 
-    /// The header changes for a response, if any. `coding` is the result of
-    /// [`CompressionPlan::coding_for`]. `known` returns the request's `If-None-Match` tags and is
-    /// only called for a 304.
-    pub fn change(
+    /// The header changes for a response, if any. `encoding` is the result of
+    /// [`CompressionPlan::select_encoding`]. `if_none_match` returns the request's `If-None-Match`
+    /// tags and is only called for a 304.
+    pub fn header_changes(
         &self,
         head: &ResponseHead<'_>,
-        coding: Option<Coding>,
-        known: impl FnOnce() -> Vec<u8>,
-    ) -> Option<Change> {
+        encoding: Option<ContentEncoding>,
+        if_none_match: impl FnOnce() -> Vec<u8>,
+    ) -> Option<HeaderChanges> {
         if head.status == 304
-            && coding.is_some()
-            && let Some(change) = Change::of_revalidated(head.fields, &known())
+            && encoding.is_some()
+            && let Some(changes) = HeaderChanges::for_not_modified(head.fields, &if_none_match())
         {
-            return Some(change);
+            return Some(changes);
         }
         let eligible = eligible::is_eligible(self, head);
         // Many backends that compress their own responses omit `Vary`, which caches need.
-        let varies = || eligible::is_coded(head.fields);
-        let coding = coding.filter(|_| eligible && !eligible::is_of_another(head));
-        (eligible || varies()).then(|| Change::of(head.fields, coding))
+        let is_already_encoded = || eligible::has_content_encoding(head.fields);
+        let encoding = encoding.filter(|_| eligible && !eligible::is_partial_or_not_modified(head));
+        (eligible || is_already_encoded()).then(|| HeaderChanges::new(head.fields, encoding))
     }
 }
 

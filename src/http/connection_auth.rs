@@ -11,7 +11,7 @@ use super::message::Field;
 const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 
 /// Whether a list of credentials or challenges names a connection-bound scheme.
-pub fn names_scheme(value: &[u8]) -> bool {
+pub fn has_connection_bound_scheme(value: &[u8]) -> bool {
     value.split(|byte| *byte == b',').any(|element| {
         SCHEMES.iter().any(|scheme| starts_with_ignore_case(element.trim_ascii_start(), scheme))
     })
@@ -19,21 +19,21 @@ pub fn names_scheme(value: &[u8]) -> bool {
 
 /// Whether a response header is a connection-bound challenge, or the final token of a login.
 pub fn is_challenge(field: &Field<'_>) -> bool {
-    let is = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (is("www-authenticate") || is("proxy-authenticate")) && names_scheme(field.value)
+    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
+    (has_name("www-authenticate") || has_name("proxy-authenticate")) && has_connection_bound_scheme(field.value)
 }
 
 /// Whether a hop-by-hop header is forwarded anyway because it is part of a connection-bound login at
 /// a proxy behind this one (RFC 9110, section 11.7).
 pub fn is_proxy_login(field: &Field<'_>) -> bool {
-    let is = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (is("proxy-authorization") || is("proxy-authenticate")) && names_scheme(field.value)
+    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
+    (has_name("proxy-authorization") || has_name("proxy-authenticate")) && has_connection_bound_scheme(field.value)
 }
 
 /// Whether a request header carries connection-bound credentials.
 pub fn is_login(field: &Field<'_>) -> bool {
-    let is = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (is("authorization") || is("proxy-authorization")) && names_scheme(field.value)
+    let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
+    (has_name("authorization") || has_name("proxy-authorization")) && has_connection_bound_scheme(field.value)
 }
 
 fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
@@ -48,17 +48,17 @@ mod tests {
     fn schemes_match_in_any_case_and_position() {
         for value in ["NTLM", "ntlm abc=", "NEGOTIATE x", "Nego2 x", "Basic realm=\"a\",\tKerberos"]
         {
-            assert!(names_scheme(value.as_bytes()), "{value}");
+            assert!(has_connection_bound_scheme(value.as_bytes()), "{value}");
         }
         for value in ["", "Basic bnRsbQ==", "Bearer NTLM", "Digest realm=\"ntlm\""] {
-            assert!(!names_scheme(value.as_bytes()), "{value}");
+            assert!(!has_connection_bound_scheme(value.as_bytes()), "{value}");
         }
     }
 
     #[test]
     fn only_authorization_headers_carry_a_login() {
-        let is = |name, value: &str| is_login(&Field { name, value: value.as_bytes() });
-        assert!(is("AUTHORIZATION", "ntlm x") && is("Proxy-Authorization", "Negotiate x"));
-        assert!(!is("Authorization", "Basic eA==") && !is("X-Authorization", "NTLM x"));
+        let carries_login = |name, value: &str| is_login(&Field { name, value: value.as_bytes() });
+        assert!(carries_login("AUTHORIZATION", "ntlm x") && carries_login("Proxy-Authorization", "Negotiate x"));
+        assert!(!carries_login("Authorization", "Basic eA==") && !carries_login("X-Authorization", "NTLM x"));
     }
 }

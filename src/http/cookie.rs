@@ -12,33 +12,33 @@ use super::sink::FieldSink;
 pub type CookieFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
 
 /// Whether `field` is a `Cookie` header.
-pub fn is_cookies(field: &Field<'_>) -> bool {
+pub fn is_cookie_header(field: &Field<'_>) -> bool {
     field.name.eq_ignore_ascii_case("cookie")
 }
 
 /// The names and values of all cookies, in order. A name can repeat, because a client sends every
 /// cookie that matches the host and path.
 pub fn cookies<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {
-    let values = fields.iter().filter(|field| is_cookies(field)).map(|field| field.value);
-    values.flat_map(|value| value.split(|byte| *byte == b';')).filter_map(parts)
+    let values = fields.iter().filter(|field| is_cookie_header(field)).map(|field| field.value);
+    values.flat_map(|value| value.split(|byte| *byte == b';')).filter_map(split_cookie)
 }
 
 /// Splits a cookie into name and value, trimming whitespace and quotes around the value.
-fn parts(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = cookie.iter().position(|byte| *byte == b'=')?;
-    let (name, value) = (cookie[..at].trim_ascii(), cookie[at + 1..].trim_ascii());
+fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
+    let equals = cookie.iter().position(|byte| *byte == b'=')?;
+    let (name, value) = (cookie[..equals].trim_ascii(), cookie[equals + 1..].trim_ascii());
     let quoted = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\""));
     Some((name, quoted.unwrap_or(value)))
 }
 
-/// Writes a `Cookie` header without the cookies whose names are `hidden`. Writes nothing if no
-/// cookies remain.
-pub fn write_others(out: &mut impl FieldSink, field: &Field<'_>, hidden: impl Fn(&[u8]) -> bool) {
+/// Writes a `Cookie` header without the cookies that `is_hidden` selects by name. Writes nothing
+/// if no cookies remain.
+pub fn write_filtered(out: &mut impl FieldSink, field: &Field<'_>, is_hidden: impl Fn(&[u8]) -> bool) {
     out.add_if(field.name, |out| {
         let start = out.len();
         let cookies = field.value.split(|byte| *byte == b';');
-        let others = cookies.filter(|cookie| !parts(cookie).is_some_and(|(name, _)| hidden(name)));
-        for (index, cookie) in others.enumerate() {
+        let remaining = cookies.filter(|cookie| !split_cookie(cookie).is_some_and(|(name, _)| is_hidden(name)));
+        for (index, cookie) in remaining.enumerate() {
             if index > 0 {
                 out.push(b';');
             }
@@ -131,27 +131,27 @@ mod tests {
         Field { name, value: value.as_bytes() }
     }
 
-    fn read(fields: &[Field<'_>]) -> Vec<String> {
-        let shown = |(name, value)| {
+    fn parse(fields: &[Field<'_>]) -> Vec<String> {
+        let format_pair = |(name, value)| {
             format!("{} {}", String::from_utf8_lossy(name), String::from_utf8_lossy(value))
         };
-        cookies(fields).map(shown).collect()
+        cookies(fields).map(format_pair).collect()
     }
 
     #[test]
-    fn cookies_are_found_in_every_field_whatever_stands_around_them() {
+    fn parses_cookies_from_all_headers_despite_malformed_pairs() {
         let fields = [
             field("Cookie", "a=1; tg=x;b=\"2\"; ;=;c; tg=y"),
             field("X-Cookie", "tg=no"),
             field("cookie", "  tg = \"z\"  ; d=e=f;"),
         ];
-        assert_eq!(read(&fields), ["a 1", "tg x", "b 2", " ", "tg y", "tg z", "d e=f"]);
-        assert_eq!(read(&[field("Cookie", "\"; x=\"; \"=\"")]), ["x \"", "\" \""]);
+        assert_eq!(parse(&fields), ["a 1", "tg x", "b 2", " ", "tg y", "tg z", "d e=f"]);
+        assert_eq!(parse(&[field("Cookie", "\"; x=\"; \"=\"")]), ["x \"", "\" \""]);
     }
 
     #[test]
-    fn what_is_hidden_leaves_the_others_as_they_were() {
-        for (value, left) in [
+    fn hiding_a_cookie_leaves_others_unchanged() {
+        for (value, expected) in [
             ("tg=1", ""),
             ("tg=1; ", ""),
             ("tg=1; tg=2", ""),
@@ -162,34 +162,34 @@ mod tests {
             (";a; =; b", "Cookie: ;a; =; b\r\n"),
         ] {
             let mut out = b"|".to_vec();
-            write_others(&mut out, &field("Cookie", value), |name| name == b"tg");
-            assert_eq!(String::from_utf8(out).unwrap(), format!("|{left}"), "{value}");
+            write_filtered(&mut out, &field("Cookie", value), |name| name == b"tg");
+            assert_eq!(String::from_utf8(out).unwrap(), format!("|{expected}"), "{value}");
         }
     }
 
     #[test]
-    fn a_cookie_is_set_with_its_attributes_and_never_so_that_it_is_refused() {
+    fn set_cookie_writes_attributes_that_browsers_accept() {
         let set = |attributes: &Attributes<'_>| {
             let mut out = Vec::new();
             write_set_cookie(&mut out, "tg", |out| out.push(b'1'), attributes);
             String::from_utf8(out).unwrap()
         };
         let (domain, max_age) = (Some("example.com"), Some(3600));
-        let own =
+        let attributes =
             Attributes { path: "/", domain, max_age, secure: true, same_site: SameSite::None };
         assert_eq!(
-            set(&own),
+            set(&attributes),
             "Set-Cookie: tg=1; Path=/; Domain=example.com; Max-Age=3600; HttpOnly; Secure; \
              SameSite=None\r\n"
         );
-        let own = Attributes { domain: None, max_age: None, secure: false, ..own };
-        assert_eq!(set(&own), "Set-Cookie: tg=1; Path=/; HttpOnly\r\n");
-        let own = Attributes { same_site: SameSite::default(), ..own };
-        assert_eq!(set(&own), "Set-Cookie: tg=1; Path=/; HttpOnly; SameSite=Lax\r\n");
+        let attributes = Attributes { domain: None, max_age: None, secure: false, ..attributes };
+        assert_eq!(set(&attributes), "Set-Cookie: tg=1; Path=/; HttpOnly\r\n");
+        let attributes = Attributes { same_site: SameSite::default(), ..attributes };
+        assert_eq!(set(&attributes), "Set-Cookie: tg=1; Path=/; HttpOnly; SameSite=Lax\r\n");
     }
 
     #[test]
-    fn an_answer_is_private_when_it_says_so_without_exceptions() {
+    fn only_unqualified_private_or_no_store_is_private() {
         for (value, private) in [
             ("max-age=5, Private", true),
             ("NO-STORE", true),

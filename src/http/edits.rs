@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::fmt;
 
 use super::encode;
-use super::field_name::{Role, fold_alias, folded, is_alias, is_token, same};
+use super::field_name::{Role, fold_alias, folded, is_alias, is_token, names_equal};
 use super::sink::FieldSink;
 
 /// Writes the value of the edit at an index. The `set` edits come first, then the `add` edits.
-pub type Values<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
+pub type ValueWriter<'a> = &'a dyn Fn(&mut Vec<u8>, usize);
 
 /// How a field is changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,19 +25,19 @@ pub enum EditKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EditError {
     /// The name is not a valid header name.
-    NotAName(String),
+    InvalidName(String),
     /// The header is hop-by-hop or determines message framing.
     ConnectionSpecific(String),
     /// `Host` can only be set, because a request must have exactly one.
     Host(EditKind),
     /// The same field is set or removed a second time.
-    Twice(String),
+    Duplicate(String),
 }
 
 impl fmt::Display for EditError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotAName(name) => {
+            Self::InvalidName(name) => {
                 write!(f, "{name:?} is not a valid header name: use letters, digits and hyphens")
             }
             Self::ConnectionSpecific(name) => write!(
@@ -50,7 +50,7 @@ impl fmt::Display for EditError {
             Self::Host(_) => {
                 f.write_str("a request can have only one Host: use set instead of add")
             }
-            Self::Twice(name) => write!(
+            Self::Duplicate(name) => write!(
                 f,
                 "{name} is set or removed twice (names ignore case and treat _ as -): keep one"
             ),
@@ -64,7 +64,7 @@ impl std::error::Error for EditError {}
 #[derive(Clone, Debug, Default)]
 pub struct Edits {
     /// A bit filter over the names in `replaced`, which rules out most fields without a search.
-    marks: u64,
+    name_filter: u64,
     /// The folded names of the incoming fields to remove.
     replaced: Vec<String>,
     /// The names to write, indexed like their values. Empty names are skipped.
@@ -76,7 +76,7 @@ pub struct Edits {
 impl Edits {
     /// No edits.
     pub const NONE: &'static Self =
-        &Self { marks: 0, replaced: Vec::new(), written: Vec::new(), host: None };
+        &Self { name_filter: 0, replaced: Vec::new(), written: Vec::new(), host: None };
 
     /// Compiles edits.
     ///
@@ -90,10 +90,10 @@ impl Edits {
             for name in names {
                 check(kind, name)?;
                 if kind != EditKind::Add {
-                    if edits.replaced.iter().any(|replaced| same(replaced, name)) {
-                        return Err(EditError::Twice((*name).to_owned()));
+                    if edits.replaced.iter().any(|replaced| names_equal(replaced, name)) {
+                        return Err(EditError::Duplicate((*name).to_owned()));
                     }
-                    edits.marks |= mark(name);
+                    edits.name_filter |= name_bit(name);
                     edits.replaced.push(folded(name));
                 }
                 if kind != EditKind::Remove {
@@ -108,53 +108,53 @@ impl Edits {
     }
 
     /// Also removes incoming fields with these names.
-    pub fn withhold<'n>(&mut self, names: impl IntoIterator<Item = &'n str>) {
+    pub fn also_remove<'n>(&mut self, names: impl IntoIterator<Item = &'n str>) {
         for name in names {
             if !self.replaces(name) {
-                self.marks |= mark(name);
+                self.name_filter |= name_bit(name);
                 self.replaced.push(folded(name));
             }
         }
     }
 
-    /// Returns these edits without any that affect a field for which `spared` is true.
-    pub fn sparing(&self, spared: impl Fn(&str) -> bool) -> Cow<'_, Self> {
-        if !self.replaced.iter().chain(&self.written).any(|name| spared(name)) {
+    /// Returns these edits without any that affect a field for which `is_exempt` is true.
+    pub fn excluding(&self, is_exempt: impl Fn(&str) -> bool) -> Cow<'_, Self> {
+        if !self.replaced.iter().chain(&self.written).any(|name| is_exempt(name)) {
             return Cow::Borrowed(self);
         }
-        let replaced: Vec<_> = self.replaced.iter().filter(|name| !spared(name)).cloned().collect();
-        let marks = replaced.iter().fold(0, |marks, name| marks | mark(name));
+        let replaced: Vec<_> = self.replaced.iter().filter(|name| !is_exempt(name)).cloned().collect();
+        let name_filter = replaced.iter().fold(0, |name_filter, name| name_filter | name_bit(name));
         // Keep the indexes stable, because values are looked up by index.
-        let left = |name: &String| if spared(name) { String::new() } else { name.clone() };
-        let written = self.written.iter().map(left).collect();
-        Cow::Owned(Self { marks, replaced, written, host: self.host })
+        let blank_if_exempt = |name: &String| if is_exempt(name) { String::new() } else { name.clone() };
+        let written = self.written.iter().map(blank_if_exempt).collect();
+        Cow::Owned(Self { name_filter, replaced, written, host: self.host })
     }
 
     /// Whether the edits write a field called `name`.
     pub fn writes(&self, name: &str) -> bool {
-        self.written.iter().any(|written| same(written, name))
+        self.written.iter().any(|written| names_equal(written, name))
     }
 
     /// Whether incoming fields called `name` are removed.
     #[inline]
     pub fn replaces(&self, name: &str) -> bool {
-        self.marks != 0
-            && self.marks & mark(name) != 0
+        self.name_filter != 0
+            && self.name_filter & name_bit(name) != 0
             && self.replaced.iter().any(|replaced| is_alias(replaced, name))
     }
 
     /// Writes the `set` and `add` fields, except `Host`. Fields with an empty value are omitted.
-    pub fn write(&self, out: &mut impl FieldSink, values: Values<'_>) {
-        for (place, name) in self.written.iter().enumerate() {
-            if self.host != Some(place) && !name.is_empty() {
-                write_one(out, name, place, values);
+    pub fn write(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) {
+        for (index, name) in self.written.iter().enumerate() {
+            if self.host != Some(index) && !name.is_empty() {
+                write_one(out, name, index, values);
             }
         }
     }
 
     /// Writes `Host` if an edit sets it. Returns whether it was written.
-    pub fn write_host(&self, out: &mut impl FieldSink, values: Values<'_>) -> bool {
-        self.host.is_some_and(|place| write_one(out, "Host", place, values))
+    pub fn write_host(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) -> bool {
+        self.host.is_some_and(|index| write_one(out, "Host", index, values))
     }
 }
 
@@ -166,29 +166,29 @@ impl Edits {
 pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
     let role = Role::of(name);
     if !is_token(name) {
-        Err(EditError::NotAName(name.to_owned()))
+        Err(EditError::InvalidName(name.to_owned()))
     } else if role == Role::Host && kind != EditKind::Set {
         Err(EditError::Host(kind))
     // `Proxy` is never forwarded, but many configurations remove it out of habit.
-    } else if role.is_connection_specific() && !same(name, "proxy") {
+    } else if role.is_connection_specific() && !names_equal(name, "proxy") {
         Err(EditError::ConnectionSpecific(name.to_owned()))
     } else {
         Ok(())
     }
 }
 
-fn write_one(out: &mut impl FieldSink, name: &str, place: usize, values: Values<'_>) -> bool {
+fn write_one(out: &mut impl FieldSink, name: &str, index: usize, values: ValueWriter<'_>) -> bool {
     out.add_if(name, |out| {
         let start = out.len();
-        values(out, place);
+        values(out, index);
         // A value can contain client input.
-        encode::clean(out, start);
+        encode::replace_control_chars(out, start);
         out[start..].iter().any(|byte| *byte != b' ')
     })
 }
 
 /// Hashes the length and the first and last characters of `name` to one of 64 bits.
-fn mark(name: &str) -> u64 {
+fn name_bit(name: &str) -> u64 {
     let bytes = name.as_bytes();
     let ends = bytes.first().zip(bytes.last());
     let (first, last) =
@@ -200,33 +200,33 @@ fn mark(name: &str) -> u64 {
 mod tests {
     use super::*;
 
-    fn refused(set: &[&str], add: &[&str], remove: &[&str]) -> String {
+    fn error_message(set: &[&str], add: &[&str], remove: &[&str]) -> String {
         Edits::new(set, add, remove).unwrap_err().to_string()
     }
 
     #[test]
-    fn names_that_would_break_a_message_are_refused_with_the_cause() {
+    fn rejects_reserved_invalid_and_duplicate_names() {
         for name in ["Content-Length", "transfer-encoding", "Connection", "TE", "Upgrade"] {
-            assert!(refused(&[name], &[], &[]).contains("hop-by-hop"), "{name}");
-            assert!(refused(&[], &[], &[name]).contains("hop-by-hop"), "{name}");
+            assert!(error_message(&[name], &[], &[]).contains("hop-by-hop"), "{name}");
+            assert!(error_message(&[], &[], &[name]).contains("hop-by-hop"), "{name}");
         }
         for name in ["", "X Y", "X:Y", "X\r\nY", "ä"] {
-            assert!(refused(&[], &[name], &[]).contains("not a valid header name"), "{name}");
+            assert!(error_message(&[], &[name], &[]).contains("not a valid header name"), "{name}");
         }
-        assert!(refused(&[], &["Host"], &[]).contains("one Host"));
-        assert!(refused(&[], &[], &["host"]).contains("cannot be removed"));
-        assert!(refused(&["X-A", "x_a"], &[], &[]).contains("twice"));
-        assert!(refused(&["X-A"], &[], &["X-A"]).contains("twice"));
+        assert!(error_message(&[], &["Host"], &[]).contains("one Host"));
+        assert!(error_message(&[], &[], &["host"]).contains("cannot be removed"));
+        assert!(error_message(&["X-A", "x_a"], &[], &[]).contains("twice"));
+        assert!(error_message(&["X-A"], &[], &["X-A"]).contains("twice"));
     }
 
     #[test]
-    fn names_that_only_look_like_those_may_be_edited() {
+    fn allows_names_that_resemble_reserved_ones() {
         assert!(Edits::new(&["Host", "Content-Type"], &["Set-Cookie", "Set-Cookie"], &[]).is_ok());
         assert!(Edits::new(&[], &[], &["Proxy", "X-Connection"]).is_ok());
     }
 
     #[test]
-    fn edits_find_their_fields_in_any_spelling_and_no_others() {
+    fn replaces_matches_only_aliases_of_edited_names() {
         let edits = Edits::new(&["X-User"], &["X-More"], &["Server"]).unwrap();
         for name in ["x-user", "X_USER", "X.User", "server"] {
             assert!(edits.replaces(name), "{name}");
@@ -238,24 +238,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_spared_stays_and_the_others_keep_their_values() {
+    fn excluding_preserves_indexes_of_other_edits() {
         let edits = Edits::new(&["X-A", "Location"], &["X-B", "location"], &["Allow"]).unwrap();
-        let spared = edits.sparing(|name| same(name, "location") || same(name, "allow"));
-        let replaced = ["x-a", "location", "allow"].map(|name| spared.replaces(name));
+        let filtered = edits.excluding(|name| names_equal(name, "location") || names_equal(name, "allow"));
+        let replaced = ["x-a", "location", "allow"].map(|name| filtered.replaces(name));
         assert_eq!(replaced, [true, false, false]);
         let mut out = Vec::new();
-        spared.write(&mut out, &|out, place| out.push(b'0' + place as u8));
+        filtered.write(&mut out, &|out, index| out.push(b'0' + index as u8));
         assert_eq!(String::from_utf8(out).unwrap(), "X-A: 0\r\nX-B: 2\r\n");
-        assert!(matches!(edits.sparing(|name| same(name, "Server")), Cow::Borrowed(_)));
+        assert!(matches!(edits.excluding(|name| names_equal(name, "Server")), Cow::Borrowed(_)));
         assert!(edits.writes("x_b") && !edits.writes("Allow"));
     }
 
     #[test]
-    fn a_value_cannot_begin_a_line_of_its_own_and_an_empty_one_is_left_out() {
+    fn values_cannot_inject_headers_and_empty_values_are_omitted() {
         let edits = Edits::new(&["X-A", "X-B"], &["X-C"], &[]).unwrap();
         let mut out = Vec::new();
-        edits.write(&mut out, &|out, place| {
-            out.extend_from_slice([&b"1\r\nX-Admin: 1"[..], b"", b"3"][place]);
+        edits.write(&mut out, &|out, index| {
+            out.extend_from_slice([&b"1\r\nX-Admin: 1"[..], b"", b"3"][index]);
         });
         assert_eq!(String::from_utf8(out).unwrap(), "X-A: 1  X-Admin: 1\r\nX-C: 3\r\n");
     }

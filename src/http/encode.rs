@@ -83,10 +83,10 @@ pub fn token_or_quoted(out: &mut Vec<u8>, text: &str) {
 /// Writes a structured field string (RFC 9651). Anything but printable ASCII becomes `?`.
 pub fn quoted(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    for sign in text.chars() {
-        match sign {
-            '"' | '\\' => out.extend_from_slice(&[b'\\', sign as u8]),
-            ' '..='~' => out.push(sign as u8),
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => out.extend_from_slice(&[b'\\', character as u8]),
+            ' '..='~' => out.push(character as u8),
             _ => out.push(b'?'),
         }
     }
@@ -94,7 +94,7 @@ pub fn quoted(out: &mut Vec<u8>, text: &str) {
 }
 
 /// Replaces control characters from `start` onward with spaces, to prevent header injection.
-pub fn clean(out: &mut [u8], start: usize) {
+pub fn replace_control_chars(out: &mut [u8], start: usize) {
     for byte in out.iter_mut().skip(start).filter(|byte| byte.is_ascii_control()) {
         *byte = b' ';
     }
@@ -140,31 +140,31 @@ pub fn json(out: &mut Vec<u8>, text: &str) {
 mod tests {
     use super::*;
 
-    fn written(write: impl FnOnce(&mut Vec<u8>)) -> String {
+    fn encode_to_string(write: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut out = Vec::new();
         write(&mut out);
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn numbers_and_addresses_read_as_the_formatter_writes_them() {
+    fn numbers_and_addresses_match_display() {
         for value in [0, 9, 10, 255, 65_536, u64::MAX] {
-            assert_eq!(written(|out| number(out, value)), value.to_string());
+            assert_eq!(encode_to_string(|out| number(out, value)), value.to_string());
         }
         for text in ["0.0.0.0", "192.0.2.10", "255.255.255.255", "::1", "2001:db8::1:0"] {
-            assert_eq!(written(|out| address(out, text.parse().unwrap())), text);
+            assert_eq!(encode_to_string(|out| address(out, text.parse().unwrap())), text);
         }
-        assert_eq!(written(|out| node(out, "::1".parse().unwrap())), "\"[::1]\"");
-        assert_eq!(written(|out| node(out, "10.0.0.1".parse().unwrap())), "10.0.0.1");
+        assert_eq!(encode_to_string(|out| node(out, "::1".parse().unwrap())), "\"[::1]\"");
+        assert_eq!(encode_to_string(|out| node(out, "10.0.0.1".parse().unwrap())), "10.0.0.1");
     }
 
     #[test]
-    fn text_of_others_cannot_leave_its_place() {
-        assert_eq!(written(|out| quoted(out, "a\"b\\ä\n")), r#""a\"b\\??""#);
-        assert_eq!(written(|out| token_or_quoted(out, "a.example")), "a.example");
-        assert_eq!(written(|out| token_or_quoted(out, "a:80")), "\"a:80\"");
-        assert_eq!(written(|out| html(out, "<a b='\"&")), "&lt;a b=&#39;&quot;&amp;");
-        assert_eq!(written(|out| json(out, "\"\\\u{1}ä")), "\\\"\\\\\\u0001ä");
-        assert_eq!(written(|out| uri(out, b"/a b%20\r\n\\\xc3")), "/a%20b%20%0D%0A%5C%C3");
+    fn untrusted_text_is_escaped() {
+        assert_eq!(encode_to_string(|out| quoted(out, "a\"b\\ä\n")), r#""a\"b\\??""#);
+        assert_eq!(encode_to_string(|out| token_or_quoted(out, "a.example")), "a.example");
+        assert_eq!(encode_to_string(|out| token_or_quoted(out, "a:80")), "\"a:80\"");
+        assert_eq!(encode_to_string(|out| html(out, "<a b='\"&")), "&lt;a b=&#39;&quot;&amp;");
+        assert_eq!(encode_to_string(|out| json(out, "\"\\\u{1}ä")), "\\\"\\\\\\u0001ä");
+        assert_eq!(encode_to_string(|out| uri(out, b"/a b%20\r\n\\\xc3")), "/a%20b%20%0D%0A%5C%C3");
     }
 }

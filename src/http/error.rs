@@ -99,15 +99,15 @@ mod tests {
     use std::collections::HashSet;
 
     use super::*;
-    use crate::http::status::REFUSALS;
+    use crate::http::status::LOCAL_ERROR_STATUSES;
 
     #[test]
-    fn every_error_has_a_status_and_names_of_its_own() {
+    fn every_error_has_known_status_and_unique_label() {
         let labels: HashSet<_> = HeadError::ALL.iter().map(|error| error.label()).collect();
         let texts: HashSet<_> = HeadError::ALL.iter().map(|error| error.to_string()).collect();
         assert_eq!((labels.len(), texts.len()), (HeadError::ALL.len(), HeadError::ALL.len()));
         for error in HeadError::ALL {
-            assert!(REFUSALS.contains(&error.status()), "{error}");
+            assert!(LOCAL_ERROR_STATUSES.contains(&error.status()), "{error}");
         }
     }
 }

@@ -19,8 +19,8 @@ impl ErrorPages {
     /// Selects the page for a client. Returns `None` if the built-in body should be used.
     pub fn choose(&self, status: u16, accept: Accept) -> Option<&ErrorPage> {
         let pages = self.0.get(&status)?;
-        let of = |format| pages.iter().find(|page| page.format == format);
-        of(accept.best_of(|format| of(format).is_some())?).map(Arc::as_ref)
+        let page_for = |format| pages.iter().find(|page| page.format == format);
+        page_for(accept.best_available(|format| page_for(format).is_some())?).map(Arc::as_ref)
     }
 }
 
@@ -45,20 +45,20 @@ enum Part {
 impl ErrorPage {
     /// Parses a page in the given format.
     pub fn new(format: Format, text: &str) -> Self {
-        let places = [
+        let placeholders = [
             ("{status}", Part::Status),
             ("{reason}", Part::Reason),
             ("{request_id}", Part::RequestId),
         ];
         let (mut parts, mut rest) = (Vec::new(), text);
-        let next = |rest: &str| {
+        let next_placeholder = |rest: &str| {
             let found =
-                places.iter().filter_map(|(sign, part)| Some((rest.find(sign)?, sign, part)));
-            found.min_by_key(|(at, ..)| *at).map(|(at, sign, part)| (at, sign.len(), part.clone()))
+                placeholders.iter().filter_map(|(placeholder, part)| Some((rest.find(placeholder)?, placeholder, part)));
+            found.min_by_key(|(offset, ..)| *offset).map(|(offset, placeholder, part)| (offset, placeholder.len(), part.clone()))
         };
-        while let Some((at, length, part)) = next(rest) {
-            parts.extend([Part::Text(rest[..at].to_owned()), part]);
-            rest = &rest[at + length..];
+        while let Some((offset, length, part)) = next_placeholder(rest) {
+            parts.extend([Part::Text(rest[..offset].to_owned()), part]);
+            rest = &rest[offset + length..];
         }
         parts.push(Part::Text(rest.to_owned()));
         Self { format, parts }
@@ -93,40 +93,40 @@ mod tests {
     use super::*;
     use crate::http::message::Field;
 
-    fn filled(format: Format, text: &str) -> String {
+    fn render(format: Format, text: &str) -> String {
         let mut out = Vec::new();
         ErrorPage::new(format, text).write(&mut out, 502, "a<b", "i\"d");
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn places_are_filled_in_escaped_for_the_type_of_the_page() {
+    fn placeholders_are_escaped_for_page_format() {
         let text = "{status}{reason}: {request_id}{status}";
-        assert_eq!(filled(Format::Html, text), "502a&lt;b: i&quot;d502");
-        assert_eq!(filled(Format::Json, text), "502a<b: i\\\"d502");
-        assert_eq!(filled(Format::Text, text), "502a<b: i\"d502");
+        assert_eq!(render(Format::Html, text), "502a&lt;b: i&quot;d502");
+        assert_eq!(render(Format::Json, text), "502a<b: i\\\"d502");
+        assert_eq!(render(Format::Text, text), "502a<b: i\"d502");
     }
 
     #[test]
-    fn other_braces_stay() {
+    fn other_braces_are_unchanged() {
         let text = "body{color:red} {{status}} {Status} {status {";
-        assert_eq!(filled(Format::Html, text), "body{color:red} {502} {Status} {status {");
-        assert_eq!(filled(Format::Html, ""), "");
+        assert_eq!(render(Format::Html, text), "body{color:red} {502} {Status} {status {");
+        assert_eq!(render(Format::Html, ""), "");
     }
 
     #[test]
-    fn a_client_is_shown_the_page_of_the_status_that_it_can_read() {
+    fn selects_page_by_status_and_accept() {
         let page = |format| Arc::new(ErrorPage::new(format, ""));
         let mut pages = ErrorPages::default();
         pages.set(502, vec![page(Format::Html)]);
         pages.set(503, vec![page(Format::Html), page(Format::Json)]);
         let accept =
-            |value: &'static str| Accept::by(&[Field { name: "Accept", value: value.as_bytes() }]);
-        let shown = |status, accept| pages.choose(status, accept).map(ErrorPage::format);
-        assert_eq!(shown(502, Accept::ANYTHING), Some(Format::Html));
-        assert_eq!(shown(502, accept("application/json")), None);
-        assert_eq!(shown(503, accept("application/json")), Some(Format::Json));
-        assert_eq!(shown(503, accept("text/html, */*;q=0.1")), Some(Format::Html));
-        assert_eq!(shown(504, Accept::ANYTHING), None);
+            |value: &'static str| Accept::from_fields(&[Field { name: "Accept", value: value.as_bytes() }]);
+        let chosen_format = |status, accept| pages.choose(status, accept).map(ErrorPage::format);
+        assert_eq!(chosen_format(502, Accept::ANY), Some(Format::Html));
+        assert_eq!(chosen_format(502, accept("application/json")), None);
+        assert_eq!(chosen_format(503, accept("application/json")), Some(Format::Json));
+        assert_eq!(chosen_format(503, accept("text/html, */*;q=0.1")), Some(Format::Html));
+        assert_eq!(chosen_format(504, Accept::ANY), None);
     }
 }

@@ -59,7 +59,7 @@ pub enum Role {
 
 impl Role {
     /// Whether the field describes the original client, so that only trusted peers may send it.
-    pub fn tells_of_client(self) -> bool {
+    pub fn describes_client(self) -> bool {
         matches!(
             self,
             Self::ForwardedFor
@@ -75,22 +75,22 @@ impl Role {
 
     /// The role of the field `name`.
     pub fn of(name: &str) -> Self {
-        let role = Self::of_any_spelling(name);
+        let role = Self::of_any_alias(name);
         if role == Self::EndToEnd {
             return role;
         }
-        // What follows `X-Forwarded-` is an application's own name, and may have any punctuation.
-        let known = if role == Self::ForwardedOther { "x-forwarded-".len() } else { name.len() };
-        let is_identity = role.tells_of_client() || role == Self::RequestId;
+        // The suffix after `X-Forwarded-` is application-defined and may have any punctuation.
+        let checked_len = if role == Self::ForwardedOther { "x-forwarded-".len() } else { name.len() };
+        let is_identity = role.describes_client() || role == Self::RequestId;
         let is_misspelled = |byte: u8| match byte {
             b'-' => false,
             b'_' => is_identity,
             _ => !byte.is_ascii_alphanumeric(),
         };
-        if name.bytes().take(known).any(is_misspelled) { Self::Alias } else { role }
+        if name.bytes().take(checked_len).any(is_misspelled) { Self::Alias } else { role }
     }
 
-    fn of_any_spelling(name: &str) -> Self {
+    fn of_any_alias(name: &str) -> Self {
         let candidates: &[(&str, Self)] = match name.len() {
             2 => &[("te", Self::Te)],
             3 => &[("via", Self::Via)],
@@ -128,7 +128,7 @@ impl Role {
                 return *role;
             }
         }
-        match first == b'x' && begins_as_alias(name, "x-forwarded-") {
+        match first == b'x' && starts_with_alias(name, "x-forwarded-") {
             true => Self::ForwardedOther,
             false => Self::EndToEnd,
         }
@@ -136,12 +136,12 @@ impl Role {
 
     /// Whether proxies add this field. Such fields do not count toward header limits. Otherwise,
     /// the next proxy could reject a request that this proxy accepted.
-    pub fn is_of_proxies(self) -> bool {
+    pub fn is_added_by_proxies(self) -> bool {
         let others = matches!(
             self,
             Self::Via | Self::RequestId | Self::Date | Self::Connection | Self::ContentLength
         );
-        others || self.tells_of_client()
+        others || self.describes_client()
     }
 
     /// Whether the field is hop-by-hop or determines framing. Only the proxy writes such fields.
@@ -162,7 +162,7 @@ impl Role {
 
 /// Whether a field is kept even if `Connection` lists it. Otherwise, a client could strip
 /// credentials or headers that an earlier proxy added.
-pub fn is_for_all(name: &str) -> bool {
+pub fn is_always_end_to_end(name: &str) -> bool {
     const NAMES: [&str; 9] = [
         "authorization",
         "cookie",
@@ -174,23 +174,23 @@ pub fn is_for_all(name: &str) -> bool {
         "tracestate",
         "www-authenticate",
     ];
-    begins(name, "content-") || NAMES.iter().any(|known| is(name, known))
+    starts_with_folded(name, "content-") || NAMES.iter().any(|known| equals_folded(name, known))
 }
 
 /// Whether two names are equal, ignoring case and treating `_` as `-`.
-pub fn same(one: &str, other: &str) -> bool {
+pub fn names_equal(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().zip(other.bytes()).all(|(a, b)| fold(a) == fold(b))
 }
 
 /// Whether a backend that converts all punctuation to `_` takes the two names for the same header.
 pub fn is_alias(one: &str, other: &str) -> bool {
-    one.len() == other.len() && begins_as_alias(one, other)
+    one.len() == other.len() && starts_with_alias(one, other)
 }
 
-/// Whether `name` begins with an alias of `start`.
-pub(super) fn begins_as_alias(name: &str, start: &str) -> bool {
-    name.len() >= start.len()
-        && name.bytes().zip(start.bytes()).all(|(a, b)| fold_alias(a) == fold_alias(b))
+/// Whether `name` begins with an alias of `prefix`.
+pub(super) fn starts_with_alias(name: &str, prefix: &str) -> bool {
+    name.len() >= prefix.len()
+        && name.bytes().zip(prefix.bytes()).all(|(a, b)| fold_alias(a) == fold_alias(b))
 }
 
 /// Maps letters to lowercase and all punctuation to `-`.
@@ -198,8 +198,8 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
     static TABLE: [u8; 256] = {
         let (mut table, mut byte) = ([0; 256], 0);
         while byte < 256 {
-            let own = byte as u8;
-            table[byte] = if own.is_ascii_punctuation() { b'-' } else { own.to_ascii_lowercase() };
+            let character = byte as u8;
+            table[byte] = if character.is_ascii_punctuation() { b'-' } else { character.to_ascii_lowercase() };
             byte += 1;
         }
         table
@@ -208,8 +208,8 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
 }
 
 /// Whether `name` matches `known`, which must already be folded.
-pub(super) fn is(name: &str, known: &str) -> bool {
-    name.len() == known.len() && begins(name, known)
+pub(super) fn equals_folded(name: &str, known: &str) -> bool {
+    name.len() == known.len() && starts_with_folded(name, known)
 }
 
 /// Normalizes `name` to lowercase, with `-` in place of `_`.
@@ -219,8 +219,8 @@ pub fn folded(name: &str) -> String {
 
 /// Whether `name` is a token (RFC 9110, section 5.6.2), as header names must be.
 pub fn is_token(name: &str) -> bool {
-    let sign = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-    !name.is_empty() && name.bytes().all(sign)
+    let is_tchar = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
+    !name.is_empty() && name.bytes().all(is_tchar)
 }
 
 pub(crate) fn fold(byte: u8) -> u8 {
@@ -238,9 +238,9 @@ static FOLDED: [u8; 256] = {
     folded
 };
 
-/// Whether `name` starts with `start`, which must already be folded.
-pub(super) fn begins(name: &str, start: &str) -> bool {
-    name.len() >= start.len() && name.bytes().zip(start.bytes()).all(|(a, b)| fold(a) == b)
+/// Whether `name` starts with `prefix`, which must already be folded.
+pub(super) fn starts_with_folded(name: &str, prefix: &str) -> bool {
+    name.len() >= prefix.len() && name.bytes().zip(prefix.bytes()).all(|(a, b)| fold(a) == b)
 }
 
 #[cfg(test)]
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_known_name_has_its_role_in_any_spelling() {
+    fn classifies_known_names_and_aliases() {
         let known = [
             ("TE", Role::Te),
             ("Via", Role::Via),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_near_miss_of_a_known_name_is_a_field_like_any_other() {
+    fn similar_names_are_end_to_end() {
         for name in ["Hosts", "Hose", "X-Forwarded", "XForwardedFor", "Te2", "Connections", "", "ß"]
         {
             assert_eq!(Role::of(name), Role::EndToEnd, "{name}");

@@ -7,12 +7,12 @@
 use super::client::Origin;
 use super::connection_auth::is_proxy_login;
 use super::cookie::{self, CookieFilter};
-use super::edits::{Edits, Values};
+use super::edits::{Edits, ValueWriter};
 use super::encode;
-use super::field_name::{Role, is, is_for_all, same};
-use super::forwarded::may_be_continued;
+use super::field_name::{Role, equals_folded, is_always_end_to_end, names_equal};
+use super::forwarded::can_append_to;
 use super::header_list::HeaderList;
-use super::hops::{PSEUDONYM, forwards_left};
+use super::hops::{PSEUDONYM, parse_max_forwards};
 use super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, RequestHead, Version};
 use super::sink::{FieldSink, HeadSink};
 use super::upgrade::offered;
@@ -22,12 +22,12 @@ mod subrequest;
 
 pub(crate) use response::write_connection;
 pub use response::{ClientFraming, ResponseHop, write_response};
-pub use subrequest::{Subrequest, copy_fields, has_conditions, write_subrequest};
+pub use subrequest::{Subrequest, copy_fields, has_conditional_headers, write_subrequest};
 
 /// Which headers describe the client to a backend. A disabled header is still removed if an
 /// untrusted peer sent it, and forwarded if a trusted peer did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disclosure {
+pub struct ForwardedHeaders {
     /// `X-Forwarded-For`
     pub forwarded_for: bool,
     /// `X-Forwarded-Proto`
@@ -46,7 +46,7 @@ pub struct Disclosure {
     pub via: bool,
 }
 
-impl Disclosure {
+impl ForwardedHeaders {
     /// No headers enabled.
     pub const NONE: Self = Self {
         forwarded_for: false,
@@ -59,19 +59,19 @@ impl Disclosure {
     };
 
     /// Enables the header `name`. Returns `false` if the name is unknown.
-    pub fn add(&mut self, name: &str) -> bool {
-        let mut all = self.by_name().into_iter();
+    pub fn enable(&mut self, name: &str) -> bool {
+        let mut all = self.flags_by_name().into_iter();
         let found = all.find(|(known, _)| known.eq_ignore_ascii_case(name));
-        found.map(|(_, told)| *told = true).is_some()
+        found.map(|(_, enabled)| *enabled = true).is_some()
     }
 
     /// The names of the enabled headers.
     pub fn names(mut self) -> impl Iterator<Item = &'static str> {
-        let told = self.by_name().map(|(name, told)| told.then_some(name));
-        told.into_iter().flatten()
+        let enabled = self.flags_by_name().map(|(name, enabled)| enabled.then_some(name));
+        enabled.into_iter().flatten()
     }
 
-    fn by_name(&mut self) -> [(&'static str, &mut bool); 7] {
+    fn flags_by_name(&mut self) -> [(&'static str, &mut bool); 7] {
         [
             ("X-Forwarded-For", &mut self.forwarded_for),
             ("X-Forwarded-Proto", &mut self.forwarded_proto),
@@ -84,7 +84,7 @@ impl Disclosure {
     }
 }
 
-impl Default for Disclosure {
+impl Default for ForwardedHeaders {
     fn default() -> Self {
         Self { forwarded_for: true, forwarded_proto: true, ..Self::NONE }
     }
@@ -106,60 +106,60 @@ pub struct RequestHop<'a> {
     /// Whether the backend connection may be reused.
     pub keep_alive: bool,
     /// The headers that describe the client.
-    pub disclosure: Disclosure,
+    pub forwarded_headers: ForwardedHeaders,
     /// The cookies to withhold from the backend. `None` forwards all cookies.
     pub hidden_cookies: Option<CookieFilter<'a>>,
     /// The route's header edits.
     pub edits: &'a Edits,
     /// The values for `edits`.
-    pub values: Values<'a>,
+    pub values: ValueWriter<'a>,
     /// Headers that filters added. They are written last.
     pub added_fields: &'a HeaderList,
 }
 
 /// Writes the head that a backend receives for the client's `head`.
 ///
-/// `Expect` and `Upgrade` are passed on as `head.expects_continue` and `head.upgrade` say: clear
-/// them in a copy of the head to keep them back.
+/// `Expect` and `Upgrade` are written according to `head.expects_continue` and `head.upgrade`. To
+/// suppress them, clear those fields in a copy of the head.
 pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &RequestHop<'_>) {
-    let RequestHop { origin, edits, disclosure, .. } = hop;
+    let RequestHop { origin, edits, forwarded_headers, .. } = hop;
     out.start_request(head.method, hop.path, hop.query);
     if !edits.write_host(out, hop.values) {
         let host = if head.host.is_empty() { hop.default_host } else { head.host };
         out.add("Host", host.as_bytes());
     }
 
-    let named = named_by_connection(head.fields);
-    let (mut has_length, mut takes_trailers, mut has_real_ip) = (false, false, false);
-    for (place, field) in head.fields.iter().enumerate() {
-        let passes = match Role::of(field.name) {
-            Role::EndToEnd | Role::Date => !named.has(place),
+    let hop_by_hop = listed_in_connection(head.fields);
+    let (mut has_length, mut accepts_trailers, mut has_real_ip) = (false, false, false);
+    for (index, field) in head.fields.iter().enumerate() {
+        let is_forwarded = match Role::of(field.name) {
+            Role::EndToEnd | Role::Date => !hop_by_hop.contains(index),
             Role::Trailer => head.body == Framing::Chunked,
-            Role::ForwardedFor => origin.trusted && !disclosure.forwarded_for,
-            Role::ForwardedProto => origin.trusted && !disclosure.forwarded_proto,
-            Role::ForwardedHost => origin.trusted && !disclosure.forwarded_host,
-            Role::ForwardedPort => origin.trusted && !disclosure.forwarded_port,
-            Role::Forwarded => origin.trusted && !disclosure.forwarded,
-            Role::Via => !disclosure.via,
+            Role::ForwardedFor => origin.trusted && !forwarded_headers.forwarded_for,
+            Role::ForwardedProto => origin.trusted && !forwarded_headers.forwarded_proto,
+            Role::ForwardedHost => origin.trusted && !forwarded_headers.forwarded_host,
+            Role::ForwardedPort => origin.trusted && !forwarded_headers.forwarded_port,
+            Role::Forwarded => origin.trusted && !forwarded_headers.forwarded,
+            Role::Via => !forwarded_headers.via,
             Role::ForwardedOther | Role::ClientCert => origin.trusted,
             Role::RealIp => {
                 has_real_ip = true;
                 false
             }
-            Role::MaxForwards => match forwards_left(head.method, field) {
-                Some(left) if !edits.replaces(field.name) => {
-                    out.add_number("Max-Forwards", left.saturating_sub(1));
+            Role::MaxForwards => match parse_max_forwards(head.method, field) {
+                Some(remaining) if !edits.replaces(field.name) => {
+                    out.add_number("Max-Forwards", remaining.saturating_sub(1));
                     false
                 }
-                _ => !named.has(place),
+                _ => !hop_by_hop.contains(index),
             },
             Role::ContentLength => {
                 has_length = true;
                 false
             }
             Role::Te => {
-                takes_trailers |=
-                    options(field.value).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
+                accepts_trailers |=
+                    list_tokens(field.value).any(|coding| coding.eq_ignore_ascii_case(b"trailers"));
                 false
             }
             Role::Host
@@ -169,9 +169,9 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
             | Role::Upgrade
             | Role::Expect
             | Role::Alias => false,
-            Role::HopByHop => is_proxy_login(field) && !named.has(place),
+            Role::HopByHop => is_proxy_login(field) && !hop_by_hop.contains(index),
         };
-        if passes && !edits.replaces(field.name) {
+        if is_forwarded && !edits.replaces(field.name) {
             write_field(out, field, hop.hidden_cookies);
         }
     }
@@ -196,13 +196,13 @@ pub fn write_request(out: &mut impl HeadSink, head: &RequestHead<'_>, hop: &Requ
                 out.extend_from_slice(other);
             }
         });
-    } else if takes_trailers {
+    } else if accepts_trailers {
         out.add("Connection", if hop.keep_alive { b"TE" } else { b"TE, close" });
         out.add("TE", b"trailers");
     } else if !hop.keep_alive {
         out.add("Connection", b"close");
     }
-    write_disclosure(out, head, hop, has_real_ip);
+    write_forwarded_headers(out, head, hop, has_real_ip);
     edits.write(out, hop.values);
     out.add_all(hop.added_fields.iter());
     out.end_head();
@@ -214,27 +214,27 @@ fn write_field(
     field: &Field<'_>,
     hidden_cookies: Option<CookieFilter<'_>>,
 ) {
-    match hidden_cookies.filter(|_| cookie::is_cookies(field)) {
-        Some(hidden) => cookie::write_others(out, field, hidden),
+    match hidden_cookies.filter(|_| cookie::is_cookie_header(field)) {
+        Some(hidden) => cookie::write_filtered(out, field, hidden),
         None => out.add(field.name, field.value),
     }
 }
 
 /// Writes the headers that describe the client.
-fn write_disclosure(
+fn write_forwarded_headers(
     out: &mut impl FieldSink,
     head: &RequestHead<'_>,
     hop: &RequestHop<'_>,
     has_real_ip: bool,
 ) {
-    let RequestHop { origin, edits, disclosure, .. } = hop;
+    let RequestHop { origin, edits, forwarded_headers, .. } = hop;
     let peer = origin.connection.peer;
-    let earlier = if origin.trusted { head.fields } else { &[] };
+    let received = if origin.trusted { head.fields } else { &[] };
     let host = origin.host.unwrap_or(head.host);
 
-    if disclosure.forwarded_for && !edits.replaces("X-Forwarded-For") {
+    if forwarded_headers.forwarded_for && !edits.replaces("X-Forwarded-For") {
         out.add_with("X-Forwarded-For", |out| {
-            if !continue_list(out, earlier, Role::ForwardedFor) && origin.client != peer {
+            if !write_received_values(out, received, Role::ForwardedFor) && origin.client != peer {
                 // Earlier proxies reported the client only in `Forwarded`.
                 encode::address(out, origin.client);
                 out.extend_from_slice(b", ");
@@ -242,24 +242,24 @@ fn write_disclosure(
             encode::address(out, peer);
         });
     }
-    if disclosure.forwarded_proto && !edits.replaces("X-Forwarded-Proto") {
+    if forwarded_headers.forwarded_proto && !edits.replaces("X-Forwarded-Proto") {
         out.add("X-Forwarded-Proto", origin.scheme.as_str().as_bytes());
     }
-    if disclosure.forwarded_host && !host.is_empty() && !edits.replaces("X-Forwarded-Host") {
+    if forwarded_headers.forwarded_host && !host.is_empty() && !edits.replaces("X-Forwarded-Host") {
         out.add("X-Forwarded-Host", host.as_bytes());
     }
-    if disclosure.forwarded_port && !edits.replaces("X-Forwarded-Port") {
+    if forwarded_headers.forwarded_port && !edits.replaces("X-Forwarded-Port") {
         out.add_number("X-Forwarded-Port", origin.port.into());
     }
-    let real_ip = disclosure.real_ip || (origin.trusted && has_real_ip);
+    let real_ip = forwarded_headers.real_ip || (origin.trusted && has_real_ip);
     if real_ip && !edits.replaces("X-Real-IP") {
         out.add_with("X-Real-IP", |out| encode::address(out, origin.client));
     }
-    if disclosure.forwarded && !edits.replaces("Forwarded") {
+    if forwarded_headers.forwarded && !edits.replaces("Forwarded") {
         out.add_with("Forwarded", |out| {
             // Applications read the first element. If earlier proxies wrote elements, this one
             // describes one more hop. Otherwise it describes the client.
-            let (node, scheme, host) = match continue_list(out, earlier, Role::Forwarded) {
+            let (node, scheme, host) = match write_received_values(out, received, Role::Forwarded) {
                 true => (peer, origin.connection.scheme, head.host),
                 false => (origin.client, origin.scheme, host),
             };
@@ -273,7 +273,7 @@ fn write_disclosure(
             out.extend_from_slice(scheme.as_str().as_bytes());
         });
     }
-    if disclosure.via && !edits.replaces("Via") {
+    if forwarded_headers.via && !edits.replaces("Via") {
         write_via(out, head.fields, head.version);
     }
     if !edits.replaces("X-Request-Id") {
@@ -289,23 +289,23 @@ fn write_framing(out: &mut impl FieldSink, framing: Framing) {
     }
 }
 
-fn write_via(out: &mut impl FieldSink, earlier: &[Field<'_>], version: Version) {
+fn write_via(out: &mut impl FieldSink, received: &[Field<'_>], version: Version) {
     out.add_with("Via", |out| {
-        continue_list(out, earlier, Role::Via);
+        write_received_values(out, received, Role::Via);
         out.extend_from_slice(version.number().as_bytes());
         out.push(b' ');
         out.extend_from_slice(PSEUDONYM.as_bytes());
     });
 }
 
-/// Writes the values of the `earlier` headers with this role, each followed by a comma. Returns
+/// Writes the values of the `received` headers with this role, each followed by a comma. Returns
 /// whether there were any.
-fn continue_list(out: &mut Vec<u8>, earlier: &[Field<'_>], role: Role) -> bool {
+fn write_received_values(out: &mut Vec<u8>, received: &[Field<'_>], role: Role) -> bool {
     let start = out.len();
-    for field in earlier {
+    for field in received {
         if !field.value.is_empty()
             && Role::of(field.name) == role
-            && (role != Role::Forwarded || may_be_continued(field.value))
+            && (role != Role::Forwarded || can_append_to(field.value))
         {
             out.extend_from_slice(field.value);
             out.extend_from_slice(b", ");
@@ -316,44 +316,45 @@ fn continue_list(out: &mut Vec<u8>, earlier: &[Field<'_>], role: Role) -> bool {
 
 /// A bit set of the indexes of the fields that `Connection` lists and may remove.
 #[derive(Clone, Copy, Default)]
-struct Named(u128);
+struct ConnectionListed(u128);
 
-const _: () = assert!(MAX_FIELDS + PROXY_FIELDS <= 128, "a place is a bit");
+const _: () = assert!(MAX_FIELDS + PROXY_FIELDS <= 128, "every field index needs a bit");
 
-impl Named {
-    fn has(self, place: usize) -> bool {
-        self.0 != 0 && self.0 >> (place % 128) & 1 == 1
+impl ConnectionListed {
+    fn contains(self, index: usize) -> bool {
+        self.0 != 0 && self.0 >> (index % 128) & 1 == 1
     }
 }
 
 /// Finds the fields that `Connection` lists. Usually there are none.
-fn named_by_connection(fields: &[Field<'_>]) -> Named {
-    let mut named = Named::default();
-    let connections = fields.iter().filter(|field| is(field.name, "connection"));
-    let lists = connections.map(|field| field.value).filter(|value| !names_no_field(value));
+fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
+    let mut hop_by_hop = ConnectionListed::default();
+    let connections = fields.iter().filter(|field| equals_folded(field.name, "connection"));
+    let lists = connections.map(|field| field.value).filter(|value| !is_control_option(value));
     // A head cannot have more fields than this, so a longer list would only waste time.
-    for option in lists.flat_map(options).take(MAX_FIELDS) {
+    for option in lists.flat_map(list_tokens).take(MAX_FIELDS) {
         let Ok(name) = std::str::from_utf8(option) else { continue };
-        if names_no_field(option) || is_for_all(name) {
+        if is_control_option(option) || is_always_end_to_end(name) {
             continue;
         }
-        for (place, field) in fields.iter().enumerate().take(128) {
-            if same(field.name, name) {
-                named.0 |= 1 << place;
+        for (index, field) in fields.iter().enumerate().take(128) {
+            if names_equal(field.name, name) {
+                hop_by_hop.0 |= 1 << index;
             }
         }
     }
-    named
+    hop_by_hop
 }
 
-fn names_no_field(option: &[u8]) -> bool {
+/// Whether a `Connection` option controls the connection instead of naming a header to remove.
+fn is_control_option(option: &[u8]) -> bool {
     [&b"keep-alive"[..], b"close", b"upgrade"]
         .iter()
         .any(|known| option.eq_ignore_ascii_case(known))
 }
 
 /// The elements of a list, without whitespace and parameters.
-fn options(list: &[u8]) -> impl Iterator<Item = &[u8]> {
+fn list_tokens(list: &[u8]) -> impl Iterator<Item = &[u8]> {
     list.split(|byte| *byte == b',')
         .map(|element| element.split(|byte| *byte == b';').next().unwrap_or_default())
         .map(<[u8]>::trim_ascii)

@@ -22,7 +22,7 @@ pub(super) struct Element<'b> {
 }
 
 /// The elements of all `Forwarded` headers, from right to left. Malformed elements yield `None`.
-pub(super) fn from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Option<Element<'b>>> {
+pub(super) fn elements_from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Option<Element<'b>>> {
     let fields = fields.iter().rev().filter(|field| Role::of(field.name) == Role::Forwarded);
     let elements = fields.flat_map(|field| {
         let mut quoted = false;
@@ -31,16 +31,16 @@ pub(super) fn from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Optio
             *byte == b',' && !quoted
         })
     });
-    elements.filter(|element| !element.trim_ascii().is_empty()).map(Element::read)
+    elements.filter(|element| !element.trim_ascii().is_empty()).map(Element::parse)
 }
 
 /// Whether an element can be appended to `value`, which is not the case after an unclosed quote.
-pub(super) fn may_be_continued(value: &[u8]) -> bool {
+pub(super) fn can_append_to(value: &[u8]) -> bool {
     let (mut quoted, mut escaped) = (false, false);
     for byte in value {
-        let literal = std::mem::take(&mut escaped);
+        let is_escaped = std::mem::take(&mut escaped);
         match byte {
-            _ if literal => {}
+            _ if is_escaped => {}
             b'\\' => escaped = quoted,
             b'"' => quoted = !quoted,
             _ => {}
@@ -50,15 +50,15 @@ pub(super) fn may_be_continued(value: &[u8]) -> bool {
 }
 
 impl<'b> Element<'b> {
-    fn read(text: &'b [u8]) -> Option<Self> {
+    fn parse(text: &'b [u8]) -> Option<Self> {
         let (mut element, mut quoted) = (Self::default(), false);
-        let pairs = std::str::from_utf8(text).ok()?.split(|sign: char| {
-            quoted ^= sign == '"';
-            sign == ';' && !quoted
+        let pairs = std::str::from_utf8(text).ok()?.split(|character: char| {
+            quoted ^= character == '"';
+            character == ';' && !quoted
         });
         for pair in pairs.map(str::trim).filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=')?;
-            let value = unquoted(value)?;
+            let value = unquote(value)?;
             if name.eq_ignore_ascii_case("for") {
                 element.node = value;
             } else if name.eq_ignore_ascii_case("proto") {
@@ -72,7 +72,7 @@ impl<'b> Element<'b> {
 }
 
 /// The token or quoted string in `value`. Escapes are rejected, because no valid value needs them.
-fn unquoted(value: &str) -> Option<&str> {
+fn unquote(value: &str) -> Option<&str> {
     let inner = match value.strip_prefix('"') {
         Some(rest) => rest.strip_suffix('"')?,
         None => value,
@@ -84,9 +84,9 @@ fn unquoted(value: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn read(values: &[&'static str]) -> Vec<Option<Element<'static>>> {
+    fn parse_all(values: &[&'static str]) -> Vec<Option<Element<'static>>> {
         let field = |value: &&'static str| Field { name: "forwarded", value: value.as_bytes() };
-        from_right(&values.iter().map(field).collect::<Vec<_>>()).collect()
+        elements_from_right(&values.iter().map(field).collect::<Vec<_>>()).collect()
     }
 
     fn node(node: &str) -> Option<Element<'_>> {
@@ -94,34 +94,34 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_read_from_the_right_in_every_notation() {
+    fn parses_elements_right_to_left() {
         assert_eq!(
-            read(&["for=_a, For=\"[2001:db8::7]:4711\" ;by=x", "FOR=b;;Proto=https;host=\"c:80\""]),
+            parse_all(&["for=_a, For=\"[2001:db8::7]:4711\" ;by=x", "FOR=b;;Proto=https;host=\"c:80\""]),
             [
                 Some(Element { node: "b", scheme: Some("https"), host: Some("c:80") }),
                 node("[2001:db8::7]:4711"),
                 node("_a"),
             ]
         );
-        assert_eq!(read(&["for=\"a,b;c\", , by=x"]), [node(""), node("a,b;c")]);
-        assert_eq!(read(&[""]), []);
+        assert_eq!(parse_all(&["for=\"a,b;c\", , by=x"]), [node(""), node("a,b;c")]);
+        assert_eq!(parse_all(&[""]), []);
     }
 
     #[test]
-    fn what_cannot_be_read_spoils_nothing_to_its_right() {
+    fn malformed_element_does_not_affect_later_elements() {
         for garbage in ["for=\"x", "for", "for=a\"b\"", "for=\"a\\\"\"", "for=\"a\"b"] {
             let list = format!("{garbage}, for=b").leak();
-            assert_eq!(read(&[list])[..2], [node("b"), None], "{garbage}");
+            assert_eq!(parse_all(&[list])[..2], [node("b"), None], "{garbage}");
         }
     }
 
     #[test]
-    fn a_list_with_an_open_quote_is_not_continued() {
+    fn cannot_append_after_unclosed_quote() {
         for value in ["", "for=a", "for=\"a\"", "for=\"a\\\"\"", "for=a\\"] {
-            assert!(may_be_continued(value.as_bytes()), "{value}");
+            assert!(can_append_to(value.as_bytes()), "{value}");
         }
         for value in ["for=\"a", "for=\"a\\\"", "for=\"a\", for=\""] {
-            assert!(!may_be_continued(value.as_bytes()), "{value}");
+            assert!(!can_append_to(value.as_bytes()), "{value}");
         }
     }
 }

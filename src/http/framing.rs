@@ -10,7 +10,7 @@ use super::message::{Field, Framing, Version};
 /// # Errors
 /// The framing is invalid or ambiguous.
 pub fn request_framing(version: Version, fields: &[Field<'_>]) -> Result<Framing, HeadError> {
-    Ok(declared(version, fields)?.unwrap_or(Framing::None))
+    Ok(declared_framing(version, fields)?.unwrap_or(Framing::None))
 }
 
 /// The framing of a response with `status` to a request with `method`, and whether that framing
@@ -24,8 +24,8 @@ pub fn response_framing(
     status: u16,
     method: &str,
 ) -> Result<(Framing, bool), HeadError> {
-    let declared = match declared(version, fields) {
-        Err(HeadError::TransferEncoding) if says_only_chunked(fields) => Some(Framing::Chunked),
+    let declared = match declared_framing(version, fields) {
+        Err(HeadError::TransferEncoding) if is_only_chunked(fields) => Some(Framing::Chunked),
         declared => declared?,
     };
     if matches!(status, 100..=199 | 204) {
@@ -42,20 +42,20 @@ pub fn response_framing(
 }
 
 /// The framing that the headers declare, if any.
-pub(super) fn declared(
+pub(super) fn declared_framing(
     version: Version,
     fields: &[Field<'_>],
 ) -> Result<Option<Framing>, HeadError> {
     let (mut length, mut coding) = (None, None);
-    let (mut lengths, mut codings) = (0, 0);
+    let (mut length_count, mut coding_count) = (0, 0);
     for field in fields {
         // Comparing the length rules out most names cheaply.
         match field.name.len() {
             14 if field.name.eq_ignore_ascii_case("content-length") => {
-                (length, lengths) = (Some(field.value), lengths + 1);
+                (length, length_count) = (Some(field.value), length_count + 1);
             }
             17 if field.name.eq_ignore_ascii_case("transfer-encoding") => {
-                (coding, codings) = (Some(field.value), codings + 1);
+                (coding, coding_count) = (Some(field.value), coding_count + 1);
             }
             _ => {}
         }
@@ -63,23 +63,23 @@ pub(super) fn declared(
     match (length, coding) {
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(HeadError::LengthAndCoding),
-        (Some(_), None) if lengths > 1 => Err(HeadError::ContentLengthRepeated),
-        (Some(value), None) => match content_length(value).ok_or(HeadError::ContentLength)? {
+        (Some(_), None) if length_count > 1 => Err(HeadError::ContentLengthRepeated),
+        (Some(value), None) => match parse_content_length(value).ok_or(HeadError::ContentLength)? {
             0 => Ok(Some(Framing::None)),
             length => Ok(Some(Framing::Length(length))),
         },
         (None, Some(_)) if version == Version::Http10 => Err(HeadError::CodingInHttp10),
-        (None, Some(value)) if codings == 1 && value.eq_ignore_ascii_case(b"chunked") => {
+        (None, Some(value)) if coding_count == 1 && value.eq_ignore_ascii_case(b"chunked") => {
             Ok(Some(Framing::Chunked))
         }
-        (None, Some(_)) => Err(refused_codings(fields)),
+        (None, Some(_)) => Err(transfer_encoding_error(fields)),
     }
 }
 
 /// Whether every `Transfer-Encoding` header is exactly `chunked`. Many applications copy the header
 /// from an upstream response, and their server adds another. The body is chunked only once, and
 /// only one header is forwarded.
-fn says_only_chunked(fields: &[Field<'_>]) -> bool {
+fn is_only_chunked(fields: &[Field<'_>]) -> bool {
     fields
         .iter()
         .filter(|field| field.name.eq_ignore_ascii_case("transfer-encoding"))
@@ -87,29 +87,29 @@ fn says_only_chunked(fields: &[Field<'_>]) -> bool {
 }
 
 /// Parses digits only. The value must fit in an `i64`, which many backends use for it.
-fn content_length(value: &[u8]) -> Option<u64> {
-    let add = |length: i64, byte: &u8| {
+fn parse_content_length(value: &[u8]) -> Option<u64> {
+    let push_digit = |length: i64, byte: &u8| {
         let digit = byte.is_ascii_digit().then(|| i64::from(byte - b'0'))?;
         length.checked_mul(10)?.checked_add(digit)
     };
-    let length = value.iter().try_fold(0, add).filter(|_| !value.is_empty())?;
+    let length = value.iter().try_fold(0, push_digit).filter(|_| !value.is_empty())?;
     u64::try_from(length).ok()
 }
 
-/// The error for unsupported transfer codings. If `chunked` is last, the framing is clear and the
+/// The error for unsupported transfer codings. If `chunked_count` is last, the framing is clear and the
 /// result is 501. Otherwise the framing is unknown, and the RFC requires 400.
-fn refused_codings(fields: &[Field<'_>]) -> HeadError {
+fn transfer_encoding_error(fields: &[Field<'_>]) -> HeadError {
     let codings = fields
         .iter()
         .filter(|field| field.name.eq_ignore_ascii_case("transfer-encoding"))
         .flat_map(|field| elements(field.value));
-    let (mut chunked, mut empty, mut last) = (0, false, false);
+    let (mut chunked_count, mut has_empty, mut ends_with_chunked) = (0, false, false);
     for coding in codings {
-        last = coding.eq_ignore_ascii_case(b"chunked");
-        chunked += usize::from(last);
-        empty |= coding.is_empty();
+        ends_with_chunked = coding.eq_ignore_ascii_case(b"chunked");
+        chunked_count += usize::from(ends_with_chunked);
+        has_empty |= coding.is_empty();
     }
-    match last && chunked == 1 && !empty {
+    match ends_with_chunked && chunked_count == 1 && !has_empty {
         true => HeadError::CodingNotSupported,
         false => HeadError::TransferEncoding,
     }

@@ -38,7 +38,7 @@ impl HeadLimits {
     }
 
     /// Maximum number of bytes to read before rejecting a head.
-    pub(super) fn most(&self) -> usize {
+    pub(super) fn max_read_len(&self) -> usize {
         self.head.saturating_add(PROXY_BYTES)
     }
 
@@ -50,7 +50,7 @@ impl HeadLimits {
         }
         let (mut count, mut bytes) = (fields.len(), length);
         for Field { name, value } in fields {
-            if Role::of(name).is_of_proxies() {
+            if Role::of(name).is_added_by_proxies() {
                 count -= 1;
                 bytes = bytes.saturating_sub(name.len() + value.len() + 4);
             } else {
@@ -68,18 +68,18 @@ impl HeadLimits {
 /// Stack storage for the fields of one head. It is uninitialized, so creating one for each parse
 /// costs nothing.
 #[derive(Debug)]
-pub struct FieldSpace<'b>(pub(super) [MaybeUninit<Field<'b>>; MOST_FIELDS]);
+pub struct FieldStorage<'b>(pub(super) [MaybeUninit<Field<'b>>; MAX_TOTAL_FIELDS]);
 
-const MOST_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
+const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 
-impl FieldSpace<'_> {
+impl FieldStorage<'_> {
     /// Creates empty storage.
     pub const fn new() -> Self {
-        Self([const { MaybeUninit::uninit() }; MOST_FIELDS])
+        Self([const { MaybeUninit::uninit() }; MAX_TOTAL_FIELDS])
     }
 }
 
-impl Default for FieldSpace<'_> {
+impl Default for FieldStorage<'_> {
     fn default() -> Self {
         Self::new()
     }
@@ -90,8 +90,8 @@ impl Default for FieldSpace<'_> {
 /// Parsing always restarts from the beginning, so a client that sends single bytes could force
 /// 32,768 parses of a 32 KiB head. Reparsing only after a line ends bounds that by the number of
 /// lines, which is about 128.
-pub fn worth_reading(bytes: &[u8], seen: usize, limits: &HeadLimits) -> bool {
-    bytes.len() >= limits.most() || bytes.get(seen..).is_none_or(|new| new.contains(&b'\n'))
+pub fn should_reparse(bytes: &[u8], seen: usize, limits: &HeadLimits) -> bool {
+    bytes.len() >= limits.max_read_len() || bytes.get(seen..).is_none_or(|new| new.contains(&b'\n'))
 }
 
 /// Whether all lines of a parsed head end with CRLF, since httparse also accepts a bare LF. Every
@@ -107,7 +107,7 @@ pub(super) fn lines_end_with_crlf(head: &[u8], fields: &[Field<'_>]) -> bool {
 
 /// Rewrites a later HTTP/1.x version to HTTP/1.1, the highest supported minor version (RFC 9110,
 /// section 6.2). Returns `true` if the head was changed and should be parsed again.
-pub fn lower_version(head: &mut [u8]) -> bool {
+pub fn downgrade_minor_version(head: &mut [u8]) -> bool {
     // The version comes first in a response and third in a request.
     let mut spaces = head.iter().enumerate().filter(|(_, byte)| **byte == b' ');
     let start = match head.starts_with(b"HTTP/") {
@@ -175,7 +175,7 @@ impl ConnectionOptions {
     }
 
     /// Whether the connection persists after the message (RFC 9112, section 9.3).
-    pub(super) fn persists(self, version: Version) -> bool {
+    pub(super) fn is_persistent(self, version: Version) -> bool {
         !self.close && (version >= Version::Http11 || self.keep_alive)
     }
 }
@@ -185,20 +185,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_read_again_when_a_line_has_ended_or_it_has_grown_too_large() {
+    fn reparses_after_line_end_or_at_size_limit() {
         let limits = HeadLimits { head: 30, target: 10 };
         let bytes = b"GET / HTTP/1.1\r\nHost: a";
-        assert!(worth_reading(bytes, 0, &limits));
-        assert!(worth_reading(bytes, 15, &limits));
-        assert!(!worth_reading(bytes, 16, &limits));
-        assert!(!worth_reading(bytes, bytes.len(), &limits));
-        let long = vec![b'x'; limits.most()];
-        assert!(!worth_reading(&long[1..], 29, &limits) && worth_reading(&long, 29, &limits));
+        assert!(should_reparse(bytes, 0, &limits));
+        assert!(should_reparse(bytes, 15, &limits));
+        assert!(!should_reparse(bytes, 16, &limits));
+        assert!(!should_reparse(bytes, bytes.len(), &limits));
+        let long = vec![b'x'; limits.max_read_len()];
+        assert!(!should_reparse(&long[1..], 29, &limits) && should_reparse(&long, 29, &limits));
     }
 
     #[test]
-    fn only_a_later_minor_version_is_lowered() {
-        for (head, lowered) in [
+    fn downgrades_only_later_minor_versions() {
+        for (head, downgraded) in [
             ("GET / HTTP/1.2\r\n\r\n", Some("GET / HTTP/1.1\r\n\r\n")),
             ("\r\nGET / HTTP/1.9", Some("\r\nGET / HTTP/1.1")),
             ("HTTP/1.2 200 OK\r\n", Some("HTTP/1.1 200 OK\r\n")),
@@ -214,13 +214,13 @@ mod tests {
             ("", None),
         ] {
             let mut bytes = head.as_bytes().to_vec();
-            assert_eq!(lower_version(&mut bytes), lowered.is_some(), "{head:?}");
-            assert_eq!(bytes, lowered.unwrap_or(head).as_bytes(), "{head:?}");
+            assert_eq!(downgrade_minor_version(&mut bytes), downgraded.is_some(), "{head:?}");
+            assert_eq!(bytes, downgraded.unwrap_or(head).as_bytes(), "{head:?}");
         }
     }
 
     #[test]
-    fn connection_options_are_joined_and_close_wins() {
+    fn merges_connection_options_and_close_wins() {
         let options = |values: &[&str]| {
             let mut options = ConnectionOptions::default();
             values.iter().for_each(|value| options.add(value.as_bytes()));
@@ -235,8 +235,8 @@ mod tests {
             (&["closed"], false, true),
         ] {
             let options = options(values);
-            assert_eq!(options.persists(Version::Http10), http10, "{values:?}");
-            assert_eq!(options.persists(Version::Http11), http11, "{values:?}");
+            assert_eq!(options.is_persistent(Version::Http10), http10, "{values:?}");
+            assert_eq!(options.is_persistent(Version::Http11), http11, "{values:?}");
         }
         assert!(options(&["keep-alive", "x, UPGRADE"]).upgrade);
         assert!(!options(&["keep-alive, upgrades"]).upgrade);

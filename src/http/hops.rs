@@ -8,7 +8,7 @@ pub(super) const PSEUDONYM: &str = "tidegate";
 
 /// Maximum number of tidegate hops per request. Chains of three or four are legitimate. A loop,
 /// which one wrong backend address can cause, would otherwise exhaust all connections.
-const MOST_PASSES: usize = 16;
+const MAX_HOPS: usize = 16;
 
 /// Why a request must not be forwarded any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,68 +21,68 @@ pub enum LastHop {
 
 /// The status and the reason if the request ends at this proxy, or `None` if it may be forwarded.
 pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
-    if head.fields.iter().any(|field| forwards_left(head.method, field) == Some(0)) {
+    if head.fields.iter().any(|field| parse_max_forwards(head.method, field) == Some(0)) {
         // This proxy is the final recipient. It does not reflect requests, so TRACE gets a 405.
         let status = if head.method == "TRACE" { 405 } else { 204 };
         return Some((status, LastHop::MaxForwards));
     }
-    let vias = head.fields.iter().filter(|field| is(field, "via"));
-    let passes = vias.flat_map(|via| elements(via.value)).filter(|proxy| is_ours(proxy)).count();
-    (passes >= MOST_PASSES).then_some((508, LastHop::Loop))
+    let vias = head.fields.iter().filter(|field| has_name(field, "via"));
+    let hop_count = vias.flat_map(|via| elements(via.value)).filter(|proxy| is_tidegate(proxy)).count();
+    (hop_count >= MAX_HOPS).then_some((508, LastHop::Loop))
 }
 
 /// The value of a `Max-Forwards` field, saturating on overflow. Returns `None` for a non-numeric
 /// value, and for methods other than OPTIONS and TRACE (RFC 9110, section 7.6.2).
-pub(super) fn forwards_left(method: &str, field: &Field<'_>) -> Option<u64> {
-    if !matches!(method, "OPTIONS" | "TRACE") || !is(field, "max-forwards") {
+pub(super) fn parse_max_forwards(method: &str, field: &Field<'_>) -> Option<u64> {
+    if !matches!(method, "OPTIONS" | "TRACE") || !has_name(field, "max-forwards") {
         return None;
     }
-    let digits = !field.value.is_empty() && field.value.iter().all(u8::is_ascii_digit);
-    let text = std::str::from_utf8(field.value).ok().filter(|_| digits)?;
+    let is_numeric = !field.value.is_empty() && field.value.iter().all(u8::is_ascii_digit);
+    let text = std::str::from_utf8(field.value).ok().filter(|_| is_numeric)?;
     Some(text.parse().unwrap_or(u64::MAX))
 }
 
 /// Whether a `Via` element such as `1.1 tidegate (a comment)` names tidegate.
-fn is_ours(proxy: &[u8]) -> bool {
+fn is_tidegate(proxy: &[u8]) -> bool {
     let mut words = proxy.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     words.nth(1) == Some(PSEUDONYM.as_bytes())
 }
 
-fn is(field: &Field<'_>, name: &str) -> bool {
+fn has_name(field: &Field<'_>, name: &str) -> bool {
     field.name.eq_ignore_ascii_case(name)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::head::{FieldSpace, HeadLimits};
+    use super::super::head::{FieldStorage, HeadLimits};
     use super::super::request::parse_request;
     use super::*;
 
-    fn last(method: &str, fields: &str) -> Option<(u16, LastHop)> {
+    fn last_hop_for(method: &str, fields: &str) -> Option<(u16, LastHop)> {
         let bytes = format!("{method} / HTTP/1.1\r\nHost: a\r\n{fields}\r\n");
-        let mut space = FieldSpace::new();
+        let mut space = FieldStorage::new();
         let head = parse_request(bytes.as_bytes(), &mut space, &HeadLimits::default());
         last_hop(&head.unwrap().unwrap())
     }
 
     #[test]
-    fn a_request_that_may_go_no_further_ends_here() {
-        assert_eq!(last("OPTIONS", "max-forwards: 0\r\n"), Some((204, LastHop::MaxForwards)));
-        assert_eq!(last("OPTIONS", "Max-Forwards: 00\r\n"), Some((204, LastHop::MaxForwards)));
-        assert_eq!(last("TRACE", "Max-Forwards: 0\r\n"), Some((405, LastHop::MaxForwards)));
+    fn max_forwards_zero_stops_forwarding() {
+        assert_eq!(last_hop_for("OPTIONS", "max-forwards: 0\r\n"), Some((204, LastHop::MaxForwards)));
+        assert_eq!(last_hop_for("OPTIONS", "Max-Forwards: 00\r\n"), Some((204, LastHop::MaxForwards)));
+        assert_eq!(last_hop_for("TRACE", "Max-Forwards: 0\r\n"), Some((405, LastHop::MaxForwards)));
         for value in ["1", "", "-0", "0, 0", "x", "99999999999999999999999"] {
-            assert_eq!(last("OPTIONS", &format!("Max-Forwards: {value}\r\n")), None, "{value}");
+            assert_eq!(last_hop_for("OPTIONS", &format!("Max-Forwards: {value}\r\n")), None, "{value}");
         }
-        assert_eq!(last("GET", "Max-Forwards: 0\r\n"), None);
+        assert_eq!(last_hop_for("GET", "Max-Forwards: 0\r\n"), None);
     }
 
     #[test]
-    fn a_circle_ends_and_a_chain_does_not() {
+    fn detects_via_loop_but_allows_chain() {
         let via = |times: usize| format!("Via: 1.1 front{}\r\n", ", 1.0  tidegate".repeat(times));
-        assert_eq!(last("GET", &via(MOST_PASSES - 1)), None);
-        assert_eq!(last("GET", &via(MOST_PASSES)), Some((508, LastHop::Loop)));
-        assert_eq!(last("GET", &via(1).repeat(MOST_PASSES)), Some((508, LastHop::Loop)));
-        let others = ", 1.1 tidegates, 1.1 a (tidegate), tidegate".repeat(MOST_PASSES);
-        assert_eq!(last("GET", &format!("Via: a{others}\r\n")), None);
+        assert_eq!(last_hop_for("GET", &via(MAX_HOPS - 1)), None);
+        assert_eq!(last_hop_for("GET", &via(MAX_HOPS)), Some((508, LastHop::Loop)));
+        assert_eq!(last_hop_for("GET", &via(1).repeat(MAX_HOPS)), Some((508, LastHop::Loop)));
+        let others = ", 1.1 tidegates, 1.1 a (tidegate), tidegate".repeat(MAX_HOPS);
+        assert_eq!(last_hop_for("GET", &format!("Via: a{others}\r\n")), None);
     }
 }

@@ -98,15 +98,15 @@ impl LatencyCounts {
 
     /// The latency at `quantile`, interpolated within its bucket. `None` if there are no requests.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
-        let wanted = quantile * self.iter().sum::<u64>() as f64;
+        let rank = quantile * self.iter().sum::<u64>() as f64;
         let mut below = 0;
         for (index, count) in self.iter().enumerate() {
-            if count > 0 && (below + count) as f64 >= wanted {
+            if count > 0 && (below + count) as f64 >= rank {
                 let last = BOUNDS[BOUNDS.len() - 1];
-                let from = if index == 0 { 0 } else { BOUNDS[index - 1] };
-                let to = BOUNDS.get(index).copied().unwrap_or(last);
-                let share = ((wanted - below as f64) / count as f64).clamp(0.0, 1.0);
-                let micros = from as f64 + share * to.saturating_sub(from) as f64;
+                let lower = if index == 0 { 0 } else { BOUNDS[index - 1] };
+                let upper = BOUNDS.get(index).copied().unwrap_or(last);
+                let fraction = ((rank - below as f64) / count as f64).clamp(0.0, 1.0);
+                let micros = lower as f64 + fraction * upper.saturating_sub(lower) as f64;
                 return Some(Duration::from_micros(micros as u64));
             }
             below += count;
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_add_up_and_come_back_from_json() {
+    fn counts_add_subtract_and_round_trip_through_json() {
         assert!(BOUNDS.is_sorted());
         let (mut all, mut earlier) = (LatencyCounts::default(), LatencyCounts::default());
         assert_eq!(all.quantile(0.5), None);

@@ -9,16 +9,16 @@ use std::borrow::Cow;
 
 use super::accept::Format;
 use super::compression::is_digest;
-use super::edits::{Edits, Values};
+use super::edits::{Edits, ValueWriter};
 use super::encode;
 use super::error_page::ErrorPage;
-use super::field_name::{begins, is};
+use super::field_name::{starts_with_folded, equals_folded};
 use super::forward::write_connection;
 use super::grpc::GrpcStatus;
 use super::header_list::HeaderList;
 use super::message::Version;
 use super::sink::{FieldSink, HeadSink};
-use super::status::phrase;
+use super::status::reason_phrase;
 
 /// The request and connection context of a local response.
 #[derive(Clone, Copy)]
@@ -39,13 +39,13 @@ pub struct LocalHop<'a> {
     pub grpc: Option<GrpcStatus>,
     /// The custom error page for this status.
     pub page: Option<&'a ErrorPage>,
-    /// The rate limits to report. A 429 without [`LocalResponse::retry_after`] tells the client to
-    /// wait until the exhausted ones have reset.
+    /// The rate limits to report. A 429 without [`LocalResponse::retry_after`] makes the
+    /// client wait until the exhausted limits have reset.
     pub limits: &'a [RateLimit<'a>],
     /// The route's header edits. Without its CORS headers, for example, a script cannot see a 429.
     pub edits: &'a Edits,
     /// The values for `edits`.
-    pub values: Values<'a>,
+    pub values: ValueWriter<'a>,
     /// Headers that filters added.
     pub added_fields: &'a HeaderList,
 }
@@ -119,7 +119,7 @@ impl<'a> LocalResponse<'a> {
 
     /// Writes the head, and returns the body to send after it.
     pub fn write(&self, out: &mut impl HeadSink, hop: &LocalHop<'_>) -> Cow<'a, [u8]> {
-        let edits = hop.edits.sparing(|name| self.needs(name, hop.limits));
+        let edits = hop.edits.excluding(|name| self.is_protected_header(name, hop.limits));
         let hop = &LocalHop { edits: &edits, ..*hop };
         let body = match (self.content, hop.grpc) {
             (Content::Error { reason }, Some(status)) => {
@@ -128,7 +128,7 @@ impl<'a> LocalResponse<'a> {
             }
             _ => self.write_http(out, hop),
         };
-        write_limits(out, hop.limits);
+        write_rate_limit_headers(out, hop.limits);
         add_default(out, hop, "X-Request-Id", hop.request_id.as_bytes());
         write_connection(out, hop.version, hop.keep_alive);
         hop.edits.write(out, hop.values);
@@ -141,14 +141,14 @@ impl<'a> LocalResponse<'a> {
         let (content_type, body) = match self.content {
             Content::Error { reason } => {
                 let mut body = Vec::new();
-                (self.compose(&mut body, reason, hop), Cow::Owned(body))
+                (self.write_error_body(&mut body, reason, hop), Cow::Owned(body))
             }
             Content::Redirect { .. } => ("", Cow::Borrowed(&[][..])),
             Content::Fixed { content_type, body } => (content_type, Cow::Borrowed(body)),
         };
         let has_body = !matches!(self.status, 100..=199 | 204 | 304);
 
-        out.start_response(self.status, phrase(self.status));
+        out.start_response(self.status, reason_phrase(self.status));
         add_default(out, hop, "Server", b"tidegate");
         add_default(out, hop, "Date", hop.date.as_bytes());
         if has_body {
@@ -178,7 +178,7 @@ impl<'a> LocalResponse<'a> {
             challenge.extend_from_slice(b", charset=\"UTF-8\"");
             add_default(out, hop, "WWW-Authenticate", &challenge);
         }
-        if let Some(seconds) = self.wait(hop.limits) {
+        if let Some(seconds) = self.retry_after_secs(hop.limits) {
             add_default(out, hop, "Retry-After", seconds.to_string().as_bytes());
         }
         if has_body && !hop.is_head { body } else { Cow::Borrowed(&[]) }
@@ -186,46 +186,46 @@ impl<'a> LocalResponse<'a> {
 
     /// Whether the header `name` is exempt from route edits, because editing it would break or
     /// falsify the response. Fixed responses are user-defined, so all their headers can be edited.
-    fn needs(&self, name: &str, limits: &[RateLimit<'_>]) -> bool {
+    fn is_protected_header(&self, name: &str, limits: &[RateLimit<'_>]) -> bool {
         match self.content {
             Content::Fixed { .. } => false,
-            Content::Redirect { .. } => is(name, "location") || describes_content(name),
+            Content::Redirect { .. } => equals_folded(name, "location") || describes_content(name),
             Content::Error { .. } => {
-                (is(name, "www-authenticate") && self.status == 401 && self.realm.is_some())
-                    || (is(name, "allow") && self.status == 405)
-                    || (is(name, "retry-after") && self.wait(limits).is_some())
-                    || (begins(name, "ratelimit") && !limits.is_empty())
-                    || begins(name, "grpc-")
+                (equals_folded(name, "www-authenticate") && self.status == 401 && self.realm.is_some())
+                    || (equals_folded(name, "allow") && self.status == 405)
+                    || (equals_folded(name, "retry-after") && self.retry_after_secs(limits).is_some())
+                    || (starts_with_folded(name, "ratelimit") && !limits.is_empty())
+                    || starts_with_folded(name, "grpc-")
                     || describes_content(name)
             }
         }
     }
 
     /// The `Retry-After` value in seconds, if known.
-    fn wait(&self, limits: &[RateLimit<'_>]) -> Option<u64> {
+    fn retry_after_secs(&self, limits: &[RateLimit<'_>]) -> Option<u64> {
         // An admitted request can use up the quota too, but has no reason to retry.
-        let spent = limits.iter().filter(|limit| self.status == 429 && limit.remaining == 0);
-        let seconds = self.retry_after.or_else(|| spent.map(|limit| limit.reset).max());
+        let exhausted = limits.iter().filter(|limit| self.status == 429 && limit.remaining == 0);
+        let seconds = self.retry_after.or_else(|| exhausted.map(|limit| limit.reset).max());
         // Zero would make clients retry in a tight loop.
         seconds.map(|seconds| seconds.max(1))
     }
 
     /// Writes the body of an error response and returns its content type.
-    fn compose<'h>(&self, out: &mut Vec<u8>, reason: &str, hop: &LocalHop<'h>) -> &'h str {
+    fn write_error_body<'h>(&self, out: &mut Vec<u8>, reason: &str, hop: &LocalHop<'h>) -> &'h str {
         if let Some(page) = hop.page {
             page.write(out, self.status, reason, hop.request_id);
             return page.format().content_type();
         }
-        let (status, phrase, id) = (self.status, phrase(self.status), hop.request_id);
-        let mut safe = |escape: fn(&mut Vec<u8>, &str), parts: &[(&str, &str)]| {
-            for (fixed, filled) in parts {
-                out.extend_from_slice(fixed.as_bytes());
-                escape(out, filled);
+        let (status, phrase, id) = (self.status, reason_phrase(self.status), hop.request_id);
+        let mut write_escaped = |escape: fn(&mut Vec<u8>, &str), parts: &[(&str, &str)]| {
+            for (literal, value) in parts {
+                out.extend_from_slice(literal.as_bytes());
+                escape(out, value);
             }
         };
         let number = status.to_string();
         match hop.format {
-            Format::Text => safe(
+            Format::Text => write_escaped(
                 |out, text| out.extend_from_slice(text.as_bytes()),
                 &[
                     ("", &number),
@@ -235,7 +235,7 @@ impl<'a> LocalResponse<'a> {
                     ("\n", ""),
                 ],
             ),
-            Format::Json => safe(
+            Format::Json => write_escaped(
                 encode::json,
                 &[
                     ("{\"status\":", &number),
@@ -245,7 +245,7 @@ impl<'a> LocalResponse<'a> {
                     ("\"}\n", ""),
                 ],
             ),
-            Format::Html => safe(
+            Format::Html => write_escaped(
                 encode::html,
                 &[
                     ("<!doctype html>\n<html lang=\"en\"><title>", &number),
@@ -265,9 +265,9 @@ impl<'a> LocalResponse<'a> {
 /// Whether the header `name` describes a specific body. Route edits of such headers are meant for
 /// backend responses only.
 pub(crate) fn describes_content(name: &str) -> bool {
-    (begins(name, "content-") && !begins(name, "content-security-policy"))
-        || is(name, "etag")
-        || is(name, "last-modified")
+    (starts_with_folded(name, "content-") && !starts_with_folded(name, "content-security-policy"))
+        || equals_folded(name, "etag")
+        || equals_folded(name, "last-modified")
         || is_digest(name)
 }
 
@@ -278,7 +278,7 @@ fn add_default(out: &mut impl FieldSink, hop: &LocalHop<'_>, name: &str, value: 
             let start = out.len();
             out.extend_from_slice(value);
             // Content types and realms come from the configuration.
-            encode::clean(out, start);
+            encode::replace_control_chars(out, start);
         });
     }
 }
@@ -288,14 +288,14 @@ fn add_default(out: &mut impl FieldSink, hop: &LocalHop<'_>, name: &str, value: 
 ///
 /// Draft 12 renamed the parameters `r` and `t` of drafts 8 to 11 to `a` and `w`. Both sets are
 /// written, because every revision requires clients to ignore unknown parameters.
-pub fn write_limits(out: &mut impl FieldSink, limits: &[RateLimit<'_>]) {
+pub fn write_rate_limit_headers(out: &mut impl FieldSink, limits: &[RateLimit<'_>]) {
     if limits.is_empty() {
         return;
     }
-    let mut list = |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
+    let mut write_list = |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
         out.add_with(name, |out| {
-            for (place, limit) in limits.iter().enumerate() {
-                if place > 0 {
+            for (index, limit) in limits.iter().enumerate() {
+                if index > 0 {
                     out.extend_from_slice(b", ");
                 }
                 encode::quoted(out, limit.name);
@@ -308,10 +308,10 @@ pub fn write_limits(out: &mut impl FieldSink, limits: &[RateLimit<'_>]) {
             }
         });
     };
-    list("RateLimit-Policy", |limit| {
+    write_list("RateLimit-Policy", |limit| {
         [(";q=", limit.quota), (";w=", limit.window.max(1)), ("", 0), ("", 0)]
     });
-    list("RateLimit", |limit| {
+    write_list("RateLimit", |limit| {
         let RateLimit { remaining, reset, .. } = *limit;
         [(";r=", remaining), (";t=", reset), (";a=", remaining), (";w=", reset)]
     });

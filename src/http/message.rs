@@ -93,7 +93,7 @@ pub struct ResponseHead<'b> {
     pub keep_alive: bool,
     /// How many seconds the connection may stay idle, according to the backend. 0 means that it
     /// must not be reused.
-    pub rest: u8,
+    pub max_idle_secs: u8,
     /// The size of the head in bytes, including the empty line.
     pub length: usize,
 }

@@ -54,8 +54,8 @@ fn values<'b>(
     fields: &'b [Field<'b>],
     names: &'static [&'static str],
 ) -> impl Iterator<Item = &'b [u8]> {
-    let named = fields.iter().filter(|field| names.iter().any(|name| is_alias(field.name, name)));
-    named.map(|field| field.value)
+    let matching = fields.iter().filter(|field| names.iter().any(|name| is_alias(field.name, name)));
+    matching.map(|field| field.value)
 }
 
 fn percent_decode(text: &str) -> Cow<'_, [u8]> {

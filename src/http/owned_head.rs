@@ -21,7 +21,7 @@ enum Part {
 /// The head of a request as the client sent it. Edits for the backend are never applied to it.
 #[derive(Debug)]
 pub struct OwnedRequestHead {
-    /// Its name buffer starts with the [`Part`]s, which saves an allocation per request.
+    /// The name buffer starts with the [`Part`]s, which saves an allocation per request.
     storage: HeaderList,
     /// The end offset of each [`Part`].
     ends: [u32; 6],
@@ -41,13 +41,13 @@ impl OwnedRequestHead {
     pub fn new(head: &RequestHead<'_>, request_id: &str, forwarded_host: Option<&str>) -> Self {
         let (forwarded_host, query) = (forwarded_host.unwrap_or(""), head.query.unwrap_or(""));
         let parts = [request_id, forwarded_host, head.method, head.host, head.path, query];
-        let (mut names, mut values) = (parts.iter().map(|part| part.len()).sum(), 0);
+        let (mut names_len, mut values_len) = (parts.iter().map(|part| part.len()).sum(), 0);
         for field in head.fields {
-            names += field.name.len();
-            values += ENTRY_PREFIX + field.value.len();
+            names_len += field.name.len();
+            values_len += ENTRY_PREFIX + field.value.len();
         }
         let mut storage =
-            HeaderList { names: String::with_capacity(names), values: Vec::with_capacity(values) };
+            HeaderList { names: String::with_capacity(names_len), values: Vec::with_capacity(values_len) };
         let ends = parts.map(|part| {
             storage.names.push_str(part);
             storage.names.len() as u32
@@ -138,25 +138,25 @@ impl OwnedRequestHead {
 
     fn part(&self, part: Part) -> &str {
         let index = part as usize;
-        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
         &self.storage.names[start as usize..self.ends[index] as usize]
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::head::{FieldSpace, HeadLimits};
+    use super::super::head::{FieldStorage, HeadLimits};
     use super::super::request::parse_request;
     use super::*;
 
     #[test]
-    fn the_borrowed_form_equals_the_parsed_head() {
+    fn borrowed_form_equals_parsed_head() {
         for extra in [0, INLINE_FIELDS - 3, INLINE_FIELDS - 2, 90] {
             let text = format!(
                 "GET /a?b HTTP/1.1\r\nHost: c\r\nConnection: upgrade\r\nUpgrade: d\r\n{}\r\n",
                 "X-e: f\r\n".repeat(extra)
             );
-            let mut space = FieldSpace::new();
+            let mut space = FieldStorage::new();
             let head = parse_request(text.as_bytes(), &mut space, &HeadLimits::default());
             let head = head.unwrap().unwrap();
             let owned = OwnedRequestHead::new(&head, "7", Some("g"));

@@ -12,17 +12,17 @@ pub fn read_partial(bytes: &[u8]) -> RequestHead<'_> {
     let mut words = lines.next().unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
     let is_token = |word: &&[u8]| !word.is_empty() && word.iter().all(|byte| is_token_byte(*byte));
     let (Some(method), Some(target)) = (words.next().filter(is_token), words.next()) else {
-        return of("", "", None);
+        return minimal_head("", "", None);
     };
-    let (method, target) = (text(method), text(target));
+    let (method, target) = (utf8_prefix(method), utf8_prefix(target));
     let mut head = match Target::parse(target, method) {
         Some(Target { authority, path, query }) => {
             let host = authority.map_or("", |(authority, _)| authority.text);
-            RequestHead { host, ..of(method, path, query) }
+            RequestHead { host, ..minimal_head(method, path, query) }
         }
         None => match target.split_once('?') {
-            Some((path, query)) => of(method, path, Some(query)),
-            None => of(method, target, None),
+            Some((path, query)) => minimal_head(method, path, Some(query)),
+            None => minimal_head(method, target, None),
         },
     };
     if words.next() == Some(b"HTTP/1.0") {
@@ -36,13 +36,13 @@ pub fn read_partial(bytes: &[u8]) -> RequestHead<'_> {
             let (name, value) = line.split_at_checked(5)?;
             name.eq_ignore_ascii_case(b"host:").then_some(value)
         });
-        head.host = host.map_or("", |host| text(host.trim_ascii()));
+        head.host = host.map_or("", |host| utf8_prefix(host.trim_ascii()));
     }
     head
 }
 
 /// A head with only these parts. An empty method means that nothing could be parsed.
-pub fn of<'b>(method: &'b str, path: &'b str, query: Option<&'b str>) -> RequestHead<'b> {
+pub fn minimal_head<'b>(method: &'b str, path: &'b str, query: Option<&'b str>) -> RequestHead<'b> {
     RequestHead {
         method,
         path,
@@ -60,7 +60,7 @@ pub fn of<'b>(method: &'b str, path: &'b str, query: Option<&'b str>) -> Request
 }
 
 /// The longest valid UTF-8 prefix of `bytes`.
-fn text(bytes: &[u8]) -> &str {
+fn utf8_prefix(bytes: &[u8]) -> &str {
     bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid())
 }
 
@@ -69,8 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_is_told() {
-        let told = |bytes: &'static [u8]| {
+    fn extracts_available_parts_of_malformed_request() {
+        let parts_of = |bytes: &'static [u8]| {
             let head = read_partial(bytes);
             [head.method, head.host, head.path, head.query.unwrap_or("-")]
         };
@@ -91,7 +91,7 @@ mod tests {
             (b"\x16\x03\x01 / \r\n", ["", "", "", "-"]),
             (b"", ["", "", "", "-"]),
         ] {
-            assert_eq!(told(bytes), expected, "{:?}", bytes.escape_ascii().to_string());
+            assert_eq!(parts_of(bytes), expected, "{:?}", bytes.escape_ascii().to_string());
         }
         assert_eq!(read_partial(b"GET / HTTP/1.0\r\n").version, Version::Http10);
     }

@@ -7,38 +7,39 @@ use super::authority::Authority;
 use super::error::HeadError;
 use super::framing::request_framing;
 use super::grpc::is_grpc;
-use super::head::{ConnectionOptions, FieldSpace, HeadLimits, elements, lines_end_with_crlf};
+use super::head::{ConnectionOptions, FieldStorage, HeadLimits, elements, lines_end_with_crlf};
 use super::message::{Field, RequestHead, Version};
 use super::upgrade::may_be_offered;
 
 /// Maximum number of empty lines before a request; some old clients send one after a body. The
-/// limit preserves the reparse bound of [`worth_reading`](super::head::worth_reading).
-const EMPTY_LINES: usize = 4;
+/// limit preserves the reparse bound of [`should_reparse`](super::head::should_reparse).
+const MAX_EMPTY_LINES: usize = 4;
 
 /// Parses the head at the start of `bytes`, the data received since the previous request. Returns
-/// `None` if it is incomplete; [`worth_reading`](super::head::worth_reading) says when to retry.
+/// `None` if it is incomplete; [`should_reparse`](super::head::should_reparse) decides when to
+/// retry.
 ///
 /// # Errors
 /// The request is invalid regardless of what follows. The error does not depend on how the input
 /// was split across reads.
 pub fn parse_request<'b>(
     bytes: &'b [u8],
-    space: &'b mut FieldSpace<'b>,
+    storage: &'b mut FieldStorage<'b>,
     limits: &HeadLimits,
 ) -> Result<Option<RequestHead<'b>>, HeadError> {
-    let within = &bytes[..bytes.len().min(limits.most())];
-    let skipped = empty_lines(within)?;
-    let rest = &within[skipped..];
+    let bounded = &bytes[..bytes.len().min(limits.max_read_len())];
+    let skipped = leading_empty_lines_len(bounded)?;
+    let rest = &bounded[skipped..];
     let mut request = httparse::Request::new(&mut []);
-    let parsed = request.parse_with_uninit_headers(rest, &mut space.0);
+    let parsed = request.parse_with_uninit_headers(rest, &mut storage.0);
     if target_is_too_long(&request, rest, limits.max_target()) {
         return Err(HeadError::TargetTooLong);
     }
     let length = match parsed {
         Ok(Status::Complete(length)) => length,
-        Ok(Status::Partial) if bytes.len() >= limits.most() => return Err(HeadError::HeadTooLarge),
+        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => return Err(HeadError::HeadTooLarge),
         Ok(Status::Partial) => return Ok(None),
-        Err(error) => return Err(explain(error, &request, rest)),
+        Err(error) => return Err(to_head_error(error, &request, rest)),
     };
     let (Some(method), Some(target), Some(version)) =
         (request.method, request.path, request.version)
@@ -55,7 +56,7 @@ pub fn parse_request<'b>(
     }
     let version = if version == 0 { Version::Http10 } else { Version::Http11 };
     let target = Target::parse(target, method).ok_or(HeadError::Target)?;
-    let control = ControlFields::by(fields)?;
+    let control = ControlFields::from_fields(fields)?;
     let body = request_framing(version, fields)?;
     if control.expects_unknown && version == Version::Http11 {
         return Err(HeadError::Expectation);
@@ -64,11 +65,11 @@ pub fn parse_request<'b>(
         method,
         path: target.path,
         query: target.query,
-        host: host(version, &target, control.host)?,
+        host: resolve_host(version, &target, control.host)?,
         version,
         fields,
         body,
-        keep_alive: control.connection.persists(version),
+        keep_alive: control.connection.is_persistent(version),
         expects_continue: control.expects_continue && version == Version::Http11,
         upgrade: control
             .upgrade
@@ -80,12 +81,12 @@ pub fn parse_request<'b>(
 
 /// The length of the empty lines before the request. httparse would skip any number, with a bare LF
 /// too.
-fn empty_lines(bytes: &[u8]) -> Result<usize, HeadError> {
+fn leading_empty_lines_len(bytes: &[u8]) -> Result<usize, HeadError> {
     let mut skipped = 0;
     while bytes[skipped..].starts_with(b"\r\n") {
         skipped += 2;
     }
-    if skipped > 2 * EMPTY_LINES || bytes[skipped..].starts_with(b"\n") {
+    if skipped > 2 * MAX_EMPTY_LINES || bytes[skipped..].starts_with(b"\n") {
         return Err(HeadError::LineEnd);
     }
     Ok(skipped)
@@ -104,7 +105,7 @@ fn target_is_too_long(request: &httparse::Request<'_, '_>, bytes: &[u8], limit: 
     }
 }
 
-fn explain(error: httparse::Error, request: &httparse::Request<'_, '_>, bytes: &[u8]) -> HeadError {
+fn to_head_error(error: httparse::Error, request: &httparse::Request<'_, '_>, bytes: &[u8]) -> HeadError {
     match (error, request.method, request.path) {
         (httparse::Error::Token, None, _) => HeadError::Method,
         (httparse::Error::Version, Some(method), Some(target)) => {
@@ -141,7 +142,7 @@ impl<'b> Target<'b> {
         }
         // A byte search is cheaper than a `char` search.
         let (before_query, query) = match target.bytes().position(|byte| byte == b'?') {
-            Some(at) => (&target[..at], Some(&target[at + 1..])),
+            Some(index) => (&target[..index], Some(&target[index + 1..])),
             None => (target, None),
         };
         if before_query.starts_with('/') {
@@ -180,19 +181,19 @@ pub(super) struct ControlFields<'b> {
 }
 
 impl<'b> ControlFields<'b> {
-    pub(super) fn by(fields: &[Field<'b>]) -> Result<Self, HeadError> {
-        let (mut control, mut repeated) = (Self::default(), false);
+    pub(super) fn from_fields(fields: &[Field<'b>]) -> Result<Self, HeadError> {
+        let (mut control, mut is_host_repeated) = (Self::default(), false);
         for Field { name, value } in fields {
             // Comparing the length rules out most names cheaply.
             match name.len() {
                 4 if name.eq_ignore_ascii_case("host") => {
-                    repeated |= control.host.replace(value).is_some();
+                    is_host_repeated |= control.host.replace(value).is_some();
                 }
                 6 if name.eq_ignore_ascii_case("expect") => {
                     for expectation in elements(value).filter(|element| !element.is_empty()) {
-                        let known = expectation.eq_ignore_ascii_case(b"100-continue");
-                        control.expects_continue |= known;
-                        control.expects_unknown |= !known;
+                        let is_continue = expectation.eq_ignore_ascii_case(b"100-continue");
+                        control.expects_continue |= is_continue;
+                        control.expects_unknown |= !is_continue;
                     }
                 }
                 7 if name.eq_ignore_ascii_case("upgrade") => {
@@ -204,19 +205,19 @@ impl<'b> ControlFields<'b> {
                 _ => {}
             }
         }
-        if repeated { Err(HeadError::HostRepeated) } else { Ok(control) }
+        if is_host_repeated { Err(HeadError::HostRepeated) } else { Ok(control) }
     }
 }
 
 /// The host of the request, preferring the target's authority. `Host` must still be valid (RFC
 /// 9112, section 3.2), and must match the target unless it is empty. An empty `Host` means that the
 /// client knows no host, like a missing `Host` in HTTP/1.0.
-pub(super) fn host<'b>(
+pub(super) fn resolve_host<'b>(
     version: Version,
     target: &Target<'b>,
     field: Option<&'b [u8]>,
 ) -> Result<&'b str, HeadError> {
-    let named = match field {
+    let host_header = match field {
         None if version == Version::Http11 => return Err(HeadError::HostMissing),
         // HTTP/2 requires `:authority` or `Host`, and an empty value counts as missing.
         None | Some(b"") if version == Version::Http2 && target.authority.is_none() => {
@@ -225,14 +226,14 @@ pub(super) fn host<'b>(
         None | Some(b"") => None,
         Some(value) => Some(Authority::parse(value).ok_or(HeadError::Host)?),
     };
-    match (&target.authority, named) {
-        (Some((authority, default_port)), Some(named))
-            if !authority.agrees(&named, *default_port) =>
+    match (&target.authority, host_header) {
+        (Some((authority, default_port)), Some(host_header))
+            if !authority.is_equivalent(&host_header, *default_port) =>
         {
             Err(HeadError::HostMismatch)
         }
         (Some((authority, _)), _) => Ok(authority.text),
-        (None, Some(named)) => Ok(named.text),
+        (None, Some(host_header)) => Ok(host_header.text),
         (None, None) => Ok(""),
     }
 }

@@ -15,7 +15,7 @@ pub const MAX_LENGTH: usize = 128;
 pub struct RequestId([u8; 32]);
 
 /// The hex digits of each byte. This is a table because every request needs 16 lookups.
-static PAIRS: [[u8; 2]; 256] = {
+static HEX_PAIRS: [[u8; 2]; 256] = {
     let (digits, mut pairs, mut byte) = (b"0123456789abcdef", [[0; 2]; 256], 0);
     while byte < 256 {
         pairs[byte] = [digits[byte >> 4], digits[byte & 15]];
@@ -25,13 +25,13 @@ static PAIRS: [[u8; 2]; 256] = {
 };
 
 impl RequestId {
-    /// Generates an ID from `random`.
-    pub fn new(random: &mut impl Rng) -> Self {
+    /// Generates an ID from `rng`.
+    pub fn new(rng: &mut impl Rng) -> Self {
         let mut digits = [0; 32];
         for half in digits.chunks_exact_mut(16) {
-            let bytes = random.next_u64().to_be_bytes();
+            let bytes = rng.next_u64().to_be_bytes();
             for (pair, byte) in half.chunks_exact_mut(2).zip(bytes) {
-                pair.copy_from_slice(&PAIRS[usize::from(byte)]);
+                pair.copy_from_slice(&HEX_PAIRS[usize::from(byte)]);
             }
         }
         Self(digits)
@@ -54,11 +54,11 @@ impl fmt::Debug for RequestId {
 /// punctuation characters that are safe in logs, headers and pages.
 ///
 /// Call this only for trusted peers. Other clients could hide in the logs by reusing an ID.
-pub fn given<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
+pub fn from_header<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
     let field = fields.iter().find(|field| Role::of(field.name) == Role::RequestId)?;
-    let sign = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(byte);
-    let fit = (1..=MAX_LENGTH).contains(&field.value.len()) && field.value.iter().all(sign);
-    if fit { std::str::from_utf8(field.value).ok() } else { None }
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(byte);
+    let is_valid = (1..=MAX_LENGTH).contains(&field.value.len()) && field.value.iter().all(is_allowed);
+    if is_valid { std::str::from_utf8(field.value).ok() } else { None }
 }
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_has_32_digits_which_the_seed_decides() {
+    fn id_is_32_hex_digits_determined_by_seed() {
         let (mut one, mut other) = (StdRng::seed_from_u64(7), StdRng::seed_from_u64(7));
         let id = RequestId::new(&mut one);
         assert_eq!(id.as_str().len(), 32);
@@ -80,15 +80,15 @@ mod tests {
     }
 
     #[test]
-    fn a_given_id_is_kept_only_while_it_is_short_and_plain() {
-        let kept = |value: &[u8]| given(&[Field { name: "x-request-id", value }]).is_some();
-        assert!(kept(b"fceb3265-4be8-45f0-b410-e4b5ccc39dd4"));
-        assert!(kept(b"Root=1-67891233-abcdef012345678912345678"));
-        assert!(kept(&[b'a'; MAX_LENGTH]));
-        assert!(!kept(&[b'a'; MAX_LENGTH + 1]));
+    fn accepts_only_short_and_safe_incoming_id() {
+        let is_accepted = |value: &[u8]| from_header(&[Field { name: "x-request-id", value }]).is_some();
+        assert!(is_accepted(b"fceb3265-4be8-45f0-b410-e4b5ccc39dd4"));
+        assert!(is_accepted(b"Root=1-67891233-abcdef012345678912345678"));
+        assert!(is_accepted(&[b'a'; MAX_LENGTH]));
+        assert!(!is_accepted(&[b'a'; MAX_LENGTH + 1]));
         for value in ["", "a b", "a\"", "<b>", "a,b", "a;b", "ä", "%0a"] {
-            assert!(!kept(value.as_bytes()), "{value}");
+            assert!(!is_accepted(value.as_bytes()), "{value}");
         }
-        assert_eq!(given(&[Field { name: "X-Request", value: b"a" }]), None);
+        assert_eq!(from_header(&[Field { name: "X-Request", value: b"a" }]), None);
     }
 }

@@ -6,13 +6,13 @@ use httparse::{ParserConfig, Status};
 use super::error::HeadError;
 use super::framing::response_framing;
 use super::head::{
-    ConnectionOptions, FieldSpace, HeadLimits, elements, lines_end_with_crlf, lower_version,
+    ConnectionOptions, FieldStorage, HeadLimits, elements, lines_end_with_crlf, downgrade_minor_version,
 };
 use super::message::{Field, ResponseHead, Version};
 
 /// Parses the head at the start of `bytes`, the backend's response to a request with `method`.
-/// Returns `None` if it is incomplete; [`worth_reading`](super::head::worth_reading) says when to
-/// retry.
+/// Returns `None` if it is incomplete; [`should_reparse`](super::head::should_reparse) decides
+/// when to retry.
 ///
 /// A 1xx response precedes the final response, except for 101, which switches protocols. The caller
 /// must check that an upgrade was requested. A status line with neither a reason phrase nor the
@@ -23,24 +23,24 @@ use super::message::{Field, ResponseHead, Version};
 /// The response is invalid regardless of what follows.
 pub fn parse_response<'b>(
     bytes: &'b [u8],
-    space: &'b mut FieldSpace<'b>,
+    storage: &'b mut FieldStorage<'b>,
     limits: &HeadLimits,
     method: &str,
 ) -> Result<Option<ResponseHead<'b>>, HeadError> {
-    let within = &bytes[..bytes.len().min(limits.most())];
-    if within.first().is_some_and(|byte| *byte != b'H') {
+    let bounded = &bytes[..bytes.len().min(limits.max_read_len())];
+    if bounded.first().is_some_and(|byte| *byte != b'H') {
         // httparse would skip empty lines, which are not valid before a response.
         return Err(HeadError::Status);
     }
     let mut response = httparse::Response::new(&mut []);
     let parsed = ParserConfig::default()
         .allow_spaces_after_header_name_in_responses(true)
-        .parse_response_with_uninit_headers(&mut response, within, &mut space.0);
+        .parse_response_with_uninit_headers(&mut response, bounded, &mut storage.0);
     let length = match parsed {
         Ok(Status::Complete(length)) => length,
-        Ok(Status::Partial) if bytes.len() >= limits.most() => return Err(HeadError::HeadTooLarge),
+        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => return Err(HeadError::HeadTooLarge),
         Ok(Status::Partial) => return Ok(None),
-        Err(error) => return Err(explain(error)),
+        Err(error) => return Err(to_head_error(error)),
     };
     let (Some(status), Some(reason), Some(version)) =
         (response.code, response.reason, response.version)
@@ -48,7 +48,7 @@ pub fn parse_response<'b>(
         return Ok(None);
     };
     let fields: &[Field<'_>] = response.headers;
-    if !lines_end_with_crlf(&within[..length], fields) {
+    if !lines_end_with_crlf(&bounded[..length], fields) {
         return Err(HeadError::LineEnd);
     }
     limits.check(length, fields)?;
@@ -56,30 +56,30 @@ pub fn parse_response<'b>(
         return Err(HeadError::Status);
     }
     let version = if version == 0 { Version::Http10 } else { Version::Http11 };
-    let (mut connection, mut rest) = (ConnectionOptions::default(), u8::MAX);
+    let (mut connection, mut max_idle_secs) = (ConnectionOptions::default(), u8::MAX);
     for Field { name, value } in fields {
         // Comparing the length rules out most names cheaply.
         if name.len() == 10 && name.eq_ignore_ascii_case("connection") {
             connection.add(value);
         } else if name.len() == 10 && name.eq_ignore_ascii_case("keep-alive") {
             // A request sent in the last second could race with the backend's close.
-            rest =
-                elements(value).find_map(timeout).map_or(rest, |seconds| seconds.saturating_sub(1));
+            max_idle_secs =
+                elements(value).find_map(parse_keep_alive_timeout).map_or(max_idle_secs, |seconds| seconds.saturating_sub(1));
         }
     }
     let (body, reusable) = response_framing(version, fields, status, method)?;
-    let keep_alive = reusable && connection.persists(version);
-    let rest = if keep_alive { rest } else { 0 };
-    Ok(Some(ResponseHead { status, reason, version, fields, body, keep_alive, rest, length }))
+    let keep_alive = reusable && connection.is_persistent(version);
+    let max_idle_secs = if keep_alive { max_idle_secs } else { 0 };
+    Ok(Some(ResponseHead { status, reason, version, fields, body, keep_alive, max_idle_secs, length }))
 }
 
 /// Parses a `Keep-Alive` parameter such as `timeout=5` into seconds.
-fn timeout(parameter: &[u8]) -> Option<u8> {
+fn parse_keep_alive_timeout(parameter: &[u8]) -> Option<u8> {
     let (name, seconds) = std::str::from_utf8(parameter).ok()?.split_once('=')?;
     name.trim().eq_ignore_ascii_case("timeout").then(|| seconds.trim().parse().ok())?
 }
 
-fn explain(error: httparse::Error) -> HeadError {
+fn to_head_error(error: httparse::Error) -> HeadError {
     match error {
         httparse::Error::HeaderName => HeadError::FieldName,
         httparse::Error::HeaderValue => HeadError::FieldValue,
@@ -92,9 +92,9 @@ fn explain(error: httparse::Error) -> HeadError {
 
 /// Repairs a head that was rejected with `error`, if its meaning is unambiguous. Returns `true` if
 /// the head was changed and should be parsed again.
-pub fn clarify(head: &mut [u8], error: HeadError) -> bool {
+pub fn repair_head(head: &mut [u8], error: HeadError) -> bool {
     match error {
-        HeadError::Version => lower_version(head),
+        HeadError::Version => downgrade_minor_version(head),
         HeadError::FieldName => unfold(head),
         _ => false,
     }

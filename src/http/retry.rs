@@ -17,9 +17,9 @@ use crate::base::Ratio;
 const IDEMPOTENT: [&str; 6] = ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"];
 
 /// The initial backoff before retrying a backend that has already failed.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum backoff.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Whether `method` is idempotent according to RFC 9110.
 pub fn is_idempotent(method: &str) -> bool {
@@ -45,12 +45,12 @@ pub struct RetryPlan {
     /// Maximum retries, as a fraction of the requests to the pool.
     pub budget: Ratio,
     /// The methods that may be retried after a backend has received the request.
-    pub methods: RetriedMethods,
+    pub methods: RetryableMethods,
 }
 
 /// The methods that may be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RetriedMethods {
+pub enum RetryableMethods {
     /// The idempotent methods of RFC 9110.
     Idempotent,
     /// All methods.
@@ -65,15 +65,15 @@ pub enum Failure {
     /// No connection to a backend could be established.
     Connect,
     /// The backend closed the connection before the request arrived.
-    Unheard,
+    StaleConnection,
     /// The backend closed the connection without responding. It may have processed the request.
-    Refused,
+    ClosedWithoutResponse,
     /// The backend returned this status. An invalid response counts as 502.
     Status(u16),
     /// The backend failed a gRPC call with this status before sending any message.
     Grpc(GrpcStatus),
     /// The response did not start in time.
-    Slow,
+    Timeout,
 }
 
 impl Default for RetryPlan {
@@ -86,7 +86,7 @@ impl Default for RetryPlan {
             attempts: 2,
             per_try_timeout: Duration::ZERO,
             budget: Ratio::percent(20.0),
-            methods: RetriedMethods::Idempotent,
+            methods: RetryableMethods::Idempotent,
         }
     }
 }
@@ -101,32 +101,32 @@ impl RetryPlan {
     pub fn allows(&self, failure: Failure, method: &str) -> bool {
         match failure {
             Failure::Connect => self.connect,
-            Failure::Unheard => self.refused,
-            Failure::Refused => self.refused && self.methods.contain(method),
-            Failure::Status(status) => self.is_failure(status) && self.methods.contain(method),
+            Failure::StaleConnection => self.refused,
+            Failure::ClosedWithoutResponse => self.refused && self.methods.contains(method),
+            Failure::Status(status) => self.is_failure(status) && self.methods.contains(method),
             Failure::Grpc(status) => self.grpc.contains(&status),
-            Failure::Slow => self.methods.contain(method),
+            Failure::Timeout => self.methods.contains(method),
         }
     }
 }
 
-impl RetriedMethods {
+impl RetryableMethods {
     /// Whether a request with `method` may be retried after a backend has received it.
-    pub fn contain(&self, method: &str) -> bool {
+    pub fn contains(&self, method: &str) -> bool {
         match self {
-            RetriedMethods::Idempotent => is_idempotent(method),
-            RetriedMethods::All => true,
-            RetriedMethods::Listed(methods) => methods.iter().any(|listed| listed == method),
+            RetryableMethods::Idempotent => is_idempotent(method),
+            RetryableMethods::All => true,
+            RetryableMethods::Listed(methods) => methods.iter().any(|listed| listed == method),
         }
     }
 }
 
-/// The backoff before retrying failed backends, after `before` earlier pauses. It doubles each time
-/// and is jittered to between 50% and 100%, so that requests that failed together do not retry
-/// together. `random` is between 0 and 1.
-pub fn pause(before: u32, random: f64) -> Duration {
-    let longest = FIRST_PAUSE.saturating_mul(1 << before.min(16)).min(LONGEST_PAUSE);
-    longest.mul_f64(0.5 + 0.5 * random.clamp(0.0, 1.0))
+/// The delay before retrying failed backends. It doubles with each of the `prior_backoffs` and is
+/// jittered to between 50% and 100%, so that requests that failed together do not retry together.
+/// `random` is between 0 and 1.
+pub fn backoff_delay(prior_backoffs: u32, random: f64) -> Duration {
+    let max_delay = INITIAL_BACKOFF.saturating_mul(1 << prior_backoffs.min(16)).min(MAX_BACKOFF);
+    max_delay.mul_f64(0.5 + 0.5 * random.clamp(0.0, 1.0))
 }
 
 #[cfg(test)]
@@ -134,13 +134,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_backend_has_taken_may_go_to_another_one_by_any_method() {
+    fn undelivered_request_is_retried_for_any_method() {
         let plan = RetryPlan::default();
         for (failure, get, post) in [
             (Failure::Connect, true, true),
-            (Failure::Unheard, true, true),
-            (Failure::Refused, true, false),
-            (Failure::Slow, true, false),
+            (Failure::StaleConnection, true, true),
+            (Failure::ClosedWithoutResponse, true, false),
+            (Failure::Timeout, true, false),
             (Failure::Status(503), true, false),
             (Failure::Status(500), false, false),
         ] {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_repeated_for_the_statuses_that_are_named() {
+    fn retries_only_listed_grpc_statuses() {
         let plan = RetryPlan { grpc: vec![GrpcStatus::Unavailable], ..RetryPlan::default() };
         let allowed = [GrpcStatus::Unavailable, GrpcStatus::Internal]
             .map(|status| plan.allows(Failure::Grpc(status), "POST"));
@@ -159,25 +159,25 @@ mod tests {
     }
 
     #[test]
-    fn methods_are_those_that_are_named() {
-        let contained = |methods: RetriedMethods| {
-            ["GET", "PUT", "POST", "PATCH", "post"].map(|method| methods.contain(method))
+    fn retryable_methods_match_configuration() {
+        let contained = |methods: RetryableMethods| {
+            ["GET", "PUT", "POST", "PATCH", "post"].map(|method| methods.contains(method))
         };
-        assert_eq!(contained(RetriedMethods::Idempotent), [true, true, false, false, false]);
-        assert_eq!(contained(RetriedMethods::All), [true; 5]);
-        let listed = RetriedMethods::Listed(vec!["GET".into(), "POST".into()]);
+        assert_eq!(contained(RetryableMethods::Idempotent), [true, true, false, false, false]);
+        assert_eq!(contained(RetryableMethods::All), [true; 5]);
+        let listed = RetryableMethods::Listed(vec!["GET".into(), "POST".into()]);
         assert_eq!(contained(listed), [true, false, true, false, false]);
     }
 
     #[test]
-    fn only_what_is_listed_leads_to_another_try() {
+    fn retries_only_configured_failures() {
         let plan = RetryPlan {
             connect: false,
             refused: false,
             statuses: vec![(429, 429), (500, 599)],
             ..RetryPlan::default()
         };
-        for failure in [Failure::Connect, Failure::Unheard, Failure::Refused] {
+        for failure in [Failure::Connect, Failure::StaleConnection, Failure::ClosedWithoutResponse] {
             assert!(!plan.allows(failure, "GET"), "{failure:?}");
         }
         let failures = [428, 429, 430, 499, 500, 599].map(|status| plan.is_failure(status));
@@ -185,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_a_second_and_differ() {
-        let ms = |before, random| pause(before, random).as_millis();
+    fn backoff_doubles_to_one_second_with_jitter() {
+        let ms = |prior_backoffs, random| backoff_delay(prior_backoffs, random).as_millis();
         assert_eq!(
             [0, 1, 2, 3, 4, 5, 40].map(|n| ms(n, 1.0)),
             [50, 100, 200, 400, 800, 1000, 1000]

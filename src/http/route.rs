@@ -25,14 +25,14 @@ mod unreachable;
 use std::collections::HashMap;
 
 use super::message::RequestHead;
-use super::path::comparable;
-use host::{MAX_HOST, RequestHost};
+use super::path::to_comparable;
+use host::{MAX_HOST_LEN, RequestHost};
 use rank::HostRank;
 use table::{Conditions, PathTable};
 
-pub use alternatives::{Alternative, Alternatives, Routed};
-pub use host::{HostFault, HostPattern};
-pub use pattern::{MatchFault, MatchPlan, PathPattern, PathRegex, header, method};
+pub use alternatives::{Alternative, Alternatives, RoutedRequest};
+pub use host::{HostPatternError, HostPattern};
+pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 pub use unreachable::{Unreachable, unreachable};
 
 pub(super) use host::split_port;
@@ -43,10 +43,10 @@ pub const MAX_REGEXES: usize = 100;
 
 /// Why routes cannot be compiled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RouterFault {
+pub enum RouterError {
     /// More than [`MAX_REGEXES`].
     #[error("{host} has more than {MAX_REGEXES} routes with `path_regex`; write prefixes instead")]
-    Regexes {
+    TooManyRegexes {
         /// The host as it was written.
         host: String,
     },
@@ -59,7 +59,7 @@ pub struct Router {
     /// Keyed by the domain after `*.`.
     wildcards: HashMap<String, HostTable>,
     longest_wildcard: usize,
-    any: PathTable,
+    any_host: PathTable,
 }
 
 /// The routes of one host by port. The entry for any port is last.
@@ -70,8 +70,8 @@ impl Router {
     ///
     /// # Errors
     /// There are too many regular expressions.
-    pub fn new(plans: Vec<MatchPlan>) -> Result<Self, RouterFault> {
-        Router::of_routes(plans.into_iter().enumerate())
+    pub fn new(plans: Vec<MatchPlan>) -> Result<Self, RouterError> {
+        Router::from_indexed(plans.into_iter().enumerate())
     }
 
     /// Like [`Router::new`], for routes with several matches each. Lookups return the index paired
@@ -79,16 +79,16 @@ impl Router {
     ///
     /// # Errors
     /// There are too many regular expressions.
-    pub fn of_routes(
+    pub fn from_indexed(
         plans: impl IntoIterator<Item = (usize, MatchPlan)>,
-    ) -> Result<Self, RouterFault> {
+    ) -> Result<Self, RouterError> {
         let mut router = Router::default();
-        let mut order: Vec<_> = plans.into_iter().collect();
-        order.sort_by_key(|(index, plan)| plan.precedence(*index));
-        for (index, plan) in order {
+        let mut sorted: Vec<_> = plans.into_iter().collect();
+        sorted.sort_by_key(|(index, plan)| plan.precedence(*index));
+        for (index, plan) in sorted {
             let host = plan.host.as_ref().map_or("every host".to_owned(), HostPattern::to_string);
-            if !router.table(plan.host.as_ref()).insert(index, plan) {
-                return Err(RouterFault::Regexes { host });
+            if !router.table_mut(plan.host.as_ref()).insert(index, plan) {
+                return Err(RouterError::TooManyRegexes { host });
             }
         }
         Ok(router)
@@ -98,14 +98,14 @@ impl Router {
     /// for GET unless the selected route lists HEAD. Allocates only if the path has an unnecessary
     /// escape such as `%40`.
     pub fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
-        self.select(head, &comparable(path)).map(|found| found.index)
+        self.select(head, &to_comparable(path)).map(|found| found.index)
     }
 
     /// As [`Router::find`], for a path that is already comparable.
     fn select(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         let found = self.search(head, path);
         match head.method {
-            "HEAD" if !found.is_some_and(|found| found.names("HEAD")) => {
+            "HEAD" if !found.is_some_and(|found| found.lists_method("HEAD")) => {
                 self.search(&RequestHead { method: "GET", ..*head }, path)
             }
             _ => found,
@@ -115,10 +115,10 @@ impl Router {
     /// Finds a route without the fallback from HEAD to GET.
     fn search(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         if self.exact.is_empty() && self.wildcards.is_empty() {
-            return self.any.find(head, path);
+            return self.any_host.find(head, path);
         }
-        let mut buffer = [0; MAX_HOST];
-        self.tables(RequestHost::read(head.host, &mut buffer))
+        let mut buffer = [0; MAX_HOST_LEN];
+        self.tables(RequestHost::parse(head.host, &mut buffer))
             .find_map(|table| table.find(head, path))
     }
 
@@ -135,34 +135,34 @@ impl Router {
 
     /// The tables for a host, most specific first.
     fn tables<'r>(&'r self, host: Option<RequestHost<'_>>) -> impl Iterator<Item = &'r PathTable> {
-        let named = host.into_iter().flat_map(|host| {
+        let host_tables = host.into_iter().flat_map(|host| {
             let wildcards = host
                 .parents()
                 .filter(|parent| parent.len() <= self.longest_wildcard)
                 .filter_map(|parent| self.wildcards.get(parent));
             self.exact.get(host.name).into_iter().chain(wildcards).flat_map(move |ports| {
-                let takes = move |(port, _): &&(Option<u16>, PathTable)| host.has_port(*port);
-                ports.iter().filter(takes).map(|(_, table)| table)
+                let matches_port = move |(port, _): &&(Option<u16>, PathTable)| host.matches_port(*port);
+                ports.iter().filter(matches_port).map(|(_, table)| table)
             })
         });
-        named.chain([&self.any])
+        host_tables.chain([&self.any_host])
     }
 
-    fn table(&mut self, host: Option<&HostPattern>) -> &mut PathTable {
+    fn table_mut(&mut self, host: Option<&HostPattern>) -> &mut PathTable {
         let Some(host) = host else {
-            return &mut self.any;
+            return &mut self.any_host;
         };
         if host.wildcard {
             self.longest_wildcard = self.longest_wildcard.max(host.name.len());
         }
         let hosts = if host.wildcard { &mut self.wildcards } else { &mut self.exact };
         let ports = hosts.entry(host.name.clone()).or_default();
-        let at = ports.iter().position(|(port, _)| *port == host.port).unwrap_or_else(|| {
-            let at = if host.port.is_some() { 0 } else { ports.len() };
-            ports.insert(at, (host.port, PathTable::default()));
-            at
+        let index = ports.iter().position(|(port, _)| *port == host.port).unwrap_or_else(|| {
+            let index = if host.port.is_some() { 0 } else { ports.len() };
+            ports.insert(index, (host.port, PathTable::default()));
+            index
         });
-        &mut ports[at].1
+        &mut ports[index].1
     }
 }
 

@@ -6,7 +6,7 @@
 
 use super::client::{Origin, forwarded_hosts};
 use super::field_name::Role;
-use super::forward::Disclosure;
+use super::forward::ForwardedHeaders;
 use super::forwarded;
 use super::message::{Field, RequestHead};
 
@@ -17,15 +17,15 @@ pub(crate) struct RoutedHost<'b> {
     /// The origin that the auth service evaluates.
     pub origin: Origin<'static>,
     /// The route's setting, extended so that the removed headers are written with verified values.
-    pub disclosure: Disclosure,
+    pub forwarded_headers: ForwardedHeaders,
 }
 
 impl<'b> RoutedHost<'b> {
     /// Returns `None` if the request can be forwarded as it is.
-    pub(crate) fn of(
+    pub(crate) fn new(
         head: &RequestHead<'b>,
         origin: &Origin<'_>,
-        mut disclosure: Disclosure,
+        mut forwarded_headers: ForwardedHeaders,
     ) -> Option<Self> {
         if !origin.trusted || !may_name_other_host(head) {
             return None;
@@ -33,17 +33,17 @@ impl<'b> RoutedHost<'b> {
         let mut fields = Vec::with_capacity(head.fields.len());
         for field in head.fields {
             match Role::of(field.name) {
-                Role::ForwardedHost => disclosure.forwarded_host = true,
-                Role::Forwarded => disclosure.forwarded = true,
+                Role::ForwardedHost => forwarded_headers.forwarded_host = true,
+                Role::Forwarded => forwarded_headers.forwarded = true,
                 _ => fields.push(*field),
             }
         }
-        Some(Self { fields, origin: origin.as_routed(head), disclosure })
+        Some(Self { fields, origin: origin.as_routed(head), forwarded_headers })
     }
 }
 
 /// A malformed `Forwarded` header counts, because a lenient backend may still find a host in it.
 fn may_name_other_host(head: &RequestHead<'_>) -> bool {
     forwarded_hosts(head.fields).any(|host| !host.eq_ignore_ascii_case(head.host))
-        || forwarded::from_right(head.fields).any(|element| element.is_none())
+        || forwarded::elements_from_right(head.fields).any(|element| element.is_none())
 }

@@ -11,7 +11,7 @@ use crate::base::PhaseHistogram;
 /// Workers write to separate shards to avoid cache line contention on busy routes.
 const SHARDS: usize = 16;
 /// The bucket bounds of exported metrics, in seconds. All 48 buckets would be too many series.
-const COARSE: &[f64] = &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0];
+const METRIC_BOUNDS: &[f64] = &[0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0];
 
 /// Counts of one route, or of one backend.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ struct Shard {
     /// By the first digit of the status, 1 to 5.
     classes: [AtomicU64; 5],
     sum_us: AtomicU64,
-    times: [AtomicU64; BUCKETS],
+    latencies: [AtomicU64; BUCKETS],
     /// Allocated on the first gRPC call or truncated response.
     calls: OnceLock<Box<CallCounts>>,
 }
@@ -44,7 +44,7 @@ impl Default for Shard {
         Shard {
             classes: std::array::from_fn(|_| zero()),
             sum_us: zero(),
-            times: std::array::from_fn(|_| zero()),
+            latencies: std::array::from_fn(|_| zero()),
             calls: OnceLock::new(),
         }
     }
@@ -61,12 +61,12 @@ pub struct RequestCounts {
     failed_below_500: u64,
     /// The total duration of all requests, in seconds.
     pub seconds: f64,
-    times: LatencyCounts,
+    latencies: LatencyCounts,
 }
 
 impl RequestStats {
     /// Counts a request that `worker` has served.
-    pub(crate) fn observe(&self, worker: usize, status: u16, took: Duration) {
+    pub(crate) fn observe(&self, worker: usize, status: u16, latency: Duration) {
         let shard = self.shards[worker % SHARDS].get_or_init(Box::default);
         let class = match status {
             // The request was aborted before a response.
@@ -74,23 +74,23 @@ impl RequestStats {
             _ => usize::from(status / 100).clamp(1, 5) - 1,
         };
         shard.classes[class].fetch_add(1, Relaxed);
-        let took = took.as_micros() as u64;
-        shard.sum_us.fetch_add(took, Relaxed);
-        shard.times[latency::bucket(took)].fetch_add(1, Relaxed);
+        let latency = latency.as_micros() as u64;
+        shard.sum_us.fetch_add(latency, Relaxed);
+        shard.latencies[latency::bucket(latency)].fetch_add(1, Relaxed);
     }
 
     /// Records the gRPC status of a request that is also counted by its HTTP `status`.
     pub(crate) fn observe_call(&self, worker: usize, call: GrpcStatus, status: u16) {
         let calls = &self.shards[worker % SHARDS].get_or_init(Box::default).calls;
         let calls = calls.get_or_init(Box::default);
-        calls.by_status[usize::from(call.number())].fetch_add(1, Relaxed);
+        calls.by_status[usize::from(call.code())].fetch_add(1, Relaxed);
         if call.as_http() >= 500 && (1..500).contains(&status) {
             calls.failed.fetch_add(1, Relaxed);
         }
     }
 
     /// Records a truncated response as a failure, regardless of its `status`.
-    pub(crate) fn observe_cut(&self, worker: usize, status: u16) {
+    pub(crate) fn observe_truncated(&self, worker: usize, status: u16) {
         if (1..500).contains(&status) {
             let calls = &self.shards[worker % SHARDS].get_or_init(Box::default).calls;
             calls.get_or_init(Box::default).failed.fetch_add(1, Relaxed);
@@ -105,7 +105,7 @@ impl RequestStats {
             for (sum, count) in counts.by_class.iter_mut().zip(&shard.classes) {
                 *sum += count.load(Relaxed);
             }
-            counts.times.add(shard.times.iter().map(|count| count.load(Relaxed)));
+            counts.latencies.add(shard.latencies.iter().map(|count| count.load(Relaxed)));
             sum_us += shard.sum_us.load(Relaxed);
             if let Some(calls) = shard.calls.get() {
                 for (sum, count) in counts.by_grpc_status.iter_mut().zip(&calls.by_status) {
@@ -133,22 +133,22 @@ impl RequestCounts {
 
     /// The latency at `quantile`, interpolated within its bucket. `None` if there are no requests.
     pub fn quantile(&self, quantile: f64) -> Option<Duration> {
-        self.times.quantile(quantile)
+        self.latencies.quantile(quantile)
     }
 
     /// The full latency histogram.
-    pub fn times(&self) -> &LatencyCounts {
-        &self.times
+    pub fn latencies(&self) -> &LatencyCounts {
+        &self.latencies
     }
 
     /// The latency histogram with the coarse buckets used for metrics.
     pub fn histogram(&self) -> PhaseHistogram {
-        let mut counts = vec![0; COARSE.len() + 1];
-        for (index, count) in self.times.iter().enumerate() {
-            let within = |bound: &u64| COARSE.partition_point(|all| micros(*all) < *bound);
-            counts[BOUNDS.get(index).map_or(COARSE.len(), within)] += count;
+        let mut counts = vec![0; METRIC_BOUNDS.len() + 1];
+        for (index, count) in self.latencies.iter().enumerate() {
+            let coarse_index = |bound: &u64| METRIC_BOUNDS.partition_point(|coarse_bound| micros(*coarse_bound) < *bound);
+            counts[BOUNDS.get(index).map_or(METRIC_BOUNDS.len(), coarse_index)] += count;
         }
-        PhaseHistogram { phase: "total", bounds: COARSE, counts, sum: self.seconds }
+        PhaseHistogram { phase: "total", bounds: METRIC_BOUNDS, counts, sum: self.seconds }
     }
 
     /// Adds the counts of `other`, for example to aggregate routes.
@@ -160,7 +160,7 @@ impl RequestCounts {
             *sum += count;
         }
         self.failed_below_500 += other.failed_below_500;
-        self.times.add(other.times.iter());
+        self.latencies.add(other.latencies.iter());
         self.seconds += other.seconds;
     }
 }
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_metric_has_fewer_buckets_and_every_request() {
+    fn coarse_histogram_counts_every_request() {
         let stats = RequestStats::default();
         for micros in [10, 1_000, 1_001, 29_000, 99_000_000, 200_000_000, 900_000_000] {
             stats.observe(0, 200, Duration::from_micros(micros));
@@ -182,11 +182,11 @@ mod tests {
         let histogram = stats.counts().histogram();
         assert_eq!(histogram.counts, [2, 1, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(histogram.sum, stats.counts().seconds);
-        assert!(COARSE.iter().all(|bound| BOUNDS.contains(&micros(*bound))), "a bucket is cut");
+        assert!(METRIC_BOUNDS.iter().all(|bound| BOUNDS.contains(&micros(*bound))), "every metric bound must be a bucket bound");
     }
 
     #[test]
-    fn requests_count_by_class_over_all_workers() {
+    fn sums_status_classes_across_workers() {
         let stats = RequestStats::default();
         for (worker, status) in [(0, 200), (1, 204), (17, 404), (2, 502), (3, 101)] {
             stats.observe(worker, status, Duration::from_millis(5));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_of_grpc_that_fail_are_errors_whatever_http_says() {
+    fn failed_grpc_calls_count_as_errors() {
         let stats = RequestStats::default();
         for (call, status) in [
             (GrpcStatus::Ok, 200),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quantile_is_off_by_no_more_than_its_bucket() {
+    fn quantile_error_is_bounded_by_bucket_width() {
         let stats = RequestStats::default();
         assert_eq!(stats.counts().quantile(0.5), None);
         for millis in 1..=1000 {

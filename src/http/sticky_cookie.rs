@@ -23,11 +23,11 @@ use base64ct::{Base64UrlUnpadded, Encoding as _};
 use crate::base::id::stable_hash;
 
 /// The HKDF label for deriving a cookie key from a cluster key.
-const PURPOSE: &[u8] = b"tidegate sticky cookie 1";
-const PLACEMENT: usize = 17;
-const TAG: usize = 16;
-const OPEN: usize = 1 + PLACEMENT;
-const SEALED: usize = 1 + NONCE_LEN + PLACEMENT + TAG;
+const HKDF_LABEL: &[u8] = b"tidegate sticky cookie 1";
+const PLACEMENT_LEN: usize = 17;
+const TAG_LEN: usize = 16;
+const PLAINTEXT_COOKIE_LEN: usize = 1 + PLACEMENT_LEN;
+const ENCRYPTED_COOKIE_LEN: usize = 1 + NONCE_LEN + PLACEMENT_LEN + TAG_LEN;
 
 /// A random nonce, generated for each cookie.
 pub type CookieNonce = [u8; NONCE_LEN];
@@ -42,28 +42,28 @@ pub struct Placement {
     /// The index of the backend's group in the route.
     pub group: u8,
     /// When the cookie was issued, in Unix seconds.
-    pub since: u32,
+    pub issued_at: u32,
 }
 
 impl Placement {
-    fn to_bytes(self) -> [u8; PLACEMENT] {
-        let mut bytes = [0; PLACEMENT];
+    fn to_bytes(self) -> [u8; PLACEMENT_LEN] {
+        let mut bytes = [0; PLACEMENT_LEN];
         bytes[..8].copy_from_slice(&self.address.to_be_bytes());
         bytes[8..12].copy_from_slice(&self.name.to_be_bytes());
         bytes[12] = self.group;
-        bytes[13..].copy_from_slice(&self.since.to_be_bytes());
+        bytes[13..].copy_from_slice(&self.issued_at.to_be_bytes());
         bytes
     }
 
-    fn of_bytes(bytes: &[u8]) -> Option<Placement> {
+    fn from_bytes(bytes: &[u8]) -> Option<Placement> {
         let (address, rest) = bytes.split_first_chunk()?;
         let (name, rest) = rest.split_first_chunk()?;
-        let ([group], since) = rest.split_first_chunk()?;
+        let ([group], issued_at) = rest.split_first_chunk()?;
         Some(Placement {
             address: u64::from_be_bytes(*address),
             name: u32::from_be_bytes(*name),
             group: *group,
-            since: u32::from_be_bytes(since.try_into().ok()?),
+            issued_at: u32::from_be_bytes(issued_at.try_into().ok()?),
         })
     }
 }
@@ -92,7 +92,7 @@ impl CookieKeys {
     pub fn publish(&self, roots: impl IntoIterator<Item = (NonZeroU8, Prk)>) {
         let derive = |(id, root): (NonZeroU8, Prk)| {
             let key =
-                root.expand(&[PURPOSE], &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
+                root.expand(&[HKDF_LABEL], &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
             CookieKey { id, key: LessSafeKey::new(UnboundKey::from(key)) }
         };
         self.keys.store(std::sync::Arc::new(roots.into_iter().map(derive).collect()));
@@ -104,54 +104,54 @@ impl CookieKeys {
         stable_hash(self.salt, owner.as_bytes()) as u32
     }
 
-    /// Writes the value of the cookie named `cookie`. Writes nothing if encryption fails.
+    /// Writes the value of the cookie `cookie_name`. Writes nothing if encryption fails.
     pub fn write(
         &self,
         out: &mut Vec<u8>,
-        cookie: &[u8],
+        cookie_name: &[u8],
         placement: Placement,
         nonce: CookieNonce,
     ) {
         let placement = placement.to_bytes();
         let keys = self.keys.load();
         let Some(CookieKey { id, key }) = keys.first() else {
-            let mut bytes = [0; OPEN];
+            let mut bytes = [0; PLAINTEXT_COOKIE_LEN];
             bytes[1..].copy_from_slice(&placement);
-            return write_text(out, &bytes);
+            return write_base64(out, &bytes);
         };
-        let mut bytes = [0; SEALED];
-        let (front, tag_place) = bytes.split_at_mut(SEALED - TAG);
+        let mut bytes = [0; ENCRYPTED_COOKIE_LEN];
+        let (front, tag_slot) = bytes.split_at_mut(ENCRYPTED_COOKIE_LEN - TAG_LEN);
         front[0] = id.get();
         front[1..=NONCE_LEN].copy_from_slice(&nonce);
-        let sealed = &mut front[1 + NONCE_LEN..];
-        sealed.copy_from_slice(&placement);
+        let ciphertext = &mut front[1 + NONCE_LEN..];
+        ciphertext.copy_from_slice(&placement);
         let nonce = Nonce::assume_unique_for_key(nonce);
-        if let Ok(tag) = key.seal_in_place_separate_tag(nonce, Aad::from(cookie), sealed) {
-            tag_place.copy_from_slice(tag.as_ref());
-            write_text(out, &bytes);
+        if let Ok(tag) = key.seal_in_place_separate_tag(nonce, Aad::from(cookie_name), ciphertext) {
+            tag_slot.copy_from_slice(tag.as_ref());
+            write_base64(out, &bytes);
         }
     }
 
-    /// Decodes the `value` of the cookie named `cookie`. Returns `None` if it is malformed, or if
+    /// Decodes the `value` of the cookie `cookie_name`. Returns `None` if it is malformed, or if
     /// keys exist and none of them encrypted it for that name.
-    pub fn read(&self, cookie: &[u8], value: &[u8]) -> Option<Placement> {
-        let mut bytes = [0; SEALED];
+    pub fn read(&self, cookie_name: &[u8], value: &[u8]) -> Option<Placement> {
+        let mut bytes = [0; ENCRYPTED_COOKIE_LEN];
         let length = Base64UrlUnpadded::decode(value, &mut bytes).ok()?.len();
         let keys = self.keys.load();
         if keys.is_empty() {
-            let whole = length == OPEN && bytes[0] == 0;
-            return Placement::of_bytes(&bytes[1..OPEN]).filter(|_| whole);
+            let is_valid = length == PLAINTEXT_COOKIE_LEN && bytes[0] == 0;
+            return Placement::from_bytes(&bytes[1..PLAINTEXT_COOKIE_LEN]).filter(|_| is_valid);
         }
-        let key = keys.iter().find(|key| key.id.get() == bytes[0]).filter(|_| length == SEALED)?;
-        let (front, sealed) = bytes.split_at_mut(1 + NONCE_LEN);
+        let key = keys.iter().find(|key| key.id.get() == bytes[0]).filter(|_| length == ENCRYPTED_COOKIE_LEN)?;
+        let (front, ciphertext) = bytes.split_at_mut(1 + NONCE_LEN);
         let nonce = Nonce::try_assume_unique_for_key(&front[1..]).ok()?;
         // Compares the tag in constant time.
-        let placement = key.key.open_in_place(nonce, Aad::from(cookie), sealed).ok()?;
-        Placement::of_bytes(placement)
+        let placement = key.key.open_in_place(nonce, Aad::from(cookie_name), ciphertext).ok()?;
+        Placement::from_bytes(placement)
     }
 }
 
-fn write_text(out: &mut Vec<u8>, bytes: &[u8]) {
+fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(Base64UrlUnpadded::encode_string(bytes).as_bytes());
 }
 
@@ -167,8 +167,8 @@ mod tests {
 
     use super::*;
 
-    const PLACED: Placement =
-        Placement { address: 1 << 40, name: 7, group: 2, since: 1_700_000_000 };
+    const PLACEMENT: Placement =
+        Placement { address: 1 << 40, name: 7, group: 2, issued_at: 1_700_000_000 };
 
     fn keys(ids: &[u8]) -> CookieKeys {
         let keys = CookieKeys::new(0);
@@ -180,19 +180,19 @@ mod tests {
         keys
     }
 
-    fn written(keys: &CookieKeys, nonce: u8) -> Vec<u8> {
+    fn cookie_value(keys: &CookieKeys, nonce: u8) -> Vec<u8> {
         let mut out = Vec::new();
-        keys.write(&mut out, b"tg-1", PLACED, [nonce; NONCE_LEN]);
+        keys.write(&mut out, b"tg-1", PLACEMENT, [nonce; NONCE_LEN]);
         out
     }
 
     #[test]
-    fn bytes_come_back_from_their_text_and_each_has_one_spelling() {
+    fn base64_round_trips_and_is_canonical() {
         let decoded = |text: &str| {
             let mut out = [0; 8];
             Base64UrlUnpadded::decode(text, &mut out).ok().map(<[u8]>::to_vec)
         };
-        // The first are those of RFC 4648, section 10.
+        // All but the last are test vectors from RFC 4648, section 10.
         for (bytes, text) in [
             (&b""[..], ""),
             (b"f", "Zg"),
@@ -202,7 +202,7 @@ mod tests {
             (&[0xfb, 0xff, 0xfe], "-__-"),
         ] {
             let mut out = b"=".to_vec();
-            write_text(&mut out, bytes);
+            write_base64(&mut out, bytes);
             assert_eq!(String::from_utf8(out).unwrap(), format!("={text}"));
             assert_eq!(decoded(text).as_deref(), Some(bytes));
         }
@@ -212,8 +212,8 @@ mod tests {
     }
 
     #[test]
-    fn every_node_with_the_key_reads_a_cookie_also_while_keys_are_rotated() {
-        for (writer, reader, known) in [
+    fn cookie_is_readable_during_key_rotation() {
+        for (writer, reader, is_readable) in [
             (&[1][..], &[1][..], true),
             (&[1], &[1, 2], true),
             (&[1], &[2, 1], true),
@@ -224,29 +224,29 @@ mod tests {
             (&[], &[1], false),
             (&[1], &[], false),
         ] {
-            let value = written(&keys(writer), 5);
+            let value = cookie_value(&keys(writer), 5);
             let read = keys(reader).read(b"tg-1", &value);
-            assert_eq!(read, known.then_some(PLACED), "{writer:?} {reader:?}");
+            assert_eq!(read, is_readable.then_some(PLACEMENT), "{writer:?} {reader:?}");
         }
     }
 
     #[test]
-    fn with_keys_nothing_can_be_read_from_a_cookie_nor_changed_in_it() {
+    fn encrypted_cookie_is_opaque_and_tamper_proof() {
         let keys = keys(&[9]);
-        let (one, other) = (written(&keys, 1), written(&keys, 2));
-        assert_ne!(one[20..], other[20..], "the same backend looks different");
-        assert_eq!(keys.read(b"tg-2", &one), None, "it is for one name");
-        for at in 0..one.len() {
+        let (one, other) = (cookie_value(&keys, 1), cookie_value(&keys, 2));
+        assert_ne!(one[20..], other[20..], "each nonce gives a different ciphertext");
+        assert_eq!(keys.read(b"tg-2", &one), None, "the value is bound to the cookie name");
+        for index in 0..one.len() {
             let mut changed = one.clone();
-            changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
-            assert_eq!(keys.read(b"tg-1", &changed), None, "{at}");
-            assert_eq!(keys.read(b"tg-1", &one[..at]), None, "{at}");
+            changed[index] = if changed[index] == b'A' { b'B' } else { b'A' };
+            assert_eq!(keys.read(b"tg-1", &changed), None, "{index}");
+            assert_eq!(keys.read(b"tg-1", &one[..index]), None, "{index}");
         }
         assert_eq!(keys.read(b"tg-1", &[&one[..], b"A"].concat()), None);
     }
 
     #[test]
-    fn cookies_of_other_owners_and_other_clusters_have_other_names() {
+    fn scope_differs_by_owner_and_cluster() {
         let (one, other) = (CookieKeys::new(1), CookieKeys::new(2));
         assert_eq!(one.scope("web/a"), CookieKeys::new(1).scope("web/a"));
         assert_ne!(one.scope("web/a"), one.scope("web/b"));

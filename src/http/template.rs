@@ -56,7 +56,7 @@ pub struct Values<'v> {
 
 /// Why a template is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TemplateFault {
+pub enum TemplateError {
     /// An unknown placeholder.
     #[error("`{{{word}}}` is unknown: {}", remedy(.meant))]
     Unknown {
@@ -67,19 +67,19 @@ pub enum TemplateFault {
     },
     /// An unmatched brace.
     #[error("`{{` and `}}` must enclose a variable name; double them to get literal braces")]
-    Brace,
+    UnmatchedBrace,
     /// A control character, such as a newline.
     #[error("control characters are not allowed")]
-    Control,
+    ControlCharacter,
     /// The target is not a URL or path, like `example.com{path}`, which browsers treat as relative.
     #[error("a redirect needs a URL like `https://{{host}}{{path}}` or a path like `/new`")]
-    NoUrl,
+    NotAUrl,
     /// The client could choose the host of the redirect, as in `https://{path}`.
     #[error("`{{{0}}}` cannot be used as the host")]
-    NoHost(&'static str),
+    UnsafeHost(&'static str),
 }
 
-/// What the template produces.
+/// The kind of text that the template produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Header,
@@ -93,7 +93,7 @@ enum Kind {
 enum Part {
     Text(String),
     Scheme,
-    Host(Port),
+    Host(PortPolicy),
     Path,
     /// The query, with the separator that precedes it.
     Query(&'static str),
@@ -104,14 +104,14 @@ enum Part {
 
 /// When `{host}` includes the client's port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Port {
+enum PortPolicy {
     Always,
     Never,
     /// Only if the client used this scheme.
-    By(&'static str),
+    IfScheme(&'static str),
 }
 
-const WORDS: [&str; 7] = ["scheme", "host", "path", "query", "client", "identity", "request_id"];
+const PLACEHOLDERS: [&str; 7] = ["scheme", "host", "path", "query", "client", "identity", "request_id"];
 
 /// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[
@@ -146,30 +146,30 @@ impl Template {
     ///
     /// # Errors
     /// The text has an unknown placeholder, an unmatched brace or a control character.
-    pub fn parse(text: &str) -> Result<Self, TemplateFault> {
+    pub fn parse(text: &str) -> Result<Self, TemplateError> {
         if text.bytes().any(|byte| byte.is_ascii_control()) {
-            return Err(TemplateFault::Control);
+            return Err(TemplateError::ControlCharacter);
         }
         let (mut parts, mut literal, mut rest) = (Vec::new(), String::new(), text);
         while let Some(brace) = rest.find(['{', '}']) {
             literal.push_str(&rest[..brace]);
-            let here = &rest[brace..];
-            if here.starts_with("{{") || here.starts_with("}}") {
-                literal.push_str(&here[..1]);
-                rest = &here[2..];
+            let from_brace = &rest[brace..];
+            if from_brace.starts_with("{{") || from_brace.starts_with("}}") {
+                literal.push_str(&from_brace[..1]);
+                rest = &from_brace[2..];
                 continue;
             }
-            let (word, behind) = here
+            let (word, after) = from_brace
                 .strip_prefix('{')
                 .and_then(|word| word.split_once('}'))
-                .ok_or(TemplateFault::Brace)?;
-            let before = &text[..text.len() - here.len()];
+                .ok_or(TemplateError::UnmatchedBrace)?;
+            let before = &text[..text.len() - from_brace.len()];
             if !literal.is_empty() {
                 parts.push(Part::Text(std::mem::take(&mut literal)));
             }
-            parts.push(match find_word(word)? {
+            parts.push(match find_placeholder(word)? {
                 "scheme" => Part::Scheme,
-                "host" => Part::Host(port(before, behind)),
+                "host" => Part::Host(port_policy(before, after)),
                 "path" => Part::Path,
                 "query" => Part::Query(match before.split_once('?') {
                     None => "?",
@@ -180,7 +180,7 @@ impl Template {
                 "identity" => Part::Identity,
                 _ => Part::RequestId,
             });
-            rest = behind;
+            rest = after;
         }
         literal.push_str(rest);
         if !literal.is_empty() {
@@ -195,7 +195,7 @@ impl Template {
     ///
     /// # Errors
     /// The template is invalid, is not a URL or path, or would let the client choose the host.
-    pub fn parse_redirect(text: &str) -> Result<Self, TemplateFault> {
+    pub fn parse_redirect(text: &str) -> Result<Self, TemplateError> {
         let mut template = Template::parse(text)?;
         let host = match text.split_once("://") {
             Some((scheme, host)) if is_scheme(scheme) => Some(host),
@@ -203,17 +203,17 @@ impl Template {
         };
         template.kind = match host {
             Some(host) if host.is_empty() || host.starts_with(['/', '?', '#']) => {
-                return Err(TemplateFault::NoUrl);
+                return Err(TemplateError::NotAUrl);
             }
             Some(host) => {
                 let word = host.strip_prefix('{').and_then(|host| host.split('}').next());
-                match word.and_then(|word| WORDS.into_iter().find(|known| *known == word)) {
+                match word.and_then(|word| PLACEHOLDERS.into_iter().find(|known| *known == word)) {
                     None | Some("host") => Kind::Url,
-                    Some(word) => return Err(TemplateFault::NoHost(word)),
+                    Some(word) => return Err(TemplateError::UnsafeHost(word)),
                 }
             }
             None if text.starts_with('/') || text.starts_with("{path}") => Kind::Path,
-            None => return Err(TemplateFault::NoUrl),
+            None => return Err(TemplateError::NotAUrl),
         };
         for part in &mut template.parts {
             if let Part::Text(text) = part {
@@ -233,7 +233,7 @@ impl Template {
                 Part::Text(text) => out.extend_from_slice(text.as_bytes()),
                 Part::Scheme => out.extend_from_slice(values.scheme.as_bytes()),
                 Part::Host(port) => {
-                    let host = if port.stays(values.scheme) {
+                    let host = if port.keeps_port(values.scheme) {
                         values.host
                     } else {
                         split_port(values.host).0
@@ -245,9 +245,9 @@ impl Template {
                     let path = if values.path.starts_with('/') { values.path } else { "/" };
                     write_uri(out, path, |byte| is_pchar(byte) || byte == b'/');
                 }
-                Part::Query(mark) => {
-                    if let Some(query) = values.query.filter(|q| !q.is_empty() || *mark == "?") {
-                        out.extend_from_slice(mark.as_bytes());
+                Part::Query(separator) => {
+                    if let Some(query) = values.query.filter(|q| !q.is_empty() || *separator == "?") {
+                        out.extend_from_slice(separator.as_bytes());
                         write_uri(out, query, |byte| is_pchar(byte) || b"/?".contains(&byte));
                     }
                 }
@@ -265,11 +265,11 @@ impl Template {
 
     fn write_text(&self, out: &mut Vec<u8>, text: &str) {
         for &byte in text.as_bytes() {
-            let stays = match self.kind {
+            let is_allowed = match self.kind {
                 Kind::Header => !byte.is_ascii_control(),
                 Kind::Url | Kind::Path => is_unreserved(byte),
             };
-            if stays {
+            if is_allowed {
                 out.push(byte);
             } else {
                 out.extend(encode(byte));
@@ -278,12 +278,12 @@ impl Template {
     }
 }
 
-impl Port {
-    fn stays(&self, scheme: &str) -> bool {
+impl PortPolicy {
+    fn keeps_port(&self, scheme: &str) -> bool {
         match self {
-            Port::Always => true,
-            Port::Never => false,
-            Port::By(own) => *own == scheme,
+            PortPolicy::Always => true,
+            PortPolicy::Never => false,
+            PortPolicy::IfScheme(required) => *required == scheme,
         }
     }
 }
@@ -291,8 +291,8 @@ impl Port {
 /// Percent-encodes bytes that are not `allowed`, keeping existing escapes.
 fn write_uri(out: &mut Vec<u8>, text: &str, allowed: impl Fn(u8) -> bool) {
     let bytes = text.as_bytes();
-    for (at, &byte) in bytes.iter().enumerate() {
-        if allowed(byte) || byte == b'%' && decode(&bytes[at..]).is_some() {
+    for (index, &byte) in bytes.iter().enumerate() {
+        if allowed(byte) || byte == b'%' && decode(&bytes[index..]).is_some() {
             out.push(byte);
         } else {
             out.extend(encode(byte));
@@ -306,39 +306,39 @@ fn is_scheme(text: &str) -> bool {
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
-/// The port rule for a `{host}` between the texts `before` and `behind`.
-fn port(before: &str, behind: &str) -> Port {
+/// The port policy for a `{host}` between the texts `before` and `after`.
+fn port_policy(before: &str, after: &str) -> PortPolicy {
     let url = before.rsplit_once("://").filter(|(_, host)| !host.contains(['/', '?', '#']));
     match url.map(|(scheme, _)| scheme.to_ascii_lowercase()) {
-        _ if behind.starts_with(':') => Port::Never,
-        Some(scheme) if scheme.ends_with("{scheme}") => Port::Always,
-        Some(scheme) if scheme.ends_with("https") => Port::By("https"),
-        Some(scheme) if scheme.ends_with("http") => Port::By("http"),
-        Some(_) => Port::Never,
-        None => Port::Always,
+        _ if after.starts_with(':') => PortPolicy::Never,
+        Some(scheme) if scheme.ends_with("{scheme}") => PortPolicy::Always,
+        Some(scheme) if scheme.ends_with("https") => PortPolicy::IfScheme("https"),
+        Some(scheme) if scheme.ends_with("http") => PortPolicy::IfScheme("http"),
+        Some(_) => PortPolicy::Never,
+        None => PortPolicy::Always,
     }
 }
 
-fn find_word(text: &str) -> Result<&'static str, TemplateFault> {
-    if let Some(word) = WORDS.into_iter().find(|word| *word == text) {
+fn find_placeholder(text: &str) -> Result<&'static str, TemplateError> {
+    if let Some(word) = PLACEHOLDERS.into_iter().find(|word| *word == text) {
         return Ok(word);
     }
     let lower = text.trim().trim_start_matches('$').to_ascii_lowercase().replace('-', "_");
     let alias = ALIASES.iter().find(|(alias, _)| *alias == lower).map(|(_, meant)| *meant);
-    let near = WORDS.into_iter().map(|word| (distance(&lower, word), word)).min();
-    let near = near.filter(|(distance, word)| distance * 2 <= word.len()).map(|(_, word)| word);
-    Err(TemplateFault::Unknown { word: text.to_owned(), meant: alias.or(near) })
+    let nearest = PLACEHOLDERS.into_iter().map(|word| (edit_distance(&lower, word), word)).min();
+    let nearest = nearest.filter(|(distance, word)| distance * 2 <= word.len()).map(|(_, word)| word);
+    Err(TemplateError::Unknown { word: text.to_owned(), meant: alias.or(nearest) })
 }
 
 /// The Levenshtein edit distance.
-fn distance(one: &str, other: &str) -> usize {
+fn edit_distance(one: &str, other: &str) -> usize {
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (i, a) in one.bytes().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], i + 1);
         for (j, b) in other.bytes().enumerate() {
-            let changed = diagonal + usize::from(a != b);
+            let substitution = diagonal + usize::from(a != b);
             diagonal = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(diagonal + 1);
+            row[j + 1] = substitution.min(row[j] + 1).min(diagonal + 1);
         }
     }
     row[other.len()]
@@ -349,7 +349,7 @@ fn remedy(meant: &Option<&'static str>) -> String {
         Some(meant) if meant.starts_with('`') => format!("write {meant}"),
         Some(meant) => format!("write `{{{meant}}}`"),
         None => {
-            let words: Vec<_> = WORDS.iter().map(|word| format!("`{{{word}}}`")).collect();
+            let words: Vec<_> = PLACEHOLDERS.iter().map(|word| format!("`{{{word}}}`")).collect();
             format!("use one of {}", words.join(", "))
         }
     }

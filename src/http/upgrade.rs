@@ -8,15 +8,15 @@ use super::message::{Field, RequestHead, ResponseHead};
 
 /// The comma-separated protocols offered to a backend.
 #[derive(Debug)]
-pub struct Offer(Box<[u8]>);
+pub struct UpgradeOffer(Box<[u8]>);
 
-impl Offer {
+impl UpgradeOffer {
     /// The protocols offered to the backend for this request, if any.
-    pub fn of(head: &RequestHead<'_>) -> Option<Offer> {
+    pub fn from_request(head: &RequestHead<'_>) -> Option<UpgradeOffer> {
         // An HTTP/2 request offers only this protocol and has no `Upgrade` header.
         let first = head.upgrade?;
         let protocols: Vec<&[u8]> = once(first).chain(offered(head.fields).skip(1)).collect();
-        Some(Offer(protocols.join(&b","[..]).into()))
+        Some(UpgradeOffer(protocols.join(&b","[..]).into()))
     }
 
     /// Whether WebSocket is among the protocols.
@@ -26,19 +26,19 @@ impl Offer {
 
     /// Whether a 101 response names a protocol, and only offered ones. HTTP/1.1 may be layered on
     /// top, as with TLS (RFC 2817, section 3.3).
-    pub fn allows(&self, answer: &ResponseHead<'_>) -> bool {
+    pub fn allows(&self, response: &ResponseHead<'_>) -> bool {
         let is_offered = |protocol: &[u8]| {
             elements(&self.0).any(|offered| offered.eq_ignore_ascii_case(protocol))
         };
-        let mut chosen = upgrades(answer.fields);
+        let mut chosen = upgrade_protocols(response.fields);
         chosen.next().is_some_and(is_offered)
-            && chosen.all(|above| is_offered(above) || above.eq_ignore_ascii_case(b"HTTP/1.1"))
+            && chosen.all(|protocol| is_offered(protocol) || protocol.eq_ignore_ascii_case(b"HTTP/1.1"))
     }
 }
 
 /// The protocols that may be offered to a backend, in the client's order.
 pub(super) fn offered<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b [u8]> {
-    upgrades(fields).filter(may_be_offered)
+    upgrade_protocols(fields).filter(may_be_offered)
 }
 
 /// Whether `protocol` may be offered to a backend. Other HTTP versions may not, because requests in
@@ -51,30 +51,30 @@ pub(super) fn may_be_offered(protocol: &&[u8]) -> bool {
 }
 
 /// All protocols listed in `Upgrade` headers.
-fn upgrades<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b [u8]> {
+fn upgrade_protocols<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = &'b [u8]> {
     let upgrades = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("upgrade"));
     upgrades.flat_map(|field| elements(field.value)).filter(|protocol| !protocol.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::head::{FieldSpace, HeadLimits};
+    use super::super::head::{FieldStorage, HeadLimits};
     use super::super::request::parse_request;
     use super::super::response::parse_response;
     use super::*;
 
     fn allows(offered: &str, chosen: &str) -> Option<bool> {
-        let (limits, mut space) = (HeadLimits::default(), FieldSpace::new());
+        let (limits, mut space) = (HeadLimits::default(), FieldStorage::new());
         let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\n{offered}\r\n");
         let head = parse_request(request.as_bytes(), &mut space, &limits).unwrap().unwrap();
-        let offer = Offer::of(&head)?;
-        let (answer, mut space) = (format!("HTTP/1.1 101 X\r\n{chosen}\r\n"), FieldSpace::new());
-        let head = parse_response(answer.as_bytes(), &mut space, &limits, "GET").unwrap().unwrap();
+        let offer = UpgradeOffer::from_request(&head)?;
+        let (response, mut space) = (format!("HTTP/1.1 101 X\r\n{chosen}\r\n"), FieldStorage::new());
+        let head = parse_response(response.as_bytes(), &mut space, &limits, "GET").unwrap().unwrap();
         Some(offer.allows(&head))
     }
 
     #[test]
-    fn a_backend_chooses_of_what_it_was_offered() {
+    fn backend_must_select_offered_protocol() {
         let offered = "Upgrade: x/1, websocket\r\nUpgrade: h2c, tls/1.2\r\n";
         for (chosen, allowed) in [
             ("Upgrade: websocket\r\n", true),

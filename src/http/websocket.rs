@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_is_that_of_the_example_in_the_standard() {
+    fn accept_matches_rfc_6455_example() {
         let handshake = Handshake::new(*b"the sample nonce");
         assert_eq!(handshake.key, "dGhlIHNhbXBsZSBub25jZQ==");
         assert_eq!(handshake.accept, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");

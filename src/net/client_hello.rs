@@ -38,8 +38,8 @@ pub enum ClientHelloError {
 
 const HANDSHAKE: u8 = 0x16;
 const CLIENT_HELLO: u8 = 1;
-const RECORD_HEADER: usize = 5;
-const MESSAGE_HEADER: usize = 4;
+const RECORD_HEADER_LEN: usize = 5;
+const MESSAGE_HEADER_LEN: usize = 4;
 const MAX_RECORD_PAYLOAD: usize = 1 << 14;
 const SERVER_NAME: u16 = 0;
 const HOST_NAME: u8 = 0;
@@ -52,7 +52,7 @@ const ALPN: u16 = 16;
 /// The input is invalid, regardless of what follows.
 pub fn read_hello(bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
     let input = &bytes[..bytes.len().min(LARGEST_HELLO)];
-    match message(input)? {
+    match read_handshake_message(input)? {
         Some(body) => read_body(&body).map(Some),
         None if input.len() == LARGEST_HELLO => Err(ClientHelloError::TooLarge),
         None => Ok(None),
@@ -60,9 +60,9 @@ pub fn read_hello(bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError>
 }
 
 /// Returns the body of the first handshake message, reassembled if it spans several records.
-fn message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
+fn read_handshake_message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
     let (mut rest, mut received) = (bytes, 0);
-    let mut message_header = [0; MESSAGE_HEADER];
+    let mut message_header = [0; MESSAGE_HEADER_LEN];
     while let Some(record) = Record::read(rest, rest.len() == bytes.len())? {
         for (slot, byte) in message_header.iter_mut().skip(received).zip(record.payload) {
             *slot = *byte;
@@ -71,12 +71,12 @@ fn message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
         if received > 0 && message_header[0] != CLIENT_HELLO {
             return Err(ClientHelloError::Malformed("unexpected handshake message type"));
         }
-        if received >= MESSAGE_HEADER {
-            let body =
+        if received >= MESSAGE_HEADER_LEN {
+            let body_len =
                 u32::from_be_bytes([0, message_header[1], message_header[2], message_header[3]])
                     as usize;
-            let message_len = MESSAGE_HEADER + body;
-            if RECORD_HEADER + message_len > LARGEST_HELLO {
+            let message_len = MESSAGE_HEADER_LEN + body_len;
+            if RECORD_HEADER_LEN + message_len > LARGEST_HELLO {
                 return Err(ClientHelloError::TooLarge);
             }
             if received >= message_len {
@@ -86,7 +86,7 @@ fn message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
         if !record.complete {
             break;
         }
-        rest = &rest[RECORD_HEADER + record.payload.len()..];
+        rest = &rest[RECORD_HEADER_LEN + record.payload.len()..];
     }
     Ok(None)
 }
@@ -94,23 +94,23 @@ fn message(bytes: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ClientHelloError> {
 /// Concatenates the first `message_len` payload bytes and strips the message header. The caller has
 /// checked that they are present.
 fn reassemble(bytes: &[u8], message_len: usize) -> Cow<'_, [u8]> {
-    let first = payload(bytes);
+    let first = record_payload(bytes);
     if let Some(message) = first.get(..message_len) {
-        return Cow::Borrowed(&message[MESSAGE_HEADER..]);
+        return Cow::Borrowed(&message[MESSAGE_HEADER_LEN..]);
     }
-    let (mut rest, mut all) = (bytes, Vec::with_capacity(message_len));
-    while all.len() < message_len && rest.len() > RECORD_HEADER {
-        let next = payload(rest);
-        all.extend_from_slice(&next[..next.len().min(message_len - all.len())]);
-        rest = &rest[RECORD_HEADER + next.len()..];
+    let (mut rest, mut reassembled) = (bytes, Vec::with_capacity(message_len));
+    while reassembled.len() < message_len && rest.len() > RECORD_HEADER_LEN {
+        let next = record_payload(rest);
+        reassembled.extend_from_slice(&next[..next.len().min(message_len - reassembled.len())]);
+        rest = &rest[RECORD_HEADER_LEN + next.len()..];
     }
-    all.drain(..MESSAGE_HEADER.min(all.len()));
-    Cow::Owned(all)
+    reassembled.drain(..MESSAGE_HEADER_LEN.min(reassembled.len()));
+    Cow::Owned(reassembled)
 }
 
 /// Returns the available part of the first record's payload.
-fn payload(bytes: &[u8]) -> &[u8] {
-    let Some((header, rest)) = bytes.split_at_checked(RECORD_HEADER) else { return &[] };
+fn record_payload(bytes: &[u8]) -> &[u8] {
+    let Some((header, rest)) = bytes.split_at_checked(RECORD_HEADER_LEN) else { return &[] };
     let length = usize::from(u16::from_be_bytes([header[3], header[4]]));
     &rest[..rest.len().min(length)]
 }
@@ -135,7 +135,7 @@ impl<'a> Record<'a> {
         if bytes.get(1).is_some_and(|major| *major != 3) {
             return Err(invalid("unknown record version"));
         }
-        let Some(header) = bytes.get(..RECORD_HEADER) else { return Ok(None) };
+        let Some(header) = bytes.get(..RECORD_HEADER_LEN) else { return Ok(None) };
         let length = usize::from(u16::from_be_bytes([header[3], header[4]]));
         if length == 0 {
             return Err(ClientHelloError::Malformed("empty record"));
@@ -143,18 +143,18 @@ impl<'a> Record<'a> {
         if length > MAX_RECORD_PAYLOAD {
             return Err(ClientHelloError::Malformed("record exceeds the maximum size"));
         }
-        let payload = payload(bytes);
+        let payload = record_payload(bytes);
         Ok(Some(Record { payload, complete: payload.len() == length }))
     }
 }
 
 /// A reader for length-prefixed fields. `context` is the error message for an invalid length.
-struct Fields<'a> {
+struct FieldReader<'a> {
     rest: &'a [u8],
     context: &'static str,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     fn error(&self) -> ClientHelloError {
         ClientHelloError::Malformed(self.context)
     }
@@ -175,41 +175,41 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a field with a one-byte length prefix.
-    fn u8_prefixed(&mut self) -> Result<&'a [u8], ClientHelloError> {
+    fn read_u8_prefixed(&mut self) -> Result<&'a [u8], ClientHelloError> {
         let count = self.read_u8()?;
         self.take(count.into())
     }
 
     /// Reads a field with a two-byte length prefix.
-    fn u16_prefixed(&mut self) -> Result<&'a [u8], ClientHelloError> {
+    fn read_u16_prefixed(&mut self) -> Result<&'a [u8], ClientHelloError> {
         let count = self.read_u16()?;
         self.take(count.into())
     }
 
     /// Reads a non-empty list with a two-byte length prefix. The list must end the input.
-    fn list(&mut self) -> Result<Fields<'a>, ClientHelloError> {
-        let list = self.u16_prefixed()?;
+    fn read_list(&mut self) -> Result<FieldReader<'a>, ClientHelloError> {
+        let list = self.read_u16_prefixed()?;
         if list.is_empty() || !self.rest.is_empty() {
             return Err(self.error());
         }
-        Ok(Fields { rest: list, context: self.context })
+        Ok(FieldReader { rest: list, context: self.context })
     }
 }
 
 fn read_body(body: &[u8]) -> Result<ClientHello, ClientHelloError> {
-    let mut fields = Fields { rest: body, context: "truncated message" };
+    let mut fields = FieldReader { rest: body, context: "truncated message" };
     if fields.read_u16()? >> 8 != 3 {
         return Err(ClientHelloError::Malformed("unknown protocol version"));
     }
     let _random = fields.take(32)?;
-    if fields.u8_prefixed()?.len() > 32 {
+    if fields.read_u8_prefixed()?.len() > 32 {
         return Err(ClientHelloError::Malformed("session ID too long"));
     }
-    let suites = fields.u16_prefixed()?;
+    let suites = fields.read_u16_prefixed()?;
     if suites.is_empty() || !suites.len().is_multiple_of(2) {
         return Err(ClientHelloError::Malformed("invalid cipher suite list"));
     }
-    if fields.u8_prefixed()?.is_empty() {
+    if fields.read_u8_prefixed()?.is_empty() {
         return Err(ClientHelloError::Malformed("invalid compression method list"));
     }
     // TLS 1.0 allows a ClientHello without extensions.
@@ -217,21 +217,21 @@ fn read_body(body: &[u8]) -> Result<ClientHello, ClientHelloError> {
         return Ok(ClientHello::default());
     }
     fields.context = "invalid extension list";
-    let extensions = fields.u16_prefixed()?;
+    let extensions = fields.read_u16_prefixed()?;
     if !fields.rest.is_empty() {
         return Err(fields.error());
     }
-    read_extensions(Fields { rest: extensions, context: fields.context })
+    read_extensions(FieldReader { rest: extensions, context: fields.context })
 }
 
-fn read_extensions(mut extensions: Fields<'_>) -> Result<ClientHello, ClientHelloError> {
+fn read_extensions(mut extensions: FieldReader<'_>) -> Result<ClientHello, ClientHelloError> {
     let (mut names, mut alpn) = (None, None);
     while !extensions.rest.is_empty() {
-        let (kind, rest) = (extensions.read_u16()?, extensions.u16_prefixed()?);
+        let (kind, data) = (extensions.read_u16()?, extensions.read_u16_prefixed()?);
         // Other extensions, including GREASE, are left to the server.
         let duplicate = match kind {
-            SERVER_NAME => names.replace(rest).is_some(),
-            ALPN => alpn.replace(rest).is_some(),
+            SERVER_NAME => names.replace(data).is_some(),
+            ALPN => alpn.replace(data).is_some(),
             _ => false,
         };
         if duplicate {
@@ -245,22 +245,22 @@ fn read_extensions(mut extensions: Fields<'_>) -> Result<ClientHello, ClientHell
 }
 
 fn read_server_name(extension: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let mut names = Fields { rest: extension, context: "invalid SNI extension" }.list()?;
+    let mut names = FieldReader { rest: extension, context: "invalid SNI extension" }.read_list()?;
     let mut found = None;
     while !names.rest.is_empty() {
-        let (kind, name) = (names.read_u8()?, names.u16_prefixed()?);
+        let (kind, name) = (names.read_u8()?, names.read_u16_prefixed()?);
         if kind == HOST_NAME && found.replace(name).is_some() {
             return Err(ClientHelloError::Malformed("multiple server names"));
         }
     }
-    found.map_or(Ok(None), host_name)
+    found.map_or(Ok(None), normalize_host_name)
 }
 
 /// Normalizes the name to lowercase without a trailing dot. Returns `None` for an IP address, which
 /// RFC 6066 forbids but some clients send.
-fn host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let bad = ClientHelloError::Malformed("server name is not a valid DNS name");
-    let name = str::from_utf8(name).map_err(|_| bad)?;
+fn normalize_host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> {
+    let invalid_name = ClientHelloError::Malformed("server name is not a valid DNS name");
+    let name = str::from_utf8(name).map_err(|_| invalid_name)?;
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.parse::<IpAddr>().is_ok() {
         return Ok(None);
@@ -270,22 +270,22 @@ fn host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> {
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
     if name.len() > 253 || !name.split('.').all(is_valid_label) {
-        return Err(bad);
+        return Err(invalid_name);
     }
     Ok(Some(name.to_ascii_lowercase()))
 }
 
 fn read_alpn(extension: &[u8]) -> Result<Vec<Vec<u8>>, ClientHelloError> {
-    let mut protocols = Fields { rest: extension, context: "invalid ALPN extension" }.list()?;
-    let mut all = Vec::new();
+    let mut protocols = FieldReader { rest: extension, context: "invalid ALPN extension" }.read_list()?;
+    let mut offered = Vec::new();
     while !protocols.rest.is_empty() {
-        let protocol = protocols.u8_prefixed()?;
+        let protocol = protocols.read_u8_prefixed()?;
         if protocol.is_empty() {
             return Err(protocols.error());
         }
-        all.push(protocol.to_vec());
+        offered.push(protocol.to_vec());
     }
-    Ok(all)
+    Ok(offered)
 }
 
 #[cfg(test)]

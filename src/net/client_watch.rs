@@ -17,50 +17,50 @@ use super::tcp_info::tcp_info;
 use crate::base::time;
 
 /// A FIN that arrives at least this long after the last data means that the client gave up.
-const GAVE_UP_AFTER: Duration = Duration::from_millis(100);
+const LATE_FIN_THRESHOLD: Duration = Duration::from_millis(100);
 /// The threshold for TLS, measured from the start of the wait. The last data is the close_notify
 /// alert, so the time of the data before it is unknown.
-const GAVE_UP_AFTER_TLS: Duration = Duration::from_millis(500);
+const LATE_FIN_THRESHOLD_TLS: Duration = Duration::from_millis(500);
 
 /// Peek size, larger than a close_notify record in any TLS version.
 const PEEK_LEN: usize = 64;
 
 /// Watches a waiting client's connection without consuming data.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientWatch<'a>(Watched<'a>);
+pub(crate) struct ClientWatch<'a>(WatchTarget<'a>);
 
 #[derive(Clone, Copy, Debug)]
-enum Watched<'a> {
+enum WatchTarget<'a> {
     Socket(SocketWatch<'a>),
     /// A multiplexed stream, whose protocol signals cancellation explicitly.
-    Shared(&'a dyn Departing),
+    Multiplexed(&'a dyn CancellableStream),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct SocketWatch<'a> {
     stream: &'a TcpStream,
-    received: Received,
+    received: ReceivedData,
 }
 
 /// Activity of a client that is waiting for a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClientSign {
-    Gone,
+pub(crate) enum ClientEvent {
+    Disconnected,
     /// The client half-closed and is still waiting.
-    Ended,
+    HalfClosed,
     /// The client sent more data.
-    Speaks,
+    SentData,
 }
 
 /// A multiplexed stream that the client can cancel explicitly.
-pub(crate) trait Departing: Debug + Sync {
+pub(crate) trait CancellableStream: Debug + Sync {
     /// Ready when the client has cancelled the stream or the connection has closed.
-    fn poll_departed(&self, cx: &mut Context<'_>) -> Poll<()>;
+    fn poll_cancelled(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
 /// The data read from a client before the wait, which determines how a FIN is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Received {
+pub(crate) enum ReceivedData {
     /// Application data for a backend.
     Request,
     /// No data yet. The unread bytes in the socket decide.
@@ -68,50 +68,50 @@ pub(crate) enum Received {
     /// Only a completed TLS handshake. A following close_notify does not count as a request.
     Handshake,
     /// A ClientHello. The handshake needs both directions, so a FIN is a disconnect.
-    Hello,
+    ClientHello,
 }
 
 impl<'a> ClientWatch<'a> {
-    pub(crate) fn new(stream: &'a TcpStream, received: Received) -> Self {
-        ClientWatch(Watched::Socket(SocketWatch { stream, received }))
+    pub(crate) fn new(stream: &'a TcpStream, received: ReceivedData) -> Self {
+        ClientWatch(WatchTarget::Socket(SocketWatch { stream, received }))
     }
 
     /// Watches a multiplexed stream.
-    pub(crate) fn shared(stream: &'a dyn Departing) -> Self {
-        ClientWatch(Watched::Shared(stream))
+    pub(crate) fn multiplexed(stream: &'a dyn CancellableStream) -> Self {
+        ClientWatch(WatchTarget::Multiplexed(stream))
     }
 
     /// Resolves when the client disconnects. It consumes no data, and makes no system calls while
     /// the client stays connected.
-    pub(crate) async fn gone(self) {
+    pub(crate) async fn wait_for_disconnect(self) {
         match self.0 {
-            Watched::Socket(socket) => socket.gone().await,
-            Watched::Shared(stream) => poll_fn(|cx| stream.poll_departed(cx)).await,
+            WatchTarget::Socket(socket) => socket.wait_for_disconnect().await,
+            WatchTarget::Multiplexed(stream) => poll_fn(|cx| stream.poll_cancelled(cx)).await,
         }
     }
 
     /// Polls for activity of a client that has been waiting since `started`, without creating a
     /// future.
-    pub(crate) fn poll_sign(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientSign> {
+    pub(crate) fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         match self.0 {
-            Watched::Socket(socket) => socket.poll_sign(cx, started),
-            Watched::Shared(stream) => stream.poll_departed(cx).map(|()| ClientSign::Gone),
+            WatchTarget::Socket(socket) => socket.poll_event(cx, started),
+            WatchTarget::Multiplexed(stream) => stream.poll_cancelled(cx).map(|()| ClientEvent::Disconnected),
         }
     }
 
-    /// Returns the output of `waiting`, or `None` if the client disconnects first.
-    pub(crate) async fn unless_gone<T>(self, waiting: impl Future<Output = T>) -> Option<T> {
+    /// Returns the output of `future`, or `None` if the client disconnects first.
+    pub(crate) async fn run_until_disconnect<T>(self, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             // If both are ready, the disconnect wins.
             biased;
-            () = self.gone() => None,
-            done = waiting => Some(done),
+            () = self.wait_for_disconnect() => None,
+            output = future => Some(output),
         }
     }
 }
 
 impl SocketWatch<'_> {
-    async fn gone(self) {
+    async fn wait_for_disconnect(self) {
         let started = time::now();
         // Tokio reports a FIN for this interest, but not ordinary data, and the socket is not
         // registered for urgent data. An error means that the runtime is shutting down.
@@ -121,46 +121,46 @@ impl SocketWatch<'_> {
         let waited = time::now().saturating_duration_since(started);
         let mut unread = [0; PEEK_LEN];
         let len = self.stream.peek(&mut unread).await.unwrap_or(0);
-        if !self.received.awaits_reply(&unread[..len]) || self.gave_up(waited, &unread[..len]) {
+        if !self.received.expects_response(&unread[..len]) || self.is_late_fin(waited, &unread[..len]) {
             return;
         }
         let _ = self.stream.ready(Interest::ERROR).await;
     }
 
-    fn poll_sign(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientSign> {
+    fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         let mut unread = [0; PEEK_LEN];
         let mut unread = ReadBuf::new(&mut unread);
         if ready!(self.stream.poll_peek(cx, &mut unread)).is_err() {
-            return Poll::Ready(ClientSign::Gone);
+            return Poll::Ready(ClientEvent::Disconnected);
         }
         let unread = unread.filled();
         let waited = || time::now().saturating_duration_since(started);
         Poll::Ready(match unread.is_empty() || is_alert(unread) {
-            false => ClientSign::Speaks,
-            true if self.gave_up(waited(), unread) => ClientSign::Gone,
-            true => ClientSign::Ended,
+            false => ClientEvent::SentData,
+            true if self.is_late_fin(waited(), unread) => ClientEvent::Disconnected,
+            true => ClientEvent::HalfClosed,
         })
     }
 
     /// Whether a FIN after `waited` is late enough to mean that the client gave up. `unread` is the
     /// unread data before the FIN.
-    fn gave_up(self, waited: Duration, unread: &[u8]) -> bool {
-        if self.received == Received::Handshake || is_alert(unread) {
-            return waited >= GAVE_UP_AFTER_TLS;
+    fn is_late_fin(self, waited: Duration, unread: &[u8]) -> bool {
+        if self.received == ReceivedData::Handshake || is_alert(unread) {
+            return waited >= LATE_FIN_THRESHOLD_TLS;
         }
         let idle_ms = || tcp_info(self.stream).map_or(0, |info| info.tcpi_last_data_recv);
-        waited >= GAVE_UP_AFTER && Duration::from_millis(idle_ms().into()) >= GAVE_UP_AFTER
+        waited >= LATE_FIN_THRESHOLD && Duration::from_millis(idle_ms().into()) >= LATE_FIN_THRESHOLD
     }
 }
 
-impl Received {
+impl ReceivedData {
     /// Whether a client that half-closed after the unread data `unread` expects a response.
-    fn awaits_reply(self, unread: &[u8]) -> bool {
+    fn expects_response(self, unread: &[u8]) -> bool {
         match self {
-            Received::Request => true,
-            Received::Nothing => !unread.is_empty(),
-            Received::Handshake => !unread.is_empty() && !is_alert(unread),
-            Received::Hello => false,
+            ReceivedData::Request => true,
+            ReceivedData::Nothing => !unread.is_empty(),
+            ReceivedData::Handshake => !unread.is_empty() && !is_alert(unread),
+            ReceivedData::ClientHello => false,
         }
     }
 }
@@ -186,7 +186,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
-    async fn pair() -> (TcpStream, TcpStream) {
+    async fn socket_pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap());
         let (client, accepted) = tokio::join!(client, listener.accept());
@@ -194,13 +194,13 @@ mod tests {
     }
 
     /// Waits for the client's FIN and returns whether it counts as a disconnect.
-    async fn gone(stream: &TcpStream, received: Received) -> bool {
+    async fn fin_is_disconnect(stream: &TcpStream, received: ReceivedData) -> bool {
         timeout(TIMEOUT, stream.ready(Interest::PRIORITY)).await.unwrap().unwrap();
         let polled_twice = async {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         };
-        ClientWatch::new(stream, received).unless_gone(polled_twice).await.is_none()
+        ClientWatch::new(stream, received).run_until_disconnect(polled_twice).await.is_none()
     }
 
     fn reset(client: TcpStream) {
@@ -210,16 +210,16 @@ mod tests {
     #[tokio::test]
     async fn immediate_fin_is_a_disconnect_only_without_a_request() {
         for (sent, received, expected) in [
-            (&b""[..], Received::Nothing, true),
-            (b"GET /", Received::Nothing, false),
-            (b"", Received::Request, false),
-            (b"", Received::Handshake, true),
-            (b"\x16\x03\x01", Received::Hello, true),
+            (&b""[..], ReceivedData::Nothing, true),
+            (b"GET /", ReceivedData::Nothing, false),
+            (b"", ReceivedData::Request, false),
+            (b"", ReceivedData::Handshake, true),
+            (b"\x16\x03\x01", ReceivedData::ClientHello, true),
         ] {
-            let (mut client, accepted) = pair().await;
+            let (mut client, accepted) = socket_pair().await;
             client.write_all(sent).await.unwrap();
             client.shutdown().await.unwrap();
-            assert_eq!(gone(&accepted, received).await, expected, "{sent:?}, {received:?}");
+            assert_eq!(fin_is_disconnect(&accepted, received).await, expected, "{sent:?}, {received:?}");
             // Peeking must not consume the data.
             let mut unread = [0; 8];
             assert_eq!(accepted.try_read(&mut unread).unwrap(), sent.len());
@@ -230,38 +230,38 @@ mod tests {
     #[tokio::test]
     async fn late_fin_is_a_disconnect() {
         for (received, threshold) in [
-            (Received::Nothing, GAVE_UP_AFTER),
-            (Received::Request, GAVE_UP_AFTER),
-            (Received::Handshake, GAVE_UP_AFTER_TLS),
+            (ReceivedData::Nothing, LATE_FIN_THRESHOLD),
+            (ReceivedData::Request, LATE_FIN_THRESHOLD),
+            (ReceivedData::Handshake, LATE_FIN_THRESHOLD_TLS),
         ] {
-            let (mut client, accepted) = pair().await;
+            let (mut client, accepted) = socket_pair().await;
             client.write_all(b"GET /").await.unwrap();
-            let watching =
-                tokio::spawn(async move { ClientWatch::new(&accepted, received).gone().await });
+            let watch_task =
+                tokio::spawn(async move { ClientWatch::new(&accepted, received).wait_for_disconnect().await });
             // This sleep is necessary, because elapsed time is the behavior under test.
-            tokio::time::sleep(threshold + GAVE_UP_AFTER).await;
-            assert!(!watching.is_finished(), "{received:?}");
+            tokio::time::sleep(threshold + LATE_FIN_THRESHOLD).await;
+            assert!(!watch_task.is_finished(), "{received:?}");
             client.shutdown().await.unwrap();
-            timeout(TIMEOUT, watching).await.expect("not noticed").unwrap();
+            timeout(TIMEOUT, watch_task).await.expect("disconnect not detected").unwrap();
         }
     }
 
     #[tokio::test]
     async fn reset_is_always_a_disconnect() {
-        for received in [Received::Request, Received::Nothing, Received::Handshake, Received::Hello]
+        for received in [ReceivedData::Request, ReceivedData::Nothing, ReceivedData::Handshake, ReceivedData::ClientHello]
         {
             for half_closed in [false, true] {
-                let (mut client, accepted) = pair().await;
+                let (mut client, accepted) = socket_pair().await;
                 client.write_all(b"GET /").await.unwrap();
                 if half_closed {
                     client.shutdown().await.unwrap();
                 }
-                let watching = tokio::spawn(async move {
-                    ClientWatch::new(&accepted, received).gone().await;
+                let watch_task = tokio::spawn(async move {
+                    ClientWatch::new(&accepted, received).wait_for_disconnect().await;
                 });
                 tokio::task::yield_now().await;
                 reset(client);
-                timeout(TIMEOUT, watching).await.expect("not noticed").unwrap();
+                timeout(TIMEOUT, watch_task).await.expect("disconnect not detected").unwrap();
             }
         }
     }

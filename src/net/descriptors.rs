@@ -3,7 +3,7 @@
 use std::io;
 
 /// File descriptors reserved for listeners, epoll, logs, gossip, health checks and the admin API.
-const RESERVED: u64 = 128;
+const RESERVED_DESCRIPTORS: u64 = 128;
 
 /// Raises the soft `RLIMIT_NOFILE` to the hard limit and returns it. Only programs that use
 /// `select` need a low soft limit. This affects the entire process, so libraries should not call
@@ -28,7 +28,7 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
 /// Returns the number of proxied connections that fit into `descriptors`. Each needs two: one for
 /// the client and one for the backend.
 pub fn connections_for(descriptors: u64) -> u64 {
-    descriptors.saturating_sub(RESERVED) / 2
+    descriptors.saturating_sub(RESERVED_DESCRIPTORS) / 2
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn soft_limit_is_raised_to_the_hard_limit() {
         let limit = raise_descriptor_limit().unwrap();
-        assert!(limit > RESERVED);
+        assert!(limit > RESERVED_DESCRIPTORS);
         assert_eq!(raise_descriptor_limit().unwrap(), limit);
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
         let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_takes_two_descriptors() {
+    fn each_connection_needs_two_descriptors() {
         assert_eq!(connections_for(20_128), 10_000);
         assert_eq!(connections_for(10), 0);
     }

@@ -52,8 +52,8 @@ mod tests {
 
     #[test]
     fn free_space_does_not_exceed_total_size() {
-        let (free, all) = disk_space(Path::new("/")).unwrap();
-        assert!(free <= all && all > 0);
+        let (free, total) = disk_space(Path::new("/")).unwrap();
+        assert!(free <= total && total > 0);
         assert!(disk_space(Path::new("/nowhere")).is_err());
         assert!(disk_space(Path::new("a\0b")).is_err());
     }

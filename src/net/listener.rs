@@ -26,10 +26,10 @@ pub enum PauseCause {
     Other,
 }
 
-const CAUSES: usize = 6;
+const CAUSE_COUNT: usize = 6;
 
 impl PauseCause {
-    const ALL: [PauseCause; CAUSES] = [
+    const ALL: [PauseCause; CAUSE_COUNT] = [
         PauseCause::ProcessFiles,
         PauseCause::SystemFiles,
         PauseCause::Buffers,
@@ -56,7 +56,7 @@ impl PauseCause {
 
 /// Counts of pauses by cause.
 #[derive(Debug, Default)]
-pub struct Pauses([AtomicU64; CAUSES]);
+pub struct Pauses([AtomicU64; CAUSE_COUNT]);
 
 impl Pauses {
     /// Counts one pause.
@@ -127,22 +127,22 @@ mod tests {
 
     #[test]
     fn only_per_connection_errors_are_skipped() {
-        let of = |code| pause(&io::Error::from_raw_os_error(code));
-        assert_eq!(of(libc::EMFILE), Some(PauseCause::ProcessFiles));
-        assert_eq!(of(libc::ENOBUFS), Some(PauseCause::Buffers));
-        assert_eq!(of(libc::ECONNABORTED), None);
-        assert_eq!(of(libc::EBADF), Some(PauseCause::Other), "never a busy loop");
+        let cause_for = |code| pause(&io::Error::from_raw_os_error(code));
+        assert_eq!(cause_for(libc::EMFILE), Some(PauseCause::ProcessFiles));
+        assert_eq!(cause_for(libc::ENOBUFS), Some(PauseCause::Buffers));
+        assert_eq!(cause_for(libc::ECONNABORTED), None);
+        assert_eq!(cause_for(libc::EBADF), Some(PauseCause::Other), "an unknown error must pause the listener");
     }
 
     #[test]
     fn pauses_are_summed_by_cause() {
-        let (one, two) = (Pauses::default(), Pauses::default());
-        one.count(PauseCause::ProcessFiles);
-        two.count(PauseCause::ProcessFiles);
-        two.count(PauseCause::Memory);
+        let (first, second) = (Pauses::default(), Pauses::default());
+        first.count(PauseCause::ProcessFiles);
+        second.count(PauseCause::ProcessFiles);
+        second.count(PauseCause::Memory);
         let mut total = Vec::new();
-        one.add_to(&mut total);
-        two.add_to(&mut total);
+        first.add_to(&mut total);
+        second.add_to(&mut total);
         assert_eq!(total[0], ("emfile", 2));
         assert_eq!(total[3], ("enomem", 1));
     }

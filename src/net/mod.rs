@@ -31,7 +31,7 @@ pub mod tls;
 mod user;
 
 pub use client_hello::{ClientHello, ClientHelloError, read_hello};
-pub(crate) use client_watch::{ClientWatch, Received};
+pub(crate) use client_watch::{ClientWatch, ReceivedData};
 pub use connect::{connect, is_out_of_ports, is_resource_exhaustion};
 pub use descriptors::{connections_for, raise_descriptor_limit};
 #[cfg(feature = "node")]
@@ -41,7 +41,7 @@ pub use listener::{PauseCause, Pauses, poll_accept};
 pub(crate) use options::has_address;
 pub use options::{Keepalive, TcpOptions, bind_listener, bind_listeners, bind_udp};
 #[cfg(feature = "node")]
-pub(crate) use port_holder::port_in_use;
+pub(crate) use port_holder::port_in_use_hint;
 pub use prefetch::prefetch;
 pub(crate) use priority::lower_thread_priority;
 pub use priority::raise_thread_priority;
@@ -60,4 +60,4 @@ pub use resolver::{Family, ResolveError, Resolved, Resolver};
 #[cfg(feature = "node")]
 pub(crate) use timer::PreciseTimer;
 #[cfg(feature = "node")]
-pub(crate) use user::{become_user, may_write};
+pub(crate) use user::{switch_user, is_writable};

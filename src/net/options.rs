@@ -66,14 +66,14 @@ impl Keepalive {
         if self.idle.is_zero() {
             return Ok(());
         }
-        let Keepalive { idle, interval, count } = self.as_set();
+        let Keepalive { idle, interval, count } = self.effective();
         socket.set_tcp_keepalive(
             &TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(count),
         )
     }
 
     /// Returns the values as passed to the kernel, which does not accept zero.
-    pub(crate) fn as_set(&self) -> Keepalive {
+    pub(crate) fn effective(&self) -> Keepalive {
         let second = Duration::from_secs(1);
         Keepalive {
             idle: self.idle.max(second),
@@ -117,11 +117,11 @@ pub fn bind_listeners(
     check_not_in_use(addr)?;
     let first = bind_listener(addr, opts)?;
     let bound = first.local_addr()?;
-    let mut all = vec![first];
+    let mut listeners = vec![first];
     for _ in 1..count {
-        all.push(bind_listener(bound, opts)?);
+        listeners.push(bind_listener(bound, opts)?);
     }
-    Ok(all)
+    Ok(listeners)
 }
 
 /// Fails if another socket listens on `addr`, by briefly binding without `SO_REUSEPORT`.
@@ -173,13 +173,13 @@ pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
 mod tests {
     use super::*;
 
-    fn any() -> SocketAddr {
+    fn any_port() -> SocketAddr {
         "127.0.0.1:0".parse().unwrap()
     }
 
     #[test]
     fn all_workers_get_the_same_free_port() {
-        let listeners = bind_listeners(any(), 3, &TcpOptions::default()).unwrap();
+        let listeners = bind_listeners(any_port(), 3, &TcpOptions::default()).unwrap();
         let ports: Vec<_> = listeners.iter().map(|l| l.local_addr().unwrap().port()).collect();
         assert_eq!(ports.len(), 3);
         assert!(ports[0] != 0 && ports.iter().all(|port| *port == ports[0]), "{ports:?}");
@@ -187,33 +187,33 @@ mod tests {
 
     #[test]
     fn address_in_use_is_rejected() {
-        let first = bind_listeners(any(), 2, &TcpOptions::default()).unwrap();
-        let taken = first[0].local_addr().unwrap();
-        let error = bind_listeners(taken, 2, &TcpOptions::default()).unwrap_err();
+        let first = bind_listeners(any_port(), 2, &TcpOptions::default()).unwrap();
+        let used_address = first[0].local_addr().unwrap();
+        let error = bind_listeners(used_address, 2, &TcpOptions::default()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         drop(first);
-        bind_listeners(taken, 2, &TcpOptions::default()).unwrap();
+        bind_listeners(used_address, 2, &TcpOptions::default()).unwrap();
     }
 
     #[cfg(feature = "node")]
     #[test]
     fn unassigned_address_can_be_bound() {
         // These addresses are reserved for documentation, so no host has them.
-        for absent in ["192.0.2.1:0", "[2001:db8::1]:0"] {
-            let absent: SocketAddr = absent.parse().unwrap();
-            if absent.is_ipv6() && UdpSocket::bind("[::1]:0").is_err() {
+        for unassigned in ["192.0.2.1:0", "[2001:db8::1]:0"] {
+            let unassigned: SocketAddr = unassigned.parse().unwrap();
+            if unassigned.is_ipv6() && UdpSocket::bind("[::1]:0").is_err() {
                 continue;
             }
-            assert!(!has_address(absent), "{absent}");
-            let listeners = bind_listeners(absent, 2, &TcpOptions::default()).unwrap();
+            assert!(!has_address(unassigned), "{unassigned}");
+            let listeners = bind_listeners(unassigned, 2, &TcpOptions::default()).unwrap();
             let bound = listeners[0].local_addr().unwrap();
-            assert_eq!(bound.ip(), absent.ip());
+            assert_eq!(bound.ip(), unassigned.ip());
             assert_eq!(listeners[1].local_addr().unwrap(), bound);
             // A second bind must still fail.
             let error = bind_listeners(bound, 1, &TcpOptions::default()).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         }
-        assert!(has_address(any()) && has_address("0.0.0.0:80".parse().unwrap()));
+        assert!(has_address(any_port()) && has_address("0.0.0.0:80".parse().unwrap()));
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
             },
             ..TcpOptions::default()
         };
-        let listener = bind_listener(any(), &opts).unwrap();
+        let listener = bind_listener(any_port(), &opts).unwrap();
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (accepted, _) = listener.accept().unwrap();
         let accepted = SockRef::from(&accepted);

@@ -29,7 +29,7 @@ pub(crate) fn lower_thread_priority() {
 mod tests {
     use super::*;
 
-    fn nice() -> i32 {
+    fn current_nice() -> i32 {
         let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
         // The nice value is the 17th field after the parenthesized name, which may contain any
         // character.
@@ -39,9 +39,9 @@ mod tests {
 
     #[test]
     fn priority_changes_affect_only_the_calling_thread() {
-        let before = nice();
-        let other = std::thread::spawn(|| (raise_thread_priority(), nice())).join().unwrap();
-        match other {
+        let before = current_nice();
+        let raised = std::thread::spawn(|| (raise_thread_priority(), current_nice())).join().unwrap();
+        match raised {
             (Ok(()), nice) => assert_eq!(nice, HIGH_PRIORITY_NICE),
             (Err(error), nice) => {
                 assert!(
@@ -53,10 +53,10 @@ mod tests {
         }
         std::thread::spawn(|| {
             lower_thread_priority();
-            assert_eq!(nice(), LOW_PRIORITY_NICE);
+            assert_eq!(current_nice(), LOW_PRIORITY_NICE);
         })
         .join()
         .unwrap();
-        assert_eq!(nice(), before, "the others stay as they are");
+        assert_eq!(current_nice(), before, "other threads must be unaffected");
     }
 }

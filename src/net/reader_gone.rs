@@ -9,11 +9,11 @@ use tokio::io::unix::AsyncFd;
 /// runtime with I/O enabled.
 pub async fn reader_gone() {
     // SAFETY: standard output stays open for as long as the process lives.
-    let out = unsafe { AsyncFd::register_with_interest(io::stdout(), Interest::ERROR) };
+    let stdout = unsafe { AsyncFd::register_with_interest(io::stdout(), Interest::ERROR) };
     // Registration fails for regular files, which have no reader. For pipes and terminals, the
     // kernel reports a closed peer as an error event.
-    if let Ok(out) = out
-        && out.ready(Interest::ERROR).await.is_ok()
+    if let Ok(stdout) = stdout
+        && stdout.ready(Interest::ERROR).await.is_ok()
     {
         return;
     }

@@ -38,7 +38,7 @@ mod pace;
 mod splice;
 pub(in crate::net) mod transport;
 
-use closing::{await_delivery, surviving};
+use closing::{wait_for_delivery, surviving_socket};
 use duplex::Duplex;
 use transport::RelayIo;
 
@@ -97,7 +97,7 @@ pub enum RelayEnd {
 
 impl RelayEnd {
     /// Returns the error if the relay failed because of a TLS error.
-    pub(crate) fn broken_tls(&self) -> Option<&io::Error> {
+    pub(crate) fn tls_error(&self) -> Option<&io::Error> {
         match self {
             RelayEnd::Failed { error, .. } if error.kind() == io::ErrorKind::InvalidData => {
                 Some(error)
@@ -107,7 +107,7 @@ impl RelayEnd {
     }
 
     /// Whether the backend ended the relay while `client` was still open.
-    pub(crate) fn is_by_backend(&self, client: &MaybeTlsStream) -> bool {
+    pub(crate) fn was_ended_by_backend(&self, client: &MaybeTlsStream) -> bool {
         match self {
             RelayEnd::Done { first } => *first == Side::Upstream,
             RelayEnd::Failed { side: Side::Upstream, .. } => liveness::is_open(client.socket()),
@@ -134,8 +134,8 @@ pub trait ByteCounter {
 
     /// Called once the counts are up to date, with the time of the last transfer, or of the relay's
     /// start if there was none.
-    fn progress(&self, last_moved: Instant) {
-        let _ = last_moved;
+    fn progress(&self, last_transfer_at: Instant) {
+        let _ = last_transfer_at;
     }
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn relay_paced<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     let mut relay =
         Relay { client, upstream, duplex: Duplex::new(&options, extra_pacers, counter, true) };
     async move {
-        let mut timer = pin!(relay.duplex.timer());
+        let mut timer = pin!(relay.duplex.create_timer());
         poll_fn(|cx| relay.duplex.poll(cx, relay.client, relay.upstream, timer.as_mut())).await
     }
 }
@@ -241,14 +241,14 @@ fn run_relay<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
         Relay { client, upstream, duplex: Duplex::new(&options, [None; 2], counter, false) };
     async move {
         let end = {
-            let mut timer = pin!(relay.duplex.timer());
+            let mut timer = pin!(relay.duplex.create_timer());
             poll_fn(|cx| relay.duplex.poll(cx, relay.client, relay.upstream, timer.as_mut())).await
         };
-        match surviving(&end, relay.client.socket(), relay.upstream.socket()) {
+        match surviving_socket(&end, relay.client.socket(), relay.upstream.socket()) {
             // Box this rare path, so that it does not enlarge every relay's future.
             Some(survivor) => {
                 Box::pin(async move {
-                    await_delivery(survivor).await;
+                    wait_for_delivery(survivor).await;
                     end
                 })
                 .await

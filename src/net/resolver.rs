@@ -22,15 +22,15 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::answer::{Lookup, combine, sorted};
-use self::families::Families;
+use self::answer::{LookupResult, combine_answers, sort_and_dedup};
+use self::families::HostConnectivity;
 pub use self::families::Family;
 use self::name_servers::NameServers;
 use self::settings::Settings;
 use crate::base::{Host, time};
 
 mod answer;
-mod connected;
+mod connected_socket;
 mod families;
 mod hosts;
 mod interfaces;
@@ -49,7 +49,7 @@ const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(2);
 pub struct Resolver {
     hosts: Arc<PathBuf>,
     servers: Arc<ServerSource>,
-    families: fn() -> Families,
+    families: fn() -> HostConnectivity,
 }
 
 /// Where the name servers come from.
@@ -82,8 +82,8 @@ pub struct Resolved {
 impl Resolved {
     /// Returns the new addresses plus the `known` addresses of a family whose lookup failed.
     pub fn with_known(&self, known: &[IpAddr]) -> Vec<IpAddr> {
-        let kept = known.iter().filter(|ip| Some(Family::of(**ip)) == self.unanswered);
-        sorted(self.addresses.iter().chain(kept).copied().collect())
+        let retained = known.iter().filter(|ip| Some(Family::of(**ip)) == self.unanswered);
+        sort_and_dedup(self.addresses.iter().chain(retained).copied().collect())
     }
 }
 
@@ -134,7 +134,7 @@ impl Resolver {
         Resolver {
             hosts: Arc::new(hosts),
             servers: Arc::new(ServerSource::ResolvConf { path, environment, port, current }),
-            families: Families::of_host,
+            families: HostConnectivity::detect,
         }
     }
 
@@ -153,7 +153,7 @@ impl Resolver {
         Resolver {
             hosts: Arc::new(PathBuf::new()),
             servers: Arc::new(ServerSource::Fixed(Arc::new(servers))),
-            families: || Families::ALL,
+            families: || HostConnectivity::ALL,
         }
     }
 
@@ -169,34 +169,34 @@ impl Resolver {
             }
             Host::Name(name) => name,
         };
-        let failed = |error: String| ResolveError::Failed { name: Arc::clone(name), error };
+        let lookup_error = |error: String| ResolveError::Failed { name: Arc::clone(name), error };
         let families = (self.families)();
-        let text = read(&self.hosts).map_err(failed)?;
-        let mut known = hosts::addresses(&text, name);
-        known.retain(|ip| families.can_reach(*ip));
-        if !known.is_empty() {
-            let (addresses, valid_for) = (sorted(known), HOSTS_TTL);
+        let text = read_optional_file(&self.hosts).map_err(lookup_error)?;
+        let mut hosts_addresses = hosts::find_addresses(&text, name);
+        hosts_addresses.retain(|ip| families.can_reach(*ip));
+        if !hosts_addresses.is_empty() {
+            let (addresses, valid_for) = (sort_and_dedup(hosts_addresses), HOSTS_TTL);
             return Ok(Resolved { addresses, valid_for, unanswered: None });
         }
         let servers = self.name_servers()?;
         let mut any_unreachable = false;
-        for candidate in servers.settings.candidates(name) {
+        for candidate in servers.settings.candidate_names(name) {
             let (v4, v6) = tokio::join!(
                 servers.query(&candidate, Family::V4, families),
                 servers.query(&candidate, Family::V6, families),
             );
-            match combine(v4, v6, time::now()) {
-                Lookup::Found(resolved) => return Ok(resolved),
-                Lookup::NotFound { unreachable } => any_unreachable |= unreachable,
-                Lookup::Failed(_) if servers.settings.no_server_configured => {
+            match combine_answers(v4, v6, time::now()) {
+                LookupResult::Found(resolved) => return Ok(resolved),
+                LookupResult::NotFound { unreachable } => any_unreachable |= unreachable,
+                LookupResult::Failed(_) if servers.settings.no_server_configured => {
                     return Err(ResolveError::NoServer(Arc::clone(name)));
                 }
-                Lookup::Failed(error) => return Err(failed(error)),
+                LookupResult::Failed(error) => return Err(lookup_error(error)),
             }
         }
         if any_unreachable {
             let error = "its addresses are all in an IP family (IPv4 or IPv6) that this host lacks";
-            return Err(failed(error.to_owned()));
+            return Err(lookup_error(error.to_owned()));
         }
         Err(ResolveError::NoAddress(Arc::clone(name)))
     }
@@ -210,8 +210,8 @@ impl Resolver {
             }
         };
         let mut current = current.lock();
-        let text = match (read(path), &*current) {
-            (Ok(text), Some((old, servers))) if text == *old => return Ok(Arc::clone(servers)),
+        let text = match (read_optional_file(path), &*current) {
+            (Ok(text), Some((cached_text, servers))) if text == *cached_text => return Ok(Arc::clone(servers)),
             (Ok(text), _) => text,
             // Keep the current servers after a read error, such as running out of file descriptors.
             (Err(_), Some((_, servers))) => return Ok(Arc::clone(servers)),
@@ -233,7 +233,7 @@ impl Resolver {
 
 /// Reads a file, treating it as empty if it is missing or access is denied. Other errors are
 /// returned, because they do not imply anything about the content.
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+fn read_optional_file(path: &Path) -> Result<Vec<u8>, String> {
     match fs::read(path) {
         Ok(text) => Ok(text),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),

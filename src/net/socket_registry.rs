@@ -53,7 +53,7 @@ impl SocketRegistry {
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub fn tcp(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
+    pub fn bind_tcp(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let registration = self.register(Transport::Tcp, listener.local_addr()?, &[&listener])?;
@@ -65,8 +65,8 @@ impl SocketRegistry {
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub fn tcp_freebind(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
-        let (mut group, registration) = self.tcp_group(address, 1, &TcpOptions::default())?;
+    pub fn bind_tcp_freebind(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
+        let (mut group, registration) = self.bind_tcp_group(address, 1, &TcpOptions::default())?;
         Ok((group.pop().ok_or(io::ErrorKind::NotFound)?, registration))
     }
 
@@ -74,7 +74,7 @@ impl SocketRegistry {
     ///
     /// # Errors
     /// The address cannot be bound, or another socket already listens on it.
-    pub fn tcp_group(
+    pub fn bind_tcp_group(
         &self,
         address: SocketAddr,
         count: usize,
@@ -83,12 +83,13 @@ impl SocketRegistry {
         self.register_group(bind_listeners(address, count, options)?)
     }
 
-    /// Like [`SocketRegistry::tcp_group`], but allows an overlap with another group. A reload needs
-    /// this to replace a wildcard listener with a specific address on the same port, or the reverse.
+    /// Like [`SocketRegistry::bind_tcp_group`], but allows an overlap with another group. A reload
+    /// needs this to replace a wildcard listener with a specific address on the same port, or the
+    /// reverse.
     ///
     /// # Errors
     /// The address cannot be bound, or exactly this address is already registered.
-    pub fn overlapping_tcp_group(
+    pub fn bind_overlapping_tcp_group(
         &self,
         address: SocketAddr,
         count: usize,
@@ -102,7 +103,7 @@ impl SocketRegistry {
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub fn udp(&self, address: SocketAddr) -> io::Result<(UdpSocket, Registration)> {
+    pub fn bind_udp(&self, address: SocketAddr) -> io::Result<(UdpSocket, Registration)> {
         let socket = bind_udp(address)?;
         let registration = self.register(Transport::Udp, socket.local_addr()?, &[&socket])?;
         Ok((socket, registration))
@@ -168,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn sockets_are_listed_by_bound_address_until_their_registration_is_dropped() {
+    fn sockets_are_listed_until_their_registration_is_dropped() {
         let registry = SocketRegistry::default();
-        let (group, tcp) = registry.tcp_group(ANY_PORT, 3, &TcpOptions::default()).unwrap();
-        let (socket, udp) = registry.udp(ANY_PORT).unwrap();
+        let (group, tcp) = registry.bind_tcp_group(ANY_PORT, 3, &TcpOptions::default()).unwrap();
+        let (socket, udp) = registry.bind_udp(ANY_PORT).unwrap();
         let tcp_entry = (Transport::Tcp, group[0].local_addr().unwrap(), 3);
         let udp_entry = (Transport::Udp, socket.local_addr().unwrap(), 1);
         assert_eq!(entries(&registry), [tcp_entry, udp_entry]);
@@ -184,12 +185,12 @@ mod tests {
     #[test]
     fn binding_a_registered_address_fails_and_keeps_the_entry() {
         let (registry, options) = (SocketRegistry::default(), TcpOptions::default());
-        let (listener, _registration) = registry.tcp_freebind(ANY_PORT).unwrap();
+        let (listener, _registration) = registry.bind_tcp_freebind(ANY_PORT).unwrap();
         let address = listener.local_addr().unwrap();
         for error in [
-            registry.tcp(address).unwrap_err(),
-            registry.tcp_group(address, 2, &options).unwrap_err(),
-            registry.overlapping_tcp_group(address, 2, &options).unwrap_err(),
+            registry.bind_tcp(address).unwrap_err(),
+            registry.bind_tcp_group(address, 2, &options).unwrap_err(),
+            registry.bind_overlapping_tcp_group(address, 2, &options).unwrap_err(),
         ] {
             assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         }
@@ -197,9 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn exported_listener_keeps_its_accept_queue_after_the_original_closes() {
+    fn exported_listener_keeps_its_accept_queue() {
         let registry = SocketRegistry::default();
-        let (listener, registration) = registry.tcp(ANY_PORT).unwrap();
+        let (listener, registration) = registry.bind_tcp(ANY_PORT).unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (_, mut group) = registry.export().unwrap().pop_first().unwrap();
         drop((listener, registration));

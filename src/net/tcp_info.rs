@@ -24,7 +24,7 @@ pub(super) fn tcp_info(socket: &TcpStream) -> io::Result<libc::tcp_info> {
 }
 
 /// Returns the number of bytes written to `socket` that the peer has not acknowledged.
-pub(super) fn unacknowledged(socket: &TcpStream) -> io::Result<usize> {
+pub(super) fn unacknowledged_bytes(socket: &TcpStream) -> io::Result<usize> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the kernel writes one integer, which lives through the call.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };

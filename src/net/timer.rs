@@ -41,7 +41,7 @@ impl PreciseTimer {
     pub(crate) async fn sleep(&mut self, duration: Duration) -> io::Result<()> {
         // A zero value would disarm the timer.
         let duration = duration.max(Duration::from_nanos(1));
-        let once = libc::itimerspec {
+        let one_shot = libc::itimerspec {
             it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 },
             it_value: libc::timespec {
                 tv_sec: duration.as_secs().try_into().unwrap_or(libc::time_t::MAX),
@@ -49,9 +49,9 @@ impl PreciseTimer {
             },
         };
         let fd = self.0.get_ref().as_raw_fd();
-        // SAFETY: `self` owns the timer descriptor, `once` is only read, and the old value pointer
-        // may be null.
-        if unsafe { libc::timerfd_settime(fd, 0, &raw const once, ptr::null_mut()) } != 0 {
+        // SAFETY: `self` owns the timer descriptor, `one_shot` is only read, and the old value
+        // pointer may be null.
+        if unsafe { libc::timerfd_settime(fd, 0, &raw const one_shot, ptr::null_mut()) } != 0 {
             return Err(io::Error::last_os_error());
         }
         // The read returns the expiration count, which is always 1.
@@ -68,8 +68,8 @@ mod tests {
     #[tokio::test]
     async fn sleeps_for_the_full_duration_and_is_cancel_safe() {
         let mut timer = PreciseTimer::new().unwrap();
-        let long = timer.sleep(Duration::from_secs(3600));
-        assert!(tokio::time::timeout(Duration::from_millis(1), long).await.is_err());
+        let long_sleep = timer.sleep(Duration::from_secs(3600));
+        assert!(tokio::time::timeout(Duration::from_millis(1), long_sleep).await.is_err());
         for duration in [Duration::ZERO, Duration::from_micros(300), Duration::from_millis(2)] {
             let started = time::now();
             timer.sleep(duration).await.unwrap();

@@ -9,7 +9,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// The process is not root. Some privileges may already have been dropped, so the caller must exit.
-pub(crate) fn become_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
+pub(crate) fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
     let check = |result: libc::c_int| match result {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -28,7 +28,7 @@ pub(crate) fn become_user(user: u32, group: u32, groups: &[u32]) -> io::Result<(
 }
 
 /// Whether this process has write permission for the file or directory at `path`.
-pub(crate) fn may_write(path: &Path) -> bool {
+pub(crate) fn is_writable(path: &Path) -> bool {
     let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
     // SAFETY: `path` is a valid NUL-terminated string.
     unsafe { libc::access(path.as_ptr(), libc::W_OK) == 0 }
@@ -41,8 +41,8 @@ mod tests {
     #[test]
     fn only_existing_paths_are_writable() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(may_write(dir.path()));
-        assert!(!may_write(&dir.path().join("none")));
-        assert!(!may_write(Path::new("a\0b")));
+        assert!(is_writable(dir.path()));
+        assert!(!is_writable(&dir.path().join("none")));
+        assert!(!is_writable(Path::new("a\0b")));
     }
 }

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 
 use super::instance::Node;
 use crate::admin::commands::{Command, CommandError};
-use crate::admin::connections::AboutConnections;
+use crate::admin::connections::ConnectionOperation;
 use crate::admin::event_query::EventQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
-use crate::admin::node_api::{ApiFuture, NodeApi, STOPPED};
-use crate::admin::overview::{Overview, Plots};
-use crate::admin::shown_config::{ConfigQuery, ShownConfig};
+use crate::admin::node_api::{ApiFuture, NodeApi, NODE_STOPPED};
+use crate::admin::overview::{Overview, SeriesByName};
+use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::admin::{View, api_types};
 use crate::base::metrics::Sink;
 use crate::net::tls::Certificate;
@@ -29,34 +29,35 @@ use crate::net::tls::Certificate;
 pub(super) struct AdminView(pub(super) Weak<Node>);
 
 impl AdminView {
-    fn read<T: Default>(&self, view: impl FnOnce(&Node) -> T) -> T {
+    /// Calls `view` with the node, or returns the default value if the node has been dropped.
+    fn with_node<T: Default>(&self, view: impl FnOnce(&Node) -> T) -> T {
         self.0.upgrade().map(|node| view(&node)).unwrap_or_default()
     }
 }
 
 impl NodeApi for AdminView {
     fn status(&self) -> api_types::Status {
-        self.read(status::view)
+        self.with_node(status::view)
     }
 
     fn members(&self) -> api_types::Members {
-        self.read(members::view)
+        self.with_node(members::view)
     }
 
     fn rules(&self) -> api_types::Rules {
-        self.read(rules::view)
+        self.with_node(rules::view)
     }
 
     fn backends(&self) -> api_types::Backends {
-        self.read(backends::view)
+        self.with_node(backends::view)
     }
 
     fn limits(&self) -> api_types::Limits {
-        self.read(limits::view)
+        self.with_node(limits::view)
     }
 
     fn bans(&self) -> api_types::Bans {
-        self.read(bans::view)
+        self.with_node(bans::view)
     }
 
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
@@ -68,26 +69,26 @@ impl NodeApi for AdminView {
         })
     }
 
-    fn config(&self, query: &ConfigQuery) -> Result<ShownConfig, String> {
+    fn config(&self, query: &ConfigQuery) -> Result<RunningConfig, String> {
         match self.0.upgrade() {
-            Some(node) => node.shown_config(query),
-            None => Err(STOPPED.to_owned()),
+            Some(node) => node.running_config(query),
+            None => Err(NODE_STOPPED.to_owned()),
         }
     }
 
-    fn view_of_all(&self, view: View) -> ApiFuture<'_, api_types::FromNodes<Box<RawValue>>> {
+    fn view_all_nodes(&self, view: View) -> ApiFuture<'_, api_types::NodeResponses<Box<RawValue>>> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(node) => node.view_of_all(view).await,
-                None => api_types::FromNodes { nodes: Vec::new(), missing: Vec::new() },
+                Some(node) => node.view_all_nodes(view).await,
+                None => api_types::NodeResponses { nodes: Vec::new(), missing: Vec::new() },
             }
         })
     }
 
-    fn peer_links(&self) -> ApiFuture<'_, api_types::PeerLinks> {
+    fn probe_peers(&self) -> ApiFuture<'_, api_types::PeerLinks> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(node) => node.peer_links().await,
+                Some(node) => node.probe_peers().await,
                 None => api_types::PeerLinks::default(),
             }
         })
@@ -100,39 +101,39 @@ impl NodeApi for AdminView {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.cluster_events(query).await,
-                None => Err(STOPPED.to_owned()),
+                None => Err(NODE_STOPPED.to_owned()),
             }
         })
     }
 
-    fn overviews(&self) -> watch::Receiver<Arc<Overview>> {
+    fn subscribe_overview(&self) -> watch::Receiver<Arc<Overview>> {
         match self.0.upgrade() {
-            Some(node) => node.overviews(),
+            Some(node) => node.subscribe_overview(),
             // The sender is dropped, so subscribers end immediately.
             None => watch::channel(Arc::default()).1,
         }
     }
 
-    fn overview_plots(&self) -> ApiFuture<'_, Plots> {
+    fn overview_series(&self) -> ApiFuture<'_, SeriesByName> {
         Box::pin(async move {
             match self.0.upgrade() {
-                Some(node) => node.overview_plots().await,
-                None => Plots::new(),
+                Some(node) => node.overview_series().await,
+                None => SeriesByName::new(),
             }
         })
     }
 
-    fn about_connections(
+    fn run_connection_operation(
         &self,
-        operation: AboutConnections,
+        operation: ConnectionOperation,
         all_nodes: bool,
     ) -> ApiFuture<'_, Result<Box<RawValue>, CommandError>> {
         Box::pin(async move {
-            let stopped = || CommandError::Conflict(STOPPED.to_owned());
+            let stopped = || CommandError::Conflict(NODE_STOPPED.to_owned());
             let node = self.0.upgrade().ok_or_else(stopped)?;
             match all_nodes {
-                false => node.about_connections(&operation, usize::MAX).await,
-                true => node.about_connections_everywhere(operation).await,
+                false => node.run_connection_operation(&operation, usize::MAX).await,
+                true => node.run_connection_operation_on_all_nodes(operation).await,
             }
         })
     }
@@ -141,18 +142,18 @@ impl NodeApi for AdminView {
         Box::pin(async move {
             match self.0.upgrade() {
                 Some(node) => node.run_command(command).await,
-                None => Err(CommandError::Conflict(STOPPED.to_owned())),
+                None => Err(CommandError::Conflict(NODE_STOPPED.to_owned())),
             }
         })
     }
 
-    fn collect(&self, out: &mut dyn Sink) {
-        self.read(|node| node.collect(out));
+    fn collect_metrics(&self, out: &mut dyn Sink) {
+        self.with_node(|node| node.collect_metrics(out));
     }
 
-    fn ready(&self) -> Result<(), Vec<String>> {
+    fn check_ready(&self) -> Result<(), Vec<String>> {
         match self.0.upgrade() {
-            Some(node) => node.ready(),
+            Some(node) => node.check_ready(),
             None => Err(vec!["stopped".to_owned()]),
         }
     }
@@ -160,21 +161,21 @@ impl NodeApi for AdminView {
     fn reload(&self) -> Result<u64, String> {
         match self.0.upgrade() {
             Some(node) => node.request_reload(),
-            None => Err(STOPPED.to_owned()),
+            None => Err(NODE_STOPPED.to_owned()),
         }
     }
 
     fn admin_certificate(&self) -> Option<Arc<Certificate>> {
-        self.read(|node| node.plan().admin.tls.clone())
+        self.with_node(|node| node.plan().admin.tls.clone())
     }
 
     fn admin_token(&self) -> Option<String> {
         // Whether a token is required can only change with a restart.
         let is_required = |node: &Node| node.boot_plan.admin.token.is_some();
-        self.read(|node| node.plan().admin.token.clone().filter(|_| is_required(node)))
+        self.with_node(|node| node.plan().admin.token.clone().filter(|_| is_required(node)))
     }
 
     fn leave(&self) {
-        self.read(|node| node.leave_request.notify_one());
+        self.with_node(|node| node.leave_request.notify_one());
     }
 }

@@ -9,13 +9,13 @@ use tokio::sync::{Notify, watch};
 
 use super::admin_view::AdminView;
 use super::build::{self, RuleDeps};
-use super::disk_writes::DiskWrites;
+use super::disk_writes::DiskWriteStats;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError};
-use super::overlay;
-use super::overrides::{close_cut_connections, maintain_backends, maintain_bans_and_drains};
+use super::backend_overrides;
+use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
 use super::reload_status::ReloadStatus;
@@ -30,13 +30,13 @@ use crate::base::{
     stable_hash, time,
 };
 use crate::cluster::overrides::Overrides;
-use crate::cluster::{Cluster, ClusterDeps, ClusterError, QuestionSender};
+use crate::cluster::{Cluster, ClusterDeps, ClusterError, PeerRequestSender};
 use crate::config::{AdminPlan, Plan};
 use crate::health::{CircuitTable, LocalVerdicts, NoVotes, VoteSource};
 use crate::http::sticky_cookie::CookieKeys;
 use crate::net::socket_registry::SocketRegistry;
 use crate::net::tls::TicketKeys;
-use crate::net::{ResolveError, Resolver, port_in_use};
+use crate::net::{ResolveError, Resolver, port_in_use_hint};
 use crate::proxy::{Snapshot, Workers};
 use crate::traffic::{Bans, LimiterRegistry, PermitStore, SharedPacers};
 
@@ -49,7 +49,7 @@ pub enum BootError {
     /// The admin listener.
     #[error(
         "cannot listen for admin on {address}: {error}; {}",
-        port_in_use(.error, .address)
+        port_in_use_hint(.error, .address)
             .unwrap_or_else(|| "set `admin.listen` to an address of this host".to_owned())
     )]
     Admin {
@@ -111,7 +111,7 @@ impl Node {
         let overrides = Overrides::new(new_actor(), &name);
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
-        let (question_sender, questions) = QuestionSender::open();
+        let (query_sender, queries) = PeerRequestSender::channel();
         let cluster = match &plan.cluster {
             Some(cluster) => Some(Cluster::start(
                 cluster.clone(),
@@ -125,7 +125,7 @@ impl Node {
                     loads: loads.clone(),
                     circuits: circuits.clone(),
                     tickets: tickets.clone(),
-                    questions: question_sender,
+                    queries: query_sender,
                     events: event_sink.clone(),
                     config_digest: digest_view,
                     resolver: resolver.clone(),
@@ -145,12 +145,12 @@ impl Node {
         // The salt must be equal on every node, so it comes from the key file, or from the label if
         // gossip is unencrypted.
         let salt = plan.cluster.as_ref().map_or(0, |cluster| match &cluster.keys {
-            Some(keys) => keys.ring.salt(),
+            Some(keys) => keys.keyring.salt(),
             None => stable_hash(0, cluster.label.as_bytes()),
         });
         let cookie_keys = Arc::new(CookieKeys::new(salt));
         if let Some(keys) = plan.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()) {
-            cookie_keys.publish(keys.ring.roots());
+            cookie_keys.publish(keys.keyring.roots());
         }
         let rule_deps = RuleDeps {
             resolver,
@@ -159,7 +159,7 @@ impl Node {
             limiters,
             permits,
             pacers,
-            cut: Arc::default(),
+            close_notify: Arc::default(),
             tickets,
             cookie_keys,
             passwords: Arc::default(),
@@ -174,9 +174,9 @@ impl Node {
         let (signal, drain) = drain_signal();
         let (snapshot, view) = publish_and_view(Snapshot::empty());
         let (bans, _) = publish_and_view(Bans::default());
-        let [changed, overlay_changed] = [(); 2].map(|()| Arc::new(Notify::new()));
-        for wake in [Arc::clone(&changed), Arc::clone(&overlay_changed)] {
-            overrides.on_change(move || wake.notify_one());
+        let [bans_changed, backends_changed] = [(); 2].map(|()| Arc::new(Notify::new()));
+        for notify in [Arc::clone(&bans_changed), Arc::clone(&backends_changed)] {
+            overrides.on_change(move || notify.notify_one());
         }
         let workers =
             Workers::start(plan.workers, view, drain.clone()).map_err(BootError::Workers)?;
@@ -184,7 +184,7 @@ impl Node {
         let node = Arc::new(Node {
             name,
             started,
-            reload_status: ReloadStatus::begin(&plan.digest),
+            reload_status: ReloadStatus::new(&plan.digest),
             events,
             plan: ArcSwap::from_pointee(plan.clone()),
             boot_plan: plan,
@@ -198,8 +198,8 @@ impl Node {
             overrides,
             bans,
             closing_bans: Mutex::default(),
-            cut_drains: Mutex::default(),
-            draining_pools: Mutex::new(()),
+            closing_drains: Mutex::default(),
+            pool_update_lock: Mutex::new(()),
             tasks: Mutex::default(),
             draining: watch::channel(false).0,
             serving: AtomicBool::new(false),
@@ -208,27 +208,27 @@ impl Node {
             reload_request: tokio::sync::Notify::new(),
             accepts_reloads: AtomicBool::new(false),
             config_from_pipe: AtomicBool::new(false),
-            keys_fault: Mutex::new(None),
-            certificates_fault: Mutex::new(None),
-            last_good_writes: DiskWrites::default(),
-            refused_files: Mutex::default(),
-            reloading: tokio::sync::Mutex::default(),
+            keys_error: Mutex::new(None),
+            certificates_error: Mutex::new(None),
+            last_good_writes: DiskWriteStats::default(),
+            rejected_files: Mutex::default(),
+            reload_lock: tokio::sync::Mutex::default(),
             traffic: Mutex::default(),
             problem_times: Mutex::default(),
             overviews: Mutex::default(),
-            admin: Mutex::default(),
+            admin_tasks: Mutex::default(),
         });
         if let Some(listener) = health_listener {
-            let sources = Arc::new(AdminView(Arc::downgrade(&node)));
+            let api = Arc::new(AdminView(Arc::downgrade(&node)));
             let serving = listener.serve(drain.clone(), move |listener, drain| {
-                admin::serve_readiness(listener, sources, drain)
+                admin::serve_readiness(listener, api, drain)
             });
-            node.admin.lock().push(spawn_supervised("health endpoint", serving));
+            node.admin_tasks.lock().push(spawn_supervised("health endpoint", serving));
         }
         node.serve_admin(admin_listener, drain);
-        let answering = serve_peer_queries(Arc::downgrade(&node), questions);
-        node.tasks.lock().push(spawn_supervised("peer calls", answering));
-        let closing = close_cut_connections(Arc::downgrade(&node), Arc::clone(&node.rule_deps.cut));
+        let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
+        node.tasks.lock().push(spawn_supervised("peer calls", peer_queries));
+        let closing = close_connections_on_notify(Arc::downgrade(&node), Arc::clone(&node.rule_deps.close_notify));
         node.tasks.lock().push(spawn_supervised("cuts", closing));
         if node.cluster.is_none() {
             let rotation = rotate_tickets(&node.rule_deps.tickets);
@@ -243,7 +243,7 @@ impl Node {
             }
             // Release all addresses before returning, because the caller may try another plan.
             node.drain.advance(Draining::Over);
-            let listeners = std::mem::take(&mut *node.admin.lock());
+            let listeners = std::mem::take(&mut *node.admin_tasks.lock());
             for listener in listeners {
                 // The servers stop within about a second.
                 let _ = listener.await;
@@ -251,8 +251,8 @@ impl Node {
             return Err(error);
         }
         node.serving.store(true, Relaxed);
-        let bans_and_drains = maintain_bans_and_drains(Arc::downgrade(&node), changed);
-        let backends = maintain_backends(Arc::downgrade(&node), overlay_changed);
+        let bans_and_drains = maintain_bans_and_drains(Arc::downgrade(&node), bans_changed);
+        let backends = maintain_backends(Arc::downgrade(&node), backends_changed);
         let expiry = watch_expiry(Arc::downgrade(&node));
         let tasks = [
             spawn_supervised("overrides", bans_and_drains),
@@ -271,18 +271,18 @@ impl Node {
         // This lock serializes reloads.
         let mut listeners = self.listeners.lock().await;
         let previous = self.snapshot.current();
-        let bound = {
-            let wanted = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
-            listeners.bind(&self.sockets, wanted, self.boot_plan.workers, &plan.tcp)?
+        let pending = {
+            let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
+            listeners.bind(&self.sockets, addresses, self.boot_plan.workers, &plan.tcp)?
         };
         let running_plan =
-            self.overrides.with_store(|store| overlay::for_build(&plan, store, time::now()));
-        let next = build::snapshot(&running_plan, &previous, &self.rule_deps)?;
+            self.overrides.with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
+        let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
         self.update_added_backends(&plan, &next);
-        build::first_checks(&next, &previous).await;
+        build::wait_for_first_checks(&next, &previous).await;
 
         // Connections in the accept queue of a closing listener are still served by its old rule.
-        listeners.close_unwanted(&bound, &self.workers).await;
+        listeners.close_removed(&pending, &self.workers).await;
         self.digest.publish(plan.digest.clone());
         self.plan.store(Arc::new(plan));
         self.publish_snapshot(next, &previous);
@@ -291,18 +291,18 @@ impl Node {
             wait_for_peers(|| cluster.startup_sync()).await;
             self.publish_bans();
         }
-        listeners.open(bound, &self.workers);
+        listeners.open(pending, &self.workers);
         Ok(())
     }
 
     fn serve_admin(self: &Arc<Self>, listener: ControlListener, drain: DrainWatch) {
         // A strong reference would let the admin server keep the node alive.
-        let sources = Arc::new(AdminView(Arc::downgrade(self)));
+        let api = Arc::new(AdminView(Arc::downgrade(self)));
         let AdminPlan { token, trusted_origins, .. } = self.boot_plan.admin.clone();
         let plan = ServerPlan { trusted_origins, ..ServerPlan::new(token) };
         let serving = listener
-            .serve(drain, move |listener, drain| admin::serve(plan, listener, sources, drain));
-        self.admin.lock().push(spawn_supervised("admin", serving));
+            .serve(drain, move |listener, drain| admin::serve(plan, listener, api, drain));
+        self.admin_tasks.lock().push(spawn_supervised("admin", serving));
     }
 
     fn log_started(&self) {
@@ -318,7 +318,7 @@ impl Node {
             "started"
         );
         let version = env!("CARGO_PKG_VERSION");
-        self.tell(EventKind::NodeStarted, format!("{} started, version {version}", self.name));
+        self.emit_event(EventKind::NodeStarted, format!("{} started, version {version}", self.name));
         self.emit_expiry_events();
     }
 }

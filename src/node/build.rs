@@ -17,7 +17,7 @@ use crate::net::tls::TicketKeys;
 use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
 use crate::proxy::{
-    AccessLog, AccessLogPlan, HttpFault, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
+    AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
 };
 use crate::traffic::{
     Access, Authorization, BandwidthPlan, CapQueuePlan, CapsPlan, ClientPacers, ClockOrigin,
@@ -39,7 +39,7 @@ pub(super) struct RuleDeps {
     pub(super) permits: Arc<PermitStore>,
     pub(super) pacers: Arc<SharedPacers>,
     /// Notified when connections to a backend must be closed.
-    pub(super) cut: Arc<Notify>,
+    pub(super) close_notify: Arc<Notify>,
     /// The secrets of session tickets.
     pub(super) tickets: Arc<TicketKeys>,
     /// The keys of sticky cookies.
@@ -57,22 +57,22 @@ pub(super) struct RuleDeps {
 }
 
 /// Builds the snapshot for `plan`. New pools start their health checks, and old pools keep running
-/// until [`close_replaced`], so discarding the new snapshot needs no rollback.
+/// until [`close_replaced_pools`], so discarding the new snapshot needs no rollback.
 ///
 /// # Errors
 /// The access log cannot be opened, or a rule's TLS or routes are invalid.
-pub(super) fn snapshot(
+pub(super) fn build_snapshot(
     plan: &Plan,
     previous: &Snapshot,
     deps: &RuleDeps,
 ) -> Result<Snapshot, BuildError> {
     // Do everything that can fail before any pool starts its health checks.
-    let tls = plan.rules.iter().map(|rule| rule_tls(rule, previous, deps));
+    let tls = plan.rules.iter().map(|rule| build_rule_tls(rule, previous, deps));
     let tls = tls.collect::<Result<Vec<_>, _>>()?;
     let access_log =
-        access_log(plan.access_log.as_ref(), previous).map_err(BuildError::AccessLog)?;
+        open_access_log(plan.access_log.as_ref(), previous).map_err(BuildError::AccessLog)?;
     for rule in &plan.rules {
-        rule.http.as_ref().map_or(Ok(()), http::check).map_err(|fault| http_error(rule, fault))?;
+        rule.http.as_ref().map_or(Ok(()), http::validate).map_err(|error| http_error(rule, error))?;
     }
     let rules = plan.rules.iter().zip(tls);
     let rules = rules.map(|(rule, tls)| build_rule(rule, tls, previous, deps));
@@ -95,7 +95,7 @@ pub enum BuildError {
         /// The rule.
         rule: RuleName,
         /// The cause.
-        error: HttpFault,
+        error: HttpPlanError,
     },
     /// A rule's TLS.
     #[error("rule {rule}: {error}")]
@@ -107,11 +107,11 @@ pub enum BuildError {
     },
 }
 
-fn http_error(rule: &RulePlan, error: HttpFault) -> BuildError {
+fn http_error(rule: &RulePlan, error: HttpPlanError) -> BuildError {
     BuildError::Http { rule: rule.name.clone(), error }
 }
 
-fn rule_tls(
+fn build_rule_tls(
     plan: &RulePlan,
     previous: &Snapshot,
     deps: &RuleDeps,
@@ -119,17 +119,17 @@ fn rule_tls(
     let Some(tls) = &plan.tls else { return Ok(None) };
     let old = previous.rule(&plan.name);
     // Certificates are replaced in the running terminator by `install_certificates`.
-    let same = |old: &&Arc<Rule>| {
+    let is_reusable = |old: &&Arc<Rule>| {
         old.plan.tls.as_ref().is_some_and(|old| old.eq_ignoring_certificates(tls))
             && old.plan.authorization == plan.authorization
     };
-    if let Some(old) = old.filter(same) {
+    if let Some(old) = old.filter(is_reusable) {
         return Ok(old.tls.clone());
     }
     let tickets = deps.tickets.ticketer(&ticket_context(plan, tls));
-    let made = RuleTls::new(tls, tickets);
-    let made = made.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
-    Ok(Some(Arc::new(made)))
+    let rule_tls = RuleTls::new(tls, tickets);
+    let rule_tls = rule_tls.map_err(|error| BuildError::Tls { rule: plan.name.clone(), error })?;
+    Ok(Some(Arc::new(rule_tls)))
 }
 
 /// Puts each rule's certificates into its terminator. A terminator may be shared with the running
@@ -168,28 +168,28 @@ fn build_rule(
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
-    let same = |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
+    let if_unchanged = |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
-    let pool = match same(|old, new| old.pool == new.pool && same_queue_access(old, new)) {
+    let pool = match if_unchanged(|old, new| old.pool == new.pool && same_queue_access(old, new)) {
         Some(old) => Arc::clone(&old.pool),
-        None => start(&plan.pool, old.map(|old| &*old.pool), deps),
+        None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
     };
     let http = plan.http.as_ref().map(|http| {
         let built = http::build(plan, http, &pool, old.map(|old| &**old), deps);
-        built.map(Arc::new).map_err(|fault| http_error(plan, fault))
+        built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
     Ok(Arc::new(Rule {
         pool,
         http: http.transpose()?,
         access: Access::new(&plan.access),
-        caps: match same(|old, new| old.caps == new.caps && same_clients(old, new)) {
+        caps: match if_unchanged(|old, new| old.caps == new.caps && same_client_grouping(old, new)) {
             Some(old) => old.caps.clone(),
             None => {
                 let old = old.and_then(|old| old.caps.as_deref());
-                caps(plan.caps, CapQueuePlan::default(), prefix, old, deps)
+                build_caps(plan.caps, CapQueuePlan::default(), prefix, old, deps)
             }
         },
-        limiter: match same(|old, new| old.rate_limit == new.rate_limit) {
+        limiter: match if_unchanged(|old, new| old.rate_limit == new.rate_limit) {
             Some(old) => old.limiter.clone(),
             None => plan.rate_limit.clone().map(|limit| {
                 Arc::new(match old.and_then(|old| old.limiter.as_deref()) {
@@ -199,13 +199,13 @@ fn build_rule(
                 })
             }),
         },
-        client_pacers: match same(|old, new| {
+        client_pacers: match if_unchanged(|old, new| {
             old.bandwidth.client == new.bandwidth.client
                 && old.bandwidth.shared == new.bandwidth.shared
-                && same_clients(old, new)
+                && same_client_grouping(old, new)
         }) {
             Some(old) => old.client_pacers.clone(),
-            None => client_pacers(plan.bandwidth, prefix, deps),
+            None => build_client_pacers(plan.bandwidth, prefix, deps),
         },
         tls,
         authorization: plan.authorization.as_ref().map(|plan| Arc::new(Authorization::new(plan))),
@@ -224,11 +224,11 @@ fn ipv6_prefix(plan: &RulePlan) -> u8 {
 }
 
 /// Whether both plans group addresses into clients in the same way.
-fn same_clients(old: &RulePlan, new: &RulePlan) -> bool {
+fn same_client_grouping(old: &RulePlan, new: &RulePlan) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
 }
 
-fn start(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
+fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
     let pool_deps = PoolDeps {
         resolver: deps.resolver.clone(),
         verdicts: Arc::clone(&deps.verdicts),
@@ -241,11 +241,11 @@ fn start(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool>
     };
     let seed = u64::from(deps.round_robin_start) << 32 | u64::from(rand::random::<u32>());
     let pool = Pool::start(plan.clone(), pool_deps, previous, seed);
-    pool.wake_on_cut(Arc::clone(&deps.cut));
+    pool.wake_on_cut(Arc::clone(&deps.close_notify));
     pool
 }
 
-fn caps(
+fn build_caps(
     plan: CapsPlan,
     queue: CapQueuePlan,
     ipv6_prefix: u8,
@@ -261,7 +261,7 @@ fn caps(
     })
 }
 
-fn client_pacers(
+fn build_client_pacers(
     plan: BandwidthPlan,
     ipv6_prefix: u8,
     deps: &RuleDeps,
@@ -276,7 +276,7 @@ fn client_pacers(
     })
 }
 
-fn access_log(
+fn open_access_log(
     plan: Option<&AccessLogPlan>,
     previous: &Snapshot,
 ) -> io::Result<Option<Arc<AccessLog>>> {
@@ -296,7 +296,7 @@ fn same_queue_access(old: &RulePlan, new: &RulePlan) -> bool {
 
 /// Waits for the first health check of every new backend in `next`, which takes at most one check
 /// timeout.
-pub(super) async fn first_checks(next: &Snapshot, previous: &Snapshot) {
+pub(super) async fn wait_for_first_checks(next: &Snapshot, previous: &Snapshot) {
     // The checks already run concurrently, so awaiting them in sequence adds no time.
     for pool in pools_only_in(next, previous) {
         pool.first_checks().await;
@@ -304,28 +304,28 @@ pub(super) async fn first_checks(next: &Snapshot, previous: &Snapshot) {
 }
 
 /// Stops the health checks of pools that `next` no longer uses.
-pub(super) fn close_replaced(next: &Snapshot, previous: &Snapshot) {
+pub(super) fn close_replaced_pools(next: &Snapshot, previous: &Snapshot) {
     for pool in pools_only_in(previous, next) {
         pool.close();
     }
 }
 
 fn pools_only_in<'a>(
-    these: &'a Snapshot,
-    others: &'a Snapshot,
+    snapshot: &'a Snapshot,
+    excluded: &'a Snapshot,
 ) -> impl Iterator<Item = &'a Arc<Pool>> {
-    these.rules.iter().flat_map(|rule| rule.pools()).filter(move |pool| {
-        let mut others = others.rules.iter().flat_map(|rule| rule.pools());
-        others.all(|other| !Arc::ptr_eq(other, pool))
+    snapshot.rules.iter().flat_map(|rule| rule.pools()).filter(move |pool| {
+        let mut excluded_pools = excluded.rules.iter().flat_map(|rule| rule.pools());
+        excluded_pools.all(|other| !Arc::ptr_eq(other, pool))
     })
 }
 
 /// All limiters of `snapshot`, for the registry that the cluster reads.
 pub(super) fn limiters(snapshot: &Snapshot) -> Vec<Arc<Limiter>> {
-    let of_connections = snapshot.rules.iter().filter_map(|rule| rule.limiter.as_ref());
+    let connection_limiters = snapshot.rules.iter().filter_map(|rule| rule.limiter.as_ref());
     let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
-    let of_requests = http.flat_map(|http| http.limits()).map(|limit| limit.limiter());
-    of_connections.chain(of_requests).cloned().collect()
+    let request_limiters = http.flat_map(|http| http.limits()).map(|limit| limit.limiter());
+    connection_limiters.chain(request_limiters).cloned().collect()
 }
 
 #[cfg(test)]
@@ -360,7 +360,7 @@ mod tests {
             limiters: Arc::default(),
             permits: Arc::default(),
             pacers: Arc::default(),
-            cut: Arc::default(),
+            close_notify: Arc::default(),
             tickets: Arc::default(),
             cookie_keys: Arc::default(),
             passwords: Arc::default(),
@@ -372,27 +372,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pool_with_a_queue_is_replaced_when_authorization_changes() {
+    async fn authorization_change_replaces_pool_with_queue() {
         let deps = rule_deps();
         let rules = AuthorizationPlan { default: Permission::Deny, rules: Vec::new() };
         for (size, replaced) in [(0, false), (8, true)] {
             let mut plan = plan(64);
             plan.rules[0].pool.queue.size = size;
-            let first = snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
-            let kept = |next: &Snapshot| Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool);
+            let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+            let is_reused = |next: &Snapshot| Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool);
             plan.rules[0].idle_timeout *= 2;
-            assert!(kept(&snapshot(&plan, &first, &deps).unwrap()));
+            assert!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()));
             plan.rules[0].authorization = Some(rules.clone());
-            assert_eq!(kept(&snapshot(&plan, &first, &deps).unwrap()), !replaced);
+            assert_eq!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()), !replaced);
         }
     }
 
     #[tokio::test]
-    async fn renewal_keeps_the_terminator_and_takes_effect_when_installed() {
+    async fn certificate_renewal_reuses_terminator() {
         use crate::net::tls::testing::{presented_certificate, write_self_signed};
 
         let (deps, dir) = (rule_deps(), tempfile::tempdir().unwrap());
-        let issue = |min_version: &str| {
+        let issue_certificate = |min_version: &str| {
             let der = write_self_signed(dir.path(), &["a.test"]);
             let text = format!(
                 "rules:
@@ -404,9 +404,9 @@ mod tests {
             (config::parse(&text, "lb.yaml", dir.path()).unwrap().plan, der)
         };
         let tls = |snapshot: &Snapshot| snapshot.rules[0].tls.clone().unwrap();
-        let ((plan, old), (renewed, new)) = (issue("1.2"), issue("1.2"));
-        let first = snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
-        let next = snapshot(&renewed, &first, &deps).unwrap();
+        let ((plan, old), (renewed, new)) = (issue_certificate("1.2"), issue_certificate("1.2"));
+        let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+        let next = build_snapshot(&renewed, &first, &deps).unwrap();
         let running = tls(&first);
         assert!(Arc::ptr_eq(&running, &tls(&next)));
 
@@ -415,15 +415,15 @@ mod tests {
         install_certificates(&next);
         assert_eq!(presented_certificate(terminator, "a.test").await, new);
 
-        let stricter = snapshot(&issue("1.3").0, &next, &deps).unwrap();
+        let stricter = build_snapshot(&issue_certificate("1.3").0, &next, &deps).unwrap();
         assert!(!Arc::ptr_eq(&running, &tls(&stricter)));
     }
 
     #[tokio::test]
     async fn client_counters_reset_only_when_the_ipv6_prefix_changes() {
         let deps = rule_deps();
-        let first = snapshot(&plan(64), &Snapshot::empty(), &deps).unwrap();
-        let kept = |next: &Snapshot| {
+        let first = build_snapshot(&plan(64), &Snapshot::empty(), &deps).unwrap();
+        let is_reused = |next: &Snapshot| {
             let (old, new) = (&first.rules[0], &next.rules[0]);
             let caps = old.caps.as_ref().zip(new.caps.as_ref()).unwrap();
             let pacers = old.client_pacers.as_ref().zip(new.client_pacers.as_ref()).unwrap();
@@ -431,7 +431,7 @@ mod tests {
         };
         let mut other = plan(64);
         other.rules[0].idle_timeout *= 2;
-        assert_eq!(kept(&snapshot(&other, &first, &deps).unwrap()), (true, true));
-        assert_eq!(kept(&snapshot(&plan(48), &first, &deps).unwrap()), (false, false));
+        assert_eq!(is_reused(&build_snapshot(&other, &first, &deps).unwrap()), (true, true));
+        assert_eq!(is_reused(&build_snapshot(&plan(48), &first, &deps).unwrap()), (false, false));
     }
 }

@@ -12,46 +12,46 @@ use crate::net::TcpOptions;
 /// Maximum number of setting paths reported per rule. Its top-level keys are always complete.
 const MAX_PATHS: usize = 20;
 
-/// What a reload changed.
+/// The differences between two configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Changes {
-    /// Rules, in the order of the file that has them.
+pub(super) struct ConfigChanges {
+    /// Added and changed rules in the order of the new file, followed by removed rules.
     pub(super) rules: Vec<RuleChange>,
-    /// Keys outside of the rules.
+    /// Changed keys outside of the rules.
     pub(super) keys: Vec<String>,
 }
 
-impl Changes {
-    /// From the plan `old` to `new`.
-    pub(super) fn between(old: &Plan, new: &Plan) -> Changes {
+impl ConfigChanges {
+    /// Compares the plan `old` with `new`.
+    pub(super) fn between(old: &Plan, new: &Plan) -> ConfigChanges {
         let mut diff = diff(old, new);
-        let before: HashSet<_> = rule_names(old).collect();
-        let after: HashSet<_> = rule_names(new).collect();
+        let old_names: HashSet<_> = rule_names(old).collect();
+        let new_names: HashSet<_> = rule_names(new).collect();
         let mut rules = Vec::new();
         for name in rule_names(new) {
-            if !before.contains(name) {
-                rules.push(change("added", name, Vec::new()));
+            if !old_names.contains(name) {
+                rules.push(rule_change("added", name, Vec::new()));
             } else if let Some(paths) = diff.rules.remove(name) {
-                rules.push(change("changed", name, paths));
+                rules.push(rule_change("changed", name, paths));
             }
         }
-        let removed = rule_names(old).filter(|name| !after.contains(name));
-        rules.extend(removed.map(|name| change("removed", name, Vec::new())));
+        let removed = rule_names(old).filter(|name| !new_names.contains(name));
+        rules.extend(removed.map(|name| rule_change("removed", name, Vec::new())));
         let mut keys: Vec<_> = diff.global.iter().map(|path| global_key(path).to_owned()).collect();
         keys.dedup();
         // The order affects only the digest, so it is reported only if no rule has changed.
         if rules.is_empty() && !rule_names(old).eq(rule_names(new)) {
             keys.push("rules (order)".to_owned());
         }
-        Changes { rules, keys }
+        ConfigChanges { rules, keys }
     }
 
     /// The changes from `old` to `new` that take effect on a node that was started with `boot`.
     /// Reverting a key that was waiting for a restart changes nothing.
-    pub(super) fn applied(boot: &Plan, old: &Plan, new: &Plan) -> Changes {
-        let (before, after) = (waiting_for_restart(boot, old), waiting_for_restart(boot, new));
-        let mut changes = Changes::between(old, new);
-        changes.keys.retain(|key| !before.contains(key) && !after.contains(key));
+    pub(super) fn applied(boot: &Plan, old: &Plan, new: &Plan) -> ConfigChanges {
+        let (old_pending, new_pending) = (keys_requiring_restart(boot, old), keys_requiring_restart(boot, new));
+        let mut changes = ConfigChanges::between(old, new);
+        changes.keys.retain(|key| !old_pending.contains(key) && !new_pending.contains(key));
         changes
     }
 
@@ -61,14 +61,14 @@ impl Changes {
 }
 
 /// The keys of `new` that a node which was started with `boot` applies only when it restarts.
-pub(super) fn waiting_for_restart(boot: &Plan, new: &Plan) -> Vec<String> {
-    // Which bound holds on handshakes is read at every accept.
+pub(super) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
+    // `max_handshakes` is read on every accept, so it needs no restart.
     let tcp = TcpOptions { max_handshakes: new.tcp.max_handshakes, ..boot.tcp };
-    // The certificate is read at every connection.
-    // The token is read at every request; only whether there is one holds until a restart.
+    // The certificate is read for each connection and the token for each request. Only adding or
+    // removing the token requires a restart.
     let AdminPlan { listen, token, token_file: _, health, trusted_origins, tls: _ } = &boot.admin;
     let LogPlan { format, level: _ } = &boot.log;
-    let mut keys = names(&[
+    let mut keys = differing_keys(&[
         ("workers", boot.workers != new.workers),
         ("admin.listen", *listen != new.admin.listen),
         ("admin.token_file", token.is_some() != new.admin.token.is_some()),
@@ -89,15 +89,15 @@ fn rule_names(plan: &Plan) -> impl Iterator<Item = &RuleName> {
     plan.rules.iter().map(|rule| &rule.name)
 }
 
-fn change(what: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChange {
+fn rule_change(kind: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChange {
     let mut keys: Vec<_> = paths.iter().map(|path| first_key(path).to_owned()).collect();
     keys.dedup();
     paths.truncate(MAX_PATHS);
-    RuleChange { rule: rule.to_string(), change: what.to_owned(), keys, paths }
+    RuleChange { rule: rule.to_string(), change: kind.to_owned(), keys, paths }
 }
 
 /// The name under which a global setting is reported. Sections in which some keys need a restart
-/// are reported per key, as in [`waiting_for_restart`].
+/// are reported per key, as in [`keys_requiring_restart`].
 fn global_key(path: &str) -> &str {
     match path.split_once('.') {
         Some((section @ ("log" | "admin" | "cluster"), rest)) => {
@@ -107,7 +107,7 @@ fn global_key(path: &str) -> &str {
     }
 }
 
-fn names(keys: &[(&str, bool)]) -> Vec<String> {
+fn differing_keys(keys: &[(&str, bool)]) -> Vec<String> {
     keys.iter().filter(|(_, differs)| *differs).map(|(key, _)| (*key).to_owned()).collect()
 }
 
@@ -115,7 +115,7 @@ fn cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
     let ClusterPlan {
         bind,
         advertise,
-        sync,
+        sync_bind: sync,
         peers,
         node_name,
         label,
@@ -127,10 +127,10 @@ fn cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
         keys,
         plaintext_until,
     } = old;
-    names(&[
+    differing_keys(&[
         ("cluster.bind_addr", *bind != new.bind),
         ("cluster.advertise_addr", *advertise != new.advertise),
-        ("cluster.sync_addr", *sync != new.sync),
+        ("cluster.sync_addr", *sync != new.sync_bind),
         ("cluster.peers", *peers != new.peers),
         ("cluster.node_name", *node_name != new.node_name),
         ("cluster.label", *label != new.label),
@@ -153,23 +153,23 @@ mod tests {
 
     fn plan(text: &str) -> Plan {
         config::parse(text, "lb.yaml", Path::new(""))
-            .unwrap_or_else(|faults| panic!("{faults}"))
+            .unwrap_or_else(|errors| panic!("{errors}"))
             .plan
     }
 
-    fn rule(name: &str, port: u16, more: &str) -> String {
+    fn rule(name: &str, port: u16, extra: &str) -> String {
         format!(
-            "  - {{ name: {name}, listen: \"127.0.0.1:{port}\", backends: [\"10.0.0.1:80\"]{more} }}\n"
+            "  - {{ name: {name}, listen: \"127.0.0.1:{port}\", backends: [\"10.0.0.1:80\"]{extra} }}\n"
         )
     }
 
-    fn told(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
-        let Changes { rules, keys } = Changes::between(&plan(old), &plan(new));
+    fn reported_changes(old: &str, new: &str) -> (Vec<String>, Vec<String>) {
+        let ConfigChanges { rules, keys } = ConfigChanges::between(&plan(old), &plan(new));
         (rules.iter().map(ToString::to_string).collect(), keys)
     }
 
     #[test]
-    fn rules_that_came_went_and_changed_are_told_with_their_keys() {
+    fn reports_added_changed_and_removed_rules() {
         let old = format!("rules:\n{}{}{}", rule("a", 1, ""), rule("b", 2, ""), rule("c", 3, ""));
         let changed =
             rule("b", 9, ", rate_limit: { limit: 5, window: 1s }, backend_queue: { size: 9 }");
@@ -179,14 +179,14 @@ mod tests {
             "rule b changed (listen, rate_limit, backend_queue)",
             "rule c removed",
         ];
-        assert_eq!(told(&old, &new), (rules.map(str::to_owned).into(), vec![]));
-        assert_eq!(told(&old, &old), (vec![], vec![]));
+        assert_eq!(reported_changes(&old, &new), (rules.map(str::to_owned).into(), vec![]));
+        assert_eq!(reported_changes(&old, &old), (vec![], vec![]));
     }
 
     #[test]
     fn http_settings_are_reported_by_key_and_path() {
         let file =
-            |more: &str| format!("rules:\n{}", rule("a", 1, &format!(", protocol: http{more}")));
+            |extra: &str| format!("rules:\n{}", rule("a", 1, &format!(", protocol: http{extra}")));
         let route = |attempts: u32| {
             format!(
                 ", routes: [{{ match: {{ path: /a }}, backends: [\"b:1\"], retries: {{ attempts: {attempts} }} }}]"
@@ -204,7 +204,7 @@ mod tests {
             (&route(2), &route(3), "routes[0].retries.attempts"),
             (&forward("auth"), &forward("auth:80"), "auth.forward"),
         ] {
-            let changes = Changes::between(&plan(&file(old)), &plan(&file(new)));
+            let changes = ConfigChanges::between(&plan(&file(old)), &plan(&file(new)));
             let [change] = &*changes.rules else { panic!("{path}: {changes:?}") };
             assert_eq!(change.paths, [path]);
             assert_eq!(change.keys, [first_key(path)]);
@@ -212,43 +212,43 @@ mod tests {
     }
 
     #[test]
-    fn reordered_rules_are_a_change_and_another_spelling_is_not() {
+    fn reports_reordering_but_not_equivalent_values() {
         let (a, b) = (rule("a", 1, ", idle_timeout: 60s"), rule("b", 2, ""));
         let old = format!("rules:\n{a}{b}");
-        assert_eq!(told(&old, &format!("rules:\n{b}{a}")).1, ["rules (order)"]);
-        assert_eq!(told(&old, &old.replace("60s", "1m")), (vec![], vec![]));
+        assert_eq!(reported_changes(&old, &format!("rules:\n{b}{a}")).1, ["rules (order)"]);
+        assert_eq!(reported_changes(&old, &old.replace("60s", "1m")), (vec![], vec![]));
     }
 
     #[test]
-    fn a_key_of_all_rules_is_told_once() {
+    fn global_key_is_reported_once() {
         let http =
             ", protocol: http, routes: [{ match: { path: /a }, backends: [\"10.0.0.1:80\"] }]";
         let old = format!("rules:\n{}", rule("a", 1, http));
-        let more = "drain_delay: 5s\ntcp: { nodelay: false }\ntrusted_proxies: [10.0.0.0/8]\n";
+        let extra = "drain_delay: 5s\ntcp: { nodelay: false }\ntrusted_proxies: [10.0.0.0/8]\n";
         let keys = ["drain_delay", "trusted_proxies", "tcp"].map(str::to_owned);
-        assert_eq!(told(&old, &(old.clone() + more)), (vec![], keys.into()));
+        assert_eq!(reported_changes(&old, &(old.clone() + extra)), (vec![], keys.into()));
     }
 
     #[test]
-    fn what_only_a_restart_applies_is_told_by_its_key() {
-        let text = |more: &str, peer: &str| {
+    fn reports_keys_that_require_restart() {
+        let text = |extra: &str, peer: &str| {
             let cluster = format!("cluster: {{ node_name: n, peers: [\"{peer}\"] }}\n");
-            plan(&format!("rules:\n{}{cluster}{more}", rule("a", 1, "")))
+            plan(&format!("rules:\n{}{cluster}{extra}", rule("a", 1, "")))
         };
         let boot = text("workers: 1\n", "10.0.0.2:9090");
-        assert_eq!(waiting_for_restart(&boot, &boot), [""; 0]);
-        let more = "workers: 2\nlog: { level: debug }\ntcp: { max_handshakes: 9 }\n";
-        let keys = waiting_for_restart(&boot, &text(more, "10.0.0.3:9090"));
+        assert_eq!(keys_requiring_restart(&boot, &boot), [""; 0]);
+        let extra = "workers: 2\nlog: { level: debug }\ntcp: { max_handshakes: 9 }\n";
+        let keys = keys_requiring_restart(&boot, &text(extra, "10.0.0.3:9090"));
         assert_eq!(keys, ["workers", "cluster.peers"]);
     }
 
     #[test]
-    fn reverting_a_key_that_needs_a_restart_is_not_an_applied_change() {
-        let file = |more: &str| plan(&format!("rules:\n{}{more}", rule("a", 1, "")));
+    fn reverting_restart_only_key_is_not_a_change() {
+        let file = |extra: &str| plan(&format!("rules:\n{}{extra}", rule("a", 1, "")));
         let (boot, edited) = (file("workers: 1\n"), file("workers: 2\n"));
-        assert!(Changes::applied(&boot, &boot, &edited).is_empty());
-        assert!(Changes::applied(&boot, &edited, &boot).is_empty());
+        assert!(ConfigChanges::applied(&boot, &boot, &edited).is_empty());
+        assert!(ConfigChanges::applied(&boot, &edited, &boot).is_empty());
         let delayed = file("workers: 1\ndrain_delay: 5s\n");
-        assert_eq!(Changes::applied(&boot, &edited, &delayed).keys, ["drain_delay"]);
+        assert_eq!(ConfigChanges::applied(&boot, &edited, &delayed).keys, ["drain_delay"]);
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{sleep, sleep_until};
 
-use super::events::{Cursor, NodeEvents, SETTLE, merge};
+use super::events::{Cursor, NodeEvents, HOLD_BACK_DELAY, merge};
 use super::instance::Node;
-use super::peer_calls::Query;
+use super::peer_calls::PeerQuery;
 use crate::admin::api_types::Events;
 use crate::admin::event_query::EventQuery;
 use crate::base::{Draining, time};
@@ -37,36 +37,36 @@ impl Node {
             None => Cursor::since(time::unix_ms().saturating_sub(query.since.as_millis() as u64)),
         };
         let mut first_read = query.after.is_none();
-        let until = time::now() + query.wait;
-        let (mut draining, mut over) = (self.draining.subscribe(), self.drain.watch());
-        let (mut left_off, mut shutting_down) = (0, false);
+        let deadline = time::now() + query.wait;
+        let (mut draining, mut drain_watch) = (self.draining.subscribe(), self.drain.watch());
+        let (mut omitted, mut shutting_down) = (0, false);
         loop {
             let next_poll = time::now() + POLL_INTERVAL;
-            let question = Query::Events { after: cursor.to_string() };
+            let peer_query = PeerQuery::Events { after: cursor.to_string() };
             // During shutdown, there is no time left to wait for peers.
             let responses = match shutting_down {
-                true => self.query_local::<NodeEvents>(&question).await,
-                false => self.query_all(&question).await,
+                true => self.query_local::<NodeEvents>(&peer_query).await,
+                false => self.query_all(&peer_query).await,
             };
-            let any_new = || responses.nodes.iter().any(|node| node.answer.has_new());
-            if std::mem::take(&mut first_read) && any_new() {
-                // Let recent events settle, so that an operator sees the command they just ran.
-                sleep(SETTLE).await;
+            let any_unsettled = || responses.nodes.iter().any(|node| node.answer.has_held_back());
+            if std::mem::take(&mut first_read) && any_unsettled() {
+                // Wait out the hold-back delay, so that an operator sees the command they just ran.
+                sleep(HOLD_BACK_DELAY).await;
                 continue;
             }
-            let mut read = merge(&responses, &cursor, time::unix_ms());
-            read.events.retain(|event| query.wants(&event.kind));
-            left_off += read.left_off;
-            read.left_off = left_off;
-            if !read.events.is_empty() || next_poll > until || over.stage() == Draining::Over {
-                return Ok(read);
+            let mut merged = merge(&responses, &cursor, time::unix_ms());
+            merged.events.retain(|event| query.matches_kind(&event.kind));
+            omitted += merged.left_off;
+            merged.left_off = omitted;
+            if !merged.events.is_empty() || next_poll > deadline || drain_watch.stage() == Draining::Over {
+                return Ok(merged);
             }
             // `merge` produced this cursor, so it is valid.
-            cursor = read.next.parse::<Cursor>().map_err(|error| error.to_string())?;
+            cursor = merged.next.parse::<Cursor>().map_err(|error| error.to_string())?;
             shutting_down = tokio::select! {
                 () = sleep_until(next_poll.into()) => false,
                 Ok(()) = draining.changed() => true,
-                () = over.reached(Draining::Over) => true,
+                () = drain_watch.reached(Draining::Over) => true,
             };
         }
     }

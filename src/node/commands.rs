@@ -13,10 +13,10 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::time::timeout;
 
-use self::scope::{NamedPool, Scope, list};
-use self::undrain::undrained;
+use self::scope::{NamedPool, Scope, join_truncated};
+use self::undrain::plan_undrain;
 use super::instance::Node;
-use super::overlay;
+use super::backend_overrides;
 use crate::admin::commands::{BackendSelector, Command, CommandError};
 use crate::base::events::EventKind;
 use crate::base::{Endpoint, RuleName, time};
@@ -25,16 +25,16 @@ use crate::config::{Plan, is_loop};
 use crate::upstream::PoolPlan;
 
 /// The log target of this file, which operators may use in `log.level`.
-const LOG: &str = "tidegate::node::orders";
+const LOG_TARGET: &str = "tidegate::node::orders";
 
 /// Time allowed for resolving a new backend's hostname.
-const NAME_TIMEOUT: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The overrides to issue, their lifetime (`None` for no expiry), and a description of the effect.
 type PlannedCommand = (Vec<(OverrideKey, OverrideValue)>, Option<Duration>, String);
 
 /// The event kind and subject that a command produces.
-fn event_of(command: &Command) -> (EventKind, String) {
+fn command_event(command: &Command) -> (EventKind, String) {
     let backend = |selector: &BackendSelector| selector.backend.to_string();
     match command {
         Command::Ban { client, .. } => (EventKind::ClientBanned, format_client(*client)),
@@ -54,20 +54,20 @@ impl Node {
     /// # Errors
     /// The command is invalid or conflicts with the running configuration.
     pub(super) async fn run_command(&self, command: Command) -> Result<String, CommandError> {
-        let (kind, subject) = event_of(&command);
-        let added = match &command {
-            Command::Add { selector, .. } => self.addresses_of(&selector.backend).await,
+        let (kind, subject) = command_event(&command);
+        let added_addresses = match &command {
+            Command::Add { selector, .. } => self.resolve_backend(&selector.backend).await,
             _ => Vec::new(),
         };
-        let (overrides, length, message) = match command {
-            Command::Ban { client, length, cut } => self.ban(client, length, cut),
+        let (overrides, duration, message) = match command {
+            Command::Ban { client, duration, close_connections } => self.ban(client, duration, close_connections),
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             Command::Unban { client } => self.unban(client)?,
-            Command::Drain { selector, keep_last, cut } => {
-                self.drain_backend(&selector, keep_last, cut)?
+            Command::Drain { selector, keep_last, close_connections } => {
+                self.drain_backend(&selector, keep_last, close_connections)?
             }
             Command::Undrain(selector) => self.undrain_backend(&selector)?,
-            Command::Add { selector, weight } => self.add_backend(&selector, &added, weight)?,
+            Command::Add { selector, weight } => self.add_backend(&selector, &added_addresses, weight)?,
             Command::Remove { selector, keep_last } => self.remove_backend(&selector, keep_last)?,
             Command::SetWeight { selector, weight, keep_last } => {
                 self.set_backend_weight(&selector, weight, keep_last)?
@@ -75,56 +75,56 @@ impl Node {
         };
         for (key, _) in &overrides {
             if let OverrideKey::Drain(target) | OverrideKey::Backend(target) = key
-                && !target.fits()
+                && !target.fits_wire_format()
             {
                 let problem = "is too long for an override; give the route a shorter `name`";
                 return Err(CommandError::Conflict(format!("`{}` {problem}", target.rule)));
             }
         }
-        let bans = overrides.iter().any(|(key, _)| matches!(key, OverrideKey::Client(_)));
-        let hint = if bans {
+        let is_ban_command = overrides.iter().any(|(key, _)| matches!(key, OverrideKey::Client(_)));
+        let hint = if is_ban_command {
             "remove some bans, or ban whole networks instead"
         } else {
             "undrain or remove some backends, or move the changes into the configuration file"
         };
         self.overrides
-            .issue(time::now(), time::unix_ms(), &overrides, length)
-            .map_err(|full| CommandError::Conflict(format!("{full}: {hint}")))?;
+            .issue(time::now(), time::unix_ms(), &overrides, duration)
+            .map_err(|error| CommandError::Conflict(format!("{error}: {hint}")))?;
         // Apply the override now, so that the caller's next request sees it. The background tasks
         // run slightly later.
-        match bans {
+        match is_ban_command {
             true => self.apply_bans_now(),
             false => self.apply_backends_now(),
         }
-        tracing::info!(target: LOG, "command accepted: {message}");
+        tracing::info!(target: LOG_TARGET, "command accepted: {message}");
         // Only the issuing node emits the event, although every node applies the override.
         self.rule_deps.events.tell(kind, subject, &message);
-        let lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
-        let loss_warning = if lifts { None } else { self.persistence_warning() };
+        let only_lifts = overrides.iter().all(|(_, value)| *value == OverrideValue::Lifted);
+        let loss_warning = if only_lifts { None } else { self.persistence_warning() };
         Ok(message + &loss_warning.unwrap_or_default())
     }
 
-    fn ban(&self, client: IpNet, length: Option<Duration>, cut: bool) -> PlannedCommand {
-        let duration = match length {
-            Some(length) => format!(" for {}", humantime::format_duration(length)),
+    fn ban(&self, client: IpNet, duration: Option<Duration>, close_connections: bool) -> PlannedCommand {
+        let duration_text = match duration {
+            Some(duration) => format!(" for {}", humantime::format_duration(duration)),
             None => " permanently".to_owned(),
         };
-        let ended = if cut { "; its open connections are closed" } else { "" };
-        let message = format!("{} is banned{duration}{ended}", format_client(client));
-        (vec![(OverrideKey::Client(client), OverrideValue::Ban { cut })], length, message)
+        let closed_note = if close_connections { "; its open connections are closed" } else { "" };
+        let message = format!("{} is banned{duration_text}{closed_note}", format_client(client));
+        (vec![(OverrideKey::Client(client), OverrideValue::Ban { close_connections })], duration, message)
     }
 
     fn unban(&self, client: IpNet) -> Result<PlannedCommand, CommandError> {
         let key = OverrideKey::Client(client);
         if self.overrides.active(time::now(), &key).is_none() {
-            let around: Vec<String> = self
+            let enclosing_bans: Vec<String> = self
                 .bans()
                 .iter()
                 .filter(|ban| ban.client.contains(&client))
                 .map(|ban| format_client(ban.client))
                 .collect();
             let problem = format!("{} is not banned", format_client(client));
-            return Err(CommandError::NotFound(match around.first() {
+            return Err(CommandError::NotFound(match enclosing_bans.first() {
                 Some(wider) => {
                     format!("{problem} individually, but is part of the banned network {wider}")
                 }
@@ -139,92 +139,92 @@ impl Node {
         &self,
         selector: &BackendSelector,
         keep_last: bool,
-        cut: bool,
+        close_connections: bool,
     ) -> Result<PlannedCommand, CommandError> {
-        let (file, backend) = (self.plan(), &selector.backend);
-        let (scope, having) = (Scope::by(selector, &file).pools()?, self.pools_with(backend));
-        let pools = pools_named(&having, &scope);
+        let (file_plan, backend) = (self.plan(), &selector.backend);
+        let (scope, pools_with_backend) = (Scope::from_selector(selector, &file_plan).pools()?, self.pool_names_containing(backend));
+        let pools = filter_by_name(&pools_with_backend, &scope);
         if pools.is_empty() {
-            return Err(self.unknown_backend(backend, &scope));
+            return Err(self.unknown_backend_error(backend, &scope));
         }
-        let drain = |pool: &NamedPool<'_>| {
-            let fingerprint = overlay::fingerprint(pool.configured(backend));
-            (OverrideKey::Drain(pool.target(backend)), OverrideValue::Drain { fingerprint, cut })
+        let drain_override = |pool: &NamedPool<'_>| {
+            let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
+            (OverrideKey::Drain(pool.backend_ref(backend)), OverrideValue::Drain { fingerprint, close_connections })
         };
-        let refused = self.check_last(&pools, backend, keep_last)?;
-        let ended = if cut { "; its open connections are closed" } else { "" };
-        let within = names(&pools);
-        let message = format!("{backend} is drained in {within}{ended}{refused}");
-        Ok((pools.iter().map(drain).collect(), None, message))
+        let warning = self.check_last_backend(&pools, backend, keep_last)?;
+        let closed_note = if close_connections { "; its open connections are closed" } else { "" };
+        let pool_list = join_pool_names(&pools);
+        let message = format!("{backend} is drained in {pool_list}{closed_note}{warning}");
+        Ok((pools.iter().map(drain_override).collect(), None, message))
     }
 
     fn undrain_backend(&self, selector: &BackendSelector) -> Result<PlannedCommand, CommandError> {
-        let (file, backend) = (self.plan(), &selector.backend);
-        let scope = Scope::by(selector, &file);
+        let (file_plan, backend) = (self.plan(), &selector.backend);
+        let scope = Scope::from_selector(selector, &file_plan);
         // Search the drain overrides, so that a drain can be lifted after its backend was removed
         // from the file.
         let mut entries = self.backend_overrides();
         entries.retain(|entry| scope.includes(&entry.target.rule));
-        let done = undrained(backend, entries, &file, &self.resolved_names());
-        if done.overrides.is_empty() {
+        let result = plan_undrain(backend, entries, &file_plan, &self.resolved_names());
+        if result.overrides.is_empty() {
             let problem =
                 format!("{backend} is not drained; list drained backends with `tidegate status`");
             return Err(CommandError::NotFound(problem));
         }
-        let pools = list(done.pools.into_iter());
+        let pools = join_truncated(result.pools.into_iter());
         let mut message = format!("{backend} is back in service in {pools}");
-        if !done.rest.is_empty() {
-            let rest = list(done.rest.into_iter());
+        if !result.still_drained.is_empty() {
+            let rest = join_truncated(result.still_drained.into_iter());
             message += &format!("; the other addresses of its hostname stay drained: {rest}");
         }
-        Ok((done.overrides, None, message))
+        Ok((result.overrides, None, message))
     }
 
     /// Resolves a new backend. Returns no addresses if the lookup fails or times out.
-    async fn addresses_of(&self, backend: &Endpoint) -> Vec<SocketAddr> {
-        let asked = self.rule_deps.resolver.resolve(&backend.host);
-        match timeout(NAME_TIMEOUT, asked).await {
-            Ok(Ok(found)) => {
-                found.addresses.iter().map(|ip| SocketAddr::new(*ip, backend.port)).collect()
+    async fn resolve_backend(&self, backend: &Endpoint) -> Vec<SocketAddr> {
+        let lookup = self.rule_deps.resolver.resolve(&backend.host);
+        match timeout(RESOLVE_TIMEOUT, lookup).await {
+            Ok(Ok(resolved)) => {
+                resolved.addresses.iter().map(|ip| SocketAddr::new(*ip, backend.port)).collect()
             }
             _ => Vec::new(),
         }
     }
 
-    /// `addresses` are the backend's resolved addresses.
+    /// Plans the addition of a backend whose resolved addresses are `addresses`.
     fn add_backend(
         &self,
         selector: &BackendSelector,
         addresses: &[SocketAddr],
         weight: Option<u32>,
     ) -> Result<PlannedCommand, CommandError> {
-        let (file, running) = (self.plan(), self.running_plan());
-        let pool = Scope::by(selector, &file).pool_to_add_to()?;
+        let (file_plan, running) = (self.plan(), self.running_plan());
+        let pool = Scope::from_selector(selector, &file_plan).pool_to_add_to()?;
         let (backend, name) = (&selector.backend, &pool.plan.rule);
-        let (names, active_pool) = (self.resolved_names(), overlay::pool_named(&running, name));
-        let known_as = |backend: &Endpoint| {
-            let mut either = [Some(backend), names.name_of(name, backend)].into_iter().flatten();
-            either.find(|one| active_pool.is_some_and(|pool| has(pool, one))).cloned()
+        let (names, active_pool) = (self.resolved_names(), backend_overrides::find_pool(&running, name));
+        let find_existing = |backend: &Endpoint| {
+            let mut candidates = [Some(backend), names.hostname_of(name, backend)].into_iter().flatten();
+            candidates.find(|candidate| active_pool.is_some_and(|pool| has_backend(pool, candidate))).cloned()
         };
         // A hostname is a duplicate if the pool already has all of its addresses.
         let by_address = || {
-            let all: Option<Vec<_>> =
-                addresses.iter().map(|address| known_as(&(*address).into())).collect();
-            all?.into_iter().next()
+            let matches: Option<Vec<_>> =
+                addresses.iter().map(|address| find_existing(&(*address).into())).collect();
+            matches?.into_iter().next()
         };
-        if let Some(known) = known_as(backend).or_else(by_address) {
-            let as_known = if known == *backend { String::new() } else { format!(", as {known}") };
+        if let Some(existing) = find_existing(backend).or_else(by_address) {
+            let alias_note = if existing == *backend { String::new() } else { format!(", as {existing}") };
             let problem = format!(
-                "{name} already has {backend}{as_known}; change its weight with `tidegate \
-                 backend weight {} {known} …`",
-                pool.options()
+                "{name} already has {backend}{alias_note}; change its weight with `tidegate \
+                 backend weight {} {existing} …`",
+                pool.cli_options()
             );
             return Err(CommandError::Conflict(problem));
         }
-        let listens =
+        let is_listen_address =
             |address: &SocketAddr| pool.rule.listen.iter().any(|listen| is_loop(*listen, *address));
-        let own = addresses.iter().any(listens);
-        if own {
+        let is_own_listener = addresses.iter().any(is_listen_address);
+        if is_own_listener {
             return Err(CommandError::Invalid(format!(
                 "{backend} is the listener of {} itself, which would create a loop",
                 pool.rule.name
@@ -232,15 +232,15 @@ impl Node {
         }
         // A backend that an override removed is still in the file, so restore it with its
         // configured weight or the new one.
-        let value = match (pool.configured(backend), weight) {
+        let value = match (pool.configured_backend(backend), weight) {
             (None, weight) => OverrideValue::Add { weight: weight.unwrap_or(1) },
-            (Some(known), Some(weight)) if weight != known.weight => {
-                OverrideValue::Weight { weight, fingerprint: overlay::fingerprint(Some(known)) }
+            (Some(configured), Some(weight)) if weight != configured.weight => {
+                OverrideValue::Weight { weight, fingerprint: backend_overrides::fingerprint(Some(configured)) }
             }
             (Some(_), _) => OverrideValue::Lifted,
         };
         let message = format!("{backend} was added to {name}");
-        Ok((vec![(OverrideKey::Backend(pool.target(backend)), value)], None, message))
+        Ok((vec![(OverrideKey::Backend(pool.backend_ref(backend)), value)], None, message))
     }
 
     fn remove_backend(
@@ -248,40 +248,40 @@ impl Node {
         selector: &BackendSelector,
         keep_last: bool,
     ) -> Result<PlannedCommand, CommandError> {
-        let (file, running) = (self.plan(), self.running_plan());
-        let selector = &self.as_configured(selector, &file, &running)?;
-        let pools = self.pools_of_one_rule(selector, &file, &running)?;
+        let (file_plan, running) = (self.plan(), self.running_plan());
+        let selector = &self.with_configured_name(selector, &file_plan, &running)?;
+        let pools = self.select_pools_in_one_rule(selector, &file_plan, &running)?;
         let backend = &selector.backend;
-        let last = |pool: &&NamedPool<'_>| {
-            let running = overlay::pool_named(&running, &pool.plan.rule);
+        let would_become_empty = |pool: &&NamedPool<'_>| {
+            let running = backend_overrides::find_pool(&running, &pool.plan.rule);
             // A pool without backends in the file may become empty again.
             !pool.plan.backends.is_empty()
                 && running.is_none_or(|pool| pool.backends.iter().all(|b| b.address == *backend))
         };
-        if let Some(pool) = pools.iter().find(last) {
-            let others =
+        if let Some(pool) = pools.iter().find(would_become_empty) {
+            let route_hint =
                 if pools.len() > 1 { ", or select other routes with `--route`" } else { "" };
             let problem = format!(
-                "{backend} is the last backend of {}; add another first{others}",
+                "{backend} is the last backend of {}; add another first{route_hint}",
                 pool.plan.rule
             );
             return Err(CommandError::Conflict(problem));
         }
-        let remove = |pool: &NamedPool<'_>| {
-            let value = match pool.configured(backend) {
-                Some(known) => {
-                    OverrideValue::Remove { fingerprint: overlay::fingerprint(Some(known)) }
+        let remove_override = |pool: &NamedPool<'_>| {
+            let value = match pool.configured_backend(backend) {
+                Some(configured) => {
+                    OverrideValue::Remove { fingerprint: backend_overrides::fingerprint(Some(configured)) }
                 }
                 None => OverrideValue::Lifted,
             };
-            (OverrideKey::Backend(pool.target(backend)), value)
+            (OverrideKey::Backend(pool.backend_ref(backend)), value)
         };
-        let refused = self.check_last(&pools, backend, keep_last)?;
+        let warning = self.check_last_backend(&pools, backend, keep_last)?;
         let message = format!(
-            "{backend} was removed from {}; its open connections continue{refused}",
-            names(&pools)
+            "{backend} was removed from {}; its open connections continue{warning}",
+            join_pool_names(&pools)
         );
-        Ok((pools.iter().map(remove).collect(), None, message))
+        Ok((pools.iter().map(remove_override).collect(), None, message))
     }
 
     fn set_backend_weight(
@@ -290,65 +290,65 @@ impl Node {
         weight: u32,
         keep_last: bool,
     ) -> Result<PlannedCommand, CommandError> {
-        let (file, running) = (self.plan(), self.running_plan());
-        let selector = &self.as_configured(selector, &file, &running)?;
-        let pools = self.pools_of_one_rule(selector, &file, &running)?;
+        let (file_plan, running) = (self.plan(), self.running_plan());
+        let selector = &self.with_configured_name(selector, &file_plan, &running)?;
+        let pools = self.select_pools_in_one_rule(selector, &file_plan, &running)?;
         let backend = &selector.backend;
-        let weigh = |pool: &NamedPool<'_>| {
-            let value = match pool.configured(backend) {
-                Some(known) if known.weight == weight => OverrideValue::Lifted,
-                Some(known) => {
-                    OverrideValue::Weight { weight, fingerprint: overlay::fingerprint(Some(known)) }
+        let weight_override = |pool: &NamedPool<'_>| {
+            let value = match pool.configured_backend(backend) {
+                Some(configured) if configured.weight == weight => OverrideValue::Lifted,
+                Some(configured) => {
+                    OverrideValue::Weight { weight, fingerprint: backend_overrides::fingerprint(Some(configured)) }
                 }
                 None => OverrideValue::Add { weight },
             };
-            (OverrideKey::Backend(pool.target(backend)), value)
+            (OverrideKey::Backend(pool.backend_ref(backend)), value)
         };
-        let refused = match weight {
-            0 => self.check_last(&pools, backend, keep_last)?,
+        let warning = match weight {
+            0 => self.check_last_backend(&pools, backend, keep_last)?,
             _ => String::new(),
         };
-        let message = format!("{backend} has weight {weight} in {}{refused}", names(&pools));
-        Ok((pools.iter().map(weigh).collect(), None, message))
+        let message = format!("{backend} has weight {weight} in {}{warning}", join_pool_names(&pools));
+        Ok((pools.iter().map(weight_override).collect(), None, message))
     }
 
     /// The configured plan with the overrides applied.
     pub(super) fn running_plan(&self) -> Plan {
         let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| overlay::apply(&plan, store, now))
+        self.overrides.with_store(|store| backend_overrides::apply(&plan, store, now))
     }
 
     /// Replaces an address in `selector` with the backend's configured hostname, if that hostname
     /// has no other address.
-    fn as_configured(
+    fn with_configured_name(
         &self,
         selector: &BackendSelector,
-        file: &Plan,
+        file_plan: &Plan,
         running: &Plan,
     ) -> Result<BackendSelector, CommandError> {
         let (backend, names) = (&selector.backend, self.resolved_names());
-        let scope = Scope::by(selector, file).pools()?;
+        let scope = Scope::from_selector(selector, file_plan).pools()?;
         let mut selector = selector.clone();
-        if pools_named(&names_with(running, backend), &scope).is_empty() {
-            let mut found = scope.iter().filter_map(|pool| names.same_as(&pool.plan.rule, backend));
-            selector.backend = found.next().unwrap_or(backend).clone();
+        if filter_by_name(&configured_pool_names(running, backend), &scope).is_empty() {
+            let mut hostnames = scope.iter().filter_map(|pool| names.single_address_hostname(&pool.plan.rule, backend));
+            selector.backend = hostnames.next().unwrap_or(backend).clone();
         }
         Ok(selector)
     }
 
     /// The selected pools that contain the backend. They must all belong to one rule.
-    fn pools_of_one_rule<'a>(
+    fn select_pools_in_one_rule<'a>(
         &self,
         selector: &'a BackendSelector,
-        file: &'a Plan,
+        file_plan: &'a Plan,
         running: &Plan,
     ) -> Result<Vec<NamedPool<'a>>, CommandError> {
-        let scope = Scope::by(selector, file).pools()?;
-        let pools = pools_named(&names_with(running, &selector.backend), &scope);
+        let scope = Scope::from_selector(selector, file_plan).pools()?;
+        let pools = filter_by_name(&configured_pool_names(running, &selector.backend), &scope);
         let mut rules: Vec<String> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
         rules.dedup();
         match &rules[..] {
-            [] => Err(self.unknown_backend(&selector.backend, &scope)),
+            [] => Err(self.unknown_backend_error(&selector.backend, &scope)),
             [_] => Ok(pools),
             several => Err(CommandError::Invalid(format!(
                 "{} is a backend of several rules; select one with `--rule`: {}",
@@ -359,46 +359,46 @@ impl Node {
     }
 
     /// The names of the pools that contain the backend, by hostname or by resolved address.
-    fn pools_with(&self, backend: &Endpoint) -> HashSet<RuleName> {
+    fn pool_names_containing(&self, backend: &Endpoint) -> HashSet<RuleName> {
         let mut pools = self.resolved_names().pools_with(backend);
-        pools.extend(names_with(&self.running_plan(), backend));
+        pools.extend(configured_pool_names(&self.running_plan(), backend));
         pools
     }
 
-    fn unknown_backend(&self, backend: &Endpoint, scope: &[NamedPool<'_>]) -> CommandError {
+    fn unknown_backend_error(&self, backend: &Endpoint, scope: &[NamedPool<'_>]) -> CommandError {
         let scope: HashSet<&RuleName> = scope.iter().map(|pool| &pool.plan.rule).collect();
         let names = self.resolved_names();
         // One address of a hostname can be drained, but not removed or reweighted.
-        let found = scope.iter().find_map(|pool| Some((pool, names.name_of(pool, backend)?)));
-        if let Some((pool, name)) = found {
+        let resolved = scope.iter().find_map(|pool| Some((pool, names.hostname_of(pool, backend)?)));
+        if let Some((pool, name)) = resolved {
             return CommandError::Conflict(format!(
                 "{backend} is one of several addresses of {name} in {pool}; use the hostname \
                  to remove or reweight it"
             ));
         }
         let running = self.running_plan();
-        let pools = running.rules.iter().flat_map(overlay::pools);
-        let known = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
-            pool.backends.iter().map(|known| format!("{} ({})", known.address, pool.rule))
+        let pools = running.rules.iter().flat_map(backend_overrides::pools);
+        let available = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
+            pool.backends.iter().map(|configured| format!("{} ({})", configured.address, pool.rule))
         });
-        CommandError::NotFound(format!("unknown backend {backend}; available: {}", list(known)))
+        CommandError::NotFound(format!("unknown backend {backend}; available: {}", join_truncated(available)))
     }
 }
 
-fn has(pool: &PoolPlan, backend: &Endpoint) -> bool {
-    overlay::configured(pool, backend).is_some()
+fn has_backend(pool: &PoolPlan, backend: &Endpoint) -> bool {
+    backend_overrides::find_backend(pool, backend).is_some()
 }
 
 /// The names of the pools of `plan` that have the backend.
-fn names_with(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
-    let having = plan.rules.iter().flat_map(overlay::pools).filter(|pool| has(pool, backend));
-    having.map(|pool| pool.rule.clone()).collect()
+fn configured_pool_names(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
+    let matching = plan.rules.iter().flat_map(backend_overrides::pools).filter(|pool| has_backend(pool, backend));
+    matching.map(|pool| pool.rule.clone()).collect()
 }
 
-fn pools_named<'a>(names: &HashSet<RuleName>, pools: &[NamedPool<'a>]) -> Vec<NamedPool<'a>> {
+fn filter_by_name<'a>(names: &HashSet<RuleName>, pools: &[NamedPool<'a>]) -> Vec<NamedPool<'a>> {
     pools.iter().filter(|pool| names.contains(&pool.plan.rule)).copied().collect()
 }
 
-fn names(pools: &[NamedPool<'_>]) -> String {
-    list(pools.iter().map(|pool| pool.plan.rule.to_string()))
+fn join_pool_names(pools: &[NamedPool<'_>]) -> String {
+    join_truncated(pools.iter().map(|pool| pool.plan.rule.to_string()))
 }

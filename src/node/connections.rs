@@ -6,99 +6,99 @@ use std::sync::Arc;
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::instance::Node;
-use super::peer_calls::Query;
+use super::peer_calls::PeerQuery;
 use crate::admin::commands::CommandError;
 use crate::admin::connections::{
-    AboutConnections, Connection, ConnectionFilter, ConnectionQuery, ConnectionSelector,
-    Connections, Killed,
+    ConnectionOperation, Connection, ConnectionFilter, ConnectionQuery, ConnectionSelector,
+    Connections, KillResult,
 };
 use crate::base::{Endpoint, time};
 use crate::proxy::{self, LiveConnection, SurveyAim};
 
 impl Node {
-    /// Handles the request on this node. Drops rows as needed to keep the JSON within `max` bytes.
+    /// Runs the operation on this node. Drops rows as needed to keep the JSON within `max_bytes`.
     ///
     /// # Errors
     /// The filter is invalid.
-    pub(super) async fn about_connections(
+    pub(super) async fn run_connection_operation(
         &self,
-        request: &AboutConnections,
-        max: usize,
+        operation: &ConnectionOperation,
+        max_bytes: usize,
     ) -> Result<Box<RawValue>, CommandError> {
-        match request {
-            AboutConnections::List(query) => truncated_json(self.connections(query).await?, max),
-            AboutConnections::Kill(filter) => to_raw_value(&self.kill_connections(filter).await?),
+        match operation {
+            ConnectionOperation::List(query) => truncated_json(self.list_connections(query).await?, max_bytes),
+            ConnectionOperation::Kill(filter) => to_raw_value(&self.kill_connections(filter).await?),
         }
         .map_err(serialization_error)
     }
 
-    /// Handles the request on every node.
+    /// Runs the operation on every node.
     ///
     /// # Errors
     /// The response cannot be serialized.
-    pub(super) async fn about_connections_everywhere(
+    pub(super) async fn run_connection_operation_on_all_nodes(
         self: &Arc<Self>,
-        request: AboutConnections,
+        operation: ConnectionOperation,
     ) -> Result<Box<RawValue>, CommandError> {
-        let all = self.query_all::<Box<RawValue>>(&Query::Connections(request)).await;
-        to_raw_value(&all).map_err(serialization_error)
+        let responses = self.query_all::<Box<RawValue>>(&PeerQuery::Connections(operation)).await;
+        to_raw_value(&responses).map_err(serialization_error)
     }
 
     /// Lists the connections that match `query`.
-    async fn connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
-        let aim = SurveyAim::List(query.sort, query.limit);
-        let found = self.workers.survey(self.selected(&query.filter)?, aim).await;
+    async fn list_connections(&self, query: &ConnectionQuery) -> Result<Connections, CommandError> {
+        let action = SurveyAim::List(query.sort, query.limit);
+        let survey = self.workers.survey(self.to_proxy_filter(&query.filter)?, action).await;
         let now_ms = time::unix_ms();
         let connections: Vec<_> =
-            found.connections.into_iter().map(|one| api_connection(one, now_ms)).collect();
+            survey.connections.into_iter().map(|connection| api_connection(connection, now_ms)).collect();
         Ok(Connections {
             live: self.workers.live(),
-            total: found.matched,
-            more: found.matched > connections.len() as u64,
-            unasked: found.unasked,
+            total: survey.matched,
+            more: survey.matched > connections.len() as u64,
+            unasked: survey.unasked,
             connections,
         })
     }
 
     /// Closes the connections that match `filter`.
-    async fn kill_connections(&self, filter: &ConnectionFilter) -> Result<Killed, CommandError> {
-        let selected = self.selected(filter)?;
-        let found = self.workers.survey(selected, SurveyAim::Kill).await;
-        let (killed, unasked) = (found.matched, found.unasked);
-        let named = serde_json::to_string(filter).unwrap_or_default();
-        tracing::info!(killed, unasked, filter = named, "connections closed by an operator");
-        Ok(Killed { killed, unasked })
+    async fn kill_connections(&self, filter: &ConnectionFilter) -> Result<KillResult, CommandError> {
+        let proxy_filter = self.to_proxy_filter(filter)?;
+        let survey = self.workers.survey(proxy_filter, SurveyAim::Kill).await;
+        let (killed, unasked) = (survey.matched, survey.unasked);
+        let filter_json = serde_json::to_string(filter).unwrap_or_default();
+        tracing::info!(killed, unasked, filter = filter_json, "connections closed by an operator");
+        Ok(KillResult { killed, unasked })
     }
 
-    fn selected(&self, filter: &ConnectionFilter) -> Result<proxy::ConnectionFilter, CommandError> {
-        let ConnectionSelector { id, client, backend, rule } = filter.read()?;
-        let backends = backend.map(|backend| self.addresses(&backend));
+    fn to_proxy_filter(&self, filter: &ConnectionFilter) -> Result<proxy::ConnectionFilter, CommandError> {
+        let ConnectionSelector { id, client, backend, rule } = filter.to_selector()?;
+        let backends = backend.map(|backend| self.backend_addresses(&backend));
         Ok(proxy::ConnectionFilter { id, client, backends, rule })
     }
 
     /// A backend's addresses: the literal address, even if it is no longer configured, or the
     /// current addresses of its hostname.
-    fn addresses(&self, backend: &Endpoint) -> Vec<SocketAddr> {
+    fn backend_addresses(&self, backend: &Endpoint) -> Vec<SocketAddr> {
         if let Some(address) = backend.literal() {
             return vec![address];
         }
         let snapshot = self.snapshot.current();
         let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
         let backends = pools.flat_map(|pool| pool.snapshot().backends);
-        backends.filter(|of| of.name == *backend).filter_map(|of| Some(of.address?.0)).collect()
+        backends.filter(|status| status.name == *backend).filter_map(|status| Some(status.address?.0)).collect()
     }
 }
 
-/// Serializes `view` with as many connections as fit in `max` bytes.
-fn truncated_json(mut view: Connections, max: usize) -> serde_json::Result<Box<RawValue>> {
+/// Serializes `view` with as many connections as fit in `max_bytes`.
+fn truncated_json(mut view: Connections, max_bytes: usize) -> serde_json::Result<Box<RawValue>> {
     loop {
         let json = to_raw_value(&view)?;
         let (length, rows) = (json.get().len(), view.connections.len());
-        if length <= max || rows == 0 {
+        if length <= max_bytes || rows == 0 {
             return Ok(json);
         }
         view.more = true;
-        view.connections.truncate((rows - 1).min(rows * max / length));
+        view.connections.truncate((rows - 1).min(rows * max_bytes / length));
     }
 }
 
@@ -137,11 +137,11 @@ mod tests {
     fn oversized_response_is_truncated_and_marked() {
         let connections = vec![Connection::default(); 1000];
         let view = Connections { total: 1000, connections, ..Connections::default() };
-        let whole = truncated_json(view.clone(), usize::MAX).unwrap();
+        let complete = truncated_json(view.clone(), usize::MAX).unwrap();
         let read = |json: &RawValue| serde_json::from_str::<Connections>(json.get()).unwrap();
-        assert_eq!(read(&whole), view);
-        let half = truncated_json(view.clone(), whole.get().len() / 2).unwrap();
-        assert!(half.get().len() <= whole.get().len() / 2);
+        assert_eq!(read(&complete), view);
+        let half = truncated_json(view.clone(), complete.get().len() / 2).unwrap();
+        assert!(half.get().len() <= complete.get().len() / 2);
         let half = read(&half);
         assert!((490..=500).contains(&half.connections.len()), "{}", half.connections.len());
         assert!(half.more && half.total == 1000);

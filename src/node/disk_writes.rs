@@ -7,20 +7,20 @@ use parking_lot::Mutex;
 
 /// Write counters and the latest error.
 #[derive(Debug, Default)]
-pub(super) struct DiskWrites {
+pub(super) struct DiskWriteStats {
     written: AtomicU64,
     failed: AtomicU64,
-    fault: Mutex<Option<String>>,
+    last_error: Mutex<Option<String>>,
 }
 
-impl DiskWrites {
-    /// Records a write. Returns true for the first failure after a success, and the reverse.
+impl DiskWriteStats {
+    /// Records a write. Returns true if writes have just started to fail or have just recovered.
     pub(super) fn record(&self, result: &io::Result<()>) -> bool {
-        let count = if result.is_ok() { &self.written } else { &self.failed };
-        count.fetch_add(1, Relaxed);
-        let fault = result.as_ref().err().map(ToString::to_string);
-        let failed = fault.is_some();
-        std::mem::replace(&mut *self.fault.lock(), fault).is_some() != failed
+        let counter = if result.is_ok() { &self.written } else { &self.failed };
+        counter.fetch_add(1, Relaxed);
+        let error = result.as_ref().err().map(ToString::to_string);
+        let failed = error.is_some();
+        std::mem::replace(&mut *self.last_error.lock(), error).is_some() != failed
     }
 
     /// The numbers of successful and failed writes.
@@ -29,7 +29,7 @@ impl DiskWrites {
     }
 
     /// The error from the last write, if it failed.
-    pub(super) fn fault(&self) -> Option<String> {
-        self.fault.lock().clone()
+    pub(super) fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
     }
 }

@@ -15,26 +15,26 @@ const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a drain ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drained {
+pub enum DrainOutcome {
     /// Every connection finished in time.
     Complete,
     /// This many connections were closed at the shutdown timeout.
-    Cut(u64),
+    TimedOut(u64),
 }
 
 impl Node {
     /// Shuts the node down gracefully. Takes at most `drain_delay` plus `shutdown_timeout`, plus
     /// about 2 s to leave the cluster.
-    pub async fn drain(&self) -> Drained {
+    pub async fn drain(&self) -> DrainOutcome {
         let plan = self.plan();
         let live = self.workers.live();
         let text = format!("{} is shutting down and draining {live} connections", self.name);
-        self.tell(EventKind::NodeStopping, text);
-        self.events.lock().end();
-        let followed = self.draining.receiver_count() > 0;
+        self.emit_event(EventKind::NodeStopping, text);
+        self.events.lock().stop_holding_back();
+        let has_event_followers = self.draining.receiver_count() > 0;
         self.draining.send_replace(true);
         if let Some(cluster) = &self.cluster {
-            cluster.leaving();
+            cluster.announce_leaving();
         }
         tracing::info!(
             drain_delay_s = plan.drain_delay.as_secs_f64(),
@@ -50,46 +50,46 @@ impl Node {
             connections = self.workers.live(),
             "listeners closed: waiting for open connections"
         );
-        let drained = self.wait_for_connections(plan.shutdown_timeout).await;
+        let outcome = self.wait_for_connections(plan.shutdown_timeout).await;
 
         if let Some(cluster) = &self.cluster {
             cluster.leave().await;
         }
         self.drain.advance(Draining::Over);
-        if followed {
-            self.end_admin().await;
+        if has_event_followers {
+            self.wait_for_admin_shutdown().await;
         }
-        match drained {
-            Drained::Complete => tracing::info!("drained: all connections finished"),
-            Drained::Cut(cut) => tracing::warn!(
+        match outcome {
+            DrainOutcome::Complete => tracing::info!("drained: all connections finished"),
+            DrainOutcome::TimedOut(cut) => tracing::warn!(
                 cut,
                 "drained: shutdown timeout reached, remaining connections closed"
             ),
         }
-        drained
+        outcome
     }
 
     /// Waits until clients that follow events have received their last response.
-    async fn end_admin(&self) {
-        let mut listeners = std::mem::take(&mut *self.admin.lock());
-        let ended = async {
+    async fn wait_for_admin_shutdown(&self) {
+        let mut listeners = std::mem::take(&mut *self.admin_tasks.lock());
+        let all_stopped = async {
             for listener in &mut listeners {
                 let _ = listener.await;
             }
         };
-        if timeout(ADMIN_SHUTDOWN_TIMEOUT, ended).await.is_err() {
+        if timeout(ADMIN_SHUTDOWN_TIMEOUT, all_stopped).await.is_err() {
             listeners.iter().for_each(JoinHandle::abort);
         }
     }
 
-    async fn wait_for_connections(&self, deadline: Duration) -> Drained {
-        if timeout(deadline, self.workers.idle()).await.is_ok() {
-            return Drained::Complete;
+    async fn wait_for_connections(&self, shutdown_timeout: Duration) -> DrainOutcome {
+        if timeout(shutdown_timeout, self.workers.idle()).await.is_ok() {
+            return DrainOutcome::Complete;
         }
-        let cut = self.workers.live();
+        let remaining = self.workers.live();
         self.workers.cut();
         // A stuck worker must not block the shutdown.
         let _ = timeout(Duration::from_secs(1), self.workers.idle()).await;
-        Drained::Cut(cut)
+        DrainOutcome::TimedOut(remaining)
     }
 }

@@ -1,7 +1,7 @@
 //! This node's bounded event log, and the merging of all nodes' logs.
 //!
 //! ```text
-//!   upstream, cluster, node ─ tell ─▶ EventRing ─ read ─┐
+//!   upstream, cluster, node ─ sink ─▶ EventRing ─ read ─┐
 //!                              the peers' rings ─ calls ─┴─▶ merge ─▶ Events ─▶ `tidegate events`
 //! ```
 //!
@@ -25,14 +25,14 @@ use crate::base::text::push_printable;
 use crate::base::time;
 
 /// Maximum number of events that a node keeps.
-const MAX_KEPT: usize = 4096;
+const MAX_STORED_EVENTS: usize = 4096;
 /// Maximum number of events per response, which must fit in a peer call.
-const MAX_READ: usize = 1024;
+const MAX_EVENTS_PER_READ: usize = 1024;
 /// Maximum length of a subject or text, in bytes.
 const MAX_TEXT_BYTES: usize = 300;
 /// Events are held back for this long, so that other nodes can observe the same thing and it is
 /// reported once with all their names.
-pub(super) const SETTLE: Duration = Duration::from_millis(500);
+pub(super) const HOLD_BACK_DELAY: Duration = Duration::from_millis(500);
 /// Events with the same kind and subject from different nodes are merged within this many
 /// milliseconds.
 const MERGE_WINDOW_MS: u64 = 10_000;
@@ -43,10 +43,10 @@ pub(super) struct EventRing {
     /// A random ID that distinguishes restarts.
     id: u64,
     /// The sequence number of the latest event, starting at 1.
-    last: u64,
-    kept: VecDeque<(Instant, NodeEvent)>,
+    last_number: u64,
+    entries: VecDeque<(Instant, NodeEvent)>,
     /// The node is shutting down, so events are no longer held back.
-    ending: bool,
+    shutting_down: bool,
 }
 
 /// An event of one node.
@@ -75,74 +75,74 @@ pub(super) struct NodeEvents {
     known: u64,
     /// Number of events omitted because they were evicted or exceed the response limit.
     left_off: u64,
-    /// Events that have not settled yet. They show who else observed another node's event.
+    /// Events that are still held back. They show which other nodes observed a released event.
     #[serde(default)]
     new: Vec<NodeEvent>,
 }
 
 impl NodeEvents {
-    /// Whether any event is still settling.
-    pub(super) fn has_new(&self) -> bool {
+    /// Whether any event is still held back.
+    pub(super) fn has_held_back(&self) -> bool {
         !self.new.is_empty()
     }
 }
 
 impl EventRing {
     pub(super) fn new(id: u64) -> EventRing {
-        EventRing { id: id >> 16, last: 0, kept: VecDeque::new(), ending: false }
+        EventRing { id: id >> 16, last_number: 0, entries: VecDeque::new(), shutting_down: false }
     }
 
     /// Stops holding events back, because the node is shutting down.
-    pub(super) fn end(&mut self) {
-        self.ending = true;
+    pub(super) fn stop_holding_back(&mut self) {
+        self.shutting_down = true;
     }
 
     /// Stores an event that occurred at `now` and `unix_ms`.
     pub(super) fn add(&mut self, now: Instant, unix_ms: u64, event: Event) {
-        self.last += 1;
-        if self.kept.len() == MAX_KEPT {
-            self.kept.pop_front();
+        self.last_number += 1;
+        if self.entries.len() == MAX_STORED_EVENTS {
+            self.entries.pop_front();
         }
         let event = NodeEvent {
-            number: self.last,
+            number: self.last_number,
             unix_ms,
             kind: event.kind.name().to_owned(),
-            subject: line(&event.subject),
-            text: line(&event.text),
+            subject: sanitize_line(&event.subject),
+            text: sanitize_line(&event.text),
         };
-        self.kept.push_back((now, event));
+        self.entries.push_back((now, event));
     }
 
     /// Returns the events that a follower at `cursor` has not seen.
     pub(super) fn read(&self, now: Instant, cursor: &Cursor) -> NodeEvents {
-        let settle = if self.ending { Duration::ZERO } else { SETTLE };
-        let is_settled =
-            |(at, _): &(Instant, NodeEvent)| now.saturating_duration_since(*at) >= settle;
-        let settled = self.kept.iter().take_while(|one| is_settled(one));
-        let settled: Vec<&NodeEvent> = settled.map(|(_, event)| event).collect();
-        let new = self.kept.iter().skip(settled.len()).map(|(_, event)| event);
-        let before = self.last - self.kept.len() as u64;
-        let last = settled.last().map_or(before, |event| event.number);
+        let hold_back = if self.shutting_down { Duration::ZERO } else { HOLD_BACK_DELAY };
+        let is_released =
+            |(recorded_at, _): &(Instant, NodeEvent)| now.saturating_duration_since(*recorded_at) >= hold_back;
+        let released = self.entries.iter().take_while(|entry| is_released(entry));
+        let released: Vec<&NodeEvent> = released.map(|(_, event)| event).collect();
+        let held_back = self.entries.iter().skip(released.len()).map(|(_, event)| event);
+        let evicted = self.last_number - self.entries.len() as u64;
+        let last = released.last().map_or(evicted, |event| event.number);
         let position = cursor.position(self.id);
         // For a ring that the follower has not read yet, start at its `since` time.
         let known = position.unwrap_or_else(|| {
-            let old = settled.iter().take_while(|event| event.unix_ms <= cursor.since_ms);
-            old.last().map_or(0, |event| event.number)
+            let too_old = released.iter().take_while(|event| event.unix_ms <= cursor.since_ms);
+            too_old.last().map_or(0, |event| event.number)
         });
-        let overlap = cursor.read_ms.saturating_sub(MERGE_WINDOW_MS);
-        let wanted = |event: &&&NodeEvent| event.number > known || event.unix_ms >= overlap;
-        let unseen = settled.iter().filter(|event| event.number > known).count();
+        let overlap_start_ms = cursor.read_ms.saturating_sub(MERGE_WINDOW_MS);
+        let is_included = |event: &&&NodeEvent| event.number > known || event.unix_ms >= overlap_start_ms;
+        let unseen = released.iter().filter(|event| event.number > known).count();
         let mut events: Vec<_> =
-            settled.iter().filter(wanted).map(|event| (*event).clone()).collect();
-        events.drain(..events.len().saturating_sub(MAX_READ));
-        let new = new.take(MAX_READ - events.len()).cloned().collect();
+            released.iter().filter(is_included).map(|event| (*event).clone()).collect();
+        events.drain(..events.len().saturating_sub(MAX_EVENTS_PER_READ));
+        let held_back = held_back.take(MAX_EVENTS_PER_READ - events.len()).cloned().collect();
         NodeEvents {
             ring: self.id,
-            last: last.max(known.min(self.last)),
+            last: last.max(known.min(self.last_number)),
             events,
             known,
-            left_off: before.saturating_sub(known) + unseen.saturating_sub(MAX_READ) as u64,
-            new,
+            left_off: evicted.saturating_sub(known) + unseen.saturating_sub(MAX_EVENTS_PER_READ) as u64,
+            new: held_back,
         }
     }
 }
@@ -154,7 +154,7 @@ pub(super) fn sink(ring: &Arc<Mutex<EventRing>>) -> EventSink {
 }
 
 /// Converts `text` to one printable line of bounded length.
-fn line(text: &str) -> String {
+fn sanitize_line(text: &str) -> String {
     let mut out = String::new();
     for c in text.trim().chars() {
         let c = if c.is_whitespace() { ' ' } else { c };

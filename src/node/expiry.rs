@@ -22,8 +22,8 @@ pub(super) async fn watch_expiry(node: Weak<Node>) {
 impl Node {
     pub(super) fn warn_about_expiry(&self) {
         for expiring in self.plan().expiring() {
-            if let Some(trouble) = expiring.trouble(time::unix_ms()) {
-                tracing::warn!("{} {trouble}", expiring.subject());
+            if let Some(warning) = expiring.trouble(time::unix_ms()) {
+                tracing::warn!("{} {warning}", expiring.subject());
             }
         }
         self.emit_expiry_events();
@@ -32,9 +32,9 @@ impl Node {
     /// Emits expiry events without logging, for callers that have already logged the warnings.
     pub(super) fn emit_expiry_events(&self) {
         for expiring in self.plan().expiring() {
-            if let Some(trouble) = expiring.trouble(time::unix_ms()) {
+            if let Some(warning) = expiring.trouble(time::unix_ms()) {
                 let subject = expiring.subject();
-                let text = format!("{subject} {trouble}");
+                let text = format!("{subject} {warning}");
                 self.rule_deps.events.tell(EventKind::CertificateExpiring, subject, text);
             }
         }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::build::{self, RuleDeps};
-use super::disk_writes::DiskWrites;
+use super::disk_writes::DiskWriteStats;
 use super::events::EventRing;
 use super::listeners::Listeners;
 use super::problems::ProblemTimes;
@@ -30,7 +30,7 @@ use crate::proxy::{Snapshot, Workers};
 use crate::traffic::Bans;
 
 /// How long readiness waits for a cluster peer to respond.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(3);
+const PEER_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The currently applied bans that close open connections, with their versions.
 pub(super) type ClosingBans = HashMap<IpNet, u64>;
@@ -58,9 +58,9 @@ pub struct Node {
     pub(super) bans: Publisher<Bans>,
     pub(super) closing_bans: Mutex<ClosingBans>,
     /// The currently applied drains that close open connections, with their versions.
-    pub(super) cut_drains: Mutex<HashMap<BackendRef, u64>>,
+    pub(super) closing_drains: Mutex<HashMap<BackendRef, u64>>,
     /// Serializes updates of the pools' drained backends, so that the latest state wins.
-    pub(super) draining_pools: Mutex<()>,
+    pub(super) pool_update_lock: Mutex<()>,
     pub(super) tasks: Mutex<Vec<JoinHandle<()>>>,
     /// Whether shutdown has started. A change wakes long polls for events.
     pub(super) draining: watch::Sender<bool>,
@@ -75,15 +75,15 @@ pub struct Node {
     /// Whether the configuration came from standard input or a pipe, which cannot be read again.
     pub(super) config_from_pipe: AtomicBool,
     /// Why the key file was rejected, if it was.
-    pub(super) keys_fault: Mutex<Option<String>>,
+    pub(super) keys_error: Mutex<Option<String>>,
     /// Why the certificate files were rejected, if they were.
-    pub(super) certificates_fault: Mutex<Option<String>>,
+    pub(super) certificates_error: Mutex<Option<String>>,
     /// Writes of the last good configuration.
-    pub(super) last_good_writes: DiskWrites,
+    pub(super) last_good_writes: DiskWriteStats,
     /// The files referenced by a rejected configuration. Empty after a successful reload.
-    pub(super) refused_files: Mutex<FileFingerprints>,
+    pub(super) rejected_files: Mutex<FileFingerprints>,
     /// Serializes reloads from reading to applying, so that one cannot undo another.
-    pub(super) reloading: tokio::sync::Mutex<()>,
+    pub(super) reload_lock: tokio::sync::Mutex<()>,
     /// Traffic of the last minutes.
     pub(super) traffic: Mutex<TrafficHistory>,
     /// When each current problem started.
@@ -91,12 +91,12 @@ pub struct Node {
     /// Publishes overviews while there are subscribers.
     pub(super) overviews: Mutex<Option<watch::Sender<Arc<Overview>>>>,
     /// The admin and health endpoint servers, which stop when the drain is over.
-    pub(super) admin: Mutex<Vec<JoinHandle<()>>>,
+    pub(super) admin_tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Node {
     /// Emits an event whose subject is this node.
-    pub(super) fn tell(&self, kind: EventKind, text: String) {
+    pub(super) fn emit_event(&self, kind: EventKind, text: String) {
         self.rule_deps.events.tell(kind, &self.name, text);
     }
 
@@ -123,7 +123,7 @@ impl Node {
     }
 
     /// Returns every reason why this node should not get new traffic.
-    pub fn ready(&self) -> Result<(), Vec<String>> {
+    pub fn check_ready(&self) -> Result<(), Vec<String>> {
         let mut reasons = Vec::new();
         if *self.draining.borrow() {
             reasons.push("draining".to_owned());
@@ -134,10 +134,10 @@ impl Node {
             );
         }
         if let Some(cluster) = &self.cluster {
-            if !cluster.answered() && time::now() - self.started < CLUSTER_TIMEOUT {
+            if !cluster.has_peer_responded() && time::now() - self.started < PEER_CONTACT_TIMEOUT {
                 reasons.push("no cluster peer has responded yet".to_owned());
             }
-            if cluster.impaired() {
+            if cluster.is_impaired() {
                 reasons.push(
                     "impaired: this node cannot reach most backends that its peers can reach"
                         .to_owned(),
@@ -152,23 +152,23 @@ impl Node {
         next.bans = self.bans.view();
         self.rule_deps.limiters.replace(build::limiters(&next));
         let plan = self.plan();
-        self.drain_pools(&plan, &next);
+        self.sync_pool_overrides(&plan, &next);
         build::install_certificates(&next);
         let next = Arc::new(next);
         self.snapshot.publish_shared(Arc::clone(&next));
-        build::close_replaced(&next, previous);
+        build::close_replaced_pools(&next, previous);
         self.workers.reloaded();
         if previous.abandons_clients(&next) {
             self.workers.recheck_clients();
         }
         // Repeat, because a concurrent drain may have been applied only to the previous pools.
-        self.drain_pools(&plan, &next);
+        self.sync_pool_overrides(&plan, &next);
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
         self.tasks.lock().iter().for_each(JoinHandle::abort);
-        self.admin.lock().iter().for_each(JoinHandle::abort);
+        self.admin_tasks.lock().iter().for_each(JoinHandle::abort);
     }
 }

@@ -16,27 +16,27 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::retry::Retry;
+pub(super) use self::retry::RetrySchedule;
 use crate::base::time;
 use crate::base::whole_file::{self, Access};
 use crate::config::{self, Copies, Loaded, Plan, Source};
 
-const FILE: &str = "last-good.json";
-const TEMP_FILE: &str = "last-good.json.new";
+const FILE_NAME: &str = "last-good.json";
+const TEMP_FILE_NAME: &str = "last-good.json.new";
 /// Subdirectory for the extracted copies of referenced files.
-const COPIES: &str = "files";
+const COPIES_DIR: &str = "files";
 /// The format version. Files with a higher version are rejected.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The directory of the last good configuration.
 #[derive(Debug)]
-pub(super) struct LastGood {
+pub(super) struct LastGoodStore {
     dir: PathBuf,
 }
 
 /// The format of `last-good.json`.
 #[derive(Serialize, Deserialize)]
-struct Saved {
+struct SavedConfig {
     version: u32,
     saved_at: String,
     /// The base directory for relative paths.
@@ -47,9 +47,9 @@ struct Saved {
     files: BTreeMap<PathBuf, String>,
 }
 
-impl LastGood {
-    pub(super) fn new(dir: &Path) -> LastGood {
-        LastGood { dir: dir.to_owned() }
+impl LastGoodStore {
+    pub(super) fn new(dir: &Path) -> LastGoodStore {
+        LastGoodStore { dir: dir.to_owned() }
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -61,15 +61,15 @@ impl LastGood {
     /// # Errors
     /// Writing fails. The previous copy stays intact.
     pub(super) fn save(&self, running: &Plan) -> io::Result<()> {
-        let written = &running.written;
-        let contents = match written.contents() {
+        let config_source = &running.written;
+        let contents = match config_source.contents() {
             Ok(Some(contents)) => contents,
             // Keys and certificates may have been reloaded since. Any other change triggers a
             // reload of its own, which reports its errors.
             _ => {
-                let again = written.load().ok().filter(|loaded| is_same(running, &loaded.plan));
-                let Some(again) = again else { return Ok(()) };
-                let Some(contents) = again.fingerprints.contents()? else { return Ok(()) };
+                let reloaded = config_source.load().ok().filter(|loaded| equals_ignoring_keys(running, &loaded.plan));
+                let Some(reloaded) = reloaded else { return Ok(()) };
+                let Some(contents) = reloaded.fingerprints.contents()? else { return Ok(()) };
                 contents
             }
         };
@@ -77,20 +77,20 @@ impl LastGood {
         for (file, bytes) in contents {
             files.insert(std::path::absolute(file)?, bytes.into_iter().map(char::from).collect());
         }
-        let saved = Saved {
-            version: VERSION,
+        let saved = SavedConfig {
+            version: FORMAT_VERSION,
             saved_at: time::rfc3339(time::unix_ms()),
-            dir: written.dir().to_owned(),
-            source: written.source().clone(),
+            dir: config_source.dir().to_owned(),
+            source: config_source.source().clone(),
             files,
         };
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let temp_file = self.dir.join(TEMP_FILE);
-        let (file, text) = (self.dir.join(FILE), serde_json::to_vec(&saved)?);
+        let temp_file = self.dir.join(TEMP_FILE_NAME);
+        let (file, text) = (self.dir.join(FILE_NAME), serde_json::to_vec(&saved)?);
         whole_file::replace_by(&temp_file, &file, &text, Access::PRIVATE)?;
         File::open(&self.dir)?.sync_all()?;
         // The extracted copies are no longer in use.
-        match fs::remove_dir_all(self.dir.join(COPIES)) {
+        match fs::remove_dir_all(self.dir.join(COPIES_DIR)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -102,28 +102,28 @@ impl LastGood {
     /// # Errors
     /// The saved configuration is missing or invalid.
     pub(super) fn load(&self, path: &Path) -> Result<(Loaded, String), String> {
-        let file = self.dir.join(FILE);
-        let unusable = |why: &dyn std::fmt::Display| {
-            format!("the last good configuration {} cannot be used: {why}", file.display())
+        let file = self.dir.join(FILE_NAME);
+        let unusable = |reason: &dyn std::fmt::Display| {
+            format!("the last good configuration {} cannot be used: {reason}", file.display())
         };
         let text = fs::read(&file).map_err(|error| unusable(&error))?;
-        let saved: Saved = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
-        if saved.version > VERSION {
+        let saved: SavedConfig = serde_json::from_slice(&text).map_err(|error| unusable(&error))?;
+        if saved.version > FORMAT_VERSION {
             return Err(unusable(&"it was written by a newer version"));
         }
         let name = config::name_of(path);
         let loaded = match saved.source.load(&name, &saved.dir, &Copies::new()) {
             Ok(loaded) => loaded,
             Err(_) => {
-                let copies = self.unpack(&saved.files).map_err(|error| unusable(&error))?;
+                let copies = self.extract_copies(&saved.files).map_err(|error| unusable(&error))?;
                 saved.source.load(&name, &saved.dir, &copies).map_err(|errors| unusable(&errors))?
             }
         };
         Ok((loaded, saved.saved_at))
     }
 
-    fn unpack(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<Copies> {
-        let dir = self.dir.join(COPIES);
+    fn extract_copies(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<Copies> {
+        let dir = self.dir.join(COPIES_DIR);
         let _ = fs::remove_dir_all(&dir);
         DirBuilder::new().mode(0o700).create(&dir)?;
         let mut copies = Copies::new();
@@ -142,7 +142,7 @@ impl LastGood {
 
 /// Whether `plan` equals `running`, ignoring gossip keys, which are reloaded separately from the
 /// plan.
-fn is_same(running: &Plan, plan: &Plan) -> bool {
+fn equals_ignoring_keys(running: &Plan, plan: &Plan) -> bool {
     let mut running = running.clone();
     if let (Some(cluster), Some(new)) = (&mut running.cluster, &plan.cluster) {
         cluster.keys.clone_from(&new.keys);
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     /// A directory with a configuration that references a token file and an error page.
-    fn world() -> (tempfile::TempDir, PathBuf) {
+    fn setup_config_dir() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lb.yaml");
         fs::write(dir.path().join("token"), "secret").unwrap();
@@ -170,9 +170,9 @@ rules: [{ listen: \"127.0.0.1:8001\", protocol: http, backends: [\"127.0.0.1:1\"
 
     #[test]
     fn saved_configuration_loads_after_its_files_are_lost() {
-        let (dir, file) = world();
+        let (dir, file) = setup_config_dir();
         let running = config::load(&file).unwrap().plan;
-        let last_good = LastGood::new(&dir.path().join("state/last-good"));
+        let last_good = LastGoodStore::new(&dir.path().join("state/last-good"));
         assert!(last_good.load(&file).unwrap_err().contains("cannot be used"));
         last_good.save(&running).unwrap();
         let mode = |path: &str| fs::metadata(dir.path().join(path)).unwrap().permissions().mode();
@@ -196,15 +196,15 @@ rules: [{ listen: \"127.0.0.1:8001\", protocol: http, backends: [\"127.0.0.1:1\"
 
     #[test]
     fn running_configuration_is_saved_regardless_of_the_file() {
-        let (dir, file) = world();
+        let (dir, file) = setup_config_dir();
         let running = config::load(&file).unwrap().plan;
-        let last_good = LastGood::new(dir.path());
+        let last_good = LastGoodStore::new(dir.path());
         fs::write(&file, "rules: nonsense").unwrap();
         last_good.save(&running).unwrap();
         assert_eq!(last_good.load(&file).unwrap().0.plan, running);
         // A referenced file has changed but has not been reloaded yet.
         fs::write(dir.path().join("token"), "another").unwrap();
-        fs::remove_file(dir.path().join(FILE)).unwrap();
+        fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
         last_good.save(&running).unwrap();
         assert!(last_good.load(&file).is_err());
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::instance::Node;
-use super::peer_calls::Query;
+use super::peer_calls::PeerQuery;
 use crate::admin::limited_clients::{
-    ClientFilter, LimitRefusals, LimitedClient, LimitedClients, is_limit_of,
+    ClientFilter, LimitRejections, LimitedClient, LimitedClients, is_limit_of,
 };
 use crate::base::time;
 use crate::cluster::MemberState;
@@ -24,47 +24,47 @@ impl Node {
         self: &Arc<Self>,
         filter: &ClientFilter,
     ) -> LimitedClients {
-        let mut all = LimitedClients::default();
+        let mut result = LimitedClients::default();
         if filter.all_nodes {
-            let question = Query::LimitedClients { rule: filter.rule.clone() };
-            let responses = self.query_all(&question).await;
-            responses.nodes.into_iter().for_each(|node| all.join(node.answer));
-            all.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
+            let query = PeerQuery::LimitedClients { rule: filter.rule.clone() };
+            let responses = self.query_all(&query).await;
+            responses.nodes.into_iter().for_each(|node| result.merge(node.answer));
+            result.missing.extend(responses.missing.into_iter().map(|node| (node.node, node.why)));
             // Failed members are not queried, but may be partitioned and still rejecting clients.
             let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
             let failed = members.filter(|member| member.state == MemberState::Failed);
-            all.missing.extend(failed.map(|one| (one.name.to_string(), "has failed".to_owned())));
+            result.missing.extend(failed.map(|member| (member.name.to_string(), "has failed".to_owned())));
         } else {
-            all = self.limited_clients(filter.rule.as_deref());
+            result = self.limited_clients(filter.rule.as_deref());
         }
         // Filter locally and never send the value to peers, because it may be a credential.
-        let names = filter.client.as_ref().map(|client| self.names_of(client));
+        let names = filter.client.as_ref().map(|client| self.listed_names(client));
         let matches_filter = |client: &LimitedClient| {
-            names.as_ref().is_none_or(|names| names.iter().any(|name| client.is_called(name)))
+            names.as_ref().is_none_or(|names| names.iter().any(|name| client.matches_name(name)))
         };
-        all.select(matches_filter, filter.top);
-        all
+        result.retain_top(matches_filter, filter.top);
+        result
     }
 
     /// The names under which `client` may be listed. Limits keyed by a header redact some values.
-    fn names_of(&self, client: &str) -> Vec<String> {
+    fn listed_names(&self, client: &str) -> Vec<String> {
         let snapshot = self.snapshot.current();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
         let limits = http.flat_map(|http| http.limits());
-        let shown = limits.filter_map(|limit| limit.name_of_value(client.as_bytes()));
-        shown.map(|name| name.to_string()).chain([client.to_owned()]).collect()
+        let redacted = limits.filter_map(|limit| limit.name_of_value(client.as_bytes()));
+        redacted.map(|name| name.to_string()).chain([client.to_owned()]).collect()
     }
 
     /// The limited clients of `rule`, or of all rules. Beyond 1,000, clients are only counted.
     pub(super) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
         let plan = self.plan();
         let (node, rates) = (self.name.to_string(), &plan.rates);
-        let mut found = Collector { node, rates, of: rule, all: LimitedClients::default() };
+        let mut collector = Collector { node, rates, rule_filter: rule, result: LimitedClients::default() };
         for rule in &self.snapshot.current().rules {
-            found.add_rule(rule);
+            collector.add_rule(rule);
         }
-        found.all.select(|_| true, None);
-        found.all
+        collector.result.retain_top(|_| true, None);
+        collector.result
     }
 }
 
@@ -72,8 +72,8 @@ impl Node {
 struct Collector<'a> {
     node: String,
     rates: &'a WrittenRates,
-    of: Option<&'a str>,
-    all: LimitedClients,
+    rule_filter: Option<&'a str>,
+    result: LimitedClients,
 }
 
 impl Collector<'_> {
@@ -103,11 +103,11 @@ impl Collector<'_> {
         }
     }
 
-    fn add_limiter(&mut self, name: &str, counts: &str, limiter: &Limiter) {
+    fn add_limiter(&mut self, name: &str, unit: &str, limiter: &Limiter) {
         let plan = limiter.plan();
         let template = LimitedClient {
             limit: name.to_owned(),
-            counts: counts.to_owned(),
+            counts: unit.to_owned(),
             allowed: match plan.algorithm {
                 Algorithm::TokenBucket(quota) => quota.rate,
                 Algorithm::FixedWindow { limit, window } => {
@@ -115,7 +115,7 @@ impl Collector<'_> {
                 }
             },
             allowed_text: self.rates.text(plan.id).to_owned(),
-            scope: scope(plan.scope == LimitScope::Cluster),
+            scope: scope_label(plan.scope == LimitScope::Cluster),
             shared: plan.key == LimitKey::Rule,
             shadow: plan.shadow,
             ..LimitedClient::default()
@@ -123,7 +123,7 @@ impl Collector<'_> {
         self.add(&template, || limiter.refused_clients(time::now()));
     }
 
-    fn add_caps(&mut self, name: &str, counts: &str, caps: &ConnectionCaps) {
+    fn add_caps(&mut self, name: &str, unit: &str, caps: &ConnectionCaps) {
         let plan = caps.plan();
         for (cap, max) in
             [(CapReached::PerClient, plan.per_client), (CapReached::Total, plan.total)]
@@ -131,9 +131,9 @@ impl Collector<'_> {
             let Some(max) = max else { continue };
             let template = LimitedClient {
                 limit: name.to_owned(),
-                counts: counts.to_owned(),
+                counts: unit.to_owned(),
                 allowed: max.get().into(),
-                scope: scope(plan.shared.is_some()),
+                scope: scope_label(plan.shared.is_some()),
                 shared: cap == CapReached::Total,
                 ..LimitedClient::default()
             };
@@ -142,19 +142,19 @@ impl Collector<'_> {
     }
 
     fn add_pacers(&mut self, name: &str, pacers: &ClientPacers) {
-        if self.of.is_some_and(|of| !is_limit_of(name, of)) {
+        if self.rule_filter.is_some_and(|rule| !is_limit_of(name, rule)) {
             return;
         }
         let HeldBackClients { named, others } = pacers.held_back(time::now());
-        self.all.left_out += others;
-        for held in named {
-            self.all.clients.push(LimitedClient {
+        self.result.left_out += others;
+        for throttled in named {
+            self.result.clients.push(LimitedClient {
                 limit: name.to_owned(),
-                counts: held.direction.to_owned(),
-                by: held.name.kind().to_owned(),
-                client: held.name.to_string(),
-                allowed: held.rate.get() as f64,
-                scope: scope(pacers.is_shared()),
+                counts: throttled.direction.to_owned(),
+                by: throttled.name.kind().to_owned(),
+                client: throttled.name.to_string(),
+                allowed: throttled.rate.get() as f64,
+                scope: scope_label(pacers.is_shared()),
                 nodes: BTreeMap::from([(self.node.clone(), 0)]),
                 ..LimitedClient::default()
             });
@@ -162,23 +162,23 @@ impl Collector<'_> {
     }
 
     /// Adds the clients of one limit, using `template` for the fields that describe the limit.
-    fn add(&mut self, template: &LimitedClient, refused: impl FnOnce() -> RefusedClients) {
-        if self.of.is_some_and(|of| !is_limit_of(&template.limit, of)) {
+    fn add(&mut self, template: &LimitedClient, rejected_clients: impl FnOnce() -> RefusedClients) {
+        if self.rule_filter.is_some_and(|rule| !is_limit_of(&template.limit, rule)) {
             return;
         }
-        let RefusedClients { clients, all } = refused();
-        if all.long == 0 {
+        let RefusedClients { clients, all: totals } = rejected_clients();
+        if totals.long == 0 {
             return;
         }
-        let named: u64 = clients.iter().map(|client| client.refused.long).sum();
-        self.all.limits.push(LimitRefusals {
+        let attributed: u64 = clients.iter().map(|client| client.refused.long).sum();
+        self.result.limits.push(LimitRejections {
             limit: template.limit.clone(),
             counts: template.counts.clone(),
-            refused_10s: all.short,
-            refused_5m: all.long,
-            unnamed_5m: all.long.saturating_sub(named),
+            refused_10s: totals.short,
+            refused_5m: totals.long,
+            unnamed_5m: totals.long.saturating_sub(attributed),
         });
-        self.all.clients.extend(clients.into_iter().map(|client| LimitedClient {
+        self.result.clients.extend(clients.into_iter().map(|client| LimitedClient {
             by: client.name.kind().to_owned(),
             client: client.name.to_string(),
             refused_10s: client.refused.short,
@@ -191,6 +191,6 @@ impl Collector<'_> {
     }
 }
 
-fn scope(cluster: bool) -> String {
-    if cluster { "cluster" } else { "node" }.to_owned()
+fn scope_label(is_cluster_wide: bool) -> String {
+    if is_cluster_wide { "cluster" } else { "node" }.to_owned()
 }

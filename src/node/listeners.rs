@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use crate::base::{DrainWatch, Draining, ListenAddr};
 use crate::net::socket_registry::{Registration, SocketRegistry};
-use crate::net::{TcpOptions, has_address, port_in_use};
+use crate::net::{TcpOptions, has_address, port_in_use_hint};
 use crate::proxy::Workers;
 
 /// The addresses on which the workers currently accept connections.
@@ -20,7 +20,7 @@ pub(super) struct Listeners {
 #[derive(Debug)]
 pub(super) struct PendingListeners {
     sockets: Vec<(ListenAddr, Vec<TcpListener>, Registration)>,
-    wanted: BTreeSet<ListenAddr>,
+    addresses: BTreeSet<ListenAddr>,
 }
 
 /// A listener that the control runtime serves: the admin API or the health endpoint.
@@ -32,44 +32,44 @@ pub(super) struct ControlListener {
 
 /// An address that could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address}: {error}{}", hint(.error, .address))]
+#[error("cannot listen on {address}: {error}{}", bind_error_hint(.error, .address))]
 pub struct ListenError {
     address: SocketAddr,
     error: io::Error,
 }
 
 impl Listeners {
-    /// Binds the addresses in `wanted` that are not open yet, with one socket per worker.
+    /// Binds the `addresses` that are not open yet, with one socket per worker.
     pub(super) fn bind(
         &self,
         registry: &SocketRegistry,
-        wanted: impl IntoIterator<Item = SocketAddr>,
+        addresses: impl IntoIterator<Item = SocketAddr>,
         workers: usize,
         tcp: &TcpOptions,
     ) -> Result<PendingListeners, ListenError> {
-        let wanted: BTreeSet<ListenAddr> = wanted.into_iter().map(ListenAddr).collect();
+        let addresses: BTreeSet<ListenAddr> = addresses.into_iter().map(ListenAddr).collect();
         let mut sockets = Vec::new();
-        for &address in wanted.iter().filter(|address| !self.open.contains_key(address)) {
+        for &address in addresses.iter().filter(|address| !self.open.contains_key(address)) {
             // The address cannot be bound exclusively while a wider or narrower listener, which
             // this reload closes, is still open.
             let bound = if self.open.keys().any(|open| open.overlaps(address)) {
-                registry.overlapping_tcp_group(address.0, workers, tcp)
+                registry.bind_overlapping_tcp_group(address.0, workers, tcp)
             } else {
-                registry.tcp_group(address.0, workers, tcp)
+                registry.bind_tcp_group(address.0, workers, tcp)
             };
             let (group, registration) =
                 bound.map_err(|error| ListenError { address: address.0, error })?;
             warn_if_unassigned(address.0);
             sockets.push((address, group, registration));
         }
-        Ok(PendingListeners { sockets, wanted })
+        Ok(PendingListeners { sockets, addresses })
     }
 
     /// Closes the listeners that `pending` no longer needs. Connections in their accept queues are
     /// accepted first, under the current snapshot.
-    pub(super) async fn close_unwanted(&mut self, pending: &PendingListeners, workers: &Workers) {
-        let unwanted = self.open.extract_if(.., |address, _| !pending.wanted.contains(address));
-        for (address, registration) in unwanted {
+    pub(super) async fn close_removed(&mut self, pending: &PendingListeners, workers: &Workers) {
+        let removed = self.open.extract_if(.., |address, _| !pending.addresses.contains(address));
+        for (address, registration) in removed {
             // The workers must hold the last descriptors, so that each socket closes as soon as its
             // queue is empty.
             drop(registration);
@@ -96,7 +96,7 @@ impl Listeners {
 impl ControlListener {
     /// Binds `admin.listen`.
     pub(super) fn admin(registry: &SocketRegistry, address: SocketAddr) -> io::Result<Self> {
-        registry.tcp(address).and_then(Self::new)
+        registry.bind_tcp(address).and_then(Self::new)
     }
 
     /// Binds `admin.health_endpoint`, which may be a floating address that this host gets later.
@@ -104,7 +104,7 @@ impl ControlListener {
         registry: &SocketRegistry,
         address: SocketAddr,
     ) -> Result<Self, ListenError> {
-        let bound = registry.tcp_freebind(address).and_then(Self::new);
+        let bound = registry.bind_tcp_freebind(address).and_then(Self::new);
         warn_if_unassigned(address);
         bound.map_err(|error| ListenError { address, error })
     }
@@ -118,11 +118,11 @@ impl ControlListener {
     ) {
         let ControlListener { listener, registration } = self;
         let serving = server(listener, drain.clone());
-        let releasing = async move {
+        let deregister = async move {
             drain.reached(Draining::Over).await;
             drop(registration);
         };
-        tokio::join!(releasing, serving);
+        tokio::join!(deregister, serving);
     }
 
     fn new((listener, registration): (TcpListener, Registration)) -> io::Result<Self> {
@@ -130,8 +130,8 @@ impl ControlListener {
     }
 }
 
-fn hint(error: &io::Error, address: &SocketAddr) -> String {
-    if let Some(holder) = port_in_use(error, address) {
+fn bind_error_hint(error: &io::Error, address: &SocketAddr) -> String {
+    if let Some(holder) = port_in_use_hint(error, address) {
         return format!("; {holder}");
     }
     let hint = match error.kind() {

@@ -12,37 +12,37 @@ use crate::base::text::escape_controls;
 use crate::config::{LogFormat, LogPlan};
 
 /// A handle to the installed logger. Dropping it briefly waits for pending lines to be written.
-pub(crate) struct Log {
+pub(crate) struct LogHandle {
     level: Option<reload::Handle<EnvFilter, Registry>>,
     _writer: WorkerGuard,
 }
 
 /// Installs the global subscriber, unless one is already installed.
-pub(crate) fn init(plan: &LogPlan) -> Log {
-    let (filter, handle) = reload::Layer::new(filter(&plan.level));
-    let (stderr, writer) = tracing_appender::non_blocking(Escaping(io::stderr()));
+pub(crate) fn init(plan: &LogPlan) -> LogHandle {
+    let (filter, handle) = reload::Layer::new(build_filter(&plan.level));
+    let (stderr, writer) = tracing_appender::non_blocking(EscapingWriter(io::stderr()));
     let lines = fmt::layer().with_writer(stderr);
     let layer = match plan.format {
         LogFormat::Text => lines.with_ansi(false).with_filter(filter).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_filter(filter).boxed(),
     };
     let installed = tracing_subscriber::registry().with(layer).try_init().is_ok();
-    Log { level: installed.then_some(handle), _writer: writer }
+    LogHandle { level: installed.then_some(handle), _writer: writer }
 }
 
-impl Log {
+impl LogHandle {
     /// Applies the level of a reloaded plan. Changing the format requires a restart.
-    pub(super) fn change_level(&self, plan: &LogPlan) {
+    pub(super) fn set_level(&self, plan: &LogPlan) {
         if let Some(handle) = &self.level {
             // Fails only if the subscriber has been dropped.
-            let _ = handle.reload(filter(&plan.level));
+            let _ = handle.reload(build_filter(&plan.level));
         }
     }
 }
 
 /// Builds the filter for a validated level. Libraries log only warnings and errors, and `h2` only
 /// errors, because clients can trigger its warnings at will.
-fn filter(level: &str) -> EnvFilter {
+fn build_filter(level: &str) -> EnvFilter {
     let text = if level.contains(['=', ',']) {
         level.to_owned()
     } else {
@@ -55,9 +55,9 @@ fn filter(level: &str) -> EnvFilter {
 
 /// Escapes terminal controls, which clients can place in fields such as a certificate name. Each
 /// write must be a complete log line.
-struct Escaping<W>(W);
+struct EscapingWriter<W>(W);
 
-impl<W: Write> Write for Escaping<W> {
+impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.0.write_all(escape_controls(&String::from_utf8_lossy(line)).as_bytes())?;
         Ok(line.len())
@@ -73,9 +73,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terminal_controls_are_escaped_and_json_keeps_its_meaning() {
+    fn escapes_terminal_controls_without_changing_json_value() {
         let name = "ä\u{7f}\u{9b}\u{202e}\u{e0041}";
-        let mut log = Escaping(Vec::new());
+        let mut log = EscapingWriter(Vec::new());
         log.write_all(format!("\"{name}\"\n").as_bytes()).unwrap();
         assert_eq!(log.0, "\"ä\\u007f\\u009b\\u202e\\udb40\\udc41\"\n".as_bytes());
         assert_eq!(serde_json::from_slice::<String>(&log.0).unwrap(), name);

@@ -7,15 +7,15 @@ use crate::cluster::Cluster;
 
 impl Node {
     /// Reports the metrics of the node and of all modules that it runs.
-    pub(super) fn collect(&self, out: &mut dyn Sink) {
+    pub(super) fn collect_metrics(&self, out: &mut dyn Sink) {
         let help = "Version of the binary. The value is always 1.";
         out.gauge("tidegate_build_info", help, &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
         let uptime = (time::now() - self.started).as_secs_f64();
         out.gauge("tidegate_uptime_seconds", "Time since the node started.", &[], uptime);
-        out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.ready().is_ok());
-        configuration(self, out);
-        overrides(self, out);
-        tls(self, out);
+        out.flag("tidegate_ready", "1 if /readyz returns 200.", &[], self.check_ready().is_ok());
+        collect_config_metrics(self, out);
+        collect_override_metrics(self, out);
+        collect_tls_metrics(self, out);
 
         self.workers.collect(out);
         self.snapshot.current().collect(out);
@@ -29,14 +29,14 @@ impl Node {
     }
 }
 
-fn configuration(node: &Node, out: &mut dyn Sink) {
+fn collect_config_metrics(node: &Node, out: &mut dyn Sink) {
     let reloads = &node.reload_status;
     let help = "1 if the last configuration read was valid, 0 while an older one stays in use.";
     out.flag("tidegate_config_ok", help, &[], reloads.status().ok);
     let help = "Unix time at which the running configuration was loaded.";
     out.gauge("tidegate_config_loaded_timestamp_seconds", help, &[], reloads.loaded_at());
     let help = "Configuration reloads by result: taken (applied) or refused (rejected).";
-    let (applied, rejected) = reloads.reloads();
+    let (applied, rejected) = reloads.counts();
     for (result, count) in [("taken", applied), ("refused", rejected)] {
         out.counter("tidegate_config_reloads_total", help, &[("result", result)], count);
     }
@@ -49,20 +49,20 @@ fn configuration(node: &Node, out: &mut dyn Sink) {
     }
 }
 
-fn overrides(node: &Node, out: &mut dyn Sink) {
+fn collect_override_metrics(node: &Node, out: &mut dyn Sink) {
     let help = "Active overrides by kind: ban, drain or backend.";
     for (kind, count) in node.override_counts() {
         out.gauge("tidegate_acts", help, &[("kind", kind)], count as f64);
     }
     let help = "Overrides rejected because this node's table was full.";
-    let rejected = node.overrides.with_store(|store| store.refused());
+    let rejected = node.overrides.with_store(|store| store.rejected());
     out.counter("tidegate_acts_refused_total", help, &[], rejected);
 }
 
-fn tls(node: &Node, out: &mut dyn Sink) {
+fn collect_tls_metrics(node: &Node, out: &mut dyn Sink) {
     let help = "1 if the TLS, htpasswd and admin token files on disk are in use, 0 while an older \
                 version of any of them stays in use.";
-    let is_current = node.certificates_fault.lock().is_none();
+    let is_current = node.certificates_error.lock().is_none();
     out.flag("tidegate_certificates_ok", help, &[], is_current);
     let help = "Unix time at which a certificate, CA, CRL or OCSP response in use expires.";
     for item in node.plan().expiring() {

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use super::instance::{ClosingBans, Node};
-use super::{build, overlay};
+use super::{build, backend_overrides};
 use crate::base::time;
 use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
@@ -21,7 +21,7 @@ use crate::traffic::Bans;
 use crate::upstream::Source;
 
 /// The log target of this file, which operators may use in `log.level`.
-const LOG: &str = "tidegate::node::acts";
+const LOG_TARGET: &str = "tidegate::node::acts";
 
 /// Minimum time between updates, so that a burst of overrides is applied as one batch.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,9 +32,9 @@ const MAX_SYNC_BANS: usize = 4096;
 /// A ban, as `tidegate bans` shows it.
 pub(super) struct BanEntry {
     pub(super) client: IpNet,
-    pub(super) cut: bool,
-    pub(super) ends: Option<Instant>,
-    pub(super) by: String,
+    pub(super) close_connections: bool,
+    pub(super) expires_at: Option<Instant>,
+    pub(super) issued_by: String,
     /// Approximate issue time, in Unix milliseconds.
     pub(super) since_ms: u64,
 }
@@ -57,9 +57,9 @@ impl Node {
     }
 
     /// The overrides of backends.
-    pub(super) fn backend_overrides(&self) -> Vec<overlay::OverrideEntry> {
+    pub(super) fn backend_overrides(&self) -> Vec<backend_overrides::OverrideEntry> {
         let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| overlay::entries(&plan, store, now))
+        self.overrides.with_store(|store| backend_overrides::list_overrides(&plan, store, now))
     }
 
     /// The number of active overrides, by kind.
@@ -68,12 +68,12 @@ impl Node {
         let mut counts = [("ban", 0), ("drain", 0), ("backend", 0)];
         self.overrides.with_store(|store| {
             for (key, _) in store.iter().filter(|(_, register)| register.value.is_active(now)) {
-                let at = match key {
+                let index = match key {
                     OverrideKey::Client(_) => 0,
                     OverrideKey::Drain(_) => 1,
                     OverrideKey::Backend(_) => 2,
                 };
-                counts[at].1 += 1;
+                counts[index].1 += 1;
             }
         });
         counts.into()
@@ -82,26 +82,26 @@ impl Node {
     /// Publishes the bans to the workers, and closes open connections for new bans that require it.
     pub(super) fn publish_bans(&self) {
         // Hold the lock throughout, or an older state might be published last.
-        let mut before = self.closing_bans.lock();
+        let mut previous = self.closing_bans.lock();
         let now = time::now();
         let bans: Vec<(IpNet, bool, u64)> = self.overrides.with_store(|store| {
             store.clients().filter_map(|(key, register)| active_ban(key, register, now)).collect()
         });
         let closing: ClosingBans = bans
             .iter()
-            .filter(|(_, cut, _)| *cut)
+            .filter(|(_, close_connections, _)| *close_connections)
             .map(|(client, _, version)| (*client, *version))
             .collect();
-        let plain: Vec<(IpNet, bool)> =
-            bans.iter().map(|(client, cut, _)| (*client, *cut)).collect();
-        self.bans.publish(Bans::new(plain));
-        let changed = closing.iter().any(|(client, version)| before.get(client) != Some(version));
-        *before = closing;
-        drop(before);
+        let entries: Vec<(IpNet, bool)> =
+            bans.iter().map(|(client, close_connections, _)| (*client, *close_connections)).collect();
+        self.bans.publish(Bans::new(entries));
+        let changed = closing.iter().any(|(client, version)| previous.get(client) != Some(version));
+        *previous = closing;
+        drop(previous);
         if changed {
-            let cut = self.workers.cut_banned(&self.bans.current());
-            if cut > 0 {
-                tracing::info!(target: LOG, connections = cut, "closed connections of banned clients");
+            let closed = self.workers.cut_banned(&self.bans.current());
+            if closed > 0 {
+                tracing::info!(target: LOG_TARGET, connections = closed, "closed connections of banned clients");
             }
         }
     }
@@ -109,8 +109,8 @@ impl Node {
     /// Gives each pool of `snapshot` the backends that `tidegate backend add` has added.
     pub(super) fn update_added_backends(&self, plan: &Plan, snapshot: &Snapshot) {
         // Serialized, so that an older list cannot overwrite a newer one.
-        let _turn = self.draining_pools.lock();
-        let added = self.overrides.with_store(|store| overlay::added(plan, store, time::now()));
+        let _guard = self.pool_update_lock.lock();
+        let added = self.overrides.with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
         for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
             pool.update(Source::Admin, backends);
@@ -118,36 +118,36 @@ impl Node {
     }
 
     /// The plan that the pools are built from.
-    fn build_plan(&self) -> Plan {
+    fn plan_for_build(&self) -> Plan {
         let (plan, now) = (self.plan(), time::now());
-        self.overrides.with_store(|store| overlay::for_build(&plan, store, now))
+        self.overrides.with_store(|store| backend_overrides::plan_for_build(&plan, store, now))
     }
 
     /// Updates the added and drained backends of each pool in `snapshot`.
-    pub(super) fn drain_pools(&self, plan: &Plan, snapshot: &Snapshot) {
+    pub(super) fn sync_pool_overrides(&self, plan: &Plan, snapshot: &Snapshot) {
         self.update_added_backends(plan, snapshot);
         // Hold the lock throughout, or an older state might be set last.
-        let _turn = self.draining_pools.lock();
+        let _guard = self.pool_update_lock.lock();
         let now = time::now();
-        let mut drained = self.overrides.with_store(|store| overlay::drained(plan, store, now));
-        let cuts = self.overrides.with_store(|store| overlay::cut_drains(plan, store, now));
-        let mut before = self.cut_drains.lock();
-        let is_new = |(target, version): &(&BackendRef, &u64)| before.get(*target) != Some(version);
-        let new: Vec<&BackendRef> = cuts.iter().filter(is_new).map(|(target, _)| target).collect();
+        let mut drained = self.overrides.with_store(|store| backend_overrides::drained_backends(plan, store, now));
+        let closing_drains = self.overrides.with_store(|store| backend_overrides::closing_drains(plan, store, now));
+        let mut previous = self.closing_drains.lock();
+        let is_new = |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
+        let new_drains: Vec<&BackendRef> = closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
         for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let name = &pool.plan().rule;
-            let cut = cuts.keys().filter(|target| target.rule == *name);
-            pool.dismiss_clients(cut.map(|target| target.backend.clone()).collect());
+            let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
+            pool.dismiss_clients(pool_drains.map(|target| target.backend.clone()).collect());
             if let Some(drained) = drained.remove(name) {
                 pool.drain(drained);
             }
             // Close after draining, so that a connection in progress is either closed or sent
             // elsewhere.
-            for target in new.iter().filter(|target| target.rule == *name) {
+            for target in new_drains.iter().filter(|target| target.rule == *name) {
                 pool.cut_drained(&target.backend);
             }
         }
-        *before = cuts;
+        *previous = closing_drains;
     }
 
     /// Applies new bans before the caller continues. With many bans this is slow, so it is left to
@@ -161,8 +161,8 @@ impl Node {
     /// Applies drains and backend changes before the caller continues. During a reload, backend
     /// changes are left to the background task.
     pub(super) fn apply_backends_now(&self) {
-        self.drain_pools(&self.plan(), &self.snapshot.current());
-        if let Ok(_order) = self.listeners.try_lock() {
+        self.sync_pool_overrides(&self.plan(), &self.snapshot.current());
+        if let Ok(_guard) = self.listeners.try_lock() {
             self.rebuild_pools();
         }
     }
@@ -172,17 +172,17 @@ impl Node {
             return;
         }
         // The lock serializes reloads, and a reload that ran first has applied the overrides too.
-        let _order = self.listeners.lock().await;
+        let _guard = self.listeners.lock().await;
         self.rebuild_pools();
     }
 
     /// Whether the active pools differ from the plan with the overrides applied.
     fn backends_changed(&self) -> bool {
-        let running = self.build_plan();
+        let running = self.plan_for_build();
         let snapshot = self.snapshot.current();
-        running.rules.iter().any(|wanted| {
-            let is = snapshot.rule(&wanted.name);
-            is.is_some_and(|is| !overlay::same_backends(&is.plan, wanted))
+        running.rules.iter().any(|desired| {
+            let current = snapshot.rule(&desired.name);
+            current.is_some_and(|current| !backend_overrides::same_backends(&current.plan, desired))
         })
     }
 
@@ -193,52 +193,54 @@ impl Node {
             return;
         }
         let previous = self.snapshot.current();
-        let next = match build::snapshot(&self.build_plan(), &previous, &self.rule_deps) {
+        let next = match build::build_snapshot(&self.plan_for_build(), &previous, &self.rule_deps) {
             Ok(next) => next,
             // Only opening the access log could fail, and it is already open.
-            Err(error) => return tracing::error!(target: LOG, %error, "cannot change backends"),
+            Err(error) => return tracing::error!(target: LOG_TARGET, %error, "cannot change backends"),
         };
         self.publish_snapshot(next, &previous);
     }
 }
 
+/// Returns the network, whether to close its connections, and the version, if this is an active
+/// ban.
 fn active_ban(
     key: &OverrideKey,
     register: &Register<Override>,
     now: Instant,
 ) -> Option<(IpNet, bool, u64)> {
     match (key, register.value.value) {
-        (OverrideKey::Client(client), OverrideValue::Ban { cut })
+        (OverrideKey::Client(client), OverrideValue::Ban { close_connections })
             if register.value.is_active(now) =>
         {
-            Some((*client, cut, register.version))
+            Some((*client, close_connections, register.version))
         }
         _ => None,
     }
 }
 
 fn ban_entries(store: &OverrideStore, now: Instant) -> Vec<BanEntry> {
-    let entry_of = |(key, register): (&OverrideKey, &Register<Override>)| {
-        let (client, cut, since_ms) = active_ban(key, register, now)?;
+    let to_entry = |(key, register): (&OverrideKey, &Register<Override>)| {
+        let (client, close_connections, since_ms) = active_ban(key, register, now)?;
         let entry = &register.value;
-        Some(BanEntry { client, cut, ends: entry.ends, by: entry.by.to_string(), since_ms })
+        Some(BanEntry { client, close_connections, expires_at: entry.expires_at, issued_by: entry.issued_by.to_string(), since_ms })
     };
-    store.clients().filter_map(entry_of).collect()
+    store.clients().filter_map(to_entry).collect()
 }
 
 /// Applies bans and drains as they are issued and as they expire.
 pub(super) async fn maintain_bans_and_drains(node: Weak<Node>, changed: Arc<Notify>) {
     loop {
-        let due = {
+        let next_expiry = {
             let Some(node) = node.upgrade() else { return };
-            let due = node.overrides.sweep(time::now());
+            let next_expiry = node.overrides.sweep(time::now());
             node.publish_bans();
-            node.drain_pools(&node.plan(), &node.snapshot.current());
-            due
+            node.sync_pool_overrides(&node.plan(), &node.snapshot.current());
+            next_expiry
         };
         tokio::select! {
             () = changed.notified() => {}
-            () = sleep_until(due) => {}
+            () = sleep_until(next_expiry) => {}
         }
         tokio::time::sleep(BATCH_INTERVAL).await;
     }
@@ -256,18 +258,19 @@ pub(super) async fn maintain_backends(node: Weak<Node>, changed: Arc<Notify>) {
     }
 }
 
-/// Closes open connections to failed or drained backends whenever `cut` is notified.
-pub(super) async fn close_cut_connections(node: Weak<Node>, cut: Arc<Notify>) {
+/// Closes open connections to failed or drained backends whenever `close_notify` is notified.
+pub(super) async fn close_connections_on_notify(node: Weak<Node>, close_notify: Arc<Notify>) {
     loop {
-        cut.notified().await;
+        close_notify.notified().await;
         let Some(node) = node.upgrade() else { return };
         node.workers.check_cuts();
     }
 }
 
-async fn sleep_until(due: Option<Instant>) {
-    match due {
-        Some(due) => tokio::time::sleep_until(due.into()).await,
+/// Sleeps until `deadline`, or forever if there is none.
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }

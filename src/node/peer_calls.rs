@@ -1,6 +1,6 @@
 //! Queries between nodes, which let any node report on and act on the whole cluster.
 //!
-//! To add a query, add a variant to [`Query`] and an arm to [`Node::handle_query`], and send it
+//! To add a query, add a variant to [`PeerQuery`] and an arm to [`Node::handle_query`], and send it
 //! with [`Node::query_all`]. Queries and responses are JSON, so both can gain fields. A response over
 //! 1 MiB is rejected, so one that can grow must drop rows itself and report how many.
 
@@ -13,20 +13,20 @@ use tokio::sync::mpsc::Receiver;
 
 use super::admin_view::AdminView;
 use super::instance::Node;
-use crate::admin::api_types::{FromNodes, NodeAnswer, NodeMissing};
-use crate::admin::connections::AboutConnections;
+use crate::admin::api_types::{NodeResponses, NodeResponse, MissingNode};
+use crate::admin::connections::ConnectionOperation;
 use crate::admin::{NodeApi, View};
 use crate::base::time;
-use crate::cluster::calls::MOST_ANSWER;
-use crate::cluster::{NoAnswer, PeerAnswer, PeerQuestion};
+use crate::cluster::calls::MAX_RESPONSE_SIZE;
+use crate::cluster::{CallError, PeerResponse, PeerRequest};
 
 /// Bytes reserved for the envelope around a response.
-const ENVELOPE: usize = 1024;
+const ENVELOPE_BYTES: usize = 1024;
 
 /// A query from a peer. The variant and field names are a wire format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Query {
+pub(super) enum PeerQuery {
     /// An admin API view of the node.
     View(View),
     /// The node's report for the overview.
@@ -46,13 +46,13 @@ pub(super) enum Query {
     /// The clients that the node's limits reject, for one rule or all rules.
     LimitedClients { rule: Option<String> },
     /// A request to list or close open connections.
-    Connections(AboutConnections),
+    Connections(ConnectionOperation),
 }
 
 /// The response envelope. The variant names are a wire format.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Reply {
+enum ResponseEnvelope {
     /// The result.
     Answer(Box<RawValue>),
     /// The query failed, with this message.
@@ -62,21 +62,21 @@ enum Reply {
 }
 
 /// Handles queries from peers until the node is dropped.
-pub(super) async fn serve_peer_queries(node: Weak<Node>, mut questions: Receiver<PeerQuestion>) {
-    while let Some(question) = questions.recv().await {
+pub(super) async fn serve_peer_queries(node: Weak<Node>, mut incoming: Receiver<PeerRequest>) {
+    while let Some(request) = incoming.recv().await {
         let Some(node) = node.upgrade() else { return };
         // The cluster layer bounds the number of concurrent queries.
         tokio::spawn(async move {
-            let reply = match serde_json::from_slice::<Query>(&question.question) {
+            let reply = match serde_json::from_slice::<PeerQuery>(&request.body) {
                 Ok(query) => match node.handle_query(query).await {
-                    Ok(answer) => Reply::Answer(answer),
-                    Err(why) => Reply::Refused(why),
+                    Ok(response) => ResponseEnvelope::Answer(response),
+                    Err(error) => ResponseEnvelope::Refused(error),
                 },
-                Err(_) => Reply::UnknownQuestion,
+                Err(_) => ResponseEnvelope::UnknownQuestion,
             };
             // Dropping the query without a reply rejects it.
             if let Ok(reply) = serde_json::to_vec(&reply) {
-                question.answer(reply);
+                request.reply(reply);
             }
         });
     }
@@ -84,86 +84,86 @@ pub(super) async fn serve_peer_queries(node: Weak<Node>, mut questions: Receiver
 
 impl Node {
     /// Runs a query on this node.
-    async fn handle_query(self: &Arc<Self>, question: Query) -> Result<Box<RawValue>, String> {
-        match question {
-            Query::View(view) => {
+    async fn handle_query(self: &Arc<Self>, query: PeerQuery) -> Result<Box<RawValue>, String> {
+        match query {
+            PeerQuery::View(view) => {
                 let api = AdminView(Arc::downgrade(self));
                 api.view(view).map_err(|error| error.to_string())
             }
-            Query::Overview { points, backends } => to_json(&self.overview_part(points, backends)),
-            Query::Events { after } => self.local_events(&after),
-            Query::Hearing { id, name } => to_json(&self.hearing(&id, &name).await),
-            Query::Time => to_json(&time::unix_ms()),
-            Query::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
-            Query::Connections(asked) => {
-                let answer = self.about_connections(&asked, MOST_ANSWER - ENVELOPE).await;
-                answer.map_err(|refused| refused.text().into_owned())
+            PeerQuery::Overview { points, backends } => to_json(&self.overview_report(points, backends)),
+            PeerQuery::Events { after } => self.local_events(&after),
+            PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
+            PeerQuery::Time => to_json(&time::unix_ms()),
+            PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
+            PeerQuery::Connections(operation) => {
+                let response = self.run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES).await;
+                response.map_err(|rejection| rejection.message().into_owned())
             }
         }
     }
 
     /// Collects a view from every node.
-    pub(super) async fn view_of_all(self: &Arc<Self>, view: View) -> FromNodes<Box<RawValue>> {
-        self.query_all(&Query::View(view)).await
+    pub(super) async fn view_all_nodes(self: &Arc<Self>, view: View) -> NodeResponses<Box<RawValue>> {
+        self.query_all(&PeerQuery::View(view)).await
     }
 
     /// Queries only this node.
     pub(super) async fn query_local<T: DeserializeOwned>(
         self: &Arc<Self>,
-        question: &Query,
-    ) -> FromNodes<T> {
-        let own = self.handle_query(question.clone()).await.and_then(|answer| parse(&answer));
-        let mut all = FromNodes { nodes: Vec::new(), missing: Vec::new() };
-        all.add(self.name.to_string(), own);
-        all
+        query: &PeerQuery,
+    ) -> NodeResponses<T> {
+        let local = self.handle_query(query.clone()).await.and_then(|response| parse_payload(&response));
+        let mut responses = NodeResponses { nodes: Vec::new(), missing: Vec::new() };
+        responses.add(self.name.to_string(), local);
+        responses
     }
 
     /// Queries this node and then all peers. Returns the responses and the nodes that did not
     /// respond, within 2 s.
     pub(super) async fn query_all<T: DeserializeOwned>(
         self: &Arc<Self>,
-        question: &Query,
-    ) -> FromNodes<T> {
-        let mut all = self.query_local(question).await;
-        let peers = match (&self.cluster, serde_json::to_vec(question)) {
-            (Some(cluster), Ok(question)) => cluster.call_peers(None, question).await,
+        query: &PeerQuery,
+    ) -> NodeResponses<T> {
+        let mut responses = self.query_local(query).await;
+        let peers = match (&self.cluster, serde_json::to_vec(query)) {
+            (Some(cluster), Ok(encoded)) => cluster.call_peers(None, encoded).await,
             _ => Vec::new(),
         };
-        for PeerAnswer { node, answer } in peers {
-            let answer = answer.map_err(|why| why.to_string()).and_then(|answer| read(&answer));
-            all.add(node.to_string(), answer);
+        for PeerResponse { node, result: response } in peers {
+            let response = response.map_err(|error| error.to_string()).and_then(|response| parse_envelope(&response));
+            responses.add(node.to_string(), response);
         }
-        all
+        responses
     }
 }
 
-fn to_json(answer: &impl Serialize) -> Result<Box<RawValue>, String> {
-    to_raw_value(answer).map_err(|error| error.to_string())
+fn to_json(response: &impl Serialize) -> Result<Box<RawValue>, String> {
+    to_raw_value(response).map_err(|error| error.to_string())
 }
 
 /// Parses a peer's response.
 ///
 /// # Errors
 /// A phrase to display after the peer's name.
-pub(super) fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, String> {
-    match serde_json::from_slice(answer) {
-        Ok(Reply::Answer(answer)) => parse(&answer),
-        Ok(Reply::Refused(why)) => Err(why),
-        Ok(Reply::UnknownQuestion) => Err(NoAnswer::Older.to_string()),
+pub(super) fn parse_envelope<T: DeserializeOwned>(response: &[u8]) -> Result<T, String> {
+    match serde_json::from_slice(response) {
+        Ok(ResponseEnvelope::Answer(response)) => parse_payload(&response),
+        Ok(ResponseEnvelope::Refused(error)) => Err(error),
+        Ok(ResponseEnvelope::UnknownQuestion) => Err(CallError::Unsupported.to_string()),
         Err(error) => Err(format!("sent a response that this node cannot parse: {error}")),
     }
 }
 
-fn parse<T: DeserializeOwned>(answer: &RawValue) -> Result<T, String> {
-    serde_json::from_str(answer.get())
+fn parse_payload<T: DeserializeOwned>(response: &RawValue) -> Result<T, String> {
+    serde_json::from_str(response.get())
         .map_err(|error| format!("sent a response that this node cannot parse: {error}"))
 }
 
-impl<T> FromNodes<T> {
-    fn add(&mut self, node: String, answer: Result<T, String>) {
-        match answer {
-            Ok(answer) => self.nodes.push(NodeAnswer { node, answer }),
-            Err(why) => self.missing.push(NodeMissing { node, why }),
+impl<T> NodeResponses<T> {
+    fn add(&mut self, node: String, response: Result<T, String>) {
+        match response {
+            Ok(response) => self.nodes.push(NodeResponse { node, answer: response }),
+            Err(error) => self.missing.push(MissingNode { node, why: error }),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks when each of this node's problems started. The sources report only their current state,
 //! so they are polled.
 
-use crate::admin::overview::Fault;
+use crate::admin::overview::NodeProblem;
 use crate::base::text::first_fault;
 
 /// Points to the full list of errors, in messages that may be read on another node.
@@ -10,31 +10,32 @@ pub(super) const LIST_ERRORS_HINT: &str = "run `tidegate status` on that node to
 /// Start times of problems and of the running configuration, in Unix seconds.
 #[derive(Debug, Default)]
 pub(super) struct ProblemTimes {
-    /// Indexed like the causes passed to `faults`.
-    faults: Vec<Option<f64>>,
+    /// Indexed like the causes passed to `update`.
+    start_times: Vec<Option<f64>>,
     /// The running configuration's digest and start time.
     config: Option<(String, f64)>,
 }
 
 /// A possible problem: its description, the current error if any, and its runbook section.
-pub(super) type Cause = (&'static str, Option<String>, &'static str);
+pub(super) type ProblemCause = (&'static str, Option<String>, &'static str);
 
 impl ProblemTimes {
-    /// Returns the active problems. `causes` must have the same entries and order on every call.
-    pub(super) fn faults(&mut self, causes: Vec<Cause>, now: f64) -> Vec<Fault> {
-        self.faults.resize(causes.len(), None);
-        let fault = |((what, why, help), since): (Cause, &mut Option<f64>)| {
-            *since = since.or(Some(now)).filter(|_| why.is_some());
-            let text = format!("{what}: {}", first_fault(&why?, LIST_ERRORS_HINT));
-            Some(Fault { text, help: help.to_owned(), since: *since })
+    /// Records start times and returns the active problems. `causes` must have the same entries and
+    /// order on every call.
+    pub(super) fn update(&mut self, causes: Vec<ProblemCause>, now: f64) -> Vec<NodeProblem> {
+        self.start_times.resize(causes.len(), None);
+        let to_problem = |((description, error, help), since): (ProblemCause, &mut Option<f64>)| {
+            *since = since.or(Some(now)).filter(|_| error.is_some());
+            let text = format!("{description}: {}", first_fault(&error?, LIST_ERRORS_HINT));
+            Some(NodeProblem { text, help: help.to_owned(), since: *since })
         };
-        causes.into_iter().zip(&mut self.faults).filter_map(fault).collect()
+        causes.into_iter().zip(&mut self.start_times).filter_map(to_problem).collect()
     }
 
     /// Returns when the configuration with this digest became active.
     pub(super) fn config_since(&mut self, digest: &str, now: f64) -> f64 {
-        let same = self.config.take().filter(|(known, _)| known == digest);
-        self.config.insert(same.unwrap_or_else(|| (digest.to_owned(), now))).1
+        let unchanged = self.config.take().filter(|(current, _)| current == digest);
+        self.config.insert(unchanged.unwrap_or_else(|| (digest.to_owned(), now))).1
     }
 }
 
@@ -45,26 +46,26 @@ mod tests {
     #[test]
     fn problem_keeps_its_start_time_until_it_clears() {
         let mut times = ProblemTimes::default();
-        let mut look = |file: Option<&str>, keys: Option<&str>, now| {
+        let mut poll = |file: Option<&str>, keys: Option<&str>, now| {
             let causes = vec![
                 ("file", file.map(str::to_owned), "a"),
                 ("keys", keys.map(str::to_owned), "b"),
             ];
-            let faults = times.faults(causes, now).into_iter();
-            faults.map(|fault| (fault.text, fault.since.unwrap())).collect::<Vec<_>>()
+            let problems = times.update(causes, now).into_iter();
+            problems.map(|problem| (problem.text, problem.since.unwrap())).collect::<Vec<_>>()
         };
-        assert_eq!(look(None, None, 1.0), []);
-        assert_eq!(look(None, Some("old"), 2.0), [("keys: old".to_owned(), 2.0)]);
+        assert_eq!(poll(None, None, 1.0), []);
+        assert_eq!(poll(None, Some("old"), 2.0), [("keys: old".to_owned(), 2.0)]);
         let both = [("file: no".to_owned(), 3.0), ("keys: other".to_owned(), 2.0)];
-        assert_eq!(look(Some("no"), Some("other"), 3.0), both);
-        assert_eq!(look(None, None, 4.0), []);
-        let [(several, _)] = &look(None, Some("a\nb"), 4.5)[..] else { panic!("one cause") };
+        assert_eq!(poll(Some("no"), Some("other"), 3.0), both);
+        assert_eq!(poll(None, None, 4.0), []);
+        let [(summary, _)] = &poll(None, Some("a\nb"), 4.5)[..] else { panic!("one cause") };
         assert_eq!(
-            several,
+            summary,
             "keys: 2 errors (run `tidegate status` on that node to list them), the first: a"
         );
-        assert_eq!(look(None, None, 4.8), []);
-        assert_eq!(look(Some("no"), None, 5.0), [("file: no".to_owned(), 5.0)]);
+        assert_eq!(poll(None, None, 4.8), []);
+        assert_eq!(poll(Some("no"), None, 5.0), [("file: no".to_owned(), 5.0)]);
     }
 
     #[test]

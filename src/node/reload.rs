@@ -5,17 +5,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::changes::{Changes, waiting_for_restart};
+use super::changes::{ConfigChanges, keys_requiring_restart};
 use super::instance::Node;
 use super::problems::LIST_ERRORS_HINT;
 use super::run::log_warnings;
 use crate::base::events::EventKind;
 use crate::base::text::first_fault;
-use crate::cluster::transport::keyring::{self, Keyring, RingError};
+use crate::cluster::transport::keyring::{self, Keyring, KeyringError};
 use crate::config::{self, FileFingerprints};
 
 /// The message for a reload of a configuration that came from a pipe.
-const READ_ONCE: &str = "cannot reload a configuration that was read from standard input or a pipe";
+const PIPE_RELOAD_ERROR: &str = "cannot reload a configuration that was read from standard input or a pipe";
 
 /// Maximum number of changed rules that are logged individually.
 const MAX_LOGGED_RULES: usize = 20;
@@ -25,42 +25,42 @@ const MAX_EVENT_RULES: usize = 3;
 
 /// The result of a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reload {
+pub enum ReloadOutcome {
     /// The new configuration is active.
     Applied,
     /// The file is equivalent to the running configuration.
     Unchanged,
     /// The file was rejected, and the previous configuration stays active.
-    Refused,
+    Rejected,
 }
 
 impl Node {
     /// Reads the file at `path` again and applies all of it, or nothing.
-    pub async fn reload(&self, path: &Path) -> Reload {
-        let _guard = self.reloading.lock().await;
-        self.reload_status.reading();
-        let done = self.read_and_apply(path).await;
-        match done {
+    pub async fn reload(&self, path: &Path) -> ReloadOutcome {
+        let _guard = self.reload_lock.lock().await;
+        self.reload_status.record_start();
+        let outcome = self.read_and_apply(path).await;
+        match outcome {
             // An error elsewhere in the configuration must not block certificate rotation.
-            Reload::Refused => drop(self.renew_certificates().await),
-            Reload::Applied | Reload::Unchanged => *self.certificates_fault.lock() = None,
+            ReloadOutcome::Rejected => drop(self.reload_certificates_locked().await),
+            ReloadOutcome::Applied | ReloadOutcome::Unchanged => *self.certificates_error.lock() = None,
         }
-        done
+        outcome
     }
 
-    async fn read_and_apply(&self, path: &Path) -> Reload {
+    async fn read_and_apply(&self, path: &Path) -> ReloadOutcome {
         // An error elsewhere in the configuration must not block key rotation.
-        let keys = self.reload_keys();
-        let config::Loaded { plan, warnings, fingerprints: seen, .. } = match config::reload(path) {
+        let keys_result = self.reload_keys();
+        let config::Loaded { plan, warnings, fingerprints, .. } = match config::reload(path) {
             Ok(loaded) => loaded,
             Err(errors) => {
-                *self.refused_files.lock() = errors.fingerprints().clone();
-                return self.refused(&errors);
+                *self.rejected_files.lock() = errors.fingerprints().clone();
+                return self.reject_reload(&errors);
             }
         };
-        *self.refused_files.lock() = if keys.is_ok() { FileFingerprints::default() } else { seen };
-        if let Err(error) = keys {
-            return self.refused(&format_args!("`cluster.keys_file`: {error}"));
+        *self.rejected_files.lock() = if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
+        if let Err(error) = keys_result {
+            return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
         if plan == *self.plan() {
             // An invalid file may have been reverted.
@@ -70,51 +70,51 @@ impl Node {
                          configuration",
                     self.name
                 );
-                self.tell(EventKind::ConfigReloaded, text);
+                self.emit_event(EventKind::ConfigReloaded, text);
             }
             // A referenced file may have changed and already have been applied by its watcher.
-            let changes = Some(Changes::between(&self.plan(), &plan)).filter(|it| !it.is_empty());
+            let changes = Some(ConfigChanges::between(&self.plan(), &plan)).filter(|diff| !diff.is_empty());
             match &changes {
                 Some(changes) => log_changes(changes),
                 None => tracing::info!("reload: no changes"),
             }
-            self.reload_status.applied(&plan.digest, changes);
+            self.reload_status.record_applied(&plan.digest, changes);
             // The plan is equivalent, but its source text may differ.
             self.plan.store(Arc::new(plan));
-            return Reload::Unchanged;
+            return ReloadOutcome::Unchanged;
         }
         log_warnings(&warnings, path);
-        let keys = waiting_for_restart(&self.boot_plan, &plan);
-        if !keys.is_empty() {
-            tracing::warn!(keys = keys.join(", "), "changed settings require a restart");
+        let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
+        if !restart_keys.is_empty() {
+            tracing::warn!(keys = restart_keys.join(", "), "changed settings require a restart");
         }
-        let was_waiting = waiting_for_restart(&self.boot_plan, &self.plan());
-        let changes = Changes::applied(&self.boot_plan, &self.plan(), &plan);
+        let previous_restart_keys = keys_requiring_restart(&self.boot_plan, &self.plan());
+        let changes = ConfigChanges::applied(&self.boot_plan, &self.plan(), &plan);
         let digest = plan.digest.clone();
         match self.apply_plan(plan).await {
             Ok(()) => {
                 log_changes(&changes);
-                let what = match changes.rules.len() {
+                let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
-                    0 if keys.is_empty() && !was_waiting.is_empty() => {
-                        format!("a restart is no longer needed for {}", was_waiting.join(", "))
+                    0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {
+                        format!("a restart is no longer needed for {}", previous_restart_keys.join(", "))
                     }
-                    0 if keys.is_empty() => "referenced files changed".to_owned(),
-                    0 => format!("a restart will apply {}", keys.join(", ")),
+                    0 if restart_keys.is_empty() => "referenced files changed".to_owned(),
+                    0 => format!("a restart will apply {}", restart_keys.join(", ")),
                     1..=MAX_EVENT_RULES => {
                         let rules: Vec<_> = changes.rules.iter().map(ToString::to_string).collect();
                         rules.join(", ")
                     }
                     more => format!("{more} rules added, changed or removed"),
                 };
-                let text = format!("{} reloaded its configuration: {what}", self.name);
-                self.tell(EventKind::ConfigReloaded, text);
+                let text = format!("{} reloaded its configuration: {summary}", self.name);
+                self.emit_event(EventKind::ConfigReloaded, text);
                 self.emit_expiry_events();
-                self.reload_status.applied(&digest, Some(changes));
+                self.reload_status.record_applied(&digest, Some(changes));
                 tracing::info!(digest = &digest[..12.min(digest.len())], "reloaded");
-                Reload::Applied
+                ReloadOutcome::Applied
             }
-            Err(error) => self.refused(&error),
+            Err(error) => self.reject_reload(&error),
         }
     }
 
@@ -130,14 +130,14 @@ impl Node {
             return Err("this node is draining and no longer reloads its configuration".to_owned());
         }
         if self.config_from_pipe.load(Relaxed) {
-            return Err(format!("{READ_ONCE}; the access log was reopened"));
+            return Err(format!("{PIPE_RELOAD_ERROR}; the access log was reopened"));
         }
         if !self.accepts_reloads.load(Relaxed) {
-            let why = "this node is still starting or has no configuration file; retry when it is \
+            let reason = "this node is still starting or has no configuration file; retry when it is \
                  ready";
-            return Err(why.to_owned());
+            return Err(reason.to_owned());
         }
-        let number = self.reload_status.ask();
+        let number = self.reload_status.record_request();
         self.reload_request.notify_one();
         Ok(number)
     }
@@ -153,36 +153,37 @@ impl Node {
         self.reload_request.notified().await;
     }
 
-    /// Reports that the file was rejected at startup with `why`, and that the configuration saved
-    /// at `since` is running. `files` are the files that the rejected configuration references.
-    pub(super) fn fell_back(&self, since: &str, why: &str, files: FileFingerprints) {
-        *self.refused_files.lock() = files;
-        log_each(
+    /// Reports that the file was rejected at startup with `reason`, and that the configuration
+    /// saved at `saved_at` is running. `files` are the files that the rejected configuration
+    /// references.
+    pub(super) fn report_fallback(&self, saved_at: &str, reason: &str, files: FileFingerprints) {
+        *self.rejected_files.lock() = files;
+        log_error_lines(
             &format!(
                 "configuration rejected at startup, running the last good configuration from \
-             {since}"
+             {saved_at}"
             ),
-            why,
+            reason,
         );
-        self.emit_rejected(why);
-        self.reload_status.fell_back(since, why.to_owned());
+        self.emit_rejected(reason);
+        self.reload_status.record_fallback(saved_at, reason.to_owned());
     }
 
-    /// Emits the event, unless the first error is the same as last time.
-    fn emit_rejected(&self, why: &str) {
-        let first = why.lines().next().unwrap_or_default();
-        let known = self.reload_status.status().error;
-        if known.is_none_or(|known| known.lines().next().unwrap_or_default() != first) {
-            let why = first_fault(why, LIST_ERRORS_HINT);
-            let text = format!("{} rejected its configuration: {why}", self.name);
-            self.tell(EventKind::ConfigRefused, text);
+    /// Emits the rejection event, unless the first error is the same as last time.
+    fn emit_rejected(&self, reason: &str) {
+        let first_error = reason.lines().next().unwrap_or_default();
+        let previous = self.reload_status.status().error;
+        if previous.is_none_or(|previous| previous.lines().next().unwrap_or_default() != first_error) {
+            let reason = first_fault(reason, LIST_ERRORS_HINT);
+            let text = format!("{} rejected its configuration: {reason}", self.name);
+            self.emit_event(EventKind::ConfigRefused, text);
         }
     }
 
     /// Handles a reload signal when the configuration came from a pipe. Keys and certificates can
     /// still be reloaded.
     pub(super) async fn reload_without_file(&self) {
-        tracing::info!("{READ_ONCE}; reloading only keys and certificates");
+        tracing::info!("{PIPE_RELOAD_ERROR}; reloading only keys and certificates");
         // Errors are logged and shown by `status`.
         let _ = self.reload_keys();
         self.reload_certificates().await;
@@ -190,29 +191,30 @@ impl Node {
 
     /// Fingerprints of the files referenced by a rejected configuration. A change in one of them
     /// may make it valid. Empty after a successful reload.
-    pub fn refused_files(&self) -> FileFingerprints {
-        self.refused_files.lock().clone()
+    pub fn rejected_files(&self) -> FileFingerprints {
+        self.rejected_files.lock().clone()
     }
 
     /// Reads the TLS files, htpasswd files and admin token of the running configuration again, and
     /// applies those that are valid. The configuration file itself is not read.
-    pub async fn reload_certificates(&self) -> Reload {
-        let _guard = self.reloading.lock().await;
-        self.renew_certificates().await
+    pub async fn reload_certificates(&self) -> ReloadOutcome {
+        let _guard = self.reload_lock.lock().await;
+        self.reload_certificates_locked().await
     }
 
-    async fn renew_certificates(&self) -> Reload {
+    /// Does the work of [`Node::reload_certificates`]. The caller must hold `reload_lock`.
+    async fn reload_certificates_locked(&self) -> ReloadOutcome {
         let running = self.plan();
         let (plan, errors) = running.reload_material();
         let mut errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
-        let mut outcome = Reload::Unchanged;
+        let mut outcome = ReloadOutcome::Unchanged;
         if plan != *running {
             match self.apply_plan(plan).await {
                 Ok(()) => {
-                    outcome = Reload::Applied;
+                    outcome = ReloadOutcome::Applied;
                     tracing::info!("certificates and credentials reloaded");
                     let text = format!("{} reloaded its certificates and credentials", self.name);
-                    self.tell(EventKind::CertificatesRenewed, text);
+                    self.emit_event(EventKind::CertificatesRenewed, text);
                     self.warn_about_expiry();
                 }
                 Err(error) => errors.push(error.to_string()),
@@ -220,14 +222,14 @@ impl Node {
         }
         let result = if errors.is_empty() { Ok(outcome) } else { Err(errors.join("\n")) };
         match &result {
-            Ok(Reload::Unchanged) if self.certificates_fault.lock().is_some() => {
+            Ok(ReloadOutcome::Unchanged) if self.certificates_error.lock().is_some() => {
                 tracing::info!("certificate and credential files are valid again and unchanged");
             }
             Ok(_) => {}
-            Err(errors) => log_each("keeping the previous certificates and credentials", errors),
+            Err(errors) => log_error_lines("keeping the previous certificates and credentials", errors),
         }
-        *self.certificates_fault.lock() = result.clone().err();
-        result.unwrap_or(Reload::Refused)
+        *self.certificates_error.lock() = result.clone().err();
+        result.unwrap_or(ReloadOutcome::Rejected)
     }
 
     /// Reloads the key file that was configured at startup.
@@ -238,42 +240,42 @@ impl Node {
         let Some(keys) = self.boot_plan.cluster.as_ref().and_then(|plan| plan.keys.as_ref()) else {
             return Ok(());
         };
-        let read = keyring::file::read(&keys.file).map_err(|error| error.to_string());
-        let result = read.and_then(|ring| {
+        let loaded = keyring::file::read(&keys.file).map_err(|error| error.to_string());
+        let result = loaded.and_then(|ring| {
             let describe = |error| format!("key file {}: {error}", keys.file.display());
             self.apply_keys(&Arc::new(ring)).map_err(describe)
         });
         if let Err(error) = &result {
             tracing::error!("keeping the previous gossip keys: {error}");
         }
-        *self.keys_fault.lock() = result.clone().err();
+        *self.keys_error.lock() = result.clone().err();
         result
     }
 
-    fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), RingError> {
+    fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), KeyringError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {
             self.rule_deps.cookie_keys.publish(ring.roots());
-            tracing::info!(seals = %ring.first().id, keys = ?ring.ids(), "gossip keys changed");
+            tracing::info!(seals = %ring.primary().id, keys = ?ring.ids(), "gossip keys changed");
         }
         Ok(())
     }
 
-    fn refused(&self, why: &dyn std::fmt::Display) -> Reload {
-        let why = why.to_string();
-        log_each("reload rejected, keeping the previous configuration", &why);
-        self.emit_rejected(&why);
-        self.reload_status.refused(why);
-        Reload::Refused
+    fn reject_reload(&self, reason: &dyn std::fmt::Display) -> ReloadOutcome {
+        let reason = reason.to_string();
+        log_error_lines("reload rejected, keeping the previous configuration", &reason);
+        self.emit_rejected(&reason);
+        self.reload_status.record_rejected(reason);
+        ReloadOutcome::Rejected
     }
 }
 
 /// Logs each line of `errors` as a separate record.
-fn log_each(what: &str, errors: &str) {
-    errors.lines().for_each(|error| tracing::error!("{what}: {error}"));
+fn log_error_lines(prefix: &str, errors: &str) {
+    errors.lines().for_each(|error| tracing::error!("{prefix}: {error}"));
 }
 
-fn log_changes(changes: &Changes) {
+fn log_changes(changes: &ConfigChanges) {
     for change in changes.rules.iter().take(MAX_LOGGED_RULES) {
         tracing::info!("reload: {change}");
     }

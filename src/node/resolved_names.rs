@@ -35,24 +35,24 @@ impl Node {
 impl ResolvedNames {
     /// Builds the table from (pool, hostname, address) triples.
     #[cfg(test)]
-    pub(super) fn of(all: &[(&str, &str, &str)]) -> Self {
+    pub(super) fn from_triples(triples: &[(&str, &str, &str)]) -> Self {
         let resolved = |(pool, name, address): &(&str, &str, &str)| ResolvedName {
             pool: (*pool).into(),
             name: name.parse().unwrap(),
             address: address.parse().unwrap(),
         };
-        ResolvedNames(all.iter().map(resolved).collect())
+        ResolvedNames(triples.iter().map(resolved).collect())
     }
 
     /// Whether `name` resolves to `address` in any pool.
-    pub(super) fn has(&self, name: &Endpoint, address: &Endpoint) -> bool {
-        self.0.iter().any(|one| one.name == *name && one.address == *address)
+    pub(super) fn resolves_to(&self, name: &Endpoint, address: &Endpoint) -> bool {
+        self.0.iter().any(|entry| entry.name == *name && entry.address == *address)
     }
 
-    /// The name in `pool` that `address` belongs to.
-    pub(super) fn name_of(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
-        let found = self.0.iter().find(|one| one.pool == *pool && one.address == *address);
-        found.map(|one| &one.name)
+    /// The hostname in `pool` that resolves to `address`.
+    pub(super) fn hostname_of(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
+        let found = self.0.iter().find(|entry| entry.pool == *pool && entry.address == *address);
+        found.map(|entry| &entry.name)
     }
 
     /// The addresses of `name` in `pool`.
@@ -61,19 +61,19 @@ impl ResolvedNames {
         pool: &'a RuleName,
         name: &'a Endpoint,
     ) -> impl Iterator<Item = &'a Endpoint> {
-        let of_name = self.0.iter().filter(move |one| one.pool == *pool && one.name == *name);
-        of_name.map(|one| &one.address)
+        let matching = self.0.iter().filter(move |entry| entry.pool == *pool && entry.name == *name);
+        matching.map(|entry| &entry.address)
     }
 
-    /// Like [`ResolvedNames::name_of`], but only if the hostname has no other address.
-    pub(super) fn same_as(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
-        let name = self.name_of(pool, address)?;
+    /// Like [`ResolvedNames::hostname_of`], but only if the hostname has no other address.
+    pub(super) fn single_address_hostname(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
+        let name = self.hostname_of(pool, address)?;
         (self.addresses(pool, name).count() == 1).then_some(name)
     }
 
     /// The pools in which a hostname resolves to `address`.
     pub(super) fn pools_with(&self, address: &Endpoint) -> HashSet<RuleName> {
-        let having = self.0.iter().filter(|one| one.address == *address);
-        having.map(|one| one.pool.clone()).collect()
+        let matching = self.0.iter().filter(|entry| entry.address == *address);
+        matching.map(|entry| entry.pool.clone()).collect()
     }
 }

@@ -15,8 +15,8 @@ pub(super) fn round_robin_start(cluster: Option<&ClusterPlan>, random: u32) -> u
         true => Host::Name(cluster.node_name.to_string().into()),
         false => Host::Ip(address),
     };
-    let before = cluster.peers.iter().filter(|peer| peer.host < local);
-    before.count() as u32
+    let lower_peers = cluster.peers.iter().filter(|peer| peer.host < local);
+    lower_peers.count() as u32
 }
 
 #[cfg(test)]
@@ -42,8 +42,8 @@ mod tests {
             round_robin_start(Some(&node(&format!("{local}:9090"), "x", &others)), 77)
         };
         assert_eq!(hosts.map(by_address).into_iter().collect::<HashSet<_>>(), [0, 1, 2].into());
-        let all = ["node1:9090", "node2:9090", "node3:9090"];
-        let by_name = |local: &str| round_robin_start(Some(&node("0.0.0.0:9090", local, &all)), 77);
+        let peers = ["node1:9090", "node2:9090", "node3:9090"];
+        let by_name = |local: &str| round_robin_start(Some(&node("0.0.0.0:9090", local, &peers)), 77);
         assert_eq!(["node1", "node2", "node3"].map(by_name), [0, 1, 2]);
     }
 

@@ -10,8 +10,8 @@ use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::instance::Node;
-use super::last_good::{LastGood, Retry};
-use super::logging::{self, Log};
+use super::last_good::{LastGoodStore, RetrySchedule};
+use super::logging::{self, LogHandle};
 use super::service_manager;
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
@@ -37,69 +37,69 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
         }
     };
     // Start watching before loading, so that no change is missed.
-    let watch = (!config::is_pipe(path)).then(|| FileWatcher::new(path));
-    let last_good = last_good.map(LastGood::new);
+    let watcher = (!config::is_pipe(path)).then(|| FileWatcher::new(path));
+    let last_good = last_good.map(LastGoodStore::new);
     let (loaded, fallback) = match (config::load(path), &last_good) {
         (Ok(loaded), _) => (loaded, None),
         (Err(errors), None) => return print_failure(&errors),
         (Err(errors), Some(last_good)) => match last_good.load(path) {
-            Ok((loaded, since)) => {
-                let (why, files) = (errors.to_string(), errors.fingerprints().clone());
-                (loaded, Some(Fallback { why, files, since }))
+            Ok((loaded, saved_at)) => {
+                let (reason, files) = (errors.to_string(), errors.fingerprints().clone());
+                (loaded, Some(Fallback { reason, files, saved_at }))
             }
-            Err(neither) => return print_failure(&format_args!("{errors}\ntidegate: {neither}")),
+            Err(fallback_error) => return print_failure(&format_args!("{errors}\ntidegate: {fallback_error}")),
         },
     };
     let log = logging::init(&loaded.plan.log);
     log_warnings(&loaded.warnings, path);
     log_descriptor_limit();
-    let files = Files { path, watch, last_good };
+    let files = ConfigFiles { path, watcher, last_good };
     runtime.block_on(serve(files, signals, loaded.plan, fallback, &log))
 }
 
 /// The configuration file and the last good directory.
-struct Files<'a> {
+struct ConfigFiles<'a> {
     path: &'a Path,
     /// `None` if the configuration came from a pipe.
-    watch: Option<FileWatcher>,
-    last_good: Option<LastGood>,
+    watcher: Option<FileWatcher>,
+    last_good: Option<LastGoodStore>,
 }
 
 /// Why the last good configuration runs instead of the file.
 struct Fallback {
-    why: String,
+    reason: String,
     /// The files that the rejected configuration references.
     files: FileFingerprints,
     /// When the last good configuration was saved.
-    since: String,
+    saved_at: String,
 }
 
 /// Starts a node with `plan`. If that fails, tries the last good configuration, provided that it
 /// differs.
-async fn start(
+async fn start_with_fallback(
     plan: Plan,
     fallback: Option<Fallback>,
-    files: &Files<'_>,
+    files: &ConfigFiles<'_>,
 ) -> Result<Arc<Node>, String> {
-    let failed = match Node::start(plan.clone()).await {
+    let start_error = match Node::start(plan.clone()).await {
         Ok(node) => {
-            if let Some(Fallback { why, files, since }) = fallback {
-                node.fell_back(&since, &why, files);
+            if let Some(Fallback { reason, files, saved_at }) = fallback {
+                node.report_fallback(&saved_at, &reason, files);
             }
             return Ok(node);
         }
         Err(error) => error.to_string(),
     };
     let saved = files.last_good.as_ref().filter(|_| fallback.is_none());
-    let Some((saved, since)) = saved.and_then(|saved| saved.load(files.path).ok()) else {
-        return Err(failed);
+    let Some((saved, saved_at)) = saved.and_then(|saved| saved.load(files.path).ok()) else {
+        return Err(start_error);
     };
     if saved.plan == plan {
-        return Err(failed);
+        return Err(start_error);
     }
     // If both fail, report the original error.
-    let node = Node::start(saved.plan).await.map_err(|_| failed.clone())?;
-    node.fell_back(&since, &failed, FileFingerprints::default());
+    let node = Node::start(saved.plan).await.map_err(|_| start_error.clone())?;
+    node.report_fallback(&saved_at, &start_error, FileFingerprints::default());
     Ok(node)
 }
 
@@ -131,19 +131,19 @@ pub(crate) fn control_runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 /// Prints a startup error to stderr and returns exit code 1.
-pub(crate) fn print_failure(why: &dyn std::fmt::Display) -> ExitCode {
+pub(crate) fn print_failure(reason: &dyn std::fmt::Display) -> ExitCode {
     // Fails only when stderr is closed; the exit code still reports the failure.
-    let _ = writeln!(std::io::stderr(), "tidegate: {why}");
+    let _ = writeln!(std::io::stderr(), "tidegate: {reason}");
     ExitCode::FAILURE
 }
 
 /// An event that the running node reacts to.
-enum Event {
+enum RunEvent {
     Reload(&'static str),
-    Keys,
-    Certificates,
+    KeysChanged,
+    CertificatesChanged,
     /// It is time to retry saving the last good configuration.
-    Save,
+    RetrySave,
     Stop(&'static str),
 }
 
@@ -169,7 +169,7 @@ impl ReloadSignals {
         Ok((ReloadSignals::new()?, ReloadSignals::new()?))
     }
 
-    async fn received(&mut self) -> &'static str {
+    async fn recv(&mut self) -> &'static str {
         tokio::select! {
             _ = self.hangup.recv() => "SIGHUP",
             _ = self.user1.recv() => "SIGUSR1",
@@ -195,7 +195,7 @@ impl StopSignals {
         })
     }
 
-    pub(crate) async fn received(&mut self) -> &'static str {
+    pub(crate) async fn recv(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -206,52 +206,52 @@ impl StopSignals {
 
 /// Watches the key file, including any change since the keys were loaded.
 fn watch_keys(keys: &Keys) -> FileWatcher {
-    let watch = FileWatcher::new(&keys.file);
-    let same = keyring::file::read(&keys.file).is_ok_and(|ring| ring == *keys.ring);
-    if same { watch } else { FileWatcher::unseen(&keys.file) }
+    let watcher = FileWatcher::new(&keys.file);
+    let is_unchanged = keyring::file::read(&keys.file).is_ok_and(|ring| ring == *keys.keyring);
+    if is_unchanged { watcher } else { FileWatcher::unseen(&keys.file) }
 }
 
 /// Watches the admin token file, whose path can change on reload.
 #[derive(Default)]
-struct TokenWatch {
+struct TokenWatcher {
     file: Option<PathBuf>,
-    watch: Option<FileWatcher>,
+    watcher: Option<FileWatcher>,
 }
 
-impl TokenWatch {
-    fn follow(&mut self, plan: &Plan) {
+impl TokenWatcher {
+    fn update_path(&mut self, plan: &Plan) {
         let ReadFrom(file) = &plan.admin.token_file;
         if self.file != *file {
             self.file.clone_from(file);
-            self.watch = file.as_deref().map(|file| plan.written.watch(file));
+            self.watcher = file.as_deref().map(|file| plan.written.watch(file));
         }
     }
 }
 
-async fn changed(watch: &mut Option<FileWatcher>) {
-    match watch {
-        Some(watch) => watch.changed().await,
+async fn wait_for_change(watcher: &mut Option<FileWatcher>) {
+    match watcher {
+        Some(watcher) => watcher.changed().await,
         None => std::future::pending().await,
     }
 }
 
-async fn reached(due: Option<Instant>) {
-    match due {
-        Some(due) => tokio::time::sleep_until(due.into()).await,
+async fn wait_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }
 
 /// Saves the running configuration as the last good one, if `--last-good` is set.
-fn save(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
+fn save_last_good(last_good: Option<&LastGoodStore>, node: &Node, retry: &mut RetrySchedule) {
     let Some(last_good) = last_good else { return };
     // While the file is rejected, the running configuration is already saved, unless that write
     // failed.
-    if !node.config_is_valid() && retry.due().is_none() {
+    if !node.config_is_valid() && retry.next_attempt().is_none() {
         return;
     }
     let result = last_good.save(&node.plan());
-    retry.ended(time::now(), result.is_ok());
+    retry.record_result(time::now(), result.is_ok());
     if !node.last_good_writes.record(&result) {
         return;
     }
@@ -267,107 +267,108 @@ fn save(last_good: Option<&LastGood>, node: &Node, retry: &mut Retry) {
 
 /// Reopens the access log on every reload signal. This is a separate task, because log rotation
 /// must not wait for a reload or a drain.
-async fn reopen_at(mut signals: ReloadSignals, node: Weak<Node>) {
+async fn reopen_log_on_signal(mut signals: ReloadSignals, node: Weak<Node>) {
     loop {
-        signals.received().await;
+        signals.recv().await;
         let Some(node) = node.upgrade() else { return };
         node.reopen_access_log();
     }
 }
 
+/// Starts the node, handles reloads until a stop is requested, and then drains it.
 async fn serve(
-    mut config: Files<'_>,
-    (mut reload, rotation): (ReloadSignals, ReloadSignals),
+    mut config: ConfigFiles<'_>,
+    (mut reload_signals, rotation_signals): (ReloadSignals, ReloadSignals),
     plan: Plan,
     fallback: Option<Fallback>,
-    log: &Log,
+    log: &LogHandle,
 ) -> ExitCode {
-    let mut stop = match StopSignals::new() {
-        Ok(stop) => stop,
+    let mut stop_signals = match StopSignals::new() {
+        Ok(stop_signals) => stop_signals,
         Err(error) => {
             return print_failure(&format_args!("cannot install signal handlers: {error}"));
         }
     };
     let node = tokio::select! {
-        started = start(plan, fallback, &config) => match started {
+        started = start_with_fallback(plan, fallback, &config) => match started {
             Ok(node) => node,
             Err(error) => return print_failure(&error),
         },
         // Nothing is served yet, so nothing has to be drained.
-        _ = stop.received() => return ExitCode::SUCCESS,
+        _ = stop_signals.recv() => return ExitCode::SUCCESS,
     };
     let running = node.plan();
     let mut keys =
         running.cluster.as_ref().and_then(|cluster| cluster.keys.as_ref()).map(watch_keys);
     let mut files = FileSetWatcher::default();
     files.watch(running.material_files());
-    files.watch_since(node.refused_files());
-    let mut token = TokenWatch::default();
-    token.follow(&running);
-    let mut retry = Retry::default();
-    save(config.last_good.as_ref(), &node, &mut retry);
-    if config.watch.is_none() {
+    files.watch_since(node.rejected_files());
+    let mut token = TokenWatcher::default();
+    token.update_path(&running);
+    let mut retry = RetrySchedule::default();
+    save_last_good(config.last_good.as_ref(), &node, &mut retry);
+    if config.watcher.is_none() {
         node.config_from_pipe.store(true, Relaxed);
     }
-    let _rotation = spawn_supervised("log rotation", reopen_at(rotation, Arc::downgrade(&node)));
-    let _watch = spawn_supervised("watchdog", service_manager::watch(Arc::downgrade(&node)));
-    service_manager::ready(&node);
+    let _rotation = spawn_supervised("log rotation", reopen_log_on_signal(rotation_signals, Arc::downgrade(&node)));
+    let _watchdog = spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(&node)));
+    service_manager::notify_ready(&node);
     loop {
         let event = tokio::select! {
-            name = reload.received() => Event::Reload(name),
-            () = node.reload_requested() => Event::Reload("`tidegate reload`"),
-            () = changed(&mut config.watch) => Event::Reload("the file changed"),
-            () = changed(&mut keys) => match node.refused_files().is_empty() {
-                true => Event::Keys,
-                false => Event::Reload("the keys changed"),
+            name = reload_signals.recv() => RunEvent::Reload(name),
+            () = node.reload_requested() => RunEvent::Reload("`tidegate reload`"),
+            () = wait_for_change(&mut config.watcher) => RunEvent::Reload("the file changed"),
+            () = wait_for_change(&mut keys) => match node.rejected_files().is_empty() {
+                true => RunEvent::KeysChanged,
+                false => RunEvent::Reload("the keys changed"),
             },
-            () = changed(&mut token.watch) => Event::Reload("the admin token changed"),
-            changed = files.changed() => match node.refused_files().contains_any(&changed) {
-                false => Event::Certificates,
-                true => Event::Reload("a file referenced by the rejected configuration changed"),
+            () = wait_for_change(&mut token.watcher) => RunEvent::Reload("the admin token changed"),
+            changed = files.changed() => match node.rejected_files().contains_any(&changed) {
+                false => RunEvent::CertificatesChanged,
+                true => RunEvent::Reload("a file referenced by the rejected configuration changed"),
             },
-            name = stop.received() => Event::Stop(name),
-            () = node.leave_requested() => Event::Stop("`tidegate leave`"),
-            () = reached(retry.due()) => Event::Save,
+            name = stop_signals.recv() => RunEvent::Stop(name),
+            () = node.leave_requested() => RunEvent::Stop("`tidegate leave`"),
+            () = wait_until(retry.next_attempt()) => RunEvent::RetrySave,
         };
         match event {
-            Event::Reload(_) if config.watch.is_none() => tokio::select! {
+            RunEvent::Reload(_) if config.watcher.is_none() => tokio::select! {
                 () = node.reload_without_file() => {}
-                name = stop.received() => break tracing::info!(why = name, "stop"),
+                name = stop_signals.recv() => break tracing::info!(why = name, "stop"),
             },
-            Event::Reload(why) => {
+            RunEvent::Reload(why) => {
                 tracing::info!(why, "reload");
-                config.watch.iter_mut().for_each(FileWatcher::mark_unchanged);
+                config.watcher.iter_mut().for_each(FileWatcher::mark_unchanged);
                 keys.iter_mut().for_each(FileWatcher::mark_unchanged);
-                token.watch.iter_mut().for_each(FileWatcher::mark_unchanged);
-                service_manager::reloading();
+                token.watcher.iter_mut().for_each(FileWatcher::mark_unchanged);
+                service_manager::notify_reloading();
                 // A reload waits for health checks, and must not delay a stop signal.
                 tokio::select! {
-                    _ = node.reload(config.path) => log.change_level(&node.plan().log),
-                    name = stop.received() => break tracing::info!(why = name, "stop"),
+                    _ = node.reload(config.path) => log.set_level(&node.plan().log),
+                    name = stop_signals.recv() => break tracing::info!(why = name, "stop"),
                 }
-                service_manager::ready(&node);
-                token.follow(&node.plan());
+                service_manager::notify_ready(&node);
+                token.update_path(&node.plan());
                 files.watch(node.plan().material_files());
-                files.watch_since(node.refused_files());
+                files.watch_since(node.rejected_files());
             }
-            Event::Certificates => tokio::select! {
+            RunEvent::CertificatesChanged => tokio::select! {
                 _ = node.reload_certificates() => {}
-                name = stop.received() => break tracing::info!(why = name, "stop"),
+                name = stop_signals.recv() => break tracing::info!(why = name, "stop"),
             },
             // Errors are logged and shown by `status`.
-            Event::Keys => drop(node.reload_keys()),
-            Event::Save => {}
-            Event::Stop(why) => break tracing::info!(why, "stop"),
+            RunEvent::KeysChanged => drop(node.reload_keys()),
+            RunEvent::RetrySave => {}
+            RunEvent::Stop(why) => break tracing::info!(why, "stop"),
         }
-        save(config.last_good.as_ref(), &node, &mut retry);
+        save_last_good(config.last_good.as_ref(), &node, &mut retry);
     }
     tokio::select! {
         biased;
         // Polled first, because the drain of an idle node can complete in its first poll.
-        _ = service_manager::draining(&node) => {}
+        _ = service_manager::notify_draining(&node) => {}
         _ = node.drain() => {}
-        name = stop.received() => tracing::warn!(name, "second signal: stopping immediately"),
+        name = stop_signals.recv() => tracing::warn!(name, "second signal: stopping immediately"),
     }
     ExitCode::SUCCESS
 }

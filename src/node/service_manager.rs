@@ -20,7 +20,7 @@ use crate::base::text::{first_fault, steers};
 use crate::net::monotonic_clock;
 
 /// Time between two requests to extend the stop timeout.
-const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
+const EXTEND_INTERVAL: Duration = Duration::from_secs(2);
 /// The extension requested each time. Several requests may be lost, and a hung node is still killed soon.
 const DRAIN_EXTENSION: Duration = Duration::from_secs(20);
 /// Maximum time by which pending notifications delay the exit.
@@ -37,30 +37,30 @@ static NOTIFIER: LazyLock<Option<Notifier>> = LazyLock::new(|| {
 });
 
 /// Reports that the node is serving, after startup or a reload.
-pub(super) fn ready(node: &Node) {
+pub(super) fn notify_ready(node: &Node) {
     send(format!("READY=1\nSTATUS={}\n", status_line(node)));
 }
 
 /// Reports that a reload has started. [`ready`] must follow, even if the reload fails.
-pub(super) fn reloading() {
+pub(super) fn notify_reloading() {
     // systemd 253 and later require the timestamp.
     send(format!("RELOADING=1\nMONOTONIC_USEC={}\n", monotonic_clock().as_micros()));
 }
 
 /// Reports that the node is draining, and extends the stop timeout for as long as it is polled.
-pub(super) async fn draining(node: &Node) -> Infallible {
+pub(super) async fn notify_draining(node: &Node) -> Infallible {
     let _flush = FlushOnDrop;
     let extension = DRAIN_EXTENSION.as_micros();
     loop {
         let status = status_line_with("draining".to_owned(), node);
         send(format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}\nSTATUS={status}\n"));
-        sleep(DRAIN_INTERVAL).await;
+        sleep(EXTEND_INTERVAL).await;
     }
 }
 
 /// Periodically sends the status line and the watchdog keep-alive, as long as all essential threads
 /// respond. This task runs on the control runtime, so a keep-alive covers that thread too.
-pub(super) async fn watch(node: Weak<Node>) {
+pub(super) async fn run_watchdog(node: Weak<Node>) {
     if NOTIFIER.is_none() {
         return;
     }
@@ -70,7 +70,7 @@ pub(super) async fn watch(node: Weak<Node>) {
     loop {
         sleep(interval).await;
         let Some(node) = node.upgrade() else { return };
-        match node.stuck_threads(interval).await {
+        match node.unresponsive_threads(interval).await {
             None => send(format!("{keep_alive}STATUS={}\n", status_line(&node))),
             Some(threads) => tracing::error!(
                 threads,
@@ -99,7 +99,7 @@ impl Drop for FlushOnDrop {
 
 /// The one-line summary that `systemctl status` shows.
 fn status_line(node: &Node) -> String {
-    let state = match node.ready() {
+    let state = match node.check_ready() {
         Ok(()) => "ready".to_owned(),
         Err(_) if *node.draining.borrow() => "draining".to_owned(),
         Err(reasons) => format!("not ready: {}", reasons.join("; ")),
@@ -110,9 +110,9 @@ fn status_line(node: &Node) -> String {
 /// Appends the node's counts and its last configuration error to `line`.
 fn status_line_with(mut line: String, node: &Node) -> String {
     let (rules, connections) = (node.plan().rules.len(), node.workers.live());
-    let _ = write!(line, ", {}, {}", count(rules as u64, "rule"), count(connections, "connection"));
+    let _ = write!(line, ", {}, {}", pluralize(rules as u64, "rule"), pluralize(connections, "connection"));
     if let Some(cluster) = &node.cluster {
-        let _ = write!(line, ", {} alive", count(cluster.metrics().alive, "node"));
+        let _ = write!(line, ", {} alive", pluralize(cluster.metrics().alive, "node"));
     }
     if let Some(error) = node.reload_status.status().error {
         let _ = write!(
@@ -124,8 +124,8 @@ fn status_line_with(mut line: String, node: &Node) -> String {
     line
 }
 
-fn count(n: u64, what: &str) -> String {
-    format!("{n} {what}{}", if n == 1 { "" } else { "s" })
+fn pluralize(n: u64, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
 }
 
 /// The start of `text`, without line breaks or terminal controls.
@@ -140,12 +140,12 @@ fn one_line(text: &str) -> String {
 
 impl Node {
     /// Names the threads that do not respond within `limit`, if any.
-    async fn stuck_threads(&self, limit: Duration) -> Option<&'static str> {
+    async fn unresponsive_threads(&self, limit: Duration) -> Option<&'static str> {
         if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
             return Some("workers");
         }
-        let gossips = self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
-        (!gossips).then_some("gossip")
+        let is_gossip_running = self.cluster.as_ref().is_none_or(|cluster| cluster.is_running());
+        (!is_gossip_running).then_some("gossip")
     }
 }
 

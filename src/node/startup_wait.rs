@@ -1,4 +1,4 @@
-//! The wait of a starting node for its peers' state, such as bans, before it accepts connections.
+//! Waits at startup for the peers' state, such as bans, before the node accepts connections.
 
 use std::time::Duration;
 

@@ -12,14 +12,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Publishes the first keys immediately, and returns a future that rotates them.
 pub(super) fn rotate_tickets(keys: &Arc<TicketKeys>) -> impl Future<Output = ()> + use<> {
-    let mut local = LocalRotation::new(time::unix_ms(), &keys.current(), system_random());
-    keys.publish(local.advance(time::unix_ms()));
+    let mut rotation = LocalRotation::new(time::unix_ms(), &keys.current(), system_random());
+    keys.publish(rotation.advance(time::unix_ms()));
     let keys: Weak<TicketKeys> = Arc::downgrade(keys);
     async move {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let Some(keys) = keys.upgrade() else { return };
-            keys.publish(local.advance(time::unix_ms()));
+            keys.publish(rotation.advance(time::unix_ms()));
         }
     }
 }

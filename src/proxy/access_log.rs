@@ -49,7 +49,7 @@ pub struct AccessLog {
 struct Writer {
     thread: JoinHandle<()>,
     /// Disconnects when the thread ends, even by a panic.
-    ended: mpsc::Receiver<Infallible>,
+    exited: mpsc::Receiver<Infallible>,
 }
 
 /// The queue between the workers and the writer.
@@ -74,13 +74,13 @@ impl AccessLog {
     /// # Errors
     /// The file cannot be opened for appending, or the thread cannot be spawned.
     pub fn open(plan: &AccessLogPlan) -> io::Result<Arc<AccessLog>> {
-        let output = open(&plan.output)?;
+        let output = open_output(&plan.output)?;
         let queue = Arc::new(LogQueue::default());
         let writer = Mutex::new(Some(Writer::start(&queue, plan, output)?));
         Ok(Arc::new(AccessLog { plan: plan.clone(), queue, writer }))
     }
 
-    /// The settings that it was opened with.
+    /// The settings with which the log was opened.
     pub fn plan(&self) -> &AccessLogPlan {
         &self.plan
     }
@@ -104,10 +104,10 @@ impl AccessLog {
             self.queue.dropped.fetch_add(1, Relaxed);
             return;
         }
-        let first = pending.records.is_empty();
+        let was_empty = pending.records.is_empty();
         pending.records.push(record);
         drop(pending);
-        if first {
+        if was_empty {
             self.queue.wakeup.notify_one();
         }
     }
@@ -118,7 +118,7 @@ impl Drop for AccessLog {
         self.queue.pending.lock().closing = true;
         self.queue.wakeup.notify_one();
         let Some(writer) = self.writer.lock().take() else { return };
-        if writer.ended.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
+        if writer.exited.recv_timeout(CLOSE_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
             tracing::error!("access log output is blocked; the last lines are lost");
             return;
         }
@@ -129,45 +129,45 @@ impl Drop for AccessLog {
 
 impl Writer {
     fn start(queue: &Arc<LogQueue>, plan: &AccessLogPlan, output: File) -> io::Result<Writer> {
-        let (alive, ended) = mpsc::channel();
+        let (alive, exited) = mpsc::channel();
         let (queue, plan) = (Arc::clone(queue), plan.clone());
         let thread = thread::Builder::new().name("access-log".to_owned()).spawn(move || {
             let _alive = alive;
-            write(&queue, &plan, output);
+            run_writer(&queue, &plan, output);
         })?;
-        Ok(Writer { thread, ended })
+        Ok(Writer { thread, exited })
     }
 }
 
 /// The writer thread's loop.
-fn write(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
+fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
     let mut batch = Vec::new();
-    let mut text = Vec::new();
-    let mut broken = false;
+    let mut buffer = Vec::new();
+    let mut is_failing = false;
     loop {
-        let (reopen, closing) = queue.next(&mut batch);
+        let (reopen, closing) = queue.next_batch(&mut batch);
         if reopen {
-            match open(&plan.output) {
-                Ok(opened) => output = opened,
+            match open_output(&plan.output) {
+                Ok(file) => output = file,
                 Err(error) => {
                     tracing::error!(%error, "cannot reopen the access log; still writing to the old file")
                 }
             }
         }
         for record in &batch {
-            format::line(plan.format, record, &mut text);
+            format::write_line(plan.format, record, &mut buffer);
         }
-        match output.write_all(&text) {
-            Ok(()) => broken = false,
+        match output.write_all(&buffer) {
+            Ok(()) => is_failing = false,
             Err(error) => {
                 queue.dropped.fetch_add(batch.len() as u64, Relaxed);
-                if !mem::replace(&mut broken, true) {
+                if !mem::replace(&mut is_failing, true) {
                     tracing::error!(%error, "cannot write the access log; dropping lines");
                 }
             }
         }
         batch.clear();
-        text.clear();
+        buffer.clear();
         if closing {
             return;
         }
@@ -177,7 +177,7 @@ fn write(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
 impl LogQueue {
     /// Waits for work and fills `batch`. Returns whether to reopen first and whether to exit
     /// afterwards.
-    fn next(&self, batch: &mut Vec<Record>) -> (bool, bool) {
+    fn next_batch(&self, batch: &mut Vec<Record>) -> (bool, bool) {
         let mut pending = self.pending.lock();
         while pending.records.is_empty() && !pending.closing && !pending.reopen {
             self.wakeup.wait(&mut pending);
@@ -190,7 +190,7 @@ impl LogQueue {
     }
 }
 
-fn open(output: &AccessLogOutput) -> io::Result<File> {
+fn open_output(output: &AccessLogOutput) -> io::Result<File> {
     match output {
         AccessLogOutput::Stdout => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
         AccessLogOutput::Stderr => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),

@@ -24,13 +24,13 @@ use crate::base::{ClientAddr, Endpoint, time};
 use crate::net::{self, ByteCounter, MaybeTlsStream, RelayOptions};
 use crate::traffic::{ClientPacers, Decision, LimitSubject, Limiter};
 use crate::upstream::{
-    BackendPlan, BackendStatus, Dialed, Lease, Pool, Preamble, Waiting, WaitingDialError,
+    BackendPlan, BackendStatus, Dialed, Lease, Pool, Preamble, WaitContext, WaitingDialError,
 };
 
-use super::admission::decide;
+use super::admission::check_rate_limit;
 use super::outcome::Outcome;
-use super::refusal::Refusal;
-use super::tcp::ended_silently;
+use super::pending_close::PendingClose;
+use super::tcp::is_early_backend_close;
 
 /// Distributes connections over backends, without a configuration file, listener or cluster.
 ///
@@ -73,9 +73,9 @@ use super::tcp::ended_silently;
 /// });
 /// client.write_all(b"hello").await?;
 /// client.shutdown().await?;
-/// let mut answer = String::new();
-/// client.read_to_string(&mut answer).await?;
-/// assert_eq!(answer, "hello");
+/// let mut response = String::new();
+/// client.read_to_string(&mut response).await?;
+/// assert_eq!(response, "hello");
 ///
 /// let served = serving.await??;
 /// assert_eq!(served.backend, allowed[0]);
@@ -98,9 +98,9 @@ pub struct Balancer {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Served {
-    /// The backend that served it.
+    /// The backend that served the connection.
     pub backend: SocketAddr,
-    /// Number of backends tried, including that one.
+    /// Number of backends tried, including the one that served the connection.
     pub attempts: u32,
     /// Time spent in the backend queue.
     pub queued: Duration,
@@ -110,7 +110,7 @@ pub struct Served {
     pub bytes_up: u64,
     /// Bytes that reached the client.
     pub bytes_down: u64,
-    /// How it ended, and which side caused it.
+    /// How the connection ended, and which side caused that.
     pub outcome: Outcome,
 }
 
@@ -195,14 +195,14 @@ impl Balancer {
             Ok(address) => ClientAddr(address),
             Err(error) => return Err(BalanceError::ClientGone(error)),
         };
-        let waiting = Waiting { client: Some(client.watch()), entry: None };
+        let waiting = WaitContext { client: Some(client.watch()), entry: None };
         // Boxed, so that the long-lived relay does not keep the dial's memory.
         let dialed = Box::pin(self.dial(address, client_id, allowed, waiting)).await;
         match dialed {
             Ok(dialed) => Ok(self.relay(client, client_id, dialed).await),
             Err(error) => {
-                let refusal = Refusal::close(client, Outcome::from(&error));
-                refusal.send(&self.lingering).await;
+                let pending_close = PendingClose::graceful(client, Outcome::from(&error));
+                pending_close.close_connection(&self.lingering).await;
                 Err(error)
             }
         }
@@ -213,22 +213,22 @@ impl Balancer {
         client: ClientAddr,
         client_id: &str,
         allowed: Option<Vec<Endpoint>>,
-        waiting: Waiting<'_>,
+        waiting: WaitContext<'_>,
     ) -> Result<Dialed, BalanceError> {
         if let Some(limiter) = &self.limiter {
             let subject = LimitSubject { address: client.ip(), identity: Some(client_id) };
-            if let Decision::Refuse { retry_after } = decide(limiter, subject).await {
+            if let Decision::Refuse { retry_after } = check_rate_limit(limiter, subject).await {
                 return Err(BalanceError::RateLimited { retry_after });
             }
         }
         let dialed = match allowed {
             None => self.pool.dial_waiting(client, None, Preamble::default(), waiting).await,
             Some(allowed) => {
-                let only = |name: &Endpoint, address: SocketAddr| {
-                    allowed.iter().any(|one| one == name || one.literal() == Some(address))
+                let is_allowed = |name: &Endpoint, address: SocketAddr| {
+                    allowed.iter().any(|endpoint| endpoint == name || endpoint.literal() == Some(address))
                 };
                 let preamble = Preamble::default();
-                self.pool.dial_waiting(client, Some(&only), preamble, waiting).await
+                self.pool.dial_waiting(client, Some(&is_allowed), preamble, waiting).await
             }
         };
         dialed.map_err(|error| match error {
@@ -242,7 +242,7 @@ impl Balancer {
 
     async fn relay(&self, mut client: MaybeTlsStream, client_id: &str, dialed: Dialed) -> Served {
         let Dialed { stream, session, lease, attempts, queued, connect } = dialed;
-        let mut upstream = MaybeTlsStream::over(stream, session);
+        let mut upstream = MaybeTlsStream::with_optional_tls(stream, session);
         let tcp = &self.pool.plan().tcp;
         // This fails only if the socket is already closed.
         let _ = tcp.apply_nodelay(&SockRef::from(client.socket()));
@@ -256,16 +256,16 @@ impl Balancer {
             download: [download, lease.download()],
             one_task: false,
         };
-        let (moved, began) = (ByteCounts::of(&lease), time::now());
-        let end = net::relay_or_reset(&mut client, &mut upstream, options, &moved).await;
-        if moved.down.load(Relaxed) == 0
-            && ended_silently(&end, &client, began.elapsed())
+        let (byte_counts, started_at) = (ByteCounts::new(&lease), time::now());
+        let end = net::relay_or_reset(&mut client, &mut upstream, options, &byte_counts).await;
+        if byte_counts.down.load(Relaxed) == 0
+            && is_early_backend_close(&end, &client, started_at.elapsed())
             && let Ok(address) = client.socket().peer_addr()
         {
-            lease.report_silent_end(address.ip());
+            lease.report_silent_close(address.ip());
         }
         let backend = lease.address().0;
-        let [bytes_up, bytes_down] = [&moved.up, &moved.down].map(|count| count.load(Relaxed));
+        let [bytes_up, bytes_down] = [&byte_counts.up, &byte_counts.down].map(|count| count.load(Relaxed));
         // Boxed, so that this rare step does not enlarge every connection's future.
         let end = Box::pin(net::close_both(end, (client, ()), (upstream, lease))).await;
         Served {
@@ -288,7 +288,7 @@ struct ByteCounts<'a> {
 }
 
 impl<'a> ByteCounts<'a> {
-    fn of(lease: &'a Lease) -> Self {
+    fn new(lease: &'a Lease) -> Self {
         ByteCounts { up: AtomicU64::new(0), down: AtomicU64::new(0), lease }
     }
 }
@@ -296,9 +296,9 @@ impl<'a> ByteCounts<'a> {
 impl ByteCounter for ByteCounts<'_> {
     fn moved(&self, up: u64, down: u64) {
         self.up.fetch_add(up, Relaxed);
-        let before = self.down.fetch_add(down, Relaxed);
+        let previous_down = self.down.fetch_add(down, Relaxed);
         if down > 0 {
-            self.lease.report_answer(before == 0);
+            self.lease.report_data_received(previous_down == 0);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::pin::pin;
 use super::listener::client::Accepted;
 use super::live_connection::Activity;
 use super::outcome::Outcome;
-use super::refusal::Refusal;
+use super::pending_close::PendingClose;
 use super::session_record::SessionRecord;
 
 mod requests;
@@ -25,23 +25,23 @@ mod requests;
 #[expect(clippy::manual_async_fn, reason = "memory per connection")]
 pub(super) fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Future<Output = ()> {
     async move {
-        let mut handle = record.listener.worker.registry.enter(record.client.ip());
+        let mut handle = record.listener.worker.registry.register(record.client.ip());
         record.registry_index = handle.index();
-        let ended = handle.unless_closed(pin!(run(accepted, &mut record))).await;
-        match ended {
+        let result = handle.run_until_closed(pin!(run(accepted, &mut record))).await;
+        match result {
             Ok(Ok(outcome)) => record.finish(outcome),
-            Ok(Err(refusal)) => {
-                record.finish(refusal.outcome);
-                let closing = pin!(refusal.send(&record.listener.worker.lingering));
-                let _ = handle.unless_closed(pin!(record.during(Activity::Closing, closing))).await;
+            Ok(Err(pending_close)) => {
+                record.finish(pending_close.outcome);
+                let closing = pin!(pending_close.close_connection(&record.listener.worker.lingering));
+                let _ = handle.run_until_closed(pin!(record.with_activity(Activity::Closing, closing))).await;
             }
             Err(reason) => record.finish(reason.into()),
         }
     }
 }
 
-/// The steps of a connection.
-async fn run(accepted: Accepted, record: &mut SessionRecord) -> Result<Outcome, Refusal> {
+/// Runs the steps of a connection, from admission to the end of the relay.
+async fn run(accepted: Accepted, record: &mut SessionRecord) -> Result<Outcome, PendingClose> {
     let peer = accepted.admit_peer(record)?;
     let client = peer.resolve_client(record).await?;
     let admitted = client.admit_client(record).await?;
@@ -55,8 +55,8 @@ async fn run(accepted: Accepted, record: &mut SessionRecord) -> Result<Outcome, 
         Ok(end) => end,
         Err(reason) => return Ok(reason.into()),
     };
-    if let Some(fault) = end.broken_tls() {
-        record.tls.get_or_insert_default().fault = Some(fault.to_string().into());
+    if let Some(error) = end.tls_error() {
+        record.tls.get_or_insert_default().error = Some(error.to_string().into());
     }
     Ok(Outcome::from(&end))
 }
@@ -73,7 +73,7 @@ mod tests {
     /// Bounds the memory per connection. The allocator rounds this size up to 896 bytes, the task
     /// adds 128, and each of the two sockets 256.
     #[test]
-    fn a_connection_at_rest_is_small() {
+    fn idle_connection_future_is_small() {
         let size = future_size(serve);
         println!(
             "serve {size}, session record {}, connected {}",

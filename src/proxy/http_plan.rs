@@ -22,7 +22,7 @@ use ipnet::IpNet;
 use super::auth_plan::AuthPlan;
 use crate::http::compression::CompressionPlan;
 use crate::http::error_page::ErrorPages;
-use crate::http::forward::Disclosure;
+use crate::http::forward::ForwardedHeaders;
 use crate::http::retry::RetryPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
 use crate::traffic::{AccessPlan, AuthorizationPlan, BandwidthPlan, CapQueuePlan, CapsPlan};
@@ -87,7 +87,7 @@ pub struct HttpOptions {
     /// Custom error pages. Shared, because a rule may have thousands of routes.
     pub error_pages: Arc<ErrorPages>,
     /// The headers that describe the client to backends.
-    pub disclosure: Disclosure,
+    pub disclosure: ForwardedHeaders,
     /// The retry policy. `None` disables retries.
     pub retries: Option<Arc<RetryPlan>>,
     /// Response compression. `None` disables it.
@@ -114,7 +114,7 @@ impl Default for HttpOptions {
             max_streams: 256,
             allow_methods: Vec::new(),
             error_pages: Arc::default(),
-            disclosure: Disclosure::default(),
+            disclosure: ForwardedHeaders::default(),
             retries: None,
             compression: None,
             sticky: None,

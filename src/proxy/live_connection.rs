@@ -11,9 +11,9 @@ use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName, stable_hash};
 pub struct LiveConnection {
     /// Unique for the life of the connection.
     pub id: ConnectionId,
-    /// The rule that serves it.
+    /// The rule that serves the connection.
     pub rule: RuleName,
-    /// The address on which it was accepted.
+    /// The address on which the connection was accepted.
     pub listener: ListenAddr,
     /// The client's address, taken from the PROXY header if there is a trusted one.
     pub client: ClientAddr,
@@ -21,13 +21,13 @@ pub struct LiveConnection {
     pub backends: Vec<BackendAddr>,
     /// The client's protocol.
     pub protocol: Protocol,
-    /// Its current activity.
+    /// The connection's current activity.
     pub activity: Activity,
-    /// Time since it was accepted.
+    /// Time since the connection was accepted.
     pub age: Duration,
-    /// Time since it last transferred data or a request, if known.
+    /// Time since the last data transfer or request, if known.
     pub idle: Option<Duration>,
-    /// Requests in flight; `None` unless it is serving HTTP.
+    /// Requests in flight; `None` unless the connection serves HTTP.
     pub requests: Option<usize>,
     /// Bytes delivered to backends. For HTTP, only bodies count.
     pub up: u64,
@@ -41,7 +41,7 @@ pub struct LiveConnection {
     pub identity: Option<Box<str>>,
 }
 
-/// What a connection is doing. With several requests, the most advanced one counts.
+/// The current activity of a connection. With several requests, the most advanced one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
     /// Reading the PROXY header or performing the TLS handshake.
@@ -111,11 +111,11 @@ pub struct ConnectionId {
 pub struct ConnectionIdError;
 
 impl ConnectionId {
-    /// The ID of the connection in `slot` that `listener` accepted `began_us` microseconds after it
+    /// The ID of the connection in `slot` that `listener` accepted `started_us` microseconds after it
     /// opened. `salt` is a random value per worker.
-    pub(super) fn new(salt: u64, slot: u32, listener: ListenAddr, began_us: u64) -> Self {
-        let whole = format!("{slot} {} {began_us}", listener.0);
-        ConnectionId { slot, digest: stable_hash(salt, whole.as_bytes()) as u32 }
+    pub(super) fn new(salt: u64, slot: u32, listener: ListenAddr, started_us: u64) -> Self {
+        let key = format!("{slot} {} {started_us}", listener.0);
+        ConnectionId { slot, digest: stable_hash(salt, key.as_bytes()) as u32 }
     }
 }
 
@@ -129,12 +129,12 @@ impl FromStr for ConnectionId {
     type Err = ConnectionIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let hex = |part: &str| match part.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        let parse_hex = |part: &str| match part.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             true => u32::from_str_radix(part, 16).map_err(|_| ConnectionIdError),
             false => Err(ConnectionIdError),
         };
         let (slot, digest) = text.split_once('-').ok_or(ConnectionIdError)?;
-        Ok(ConnectionId { slot: hex(slot)?, digest: hex(digest)? })
+        Ok(ConnectionId { slot: parse_hex(slot)?, digest: parse_hex(digest)? })
     }
 }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_as_it_is_written_and_nothing_else_is() {
+    fn connection_id_round_trips_and_rejects_malformed_text() {
         let listener = ListenAddr("127.0.0.1:80".parse().unwrap());
         let id = ConnectionId::new(1, 31, listener, 5);
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -180,8 +180,8 @@ mod tests {
         ] {
             assert_ne!(other, id);
         }
-        for wrong in ["", "-", "1f", "1f-", "-1", "+1-1", "1f-123456789", "1-2-3", "x-1"] {
-            assert_eq!(wrong.parse::<ConnectionId>(), Err(ConnectionIdError), "{wrong}");
+        for invalid in ["", "-", "1f", "1f-", "-1", "+1-1", "1f-123456789", "1-2-3", "x-1"] {
+            assert_eq!(invalid.parse::<ConnectionId>(), Err(ConnectionIdError), "{invalid}");
         }
     }
 }

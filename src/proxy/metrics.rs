@@ -27,20 +27,20 @@ impl Snapshot {
         out.counter("tidegate_access_log_dropped_total", help, &[], dropped);
         for rule in &self.rules {
             let name = rule.plan.name.to_string();
-            connections(rule, &name, out);
-            pools(rule, &name, out);
+            collect_connection_metrics(rule, &name, out);
+            collect_pool_metrics(rule, &name, out);
             if let Some(limiter) = &rule.limiter {
                 limiter.collect(&name, out);
             }
             if let Some(http) = &rule.http {
-                requests(rule, &name, out);
-                routes(http, &name, out);
+                collect_request_metrics(rule, &name, out);
+                collect_route_metrics(http, &name, out);
             }
         }
     }
 }
 
-fn connections(rule: &Rule, name: &str, out: &mut dyn Sink) {
+fn collect_connection_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let counts = rule.stats.counts();
     let labels = &[("rule", name)];
     let help = "Client connections accepted.";
@@ -71,7 +71,7 @@ fn connections(rule: &Rule, name: &str, out: &mut dyn Sink) {
     out.gauge("tidegate_tracked_clients", help, labels, clients as f64);
 }
 
-fn pools(rule: &Rule, name: &str, out: &mut dyn Sink) {
+fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let is_http = rule.http.is_some();
     let labels = &[("rule", name)];
     let (mut usable, mut queued) = (0, 0.0);
@@ -100,14 +100,14 @@ fn pools(rule: &Rule, name: &str, out: &mut dyn Sink) {
 
     let help = "Configured weight of a backend group, for routes with several groups.";
     let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
-    let splits = routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
-    for group in splits.flatten() {
+    let weighted_groups = routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
+    for group in weighted_groups.flatten() {
         let pool = group.pool.rule.to_string();
         out.gauge("tidegate_group_weight", help, &[("rule", pool.as_str())], group.weight.into());
     }
 }
 
-fn requests(rule: &Rule, name: &str, out: &mut dyn Sink) {
+fn collect_request_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let help = "Open HTTP/2 client connections.";
     let active = rule.stats.http2() as f64;
     out.gauge("tidegate_http2_connections_active", help, &[("rule", name)], active);
@@ -122,7 +122,7 @@ fn requests(rule: &Rule, name: &str, out: &mut dyn Sink) {
     }
 }
 
-fn routes(http: &HttpRule, name: &str, out: &mut dyn Sink) {
+fn collect_route_metrics(http: &HttpRule, name: &str, out: &mut dyn Sink) {
     for (route, counts) in http.counts() {
         let help = "HTTP requests by status class. The route is #none if no route was selected.";
         for (code, count) in counts.status_series() {

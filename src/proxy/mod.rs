@@ -1,7 +1,7 @@
 //! The data plane: accepts, admits, connects, relays and logs connections.
 //!
 //! ```text
-//!   Workers ── one thread per core ──┐   Snapshot ── published whole by the node
+//!   Workers ── one thread per core ──┐   Snapshot ── published atomically
 //!     accept loop (per listener)     │      │ by_listener
 //!       └─ serve: one connection ────┴──────▶ Rule ─ access, caps, limiter, pool
 //!            └─ SessionRecord ──▶ RuleStats, AccessLog
@@ -22,7 +22,7 @@ mod live_connection;
 mod metrics;
 mod outcome;
 pub mod plan;
-mod refusal;
+mod pending_close;
 mod registry;
 mod retry_counts;
 mod rule;
@@ -40,7 +40,7 @@ pub use crate::base::PhaseHistogram;
 pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};
 pub use access_log::AccessLog;
 pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-pub use http::{Authenticator, Hidden, HttpFault, HttpRule, PasswordThreads, Route, RouteParts};
+pub use http::{Authenticator, ShadowedRoute, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts};
 pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnection, Protocol};
 pub use outcome::{Level, Outcome, Reason, Side};
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};

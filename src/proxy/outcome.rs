@@ -192,14 +192,14 @@ reasons! {
 /// The end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Why it ended.
+    /// Why the session ended.
     pub reason: Reason,
-    /// The side that caused it.
+    /// The side that ended the session.
     pub side: Side,
 }
 
 impl Outcome {
-    /// `reason`, caused by `side`.
+    /// Creates an outcome with `reason`, caused by `side`.
     pub fn new(reason: Reason, side: Side) -> Self {
         Outcome { reason, side }
     }
@@ -248,16 +248,16 @@ impl From<&net::RelayEnd> for Outcome {
         match end {
             net::RelayEnd::Done { first } => Outcome::new(Reason::Ok, (*first).into()),
             net::RelayEnd::Idle => Outcome::new(Reason::IdleTimeout, Side::Proxy),
-            net::RelayEnd::Failed { side, after_its_end, error } => {
-                let gone = matches!(
+            net::RelayEnd::Failed { side, after_its_end: after_half_close, error } => {
+                let is_disconnect = matches!(
                     error.kind(),
                     io::ErrorKind::ConnectionReset
                         | io::ErrorKind::ConnectionAborted
                         | io::ErrorKind::BrokenPipe
                 );
-                let reason = match (side, after_its_end, gone) {
-                    (net::Side::Client, ..) if end.broken_tls().is_some() => Reason::ClientTls,
-                    (net::Side::Upstream, ..) if end.broken_tls().is_some() => Reason::UpstreamTls,
+                let reason = match (side, after_half_close, is_disconnect) {
+                    (net::Side::Client, ..) if end.tls_error().is_some() => Reason::ClientTls,
+                    (net::Side::Upstream, ..) if end.tls_error().is_some() => Reason::UpstreamTls,
                     (net::Side::Client, true, true) => Reason::ClientClosed,
                     (net::Side::Client, false, true) => Reason::ClientReset,
                     (net::Side::Client, _, false) => Reason::ClientLost,
@@ -295,29 +295,29 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_by_the_client_is_no_fault_and_one_by_the_backend_is() {
-        let reset = |side, after_its_end| {
+    fn backend_reset_is_a_failure_but_client_reset_is_not() {
+        let reset = |side, after_half_close| {
             let error = io::ErrorKind::ConnectionReset.into();
-            Outcome::from(&net::RelayEnd::Failed { side, after_its_end, error })
+            Outcome::from(&net::RelayEnd::Failed { side, after_its_end: after_half_close, error })
         };
-        let by_client = reset(net::Side::Client, false);
-        assert_eq!(by_client, Outcome::new(Reason::ClientReset, Side::Client));
-        assert_eq!(by_client.reason.level(), Level::Fine);
-        let by_backend = reset(net::Side::Upstream, false);
-        assert_eq!(by_backend, Outcome::new(Reason::UpstreamReset, Side::Upstream));
-        assert_eq!(by_backend.reason.level(), Level::Fault);
+        let client_reset = reset(net::Side::Client, false);
+        assert_eq!(client_reset, Outcome::new(Reason::ClientReset, Side::Client));
+        assert_eq!(client_reset.reason.level(), Level::Fine);
+        let backend_reset = reset(net::Side::Upstream, false);
+        assert_eq!(backend_reset, Outcome::new(Reason::UpstreamReset, Side::Upstream));
+        assert_eq!(backend_reset.reason.level(), Level::Fault);
         assert_eq!(reset(net::Side::Upstream, true).reason, Reason::UpstreamClosed);
     }
 
     #[test]
-    fn a_lack_of_descriptors_or_ports_is_blamed_on_this_node_and_not_on_the_backend() {
-        let failed = |code| {
+    fn descriptor_or_port_exhaustion_is_attributed_to_proxy() {
+        let connect_outcome = |code| {
             let address = crate::base::BackendAddr("127.0.0.1:1".parse().unwrap());
             let error = io::Error::from_raw_os_error(code);
             Outcome::from(&DialError::Connect { address, error, attempts: 1, took_us: 0 })
         };
-        assert_eq!(failed(libc::EMFILE), Outcome::new(Reason::ConnectFailed, Side::Proxy));
-        assert_eq!(failed(libc::EADDRNOTAVAIL), Outcome::new(Reason::NoLocalPort, Side::Proxy));
-        assert_eq!(failed(libc::ECONNREFUSED).side, Side::Upstream);
+        assert_eq!(connect_outcome(libc::EMFILE), Outcome::new(Reason::ConnectFailed, Side::Proxy));
+        assert_eq!(connect_outcome(libc::EADDRNOTAVAIL), Outcome::new(Reason::NoLocalPort, Side::Proxy));
+        assert_eq!(connect_outcome(libc::ECONNREFUSED).side, Side::Upstream);
     }
 }

@@ -21,16 +21,16 @@ use round::Round;
 mod round;
 
 /// The generation in which every session is cut.
-const ALL: u32 = u32::MAX;
+const SHUTDOWN_GENERATION: u32 = u32::MAX;
 /// Maximum number of slots scanned while the lock is held.
-const AT_ONCE: usize = 4096;
+const MAX_SCAN_SLOTS: usize = 4096;
 /// A flag bit in [`ConnectionHandle::slot`]. No worker has enough sessions to need it for the
 /// index.
 const HAS_WAKER: u32 = 1 << 31;
 /// A client address that no client can have, which marks the session as cut.
-const CUT: [u8; 16] = [0xff; 16];
+const CUT_MARKER: [u8; 16] = [0xff; 16];
 /// The client address that marks a free slot.
-const VACANT: [u8; 16] = [0; 16];
+const VACANT_MARKER: [u8; 16] = [0; 16];
 
 /// Why a session was cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,19 +57,19 @@ impl From<CloseReason> for Outcome {
 /// The open sessions of one worker.
 #[derive(Debug)]
 pub(super) struct ConnectionRegistry {
-    /// Incremented when sessions must check their slots, and set to [`ALL`] at shutdown.
+    /// Incremented when sessions must check their slots, and set to [`SHUTDOWN_GENERATION`] at shutdown.
     generation: AtomicU32,
     /// How many times all sessions have been woken.
-    calls: AtomicU32,
+    wake_count: AtomicU32,
     slots: Mutex<Slots>,
-    /// The session being polled must report its state.
-    asking: AtomicBool,
-    /// The state that it has reported.
-    told: Mutex<Option<LiveConnection>>,
+    /// Whether the session being polled must report its state.
+    report_requested: AtomicBool,
+    /// The state that the session being polled has reported.
+    pending_report: Mutex<Option<LiveConnection>>,
     /// Why the session that is now ending was cut, for its requests to log.
-    cutting: Mutex<Option<CloseReason>>,
+    cut_reason: Mutex<Option<CloseReason>>,
     /// Serializes surveys.
-    turn: tokio::sync::Mutex<()>,
+    survey_lock: tokio::sync::Mutex<()>,
     /// Salts connection IDs.
     pub(super) salt: u64,
 }
@@ -78,12 +78,12 @@ impl Default for ConnectionRegistry {
     fn default() -> Self {
         ConnectionRegistry {
             generation: AtomicU32::new(0),
-            calls: AtomicU32::new(0),
+            wake_count: AtomicU32::new(0),
             slots: Mutex::default(),
-            asking: AtomicBool::new(false),
-            told: Mutex::default(),
-            cutting: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+            report_requested: AtomicBool::new(false),
+            pending_report: Mutex::default(),
+            cut_reason: Mutex::default(),
+            survey_lock: tokio::sync::Mutex::default(),
             salt: rand::random(),
         }
     }
@@ -116,11 +116,11 @@ pub(super) struct ConnectionHandle {
 impl ConnectionRegistry {
     /// Registers a session of `client`. Call this before checking bans, so that a concurrent ban
     /// either is seen by that check or finds the session here.
-    pub(super) fn enter(self: &Arc<Self>, client: IpAddr) -> ConnectionHandle {
+    pub(super) fn register(self: &Arc<Self>, client: IpAddr) -> ConnectionHandle {
         // Read before the session becomes visible, so that a cut in between is not missed.
         let generation = self.generation.load(Ordering::SeqCst);
-        let generation = if generation == ALL { 0 } else { generation };
-        let session = Session { client: bits(client), waker: None };
+        let generation = if generation == SHUTDOWN_GENERATION { 0 } else { generation };
+        let session = Session { client: address_octets(client), waker: None };
         let mut slots = self.slots.lock();
         let index = match slots.free.pop() {
             Some(index) => {
@@ -136,31 +136,31 @@ impl ConnectionRegistry {
     }
 
     /// Sets the client of the session at `index` from its PROXY header. As with
-    /// [`ConnectionRegistry::enter`], call this before checking bans.
+    /// [`ConnectionRegistry::register`], call this before checking bans.
     pub(super) fn set_client(&self, index: u32, client: IpAddr) {
         let mut slots = self.slots.lock();
         if let Some(session) = slots.sessions.get_mut(index as usize)
-            && session.client != CUT
+            && session.client != CUT_MARKER
         {
-            session.client = bits(client);
+            session.client = address_octets(client);
         }
     }
 
     /// Cuts all current and future sessions.
     pub(super) fn close_all(&self) {
-        self.generation.store(ALL, Ordering::SeqCst);
+        self.generation.store(SHUTDOWN_GENERATION, Ordering::SeqCst);
         self.wake_all();
     }
 
     /// How many times all sessions have been woken. A session compares this to decide whether to
     /// wake its own subtasks.
-    pub(super) fn calls(&self) -> u32 {
-        self.calls.load(Ordering::SeqCst)
+    pub(super) fn wake_count(&self) -> u32 {
+        self.wake_count.load(Ordering::SeqCst)
     }
 
     /// Wakes every session.
     pub(super) fn wake_all(&self) {
-        self.calls.fetch_add(1, Ordering::SeqCst);
+        self.wake_count.fetch_add(1, Ordering::SeqCst);
         let wakers: Vec<Waker> = {
             let slots = self.slots.lock();
             slots.sessions.iter().filter_map(|session| session.waker.clone()).collect()
@@ -168,68 +168,68 @@ impl ConnectionRegistry {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Cuts the sessions whose client is `banned`, and returns their number.
-    pub(super) fn close_clients(&self, banned: impl Fn(IpAddr) -> bool) -> usize {
-        let (mut cut, mut from) = (Vec::new(), 0);
+    /// Cuts the sessions for whose client `is_banned` returns true, and returns their number.
+    pub(super) fn close_clients(&self, is_banned: impl Fn(IpAddr) -> bool) -> usize {
+        let (mut wakers, mut start) = (Vec::new(), 0);
         loop {
             let mut slots = self.slots.lock();
-            let until = slots.sessions.len().min(from + AT_ONCE);
-            for session in slots.sessions.get_mut(from..until).into_iter().flatten() {
+            let end = slots.sessions.len().min(start + MAX_SCAN_SLOTS);
+            for session in slots.sessions.get_mut(start..end).into_iter().flatten() {
                 let client = session.client;
-                if client != CUT && client != VACANT && banned(Ipv6Addr::from(client).into()) {
-                    session.client = CUT;
-                    cut.push(session.waker.clone());
+                if client != CUT_MARKER && client != VACANT_MARKER && is_banned(Ipv6Addr::from(client).into()) {
+                    session.client = CUT_MARKER;
+                    wakers.push(session.waker.clone());
                 }
             }
-            if until == slots.sessions.len() {
+            if end == slots.sessions.len() {
                 break;
             }
-            from = until;
+            start = end;
         }
-        if !cut.is_empty() {
-            self.next_generation();
+        if !wakers.is_empty() {
+            self.advance_generation();
         }
-        let number = cut.len();
-        cut.into_iter().flatten().for_each(Waker::wake);
-        number
+        let cut_count = wakers.len();
+        wakers.into_iter().flatten().for_each(Waker::wake);
+        cut_count
     }
 
     /// Makes every session check its slot on its next poll.
-    fn next_generation(&self) {
-        let next = |generation| (generation != ALL).then(|| (generation + 1) % ALL);
-        let _ = self.generation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
+    fn advance_generation(&self) {
+        let increment = |generation| (generation != SHUTDOWN_GENERATION).then(|| (generation + 1) % SHUTDOWN_GENERATION);
+        let _ = self.generation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment);
     }
 
     /// Whether the session being polled must report its state.
-    pub(super) fn is_asking(&self) -> bool {
-        self.asking.load(Ordering::Relaxed)
+    pub(super) fn is_report_requested(&self) -> bool {
+        self.report_requested.load(Ordering::Relaxed)
     }
 
     /// Why the session that is now ending was cut, if it was.
-    pub(super) fn cutting(&self) -> Option<CloseReason> {
-        *self.cutting.lock()
+    pub(super) fn cut_reason(&self) -> Option<CloseReason> {
+        *self.cut_reason.lock()
     }
 
-    /// Lets `tell` modify the report of the session being polled.
-    pub(super) fn tell(&self, tell: impl FnOnce(&mut Option<LiveConnection>)) {
-        tell(&mut self.told.lock());
+    /// Modifies the report of the session being polled.
+    pub(super) fn update_report(&self, update_report: impl FnOnce(&mut Option<LiveConnection>)) {
+        update_report(&mut self.pending_report.lock());
     }
 }
 
-/// Clears the query flag after a poll, even if the session panics.
-struct Asking<'a>(&'a ConnectionRegistry);
+/// Clears `report_requested` after a poll, even if the session panics.
+struct ReportRequestGuard<'a>(&'a ConnectionRegistry);
 
-impl Drop for Asking<'_> {
+impl Drop for ReportRequestGuard<'_> {
     fn drop(&mut self) {
-        self.0.asking.store(false, Ordering::Relaxed);
+        self.0.report_requested.store(false, Ordering::Relaxed);
     }
 }
 
-/// What a session finds in its slot.
-enum Found {
-    Nothing,
+/// The result of a session's check of its slot.
+enum SlotStatus {
+    Normal,
     Cut(CloseReason),
-    Asked(Arc<Survey>),
+    ReportRequested(Arc<Survey>),
 }
 
 impl ConnectionHandle {
@@ -239,7 +239,7 @@ impl ConnectionHandle {
     }
 
     /// Runs `session` until it completes or is cut. The future must stay within one task.
-    pub(super) async fn unless_closed<F: Future>(
+    pub(super) async fn run_until_closed<F: Future>(
         &mut self,
         mut session: Pin<&mut F>,
     ) -> Result<F::Output, CloseReason> {
@@ -247,46 +247,46 @@ impl ConnectionHandle {
             self.store_waker(cx);
             // The waker is stored first, so either this check sees the new generation or the cut
             // wakes the task.
-            let polled = match self.look() {
-                Found::Nothing => return session.as_mut().poll(cx).map(Ok),
-                Found::Cut(reason) => Poll::Ready(Err(reason)),
-                Found::Asked(survey) => self.poll_asked(cx, session.as_mut(), &survey),
+            let polled = match self.check_slot() {
+                SlotStatus::Normal => return session.as_mut().poll(cx).map(Ok),
+                SlotStatus::Cut(reason) => Poll::Ready(Err(reason)),
+                SlotStatus::ReportRequested(survey) => self.poll_and_report(cx, session.as_mut(), &survey),
             };
             if let Poll::Ready(Err(reason)) = &polled {
-                *self.registry.cutting.lock() = Some(*reason);
+                *self.registry.cut_reason.lock() = Some(*reason);
             }
             polled
         })
         .await
     }
 
-    /// Polls a session and collects its report. If the survey kills it, it ends here unless it has
-    /// just completed.
+    /// Polls a session and collects its report. A session that the survey kills ends here, unless it
+    /// has just completed.
     #[cold]
-    fn poll_asked<F: Future>(
+    fn poll_and_report<F: Future>(
         &self,
         cx: &mut Context<'_>,
         session: Pin<&mut F>,
         survey: &Arc<Survey>,
     ) -> Poll<Result<F::Output, CloseReason>> {
         let registry = &self.registry;
-        registry.tell(|told| *told = None);
-        registry.asking.store(true, Ordering::Relaxed);
-        let asking = Asking(registry);
+        registry.update_report(|report| *report = None);
+        registry.report_requested.store(true, Ordering::Relaxed);
+        let guard = ReportRequestGuard(registry);
         let polled = session.poll(cx);
-        drop(asking);
-        let told = registry.told.lock().take();
-        let ends = match told {
+        drop(guard);
+        let report = registry.pending_report.lock().take();
+        let is_killed = match report {
             _ if polled.is_ready() => false,
-            Some(told) => survey.take(told),
+            Some(report) => survey.record_report(report),
             None => {
-                survey.take_silence();
+                survey.record_missing_report();
                 false
             }
         };
-        // Mark it last, so that the round ends only after all reports are counted.
-        registry.slots.lock().answered(self.index(), Some(survey));
-        if ends { Poll::Ready(Err(CloseReason::Kill)) } else { polled.map(Ok) }
+        // Mark the slot last, so that the round ends only after all reports are counted.
+        registry.slots.lock().mark_reported(self.index(), Some(survey));
+        if is_killed { Poll::Ready(Err(CloseReason::Kill)) } else { polled.map(Ok) }
     }
 
     fn store_waker(&mut self, cx: &Context<'_>) {
@@ -297,40 +297,41 @@ impl ConnectionHandle {
         }
     }
 
-    fn look(&mut self) -> Found {
+    /// Checks whether the session was cut or must report. Locks only if the generation has changed.
+    fn check_slot(&mut self) -> SlotStatus {
         let generation = self.registry.generation.load(Ordering::SeqCst);
         if generation == self.generation {
-            return Found::Nothing;
+            return SlotStatus::Normal;
         }
-        if generation == ALL {
-            return Found::Cut(CloseReason::Shutdown);
+        if generation == SHUTDOWN_GENERATION {
+            return SlotStatus::Cut(CloseReason::Shutdown);
         }
         self.generation = generation;
         let slots = self.registry.slots.lock();
-        if slots.sessions[self.index() as usize].client == CUT {
-            return Found::Cut(CloseReason::Ban);
+        if slots.sessions[self.index() as usize].client == CUT_MARKER {
+            return SlotStatus::Cut(CloseReason::Ban);
         }
-        slots.asked(self.index()).map_or(Found::Nothing, Found::Asked)
+        slots.pending_survey(self.index()).map_or(SlotStatus::Normal, SlotStatus::ReportRequested)
     }
 }
 
 impl Drop for ConnectionHandle {
     fn drop(&mut self) {
         // The session's requests have been dropped by now.
-        *self.registry.cutting.lock() = None;
+        *self.registry.cut_reason.lock() = None;
         let index = self.index();
         let mut slots = self.registry.slots.lock();
-        let left = Session { client: VACANT, waker: None };
-        let session = std::mem::replace(&mut slots.sessions[index as usize], left);
+        let vacant = Session { client: VACANT_MARKER, waker: None };
+        let session = std::mem::replace(&mut slots.sessions[index as usize], vacant);
         slots.free.push(index);
-        slots.answered(index, None);
+        slots.mark_reported(index, None);
         // Drop outside the lock, because a waker may own the task that is being dropped.
         drop(slots);
         drop(session);
     }
 }
 
-fn bits(client: IpAddr) -> [u8; 16] {
+fn address_octets(client: IpAddr) -> [u8; 16] {
     match client {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
         IpAddr::V6(ip) => ip.octets(),
@@ -345,37 +346,37 @@ mod tests {
 
     use super::*;
 
-    fn ip(last: u8) -> IpAddr {
-        [10, 0, 0, last].into()
+    fn ip(last_octet: u8) -> IpAddr {
+        [10, 0, 0, last_octet].into()
     }
 
-    async fn lives(registry: Arc<ConnectionRegistry>, client: IpAddr) -> Result<(), CloseReason> {
-        registry.enter(client).unless_closed(pin!(pending::<()>())).await
+    async fn run_idle_session(registry: Arc<ConnectionRegistry>, client: IpAddr) -> Result<(), CloseReason> {
+        registry.register(client).run_until_closed(pin!(pending::<()>())).await
     }
 
     #[tokio::test]
-    async fn a_cut_ends_what_lives_and_what_comes_later_but_not_what_is_done() {
+    async fn close_all_cuts_open_and_future_sessions() {
         let registry = Arc::new(Arc::new(ConnectionRegistry::default()));
-        assert_eq!(registry.enter(ip(1)).unless_closed(pin!(ready(1))).await, Ok(1));
-        let living = tokio::spawn(lives(Arc::clone(&registry), ip(1)));
+        assert_eq!(registry.register(ip(1)).run_until_closed(pin!(ready(1))).await, Ok(1));
+        let open_session = tokio::spawn(run_idle_session(Arc::clone(&registry), ip(1)));
         tokio::task::yield_now().await;
         registry.close_all();
-        assert_eq!(living.await.unwrap(), Err(CloseReason::Shutdown));
+        assert_eq!(open_session.await.unwrap(), Err(CloseReason::Shutdown));
         assert_eq!(
-            registry.enter(ip(1)).unless_closed(pin!(ready(1))).await,
+            registry.register(ip(1)).run_until_closed(pin!(ready(1))).await,
             Err(CloseReason::Shutdown)
         );
     }
 
     #[tokio::test]
-    async fn clients_are_cut_and_the_others_live_on() {
+    async fn close_clients_cuts_only_banned_clients() {
         let registry = Arc::new(Arc::new(ConnectionRegistry::default()));
-        let session = |last| tokio::spawn(lives(Arc::clone(&registry), ip(last)));
-        let sessions: Vec<_> = (0..40).map(|index| session(index % 4)).collect();
+        let spawn_session = |last_octet| tokio::spawn(run_idle_session(Arc::clone(&registry), ip(last_octet)));
+        let sessions: Vec<_> = (0..40).map(|index| spawn_session(index % 4)).collect();
         tokio::task::yield_now().await;
-        let banned = |client: IpAddr| client.to_canonical() == ip(1);
-        assert_eq!(registry.close_clients(banned), 10);
-        assert_eq!(registry.close_clients(banned), 0, "once is enough");
+        let is_banned = |client: IpAddr| client.to_canonical() == ip(1);
+        assert_eq!(registry.close_clients(is_banned), 10);
+        assert_eq!(registry.close_clients(is_banned), 0, "sessions are cut only once");
         for (index, session) in sessions.into_iter().enumerate() {
             if index % 4 == 1 {
                 assert_eq!(session.await.unwrap(), Err(CloseReason::Ban));
@@ -385,25 +386,25 @@ mod tests {
             }
         }
         // Admission rejects a later session; the registry does not cut it.
-        assert_eq!(registry.enter(ip(1)).unless_closed(pin!(ready(1))).await, Ok(1));
+        assert_eq!(registry.register(ip(1)).run_until_closed(pin!(ready(1))).await, Ok(1));
     }
 
     #[tokio::test]
-    async fn a_session_that_is_cut_before_its_first_poll_ends_as_well() {
+    async fn session_cut_before_first_poll_ends() {
         let registry = Arc::new(ConnectionRegistry::default());
-        let mut handle = registry.enter(ip(1));
+        let mut handle = registry.register(ip(1));
         assert_eq!(registry.close_clients(|_| true), 1);
-        assert_eq!(handle.unless_closed(pin!(ready(1))).await, Err(CloseReason::Ban));
-        assert_eq!(registry.cutting(), Some(CloseReason::Ban));
+        assert_eq!(handle.run_until_closed(pin!(ready(1))).await, Err(CloseReason::Ban));
+        assert_eq!(registry.cut_reason(), Some(CloseReason::Ban));
         drop(handle);
-        assert_eq!(registry.cutting(), None, "the next one may end by itself");
+        assert_eq!(registry.cut_reason(), None, "the reason must not apply to the next session");
     }
 
     #[tokio::test]
-    async fn slots_are_used_again() {
+    async fn slots_are_reused() {
         let registry = Arc::new(ConnectionRegistry::default());
         for _ in 0..100 {
-            let _ = registry.enter(ip(1)).unless_closed(pin!(ready(()))).await;
+            let _ = registry.register(ip(1)).run_until_closed(pin!(ready(()))).await;
         }
         assert_eq!(registry.slots.lock().sessions.len(), 1);
         assert_eq!(registry.close_clients(|_| true), 0, "a session that has ended is not cut");

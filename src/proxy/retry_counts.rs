@@ -18,12 +18,12 @@ pub(crate) enum RetryResult {
 pub(crate) struct RetryCounts([AtomicU64; 3]);
 
 impl RetryCounts {
-    pub(crate) fn count(&self, result: RetryResult) {
+    pub(crate) fn record(&self, result: RetryResult) {
         self.0[result as usize].fetch_add(1, Relaxed);
     }
 
     /// The metric label and count of each result.
-    pub(crate) fn all(&self) -> [(&'static str, u64); 3] {
+    pub(crate) fn snapshot(&self) -> [(&'static str, u64); 3] {
         let names = ["ok", "failed", "no_budget"];
         std::array::from_fn(|index| (names[index], self.0[index].load(Relaxed)))
     }

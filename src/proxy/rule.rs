@@ -22,7 +22,7 @@ use super::stats::RuleStats;
 
 /// A rule with its runtime state. A TCP connection keeps the rule under which it was accepted.
 pub struct Rule {
-    /// Its configuration.
+    /// The rule's configuration.
     pub plan: RulePlan,
     /// Backends.
     pub pool: Arc<Pool>,
@@ -40,7 +40,7 @@ pub struct Rule {
     pub authorization: Option<Arc<Authorization>>,
     /// The routes of an HTTP rule; `None` for a TCP rule.
     pub http: Option<Arc<HttpRule>>,
-    /// Its counters, which persist across reloads while the rule keeps its name.
+    /// The rule's counters, which persist across reloads while the rule keeps its name.
     pub stats: Arc<RuleStats>,
 }
 
@@ -48,12 +48,12 @@ impl Rule {
     /// The pools of the rule and its routes.
     pub fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let routes = self.http.iter().flat_map(|http| http.routes());
-        let of_routes = routes.flat_map(|route| &route.parts.pools);
-        [&self.pool].into_iter().chain(of_routes.filter(|pool| !Arc::ptr_eq(pool, &self.pool)))
+        let route_pools = routes.flat_map(|route| &route.parts.pools);
+        [&self.pool].into_iter().chain(route_pools.filter(|pool| !Arc::ptr_eq(pool, &self.pool)))
     }
 
     /// Whether both rules agree on the use of TLS and of PROXY headers.
-    pub(super) fn has_transport_of(&self, other: &Rule) -> bool {
+    pub(super) fn has_same_transport(&self, other: &Rule) -> bool {
         self.plan.tls.is_some() == other.plan.tls.is_some()
             && self.plan.proxy_from.is_some() == other.plan.proxy_from.is_some()
     }
@@ -136,26 +136,26 @@ impl Snapshot {
     /// changed. The client must then reconnect.
     pub fn successor(&self, rule: &Arc<Rule>, address: ListenAddr) -> Option<&Arc<Rule>> {
         // Fast path: this runs for every request, and usually nothing has changed.
-        if let Some(now) = self.rules.iter().take(8).find(|now| Arc::ptr_eq(now, rule)) {
-            return Some(now);
+        if let Some(current) = self.rules.iter().take(8).find(|current| Arc::ptr_eq(current, rule)) {
+            return Some(current);
         }
-        let now = self.by_listener.get(&address)?;
-        let same = Arc::ptr_eq(now, rule)
-            || (Arc::ptr_eq(&now.stats, &rule.stats)
-                && now.plan.name == rule.plan.name
-                && now.http.is_some()
-                && now.has_transport_of(rule)
-                && client_requirements(&now.plan) == client_requirements(&rule.plan));
-        same.then_some(now)
+        let current = self.by_listener.get(&address)?;
+        let is_compatible = Arc::ptr_eq(current, rule)
+            || (Arc::ptr_eq(&current.stats, &rule.stats)
+                && current.plan.name == rule.plan.name
+                && current.http.is_some()
+                && current.has_same_transport(rule)
+                && client_requirements(&current.plan) == client_requirements(&rule.plan));
+        is_compatible.then_some(current)
     }
 
     /// Whether `next` leaves HTTP clients of a rule without a successor.
     pub fn abandons_clients(&self, next: &Snapshot) -> bool {
-        let lasts = |rule: &Arc<Rule>| {
+        let has_successor = |rule: &Arc<Rule>| {
             let mut listen = rule.plan.listen.iter();
             listen.all(|address| next.successor(rule, ListenAddr(*address)).is_some())
         };
-        !self.rules.iter().filter(|rule| rule.http.is_some()).all(lasts)
+        !self.rules.iter().filter(|rule| rule.http.is_some()).all(has_successor)
     }
 
     /// The rule called `name`.

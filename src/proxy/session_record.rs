@@ -18,7 +18,7 @@ use super::stats::Phase;
 mod live;
 
 /// The log target, which `log.level` filters can name.
-const LOG: &str = "tidegate::proxy::tale";
+const LOG_TARGET: &str = "tidegate::proxy::tale";
 
 /// One session. If it is dropped unfinished, it is logged as ended by shutdown or by a panic.
 pub(super) struct SessionRecord {
@@ -28,21 +28,21 @@ pub(super) struct SessionRecord {
     pub(super) backend: Option<BackendAddr>,
     /// TLS details and error text.
     pub(super) tls: Option<Box<TlsDetails>>,
-    /// Its index in the worker's `ConnectionRegistry`.
+    /// The session's index in the worker's `ConnectionRegistry`.
     pub(super) registry_index: u32,
     /// The start time in microseconds since the listener opened, which is half the size of an
     /// `Instant`.
-    began_us: u64,
+    started_us: u64,
     handshake_us: u32,
     wait_us: u32,
     connect_us: u32,
     pub(super) attempts: u8,
-    /// Its PROXY header marks it as a health check from a proxy in front, not a client.
-    pub(super) local: bool,
-    /// Whether it reached the dial step.
+    /// The PROXY header marks the session as a health check from a proxy in front, not a client.
+    pub(super) is_health_check: bool,
+    /// Whether the session reached the dial step.
     dialed: bool,
     finished: bool,
-    /// Whether it has started to serve HTTP requests.
+    /// Whether the session has started to serve HTTP requests.
     pub(super) serves_requests: bool,
     /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
@@ -50,14 +50,14 @@ pub(super) struct SessionRecord {
 }
 
 impl SessionRecord {
-    pub(super) fn begin(
+    pub(super) fn start(
         listener: Arc<ListenerContext>,
         rule: Arc<Rule>,
         client: ClientAddr,
     ) -> Self {
-        let began = time::now().saturating_duration_since(listener.opened);
-        listener.worker.connections.enter();
-        rule.stats.shard(listener.worker.index).begun();
+        let start_offset = time::now().saturating_duration_since(listener.opened_at);
+        listener.worker.connections.increment();
+        rule.stats.shard(listener.worker.index).record_open();
         SessionRecord {
             listener,
             rule,
@@ -65,12 +65,12 @@ impl SessionRecord {
             backend: None,
             tls: None,
             registry_index: 0,
-            began_us: began.as_micros() as u64,
+            started_us: start_offset.as_micros() as u64,
             handshake_us: 0,
             wait_us: 0,
             connect_us: 0,
             attempts: 0,
-            local: false,
+            is_health_check: false,
             dialed: false,
             finished: false,
             serves_requests: false,
@@ -85,46 +85,46 @@ impl SessionRecord {
     }
 
     /// The rule that has replaced `rule` in a reload.
-    pub(super) fn next_rule(&self, rule: &Arc<Rule>) -> Option<Arc<Rule>> {
+    pub(super) fn reloaded_rule(&self, rule: &Arc<Rule>) -> Option<Arc<Rule>> {
         let snapshot = self.listener.worker.snapshot.load();
-        let now = snapshot.rule(&rule.plan.name)?;
+        let current = snapshot.rule(&rule.plan.name)?;
         // A rule with the same name but new counters is a different rule.
-        let next = Arc::ptr_eq(&now.stats, &rule.stats) && !Arc::ptr_eq(now, rule);
-        next.then(|| Arc::clone(now))
+        let is_replacement = Arc::ptr_eq(&current.stats, &rule.stats) && !Arc::ptr_eq(current, rule);
+        is_replacement.then(|| Arc::clone(current))
     }
 
     /// Time since the session started.
     pub(super) fn age(&self) -> Duration {
-        let open = time::now().saturating_duration_since(self.listener.opened);
-        open.saturating_sub(Duration::from_micros(self.began_us))
+        let listener_age = time::now().saturating_duration_since(self.listener.opened_at);
+        listener_age.saturating_sub(Duration::from_micros(self.started_us))
     }
 
-    /// Adds to the handshake time, which covers the PROXY header and TLS. `began` is the session's
-    /// age when the step started.
-    pub(super) fn add_handshake(&mut self, began: Duration) {
-        let took = micros(self.age().saturating_sub(began));
-        self.handshake_us = self.handshake_us.saturating_add(took);
+    /// Adds to the handshake time, which covers the PROXY header and TLS. `step_start` is the
+    /// session's age when the step started.
+    pub(super) fn add_handshake_time(&mut self, step_start: Duration) {
+        let elapsed_us = to_micros(self.age().saturating_sub(step_start));
+        self.handshake_us = self.handshake_us.saturating_add(elapsed_us);
     }
 
     /// Records the session's age before the dial, its time in the backend queue and its connect
     /// time.
-    pub(super) fn set_phases(&mut self, before: Duration, wait: Duration, connect: Duration) {
+    pub(super) fn set_phase_times(&mut self, age_before_dial: Duration, wait: Duration, connect: Duration) {
         self.dialed = true;
-        let before = micros(before).saturating_sub(self.handshake_us);
-        self.wait_us = before.saturating_add(micros(wait));
-        self.connect_us = micros(connect);
+        let admission_us = to_micros(age_before_dial).saturating_sub(self.handshake_us);
+        self.wait_us = admission_us.saturating_add(to_micros(wait));
+        self.connect_us = to_micros(connect);
     }
 
-    /// When it started to connect to a backend.
+    /// When the session started to connect to a backend.
     pub(super) fn dialed_at(&self) -> Instant {
-        let before = self.began_us + u64::from(self.handshake_us) + u64::from(self.wait_us);
-        self.listener.opened + Duration::from_micros(before)
+        let offset_us = self.started_us + u64::from(self.handshake_us) + u64::from(self.wait_us);
+        self.listener.opened_at + Duration::from_micros(offset_us)
     }
 
-    /// Time since it was connected to a backend.
-    pub(super) fn relayed(&self) -> Duration {
-        let began = self.dialed_at() + duration(self.connect_us);
-        time::now().saturating_duration_since(began)
+    /// Time since the session was connected to a backend.
+    pub(super) fn relay_duration(&self) -> Duration {
+        let connected_at = self.dialed_at() + from_micros(self.connect_us);
+        time::now().saturating_duration_since(connected_at)
     }
 
     /// Bytes delivered to backends and to the client.
@@ -138,15 +138,15 @@ impl SessionRecord {
             return;
         }
         // A health check may disconnect as soon as it is accepted.
-        let over = self.local && outcome.reason == Reason::ClientGone;
-        let outcome = if over { Outcome::new(Reason::Ok, Side::Client) } else { outcome };
+        let is_finished_check = self.is_health_check && outcome.reason == Reason::ClientGone;
+        let outcome = if is_finished_check { Outcome::new(Reason::Ok, Side::Client) } else { outcome };
         let total = self.age();
         if !self.dialed {
             // All of its time outside the handshake counts as waiting.
-            self.set_phases(total, Duration::ZERO, Duration::ZERO);
+            self.set_phase_times(total, Duration::ZERO, Duration::ZERO);
         }
         let [handshake, wait, connect] =
-            [self.handshake_us, self.wait_us, self.connect_us].map(duration);
+            [self.handshake_us, self.wait_us, self.connect_us].map(from_micros);
         let stats = self.rule.stats.shard(self.listener.worker.index);
         if self.rule.tls.is_some() || self.rule.plan.proxy_from.is_some() {
             stats.observe(Phase::Handshake, handshake);
@@ -156,13 +156,13 @@ impl SessionRecord {
             stats.observe(Phase::Connect, connect);
         }
         stats.observe(Phase::Total, total);
-        stats.ended(outcome.reason);
+        stats.record_close(outcome.reason);
         if outcome.reason.level() == Level::Fault {
-            self.warn(outcome);
+            self.log_failure(outcome);
         }
         // HTTP requests are logged individually. The connection gets a line only for HTTP/2 errors.
-        let for_frames = matches!(outcome.reason, Reason::Http2Flood | Reason::Http2Broken);
-        if self.serves_requests && !for_frames {
+        let is_http2_error = matches!(outcome.reason, Reason::Http2Flood | Reason::Http2Broken);
+        if self.serves_requests && !is_http2_error {
             return;
         }
         if let Some(log) = &self.listener.worker.snapshot.load().access_log {
@@ -187,17 +187,17 @@ impl SessionRecord {
     }
 
     /// Logs at most one line per second and rule, so that a dead backend cannot fill the disk.
-    fn warn(&self, outcome: Outcome) {
-        if let Some(unsaid) = self.rule.stats.may_warn(time::unix_ms()) {
+    fn log_failure(&self, outcome: Outcome) {
+        if let Some(suppressed) = self.rule.stats.throttle_warning(time::unix_ms()) {
             tracing::warn!(
-                target: LOG,
+                target: LOG_TARGET,
                 rule = %self.rule.plan.name,
                 reason = outcome.reason.label(),
                 side = outcome.side.label(),
                 backend = self.backend.map(tracing::field::display),
                 client = %self.client,
-                fault = self.tls.as_ref().and_then(|tls| tls.fault.as_deref()),
-                unsaid,
+                fault = self.tls.as_ref().and_then(|tls| tls.error.as_deref()),
+                unsaid = suppressed,
                 "session failed"
             );
         }
@@ -208,7 +208,7 @@ impl ByteCounter for SessionRecord {
     fn moved(&self, up: u64, down: u64) {
         self.up.store(self.up.load(Relaxed) + up, Relaxed);
         self.down.store(self.down.load(Relaxed) + down, Relaxed);
-        self.rule.stats.shard(self.listener.worker.index).moved(up, down);
+        self.rule.stats.shard(self.listener.worker.index).record_bytes(up, down);
     }
 }
 
@@ -216,15 +216,15 @@ impl Drop for SessionRecord {
     fn drop(&mut self) {
         let reason = if thread::panicking() { Reason::Panic } else { Reason::ShutdownCut };
         self.finish(Outcome::new(reason, Side::Proxy));
-        self.listener.worker.connections.leave();
+        self.listener.worker.connections.decrement();
     }
 }
 
 /// Saturates at 71 minutes, which is longer than any wait.
-fn micros(duration: Duration) -> u32 {
+fn to_micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
-fn duration(micros: u32) -> Duration {
+fn from_micros(micros: u32) -> Duration {
     Duration::from_micros(micros.into())
 }

@@ -8,17 +8,17 @@ use super::retry_counts::RetryCounts;
 use crate::base::PhaseHistogram;
 
 /// Histogram bounds for waits and connects, in seconds.
-const SHORT: &[f64] =
+const LATENCY_BOUNDS: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 /// Histogram bounds for session durations, in seconds.
-const LONG: &[f64] =
+const DURATION_BOUNDS: &[f64] =
     &[0.001, 0.005, 0.025, 0.1, 0.5, 1.0, 5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14400.0, 86400.0];
-const BUCKETS: usize = 15;
-const REASONS: usize = Reason::ALL.len();
+const BUCKET_COUNT: usize = 15;
+const REASON_COUNT: usize = Reason::ALL.len();
 /// The phases of a request: waiting for a backend, connecting, time to first byte, and total time.
 const REQUEST_PHASES: [&str; 4] = ["wait", "connect", "first_byte", "total"];
 /// Workers write to separate shards to avoid cache line contention.
-const SHARDS: usize = 16;
+const SHARD_COUNT: usize = 16;
 
 /// A phase of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,8 +47,8 @@ impl Phase {
 
     fn bounds(self) -> &'static [f64] {
         match self {
-            Phase::Handshake | Phase::Wait | Phase::Connect => SHORT,
-            Phase::Total => LONG,
+            Phase::Handshake | Phase::Wait | Phase::Connect => LATENCY_BOUNDS,
+            Phase::Total => DURATION_BOUNDS,
         }
     }
 }
@@ -56,18 +56,18 @@ impl Phase {
 /// The counters of one rule.
 #[derive(Debug, Default)]
 pub struct RuleStats {
-    shards: [Shard; SHARDS],
+    shards: [Shard; SHARD_COUNT],
     pub(super) retries: RetryCounts,
-    warned_s: AtomicU64,
-    suppressed: AtomicU64,
+    last_warning_second: AtomicU64,
+    suppressed_warnings: AtomicU64,
 }
 
-/// One worker's counters. With more than [`SHARDS`] workers, some share a shard.
+/// One worker's counters. With more than [`SHARD_COUNT`] workers, some share a shard.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Shard {
     connections: AtomicU64,
-    ended: AtomicU64,
+    closed: AtomicU64,
     /// Open HTTP/2 connections.
     http2: AtomicU64,
     bytes_up: AtomicU64,
@@ -80,17 +80,17 @@ pub(crate) struct Shard {
 
 /// Indexed by reason.
 #[derive(Debug)]
-struct Outcomes([AtomicU64; REASONS]);
+struct Outcomes([AtomicU64; REASON_COUNT]);
 
 impl Default for Outcomes {
     fn default() -> Self {
-        Outcomes([const { AtomicU64::new(0) }; REASONS])
+        Outcomes([const { AtomicU64::new(0) }; REASON_COUNT])
     }
 }
 
 #[derive(Debug, Default)]
 struct Histogram {
-    counts: [AtomicU64; BUCKETS],
+    counts: [AtomicU64; BUCKET_COUNT],
     sum_us: AtomicU64,
 }
 
@@ -115,39 +115,39 @@ pub struct RuleCounts {
 impl RuleStats {
     /// The shard that `worker` writes to.
     pub(crate) fn shard(&self, worker: usize) -> &Shard {
-        &self.shards[worker % SHARDS]
+        &self.shards[worker % SHARD_COUNT]
     }
 
     /// Limits warnings to one per second. If one may be logged now, returns how many were
     /// suppressed since the last.
-    pub(crate) fn may_warn(&self, unix_ms: u64) -> Option<u64> {
+    pub(crate) fn throttle_warning(&self, unix_ms: u64) -> Option<u64> {
         let second = unix_ms / 1000;
-        if self.warned_s.swap(second, Relaxed) == second {
-            self.suppressed.fetch_add(1, Relaxed);
+        if self.last_warning_second.swap(second, Relaxed) == second {
+            self.suppressed_warnings.fetch_add(1, Relaxed);
             return None;
         }
-        Some(self.suppressed.swap(0, Relaxed))
+        Some(self.suppressed_warnings.swap(0, Relaxed))
     }
 
     /// A snapshot of all counters.
     pub fn counts(&self) -> RuleCounts {
-        let sum = |pick: fn(&Shard) -> &AtomicU64| -> u64 {
-            self.shards.iter().map(|shard| pick(shard).load(Relaxed)).sum()
+        let sum = |select_counter: fn(&Shard) -> &AtomicU64| -> u64 {
+            self.shards.iter().map(|shard| select_counter(shard).load(Relaxed)).sum()
         };
-        // Read the ended count first, so that it cannot exceed the accepted count.
-        let ended = sum(|shard| &shard.ended);
+        // Read the closed count first, so that it cannot exceed the accepted count.
+        let closed = sum(|shard| &shard.closed);
         let connections = sum(|shard| &shard.connections);
         let outcomes = Reason::ALL
             .iter()
             .map(|&reason| {
-                let of = |shard: &Shard| shard.outcomes.0[reason as usize].load(Relaxed);
-                (reason.label(), self.shards.iter().map(of).sum::<u64>())
+                let shard_count = |shard: &Shard| shard.outcomes.0[reason as usize].load(Relaxed);
+                (reason.label(), self.shards.iter().map(shard_count).sum::<u64>())
             })
             .filter(|(_, count)| *count > 0)
             .collect();
         RuleCounts {
             connections,
-            active: connections.saturating_sub(ended),
+            active: connections.saturating_sub(closed),
             outcomes,
             bytes_up: sum(|shard| &shard.bytes_up),
             bytes_down: sum(|shard| &shard.bytes_down),
@@ -158,10 +158,10 @@ impl RuleStats {
     /// The histograms of the request phases on an HTTP rule: `wait`, `connect`, `first_byte` and
     /// `total`.
     pub fn request_phases(&self) -> Vec<PhaseHistogram> {
-        let one = |(index, phase): (usize, &'static str)| {
-            self.histogram(phase, SHORT, |shard| &shard.requests[index])
+        let phase_histogram = |(index, phase): (usize, &'static str)| {
+            self.merge_histograms(phase, LATENCY_BOUNDS, |shard| &shard.requests[index])
         };
-        REQUEST_PHASES.into_iter().enumerate().map(one).collect()
+        REQUEST_PHASES.into_iter().enumerate().map(phase_histogram).collect()
     }
 
     /// The number of open HTTP/2 client connections.
@@ -171,23 +171,23 @@ impl RuleStats {
 
     /// Request retries by result: `ok`, `failed` and `no_budget`.
     pub fn retries(&self) -> [(&'static str, u64); 3] {
-        self.retries.all()
+        self.retries.snapshot()
     }
 
     fn phase(&self, phase: Phase) -> PhaseHistogram {
-        self.histogram(phase.label(), phase.bounds(), |shard| &shard.phases[phase as usize])
+        self.merge_histograms(phase.label(), phase.bounds(), |shard| &shard.phases[phase as usize])
     }
 
-    fn histogram(
+    fn merge_histograms(
         &self,
         phase: &'static str,
         bounds: &'static [f64],
-        of: impl Fn(&Shard) -> &Histogram,
+        select_histogram: impl Fn(&Shard) -> &Histogram,
     ) -> PhaseHistogram {
-        let mut counts = vec![0; BUCKETS];
+        let mut counts = vec![0; BUCKET_COUNT];
         let mut sum_us = 0;
         for shard in &self.shards {
-            let histogram = of(shard);
+            let histogram = select_histogram(shard);
             sum_us += histogram.sum_us.load(Relaxed);
             for (sum, count) in counts.iter_mut().zip(&histogram.counts) {
                 *sum += count.load(Relaxed);
@@ -198,48 +198,48 @@ impl RuleStats {
 }
 
 impl Shard {
-    pub(crate) fn begun(&self) {
+    pub(crate) fn record_open(&self) {
         self.connections.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn ended(&self, reason: Reason) {
+    pub(crate) fn record_close(&self, reason: Reason) {
         self.outcomes.0[reason as usize].fetch_add(1, Relaxed);
-        self.ended.fetch_add(1, Relaxed);
+        self.closed.fetch_add(1, Relaxed);
     }
 
     /// Counts a request that failed for `reason` among the session outcomes, although its
     /// connection stays open.
-    pub(crate) fn request_failed(&self, reason: Reason) {
+    pub(crate) fn record_request_failure(&self, reason: Reason) {
         self.outcomes.0[reason as usize].fetch_add(1, Relaxed);
     }
 
     /// Counts an HTTP/2 connection until the guard is dropped.
-    pub(crate) fn speaks_http2(&self) -> Http2Guard<'_> {
+    pub(crate) fn track_http2_connection(&self) -> Http2Guard<'_> {
         self.http2.fetch_add(1, Relaxed);
         Http2Guard(self)
     }
 
-    pub(crate) fn moved(&self, up: u64, down: u64) {
-        for (sum, moved) in [(&self.bytes_up, up), (&self.bytes_down, down)] {
-            if moved > 0 {
-                sum.fetch_add(moved, Relaxed);
+    pub(crate) fn record_bytes(&self, up: u64, down: u64) {
+        for (sum, bytes) in [(&self.bytes_up, up), (&self.bytes_down, down)] {
+            if bytes > 0 {
+                sum.fetch_add(bytes, Relaxed);
             }
         }
     }
 
-    pub(crate) fn observe(&self, phase: Phase, time: Duration) {
-        self.phases[phase as usize].observe(phase.bounds(), time);
+    pub(crate) fn observe(&self, phase: Phase, duration: Duration) {
+        self.phases[phase as usize].observe(phase.bounds(), duration);
     }
 
     /// Records the phases of one request, in the order of [`REQUEST_PHASES`].
     pub(crate) fn observe_request(&self, times: [Duration; REQUEST_PHASES.len()]) {
-        for (histogram, time) in self.requests.iter().zip(times) {
-            histogram.observe(SHORT, time);
+        for (histogram, duration) in self.requests.iter().zip(times) {
+            histogram.observe(LATENCY_BOUNDS, duration);
         }
     }
 }
 
-/// See [`Shard::speaks_http2`].
+/// See [`Shard::track_http2_connection`].
 #[derive(Debug)]
 pub(crate) struct Http2Guard<'a>(&'a Shard);
 
@@ -250,11 +250,11 @@ impl Drop for Http2Guard<'_> {
 }
 
 impl Histogram {
-    fn observe(&self, bounds: &[f64], time: Duration) {
-        let seconds = time.as_secs_f64();
+    fn observe(&self, bounds: &[f64], duration: Duration) {
+        let seconds = duration.as_secs_f64();
         let bucket = bounds.partition_point(|bound| *bound < seconds);
         self.counts[bucket].fetch_add(1, Relaxed);
-        let micros = time.as_micros() as u64;
+        let micros = duration.as_micros() as u64;
         if micros > 0 {
             self.sum_us.fetch_add(micros, Relaxed);
         }
@@ -266,17 +266,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_of_all_workers_add_up() {
+    fn counts_are_summed_across_workers() {
         let stats = RuleStats::default();
         for worker in [0, 1, 17] {
-            stats.shard(worker).begun();
-            stats.shard(worker).moved(10, 1);
+            stats.shard(worker).record_open();
+            stats.shard(worker).record_bytes(10, 1);
         }
-        stats.shard(1).ended(Reason::Ok);
-        stats.shard(17).ended(Reason::IdleTimeout);
+        stats.shard(1).record_close(Reason::Ok);
+        stats.shard(17).record_close(Reason::IdleTimeout);
         let counts = stats.counts();
         assert_eq!((counts.connections, counts.active), (3, 1));
-        let [first, _second] = [1, 17].map(|worker| stats.shard(worker).speaks_http2());
+        let [first, _second] = [1, 17].map(|worker| stats.shard(worker).track_http2_connection());
         drop(first);
         assert_eq!(stats.http2(), 1);
         assert_eq!((counts.bytes_up, counts.bytes_down), (30, 3));
@@ -284,14 +284,14 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_logged_once_per_second_with_the_number_of_those_suppressed() {
+    fn warnings_are_throttled_and_report_suppressed_count() {
         let stats = RuleStats::default();
-        let logged: Vec<_> = [5_000, 5_001, 5_999, 6_000].map(|ms| stats.may_warn(ms)).into();
+        let logged: Vec<_> = [5_000, 5_001, 5_999, 6_000].map(|ms| stats.throttle_warning(ms)).into();
         assert_eq!(logged, [Some(0), None, None, Some(2)]);
     }
 
     #[test]
-    fn a_time_on_a_bound_belongs_below_it_and_the_longest_beyond_all() {
+    fn bucket_bounds_are_inclusive_with_overflow_bucket() {
         let stats = RuleStats::default();
         let shard = stats.shard(0);
         shard.observe(Phase::Wait, Duration::from_secs(5));
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!((wait.counts[13], wait.counts[14]), (1, 1));
         assert_eq!((wait.phase, wait.sum), ("wait", 11.0));
         for phase in Phase::ALL {
-            assert_eq!(phase.bounds().len() + 1, BUCKETS);
+            assert_eq!(phase.bounds().len() + 1, BUCKET_COUNT);
             assert!(phase.bounds().is_sorted());
         }
     }

@@ -1,7 +1,7 @@
 //! A survey lists or kills the open connections that match a filter.
 //!
 //! ```text
-//!   Workers::survey ── so many at a time, woken ──▶ each tells of itself ──▶ Survey: count, keep the first
+//!   Workers::survey ── wakes in batches ──▶ each connection reports ──▶ Survey: count, top rows
 //! ```
 //!
 //! Surveys cost nothing while none is running. [`MOST_ROWS`] bounds their memory, however many
@@ -53,7 +53,7 @@ pub enum ConnectionOrder {
     Idle,
 }
 
-/// What a survey does with the matching connections.
+/// The action that a survey applies to the matching connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SurveyAim {
     /// Lists up to this many in this order, and never more than [`MOST_ROWS`].
@@ -78,21 +78,21 @@ pub struct Surveyed {
 pub(super) struct Survey {
     filter: ConnectionFilter,
     aim: SurveyAim,
-    found: Mutex<Found>,
+    state: Mutex<SurveyState>,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct SurveyState {
     matched: u64,
     /// Connections that were polled but reported nothing.
-    silent: u64,
+    unreported: u64,
     /// Keyed by sort key and arrival, so that the last row of the listing comes first.
-    first: BTreeMap<(u64, u64), LiveConnection>,
+    rows: BTreeMap<(u64, u64), LiveConnection>,
 }
 
 impl Survey {
     pub(super) fn new(filter: ConnectionFilter, aim: SurveyAim) -> Self {
-        Survey { filter, aim, found: Mutex::default() }
+        Survey { filter, aim, state: Mutex::default() }
     }
 
     /// Whether the connection of `client` in `slot` can match and has to be woken.
@@ -102,54 +102,54 @@ impl Survey {
     }
 
     /// Records a connection's report. Returns whether the connection must close.
-    pub(super) fn take(&self, connection: LiveConnection) -> bool {
+    pub(super) fn record_report(&self, connection: LiveConnection) -> bool {
         if !self.filter.matches(&connection) {
             return false;
         }
-        let mut found = self.found.lock();
-        found.matched += 1;
-        let SurveyAim::List(order, most) = self.aim else { return true };
-        let place = (order.key(&connection), u64::MAX - found.matched);
-        let most = most.min(MOST_ROWS);
-        let last = found.first.first_key_value().map(|(place, _)| *place);
-        if found.first.len() < most || last.is_some_and(|last| last < place) {
-            found.first.insert(place, connection);
-            if found.first.len() > most {
-                found.first.pop_first();
+        let mut state = self.state.lock();
+        state.matched += 1;
+        let SurveyAim::List(order, max_rows) = self.aim else { return true };
+        let sort_key = (order.sort_value(&connection), u64::MAX - state.matched);
+        let max_rows = max_rows.min(MOST_ROWS);
+        let last_row_key = state.rows.first_key_value().map(|(sort_key, _)| *sort_key);
+        if state.rows.len() < max_rows || last_row_key.is_some_and(|last_row_key| last_row_key < sort_key) {
+            state.rows.insert(sort_key, connection);
+            if state.rows.len() > max_rows {
+                state.rows.pop_first();
             }
         }
         false
     }
 
     /// Counts an open connection that reported nothing, so that its match is unknown.
-    pub(super) fn take_silence(&self) {
-        self.found.lock().silent += 1;
+    pub(super) fn record_missing_report(&self) {
+        self.state.lock().unreported += 1;
     }
 
-    /// Returns the result. `unasked` is the number of connections that were not reached.
-    pub(super) fn finish(&self, unasked: u64) -> Surveyed {
-        let found = std::mem::take(&mut *self.found.lock());
-        let connections = found.first.into_values().rev().collect();
-        Surveyed { matched: found.matched, unasked: unasked + found.silent, connections }
+    /// Returns the result. `unreached` is the number of connections that were not reached.
+    pub(super) fn finish(&self, unreached: u64) -> Surveyed {
+        let state = std::mem::take(&mut *self.state.lock());
+        let connections = state.rows.into_values().rev().collect();
+        Surveyed { matched: state.matched, unasked: unreached + state.unreported, connections }
     }
 }
 
 impl ConnectionFilter {
     fn matches(&self, connection: &LiveConnection) -> bool {
         let ip = connection.client.ip().to_canonical();
-        let of = |backends: &Vec<SocketAddr>| {
+        let uses_any_backend = |backends: &Vec<SocketAddr>| {
             connection.backends.iter().any(|backend| backends.contains(&backend.0))
         };
         self.id.is_none_or(|id| id == connection.id)
             && self.client.is_none_or(|net| net.contains(&ip))
-            && self.backends.as_ref().is_none_or(of)
+            && self.backends.as_ref().is_none_or(uses_any_backend)
             && self.rule.as_ref().is_none_or(|rule| *rule == connection.rule)
     }
 }
 
 impl ConnectionOrder {
-    /// The sort key; larger values come first.
-    fn key(self, connection: &LiveConnection) -> u64 {
+    /// The value to sort by; larger values come first.
+    fn sort_value(self, connection: &LiveConnection) -> u64 {
         let age = connection.age.as_micros() as u64;
         match self {
             ConnectionOrder::Bytes => connection.up.saturating_add(connection.down),
@@ -180,19 +180,19 @@ mod tests {
         }
     }
 
-    fn asked(filter: ConnectionFilter, aim: SurveyAim) -> (u64, Vec<u64>) {
+    fn run_survey(filter: ConnectionFilter, aim: SurveyAim) -> (u64, Vec<u64>) {
         let survey = Survey::new(filter, aim);
         // In scrambled order.
         for n in 0..100_u32 {
-            survey.take(connection((n * 37 % 100) as u8));
+            survey.record_report(connection((n * 37 % 100) as u8));
         }
-        let found = survey.finish(0);
-        (found.matched, found.connections.iter().map(|one| one.down).collect())
+        let result = survey.finish(0);
+        (result.matched, result.connections.iter().map(|row| row.down).collect())
     }
 
     #[test]
-    fn all_are_counted_and_the_first_are_kept_in_order() {
-        let list = |order, most| asked(ConnectionFilter::default(), SurveyAim::List(order, most));
+    fn list_counts_all_matches_and_keeps_top_rows_in_order() {
+        let list = |order, max_rows| run_survey(ConnectionFilter::default(), SurveyAim::List(order, max_rows));
         assert_eq!(list(ConnectionOrder::Bytes, 3), (100, vec![99, 98, 97]));
         assert_eq!(list(ConnectionOrder::Newest, 3), (100, vec![0, 1, 2]));
         assert_eq!(list(ConnectionOrder::Bytes, 0), (100, vec![]));
@@ -201,44 +201,44 @@ mod tests {
     }
 
     #[test]
-    fn no_answer_is_longer_than_its_bound() {
+    fn list_is_capped_at_max_rows() {
         let aim = SurveyAim::List(ConnectionOrder::Bytes, usize::MAX);
         let survey = Survey::new(ConnectionFilter::default(), aim);
         for n in 0..MOST_ROWS + 100 {
-            survey.take(LiveConnection { down: n as u64, ..connection(1) });
+            survey.record_report(LiveConnection { down: n as u64, ..connection(1) });
         }
-        let found = survey.finish(7);
-        assert_eq!((found.matched, found.unasked), (MOST_ROWS as u64 + 100, 7));
-        assert_eq!(found.connections.len(), MOST_ROWS);
-        assert_eq!(found.connections.last().unwrap().down, 100);
+        let result = survey.finish(7);
+        assert_eq!((result.matched, result.unasked), (MOST_ROWS as u64 + 100, 7));
+        assert_eq!(result.connections.len(), MOST_ROWS);
+        assert_eq!(result.connections.last().unwrap().down, 100);
     }
 
     #[test]
-    fn a_connection_must_match_everything_that_is_asked_for() {
-        let all = SurveyAim::List(ConnectionOrder::Oldest, 100);
+    fn connection_must_match_all_filter_fields() {
+        let list_all = SurveyAim::List(ConnectionOrder::Oldest, 100);
         let client = Some("10.0.0.0/29".parse().unwrap());
         let filter = ConnectionFilter { client, ..Default::default() };
-        assert_eq!(asked(filter.clone(), all).1, [7, 6, 5, 4, 3, 2, 1, 0]);
+        assert_eq!(run_survey(filter.clone(), list_all).1, [7, 6, 5, 4, 3, 2, 1, 0]);
         let filter = ConnectionFilter { rule: Some("odd".into()), ..filter };
-        assert_eq!(asked(filter.clone(), all).1, [7, 5, 3, 1]);
+        assert_eq!(run_survey(filter.clone(), list_all).1, [7, 5, 3, 1]);
         let backends = Some(vec!["10.1.0.1:80".parse().unwrap()]);
         let filter = ConnectionFilter { backends, ..filter };
-        assert_eq!(asked(filter.clone(), all).1, [7, 1]);
+        assert_eq!(run_survey(filter.clone(), list_all).1, [7, 1]);
         let filter = ConnectionFilter { id: Some(connection(1).id), ..filter };
-        assert_eq!(asked(filter.clone(), all).1, [1]);
+        assert_eq!(run_survey(filter.clone(), list_all).1, [1]);
         let filter = ConnectionFilter { id: Some(connection(2).id), ..filter };
-        assert!(asked(filter, all).1.is_empty());
+        assert!(run_survey(filter, list_all).1.is_empty());
     }
 
     #[test]
-    fn who_is_to_end_is_told_so_and_only_who_matches() {
+    fn kill_selects_only_matching_connections() {
         let client = Some("10.0.0.4/32".parse().unwrap());
         let filter = ConnectionFilter { client, ..Default::default() };
         let survey = Survey::new(filter, SurveyAim::Kill);
         assert!(survey.may_match(9, "::ffff:10.0.0.4".parse().unwrap()));
         assert!(!survey.may_match(9, "10.0.0.5".parse().unwrap()));
-        assert!(survey.take(connection(4)) && !survey.take(connection(5)));
-        let found = survey.finish(0);
-        assert_eq!((found.matched, found.connections.len()), (1, 0));
+        assert!(survey.record_report(connection(4)) && !survey.record_report(connection(5)));
+        let result = survey.finish(0);
+        assert_eq!((result.matched, result.connections.len()), (1, 0));
     }
 }

@@ -20,7 +20,7 @@ pub(super) enum Command {
     Listen(ListenAddr, std::net::TcpListener),
     /// Drain the backlog and close the listener.
     Unlisten(ListenAddr),
-    /// The same for all listeners.
+    /// Drain the backlogs and close all listeners.
     UnlistenAll,
     /// Reply once all earlier commands have completed.
     Barrier(oneshot::Sender<()>),
@@ -40,14 +40,14 @@ pub(super) async fn run(
     mut commands: mpsc::UnboundedReceiver<Command>,
     mut drain: DrainWatch,
 ) {
-    let mut listening: HashMap<ListenAddr, AcceptTask> = HashMap::new();
-    let mut closing: Vec<JoinHandle<()>> = Vec::new();
-    let mut closed = false;
+    let mut accept_tasks: HashMap<ListenAddr, AcceptTask> = HashMap::new();
+    let mut stopping_tasks: Vec<JoinHandle<()>> = Vec::new();
+    let mut sessions_closed = false;
     loop {
         let command = tokio::select! {
             command = commands.recv() => command,
-            () = drain.reached(Draining::Over), if !closed => {
-                closed = true;
+            () = drain.reached(Draining::Over), if !sessions_closed => {
+                sessions_closed = true;
                 worker.registry.close_all();
                 continue;
             }
@@ -55,32 +55,32 @@ pub(super) async fn run(
         match command {
             None => return,
             Some(Command::Listen(address, socket)) => {
-                let previous = listen(&worker, address, socket)
-                    .and_then(|started| listening.insert(address, started));
-                closing.extend(previous.map(AcceptTask::stop));
+                let previous = spawn_accept_loop(&worker, address, socket)
+                    .and_then(|task| accept_tasks.insert(address, task));
+                stopping_tasks.extend(previous.map(AcceptTask::stop));
             }
             Some(Command::Unlisten(address)) => {
-                closing.extend(listening.remove(&address).map(AcceptTask::stop));
+                stopping_tasks.extend(accept_tasks.remove(&address).map(AcceptTask::stop));
             }
             Some(Command::UnlistenAll) => {
-                worker.drain();
-                closing.extend(listening.drain().map(|(_, removed)| removed.stop()));
+                worker.start_draining();
+                stopping_tasks.extend(accept_tasks.drain().map(|(_, removed)| removed.stop()));
             }
-            Some(Command::Barrier(answer)) => {
-                for task in closing.drain(..) {
+            Some(Command::Barrier(reply)) => {
+                for task in stopping_tasks.drain(..) {
                     // An accept loop that panicked has closed its listener too.
                     let _ = task.await;
                 }
-                let _ = answer.send(());
+                let _ = reply.send(());
             }
             // Sending fails if the caller has stopped waiting.
-            Some(Command::Ping(answer)) => drop(answer.send(())),
+            Some(Command::Ping(reply)) => drop(reply.send(())),
         }
-        closing.retain(|task| !task.is_finished());
+        stopping_tasks.retain(|task| !task.is_finished());
     }
 }
 
-fn listen(
+fn spawn_accept_loop(
     worker: &Arc<WorkerContext>,
     address: ListenAddr,
     socket: std::net::TcpListener,

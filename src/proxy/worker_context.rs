@@ -26,7 +26,7 @@ pub(super) struct WorkerContext {
     pub(super) lingering: AtomicU32,
     /// Only the worker itself locks this, so it is never contended.
     pub(super) http: Mutex<HttpWorker>,
-    /// See [`WorkerContext::drain`].
+    /// See [`WorkerContext::start_draining`].
     draining: AtomicBool,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct WorkerContext {
 #[derive(Debug, Default)]
 pub(super) struct ConnectionCount {
     count: AtomicU64,
-    none: Notify,
+    reached_zero: Notify,
 }
 
 impl WorkerContext {
@@ -54,7 +54,7 @@ impl WorkerContext {
 
     /// Starts a graceful shutdown: every response closes its connection from now on, and idle
     /// connections are closed after a short delay.
-    pub(super) fn drain(&self) {
+    pub(super) fn start_draining(&self) {
         self.draining.store(true, Ordering::Relaxed);
         self.registry.wake_all();
     }
@@ -65,13 +65,13 @@ impl WorkerContext {
 }
 
 impl ConnectionCount {
-    pub(super) fn enter(&self) {
+    pub(super) fn increment(&self) {
         self.count.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn leave(&self) {
+    pub(super) fn decrement(&self) {
         if self.count.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.none.notify_waiters();
+            self.reached_zero.notify_waiters();
         }
     }
 
@@ -80,13 +80,13 @@ impl ConnectionCount {
     }
 
     /// Waits until the count is zero.
-    pub(super) async fn idle(&self) {
+    pub(super) async fn wait_until_zero(&self) {
         loop {
-            let none = self.none.notified();
+            let reached_zero = self.reached_zero.notified();
             if self.count() == 0 {
                 return;
             }
-            none.await;
+            reached_zero.await;
         }
     }
 }

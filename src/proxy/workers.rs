@@ -19,7 +19,7 @@ use super::worker::{Command, run};
 use super::worker_context::WorkerContext;
 
 /// How long a survey waits for all connections to report.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The worker threads. Dropping them closes their connections.
 #[derive(Debug)]
@@ -84,31 +84,31 @@ impl Workers {
 
     /// Waits until all commands sent so far have completed.
     pub async fn settled(&self) {
-        let answers: Vec<_> = self
+        let replies: Vec<_> = self
             .0
             .iter()
             .map(|handle| {
-                let (done, answer) = oneshot::channel();
-                handle.send(Command::Barrier(done));
-                answer
+                let (sender, reply) = oneshot::channel();
+                handle.send(Command::Barrier(sender));
+                reply
             })
             .collect();
-        for answer in answers {
+        for reply in replies {
             // A worker that has exited has nothing left to do.
-            let _ = answer.await;
+            let _ = reply.await;
         }
     }
 
     /// Pings every worker and waits for the replies. Returns `false` if a worker thread has exited.
     pub async fn answer(&self) -> bool {
         let ping = |handle: &WorkerHandle| {
-            let (alive, answer) = oneshot::channel();
-            handle.send(Command::Ping(alive));
-            answer
+            let (sender, reply) = oneshot::channel();
+            handle.send(Command::Ping(sender));
+            reply
         };
-        let answers: Vec<_> = self.0.iter().map(ping).collect();
-        for answer in answers {
-            if answer.await.is_err() {
+        let replies: Vec<_> = self.0.iter().map(ping).collect();
+        for reply in replies {
+            if reply.await.is_err() {
                 return false;
             }
         }
@@ -124,7 +124,7 @@ impl Workers {
     pub async fn idle(&self) {
         while self.live() > 0 {
             for handle in &self.0 {
-                handle.worker.connections.idle().await;
+                handle.worker.connections.wait_until_zero().await;
             }
         }
     }
@@ -149,15 +149,15 @@ impl Workers {
     }
 
     /// Lists or kills the open connections that match `filter`. Workers are surveyed in parallel,
-    /// in batches that do not stall other connections. Concurrent surveys take turns. Connections
-    /// that have not reported within 1.5 s are counted in [`Surveyed::unasked`].
+    /// in batches that do not stall other connections. Concurrent surveys are serialized. Connections
+    /// that have not reported within 1.5 s are counted in [`Surveyed::unreached`].
     pub async fn survey(&self, filter: ConnectionFilter, aim: SurveyAim) -> Surveyed {
         let survey = Arc::new(Survey::new(filter, aim));
-        let deadline = tokio::time::Instant::from_std(time::now() + PATIENCE);
+        let deadline = tokio::time::Instant::from_std(time::now() + SURVEY_TIMEOUT);
         let registries = self.0.iter().map(|handle| &handle.worker.registry);
-        let asked: Vec<_> = registries.map(|registry| registry.ask(&survey, deadline)).collect();
-        let unasked = join_all(asked).await.into_iter().sum();
-        survey.finish(unasked)
+        let surveys: Vec<_> = registries.map(|registry| registry.run_survey(&survey, deadline)).collect();
+        let unreached = join_all(surveys).await.into_iter().sum();
+        survey.finish(unreached)
     }
 
     /// How often accepting was paused, by cause.
@@ -168,12 +168,12 @@ impl Workers {
     }
 }
 
-/// Closes expired idle backend connections.
+/// Closes expired idle backend connections once per second.
 ///
 /// The timer also saves system calls. An idle runtime sleeps until its earliest timer, and setting
 /// an earlier one has to wake it. Without this tick, every connect timeout would do so unless
 /// another connect were in progress.
-async fn tick_every_second(worker: Arc<WorkerContext>) {
+async fn prune_idle_connections(worker: Arc<WorkerContext>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         worker.http.lock().prune(time::now());
@@ -192,7 +192,7 @@ impl WorkerHandle {
         let thread = thread::Builder::new().name(format!("worker-{index}")).spawn({
             let worker = Arc::clone(&worker);
             move || {
-                runtime.spawn(tick_every_second(Arc::clone(&worker)));
+                runtime.spawn(prune_idle_connections(Arc::clone(&worker)));
                 runtime.block_on(run(worker, receiver, drain));
             }
         })?;
@@ -224,17 +224,17 @@ mod tests {
     use crate::base::{drain_signal, publish_and_view};
 
     #[tokio::test(start_paused = true)]
-    async fn workers_answer_unless_one_is_stuck_or_gone() {
+    async fn ping_succeeds_unless_worker_is_stuck_or_exited() {
         let (_snapshot, view) = publish_and_view(Snapshot::empty());
         let (_drain, watch) = drain_signal();
         assert!(Workers::start(2, view.clone(), watch).unwrap().answer().await);
 
         let (commands, receiver) = mpsc::unbounded_channel();
         let worker = Arc::new(WorkerContext::new(0, view));
-        let idle = Workers(vec![WorkerHandle { worker, commands: Some(commands), thread: None }]);
-        let answer = tokio::time::timeout(Duration::from_secs(60), idle.answer()).await;
-        assert!(answer.is_err(), "nobody reads its commands");
+        let stuck = Workers(vec![WorkerHandle { worker, commands: Some(commands), thread: None }]);
+        let result = tokio::time::timeout(Duration::from_secs(60), stuck.answer()).await;
+        assert!(result.is_err(), "a stuck worker must not reply");
         drop(receiver);
-        assert!(!idle.answer().await, "its thread has ended");
+        assert!(!stuck.answer().await, "the worker thread has exited");
     }
 }

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_in_both_lists_is_denied() {
+    fn network_in_both_lists_is_denied() {
         assert!(!allows(&["10.0.0.0/8"], &["10.0.0.0/8"], "10.1.1.1"));
     }
 }

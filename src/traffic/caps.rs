@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::client_key::{client_hash, client_key};
 use super::limiter::owner_client::OwnerFuture;
 use super::plan::CapsPlan;
-use super::refusals::{ClientName, Refusals, Refused, RefusedClients};
+use super::refusals::{ClientName, Refusals, Rejection, RefusedClients};
 use crate::base::{KeyHash, LimitId};
 use permits::{CapKey, PermitStore, SharedCap};
 use queue::{CapQueue, CapQueueEntry, CapQueuePlan};
@@ -46,7 +46,7 @@ pub struct ConnectionCaps {
 struct OpenConnections {
     /// Connection counts of the connected clients. Empty for cluster-wide limits.
     clients: Box<[Mutex<HashMap<IpAddr, u32>>]>,
-    hash: RandomState,
+    hasher: RandomState,
     active: AtomicU32,
     queue: Arc<CapQueue>,
     /// Recent rejections, indexed by [`CapReached`].
@@ -112,7 +112,7 @@ impl ConnectionCaps {
     pub fn new(plan: CapsPlan, ipv6_prefix: u8) -> Self {
         let open = OpenConnections {
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            hash: RandomState::new(),
+            hasher: RandomState::new(),
             active: AtomicU32::new(0),
             queue: Arc::default(),
             refusals: Default::default(),
@@ -131,7 +131,7 @@ impl ConnectionCaps {
         ConnectionCaps { plan, ipv6_prefix, open, shared: None, queue }
     }
 
-    /// Enforces the limits across the cluster if the plan asks for it. `salt` is used to hash keys.
+    /// Enforces the limits across the cluster if the plan requires it. `salt` is used to hash keys.
     pub fn with_permits(mut self, permits: &Arc<PermitStore>, salt: u64) -> Self {
         self.shared = self.plan.shared.map(|rule| {
             let key = CapKey { limit: rule.part("total"), key: KeyHash(0) };
@@ -196,8 +196,8 @@ impl ConnectionCaps {
     /// is checked first.
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapDenial> {
         let client = client_key(client, self.ipv6_prefix);
-        let denied = |cap| CapDenial { cap, request: None };
-        let Some(shared) = &self.shared else { return self.acquire_local(client).map_err(denied) };
+        let local_denial = |cap| CapDenial { cap, request: None };
+        let Some(shared) = &self.shared else { return self.acquire_local(client).map_err(local_denial) };
         shared.acquire(&self.plan, client, PermitStore::acquire, |_, total| total.acquire()).map(
             |permit| {
                 self.open.active.fetch_add(1, Ordering::Relaxed);
@@ -214,7 +214,7 @@ impl ConnectionCaps {
         let (client_permit, total_permit) =
             (PermitStore::acquire_unconfirmed, PermitStore::acquire_shared_unconfirmed);
         let acquired = shared.acquire(&self.plan, client, client_permit, total_permit);
-        acquired.map_err(|denied| denied.cap).map(|permit| {
+        acquired.map_err(|denial| denial.cap).map(|permit| {
             self.open.active.fetch_add(1, Ordering::Relaxed);
             Permit { open: Arc::clone(&self.open), client: None, shared: Some(permit) }
         })
@@ -222,9 +222,9 @@ impl ConnectionCaps {
 
     /// Requests the missing permits from their owner, after which the caller tries to acquire
     /// again. Returns `None` if there is no owner to query.
-    pub fn request_permits(&self, denied: CapDenial) -> Option<OwnerFuture<'_>> {
-        let (shared, key) = (self.shared.as_ref()?, denied.request?);
-        let cap = match denied.cap {
+    pub fn request_permits(&self, denial: CapDenial) -> Option<OwnerFuture<'_>> {
+        let (shared, key) = (self.shared.as_ref()?, denial.request?);
+        let cap = match denial.cap {
             CapReached::PerClient => self.plan.per_client,
             CapReached::Total => self.plan.total,
         };
@@ -255,7 +255,7 @@ impl ConnectionCaps {
     /// Records that `cap` rejected `client`, for [`ConnectionCaps::refused_clients`].
     pub fn record_refusal(&self, cap: CapReached, client: IpAddr, now: Instant) {
         let address = client_key(client, self.ipv6_prefix);
-        let refused = Refused {
+        let refused = Rejection {
             key: client_hash(address, 0).0,
             name: &|| ClientName::address(address, self.ipv6_prefix),
             admitted: &|| None,
@@ -313,7 +313,7 @@ impl ClusterCaps {
 
 impl OpenConnections {
     fn shard(&self, client: IpAddr) -> &Mutex<HashMap<IpAddr, u32>> {
-        &self.clients[self.hash.hash_one(client) as usize % SHARDS]
+        &self.clients[self.hasher.hash_one(client) as usize % SHARDS]
     }
 }
 
@@ -392,20 +392,20 @@ mod tests {
 
     #[test]
     fn open_connections_still_count_after_a_limit_change() {
-        let before = caps(2, 3);
-        let permit = before.acquire(ip("192.0.2.1")).unwrap();
-        let after =
+        let old_caps = caps(2, 3);
+        let permit = old_caps.acquire(ip("192.0.2.1")).unwrap();
+        let new_plan =
             CapsPlan { per_client: NonZeroU32::new(1), total: NonZeroU32::new(2), shared: None };
-        let after = Arc::new(before.succeed(after, 64));
-        assert_eq!(after.acquire(ip("192.0.2.1")).unwrap_err().cap, CapReached::PerClient);
-        let _other = after.acquire(ip("192.0.2.2")).unwrap();
-        assert_eq!(after.acquire(ip("192.0.2.3")).unwrap_err().cap, CapReached::Total);
+        let new_caps = Arc::new(old_caps.succeed(new_plan, 64));
+        assert_eq!(new_caps.acquire(ip("192.0.2.1")).unwrap_err().cap, CapReached::PerClient);
+        let _other = new_caps.acquire(ip("192.0.2.2")).unwrap();
+        assert_eq!(new_caps.acquire(ip("192.0.2.3")).unwrap_err().cap, CapReached::Total);
         drop(permit);
-        assert!(after.acquire(ip("192.0.2.1")).is_ok());
+        assert!(new_caps.acquire(ip("192.0.2.1")).is_ok());
     }
 
     #[test]
-    fn an_ipv6_prefix_is_one_client() {
+    fn ipv6_prefix_counts_as_one_client() {
         let caps = caps(1, 0);
         let _permit = caps.acquire(ip("2001:db8::1")).unwrap();
         assert!(caps.acquire(ip("2001:db8::2")).is_err());
@@ -445,8 +445,8 @@ mod tests {
             }
         });
         assert_eq!(caps.active(), 0);
-        let held: Vec<_> = (0..3).map(|_| caps.acquire(ip("192.0.2.1")).unwrap()).collect();
+        let permits: Vec<_> = (0..3).map(|_| caps.acquire(ip("192.0.2.1")).unwrap()).collect();
         assert_eq!(caps.acquire(ip("192.0.2.1")).unwrap_err().cap, CapReached::PerClient);
-        drop(held);
+        drop(permits);
     }
 }

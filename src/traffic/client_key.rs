@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use crate::base::KeyHash;
 use crate::base::id::address_hash;
 
-/// An IPv4 address, or an IPv6 address cut to `ipv6_prefix` bits. IPv4-mapped IPv6 is IPv4.
+/// An IPv4 address, or an IPv6 address masked to `ipv6_prefix` bits. An IPv4-mapped IPv6 address
+/// counts as IPv4.
 pub(super) fn client_key(client: IpAddr, ipv6_prefix: u8) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(ip) => IpAddr::V6(Ipv6Addr::from_bits(ip.to_bits() & mask(ipv6_prefix))),
@@ -32,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_clients_are_grouped_by_prefix_and_ipv4_ones_are_not() {
+    fn only_ipv6_clients_are_grouped_by_prefix() {
         assert_eq!(key("2001:db8:1:2:3:4:5:6", 64), "2001:db8:1:2::");
         assert_eq!(key("2001:db8:1:2:3:4:5:6", 48), "2001:db8:1::");
         assert_eq!(key("2001:db8::1", 128), "2001:db8::1");
@@ -41,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapped_client_is_its_ipv4_address() {
+    fn ipv4_mapped_address_is_treated_as_ipv4() {
         assert_eq!(key("::ffff:192.0.2.7", 64), "192.0.2.7");
     }
 }

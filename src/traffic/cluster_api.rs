@@ -60,11 +60,12 @@ impl ClusterSize {
 
 /// Supplies this node's usage reports to the cluster.
 pub trait UsageSource: Send + Sync {
-    /// Moves to `out` up to `most` reports that are urgent (a threshold of the limit was passed),
-    /// or, when `all` is set, all that changed since they were last sent.
-    fn drain(&self, now: Instant, all: bool, most: usize, out: &mut Vec<UsageReport>);
+    /// Moves up to `max` urgent reports to `out`. A report is urgent once its key has passed a
+    /// usage threshold. With `include_all`, every report that changed since it was last sent
+    /// qualifies.
+    fn drain(&self, now: Instant, include_all: bool, max: usize, out: &mut Vec<UsageReport>);
 
-    /// The report of one key as it is now, when the key is tracked.
+    /// The current report of one key, or `None` if the key is not tracked.
     fn report(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport>;
 
     /// Registers `wake`, which is called when a threshold is passed, at most once between drains.
@@ -72,7 +73,7 @@ pub trait UsageSource: Send + Sync {
     /// so it must be quick. Without it, the next drain notices passed thresholds.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
-    /// Moves the outcomes of requests under exact limits to `out`, oldest first.
+    /// Moves the outcomes of requests under exact limits to `outbox`, oldest first.
     #[doc(hidden)]
     fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
 
@@ -97,8 +98,8 @@ pub trait LevelSink: Send + Sync {
     fn apply_low_level(&self, now: Instant, limit: LimitId, key: KeyHash, level: f32);
 
     /// Deducts other nodes' estimated usage from the bucket, because the key's owner has been
-    /// silent for a further `during`.
-    fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, during: Duration);
+    /// silent for a further `duration`.
+    fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, duration: Duration);
 
     /// Sets the number of nodes that share the limits.
     fn set_cluster_size(&self, now: Instant, size: ClusterSize);
@@ -126,13 +127,13 @@ pub trait LevelSink: Send + Sync {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct TokenOutcome {
-    /// What happened to the token.
+    /// Whether and how the token was used.
     pub token: TokenUse,
     /// The key's usage on this node, including this request if it was admitted.
     pub report: UsageReport,
 }
 
-/// What happened to a token of an exact limit.
+/// How a request used its token of an exact limit.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TokenUse {

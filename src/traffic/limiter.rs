@@ -13,10 +13,10 @@ pub(in crate::traffic) mod optimistic;
 pub(in crate::traffic) mod owner_client;
 pub(in crate::traffic) mod queue;
 mod rate_share;
-mod refused;
+mod rejections;
 pub(in crate::traffic) mod registry;
 mod remaining;
-mod saved;
+mod persistence;
 pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;
@@ -38,7 +38,7 @@ use super::refusals::Refusals;
 use super::wakeup::CoalescedWakeup;
 use crate::base::id::stable_hash;
 use crate::base::{KeyHash, LimitId};
-use counts::{Counts, LimitCounts, add};
+use counts::{StripedCounters, LimitCounts, add};
 use dirty_bits::DirtyBits;
 use exact::ExactChannel;
 use meter::Meter;
@@ -98,9 +98,9 @@ pub struct Limiter {
     exempt: Networks<()>,
     salt: u64,
     /// A separate salt for identities, so that their keys differ from address keys.
-    name_salt: u64,
+    identity_salt: u64,
     secret: u64,
-    state: Arc<State>,
+    state: Arc<LimiterState>,
     /// Notified when a report becomes urgent. Not set for limits with node scope.
     wakeup: OnceLock<Arc<CoalescedWakeup>>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
@@ -111,14 +111,14 @@ pub struct Limiter {
     /// Set for limits with cluster scope.
     exact: OnceLock<Arc<ExactChannel>>,
     /// Set for the limits of HTTP rules and routes.
-    other_ids: OnceLock<OtherIds>,
+    alternate_ids: OnceLock<AlternateIds>,
     queue: Queue,
 }
 
 /// IDs by which other nodes may know a limit that is part of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::traffic) struct OtherIds {
-    /// The ID of the list, which is that of its rule or route.
+pub(in crate::traffic) struct AlternateIds {
+    /// The ID of the list, which equals the ID of its rule or route.
     pub(in crate::traffic) list: LimitId,
     /// The ID that older nodes derive from the limit's position in the list.
     pub(in crate::traffic) positional: LimitId,
@@ -127,7 +127,7 @@ pub(in crate::traffic) struct OtherIds {
 }
 
 /// The state that persists across reloads.
-struct State {
+struct LimiterState {
     origin: ClockOrigin,
     table: Table,
     /// The spec that the table currently uses.
@@ -138,7 +138,7 @@ struct State {
     urgent: DirtyBits,
     /// Reports of evicted keys that wait for the next drain.
     evicted: Mutex<Vec<UsageReport>>,
-    counts: Counts,
+    counts: StripedCounters,
     /// Recently rejected clients.
     refusals: Refusals,
 }
@@ -173,17 +173,17 @@ impl Limiter {
         let origin = origin.into();
         let spec = TableSpec::new(&plan, origin, 0);
         let table = Table::new(&spec, secret);
-        let state = State {
+        let state = LimiterState {
             origin,
-            dirty: DirtyBits::new(table.marks()),
-            urgent: DirtyBits::new(table.marks()),
+            dirty: DirtyBits::new(table.dirty_bit_count()),
+            urgent: DirtyBits::new(table.dirty_bit_count()),
             table,
             spec: Mutex::new(spec),
             evicted: Mutex::default(),
-            counts: Counts::default(),
+            counts: StripedCounters::default(),
             refusals: Refusals::default(),
         };
-        Limiter::with(plan, spec, (salt, secret), Arc::new(state))
+        Limiter::with_state(plan, spec, (salt, secret), Arc::new(state))
     }
 
     /// Creates the limiter that replaces this one when it is passed to
@@ -191,30 +191,30 @@ impl Limiter {
     /// plans key clients in the same way.
     pub fn succeed(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
         let (origin, old) = (origin.into(), &self.plan);
-        let alike = plan.key == old.key
+        let same_keys = plan.key == old.key
             && (plan.key == LimitKey::Rule || plan.ipv6_prefix == old.ipv6_prefix);
-        if !alike {
-            return self.begin_anew(plan, origin);
+        if !same_keys {
+            return self.successor_without_usage(plan, origin);
         }
         // Keep the original window alignment, because the key owners still use it.
         let spec = TableSpec::new(&plan, self.state.origin, self.ticks(origin.at));
-        Limiter::with(plan, spec, (self.salt, self.secret), Arc::clone(&self.state))
+        Limiter::with_state(plan, spec, (self.salt, self.secret), Arc::clone(&self.state))
     }
 
     /// Like [`Limiter::succeed`], but starts with no usage, for a plan that keys clients
     /// differently.
-    pub(super) fn begin_anew(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
-        let fetch = self.state.table.fetch();
+    pub(super) fn successor_without_usage(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
+        let fetch = self.state.table.prefetch_fn();
         Limiter::new(plan, self.salt, self.secret, origin).fetching(fetch)
     }
 
-    fn with(
+    fn with_state(
         plan: LimitPlan,
         spec: TableSpec,
         (salt, secret): (u64, u64),
-        state: Arc<State>,
+        state: Arc<LimiterState>,
     ) -> Self {
-        let queue = match plan.action {
+        let queue_size = match plan.action {
             Action::Delay { queue, .. } => queue,
             Action::Reject | Action::Drop => 0,
         };
@@ -223,7 +223,7 @@ impl Limiter {
             plan,
             spec,
             salt,
-            name_salt: stable_hash(salt, b"identity"),
+            identity_salt: stable_hash(salt, b"identity"),
             secret,
             state,
             wakeup: OnceLock::new(),
@@ -231,15 +231,15 @@ impl Limiter {
             nodes: AtomicU32::new(1),
             rate_share: AtomicU32::new(FULL_RATE),
             exact: OnceLock::new(),
-            other_ids: OnceLock::new(),
-            queue: Queue::new(queue),
+            alternate_ids: OnceLock::new(),
+            queue: Queue::new(queue_size),
         }
     }
 
     /// Sets the function that prefetches table memory for a decision.
     pub fn fetching(mut self, fetch: Fetch) -> Self {
         if let Some(state) = Arc::get_mut(&mut self.state) {
-            state.table.fetch_by(fetch);
+            state.table.set_prefetch_fn(fetch);
         }
         self
     }
@@ -273,12 +273,12 @@ impl Limiter {
             return decision;
         }
         if self.plan.shadow {
-            self.count_refused();
+            self.count_rejection();
             return Decision::Admit;
         }
         // With `Action::Delay`, the queue counts the rejection if it becomes final.
         if !matches!(self.plan.action, Action::Delay { .. }) {
-            self.count_refused();
+            self.count_rejection();
         }
         decision
     }
@@ -287,11 +287,11 @@ impl Limiter {
     /// counts a rejection if the queue is full. The caller sleeps, retries with
     /// [`QueuePlace::admit`], and gives up after the action's `max`.
     pub fn enter_queue(self: &Arc<Self>) -> Option<QueuePlace> {
-        if !self.queue.enter() {
-            self.count_refused();
+        if !self.queue.try_enter() {
+            self.count_rejection();
             return None;
         }
-        add(&self.state.counts.at(0).delayed, 1);
+        add(&self.state.counts.stripe(0).delayed, 1);
         Some(QueuePlace::new(Arc::clone(self)))
     }
 
@@ -302,7 +302,7 @@ impl Limiter {
 
     /// Cumulative counters, including those inherited across reloads.
     pub fn counts(&self) -> LimitCounts {
-        LimitCounts { keys: self.state.table.held(), ..self.state.counts.sum() }
+        LimitCounts { keys: self.state.table.key_count(), ..self.state.counts.sum() }
     }
 
     /// The table's memory usage in bytes. It grows with the number of tracked keys.
@@ -321,8 +321,8 @@ impl Limiter {
         }
         let hash = match (self.plan.key, client.identity) {
             (LimitKey::Rule, _) => stable_hash(self.salt, b"rule"),
-            (LimitKey::Identity, Some(name)) => stable_hash(self.name_salt, name.as_bytes()),
-            // A client without a certificate is known by its address.
+            (LimitKey::Identity, Some(name)) => stable_hash(self.identity_salt, name.as_bytes()),
+            // A client without a certificate is keyed by its address.
             (LimitKey::Client | LimitKey::Identity, _) => {
                 client_hash(client_key(client.address, self.plan.ipv6_prefix), self.salt).0
             }
@@ -362,12 +362,12 @@ impl Limiter {
         let _ = self.wakeup.set(Arc::clone(wakeup));
     }
 
-    pub(super) fn other_ids(&self) -> Option<OtherIds> {
-        self.other_ids.get().copied()
+    pub(super) fn alternate_ids(&self) -> Option<AlternateIds> {
+        self.alternate_ids.get().copied()
     }
 
-    pub(super) fn set_other_ids(&self, ids: OtherIds) {
-        let _ = self.other_ids.set(ids);
+    pub(super) fn set_alternate_ids(&self, ids: AlternateIds) {
+        let _ = self.alternate_ids.set(ids);
     }
 
     /// Whether both limiters use the same table and counters.
@@ -380,7 +380,7 @@ impl Limiter {
     }
 
     pub(super) fn raise_total_floor(&self, floor: u64) {
-        self.state.table.raise_floor(floor);
+        self.state.table.raise_total_floor(floor);
     }
 
     pub(super) fn highest_total(&self) -> u64 {
@@ -388,16 +388,16 @@ impl Limiter {
     }
 
     /// Maximum number of tracked keys.
-    pub(super) fn keys(&self) -> usize {
-        self.spec.keys
+    pub(super) fn max_keys(&self) -> usize {
+        self.spec.max_keys
     }
 
     pub(super) fn queue(&self) -> &Queue {
         &self.queue
     }
 
-    pub(super) fn count_refused(&self) {
-        add(&self.state.counts.at(0).refused, 1);
+    pub(super) fn count_rejection(&self) {
+        add(&self.state.counts.stripe(0).rejected, 1);
     }
 }
 
@@ -408,11 +408,11 @@ impl TableSpec {
             LimitKey::Client | LimitKey::Identity => plan.max_keys as usize,
             LimitKey::Rule => 1,
         };
-        TableSpec { meter: Meter::new(plan.algorithm, origin.unix_ms), since, keys }
+        TableSpec { meter: Meter::new(plan.algorithm, origin.unix_ms), effective_at: since, max_keys: keys }
     }
 }
 
 #[cfg(test)]
-mod slow_refill;
+mod slow_refill_tests;
 #[cfg(test)]
 mod tests;

@@ -25,7 +25,7 @@ mod renamed;
 pub mod request_limits;
 mod retry_budget;
 #[cfg(test)]
-mod textbook;
+mod test_support;
 mod turnover;
 mod wakeup;
 
@@ -40,7 +40,7 @@ pub use bandwidth::pacer::Pacer;
 pub use bandwidth::shared_pacers::{BandwidthDemand, PacerControl, SharedPacers};
 pub use caps::adaptive::AdaptiveCap;
 #[cfg(feature = "node")]
-pub(crate) use caps::permits::spare;
+pub(crate) use caps::permits::spare_permits;
 pub use caps::permits::{CapKey, PermitControl, PermitStore, PermitUsage, SharedCap};
 pub use caps::queue::{CapQueueEntry, CapQueuePlan};
 pub use caps::window::{Ending, Tells};

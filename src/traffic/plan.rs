@@ -22,9 +22,9 @@ pub struct LimitPlan {
     pub algorithm: Algorithm,
     /// Whether the limit is cluster-wide or per node.
     pub scope: LimitScope,
-    /// What shares one bucket.
+    /// The attribute by which requests are grouped into buckets.
     pub key: LimitKey,
-    /// What happens to a connection over the limit.
+    /// The action for a connection over the limit.
     pub action: Action,
     /// IPv6 clients are grouped by this many bits.
     pub ipv6_prefix: u8,
@@ -34,7 +34,7 @@ pub struct LimitPlan {
     pub shadow: bool,
     /// Maximum number of tracked keys.
     pub max_keys: u32,
-    /// How the nodes of a cluster share it.
+    /// How the nodes of a cluster share the limit.
     pub sharing: Sharing,
 }
 
@@ -62,7 +62,7 @@ pub enum Consistency {
     Strict,
 }
 
-/// The rate of a limit while members are lost.
+/// The rate of a limit while members are unreachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnPartition {
     /// Each side of a partition gets the full rate.
@@ -110,12 +110,12 @@ pub struct Quota {
 impl Quota {
     /// `None` unless the rate is finite and above 0 and the burst finite and at least 1.
     pub fn new(rate: f64, burst: f64) -> Option<Self> {
-        let sound = rate.is_finite() && rate > 0.0 && burst.is_finite() && burst >= 1.0;
-        sound.then_some(Quota { rate, burst })
+        let is_valid = rate.is_finite() && rate > 0.0 && burst.is_finite() && burst >= 1.0;
+        is_valid.then_some(Quota { rate, burst })
     }
 }
 
-/// Whose admissions a limit counts.
+/// Whether a limit counts admissions across the cluster or per node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitScope {
     /// Admissions on all nodes count together.
@@ -124,7 +124,7 @@ pub enum LimitScope {
     Node,
 }
 
-/// What shares one bucket.
+/// The attribute by which requests are grouped into buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitKey {
     /// Each client address (or IPv6 prefix).
@@ -135,7 +135,7 @@ pub enum LimitKey {
     Identity,
 }
 
-/// What happens to a connection over the limit.
+/// The action for a connection over the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Closes the connection gracefully.
@@ -146,7 +146,7 @@ pub enum Action {
     Delay {
         /// Maximum number of waiting connections per limit.
         queue: u32,
-        /// Longest wait.
+        /// Maximum time in the queue.
         max: Duration,
     },
 }
@@ -162,7 +162,7 @@ pub struct CapsPlan {
     pub shared: Option<LimitId>,
 }
 
-/// Bandwidth of a rule.
+/// The bandwidth limits of a rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BandwidthPlan {
     /// Shared by all connections of one client address.
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_can_be_neither_zero_nor_boundless() {
+    fn quota_rejects_zero_and_non_finite_values() {
         assert!(Quota::new(0.1, 1.0).is_some());
         for (rate, burst) in [
             (0.0, 1.0),

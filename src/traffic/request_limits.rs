@@ -6,33 +6,33 @@
 //!
 //! ```text
 //!   admit ─ lock a ─ a.check ─ lock b ─ b.check ─┬─ all admit ─ b.take, unlock b ─ a.take, unlock a
-//!                                                ├─ one refuses ─ unlock both
-//!                                                └─ a key's owner has to be asked ─ AwaitedRequest
+//!                                                ├─ one rejects ─ unlock both
+//!                                                └─ an owner must be queried ─ PendingAdmission
 //! ```
 //!
 //! An exact limit needs a reservation from the key's owner. No lock is held during that query, and
 //! reserved tokens are taken last. If another limit rejects the request, they are released.
 
 mod authorization_header;
-mod awaited;
+mod pending;
 mod identity;
 mod limit;
 mod per_user;
-mod refused;
+mod rejections;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use self::awaited::AwaitedRequest;
+pub use self::pending::PendingAdmission;
 pub use self::identity::{PreviousLimits, load_limits};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
-pub use self::refused::ShadowRefusals;
+pub use self::rejections::ShadowRejections;
 use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, Remaining};
 use super::{Action, LimitSubject, OwnerRequest};
 
 /// Maximum number of limits on one request.
-pub const MOST_REQUEST_LIMITS: usize = 8;
+pub const MAX_REQUEST_LIMITS: usize = 8;
 
 /// The limits that a request has to pass.
 #[derive(Clone, Debug, Default)]
@@ -40,12 +40,12 @@ pub struct RequestLimits {
     /// In the order in which they are locked.
     limits: Box<[Arc<RequestLimit>]>,
     /// Whether any limit is advertised in every response.
-    told: bool,
+    is_advertised: bool,
 }
 
 /// A request's key for each of its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestKeys([Option<TableKey>; MOST_REQUEST_LIMITS]);
+pub struct RequestKeys([Option<TableKey>; MAX_REQUEST_LIMITS]);
 
 /// The decision about a request.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,10 +53,10 @@ pub enum RequestDecision {
     /// The request is admitted, and counted by all limits.
     Admit,
     /// The request is rejected, and takes no token from any limit.
-    Refuse(LimitExceeded),
-    /// A key's owner must be queried. Continue with [`RequestLimits::wait`].
-    Ask {
-        /// The limit, see [`RequestLimits::get`].
+    Reject(LimitExceeded),
+    /// A key's owner must be queried. Continue with [`RequestLimits::wait_for_owners`].
+    QueryOwner {
+        /// The limit's index for [`RequestLimits::get`].
         limit: usize,
         /// The request to the owner.
         request: OwnerRequest,
@@ -75,8 +75,8 @@ pub struct LimitExceeded {
 /// A client's remaining quota, for the `RateLimit-Policy` (`q`, `w`) and `RateLimit` (`r`, `t`)
 /// headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct QuotaLeft {
-    /// The limit, see [`RequestLimits::get`].
+pub struct RemainingQuota {
+    /// The limit's index for [`RequestLimits::get`].
     pub limit: usize,
     /// `q`: requests per window, or the size of the bucket.
     pub quota: u64,
@@ -88,29 +88,29 @@ pub struct QuotaLeft {
     pub reset: u64,
 }
 
-/// What the owners of a request's keys have replied so far.
+/// The replies received so far from the owners of a request's keys.
 #[derive(Clone, Copy, Debug, Default)]
-struct Replies {
-    granted: [Option<Grant>; MOST_REQUEST_LIMITS],
+struct OwnerReplies {
+    granted: [Option<Grant>; MAX_REQUEST_LIMITS],
     /// No owner replied, so the local table decides.
-    alone: [bool; MOST_REQUEST_LIMITS],
+    no_reply: [bool; MAX_REQUEST_LIMITS],
 }
 
 impl RequestLimits {
     /// Combines `limits`, given in any order. Duplicates, and any limits beyond
-    /// [`MOST_REQUEST_LIMITS`], are dropped.
+    /// [`MAX_REQUEST_LIMITS`], are dropped.
     pub fn new(limits: impl IntoIterator<Item = Arc<RequestLimit>>) -> Self {
-        let mut limits: Vec<_> = limits.into_iter().take(MOST_REQUEST_LIMITS).collect();
+        let mut limits: Vec<_> = limits.into_iter().take(MAX_REQUEST_LIMITS).collect();
         limits.sort_by_key(|limit| limit.limiter().lock_order());
         // A duplicate would lock the same shard twice.
         limits.dedup_by(|a, b| a.limiter().shares_state_with(b.limiter()));
-        let told = limits.iter().any(|limit| limit.plan().told);
-        RequestLimits { limits: limits.into(), told }
+        let is_advertised = limits.iter().any(|limit| limit.plan().advertise_quota);
+        RequestLimits { limits: limits.into(), is_advertised }
     }
 
     /// Whether responses to admitted requests advertise any of the limits.
-    pub fn are_told(&self) -> bool {
-        self.told
+    pub fn any_advertised(&self) -> bool {
+        self.is_advertised
     }
 
     /// Whether there are no limits.
@@ -130,7 +130,7 @@ impl RequestLimits {
         client: LimitSubject<'_>,
         header: impl Fn(&str) -> Option<&'h [u8]>,
     ) -> RequestKeys {
-        let mut keys = [None; MOST_REQUEST_LIMITS];
+        let mut keys = [None; MAX_REQUEST_LIMITS];
         for (key, limit) in keys.iter_mut().zip(&self.limits) {
             *key = limit.key(client, &header);
             if let Some(key) = *key {
@@ -143,75 +143,75 @@ impl RequestLimits {
     /// Decides whether to admit the request, taking a token from every limit or from none. Blocks
     /// only on shard locks, and allocates only when a table grows.
     pub fn admit(&self, keys: &RequestKeys, now: Instant) -> RequestDecision {
-        self.admit_noting(keys, now, &mut ShadowRefusals::default())
+        self.admit_recording_shadows(keys, now, &mut ShadowRejections::default())
     }
 
     /// Like [`RequestLimits::admit`], and records the shadow limits that would have rejected the
     /// request.
-    pub fn admit_noting(
+    pub fn admit_recording_shadows(
         &self,
         keys: &RequestKeys,
         now: Instant,
-        shadowed: &mut ShadowRefusals,
+        shadow_rejections: &mut ShadowRejections,
     ) -> RequestDecision {
         if self.limits.is_empty() {
             return RequestDecision::Admit;
         }
-        let decision = self.decide(0, keys, None, (RequestDecision::Admit, shadowed), now);
+        let decision = self.decide(0, keys, None, (RequestDecision::Admit, shadow_rejections), now);
         self.finish(decision, keys, now)
     }
 
     /// After [`RequestDecision::Ask`], collects the owners' replies until there is a decision.
-    pub fn wait(&self, keys: &RequestKeys, now: Instant) -> AwaitedRequest<'_> {
-        AwaitedRequest::new(self, *keys, now)
+    pub fn wait_for_owners(&self, keys: &RequestKeys, now: Instant) -> PendingAdmission<'_> {
+        PendingAdmission::new(self, *keys, now)
     }
 
     /// The client's remaining quota for each limit that it is not exempt from.
-    pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = QuotaLeft> {
+    pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
         let keys = keys.0.into_iter().zip(&self.limits).enumerate();
-        keys.filter_map(move |(limit, (key, of))| {
-            let Remaining { quota, window, tokens, reset } = of.limiter().remaining(key?, now);
-            let (window, reset) = (whole_seconds(window), whole_seconds(reset));
-            Some(QuotaLeft { limit, quota, window, remaining: tokens, reset })
+        keys.filter_map(move |(limit, (key, request_limit))| {
+            let Remaining { quota, window, tokens, reset } = request_limit.limiter().remaining(key?, now);
+            let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
+            Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
         })
     }
 
-    /// Recursively evaluates the limits from index `at`, given the `decision` of the earlier ones,
+    /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones,
     /// and records shadow rejections. Each limit stays locked until all have decided.
     fn decide(
         &self,
-        at: usize,
+        index: usize,
         keys: &RequestKeys,
-        replies: Option<&Replies>,
-        (decision, shadowed_by): (RequestDecision, &mut ShadowRefusals),
+        replies: Option<&OwnerReplies>,
+        (decision, shadow_rejections): (RequestDecision, &mut ShadowRejections),
         now: Instant,
     ) -> RequestDecision {
-        let Some(limit) = self.limits.get(at) else { return decision };
-        let Some(key) = keys.0[at] else {
-            return self.decide(at + 1, keys, replies, (decision, shadowed_by), now);
+        let Some(limit) = self.limits.get(index) else { return decision };
+        let Some(key) = keys.0[index] else {
+            return self.decide(index + 1, keys, replies, (decision, shadow_rejections), now);
         };
         let limiter = limit.limiter();
         let mut key = limiter.lock(key, now);
-        if replies.is_some_and(|replies| replies.alone[at]) {
+        if replies.is_some_and(|replies| replies.no_reply[index]) {
             key = key.without_owner();
         }
-        let grant = replies.and_then(|replies| replies.granted[at].as_ref());
-        let own = if grant.is_some() { Decision::Admit } else { key.check() };
-        let shadowed = limiter.plan().shadow && own != Decision::Admit;
-        let so_far = match (decision, own) {
-            _ if shadowed => decision,
-            (RequestDecision::Ask { limit: other, .. }, Decision::Ask(request))
+        let grant = replies.and_then(|replies| replies.granted[index].as_ref());
+        let limit_decision = if grant.is_some() { Decision::Admit } else { key.check() };
+        let is_shadow_rejection = limiter.plan().shadow && limit_decision != Decision::Admit;
+        let combined = match (decision, limit_decision) {
+            _ if is_shadow_rejection => decision,
+            (RequestDecision::QueryOwner { limit: other, .. }, Decision::Ask(request))
                 if limiter.query_order() < self.get(other).limiter().query_order() =>
             {
-                RequestDecision::Ask { limit: at, request }
+                RequestDecision::QueryOwner { limit: index, request }
             }
-            _ => decision.and(at, own),
+            _ => decision.combine(index, limit_decision),
         };
-        let decision = self.decide(at + 1, keys, replies, (so_far, &mut *shadowed_by), now);
+        let decision = self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
         match (decision, grant) {
-            (RequestDecision::Admit, _) if shadowed => {
-                limiter.count_refused();
-                shadowed_by.add(at);
+            (RequestDecision::Admit, _) if is_shadow_rejection => {
+                limiter.count_rejection();
+                shadow_rejections.add(index);
             }
             (RequestDecision::Admit, Some(grant)) => _ = key.take_granted(grant),
             (RequestDecision::Admit, None) => _ = key.take(),
@@ -227,20 +227,20 @@ impl RequestLimits {
         keys: &RequestKeys,
         now: Instant,
     ) -> RequestDecision {
-        if matches!(decision, RequestDecision::Refuse(_)) && self.limits.len() > 1 {
+        if matches!(decision, RequestDecision::Reject(_)) && self.limits.len() > 1 {
             // The owners of the other exact limits were not queried. `Retry-After` must still cover
-            // those that are known to be exhausted.
+            // the limits that are known to be exhausted.
             for (index, (limit, key)) in self.limits.iter().zip(keys.0).enumerate() {
                 if let Some(key) = key.filter(|_| !limit.plan().limit.shadow) {
                     let cached = limit.limiter().lock(key, now).without_owner().check();
-                    decision = decision.and(index, cached);
+                    decision = decision.combine(index, cached);
                 }
             }
         }
-        if let RequestDecision::Refuse(LimitExceeded { limit, .. }) = decision {
+        if let RequestDecision::Reject(LimitExceeded { limit, .. }) = decision {
             let limiter = self.get(limit).limiter();
             if !matches!(limiter.plan().action, Action::Delay { .. }) {
-                limiter.count_refused();
+                limiter.count_rejection();
             }
         }
         decision
@@ -250,18 +250,18 @@ impl RequestLimits {
 impl RequestDecision {
     /// Combines this decision with that of `limit`. A rejection takes precedence over an owner
     /// query, and the longer of two rejections wins.
-    fn and(self, limit: usize, own: Decision) -> Self {
-        match (self, own) {
-            (RequestDecision::Refuse(exceeded), Decision::Refuse { retry_after })
+    fn combine(self, limit: usize, limit_decision: Decision) -> Self {
+        match (self, limit_decision) {
+            (RequestDecision::Reject(exceeded), Decision::Refuse { retry_after })
                 if exceeded.retry_after >= retry_after =>
             {
                 self
             }
             (_, Decision::Refuse { retry_after }) => {
-                RequestDecision::Refuse(LimitExceeded { limit, retry_after })
+                RequestDecision::Reject(LimitExceeded { limit, retry_after })
             }
             (RequestDecision::Admit, Decision::Ask(request)) => {
-                RequestDecision::Ask { limit, request }
+                RequestDecision::QueryOwner { limit, request }
             }
             _ => self,
         }
@@ -271,12 +271,12 @@ impl RequestDecision {
 impl LimitExceeded {
     /// The `Retry-After` value: whole seconds until the request would be admitted.
     pub fn retry_after_seconds(&self) -> u64 {
-        whole_seconds(self.retry_after)
+        ceil_seconds(self.retry_after)
     }
 }
 
 /// Rounds up, so that clients do not retry too early.
-fn whole_seconds(span: Duration) -> u64 {
+fn ceil_seconds(span: Duration) -> u64 {
     span.as_secs() + u64::from(span.subsec_nanos() > 0)
 }
 

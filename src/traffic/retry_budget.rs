@@ -14,10 +14,10 @@ use crate::base::Ratio;
 
 /// The window in seconds. When a backend dies, all of its in-flight requests fail together, which
 /// can exceed the budget of a single second.
-const WINDOW: u64 = 10;
+const WINDOW_SECS: u64 = 10;
 /// Retries allowed per window regardless of the request rate: three per second.
-const MIN_RETRIES: f64 = 3.0 * WINDOW as f64;
-/// A power of two above [`WINDOW`].
+const MIN_RETRIES: f64 = 3.0 * WINDOW_SECS as f64;
+/// A power of two above [`WINDOW_SECS`].
 const SLOTS: usize = 16;
 /// Workers write to separate shards to avoid cache line contention on a busy pool.
 const SHARDS: usize = 16;
@@ -52,7 +52,7 @@ impl RetryBudget {
 
     /// Counts a request. Call this once per request, not once per attempt.
     pub fn count_request(&self, worker: usize, now: Instant) {
-        let second = self.second(now);
+        let second = self.current_second(now);
         let shard = self.requests[worker % SHARDS].get_or_init(Box::default);
         let slot = &shard.0[second as usize % SLOTS];
         // If workers share a shard, a count may be lost when the second changes.
@@ -66,7 +66,7 @@ impl RetryBudget {
     /// Consumes one retry. Returns `false` if that would exceed `share` of the recent requests and
     /// the minimum allowance.
     pub fn take(&self, share: Ratio, now: Instant) -> bool {
-        let second = self.second(now);
+        let second = self.current_second(now);
         let shards = self.requests.iter().filter_map(OnceLock::get).flat_map(|shard| &shard.0);
         let requests = shards.map(|slot| slot.load(Relaxed));
         let requests = requests.filter(|slot| is_recent(slot >> 32, second));
@@ -78,20 +78,20 @@ impl RetryBudget {
         if slot.second != second {
             *slot = Slot { second, count: 0 };
         }
-        let earned = f64::from(share.fraction()) * requests as f64;
-        let granted = (recent + 1) as f64 <= earned.max(MIN_RETRIES);
+        let allowance = f64::from(share.fraction()) * requests as f64;
+        let granted = (recent + 1) as f64 <= allowance.max(MIN_RETRIES);
         slot.count += u32::from(granted);
         granted
     }
 
     /// Returns the current second, counted from 1 because 0 marks an empty slot.
-    fn second(&self, now: Instant) -> u64 {
+    fn current_second(&self, now: Instant) -> u64 {
         1 + now.saturating_duration_since(self.origin).as_secs()
     }
 }
 
 fn is_recent(second: u64, now: u64) -> bool {
-    second + WINDOW > now
+    second + WINDOW_SECS > now
 }
 
 #[cfg(test)]

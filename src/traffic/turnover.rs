@@ -29,10 +29,10 @@ impl Turnover {
     /// Estimates the seconds needed to admit `ahead` clients. The result is between 1 and 60.
     pub fn seconds_for(&self, ahead: u32, now: Instant) -> u32 {
         let Some((first, _)) = self.times else { return 1 };
-        let time = now.saturating_duration_since(first).max(MIN_PERIOD).as_secs_f64();
+        let elapsed = now.saturating_duration_since(first).max(MIN_PERIOD).as_secs_f64();
         let time_constant = TIME_CONSTANT.as_secs_f64();
         let rate =
-            self.decayed_weight(now) / (time_constant * (1.0 - (-time / time_constant).exp()));
+            self.decayed_weight(now) / (time_constant * (1.0 - (-elapsed / time_constant).exp()));
         (f64::from(ahead) / rate).clamp(1.0, MAX_SECONDS).ceil() as u32
     }
 
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn estimate_follows_queue_length_and_admission_rate() {
         let (mut turnover, mut now) = (Turnover::default(), Instant::now());
-        assert_eq!(turnover.seconds_for(100, now), 1, "nothing is known");
+        assert_eq!(turnover.seconds_for(100, now), 1, "no samples yet");
         for seconds in [2, 5, 60] {
             for _ in 0..seconds * 5 {
                 now += Duration::from_millis(200);

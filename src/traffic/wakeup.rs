@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 #[derive(Default)]
 pub(super) struct CoalescedWakeup {
     pending: AtomicBool,
-    wake: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    callback: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl CoalescedWakeup {
     /// Sets the callback. Later calls are ignored, because a node has only one agent.
-    pub(super) fn set_callback(&self, wake: Box<dyn Fn() + Send + Sync>) {
-        let _ = self.wake.set(wake);
+    pub(super) fn set_callback(&self, callback: Box<dyn Fn() + Send + Sync>) {
+        let _ = self.callback.set(callback);
     }
 
     /// Called by workers for every admission past a threshold. This and `rearm` are sequentially
@@ -22,8 +22,8 @@ impl CoalescedWakeup {
     /// rearmed.
     pub(super) fn notify(&self) {
         let was_pending = self.pending.swap(true, Ordering::SeqCst);
-        if let (false, Some(wake)) = (was_pending, self.wake.get()) {
-            wake();
+        if let (false, Some(callback)) = (was_pending, self.callback.get()) {
+            callback();
         }
     }
 

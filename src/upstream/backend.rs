@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::capped_idle::CappedIdle;
-use super::probe_permit::ProbeRight;
+use super::probe_permit::ProbePermit;
 use super::request_cap::RequestCap;
-use super::session_health::{CutReason, Cuts, SilentEnds};
+use super::session_health::{CutReason, LastCut, SilentCloses};
 use crate::balance::BackendLoad;
 use crate::base::{BackendAddr, Endpoint, time};
 use crate::health::{BreakerPlan, RequestTotals, SharedCircuit};
@@ -23,26 +23,26 @@ use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, Pacer, PermitStore, SharedCap};
 
 /// Notified when a slot is released. Implemented by the backend queue.
-pub(super) trait PlaceObserver: fmt::Debug + Send + Sync {
+pub(super) trait SlotObserver: fmt::Debug + Send + Sync {
     /// A slot was released at some backend.
-    fn place_freed(&self);
+    fn slot_released(&self);
 }
 
 /// Notified of failures at a backend. Implemented by the pool, which may eject the backend.
 pub(super) trait FailureObserver: Send + Sync {
-    /// A request failed for `reason`, bringing the consecutive failures to `in_a_row`.
-    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, in_a_row: u32);
+    /// Called when a request has failed for `reason`, with the new length of the failure streak.
+    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, consecutive_failures: u32);
 
-    /// The backend has closed the sessions of `clients` different clients immediately and without
-    /// data, and has responded to no other client in between.
-    fn sessions_ended_silently(&self, backend: &BackendCounters, clients: u32);
+    /// Called when the backend has closed the sessions of `client_count` different clients
+    /// immediately and without data, and has responded to no other client in between.
+    fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32);
 }
 
 /// Receives the result of a circuit breaker probe. Dropping it first means that there was no
 /// result.
 pub(super) trait ProbeObserver: fmt::Debug + Send + Sync {
     /// Reports whether the probe succeeded. Only the first call counts.
-    fn probe_ended(&self, good: bool);
+    fn probe_ended(&self, succeeded: bool);
 }
 
 /// The counters of one address. They persist across reloads, and across DNS changes that remove and
@@ -56,65 +56,65 @@ pub(super) struct BackendCounters {
     /// Successful connects since startup.
     pub(super) connections: AtomicU64,
     /// Failed connects since startup.
-    pub(super) failures: AtomicU64,
+    pub(super) connect_failures: AtomicU64,
     /// Failed connects and requests since the last success.
-    pub(super) failures_in_a_row: AtomicU32,
+    pub(super) consecutive_failures: AtomicU32,
     /// The failure streak that the last success ended. It is restored if that response is
     /// truncated.
-    forgiven: AtomicU32,
+    previous_streak: AtomicU32,
     /// Other nodes check the backend, so a failed connect triggers a local check.
     pub(super) delegated: AtomicBool,
     /// Sticky clients still use the backend, although it receives no new clients.
-    pub(super) is_kept: AtomicBool,
+    pub(super) has_sticky_clients: AtomicBool,
     /// Idle connections, tracked only if the backend has a connection limit.
     pub(super) idle: CappedIdle,
-    /// When and why its open sessions were last closed by force.
-    pub(super) cuts: Cuts,
-    pub(super) silent_ends: SilentEnds,
+    /// The time and reason of the last forced close of the backend's open sessions.
+    pub(super) last_cut: LastCut,
+    pub(super) silent_closes: SilentCloses,
     /// Set if a circuit breaker is configured.
     circuit: OnceLock<Arc<SharedCircuit>>,
-    pub(super) probe_right: Mutex<ProbeRight>,
+    pub(super) probe_permit: Mutex<ProbePermit>,
     /// Requests that the circuit breaker has evaluated; the next field counts the failed ones.
     requests: AtomicU64,
     request_failures: AtomicU64,
     /// Status and time to first byte of all requests.
-    pub(super) answers: RequestStats,
-    /// When its circuit was last closed.
-    closings: Cuts,
-    pub(super) observer: Arc<dyn PlaceObserver>,
+    pub(super) request_stats: RequestStats,
+    /// The time at which the backend's circuit last closed.
+    last_circuit_close: LastCut,
+    pub(super) observer: Arc<dyn SlotObserver>,
 }
 
 impl BackendCounters {
     pub(super) fn new(
         address: SocketAddr,
         load: Arc<BackendLoad>,
-        observer: Arc<dyn PlaceObserver>,
+        observer: Arc<dyn SlotObserver>,
     ) -> Self {
         BackendCounters {
             address,
             load,
             connections: AtomicU64::new(0),
-            failures: AtomicU64::new(0),
-            failures_in_a_row: AtomicU32::new(0),
-            forgiven: AtomicU32::new(0),
+            connect_failures: AtomicU64::new(0),
+            consecutive_failures: AtomicU32::new(0),
+            previous_streak: AtomicU32::new(0),
             delegated: AtomicBool::new(false),
-            is_kept: AtomicBool::new(false),
+            has_sticky_clients: AtomicBool::new(false),
             idle: CappedIdle::default(),
-            cuts: Cuts::new(time::now()),
-            silent_ends: SilentEnds::default(),
+            last_cut: LastCut::new(time::now()),
+            silent_closes: SilentCloses::default(),
             circuit: OnceLock::new(),
-            probe_right: Mutex::default(),
+            probe_permit: Mutex::default(),
             requests: AtomicU64::new(0),
             request_failures: AtomicU64::new(0),
-            answers: RequestStats::default(),
-            closings: Cuts::new(time::now()),
+            request_stats: RequestStats::default(),
+            last_circuit_close: LastCut::new(time::now()),
             observer,
         }
     }
 
     /// Time since the backend was added.
     pub(super) fn age(&self, now: Instant) -> Duration {
-        self.cuts.age(now)
+        self.last_cut.age(now)
     }
 
     pub(super) fn active(&self) -> u32 {
@@ -123,44 +123,44 @@ impl BackendCounters {
 
     /// Counts a successful connect. It does not reset the failure streak, because a backend that
     /// accepts connections may still fail every request.
-    pub(super) fn connected(&self) {
+    pub(super) fn record_connect(&self) {
         self.connections.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a failed connect and returns the number of consecutive failures.
-    pub(super) fn connect_failed(&self) -> u32 {
-        self.failures.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn record_connect_failure(&self) -> u32 {
+        self.connect_failures.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.request_failures.fetch_add(1, Ordering::Relaxed);
-        self.failed()
+        self.record_failure()
     }
 
     /// Resets the failure streak.
-    fn succeeded(&self) {
+    fn record_success(&self) {
         // Read before writing, so that workers keep sharing the cache line while nothing fails.
-        let failures = self.failures_in_a_row.load(Ordering::Relaxed);
+        let failures = self.consecutive_failures.load(Ordering::Relaxed);
         if failures != 0 {
-            self.failures_in_a_row.store(0, Ordering::Relaxed);
+            self.consecutive_failures.store(0, Ordering::Relaxed);
         }
-        if self.forgiven.load(Ordering::Relaxed) != failures {
-            self.forgiven.store(failures, Ordering::Relaxed);
+        if self.previous_streak.load(Ordering::Relaxed) != failures {
+            self.previous_streak.store(failures, Ordering::Relaxed);
         }
     }
 
     /// Restores the failure streak after a response that first counted as a success has failed.
-    fn take_back_success(&self) {
-        let failures = self.forgiven.swap(0, Ordering::Relaxed);
-        self.failures_in_a_row.fetch_max(failures, Ordering::Relaxed);
+    fn revert_success(&self) {
+        let failures = self.previous_streak.swap(0, Ordering::Relaxed);
+        self.consecutive_failures.fetch_max(failures, Ordering::Relaxed);
     }
 
     /// Counts a failure and returns the number of consecutive failures.
-    fn failed(&self) -> u32 {
-        self.count_failure();
-        self.failures_in_a_row.fetch_add(1, Ordering::Relaxed).saturating_add(1)
+    fn record_failure(&self) -> u32 {
+        self.record_balancer_failure();
+        self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1)
     }
 
     /// Records a failure of any kind for the load-aware policies.
-    fn count_failure(&self) {
+    fn record_balancer_failure(&self) {
         self.load.failures.failed(self.age(time::now()));
     }
 
@@ -182,8 +182,8 @@ impl BackendCounters {
     /// Resets the failure state after the circuit closes. Requests sent before `now` no longer
     /// count against the backend.
     pub(super) fn circuit_closed(&self, now: Instant) {
-        self.closings.cut(CutReason::Down, now);
-        self.failures_in_a_row.store(0, Ordering::Relaxed);
+        self.last_circuit_close.record(CutReason::Down, now);
+        self.consecutive_failures.store(0, Ordering::Relaxed);
     }
 }
 
@@ -203,7 +203,7 @@ pub(super) struct PoolBackend {
     pub(super) cap: Option<u32>,
     /// Lowers the limit when latency rises.
     pub(super) adaptive: Option<Arc<AdaptiveCap>>,
-    /// The balancing policy uses its latency.
+    /// The balancing policy uses this backend's latency.
     pub(super) measures_latency: bool,
     /// Permits, if the limit is cluster-wide.
     pub(super) shared_cap: Option<Arc<SharedCap>>,
@@ -212,14 +212,14 @@ pub(super) struct PoolBackend {
     /// The settings behind `tls`, which can be compared across reloads.
     pub(super) tls_plan: Option<Arc<OriginatePlan>>,
     /// Connections start with a PROXY header, so each belongs to one client.
-    pub(super) names_clients: bool,
-    /// The latest published backend set can select it.
+    pub(super) sends_proxy_header: bool,
+    /// The latest published backend set can select this backend.
     pub(super) in_use: AtomicBool,
-    /// Set if a circuit breaker evaluates its responses.
+    /// Set if a circuit breaker evaluates this backend's responses.
     pub(super) breaker: Option<BreakerPlan>,
     /// The limit on concurrent requests across the whole pool.
     pub(super) request_cap: Option<RequestCap>,
-    /// The cluster-wide permit to probe it. `None` on a standalone node.
+    /// The cluster-wide permit to probe this backend. `None` on a standalone node.
     pub(super) probe_cap: Option<Arc<SharedCap>>,
     /// Set on the copy that is leased for a probe, whose result decides whether the circuit closes.
     pub(super) probe: Option<Box<dyn ProbeObserver>>,
@@ -229,46 +229,47 @@ pub(super) struct PoolBackend {
 
 impl PoolBackend {
     /// Takes a slot, or returns `None` if the backend is full.
-    pub(super) fn take_place(self: &Arc<Self>) -> Option<Lease> {
-        self.within_request_cap(|| self.take_own_place())
+    pub(super) fn try_acquire_slot(self: &Arc<Self>) -> Option<Lease> {
+        self.within_request_cap(|| self.try_acquire_backend_slot())
     }
 
-    /// Calls `take` if the pool's request limit allows one more request.
-    fn within_request_cap(&self, take: impl FnOnce() -> Option<Lease>) -> Option<Lease> {
-        let Some(cap) = &self.request_cap else { return take() };
+    /// Calls `acquire` if the pool's request limit allows one more request.
+    fn within_request_cap(&self, acquire: impl FnOnce() -> Option<Lease>) -> Option<Lease> {
+        let Some(cap) = &self.request_cap else { return acquire() };
         if !cap.acquire() {
             return None;
         }
-        let lease = take();
+        let lease = acquire();
         if lease.is_none() {
             cap.release();
         }
         lease
     }
 
-    fn take_own_place(self: &Arc<Self>) -> Option<Lease> {
+    /// Takes a slot under this backend's connection limit, ignoring the pool's request limit.
+    fn try_acquire_backend_slot(self: &Arc<Self>) -> Option<Lease> {
         let active = &self.counters.load.own;
         // SeqCst here and on release prevents lost wakeups; see the `queue` module.
-        let taken = match (&self.shared_cap, self.cap) {
+        let acquired = match (&self.shared_cap, self.cap) {
             (Some(shared_cap), _) => {
-                let taken = shared_cap.acquire();
-                active.fetch_add(u32::from(taken), Ordering::SeqCst);
-                taken
+                let acquired = shared_cap.acquire();
+                active.fetch_add(u32::from(acquired), Ordering::SeqCst);
+                acquired
             }
             (None, None) => {
                 active.fetch_add(1, Ordering::SeqCst);
                 true
             }
             (None, Some(cap)) => match &self.adaptive {
-                None => self.take_one_of(cap),
+                None => self.try_increment_active(cap),
                 Some(adaptive) => {
-                    self.take_one_of(adaptive.limit())
+                    self.try_increment_active(adaptive.limit())
                         || adaptive.has_room_after_all(time::now())
-                            && self.take_one_of(adaptive.limit())
+                            && self.try_increment_active(adaptive.limit())
                 }
             },
         };
-        taken.then(|| Lease(Arc::clone(self)))
+        acquired.then(|| Lease(Arc::clone(self)))
     }
 
     /// The current connection limit.
@@ -277,32 +278,32 @@ impl PoolBackend {
     }
 
     /// Increments the connection count unless it has reached `cap`.
-    fn take_one_of(&self, cap: u32) -> bool {
-        let one_more = |active| (active < cap).then_some(active + 1);
+    fn try_increment_active(&self, cap: u32) -> bool {
+        let increment = |active| (active < cap).then_some(active + 1);
         let active = &self.counters.load.own;
-        active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_more).is_ok()
+        active.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment).is_ok()
     }
 
-    /// Whether its connections may be kept idle and reused for other clients.
-    pub(super) fn keeps_idle(&self) -> bool {
-        let used = || self.counters.is_kept.load(Ordering::Relaxed);
-        !self.names_clients && (self.in_use.load(Ordering::Relaxed) || used())
+    /// Whether connections to this backend may be kept idle and reused for other clients.
+    pub(super) fn allows_reuse(&self) -> bool {
+        let has_sticky_clients = || self.counters.has_sticky_clients.load(Ordering::Relaxed);
+        !self.sends_proxy_header && (self.in_use.load(Ordering::Relaxed) || has_sticky_clients())
     }
 
     /// Closes idle connections until active and idle connections together fit the limit. Called
     /// before each connect.
-    pub(super) fn make_room(&self) {
+    pub(super) fn close_excess_idle(&self) {
         let Some(cap) = self.cap else { return };
         let load = &self.counters.load;
-        let used = if self.shared_cap.is_some() { load.load() } else { load.own() };
-        self.counters.idle.shrink(cap.saturating_sub(used) as usize);
+        let active = if self.shared_cap.is_some() { load.load() } else { load.own() };
+        self.counters.idle.shrink(cap.saturating_sub(active) as usize);
     }
 
-    /// Like [`PoolBackend::take_place`], for when no permit owner responds.
-    pub(super) fn take_place_without_owner(self: &Arc<Self>, all: &PermitStore) -> Option<Lease> {
+    /// Like [`PoolBackend::try_acquire_slot`], for when no permit owner responds.
+    pub(super) fn try_acquire_slot_without_owner(self: &Arc<Self>, permits: &PermitStore) -> Option<Lease> {
         let shared_cap = self.shared_cap.as_ref()?;
         self.within_request_cap(|| {
-            all.acquire_shared_unconfirmed(shared_cap).then(|| {
+            permits.acquire_shared_unconfirmed(shared_cap).then(|| {
                 self.counters.load.own.fetch_add(1, Ordering::SeqCst);
                 Lease(Arc::clone(self))
             })
@@ -317,18 +318,18 @@ impl PoolBackend {
     }
 
     /// A copy of this backend for a single probe request. Its connection is not reused.
-    pub(super) fn probed(&self, probe: Box<dyn ProbeObserver>) -> Arc<PoolBackend> {
-        Arc::new(PoolBackend { probe: Some(probe), ..self.apart() })
+    pub(super) fn clone_for_probe(&self, probe: Box<dyn ProbeObserver>) -> Arc<PoolBackend> {
+        Arc::new(PoolBackend { probe: Some(probe), ..self.clone_detached() })
     }
 
     /// A copy of this backend that offers only HTTP/1.1 in ALPN.
-    pub(super) fn by_http1(&self) -> PoolBackend {
+    pub(super) fn clone_for_http1(&self) -> PoolBackend {
         let tls = self.tls.as_ref().map(|tls| Arc::new(tls.offering(&[b"http/1.1"])));
-        PoolBackend { tls, ..self.apart() }
+        PoolBackend { tls, ..self.clone_detached() }
     }
 
     /// A copy that shares the counters but belongs to no backend set.
-    fn apart(&self) -> PoolBackend {
+    fn clone_detached(&self) -> PoolBackend {
         PoolBackend {
             counters: Arc::clone(&self.counters),
             pool: Weak::clone(&self.pool),
@@ -342,7 +343,7 @@ impl PoolBackend {
             tls_plan: self.tls_plan.clone(),
             adaptive: self.adaptive.clone(),
             measures_latency: self.measures_latency,
-            names_clients: self.names_clients,
+            sends_proxy_header: self.sends_proxy_header,
             in_use: AtomicBool::new(false),
             breaker: self.breaker,
             request_cap: self.request_cap.clone(),
@@ -385,58 +386,60 @@ impl Lease {
             probe.probe_ended(result.is_ok());
         }
         match result {
-            Ok(()) => counters.succeeded(),
+            Ok(()) => counters.record_success(),
             Err(reason) => {
-                let in_a_row = counters.failed();
+                let consecutive_failures = counters.record_failure();
                 if let Some(pool) = self.0.pool.upgrade() {
-                    pool.request_failed(counters, reason, in_a_row);
+                    pool.request_failed(counters, reason, consecutive_failures);
                 }
             }
         }
     }
 
-    /// Like [`Lease::report`], for a request that `worker` sent at `began`. `answer` is the
+    /// Like [`Lease::report`], for a request that `worker` sent at `started_at`. `response` is the
     /// status and time to first byte, or the reason why there was none. Returns whether the request
     /// counts as a failure; with a circuit breaker, a response can be one too.
     pub(crate) fn report_request(
         &self,
-        (worker, began): (usize, Instant),
-        answer: Result<(u16, Duration), &dyn fmt::Display>,
+        (worker, started_at): (usize, Instant),
+        response: Result<(u16, Duration), &dyn fmt::Display>,
     ) -> bool {
-        self.count_request((worker, began), answer.unwrap_or_default());
-        self.judge_request(began, answer)
+        self.record_request_stats((worker, started_at), response.unwrap_or_default());
+        self.evaluate_request(started_at, response)
     }
 
     /// Records a request in the statistics. Status 0 means no response, and a zero duration means
     /// that the time to first byte was not measured.
-    fn count_request(&self, (worker, began): (usize, Instant), (status, took): (u16, Duration)) {
-        let took = if took.is_zero() { time::now().duration_since(began) } else { took };
-        self.counters().answers.observe(worker, status, took);
+    fn record_request_stats(&self, (worker, started_at): (usize, Instant), (status, elapsed): (u16, Duration)) {
+        let elapsed = if elapsed.is_zero() { time::now().duration_since(started_at) } else { elapsed };
+        self.counters().request_stats.observe(worker, status, elapsed);
     }
 
-    fn judge_request(
+    /// Reports the result to the circuit breaker, or to outlier ejection if there is no breaker.
+    /// Returns whether the request counts as a failure.
+    fn evaluate_request(
         &self,
-        began: Instant,
-        answer: Result<(u16, Duration), &dyn fmt::Display>,
+        started_at: Instant,
+        response: Result<(u16, Duration), &dyn fmt::Display>,
     ) -> bool {
         let Some(breaker) = &self.0.breaker else {
-            self.report(answer.map(drop));
-            return answer.is_err();
+            self.report(response.map(drop));
+            return response.is_err();
         };
         let counters = self.counters();
         counters.requests.fetch_add(1, Ordering::Relaxed);
-        let fault = answer.map(|(status, took)| breaker.fault(status, took));
-        if let Ok(None) = fault {
+        let failure = response.map(|(status, elapsed)| breaker.fault(status, elapsed));
+        if let Ok(None) = failure {
             self.report(Ok(()));
             return false;
         }
         // A request sent before the circuit closed can fail much later, and must not reopen it.
-        if counters.closings.since(|| began).is_some() {
+        if counters.last_circuit_close.reason_since(|| started_at).is_some() {
             return true;
         }
         counters.request_failures.fetch_add(1, Ordering::Relaxed);
-        match fault {
-            Ok(Some(fault)) if breaker.failures > 0 => self.report(Err(&fault)),
+        match failure {
+            Ok(Some(failure)) if breaker.failures > 0 => self.report(Err(&failure)),
             // The response counts toward the error rate only. Here, only requests without any
             // response count as consecutive failures.
             Ok(_) => {
@@ -450,39 +453,39 @@ impl Lease {
 
     /// Like [`Lease::report_request`], for a response that the retry policy treats as a failure. A
     /// circuit breaker applies its own rules instead, under which a 429 is not a failure.
-    pub(crate) fn report_failed_answer(
+    pub(crate) fn report_failed_response(
         &self,
-        (worker, began): (usize, Instant),
+        (worker, started_at): (usize, Instant),
         status: u16,
-        took: Duration,
+        elapsed: Duration,
     ) -> bool {
-        self.count_request((worker, began), (status, took));
+        self.record_request_stats((worker, started_at), (status, elapsed));
         match &self.0.breaker {
-            Some(_) => self.judge_request(began, Ok((status, took))),
-            None => self.judge_request(began, Err(&format_args!("status {status}"))),
+            Some(_) => self.evaluate_request(started_at, Ok((status, elapsed))),
+            None => self.evaluate_request(started_at, Err(&format_args!("status {status}"))),
         }
     }
 
-    /// Reports a truncated response whose `status` was already reported. If it was counted as a
-    /// failure then (`has_failed`), it is not counted again.
-    pub(crate) fn report_cut_answer(
+    /// Reports a truncated response whose `status` was already reported. A response that was
+    /// `counted_as_failure` at that time is not counted again.
+    pub(crate) fn report_truncated_response(
         &self,
-        (worker, began): (usize, Instant),
-        (status, has_failed): (u16, bool),
+        (worker, started_at): (usize, Instant),
+        (status, counted_as_failure): (u16, bool),
         reason: &dyn fmt::Display,
     ) {
         let counters = self.counters();
-        counters.answers.observe_cut(worker, status);
-        if !has_failed && counters.closings.since(|| began).is_none() {
+        counters.request_stats.observe_truncated(worker, status);
+        if !counted_as_failure && counters.last_circuit_close.reason_since(|| started_at).is_none() {
             counters.request_failures.fetch_add(1, Ordering::Relaxed);
-            counters.take_back_success();
+            counters.revert_success();
             self.report(Err(reason));
         }
     }
 
-    /// Counts a request whose client disconnected before the response.
-    pub(crate) fn count_given_up(&self, (worker, began): (usize, Instant)) {
-        self.count_request((worker, began), (499, Duration::ZERO));
+    /// Counts a request whose client disconnected before the response, as status 499.
+    pub(crate) fn record_client_abort(&self, (worker, started_at): (usize, Instant)) {
+        self.record_request_stats((worker, started_at), (499, Duration::ZERO));
     }
 
     /// Whether this lease is for a circuit breaker probe.
@@ -490,19 +493,19 @@ impl Lease {
         self.0.probe.is_some()
     }
 
-    /// Why a session that took this lease at `began` must close now, if it must.
-    pub(crate) fn cut_reason(&self, began: impl FnOnce() -> Instant) -> Option<CutReason> {
-        self.counters().cuts.since(began)
+    /// Returns the reason to close a session that took this lease at `started_at`, if there is one.
+    pub(crate) fn cut_reason(&self, started_at: impl FnOnce() -> Instant) -> Option<CutReason> {
+        self.counters().last_cut.reason_since(started_at)
     }
 
-    /// Runs `session`, which took this lease at `began`, until it completes or the backend's
+    /// Runs `session`, which took this lease at `started_at`, until it completes or the backend's
     /// sessions are cut. No waker is registered here; see `Pool::wake_on_cut`.
-    pub(crate) async fn unless_cut<F: Future>(
+    pub(crate) async fn run_until_cut<F: Future>(
         &self,
-        began: Instant,
+        started_at: Instant,
         mut session: Pin<&mut F>,
     ) -> Result<F::Output, CutReason> {
-        poll_fn(|cx| match self.cut_reason(|| began) {
+        poll_fn(|cx| match self.cut_reason(|| started_at) {
             Some(reason) => Poll::Ready(Err(reason)),
             None => session.as_mut().poll(cx).map(Ok),
         })
@@ -511,9 +514,9 @@ impl Lease {
 
     /// Reports that the backend has sent data on a TCP session. Only the first data of a session
     /// counts as a success: a backend can keep serving old sessions while it drops all new ones.
-    pub(crate) fn report_answer(&self, is_first: bool) {
+    pub(crate) fn report_data_received(&self, is_first: bool) {
         let counters = self.counters();
-        counters.silent_ends.clear();
+        counters.silent_closes.clear();
         if is_first {
             counters.load.failures.succeeded(|| counters.age(time::now()));
         }
@@ -523,12 +526,12 @@ impl Lease {
     /// without sending data. If this happens to several clients while no other gets a response,
     /// each counts as a failed connect. Load balancing counts every such session, even from a
     /// single client.
-    pub(crate) fn report_silent_end(&self, client: IpAddr) {
+    pub(crate) fn report_silent_close(&self, client: IpAddr) {
         let counters = self.counters();
-        counters.count_failure();
-        let Some(clients) = counters.silent_ends.add(client) else { return };
+        counters.record_balancer_failure();
+        let Some(client_count) = counters.silent_closes.add(client) else { return };
         if let Some(pool) = self.0.pool.upgrade() {
-            pool.sessions_ended_silently(counters, clients);
+            pool.sessions_closed_silently(counters, client_count);
         }
     }
 
@@ -551,6 +554,6 @@ impl Drop for Lease {
         if let Some(cap) = &self.0.request_cap {
             cap.release();
         }
-        counters.observer.place_freed();
+        counters.observer.slot_released();
     }
 }

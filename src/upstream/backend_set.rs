@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::selection_order::SelectionOrder;
-use super::sticky::KeptBackend;
+use super::sticky::StickyBackend;
 use super::subset::{BackendFilter, SetInputs, Subset, SubsetCache};
 
 /// Published again whenever health or addresses change.
@@ -17,40 +17,40 @@ pub(super) struct BackendSet {
     /// Backend IDs by index, stored contiguously because every sticky request scans them.
     ids: Box<[u64]>,
     subsets: SubsetCache,
-    has_hope: bool,
+    has_available_backend: bool,
 }
 
 impl BackendSet {
     pub(super) fn new(inputs: SetInputs) -> Self {
         let subsets = SubsetCache::default();
         let ids = inputs.backends.iter().map(|backend| backend.id).collect();
-        let has_hope = inputs.has_hope();
-        BackendSet { order: inputs.order(), inputs: Arc::new(inputs), ids, subsets, has_hope }
+        let has_available_backend = inputs.has_available_backend();
+        BackendSet { order: inputs.order(), inputs: Arc::new(inputs), ids, subsets, has_available_backend }
     }
 
     /// The index of a sticky client's backend: the one with the same address or, if that address is
     /// gone, the only backend with the same host name.
-    pub(super) fn find(&self, kept: &KeptBackend) -> Option<usize> {
-        let same = self.ids.iter().position(|id| *id == kept.address);
-        same.or_else(|| {
+    pub(super) fn find(&self, sticky: &StickyBackend) -> Option<usize> {
+        let by_address = self.ids.iter().position(|id| *id == sticky.address_hash);
+        by_address.or_else(|| {
             let backends = self.inputs.backends.iter().enumerate();
-            let mut named = backends.filter(|(_, backend)| kept.is_named(backend));
-            let (index, _) = named.next()?;
-            named.next().is_none().then_some(index)
+            let mut by_name = backends.filter(|(_, backend)| sticky.has_same_name(backend));
+            let (index, _) = by_name.next()?;
+            by_name.next().is_none().then_some(index)
         })
     }
 
-    /// See [`SetInputs::has_hope`].
-    pub(super) fn has_hope(&self) -> bool {
-        self.has_hope
+    /// See [`SetInputs::has_available_backend`].
+    pub(super) fn has_available_backend(&self) -> bool {
+        self.has_available_backend
     }
 
     /// Whether too few backends are healthy, so that all are used.
-    pub(super) fn panic(&self) -> bool {
+    pub(super) fn is_panic_mode(&self) -> bool {
         self.order.panic
     }
 
-    /// The order of all backends.
+    /// The selection order of all backends.
     pub(super) fn order(&self) -> &SelectionOrder {
         &self.order
     }
@@ -59,26 +59,26 @@ impl BackendSet {
         &self.inputs
     }
 
-    /// The backends that `only` allows; see [`SubsetCache::find`].
-    pub(super) fn subset(&self, only: BackendFilter<'_>, start: u64) -> Subset {
-        self.subsets.find(&self.inputs, only, start)
+    /// The backends that `filter` allows; see [`SubsetCache::get_or_insert`].
+    pub(super) fn subset(&self, filter: BackendFilter<'_>, start: u64) -> Subset {
+        self.subsets.get_or_insert(&self.inputs, filter, start)
     }
 
     /// The order of `subset`, or of all backends if there is none. Returns `None` if the subset
     /// belongs to another set.
-    pub(super) fn order_of<'a>(&'a self, subset: Option<&'a Subset>) -> Option<&'a SelectionOrder> {
+    pub(super) fn order_for<'a>(&'a self, subset: Option<&'a Subset>) -> Option<&'a SelectionOrder> {
         let Some(subset) = subset else { return Some(&self.order) };
-        subset.is_of(&self.inputs).then(|| subset.order().unwrap_or(&self.order))
+        subset.belongs_to(&self.inputs).then(|| subset.order().unwrap_or(&self.order))
     }
 
     /// Marks each backend of this set and of the previous one as selectable or not. Workers close
     /// their idle connections to the backends that are not.
-    pub(super) fn mark_in_use(&self, before: &BackendSet) {
-        let chosen: HashSet<_> = self.order.backends().map(Arc::as_ptr).collect();
-        for backend in before.inputs.backends.iter().chain(&self.inputs.backends) {
-            backend.in_use.store(chosen.contains(&Arc::as_ptr(backend)), Ordering::Relaxed);
+    pub(super) fn mark_in_use(&self, previous: &BackendSet) {
+        let selectable: HashSet<_> = self.order.backends().map(Arc::as_ptr).collect();
+        for backend in previous.inputs.backends.iter().chain(&self.inputs.backends) {
+            backend.in_use.store(selectable.contains(&Arc::as_ptr(backend)), Ordering::Relaxed);
             // The next sticky request sets it again.
-            backend.counters.is_kept.store(false, Ordering::Relaxed);
+            backend.counters.has_sticky_clients.store(false, Ordering::Relaxed);
         }
     }
 

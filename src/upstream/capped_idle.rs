@@ -30,31 +30,31 @@ impl CappedIdle {
     pub(super) fn take(&self, stream: Arc<MaybeTlsStream>) -> Option<MaybeTlsStream> {
         {
             let mut idle = self.0.lock();
-            let is_it = |one: &Weak<_>| std::ptr::eq(one.as_ptr(), Arc::as_ptr(&stream));
+            let is_same = |entry: &Weak<_>| std::ptr::eq(entry.as_ptr(), Arc::as_ptr(&stream));
             // Reuse is LIFO, so search from the end.
-            let index = idle.iter().rposition(is_it)?;
+            let index = idle.iter().rposition(is_same)?;
             idle.remove(index);
         }
         Arc::into_inner(stream)
     }
 
     /// Whether [`CappedIdle::shrink`] has closed `stream`.
-    pub(super) fn has_ended(stream: &Arc<MaybeTlsStream>) -> bool {
+    pub(super) fn is_evicted(stream: &Arc<MaybeTlsStream>) -> bool {
         Arc::weak_count(stream) == 0
     }
 
-    /// Closes the oldest connections until at most `most` remain.
-    pub(super) fn shrink(&self, most: usize) {
+    /// Closes the oldest connections until at most `max` remain.
+    pub(super) fn shrink(&self, max: usize) {
         let mut idle = self.0.lock();
-        if idle.len() <= most {
+        if idle.len() <= max {
             return;
         }
         // Connections that their own thread has dropped are still listed.
         idle.retain(|stream| stream.strong_count() > 0);
-        let beyond = idle.len().saturating_sub(most);
-        let ended: Vec<_> = idle.drain(..beyond).collect();
+        let excess = idle.len().saturating_sub(max);
+        let evicted: Vec<_> = idle.drain(..excess).collect();
         drop(idle);
-        for stream in ended.iter().filter_map(Weak::upgrade) {
+        for stream in evicted.iter().filter_map(Weak::upgrade) {
             // This fails only if the backend has already closed it.
             let _ = SockRef::from(stream.socket()).shutdown(Shutdown::Both);
         }

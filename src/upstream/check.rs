@@ -27,58 +27,58 @@ pub(super) use mysql::MysqlTransport;
 
 /// Limit on response headers. It is above the largest `max_header`, so a backend that can serve
 /// clients does not fail its check.
-const MAX_HEAD: usize = 64 * 1024;
+const MAX_HEADER_BYTES: usize = 64 * 1024;
 /// Maximum number of bytes read from an HTTP body or from a response in another protocol.
-const MAX_BODY: usize = 64 * 1024;
+const MAX_BODY_BYTES: usize = 64 * 1024;
 /// How long to wait for the server to close after a graceful shutdown.
-const FAREWELL: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of a check, with a description for operators.
 #[derive(Debug)]
-pub(super) enum ProbeResult {
-    Good(String),
-    Bad(String),
+pub(super) enum CheckOutcome {
+    Healthy(String),
+    Unhealthy(String),
     /// The previous state still applies: this node lacked the resources to run the check, or the
     /// backend is at its own connection limit.
     Inconclusive(String),
 }
 
-impl From<Finding> for ProbeResult {
+impl From<Finding> for CheckOutcome {
     fn from(finding: Finding) -> Self {
         match finding {
-            Finding::Up(message) => ProbeResult::Good(message),
-            Finding::Down(message) => ProbeResult::Bad(message),
-            Finding::Full(message) => ProbeResult::Inconclusive(format!("full: {message}")),
+            Finding::Up(message) => CheckOutcome::Healthy(message),
+            Finding::Down(message) => CheckOutcome::Unhealthy(message),
+            Finding::Full(message) => CheckOutcome::Inconclusive(format!("full: {message}")),
         }
     }
 }
 
-impl From<Result<String, String>> for ProbeResult {
-    fn from(found: Result<String, String>) -> Self {
-        match found {
-            Ok(message) => ProbeResult::Good(message),
-            Err(message) => ProbeResult::Bad(message),
+impl From<Result<String, String>> for CheckOutcome {
+    fn from(result: Result<String, String>) -> Self {
+        match result {
+            Ok(message) => CheckOutcome::Healthy(message),
+            Err(message) => CheckOutcome::Unhealthy(message),
         }
     }
 }
 
-impl From<io::Error> for ProbeResult {
+impl From<io::Error> for CheckOutcome {
     fn from(error: io::Error) -> Self {
         if net::is_out_of_ports(&error) {
-            return ProbeResult::Inconclusive("no local port available for the check".to_owned());
+            return CheckOutcome::Inconclusive("no local port available for the check".to_owned());
         }
         let message = format!("connect: {error}");
         if net::is_resource_exhaustion(&error) {
-            ProbeResult::Inconclusive(message)
+            CheckOutcome::Inconclusive(message)
         } else {
-            ProbeResult::Bad(message)
+            CheckOutcome::Unhealthy(message)
         }
     }
 }
 
 /// The backend to check and how to connect to it.
 #[derive(Clone, Copy)]
-pub(super) struct Target<'a> {
+pub(super) struct CheckTarget<'a> {
     pub(super) address: SocketAddr,
     /// The endpoint as configured.
     pub(super) name: &'a str,
@@ -91,34 +91,34 @@ pub(super) struct Target<'a> {
 }
 
 /// Checks once. `transport` carries state from one MySQL check of this backend to the next.
-pub(super) async fn check(
+pub(super) async fn run_check(
     plan: &CheckPlan,
-    target: Target<'_>,
+    target: CheckTarget<'_>,
     transport: &mut MysqlTransport,
-) -> ProbeResult {
+) -> CheckOutcome {
     let Some(kind) = &plan.kind else {
-        return ProbeResult::Good("health checks are disabled".to_owned());
+        return CheckOutcome::Healthy("health checks are disabled".to_owned());
     };
     let target = match plan.port {
         None => target,
         Some(port) => {
             let address = SocketAddr::new(target.address.ip(), port);
             let protocol = BackendProtocol::Http1;
-            Target { address, send_proxy: None, tls: None, protocol, ..target }
+            CheckTarget { address, send_proxy: None, tls: None, protocol, ..target }
         }
     };
-    let mut found = None;
-    let work = async {
+    let mut outcome = None;
+    let attempt = async {
         if let (CheckKind::Mysql { user }, None) = (kind, target.tls) {
-            return Box::pin(mysql::probe(user, target, transport, &mut found)).await;
+            return Box::pin(mysql::run_check(user, target, transport, &mut outcome)).await;
         }
         let stream = match connect(target).await {
             Ok(stream) => stream,
-            Err(error) => return found = Some(error.into()),
+            Err(error) => return outcome = Some(error.into()),
         };
         let Some(tls) = target.tls else {
-            let protocol = target.protocol.agreed(None);
-            return probe(kind, ("http", target.name), protocol, stream, &mut found).await;
+            let protocol = target.protocol.negotiated(None);
+            return run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome).await;
         };
         let connected = match kind {
             CheckKind::Grpc { .. } => tls.connect_plainly_by_h2(stream).await,
@@ -129,22 +129,22 @@ pub(super) async fn check(
                 // Send the SNI name as `Host`, or a server with virtual hosts may route to another
                 // site.
                 let name = tls.server_name().unwrap_or(target.name);
-                let protocol = target.protocol.agreed(Some(stream.get_ref().1.alpn_protocol()));
-                probe(kind, ("https", name), protocol, stream, &mut found).await;
+                let protocol = target.protocol.negotiated(Some(stream.get_ref().1.alpn_protocol()));
+                run_protocol_check(kind, ("https", name), protocol, stream, &mut outcome).await;
             }
-            Err(fault) => found = Some(ProbeResult::Bad(format!("tls: {fault}"))),
+            Err(error) => outcome = Some(CheckOutcome::Unhealthy(format!("tls: {error}"))),
         }
     };
     // A result stays valid even if the timeout expires while the session is closing.
-    let _ = tokio::time::timeout(plan.timeout, work).await;
-    found.unwrap_or_else(|| ProbeResult::Bad(format!("timed out after {}", Millis(plan.timeout))))
+    let _ = tokio::time::timeout(plan.timeout, attempt).await;
+    outcome.unwrap_or_else(|| CheckOutcome::Unhealthy(format!("timed out after {}", Millis(plan.timeout))))
 }
 
 /// Connects to the backend and sends the PROXY header, if it expects one.
-async fn connect(target: Target<'_>) -> io::Result<TcpStream> {
+async fn connect(target: CheckTarget<'_>) -> io::Result<TcpStream> {
     let mut stream = net::connect(target.address, target.tcp).await?;
     if let Some(version) = target.send_proxy {
-        let header = own_header(version, &stream)?;
+        let header = local_proxy_header(version, &stream)?;
         stream.write_all(&header).await?;
     }
     Ok(stream)
@@ -153,7 +153,7 @@ async fn connect(target: Target<'_>) -> io::Result<TcpStream> {
 /// The PROXY header for a connection that has no client. Version 2 has the `LOCAL` command. For
 /// version 1 the specification recommends the connection's own addresses, because some backends
 /// reject `UNKNOWN`.
-fn own_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>> {
+fn local_proxy_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>> {
     if version == HeaderVersion::V2 {
         return Ok(write_local(version));
     }
@@ -168,62 +168,62 @@ fn own_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<Vec<u8>>
 }
 
 /// Runs the protocol part of a check on an established connection.
-async fn probe(
+async fn run_protocol_check(
     kind: &CheckKind,
     (scheme, name): (&str, &str),
     protocol: BackendProtocol,
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    found: &mut Option<ProbeResult>,
+    outcome: &mut Option<CheckOutcome>,
 ) {
     if let CheckKind::Http { path, host, expect_status, expect_body } = kind {
         let host = host.as_deref().unwrap_or(name);
-        let http = HttpProbe { path, host, expect_status, expect_body: expect_body.as_deref() };
-        *found = Some(match protocol {
-            BackendProtocol::Http2 => http.run_by_h2(scheme, stream).await.into(),
+        let http = HttpCheck { path, host, expect_status, expect_body: expect_body.as_deref() };
+        *outcome = Some(match protocol {
+            BackendProtocol::Http2 => http.run_http2(scheme, stream).await.into(),
             _ => http.run(stream).await.into(),
         });
         return;
     }
     if let CheckKind::Grpc { service, host } = kind {
         let host = host.as_deref().unwrap_or(name);
-        return grpc::probe(service, (scheme, host), stream, found).await;
+        return grpc::run_check(service, (scheme, host), stream, outcome).await;
     }
     let Some(mut dialogue) = dialogue(kind) else {
-        *found = Some(ProbeResult::Good("connected".to_owned()));
+        *outcome = Some(CheckOutcome::Healthy("connected".to_owned()));
         return;
     };
-    run_dialogue(&mut *dialogue, stream, found).await;
+    run_dialogue(&mut *dialogue, stream, outcome).await;
 }
 
-/// Runs `dialogue`, stores its result in `found`, and then closes the session.
+/// Runs `dialogue`, stores its result in `outcome`, and then closes the session.
 async fn run_dialogue(
     dialogue: &mut dyn Dialogue,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    found: &mut Option<ProbeResult>,
+    outcome: &mut Option<CheckOutcome>,
 ) {
-    match converse(dialogue, &mut stream).await {
-        Ok((finding, farewell)) => {
-            *found = Some(finding.into());
-            if !farewell.is_empty() {
-                let _ = tokio::time::timeout(FAREWELL, end_session(stream, &farewell)).await;
+    match exchange_messages(dialogue, &mut stream).await {
+        Ok((finding, quit_message)) => {
+            *outcome = Some(finding.into());
+            if !quit_message.is_empty() {
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_session(stream, &quit_message)).await;
             }
         }
-        Err(message) => *found = Some(ProbeResult::Bad(message)),
+        Err(message) => *outcome = Some(CheckOutcome::Unhealthy(message)),
     }
 }
 
 /// Runs `dialogue` until it has a result. Also returns the bytes that close the session.
-async fn converse(
+async fn exchange_messages(
     dialogue: &mut dyn Dialogue,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Result<(Finding, Vec<u8>), String> {
     let (mut received, mut total) = (Vec::new(), 0);
-    let mut send = dialogue.opening();
+    let mut outgoing = dialogue.opening();
     loop {
-        if !send.is_empty() {
+        if !outgoing.is_empty() {
             // Ignore write errors: the server may have sent a response, and otherwise the read
             // fails.
-            let _ = stream.write_all(&send).await;
+            let _ = stream.write_all(&outgoing).await;
             let _ = stream.flush().await;
         }
         // One read may have returned several responses.
@@ -231,41 +231,41 @@ async fn converse(
             Step::End { send, finding } => return Ok((finding, send)),
             Step::Continue { used, send: next } => {
                 received.drain(..used);
-                send = next;
-                if !send.is_empty() {
+                outgoing = next;
+                if !outgoing.is_empty() {
                     continue;
                 }
             }
         }
-        if total >= MAX_BODY {
+        if total >= MAX_BODY_BYTES {
             return Err("expected response not found in the first 64 KiB".to_owned());
         }
-        let room = (MAX_BODY - total) as u64;
-        match (&mut *stream).take(room).read_buf(&mut received).await {
+        let remaining = (MAX_BODY_BYTES - total) as u64;
+        match (&mut *stream).take(remaining).read_buf(&mut received).await {
             Ok(0) if total == 0 => return Err("connection closed without a response".to_owned()),
             Ok(0) => return Err("connection closed before the expected response".to_owned()),
-            Ok(read) => total += read,
+            Ok(bytes_read) => total += bytes_read,
             Err(error) => return Err(format!("read failed: {error}")),
         }
     }
 }
 
-/// Sends `farewell` and waits for the server to close, so that it logs no aborted connection.
-async fn end_session(mut stream: impl AsyncRead + AsyncWrite + Unpin, farewell: &[u8]) {
-    if stream.write_all(farewell).await.is_ok() && stream.shutdown().await.is_ok() {
-        let _ = tokio::io::copy(&mut stream.take(MAX_BODY as u64), &mut tokio::io::sink()).await;
+/// Sends `quit_message` and waits for the server to close, so that it logs no aborted connection.
+async fn close_session(mut stream: impl AsyncRead + AsyncWrite + Unpin, quit_message: &[u8]) {
+    if stream.write_all(quit_message).await.is_ok() && stream.shutdown().await.is_ok() {
+        let _ = tokio::io::copy(&mut stream.take(MAX_BODY_BYTES as u64), &mut tokio::io::sink()).await;
     }
 }
 
 /// The request to an HTTP backend, and the response that is expected.
-struct HttpProbe<'a> {
+struct HttpCheck<'a> {
     path: &'a str,
     host: &'a str,
     expect_status: &'a [(u16, u16)],
     expect_body: Option<&'a str>,
 }
 
-impl HttpProbe<'_> {
+impl HttpCheck<'_> {
     async fn run(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<String, String> {
         let request = Request::get(self.path)
             .header(header::HOST, self.host)
@@ -275,7 +275,7 @@ impl HttpProbe<'_> {
             .body(Empty::<Bytes>::new())
             .map_err(|error| format!("cannot build the request for `{}`: {error}", self.path))?;
         let (mut sender, connection) = http1::Builder::new()
-            .max_buf_size(MAX_HEAD)
+            .max_buf_size(MAX_HEADER_BYTES)
             .handshake(TokioIo::new(stream))
             .await
             .map_err(|error| format!("http: {error}"))?;
@@ -288,11 +288,12 @@ impl HttpProbe<'_> {
         // Drive the connection here, so that a check leaves no task behind.
         tokio::select! {
             biased;
-            found = &mut exchange => found,
+            result = &mut exchange => result,
             _ = &mut connection => exchange.await,
         }
     }
 
+    /// Compares `response` with the expected status and body. Both variants describe the result.
     async fn evaluate<B>(&self, response: Response<B>) -> Result<String, String>
     where
         B: Body<Data = Bytes, Error: Display> + Unpin,
@@ -301,35 +302,35 @@ impl HttpProbe<'_> {
         if !self.expect_status.iter().any(|&(low, high)| (low..=high).contains(&status)) {
             return Err(format!("status {status}"));
         }
-        let Some(wanted) = self.expect_body else { return Ok(format!("status {status}")) };
+        let Some(expected) = self.expect_body else { return Ok(format!("status {status}")) };
         let mut body = response.into_body();
-        let mut read = Vec::new();
-        while read.len() < MAX_BODY {
+        let mut received = Vec::new();
+        while received.len() < MAX_BODY_BYTES {
             match body.frame().await {
                 None => break,
                 Some(Err(error)) => return Err(format!("status {status}, body: {error}")),
                 Some(Ok(frame)) => {
-                    let piece = frame.into_data().unwrap_or_default();
-                    let room = MAX_BODY - read.len();
+                    let chunk = frame.into_data().unwrap_or_default();
+                    let remaining = MAX_BODY_BYTES - received.len();
                     // Search only the new chunk and an overlap, so that a body in tiny chunks does
                     // not take quadratic time.
-                    let from = read.len().saturating_sub(wanted.len());
-                    read.extend_from_slice(&piece[..piece.len().min(room)]);
-                    if contains(&read[from..], wanted.as_bytes()) {
+                    let search_start = received.len().saturating_sub(expected.len());
+                    received.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
+                    if contains(&received[search_start..], expected.as_bytes()) {
                         return Ok(format!("status {status}, body matches"));
                     }
                 }
             }
         }
-        match contains(&read, wanted.as_bytes()) {
+        match contains(&received, expected.as_bytes()) {
             true => Ok(format!("status {status}, body matches")),
             false => Err(format!("status {status}, expected text not found in the body")),
         }
     }
 }
 
-fn contains(text: &[u8], wanted: &[u8]) -> bool {
-    wanted.is_empty() || text.windows(wanted.len()).any(|window| window == wanted)
+fn contains(haystack: &[u8], needle: &[u8]) -> bool {
+    needle.is_empty() || haystack.windows(needle.len()).any(|window| window == needle)
 }
 
 /// Formats a duration in milliseconds.
@@ -346,12 +347,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_check_without_descriptors_or_ports_is_inconclusive() {
-        let of = |code| ProbeResult::from(io::Error::from_raw_os_error(code));
-        assert!(matches!(of(libc::EMFILE), ProbeResult::Inconclusive(_)));
-        assert!(matches!(of(libc::ECONNREFUSED), ProbeResult::Bad(_)));
-        assert!(matches!(of(libc::EADDRNOTAVAIL), ProbeResult::Inconclusive(_)));
+    fn check_is_inconclusive_without_descriptors_or_ports() {
+        let outcome_for = |code| CheckOutcome::from(io::Error::from_raw_os_error(code));
+        assert!(matches!(outcome_for(libc::EMFILE), CheckOutcome::Inconclusive(_)));
+        assert!(matches!(outcome_for(libc::ECONNREFUSED), CheckOutcome::Unhealthy(_)));
+        assert!(matches!(outcome_for(libc::EADDRNOTAVAIL), CheckOutcome::Inconclusive(_)));
         // An IPv6 backend on a host without IPv6 is unusable and must be reported as down.
-        assert!(matches!(of(libc::ENETUNREACH), ProbeResult::Bad(_)));
+        assert!(matches!(outcome_for(libc::ENETUNREACH), CheckOutcome::Unhealthy(_)));
     }
 }

@@ -32,12 +32,12 @@ pub(crate) struct Connection {
     /// The TLS session, if the backend uses TLS.
     pub(crate) session: Option<Box<Session>>,
     /// Time spent connecting.
-    pub(crate) took: Duration,
+    pub(crate) connect_time: Duration,
 }
 
 impl From<Connection> for MaybeTlsStream {
     fn from(connection: Connection) -> Self {
-        MaybeTlsStream::over(connection.stream, connection.session)
+        MaybeTlsStream::with_optional_tls(connection.stream, connection.session)
     }
 }
 
@@ -74,49 +74,50 @@ impl Pool {
     ) -> impl Future<Output = Result<Connection, DialError>> + use<'a> {
         async move {
             let plan = self.plan();
-            let began = time::now();
-            let left = deadline.saturating_duration_since(began);
-            if left.is_zero() {
+            let started_at = time::now();
+            let remaining = deadline.saturating_duration_since(started_at);
+            if remaining.is_zero() {
                 return Err(DialError::Deadline);
             }
-            backend.make_room();
+            backend.close_excess_idle();
             let address = BackendAddr(backend.counters.address);
-            let longest = plan.connect_timeout.min(left);
+            let attempt_timeout = plan.connect_timeout.min(remaining);
             let result = if preamble.is_empty() && backend.tls.is_none() {
-                timeout(longest, net::connect(address.0, &plan.tcp))
+                timeout(attempt_timeout, net::connect(address.0, &plan.tcp))
                     .await
                     .map(|connected| connected.map(|stream| (stream, None)))
             } else {
                 // Boxed, because most connections need neither a preamble nor TLS.
                 let mut accepted = false;
-                let opened = connect_and_open(backend, preamble, &plan.tcp, &mut accepted);
-                match timeout(longest, Box::pin(opened)).await {
+                let connecting = connect_with_preamble(backend, preamble, &plan.tcp, &mut accepted);
+                match timeout(attempt_timeout, Box::pin(connecting)).await {
                     // The TCP connect succeeded, so it is the TLS handshake that timed out.
-                    Err(_) if accepted => Ok(Err(broken_tls("TLS handshake timed out"))),
+                    Err(_) if accepted => Ok(Err(tls_handshake_error("TLS handshake timed out"))),
                     result => result,
                 }
             };
-            let took = time::now().saturating_duration_since(began);
-            let took_us = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
-            let fault = match result {
+            let elapsed = time::now().saturating_duration_since(started_at);
+            let took_us = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
+            let dial_error = match result {
                 Ok(Ok((stream, session))) => {
-                    backend.counters.connected();
-                    return Ok(Connection { stream, session, took });
+                    backend.counters.record_connect();
+                    return Ok(Connection { stream, session, connect_time: elapsed });
                 }
                 Ok(Err(error)) => DialError::Connect { address, error, attempts: 1, took_us },
                 Err(_) => DialError::Timeout { address, attempts: 1, took_us },
             };
-            if blames_backend(&fault) {
-                self.connect_failed(&backend.counters, &fault);
+            if is_backend_failure(&dial_error) {
+                self.record_connect_failure(&backend.counters, &dial_error);
                 backend.probe_failed();
             }
-            Err(fault)
+            Err(dial_error)
         }
     }
 }
 
 /// Connects, then sends the PROXY header, performs the TLS handshake and sends the client's bytes.
-async fn connect_and_open(
+/// Sets `accepted` once the TCP connect has succeeded.
+async fn connect_with_preamble(
     backend: &PoolBackend,
     preamble: Preamble<'_>,
     tcp: &TcpOptions,
@@ -130,21 +131,21 @@ async fn connect_and_open(
         return Ok((stream, None));
     };
     stream.write_all(preamble.header).await?;
-    let mut session = tls.connect(&mut stream).await.map_err(broken_tls)?;
+    let mut session = tls.connect(&mut stream).await.map_err(tls_handshake_error)?;
     session.write_all(&mut stream, preamble.first).await?;
     Ok((stream, Some(session)))
 }
 
 /// Wraps a handshake failure as `InvalidData`, which distinguishes it from a failed TCP connect.
-fn broken_tls(fault: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, fault)
+fn tls_handshake_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 /// Whether an error counts against the backend. Running out of local ports does not, although
 /// another backend may still be reachable.
-pub(super) fn blames_backend(fault: &DialError) -> bool {
-    match fault {
-        DialError::Connect { error, .. } => !fault.is_own_fault() && !net::is_out_of_ports(error),
+pub(super) fn is_backend_failure(dial_error: &DialError) -> bool {
+    match dial_error {
+        DialError::Connect { error, .. } => !dial_error.is_local_failure() && !net::is_out_of_ports(error),
         _ => true,
     }
 }

@@ -20,16 +20,16 @@ pub(crate) struct WorkerConnections {
 
 /// A request's requirements for its connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct ConnectionRequirements {
     /// The request cannot be retried; see [`IdleConnections::take`].
-    pub(crate) once: bool,
+    pub(crate) non_retryable: bool,
     /// The request may upgrade to a WebSocket.
     pub(crate) websocket: bool,
 }
 
 /// The result of looking for a reusable connection.
 #[derive(Debug)]
-pub(crate) enum Found {
+pub(crate) enum ConnectionLookup {
     /// A connection or stream that can be used now.
     Ready {
         stream: MessageStream,
@@ -39,11 +39,11 @@ pub(crate) enum Found {
     /// HTTP/2 connections on which the request can wait for a stream.
     Shared(Arc<SharedBackend>),
     /// The request needs a new connection.
-    Nothing,
+    NeedsNew,
     /// The request needs a new connection, which must use HTTP/1.1 if the protocol is negotiated.
-    NothingByHttp1,
+    NeedsNewHttp1,
     /// The request needs a new HTTP/2 connection, which is then stored in this scope.
-    Private(Box<PrivateScope>),
+    NeedsNewPrivate(Box<PrivateScope>),
 }
 
 impl Default for WorkerConnections {
@@ -60,21 +60,22 @@ impl WorkerConnections {
         pool: &Arc<Pool>,
         lease: &Lease,
         now: Instant,
-        wanted: Wanted,
-    ) -> Found {
+        requirements: ConnectionRequirements,
+    ) -> ConnectionLookup {
         match pool.plan().protocol {
-            BackendProtocol::Http1 => self.find_idle(lease, now, wanted, Found::Nothing),
+            BackendProtocol::Http1 => self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew),
             BackendProtocol::Auto if lease.backend().tls.is_none() => {
-                self.find_idle(lease, now, wanted, Found::Nothing)
+                self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew)
             }
-            protocol => self.find_shared(pool, lease, now, wanted, protocol),
+            protocol => self.find_shared(pool, lease, now, requirements, protocol),
         }
     }
 
-    fn find_idle(&mut self, lease: &Lease, now: Instant, wanted: Wanted, none: Found) -> Found {
-        match self.idle.take(lease, now, wanted.once) {
-            Some(stream) => Found::Ready { stream: stream.into(), reused: true },
-            None => none,
+    /// Takes an idle HTTP/1.1 connection, or returns `fallback` if there is none.
+    fn find_idle(&mut self, lease: &Lease, now: Instant, requirements: ConnectionRequirements, fallback: ConnectionLookup) -> ConnectionLookup {
+        match self.idle.take(lease, now, requirements.non_retryable) {
+            Some(stream) => ConnectionLookup::Ready { stream: stream.into(), reused: true },
+            None => fallback,
         }
     }
 
@@ -83,27 +84,27 @@ impl WorkerConnections {
         pool: &Arc<Pool>,
         lease: &Lease,
         now: Instant,
-        wanted: Wanted,
+        requirements: ConnectionRequirements,
         protocol: BackendProtocol,
-    ) -> Found {
-        let Some(shared) = self.shared.of(pool, lease) else { return Found::Nothing };
-        let may_choose = protocol == BackendProtocol::Auto;
-        if may_choose && shared.has_chosen_http1(now) {
-            return self.find_idle(lease, now, wanted, Found::Nothing);
+    ) -> ConnectionLookup {
+        let Some(shared) = self.shared.for_lease(pool, lease) else { return ConnectionLookup::NeedsNew };
+        let negotiates_protocol = protocol == BackendProtocol::Auto;
+        if negotiates_protocol && shared.has_negotiated_http1(now) {
+            return self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew);
         }
-        let taken = shared.take();
-        if may_choose
-            && wanted.websocket
-            && !taken.as_ref().is_some_and(|(stream, _)| stream.takes_websockets())
+        let free_stream = shared.take_stream();
+        if negotiates_protocol
+            && requirements.websocket
+            && !free_stream.as_ref().is_some_and(|(stream, _)| stream.supports_websocket())
         {
-            return self.find_idle(lease, now, wanted, Found::NothingByHttp1);
+            return self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNewHttp1);
         }
-        match taken {
+        match free_stream {
             Some((stream, reused)) => {
                 let stream: Box<dyn SharedStream> = Box::new(stream);
-                Found::Ready { stream: stream.into(), reused }
+                ConnectionLookup::Ready { stream: stream.into(), reused }
             }
-            None => Found::Shared(Arc::clone(shared)),
+            None => ConnectionLookup::Shared(Arc::clone(shared)),
         }
     }
 
@@ -126,15 +127,15 @@ impl PrivateScope {
         lease: &Lease,
         now: Instant,
         needs_http2: bool,
-    ) -> Found {
+    ) -> ConnectionLookup {
         let wants_http2 = match pool.plan().protocol {
             BackendProtocol::Auto => needs_http2,
             protocol => protocol == BackendProtocol::Http2,
         };
         match self.take(lease, now, wants_http2) {
-            Some(stream) => Found::Ready { stream, reused: true },
-            None if wants_http2 => Found::Private(Box::new(self.clone())),
-            None => Found::NothingByHttp1,
+            Some(stream) => ConnectionLookup::Ready { stream, reused: true },
+            None if wants_http2 => ConnectionLookup::NeedsNewPrivate(Box::new(self.clone())),
+            None => ConnectionLookup::NeedsNewHttp1,
         }
     }
 }

@@ -9,11 +9,11 @@ use tokio::net::TcpStream;
 
 use super::backend::Lease;
 use super::connect::{self, Connection, Preamble};
-use super::connections::Found;
+use super::connections::ConnectionLookup;
 use super::error::DialError;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
-use super::selection::{Choice, Selection, Waiting, WaitingDialError};
+use super::selection::{SelectionParams, Selection, WaitContext, WaitingDialError};
 use super::subset::BackendFilter;
 use crate::balance::PickSeed;
 use crate::base::{ClientAddr, time};
@@ -41,7 +41,7 @@ pub struct Dialed {
 
 /// A backend connection or stream for one HTTP request.
 #[derive(Debug)]
-pub(crate) struct Reached {
+pub(crate) struct AcquiredConnection {
     pub(crate) stream: MessageStream,
     /// The request's backend slot.
     pub(crate) lease: Lease,
@@ -50,41 +50,41 @@ pub(crate) struct Reached {
     /// Number of backends tried, including this one.
     pub(crate) attempts: u32,
     /// Time spent connecting, failed attempts included.
-    pub(crate) connect: Duration,
+    pub(crate) connect_time: Duration,
     /// When the connection became available.
-    pub(crate) at: Instant,
+    pub(crate) acquired_at: Instant,
 }
 
 /// Whether a backend connection was reused or newly opened.
-enum Source<T> {
+enum ConnectionSource<T> {
     Idle(T),
     New(Connection),
 }
 
 impl Selection<'_> {
     /// Excludes the backend of `lease` after `error`, and returns the error to report if no other
-    /// backend succeeds. `connecting` is the total time spent connecting so far.
+    /// backend succeeds. `connect_time` is the total time spent connecting so far.
     ///
     /// # Errors
     /// The dial must stop, because its deadline has passed or this node is out of resources.
-    fn pass_over(
+    fn skip_failed_backend(
         &mut self,
         lease: Lease,
         error: DialError,
-        connecting: Duration,
+        connect_time: Duration,
         last_error: Option<DialError>,
     ) -> Result<DialError, DialError> {
         if matches!(error, DialError::Deadline) {
             return Err(last_error.unwrap_or(error));
         }
-        let error = error.in_all(self.failures() + 1, connecting);
-        if error.is_own_fault() {
+        let error = error.with_totals(self.failure_count() + 1, connect_time);
+        if error.is_local_failure() {
             return Err(error);
         }
-        self.failed(lease);
+        self.mark_failed(lease);
         // The failure only confirms the health check, so clients and logs see the same outcome as
         // without the attempt.
-        if connect::blames_backend(&error) && self.is_last_resort() {
+        if connect::is_backend_failure(&error) && self.is_last_resort() {
             return Ok(DialError::NoBackend);
         }
         Ok(error)
@@ -92,62 +92,62 @@ impl Selection<'_> {
 }
 
 impl Pool {
-    /// The fast path of [`Pool::reach`]: succeeds if a slot is free and `find` has a connection to
-    /// that backend. `Err` contains the seed with which [`Pool::reach`] repeats the same selection,
-    /// if one was made.
-    pub(crate) fn reach_at_once(
+    /// The fast path of [`Pool::acquire_connection`]. It succeeds if a slot is free and `find` has
+    /// a connection to that backend. `Err` contains the seed with which the slow path repeats the
+    /// same selection, if one was made.
+    pub(crate) fn try_acquire_connection(
         &self,
-        choice: Choice<'_>,
-        began: Instant,
-        find: impl FnOnce(&Lease, Instant) -> Found,
-    ) -> Result<Reached, Option<PickSeed>> {
-        let Ok(mut selection) = self.select(choice, Waiting::default()) else { return Err(None) };
+        params: SelectionParams<'_>,
+        started_at: Instant,
+        find: impl FnOnce(&Lease, Instant) -> ConnectionLookup,
+    ) -> Result<AcquiredConnection, Option<PickSeed>> {
+        let Ok(mut selection) = self.select(params, WaitContext::default()) else { return Err(None) };
         if let Some(lease) = selection.try_next()
-            && let Found::Ready { stream, reused } = find(&lease, began)
+            && let ConnectionLookup::Ready { stream, reused } = find(&lease, started_at)
         {
-            let (attempts, connect) = (1, Duration::ZERO);
-            return Ok(Reached { stream, lease, reused, attempts, connect, at: began });
+            let (attempts, connect_time) = (1, Duration::ZERO);
+            return Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at: started_at });
         }
-        Err(Some(selection.pick()))
+        Err(Some(selection.seed()))
     }
 
-    /// Like [`Pool::dial`], for one HTTP request that started at `began`. `find` receives each
+    /// Like [`Pool::dial`], for one HTTP request that started at `started_at`. `find` receives each
     /// selected backend and the current time, and may supply an existing connection. A new
     /// connection starts with `header`. Backends that could not be reached are appended to
-    /// `missed`.
+    /// `unreachable`.
     ///
     /// # Errors
     /// See [`Pool::dial_waiting`].
-    pub(crate) async fn reach<'a>(
+    pub(crate) async fn acquire_connection<'a>(
         self: &'a Arc<Self>,
-        choice: Choice<'a>,
+        params: SelectionParams<'a>,
         header: &'a [u8],
-        waiting: Waiting<'a>,
-        began: Instant,
-        mut find: impl FnMut(&Lease, Instant) -> Found,
-        missed: &mut Vec<SocketAddr>,
-    ) -> Result<Reached, WaitingDialError> {
-        let deadline = self.dial_deadline(&waiting, began);
-        let mut selection = self.select(choice, waiting)?;
+        wait_context: WaitContext<'a>,
+        started_at: Instant,
+        mut find: impl FnMut(&Lease, Instant) -> ConnectionLookup,
+        unreachable: &mut Vec<SocketAddr>,
+    ) -> Result<AcquiredConnection, WaitingDialError> {
+        let deadline = self.dial_deadline(&wait_context, started_at);
+        let mut selection = self.select(params, wait_context)?;
         let connected = if self.plan().protocol == BackendProtocol::Http1 {
             let preamble = Preamble { header, first: &[] };
             // Adding the known elapsed time is cheaper than reading the clock.
-            let idle = |lease: &Lease, passed| match find(lease, began + passed) {
-                Found::Ready { stream, .. } => Some(stream),
+            let take_idle = |lease: &Lease, elapsed| match find(lease, started_at + elapsed) {
+                ConnectionLookup::Ready { stream, .. } => Some(stream),
                 _ => None,
             };
-            let connected = self.connect_to_any(&mut selection, preamble, deadline, idle).await;
-            connected.map(|(lease, source, connect)| match source {
-                Source::Idle(stream) => (lease, stream, true, connect),
-                Source::New(new) => (lease, MaybeTlsStream::from(new).into(), false, connect),
+            let connected = self.connect_to_any(&mut selection, preamble, deadline, take_idle).await;
+            connected.map(|(lease, source, connect_time)| match source {
+                ConnectionSource::Idle(stream) => (lease, stream, true, connect_time),
+                ConnectionSource::New(connection) => (lease, MaybeTlsStream::from(connection).into(), false, connect_time),
             })
         } else {
-            self.ask_any(&mut selection, header, deadline, find).await
+            self.acquire_stream(&mut selection, header, deadline, find).await
         };
-        missed.extend_from_slice(selection.missed());
-        let (lease, stream, reused, connect) = connected?;
-        let (attempts, at) = (selection.failures() + 1, began + selection.queued() + connect);
-        Ok(Reached { stream, lease, reused, attempts, connect, at })
+        unreachable.extend_from_slice(selection.failed_backends());
+        let (lease, stream, reused, connect_time) = connected?;
+        let (attempts, acquired_at) = (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
+        Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at })
     }
 
     /// Connects `client` to a backend. Tries up to `connect_attempts` different backends in the
@@ -162,9 +162,9 @@ impl Pool {
     pub fn dial<'a>(
         self: &'a Arc<Self>,
         client: ClientAddr,
-        only: Option<BackendFilter<'a>>,
+        filter: Option<BackendFilter<'a>>,
     ) -> impl Future<Output = Result<Dialed, DialError>> + use<'a> {
-        self.dial_with(client, only, Preamble::default())
+        self.dial_with(client, filter, Preamble::default())
     }
 
     /// Like [`Pool::dial`], but sends `preamble` first. An attempt succeeds once the handshake is
@@ -175,10 +175,10 @@ impl Pool {
     pub fn dial_with<'a>(
         self: &'a Arc<Self>,
         client: ClientAddr,
-        only: Option<BackendFilter<'a>>,
+        filter: Option<BackendFilter<'a>>,
         preamble: Preamble<'a>,
     ) -> impl Future<Output = Result<Dialed, DialError>> + use<'a> {
-        self.dial_waiting(client, only, preamble, Waiting::default())
+        self.dial_waiting(client, filter, preamble, WaitContext::default())
     }
 
     /// Like [`Pool::dial_with`], for a client that may disconnect or move to a replacement pool
@@ -189,28 +189,28 @@ impl Pool {
     pub(crate) fn dial_waiting<'a, E: From<WaitingDialError> + From<DialError>>(
         self: &'a Arc<Self>,
         client: ClientAddr,
-        only: Option<BackendFilter<'a>>,
+        filter: Option<BackendFilter<'a>>,
         preamble: Preamble<'a>,
-        waiting: Waiting<'a>,
+        wait_context: WaitContext<'a>,
     ) -> impl Future<Output = Result<Dialed, E>> + use<'a, E> {
         async move {
-            let deadline = self.dial_deadline(&waiting, time::now());
-            let choice = Choice { only, ..Choice::of(client) };
-            let mut selection = self.select(choice, waiting)?;
-            let none = |_: &Lease, _| None::<Infallible>;
-            let (lease, Source::New(connection), connect) =
-                self.connect_to_any(&mut selection, preamble, deadline, none).await?;
+            let deadline = self.dial_deadline(&wait_context, time::now());
+            let params = SelectionParams { filter, ..SelectionParams::for_client(client) };
+            let mut selection = self.select(params, wait_context)?;
+            let no_idle = |_: &Lease, _| None::<Infallible>;
+            let (lease, ConnectionSource::New(connection), connect) =
+                self.connect_to_any(&mut selection, preamble, deadline, no_idle).await?;
             // The relayed protocol is opaque, so a successful connect counts as a success.
             lease.report(Ok(()));
             let Connection { stream, session, .. } = connection;
-            let (attempts, queued) = (selection.failures() + 1, selection.queued());
+            let (attempts, queued) = (selection.failure_count() + 1, selection.queue_time());
             Ok(Dialed { stream, session, lease, attempts, queued, connect })
         }
     }
 
     /// Tries the backends of `selection` until one has an idle connection or accepts a new one.
-    /// `idle` receives the time elapsed so far. Also returns the time spent connecting, including
-    /// failed attempts.
+    /// `take_idle` receives the time elapsed so far. Also returns the time spent connecting,
+    /// including failed attempts.
     ///
     /// Not an `async fn`, which would store its arguments twice.
     #[expect(clippy::manual_async_fn, reason = "memory per dial")]
@@ -219,28 +219,28 @@ impl Pool {
         selection: &mut Selection<'_>,
         preamble: Preamble<'_>,
         deadline: Instant,
-        mut idle: impl FnMut(&Lease, Duration) -> Option<T>,
-    ) -> impl Future<Output = Result<(Lease, Source<T>, Duration), WaitingDialError>> {
+        mut take_idle: impl FnMut(&Lease, Duration) -> Option<T>,
+    ) -> impl Future<Output = Result<(Lease, ConnectionSource<T>, Duration), WaitingDialError>> {
         async move {
-            let mut connecting = Duration::ZERO;
+            let mut connect_time = Duration::ZERO;
             let mut last_error = None;
-            while selection.failures() < self.plan().connect_attempts.max(1) {
+            while selection.failure_count() < self.plan().connect_attempts.max(1) {
                 let lease = match selection.next().await {
                     Ok(lease) => lease,
-                    Err(error) => return Err(error.or_last(last_error)),
+                    Err(error) => return Err(error.or_last_error(last_error)),
                 };
-                if let Some(connection) = idle(&lease, selection.queued() + connecting) {
-                    return Ok((lease, Source::Idle(connection), connecting));
+                if let Some(connection) = take_idle(&lease, selection.queue_time() + connect_time) {
+                    return Ok((lease, ConnectionSource::Idle(connection), connect_time));
                 }
                 match self.connect(&lease, preamble, deadline).await {
                     Ok(connection) => {
-                        let took = connecting + connection.took;
-                        return Ok((lease, Source::New(connection), took));
+                        let total = connect_time + connection.connect_time;
+                        return Ok((lease, ConnectionSource::New(connection), total));
                     }
                     Err(error) => {
-                        connecting += error.took();
+                        connect_time += error.connect_time();
                         last_error =
-                            Some(selection.pass_over(lease, error, connecting, last_error)?);
+                            Some(selection.skip_failed_backend(lease, error, connect_time, last_error)?);
                     }
                 }
             }
@@ -249,14 +249,14 @@ impl Pool {
     }
 
     /// The deadline of a dial that starts at `now`.
-    fn dial_deadline(&self, waiting: &Waiting<'_>, now: Instant) -> Instant {
+    fn dial_deadline(&self, wait_context: &WaitContext<'_>, now: Instant) -> Instant {
         let plan = self.plan();
         // A client that is already queued keeps its original timeout.
-        let wait = waiting
+        let queue_timeout = wait_context
             .entry
             .as_ref()
-            .map_or(plan.queue.timeout, |entry| entry.until.saturating_duration_since(now));
-        let connects = plan.connect_timeout.saturating_mul(plan.connect_attempts.max(1));
-        now.checked_add(connects.saturating_add(wait)).unwrap_or(now)
+            .map_or(plan.queue.timeout, |entry| entry.deadline.saturating_duration_since(now));
+        let connect_budget = plan.connect_timeout.saturating_mul(plan.connect_attempts.max(1));
+        now.checked_add(connect_budget.saturating_add(queue_timeout)).unwrap_or(now)
     }
 }

@@ -84,12 +84,12 @@ impl DialError {
 
     /// Whether this node lacked the resources to connect, so that trying another backend is
     /// pointless.
-    pub(crate) fn is_own_fault(&self) -> bool {
+    pub(crate) fn is_local_failure(&self) -> bool {
         matches!(self, DialError::Connect { error, .. } if is_resource_exhaustion(error))
     }
 
     /// Time spent connecting.
-    pub(crate) fn took(&self) -> Duration {
+    pub(crate) fn connect_time(&self) -> Duration {
         match self {
             DialError::Connect { took_us, .. } | DialError::Timeout { took_us, .. } => {
                 Duration::from_micros((*took_us).into())
@@ -99,7 +99,7 @@ impl DialError {
     }
 
     /// A copy for another request that waited for the same connection attempt.
-    pub(super) fn copy(&self) -> Self {
+    pub(super) fn clone_for_waiter(&self) -> Self {
         match self {
             DialError::Connect { address, error, attempts, took_us } => {
                 let error = match error.raw_os_error() {
@@ -118,12 +118,12 @@ impl DialError {
     }
 
     /// Sets the attempt count and the time to the totals of the whole dial.
-    pub(super) fn in_all(mut self, tried: u32, took: Duration) -> Self {
+    pub(super) fn with_totals(mut self, total_attempts: u32, connect_time: Duration) -> Self {
         if let DialError::Connect { attempts, took_us, .. }
         | DialError::Timeout { attempts, took_us, .. } = &mut self
         {
-            *attempts = tried;
-            *took_us = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
+            *attempts = total_attempts;
+            *took_us = u32::try_from(connect_time.as_micros()).unwrap_or(u32::MAX);
         }
         self
     }

@@ -17,40 +17,41 @@ fn is_failure(status: u16) -> bool {
 
 impl Lease {
     /// Reports that the complete request was sent. Its result must be reported later.
-    pub(crate) fn asked(&self) {
+    pub(crate) fn report_request_sent(&self) {
         if let Some(adaptive) = &self.backend().adaptive {
             adaptive.begin();
         }
     }
 
-    /// Reports a response that started at `now`. `asked` is when the request was complete, if it
-    /// was.
-    pub(crate) fn answered(&self, status: u16, now: Instant, asked: Option<Instant>) {
-        self.judge(status, now);
-        match (is_failure(status), asked) {
-            (false, _) => self.answering(now, asked),
-            (true, Some(asked)) => self.ended(|| now, asked, Tells::Nothing),
+    /// Reports a response that started at `now`. `sent_at` is the time at which the request was
+    /// completely sent, or `None` if it was not.
+    pub(crate) fn report_response(&self, status: u16, now: Instant, sent_at: Option<Instant>) {
+        self.record_status(status, now);
+        match (is_failure(status), sent_at) {
+            (false, _) => self.report_response_started(now, sent_at),
+            (true, Some(sent_at)) => self.update_adaptive_limit(|| now, sent_at, Tells::Nothing),
             (true, None) => {}
         }
     }
 
-    /// Like [`Lease::answered`], for a response whose result is known only at its end and is then
-    /// reported with [`Lease::answer_ended`].
-    pub(crate) fn answering(&self, now: Instant, asked: Option<Instant>) {
-        let Some(asked) = asked else { return };
+    /// Like [`Lease::report_response`], for a response whose result is known only at its end and is
+    /// then reported with [`Lease::report_response_ended`].
+    pub(crate) fn report_response_started(&self, now: Instant, sent_at: Option<Instant>) {
+        let Some(sent_at) = sent_at else { return };
         if self.backend().measures_latency {
-            let took = now.saturating_duration_since(asked);
-            self.counters().load.latency.add(self.counters().age(now), took);
+            let latency = now.saturating_duration_since(sent_at);
+            self.counters().load.latency.add(self.counters().age(now), latency);
         }
-        self.ended(|| now, asked, Tells::Latency);
+        self.update_adaptive_limit(|| now, sent_at, Tells::Latency);
     }
 
-    /// Reports the final status of such a response.
-    pub(crate) fn answer_ended(&self, status: u16) {
-        self.judge(status, time::now());
+    /// Reports the final status of a response, after [`Lease::report_response_started`].
+    pub(crate) fn report_response_ended(&self, status: u16) {
+        self.record_status(status, time::now());
     }
 
-    fn judge(&self, status: u16, now: Instant) {
+    /// Records a success or a failure for the load-aware policies.
+    fn record_status(&self, status: u16, now: Instant) {
         let load = &self.counters().load;
         match is_failure(status) {
             true => load.failures.failed(self.counters().age(now)),
@@ -58,18 +59,20 @@ impl Lease {
         }
     }
 
-    /// Reports that a request completed at `asked` got no response. `late` means that the client or
-    /// a timeout gave up on it.
-    pub(crate) fn unanswered(&self, asked: Instant, late: bool) {
-        self.ended(time::now, asked, if late { Tells::AtLeast } else { Tells::Nothing });
+    /// Reports that a request sent at `sent_at` got no response. `abandoned` means that the client
+    /// or a timeout gave up on it.
+    pub(crate) fn report_no_response(&self, sent_at: Instant, abandoned: bool) {
+        self.update_adaptive_limit(time::now, sent_at, if abandoned { Tells::AtLeast } else { Tells::Nothing });
     }
 
-    fn ended(&self, now: impl FnOnce() -> Instant, asked: Instant, tells: Tells) {
+    /// Passes a finished request to the adaptive limit, if any, and serves the queue when the limit
+    /// allows more requests.
+    fn update_adaptive_limit(&self, now: impl FnOnce() -> Instant, sent_at: Instant, sample_kind: Tells) {
         let Some(adaptive) = &self.backend().adaptive else { return };
         let (now, load) = (now(), &self.counters().load);
-        let ending = Ending { took: now.saturating_duration_since(asked), tells };
-        if adaptive.end(now, ending, load.own(), load.elsewhere()) {
-            self.counters().observer.place_freed();
+        let sample = Ending { took: now.saturating_duration_since(sent_at), tells: sample_kind };
+        if adaptive.end(now, sample, load.own(), load.elsewhere()) {
+            self.counters().observer.slot_released();
         }
     }
 }

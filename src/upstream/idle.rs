@@ -60,13 +60,13 @@ struct IdleBackend {
 #[derive(Debug)]
 struct IdleConnection {
     stream: IdleStream,
-    until: Instant,
+    expires_at: Instant,
 }
 
 #[derive(Debug)]
 pub(super) enum IdleStream {
     Uncapped(MaybeTlsStream),
-    /// Other threads may close it.
+    /// Other threads may close this connection to stay within the backend's connection limit.
     Capped(Arc<MaybeTlsStream>),
 }
 
@@ -84,20 +84,20 @@ impl IdleConnections {
     /// unread data. Unsolicited bytes would be mistaken for the next response.
     ///
     /// The runtime's readiness state is as recent as the event that delivered the request, which is
-    /// usually enough. `ask_kernel` spends a system call to be sure, for a request that cannot be
+    /// usually enough. `use_syscall` queries the kernel to be sure, for a request that cannot be
     /// retried.
     pub(crate) fn take(
         &mut self,
         lease: &Lease,
         now: Instant,
-        ask_kernel: bool,
+        use_syscall: bool,
     ) -> Option<MaybeTlsStream> {
-        let idle = self.by_backend.get_mut(&key(lease.backend()))?;
-        while let Some(IdleConnection { stream, until }) = idle.connections.pop() {
+        let idle = self.by_backend.get_mut(&backend_key(lease.backend()))?;
+        while let Some(IdleConnection { stream, expires_at }) = idle.connections.pop() {
             self.total -= 1;
-            if now < until
+            if now < expires_at
                 && let Some(mut stream) = stream.take(&idle.backend.counters)
-                && stream.is_quiet(ask_kernel)
+                && stream.is_reusable(use_syscall)
             {
                 return Some(stream);
             }
@@ -106,17 +106,17 @@ impl IdleConnections {
     }
 
     /// Stores `stream` as idle and releases `lease`. The response must be complete with no bytes
-    /// after it, and both sides must allow keep-alive. `rest` is the number of seconds for
-    /// which the backend keeps the connection open.
+    /// after it, and both sides must allow keep-alive. `keep_alive_secs` is the time for which the
+    /// backend keeps the connection open.
     ///
     /// The connection is closed instead if the store is full, the backend is no longer in use, or
     /// it started with a PROXY header and thus belongs to one client.
-    pub(crate) fn put(&mut self, lease: Lease, stream: MaybeTlsStream, now: Instant, rest: u8) {
+    pub(crate) fn put(&mut self, lease: Lease, stream: MaybeTlsStream, now: Instant, keep_alive_secs: u8) {
         let backend = lease.backend();
-        if self.total >= self.limits.total || !backend.keeps_idle() || rest == 0 {
+        if self.total >= self.limits.total || !backend.allows_reuse() || keep_alive_secs == 0 {
             return;
         }
-        let idle = self.by_backend.entry(key(backend)).or_insert_with(|| IdleBackend {
+        let idle = self.by_backend.entry(backend_key(backend)).or_insert_with(|| IdleBackend {
             backend: Arc::clone(backend),
             connections: Vec::new(),
         });
@@ -124,8 +124,8 @@ impl IdleConnections {
             return;
         }
         let stream = IdleStream::new(stream, backend);
-        let until = now + self.limits.timeout.min(Duration::from_secs(rest.into()));
-        idle.connections.push(IdleConnection { stream, until });
+        let expires_at = now + self.limits.timeout.min(Duration::from_secs(keep_alive_secs.into()));
+        idle.connections.push(IdleConnection { stream, expires_at });
         self.total += 1;
         // Release the slot last, because the next request may look for this very connection.
         drop(lease);
@@ -137,10 +137,10 @@ impl IdleConnections {
         self.by_backend.retain(|_, IdleBackend { backend, connections }| {
             if backend.shared_cap.is_some() {
                 // Other nodes may have taken the slots that these connections occupy.
-                backend.make_room();
+                backend.close_excess_idle();
             }
-            let used = backend.keeps_idle();
-            connections.retain(|one| used && now < one.until && !one.stream.has_ended());
+            let reusable = backend.allows_reuse();
+            connections.retain(|connection| reusable && now < connection.expires_at && !connection.stream.is_evicted());
             !connections.is_empty()
         });
         self.total = self.by_backend.values().map(|idle| idle.connections.len()).sum();
@@ -163,11 +163,11 @@ impl IdleStream {
         }
     }
 
-    fn has_ended(&self) -> bool {
-        matches!(self, IdleStream::Capped(stream) if CappedIdle::has_ended(stream))
+    fn is_evicted(&self) -> bool {
+        matches!(self, IdleStream::Capped(stream) if CappedIdle::is_evicted(stream))
     }
 }
 
-fn key(backend: &Arc<PoolBackend>) -> usize {
+fn backend_key(backend: &Arc<PoolBackend>) -> usize {
     Arc::as_ptr(backend).addr()
 }

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use super::backend::{BackendCounters, FailureObserver};
 use super::backend_set::BackendSet;
-use super::check::ProbeResult;
+use super::check::CheckOutcome;
 use super::deps::PoolDeps;
 use super::plan::{OnDown, PoolPlan};
 use super::queue::SharedQueue;
@@ -36,10 +36,10 @@ pub(super) use circuits::{ProbeRequest, StartedProbe};
 
 /// If a backend could not be ejected, the next attempt follows after this many further failures.
 /// This keeps a storm of failures from making workers contend for the pool's lock.
-const EJECTION_RETRY: u32 = 64;
+const EJECTION_RETRY_FAILURES: u32 = 64;
 
 /// The log target, which `log.level` filters can name.
-const LOG: &str = "tidegate::upstream::core";
+const LOG_TARGET: &str = "tidegate::upstream::core";
 
 /// The counters of each address that is still referenced. They keep connection limits accurate
 /// across reloads and DNS changes.
@@ -60,48 +60,48 @@ pub(super) struct PoolInner {
     /// The number of backends with an open circuit.
     pub(super) open_circuits: AtomicU32,
     /// A retryable request has arrived since the last maintenance tick.
-    pub(super) repeatable_came: AtomicBool,
+    pub(super) retryable_seen: AtomicBool,
     /// The limit on concurrent requests.
     pub(super) request_cap: Option<RequestCap>,
     /// Notified when a timer such as an ejection or a slow start begins.
-    pub(super) wake_keeper: Notify,
+    pub(super) wake_maintenance: Notify,
     /// Notified when open sessions are cut, so that their tasks can be woken.
-    pub(super) cut: OnceLock<Arc<Notify>>,
+    pub(super) cut_notify: OnceLock<Arc<Notify>>,
     pub(super) seed: u64,
     /// Runs the health checks and DNS lookups.
     pub(super) runtime: Handle,
 }
 
 impl PoolInner {
-    /// Applies the result of a check that took `took`.
+    /// Applies the outcome of a health check that ran for `elapsed`.
     pub(super) fn apply_check(
         &self,
         address: SocketAddr,
-        found: ProbeResult,
-        took: Duration,
+        outcome: CheckOutcome,
+        elapsed: Duration,
         now: Instant,
     ) {
         let mut state = self.state.lock();
         let Some(entry) = state.find(address) else { return };
-        let (good, message) = match found {
-            ProbeResult::Good(message) => (true, message),
-            ProbeResult::Bad(message) => (false, message),
+        let (healthy, message) = match outcome {
+            CheckOutcome::Healthy(message) => (true, message),
+            CheckOutcome::Unhealthy(message) => (false, message),
             // Neither a success nor a failure: a node that runs out of file descriptors must not
             // mark its backends down or report them as down to its peers.
-            ProbeResult::Inconclusive(message) => return entry.health.last_check = message,
+            CheckOutcome::Inconclusive(message) => return entry.health.last_check = message,
         };
-        let checked = entry.health.tracker.record_check(good, took, &self.plan.check, now);
-        if let Some(result) = checked.result {
+        let effect = entry.health.tracker.record_check(healthy, elapsed, &self.plan.check, now);
+        if let Some(result) = effect.result {
             entry.verdict.record(now, result);
         }
-        if let Some(transition) = checked.transition {
+        if let Some(transition) = effect.transition {
             self.apply_transition(entry, transition, &message, now);
         }
         entry.health.last_check = message;
         self.refresh(&mut state, now, false);
-        if checked.transition.is_some() {
+        if effect.transition.is_some() {
             // A slow start may have begun, and the maintenance task advances it.
-            self.wake_keeper.notify_one();
+            self.wake_maintenance.notify_one();
         }
     }
 
@@ -114,14 +114,14 @@ impl PoolInner {
         now: Instant,
     ) {
         let Transition { verdict, first } = transition;
-        if verdict == Verdict::Up && (!first || entry.health.late) {
+        if verdict == Verdict::Up && (!first || entry.health.added_at_runtime) {
             entry.health.slow_start.begin(now);
         }
         // The backend went down and came back, probably by restarting. The cause of its ejection is
         // gone, so the ejection ends early.
         if verdict == Verdict::Up && !first {
             entry.health.ejection.cancel(now);
-            entry.hasten_probe(now);
+            entry.make_probe_due(now);
         }
         let (rule, name) = (&self.plan.rule, &entry.backend.name);
         let (address, state) = (entry.address(), verdict.label());
@@ -131,14 +131,14 @@ impl PoolInner {
                 Verdict::Up => EventKind::BackendUp,
                 Verdict::Down => EventKind::BackendDown,
             };
-            self.tell(kind, address, &format!("is {state}: {reason}"));
+            self.emit_event(kind, address, &format!("is {state}: {reason}"));
         }
         match verdict {
             Verdict::Up => {
-                tracing::info!(target: LOG, %rule, %address, %name, reason, "backend is {state}")
+                tracing::info!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}")
             }
             Verdict::Down => {
-                tracing::warn!(target: LOG, %rule, %address, %name, reason, "backend is {state}");
+                tracing::warn!(target: LOG_TARGET, %rule, %address, %name, reason, "backend is {state}");
                 if self.plan.on_down == OnDown::Reset {
                     self.cut_sessions(&entry.backend.counters, CutReason::Down, now);
                 }
@@ -147,27 +147,27 @@ impl PoolInner {
     }
 
     /// Publishes an event about a backend.
-    pub(super) fn tell(&self, kind: EventKind, address: SocketAddr, what: &str) {
+    pub(super) fn emit_event(&self, kind: EventKind, address: SocketAddr, description: &str) {
         let rule = &self.plan.rule;
-        let text = format!("backend {address} of {rule} {what}");
+        let text = format!("backend {address} of {rule} {description}");
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
 
     /// Closes the open sessions of a backend.
     pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
-        counters.cuts.cut(reason, now);
-        if let Some(cut) = self.cut.get() {
-            cut.notify_one();
+        counters.last_cut.record(reason, now);
+        if let Some(notify) = self.cut_notify.get() {
+            notify.notify_one();
         }
         if connections > 0 {
             let (rule, address) = (&self.plan.rule, counters.address);
-            tracing::info!(target: LOG, %rule, %address, connections, "closing active connections to the backend");
+            tracing::info!(target: LOG_TARGET, %rule, %address, connections, "closing active connections to the backend");
         }
     }
 
     /// Whether other nodes check the backend at `address`.
-    pub(super) fn delegated(&self, address: SocketAddr) -> bool {
+    pub(super) fn is_delegated(&self, address: SocketAddr) -> bool {
         let mut state = self.state.lock();
         state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
     }
@@ -178,45 +178,46 @@ impl PoolInner {
         let Some(entry) = state.find(counters.address) else { return };
         counters.delegated.store(false, Ordering::Relaxed);
         if entry.health.tracker.connect_failed(&self.plan.check, now) {
-            entry.poke.notify_one();
+            entry.check_now.notify_one();
         }
     }
 
-    /// Ejects a backend after `in_a_row` consecutive failures, if the outlier settings allow it.
-    pub(super) fn eject_failing(
+    /// Opens the backend's circuit or ejects it, if it has enough consecutive failures and the
+    /// settings allow it.
+    pub(super) fn eject_if_failing(
         &self,
         counters: &BackendCounters,
         reason: &str,
-        in_a_row: u32,
+        consecutive_failures: u32,
         now: Instant,
     ) {
-        if self.open_failing(counters, reason, in_a_row, now) {
+        if self.open_circuit_if_failing(counters, reason, consecutive_failures, now) {
             return;
         }
         let outlier = &self.plan.outlier;
-        if outlier.failures == 0 || in_a_row < outlier.failures {
+        if outlier.failures == 0 || consecutive_failures < outlier.failures {
             return;
         }
         let mut state = self.state.lock();
         if state.closed {
             return;
         }
-        let Some(length) = state.eject(counters.address, &self.plan, now) else { return };
-        counters.failures_in_a_row.store(0, Ordering::Relaxed);
-        counters.silent_ends.clear();
-        let what = format!("is ejected for {} s: {reason}, {in_a_row} in a row", length.as_secs());
-        self.tell(EventKind::BackendEjected, counters.address, &what);
+        let Some(duration) = state.eject(counters.address, &self.plan, now) else { return };
+        counters.consecutive_failures.store(0, Ordering::Relaxed);
+        counters.silent_closes.clear();
+        let description = format!("is ejected for {} s: {reason}, {consecutive_failures} in a row", duration.as_secs());
+        self.emit_event(EventKind::BackendEjected, counters.address, &description);
         tracing::warn!(
-            target: LOG,
+            target: LOG_TARGET,
             rule = %self.plan.rule,
             address = %counters.address,
-            failures = in_a_row,
-            seconds = length.as_secs_f64(),
+            failures = consecutive_failures,
+            seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
         );
         self.refresh(&mut state, now, false);
         drop(state);
-        self.wake_keeper.notify_one();
+        self.wake_maintenance.notify_one();
     }
 
     /// Applies expired timers and returns when the next one is due.
@@ -226,18 +227,18 @@ impl PoolInner {
             if entry.health.ejection.readmit(now) {
                 entry.health.slow_start.begin(now);
                 let (rule, address) = (&self.plan.rule, entry.address());
-                self.tell(
+                self.emit_event(
                     EventKind::BackendReadmitted,
                     address,
                     "is back in service after its ejection",
                 );
-                tracing::info!(target: LOG, %rule, %address, "backend ejection ended");
+                tracing::info!(target: LOG_TARGET, %rule, %address, "backend ejection ended");
             }
         }
         self.tick_circuits(&mut state, now);
         self.refresh(&mut state, now, false);
-        let circuits = self.next_circuit_change(&state, now);
-        state.next_change(&self.plan, now).into_iter().chain(circuits).min()
+        let circuit_change = self.next_circuit_change(&state, now);
+        state.next_change(&self.plan, now).into_iter().chain(circuit_change).min()
     }
 
     /// Reads the peers' votes and applies them.
@@ -260,7 +261,7 @@ impl PoolInner {
             let delegated = entry.health.tracker.delegated();
             entry.backend.counters.delegated.store(delegated, Ordering::Relaxed);
             if let Some(transition) = effect.transition {
-                entry.verdict.outdate();
+                entry.verdict.invalidate();
                 self.apply_transition(
                     entry,
                     transition,
@@ -270,10 +271,10 @@ impl PoolInner {
             }
             if effect.doubted {
                 let (rule, address) = (&self.plan.rule, entry.address());
-                tracing::info!(target: LOG, %rule, %address, "most peers report the backend down; halving its weight and checking it now");
+                tracing::info!(target: LOG_TARGET, %rule, %address, "most peers report the backend down; halving its weight and checking it now");
             }
             if effect.check_now {
-                entry.poke.notify_one();
+                entry.check_now.notify_one();
             }
         }
         self.refresh(&mut state, now, false);
@@ -290,10 +291,10 @@ impl PoolInner {
         }
         let eligibility = state.eligibility(&self.plan, now);
         let last_resort = state.last_resort(&self.plan);
-        let before = self.publisher.current();
+        let previous = self.publisher.current();
         if !backends_changed
             && eligibility == state.eligibility
-            && last_resort == before.inputs().last_resort
+            && last_resort == previous.inputs().last_resort
         {
             return;
         }
@@ -306,21 +307,21 @@ impl PoolInner {
             unresolved: state.unresolved_names(),
         });
         state.eligibility = eligibility;
-        set.mark_in_use(&before);
-        if set.panic() != before.panic() {
+        set.mark_in_use(&previous);
+        if set.is_panic_mode() != previous.is_panic_mode() {
             let rule = &self.plan.rule;
-            match set.panic() {
+            match set.is_panic_mode() {
                 true => {
-                    tracing::warn!(target: LOG, %rule, "panic mode: too few healthy backends, using all backends")
+                    tracing::warn!(target: LOG_TARGET, %rule, "panic mode: too few healthy backends, using all backends")
                 }
                 false => {
-                    tracing::info!(target: LOG, %rule, "panic mode ended: enough backends are healthy")
+                    tracing::info!(target: LOG_TARGET, %rule, "panic mode ended: enough backends are healthy")
                 }
             }
         }
         self.publisher.publish(set);
         // A backend that came up has slots for queued connections.
-        self.queue.set_changed();
+        self.queue.backend_set_changed();
     }
 
     /// Stops all tasks and drops the verdicts. The last backend set remains for dials in flight.
@@ -337,18 +338,18 @@ impl PoolInner {
 }
 
 impl FailureObserver for PoolInner {
-    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, in_a_row: u32) {
+    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, consecutive_failures: u32) {
         let (rule, address) = (&self.plan.rule, backend.address);
-        tracing::debug!(target: LOG, %rule, %address, %reason, "request failed");
-        let beyond = in_a_row.checked_sub(self.failures_allowed());
-        if beyond.is_some_and(|beyond| beyond.is_multiple_of(EJECTION_RETRY)) {
+        tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
+        let excess = consecutive_failures.checked_sub(self.failure_threshold());
+        if excess.is_some_and(|excess| excess.is_multiple_of(EJECTION_RETRY_FAILURES)) {
             let reason = format!("requests failed ({reason})");
-            self.eject_failing(backend, &reason, in_a_row, time::now());
+            self.eject_if_failing(backend, &reason, consecutive_failures, time::now());
         }
     }
 
-    fn sessions_ended_silently(&self, backend: &BackendCounters, clients: u32) {
+    fn sessions_closed_silently(&self, backend: &BackendCounters, client_count: u32) {
         let reason = "sessions closed immediately without data";
-        self.eject_failing(backend, reason, clients, time::now());
+        self.eject_if_failing(backend, reason, client_count, time::now());
     }
 }

@@ -12,25 +12,26 @@ const VOTES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Ends ejections, advances slow starts, evaluates circuits and reads the peers' votes.
 pub(super) async fn run(inner: Arc<PoolInner>) {
-    let alone = inner.deps.peers.alone();
+    let standalone = inner.deps.peers.alone();
     loop {
         let now = time::now();
-        if !alone {
+        if !standalone {
             inner.apply_votes(now);
         }
-        let change = inner.tick(now);
-        let peers = (!alone).then(|| now + VOTES_INTERVAL);
-        let next = change.into_iter().chain(peers).min();
+        let next_timer = inner.tick(now);
+        let next_votes = (!standalone).then(|| now + VOTES_INTERVAL);
+        let wake_at = next_timer.into_iter().chain(next_votes).min();
         tokio::select! {
-            () = until(next) => {}
-            () = inner.wake_keeper.notified() => {}
+            () = wait_until(wake_at) => {}
+            () = inner.wake_maintenance.notified() => {}
         }
     }
 }
 
-async fn until(next: Option<Instant>) {
-    match next {
-        Some(next) => sleep_until(next.into()).await,
+/// Sleeps until `deadline`, or forever if there is none.
+async fn wait_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }

@@ -34,7 +34,7 @@ fn reported_state(backend: &BackendStatus) -> BackendState {
 }
 
 fn collect_backend(backend: &BackendStatus, pool: &str, is_http: bool, out: &mut dyn Sink) {
-    let address = backend.address.map_or_else(|| backend.name.to_string(), |at| at.to_string());
+    let address = backend.address.map_or_else(|| backend.name.to_string(), |resolved| resolved.to_string());
     let labels = &[("rule", pool), ("backend", address.as_str())];
 
     let help = "1 if this node considers the backend up: not down, ejected or draining.";
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_each_backend_and_counts_unchecked_ones_as_down() {
+    fn reports_each_backend_and_counts_unchecked_as_down() {
         let backends =
             vec![backend("a:80", BackendState::Up), backend("b:80", BackendState::Unchecked)];
         let mut sink = TestSink::default();

@@ -1,7 +1,7 @@
 //! Backend pools: discovery, health checks, selection and connections.
 //!
 //! ```text
-//! checker, resolver, keeper (control runtime) ─→ PoolState ──→ BackendSet ─┐ published whole
+//! checks, DNS, maintenance (control runtime) ──→ PoolState ──→ BackendSet ─┐ published atomically
 //!                                                    ↑ ejects              ↓
 //! client → Pool::dial (any worker) → Selection (order, queue) → connect → Dialed { stream, lease }
 //! ```
@@ -17,8 +17,9 @@
 //! An HTTP request can reuse an existing connection:
 //!
 //! ```text
-//! Pool::reach ─→ Selection ─→ Lease ─→ WorkerConnections::find, else connect ─→ Reached ─→ exchange
-//!                                                 next backend ── Lease::report ── put ──────┘
+//! Pool::acquire_connection ─→ Selection ─→ Lease ─→ reuse or connect ─→ exchange
+//!                                 ↑                                        ↓
+//!                                 └──── retry on another backend ──── Lease::report ─→ idle pool
 //! ```
 //!
 //! With HTTP/2 backends, a request takes a stream of a shared connection (`shared`). Connections
@@ -58,21 +59,21 @@ mod verdict_entry;
 
 pub use backend::Lease;
 pub use connect::Preamble;
-pub(crate) use connections::{Found, Wanted, WorkerConnections};
+pub(crate) use connections::{ConnectionLookup, ConnectionRequirements, WorkerConnections};
 pub use deps::PoolDeps;
 pub use dial::Dialed;
-pub(crate) use dial::Reached;
+pub(crate) use dial::AcquiredConnection;
 pub use error::DialError;
 pub use plan::{BackendPlan, BackendProtocol, OnDown, PoolPlan, QueuePlan};
 pub use pool::Pool;
-pub(crate) use private::{Owner, PrivateConnections, PrivateScope};
+pub(crate) use private::{ConnectionOwner, PrivateConnections, PrivateScope};
 pub(crate) use queue::QueueEntry;
-pub(crate) use selection::{Choice, Waiting, WaitingDialError};
+pub(crate) use selection::{SelectionParams, WaitContext, WaitingDialError};
 pub(crate) use session_health::CutReason;
 #[doc(hidden)]
 pub use source::Source;
 pub use status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
-pub(crate) use sticky::KeptBackend;
+pub(crate) use sticky::StickyBackend;
 pub use subset::BackendFilter;
 
 #[cfg(test)]

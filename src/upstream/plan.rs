@@ -14,11 +14,11 @@ use crate::traffic::Rates;
 
 /// The default [`PoolPlan::panic_threshold`], in percent. It is off because a check that finds a
 /// database's leader fails on most nodes, and these must still receive no traffic.
-pub(crate) const PANIC_THRESHOLD: f32 = 0.0;
+pub(crate) const DEFAULT_PANIC_THRESHOLD: f32 = 0.0;
 /// The default [`PoolPlan::connect_timeout`].
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default [`PoolPlan::connect_attempts`].
-pub(crate) const CONNECT_ATTEMPTS: u32 = 3;
+pub(crate) const DEFAULT_CONNECT_ATTEMPTS: u32 = 3;
 
 /// A rule's backends and how they are used.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +31,7 @@ pub struct PoolPlan {
     pub policy: Policy,
     /// Active health checks.
     pub check: CheckPlan,
-    /// What happens to open connections when health checks mark their backend down.
+    /// The action on open connections when health checks mark their backend down.
     pub on_down: OnDown,
     /// Outlier ejection.
     pub outlier: OutlierPlan,
@@ -78,10 +78,10 @@ impl PoolPlan {
             on_down: OnDown::Keep,
             outlier: OutlierPlan::default(),
             breaker: None,
-            panic_threshold: Ratio::percent(PANIC_THRESHOLD),
+            panic_threshold: Ratio::percent(DEFAULT_PANIC_THRESHOLD),
             slow_start: Duration::ZERO,
-            connect_timeout: CONNECT_TIMEOUT,
-            connect_attempts: CONNECT_ATTEMPTS,
+            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
+            connect_attempts: DEFAULT_CONNECT_ATTEMPTS,
             connection_limit: None,
             adaptive: false,
             shared_caps: None,
@@ -110,7 +110,7 @@ pub enum BackendProtocol {
 
 impl BackendProtocol {
     /// The ALPN protocols to offer.
-    pub(crate) fn offered(self) -> &'static [&'static [u8]] {
+    pub(crate) fn alpn_protocols(self) -> &'static [&'static [u8]] {
         match self {
             BackendProtocol::Http1 => &[],
             BackendProtocol::Http2 => &[b"h2"],
@@ -118,9 +118,9 @@ impl BackendProtocol {
         }
     }
 
-    /// The protocol to use. `chosen` is `None` without TLS, and otherwise the ALPN result.
-    pub(crate) fn agreed(self, chosen: Option<Option<&[u8]>>) -> BackendProtocol {
-        match (self, chosen) {
+    /// The protocol to use. `alpn` is `None` without TLS, and otherwise the ALPN result.
+    pub(crate) fn negotiated(self, alpn: Option<Option<&[u8]>>) -> BackendProtocol {
+        match (self, alpn) {
             (BackendProtocol::Auto, Some(Some(b"h2"))) => BackendProtocol::Http2,
             (BackendProtocol::Auto, _) => BackendProtocol::Http1,
             (configured, _) => configured,
@@ -128,13 +128,13 @@ impl BackendProtocol {
     }
 }
 
-/// What happens to open connections when their backend goes down.
+/// The action on open connections when their backend goes down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDown {
-    /// They stay open.
+    /// The connections stay open.
     #[default]
     Keep,
-    /// They are reset.
+    /// The connections are reset.
     Reset,
 }
 

@@ -22,7 +22,7 @@ use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
 use super::source::Source;
-use super::state::{BackendEntry, Inherited, PoolState, Task};
+use super::state::{BackendEntry, InheritedState, PoolState, AbortOnDropTask};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
 use crate::balance::PickSeed;
@@ -30,7 +30,7 @@ use crate::base::{Endpoint, View, publish_and_view, spawn_supervised, time};
 use crate::traffic::{PermitStore, RetryBudget};
 
 /// Extra time for a timed-out check to deliver its result.
-const GRACE: Duration = Duration::from_millis(100);
+const CHECK_GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// A rule's backends, shared by all workers. Its tasks run on the runtime on which it was started,
 /// until it is closed or dropped. The tasks and the shared state reference each other, and closing
@@ -39,16 +39,16 @@ pub struct Pool {
     inner: Arc<PoolInner>,
     view: View<BackendSet>,
     /// The round-robin position, which all workers share.
-    dials: AtomicU64,
+    dial_counter: AtomicU64,
     /// Counts filtered dials, to seed their random choices.
-    filtered_dials: AtomicU64,
+    filtered_dial_counter: AtomicU64,
     /// Inherited by the replacement pool.
-    retries: Arc<RetryBudget>,
+    retry_budget: Arc<RetryBudget>,
     generation: u64,
     /// Another pool was started to replace this one.
     replaced: AtomicBool,
-    began: Instant,
-    keeper: Mutex<Option<Task>>,
+    started_at: Instant,
+    maintenance_task: Mutex<Option<AbortOnDropTask>>,
 }
 
 impl Pool {
@@ -73,10 +73,10 @@ impl Pool {
             last_resort: Vec::new(),
             unresolved: Vec::new(),
         }));
-        let inherited = previous.map_or_else(Inherited::default, |old| old.inherited(&plan));
-        let most = plan.breaker.and_then(|breaker| breaker.max_requests);
-        let before = previous.and_then(|old| old.inner.request_cap.as_ref());
-        let request_cap = most.map(|most| RequestCap::new(most, before));
+        let inherited = previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
+        let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
+        let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
+        let request_cap = max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
         let inner = Arc::new(PoolInner {
             plan,
             deps,
@@ -89,29 +89,29 @@ impl Pool {
             ready: watch::Sender::new(false),
             probe_due: AtomicBool::new(false),
             open_circuits: AtomicU32::new(0),
-            repeatable_came: AtomicBool::new(false),
+            retryable_seen: AtomicBool::new(false),
             request_cap,
-            wake_keeper: Notify::new(),
-            cut: OnceLock::new(),
+            wake_maintenance: Notify::new(),
+            cut_notify: OnceLock::new(),
             seed,
             runtime: Handle::current(),
         });
         inner.populate(inherited, now);
-        let keeper =
-            Task(spawn_supervised("pool maintenance", maintenance::run(Arc::clone(&inner))));
+        let maintenance_task =
+            AbortOnDropTask(spawn_supervised("pool maintenance", maintenance::run(Arc::clone(&inner))));
         Arc::new(Pool {
             inner,
             view,
-            dials: AtomicU64::new(
-                previous.map_or(seed >> 32, |old| old.dials.load(Ordering::Relaxed)),
+            dial_counter: AtomicU64::new(
+                previous.map_or(seed >> 32, |old| old.dial_counter.load(Ordering::Relaxed)),
             ),
-            filtered_dials: AtomicU64::new(0),
-            retries: previous
-                .map_or_else(|| Arc::new(RetryBudget::new(now)), |old| Arc::clone(&old.retries)),
+            filtered_dial_counter: AtomicU64::new(0),
+            retry_budget: previous
+                .map_or_else(|| Arc::new(RetryBudget::new(now)), |old| Arc::clone(&old.retry_budget)),
             generation: previous.map_or(0, |old| old.generation + 1),
             replaced: AtomicBool::new(false),
-            began: now,
-            keeper: Mutex::new(Some(keeper)),
+            started_at: now,
+            maintenance_task: Mutex::new(Some(maintenance_task)),
         })
     }
 
@@ -130,7 +130,7 @@ impl Pool {
     }
 
     pub(crate) fn retry_budget(&self) -> &RetryBudget {
-        &self.retries
+        &self.retry_budget
     }
 
     /// Waits until every backend has had its first check and every name its first lookup. The wait
@@ -138,9 +138,9 @@ impl Pool {
     /// takes no longer than waiting for one.
     pub async fn first_checks(&self) {
         let mut ready = self.inner.ready.subscribe();
-        let latest = self.began + self.plan().check.timeout + GRACE;
+        let deadline = self.started_at + self.plan().check.timeout + CHECK_GRACE_PERIOD;
         // Both readiness and the timeout end the wait. The sender lives as long as the pool.
-        let _ = tokio::time::timeout_at(latest.into(), ready.wait_for(|ready| *ready)).await;
+        let _ = tokio::time::timeout_at(deadline.into(), ready.wait_for(|ready| *ready)).await;
     }
 
     /// Replaces the set of drained backends, given as configured names or single addresses. They
@@ -166,10 +166,10 @@ impl Pool {
     /// Closes the open connections of a drained backend, given as a configured name or an address.
     pub fn cut_drained(&self, backend: &Endpoint) {
         let state = self.inner.state.lock();
-        let meant = |entry: &&BackendEntry| {
+        let is_match = |entry: &&BackendEntry| {
             entry.backend.name == *backend || Endpoint::from(entry.address()) == *backend
         };
-        for entry in state.backends().filter(meant) {
+        for entry in state.backends().filter(is_match) {
             self.inner.cut_sessions(&entry.backend.counters, CutReason::Drained, time::now());
         }
     }
@@ -178,26 +178,26 @@ impl Pool {
     /// down or was drained. Their tasks notice this on their next poll. Only the first call has an
     /// effect.
     pub fn wake_on_cut(&self, wake: Arc<Notify>) {
-        let _ = self.inner.cut.set(wake);
+        let _ = self.inner.cut_notify.set(wake);
     }
 
     /// The name and address of every backend. An unresolved name has the unspecified address.
     pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
         let set = self.view().load();
         let backends = &set.inputs().backends;
-        let named = backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
+        let resolved = backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
         let unresolved = set.inputs().unresolved.iter();
         let unspecified = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        named.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
+        resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
     }
 
     /// The current state of the pool and its backends.
     pub fn snapshot(&self) -> PoolStatus {
         let now = time::now();
         let mut status = self.inner.state.lock().status(&self.inner.plan, now);
-        status.panic = self.view.load().panic();
-        status.queued = self.inner.queue.waiting();
-        let oldest = self.inner.queue.oldest();
+        status.panic = self.view.load().is_panic_mode();
+        status.queued = self.inner.queue.waiter_count();
+        let oldest = self.inner.queue.oldest_enqueued_at();
         status.longest_wait =
             oldest.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         status
@@ -216,26 +216,27 @@ impl Pool {
     /// replacement pool.
     pub fn close(&self) {
         self.inner.close();
-        self.keeper.lock().take();
+        self.maintenance_task.lock().take();
         if self.replaced.load(Ordering::Relaxed) {
             self.queue().pool_replaced(self.generation);
         }
     }
 
-    fn inherited(&self, next: &PoolPlan) -> Inherited {
-        let (old, new) = (&self.plan().check, &next.check);
+    /// The state that the replacement pool, which will run `next_plan`, starts with.
+    fn inherited_state(&self, next_plan: &PoolPlan) -> InheritedState {
+        let (old, new) = (&self.plan().check, &next_plan.check);
         let check_changed = old.kind != new.kind || old.port != new.port;
-        self.inner.state.lock().inherited(check_changed)
+        self.inner.state.lock().inherited_state(check_changed)
     }
 
-    pub(super) fn shared(&self) -> &Arc<PoolInner> {
+    pub(super) fn inner(&self) -> &Arc<PoolInner> {
         &self.inner
     }
 
     /// Whether any backend could serve a request: not all are down, ejected, drained or at weight
     /// 0.
-    pub(crate) fn has_hope(&self) -> bool {
-        self.view.load().has_hope()
+    pub(crate) fn has_available_backend(&self) -> bool {
+        self.view.load().has_available_backend()
     }
 
     /// Whether all backends are down and connections to them are attempted anyway.
@@ -249,15 +250,15 @@ impl Pool {
     }
 
     /// Whether the circuit breaker's `max_requests` is reached.
-    pub(super) fn has_max_requests(&self) -> bool {
+    pub(super) fn is_at_max_requests(&self) -> bool {
         self.inner.request_cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 
     /// Records that a retryable request has arrived, so that probes can wait for the next one.
-    pub(super) fn note_repeatable(&self) {
+    pub(super) fn record_retryable_request(&self) {
         let inner = &self.inner;
-        if self.has_open_circuit() && !inner.repeatable_came.load(Ordering::Relaxed) {
-            inner.repeatable_came.store(true, Ordering::Relaxed);
+        if self.has_open_circuit() && !inner.retryable_seen.load(Ordering::Relaxed) {
+            inner.retryable_seen.store(true, Ordering::Relaxed);
         }
     }
 
@@ -282,33 +283,34 @@ impl Pool {
         self.generation
     }
 
-    pub(super) fn next_pick(&self, client: u64) -> PickSeed {
-        PickSeed::new(self.inner.seed, self.dials.fetch_add(1, Ordering::Relaxed), client)
+    /// The seed for a selection among all backends. Advances the round-robin position.
+    pub(super) fn next_seed(&self, client_key: u64) -> PickSeed {
+        PickSeed::new(self.inner.seed, self.dial_counter.fetch_add(1, Ordering::Relaxed), client_key)
     }
 
-    /// The seed for a selection whose subset is not known yet; see [`Pool::pick_among`].
-    pub(super) fn filtered_pick(&self, client: u64) -> PickSeed {
-        PickSeed::new(!self.inner.seed, self.filtered_dials.fetch_add(1, Ordering::Relaxed), client)
+    /// The seed for a selection whose subset is not known yet; see [`Pool::next_seed_in_subset`].
+    pub(super) fn filtered_seed(&self, client_key: u64) -> PickSeed {
+        PickSeed::new(!self.inner.seed, self.filtered_dial_counter.fetch_add(1, Ordering::Relaxed), client_key)
     }
 
-    /// Gives `pick` the next round-robin position of `subset`. The pool-wide position does not
+    /// Gives `seed` the next round-robin position of `subset`. The pool-wide position does not
     /// advance, so that round robin stays exact for other clients.
-    pub(super) fn pick_among(&self, subset: &Subset, pick: PickSeed) -> PickSeed {
-        match subset.next_dial() {
-            Some(number) => PickSeed { number, ..pick },
-            None => self.next_pick(pick.client),
+    pub(super) fn next_seed_in_subset(&self, subset: &Subset, seed: PickSeed) -> PickSeed {
+        match subset.next_position() {
+            Some(number) => PickSeed { number, ..seed },
+            None => self.next_seed(seed.client),
         }
     }
 
     /// Counts a failed connect against a backend. Do not call it if this node ran out of resources.
-    pub(super) fn connect_failed(&self, counters: &BackendCounters, fault: &DialError) {
-        let in_a_row = counters.connect_failed();
-        tracing::debug!(rule = %self.plan().rule, address = %counters.address, %fault, "connect failed");
+    pub(super) fn record_connect_failure(&self, counters: &BackendCounters, error: &DialError) {
+        let consecutive_failures = counters.record_connect_failure();
+        tracing::debug!(rule = %self.plan().rule, address = %counters.address, fault = %error, "connect failed");
         let now = time::now();
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);
         }
-        self.inner.eject_failing(counters, "connection attempts failed", in_a_row, now);
+        self.inner.eject_if_failing(counters, "connection attempts failed", consecutive_failures, now);
     }
 }
 

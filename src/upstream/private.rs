@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::backend::{BackendCounters, Lease};
 use super::idle::IdleStream;
 use super::pool::Pool;
-use super::sticky::KeptBackend;
+use super::sticky::StickyBackend;
 use crate::base::time;
 use crate::net::h2::SharedConnection;
 use crate::net::tls::OriginatePlan;
@@ -40,7 +40,7 @@ pub(crate) struct PrivateConnections(OnceLock<Entries>);
 
 /// Separates the logins within one client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct ConnectionOwner {
     /// The client IP of the request. A trusted proxy may send several clients over one connection.
     pub(crate) client: IpAddr,
     /// The connection leads to a forward-auth service, which may share its address with a backend.
@@ -51,28 +51,28 @@ pub(crate) struct Owner {
 #[derive(Clone, Debug)]
 pub(crate) struct PrivateScope {
     entries: Entries,
-    owner: Owner,
+    owner: ConnectionOwner,
     /// The request carries connection-bound credentials.
     has_credentials: bool,
     /// The backend to which the owner already has a connection.
-    pub(crate) backend: Option<KeptBackend>,
+    pub(crate) backend: Option<StickyBackend>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    owner: Owner,
+    owner: ConnectionOwner,
     destination: Destination,
     connection: Connection,
     /// The last response was a challenge, so the connection expects credentials next.
     is_challenged: bool,
     /// The end of the idle timeout.
-    expires: Instant,
+    expires_at: Instant,
 }
 
 /// Everything that determines how a connection was established.
 #[derive(Debug, PartialEq)]
 struct Destination {
-    backend: KeptBackend,
+    backend: StickyBackend,
     tls: Option<Arc<OriginatePlan>>,
     has_proxy_header: bool,
 }
@@ -92,16 +92,16 @@ impl PrivateConnections {
     /// Also closes expired connections, including those of other owners and routes.
     pub(crate) fn scope_for<'p, I: Iterator<Item = &'p Arc<Pool>>>(
         &self,
-        owner: Owner,
+        owner: ConnectionOwner,
         has_credentials: bool,
         pools: impl Fn() -> I,
     ) -> Option<Box<PrivateScope>> {
         let backend = self.0.get().and_then(|entries| {
             let now = time::now();
             let mut entries = entries.lock();
-            entries.retain(|entry| now < entry.expires);
-            let index = best(&entries, has_credentials, |entry| {
-                entry.owner == owner && pools().any(|pool| pool.has(&entry.destination.backend))
+            entries.retain(|entry| now < entry.expires_at);
+            let index = best_match(&entries, has_credentials, |entry| {
+                entry.owner == owner && pools().any(|pool| pool.contains(&entry.destination.backend))
             })?;
             Some(entries[index].destination.backend)
         });
@@ -110,7 +110,7 @@ impl PrivateConnections {
     }
 
     /// A scope in which to store a connection whose response was a challenge.
-    pub(crate) fn scope(&self, owner: Owner) -> PrivateScope {
+    pub(crate) fn scope(&self, owner: ConnectionOwner) -> PrivateScope {
         let entries = Arc::clone(self.0.get_or_init(Arc::default));
         PrivateScope { entries, owner, has_credentials: false, backend: None }
     }
@@ -125,29 +125,29 @@ impl PrivateScope {
         now: Instant,
         wants_http2: bool,
     ) -> Option<MessageStream> {
-        let destination = Destination::of(lease);
+        let destination = Destination::from_lease(lease);
         let is_usable = |entry: &Entry| {
-            let fits = matches!(entry.connection, Connection::Http2(_)) == wants_http2;
-            fits && entry.owner == self.owner && entry.destination == destination
+            let version_matches = matches!(entry.connection, Connection::Http2(_)) == wants_http2;
+            version_matches && entry.owner == self.owner && entry.destination == destination
         };
         let mut entries = self.entries.lock();
-        entries.retain(|entry| now < entry.expires);
-        while let Some(index) = best(&entries, self.has_credentials, is_usable) {
+        entries.retain(|entry| now < entry.expires_at);
+        while let Some(index) = best_match(&entries, self.has_credentials, is_usable) {
             let entry = entries.remove(index);
             match entry.connection {
                 Connection::Http1(stream, counters) => {
-                    // It may have been idle for long, so ask the kernel whether it is still open.
+                    // The connection may have been idle for long, so check it with a system call.
                     if let Some(mut stream) = stream.take(&counters)
-                        && stream.is_quiet(true)
+                        && stream.is_reusable(true)
                     {
                         return Some(stream.into());
                     }
                 }
                 Connection::Http2(mut connection) => {
                     // Without a free stream the connection is dropped. Its requests still complete.
-                    if let Some(stream) = connection.take_stream() {
+                    if let Some(stream) = connection.try_open_stream() {
                         let connection = Connection::Http2(connection);
-                        entries.push(Entry { connection, expires: now + IDLE_TIMEOUT, ..entry });
+                        entries.push(Entry { connection, expires_at: now + IDLE_TIMEOUT, ..entry });
                         let stream: Box<dyn SharedStream> = Box::new(stream);
                         return Some(stream.into());
                     }
@@ -157,23 +157,23 @@ impl PrivateScope {
         None
     }
 
-    /// Stores an HTTP/1.1 connection after a complete exchange, and releases `lease`. `rest` is the
-    /// number of seconds for which the backend keeps it open; `u8::MAX` means unknown.
+    /// Stores an HTTP/1.1 connection after a complete exchange, and releases `lease`. The backend
+    /// keeps it open for `keep_alive_secs`; `u8::MAX` means unknown.
     pub(crate) fn put(
         &self,
         lease: Lease,
         stream: MaybeTlsStream,
-        (now, rest): (Instant, u8),
+        (now, keep_alive_secs): (Instant, u8),
         is_challenged: bool,
     ) {
         let backend = lease.backend();
         let stream = IdleStream::new(stream, backend);
         self.insert(Entry {
             owner: self.owner,
-            destination: Destination::of(&lease),
+            destination: Destination::from_lease(&lease),
             connection: Connection::Http1(stream, Arc::clone(&backend.counters)),
             is_challenged,
-            expires: now + idle_timeout(rest, is_challenged && !self.has_credentials),
+            expires_at: now + idle_timeout(keep_alive_secs, is_challenged && !self.has_credentials),
         });
     }
 
@@ -181,10 +181,10 @@ impl PrivateScope {
     pub(super) fn put_http2(&self, lease: &Lease, connection: SharedConnection) {
         self.insert(Entry {
             owner: self.owner,
-            destination: Destination::of(lease),
+            destination: Destination::from_lease(lease),
             connection: Connection::Http2(Box::new(connection)),
             is_challenged: false,
-            expires: time::now() + IDLE_TIMEOUT,
+            expires_at: time::now() + IDLE_TIMEOUT,
         });
     }
 
@@ -198,25 +198,25 @@ impl PrivateScope {
 }
 
 impl Destination {
-    fn of(lease: &Lease) -> Self {
+    fn from_lease(lease: &Lease) -> Self {
         let backend = lease.backend();
         Destination {
-            backend: lease.kept(),
+            backend: lease.sticky_backend(),
             tls: backend.tls_plan.clone(),
-            has_proxy_header: backend.names_clients,
+            has_proxy_header: backend.sends_proxy_header,
         }
     }
 }
 
-/// How long to keep an idle HTTP/1.1 connection that the backend keeps open for `rest` seconds.
-fn idle_timeout(rest: u8, is_anonymous: bool) -> Duration {
+/// The idle timeout of an HTTP/1.1 connection that the backend keeps open for `keep_alive_secs`.
+fn idle_timeout(keep_alive_secs: u8, is_anonymous: bool) -> Duration {
     let max = if is_anonymous { ANONYMOUS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
-    max.min(Duration::from_secs(rest.into()))
+    max.min(Duration::from_secs(keep_alive_secs.into()))
 }
 
 /// The index of the best entry that `matches`. Credentials go to a connection that expects them, and
 /// other requests to one that does not; the most recently used one wins a tie.
-fn best(
+fn best_match(
     entries: &[Entry],
     has_credentials: bool,
     matches: impl Fn(&Entry) -> bool,
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_idle_timeout_is_bounded_and_respects_the_backend() {
+    fn idle_timeout_is_capped_and_respects_backend_keep_alive() {
         assert_eq!(idle_timeout(u8::MAX, false), IDLE_TIMEOUT);
         assert_eq!(idle_timeout(u8::MAX, true), ANONYMOUS_IDLE_TIMEOUT);
         assert_eq!(idle_timeout(30, false), Duration::from_secs(30));

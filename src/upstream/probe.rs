@@ -12,21 +12,21 @@ use tokio::time::timeout;
 
 use super::backend::{BackendCounters, ProbeObserver};
 use super::inner::PoolInner;
-use super::probe_permit::ProbeRight;
+use super::probe_permit::ProbePermit;
 use crate::base::time;
 use crate::traffic::{OwnerReply, PermitStore, SharedCap};
 
-/// How long a request waits for the permit before it uses another backend.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// Maximum time that a request waits for the permit before it uses another backend.
+const PERMIT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Attempts to acquire the permit. Another node may take a granted permit first.
-const TRIES: usize = 3;
+const MAX_PERMIT_ATTEMPTS: usize = 3;
 
 /// A probe in flight. Dropping it without a result does not count for or against the backend.
 #[derive(Debug)]
 pub(super) struct Probe {
     pool: Weak<PoolInner>,
     counters: Arc<BackendCounters>,
-    number: u64,
+    id: u64,
     open_for: Duration,
     ended: AtomicBool,
 }
@@ -35,23 +35,23 @@ impl Probe {
     pub(super) fn new(
         pool: Weak<PoolInner>,
         counters: &Arc<BackendCounters>,
-        number: u64,
+        id: u64,
         open_for: Duration,
     ) -> Self {
         let (counters, ended) = (Arc::clone(counters), AtomicBool::new(false));
-        Probe { pool, counters, number, open_for, ended }
+        Probe { pool, counters, id, open_for, ended }
     }
 
     /// Ends the probe; `None` means that there was no result. Only the first call counts.
-    fn end(&self, good: Option<bool>) {
+    fn end(&self, succeeded: Option<bool>) {
         if self.ended.swap(true, Ordering::Relaxed) {
             return;
         }
         let now = time::now();
         self.counters.circuit().with(|circuit| {
-            circuit.end_probe(self.number, now, good, self.open_for);
+            circuit.end_probe(self.id, now, succeeded, self.open_for);
         });
-        self.counters.probe_right.lock().give_back(self.number, good == Some(false), now);
+        self.counters.probe_permit.lock().release(self.id, succeeded == Some(false), now);
         if let Some(pool) = self.pool.upgrade() {
             pool.circuits_changed(now);
         }
@@ -61,7 +61,7 @@ impl Probe {
     pub(super) fn postpone(&self) {
         if !self.ended.swap(true, Ordering::Relaxed) {
             let now = time::now();
-            self.counters.circuit().with(|circuit| circuit.postpone_probe(self.number, now));
+            self.counters.circuit().with(|circuit| circuit.postpone_probe(self.id, now));
             if let Some(pool) = self.pool.upgrade() {
                 pool.circuits_changed(now);
             }
@@ -69,26 +69,26 @@ impl Probe {
     }
 
     /// Acquires the permit from its owner. Returns whether this node may send the probe.
-    pub(super) async fn acquire_right(&self, permits: &PermitStore, cap: &Arc<SharedCap>) -> bool {
-        let until = self.counters.circuit().with(|circuit| circuit.next_probe());
+    pub(super) async fn acquire_permit(&self, permits: &PermitStore, cap: &Arc<SharedCap>) -> bool {
+        let expires_at = self.counters.circuit().with(|circuit| circuit.next_probe());
         // Reuse the permit of a probe that was abandoned or has just failed.
-        if self.counters.probe_right.lock().take_up(self.number, until) {
+        if self.counters.probe_permit.lock().reassign(self.id, expires_at) {
             return true;
         }
-        for _ in 0..TRIES {
+        for _ in 0..MAX_PERMIT_ATTEMPTS {
             if cap.acquire() {
-                *self.counters.probe_right.lock() =
-                    ProbeRight::by(Arc::clone(cap), self.number, until);
+                *self.counters.probe_permit.lock() =
+                    ProbePermit::new(Arc::clone(cap), self.id, expires_at);
                 return true;
             }
-            match timeout(PATIENCE, permits.request(cap.key(), 1)).await {
+            match timeout(PERMIT_TIMEOUT, permits.request(cap.key(), 1)).await {
                 Ok(OwnerReply::Granted { .. }) => {}
                 Ok(OwnerReply::Refused { .. }) => {
-                    self.counters.probe_right.lock().refused();
+                    self.counters.probe_permit.lock().record_denial();
                     return false;
                 }
                 Ok(OwnerReply::Nobody) | Err(_) => {
-                    return self.counters.probe_right.lock().goes_without();
+                    return self.counters.probe_permit.lock().record_missed_reply();
                 }
             }
         }
@@ -97,8 +97,8 @@ impl Probe {
 }
 
 impl ProbeObserver for Probe {
-    fn probe_ended(&self, good: bool) {
-        self.end(Some(good));
+    fn probe_ended(&self, succeeded: bool) {
+        self.end(Some(succeeded));
     }
 }
 

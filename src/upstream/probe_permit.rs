@@ -6,71 +6,71 @@ use std::time::{Duration, Instant};
 use crate::traffic::SharedCap;
 
 /// How long the permit is held after a failed probe, so that peers learn of the failure first.
-const KEPT: Duration = Duration::from_secs(1);
+const HOLD_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// After this many attempts without a reply from the owner, probes are sent without the permit.
-const UNANSWERED: u32 = 5;
+const MAX_MISSED_REPLIES: u32 = 5;
 
 #[derive(Debug, Default)]
-pub(super) struct ProbeRight {
-    permit: Option<Permit>,
-    /// The number of the probe that holds the permit.
-    number: u64,
-    /// When the permit expires, so that a stalled probe does not block other nodes.
-    until: Option<Instant>,
+pub(super) struct ProbePermit {
+    permit: Option<PermitGuard>,
+    /// The ID of the probe that holds the permit.
+    probe_id: u64,
+    /// The permit's expiry time, so that a stalled probe does not block other nodes.
+    expires_at: Option<Instant>,
     /// Consecutive attempts without a reply from the owner.
-    unanswered: u32,
+    missed_replies: u32,
 }
 
 /// Releases the permit on drop.
 #[derive(Debug)]
-struct Permit(Arc<SharedCap>);
+struct PermitGuard(Arc<SharedCap>);
 
-impl Drop for Permit {
+impl Drop for PermitGuard {
     fn drop(&mut self) {
         self.0.release();
     }
 }
 
-impl ProbeRight {
-    /// Takes ownership of a permit that was acquired under `cap` for probe `number`.
-    pub(super) fn by(cap: Arc<SharedCap>, number: u64, until: Option<Instant>) -> Self {
-        ProbeRight { permit: Some(Permit(cap)), number, until, ..ProbeRight::default() }
+impl ProbePermit {
+    /// Takes ownership of a permit that was acquired under `cap` for the probe `probe_id`.
+    pub(super) fn new(cap: Arc<SharedCap>, probe_id: u64, expires_at: Option<Instant>) -> Self {
+        ProbePermit { permit: Some(PermitGuard(cap)), probe_id, expires_at, ..ProbePermit::default() }
     }
 
     /// Assigns the permit to another probe. Returns whether this node still holds it.
-    pub(super) fn take_up(&mut self, number: u64, until: Option<Instant>) -> bool {
-        (self.number, self.until) = (number, until);
+    pub(super) fn reassign(&mut self, probe_id: u64, expires_at: Option<Instant>) -> bool {
+        (self.probe_id, self.expires_at) = (probe_id, expires_at);
         self.permit.is_some()
     }
 
     /// Records that no owner replied. Returns whether to probe without the permit, as a standalone
     /// node does.
-    pub(super) fn goes_without(&mut self) -> bool {
-        self.unanswered += 1;
-        self.unanswered >= UNANSWERED
+    pub(super) fn record_missed_reply(&mut self) -> bool {
+        self.missed_replies += 1;
+        self.missed_replies >= MAX_MISSED_REPLIES
     }
 
     /// Records the owner's reply that another node holds the permit.
-    pub(super) fn refused(&mut self) {
-        self.unanswered = 0;
+    pub(super) fn record_denial(&mut self) {
+        self.missed_replies = 0;
     }
 
-    /// Releases the permit when probe `number` ends, after a delay if it `failed`. Does nothing if
-    /// a later probe has taken the permit over.
-    pub(super) fn give_back(&mut self, number: u64, failed: bool, now: Instant) {
+    /// Releases the permit when the probe `probe_id` ends, after a delay if it `failed`. Does
+    /// nothing if a later probe has taken the permit over.
+    pub(super) fn release(&mut self, probe_id: u64, failed: bool, now: Instant) {
         match self.permit {
-            Some(_) if number != self.number => {}
-            Some(_) if failed => self.until = Some(now + KEPT),
+            Some(_) if probe_id != self.probe_id => {}
+            Some(_) if failed => self.expires_at = Some(now + HOLD_AFTER_FAILURE),
             _ => self.permit = None,
         }
     }
 
     /// Releases the permit if it has expired. Otherwise returns its expiry time.
     pub(super) fn expire(&mut self, now: Instant) -> Option<Instant> {
-        if self.until.is_some_and(|until| until <= now) {
-            (self.permit, self.until) = (None, None);
+        if self.expires_at.is_some_and(|expires_at| expires_at <= now) {
+            (self.permit, self.expires_at) = (None, None);
         }
-        self.until
+        self.expires_at
     }
 }
 
@@ -81,24 +81,24 @@ mod tests {
     use crate::traffic::{CapKey, PermitControl as _, PermitStore};
 
     #[test]
-    fn a_probe_that_tells_nothing_leaves_the_right_to_others() {
+    fn permit_is_released_on_expiry_or_by_its_own_probe() {
         let (permits, now) = (PermitStore::default(), time::now());
         let key = CapKey { limit: LimitId::of_rule(&"web".into()), key: KeyHash(1) };
         let cap = permits.shared_cap(key, 1);
         permits.add(key, 1, 1);
-        let begin = |number| {
+        let acquire = |probe_id| {
             assert!(cap.acquire());
-            ProbeRight::by(Arc::clone(&cap), number, Some(now + KEPT))
+            ProbePermit::new(Arc::clone(&cap), probe_id, Some(now + HOLD_AFTER_FAILURE))
         };
-        let mut right = begin(1);
-        right.expire(now);
+        let mut permit = acquire(1);
+        permit.expire(now);
         assert_eq!(cap.used(), 1);
-        right.expire(now + KEPT);
-        assert_eq!(cap.used(), 0, "its probe is still under way");
-        right = begin(2);
-        right.give_back(1, false, now);
-        assert_eq!(cap.used(), 1, "that of the next probe");
-        right.give_back(2, false, now);
+        permit.expire(now + HOLD_AFTER_FAILURE);
+        assert_eq!(cap.used(), 0, "the permit expires while its probe is in flight");
+        permit = acquire(2);
+        permit.release(1, false, now);
+        assert_eq!(cap.used(), 1, "probe 1 cannot release the permit of probe 2");
+        permit.release(2, false, now);
         assert_eq!(cap.used(), 0);
     }
 }

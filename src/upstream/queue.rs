@@ -1,9 +1,10 @@
 //! The bounded FIFO queue of connections that wait for a full backend.
 //!
-//! A released slot is handed directly to the longest waiter that may use it. Two sequentially
+//! A released slot is handed directly to the oldest waiter that may use it. Two sequentially
 //! consistent counters prevent lost wakeups without a lock on the fast path. A connection that
-//! releases a slot decrements its backend's count and then reads `waiting`. A connection that joins
-//! the queue increments `waiting` and then reads the count. At least one of them sees the other.
+//! releases a slot decrements its backend's count and then reads `waiter_count`. A connection that
+//! joins the queue increments `waiter_count` and then reads the backend's count. At least one of
+//! them sees the other.
 //!
 //! A connection that may use only some backends waits with a [`Subset`] of one backend set, and
 //! gets no slot from another set. When the set changes, its dial is woken and recomputes the
@@ -23,9 +24,9 @@ use parking_lot::Mutex;
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, oneshot};
 
-use super::backend::{Lease, PlaceObserver};
+use super::backend::{Lease, SlotObserver};
 use super::backend_set::BackendSet;
-use super::selection_order::PlaceResult;
+use super::selection_order::SlotResult;
 use super::subset::Subset;
 use crate::balance::PickSeed;
 use crate::base::{View, time};
@@ -37,9 +38,9 @@ pub(super) type SharedQueue = Arc<Queue>;
 /// See [`SharedQueue`].
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    waiting: AtomicU32,
+    waiter_count: AtomicU32,
     /// One waiter is requesting permits from the cluster on behalf of all.
-    requesting: AtomicBool,
+    requesting_permits: AtomicBool,
     /// Notified when a backend set changes.
     changed: Notify,
     state: Mutex<QueueState>,
@@ -57,25 +58,25 @@ struct QueueState {
 #[derive(Debug)]
 struct Waiter {
     id: u64,
-    since: Instant,
-    request: PlaceRequest,
+    enqueued_at: Instant,
+    request: SlotRequest,
     /// `None` while the waiter is moving from a replaced pool to the new one.
     reply: Option<oneshot::Sender<QueueReply>>,
 }
 
 /// The slots that a waiter can accept.
 #[derive(Debug)]
-pub(super) struct PlaceRequest {
+pub(super) struct SlotRequest {
     /// The generation of the dialed pool. Two pools can share the queue after a reload.
     pub(super) generation: u64,
     pub(super) view: View<BackendSet>,
-    pub(super) pick: PickSeed,
+    pub(super) seed: PickSeed,
     /// Backends that were already tried.
-    pub(super) failed: Box<[SocketAddr]>,
+    pub(super) excluded: Box<[SocketAddr]>,
     /// The allowed backends of one backend set; `None` allows all.
     pub(super) subset: Option<Subset>,
     /// Whether the waiter moves to a replacement pool.
-    pub(super) outlives_pool: bool,
+    pub(super) follows_reload: bool,
 }
 
 #[derive(Debug)]
@@ -88,7 +89,7 @@ pub(super) enum QueueReply {
 #[derive(Debug)]
 pub(super) struct QueueFull {
     /// Waiters differ in their allowed backends, so a slot may be free although the queue is full.
-    pub(super) mixed: bool,
+    pub(super) has_subsets: bool,
 }
 
 /// A connection's position in the queue, removed on drop.
@@ -96,51 +97,51 @@ pub(super) struct QueueFull {
 pub(crate) struct QueueEntry {
     queue: SharedQueue,
     id: u64,
-    pub(super) since: Instant,
-    /// When the wait times out.
-    pub(super) until: Instant,
+    pub(super) enqueued_at: Instant,
+    /// The time at which the wait times out.
+    pub(super) deadline: Instant,
     reply: oneshot::Receiver<QueueReply>,
 }
 
 impl Queue {
     /// The number of queued connections.
-    pub(super) fn waiting(&self) -> u32 {
-        self.waiting.load(Ordering::SeqCst)
+    pub(super) fn waiter_count(&self) -> u32 {
+        self.waiter_count.load(Ordering::SeqCst)
     }
 
-    /// When the longest waiter joined.
-    pub(super) fn oldest(&self) -> Option<Instant> {
-        if self.waiting() == 0 {
+    /// The time at which the oldest waiter joined.
+    pub(super) fn oldest_enqueued_at(&self) -> Option<Instant> {
+        if self.waiter_count() == 0 {
             return None;
         }
-        self.state.lock().waiters.iter().map(|waiter| waiter.since).min()
+        self.state.lock().waiters.iter().map(|waiter| waiter.enqueued_at).min()
     }
 
-    /// Joins the queue from `since` until `until`, if it has fewer than `size` waiters. A slot that
-    /// is already free is handed over immediately.
+    /// Joins the queue from `enqueued_at` until `deadline`, if it has fewer than `size` waiters. A
+    /// slot that is already free is handed over immediately.
     pub(super) fn enqueue(
         self: &Arc<Self>,
         size: u32,
-        Range { start: since, end: until }: Range<Instant>,
-        request: PlaceRequest,
+        Range { start: enqueued_at, end: deadline }: Range<Instant>,
+        request: SlotRequest,
     ) -> Result<QueueEntry, QueueFull> {
         let (sender, reply) = oneshot::channel();
         let id = {
             let mut state = self.state.lock();
             if state.waiters.len() as u64 >= u64::from(size) {
-                let others = || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
-                return Err(QueueFull { mixed: request.subset.is_some() || others() });
+                let any_has_subset = || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
+                return Err(QueueFull { has_subsets: request.subset.is_some() || any_has_subset() });
             }
             let id = state.next_id;
             state.next_id += 1;
-            state.waiters.push_back(Waiter { id, since, request, reply: Some(sender) });
-            self.waiting.fetch_add(1, Ordering::SeqCst);
+            state.waiters.push_back(Waiter { id, enqueued_at, request, reply: Some(sender) });
+            self.waiter_count.fetch_add(1, Ordering::SeqCst);
             // The pool may have been replaced since the dial started.
             state.notify_replaced();
             id
         };
-        let entry = QueueEntry { queue: Arc::clone(self), id, since, until, reply };
-        self.serve();
+        let entry = QueueEntry { queue: Arc::clone(self), id, enqueued_at, deadline, reply };
+        self.dispatch_slots();
         Ok(entry)
     }
 
@@ -158,8 +159,8 @@ impl Queue {
     }
 
     /// Serves the queue and wakes filtered waiters after a backend set has changed.
-    pub(super) fn set_changed(&self) {
-        self.place_freed();
+    pub(super) fn backend_set_changed(&self) {
+        self.slot_released();
         self.changed.notify_waiters();
     }
 
@@ -169,76 +170,76 @@ impl Queue {
     }
 
     /// Hands out the free slots in queue order.
-    pub(super) fn serve(&self) {
+    pub(super) fn dispatch_slots(&self) {
         // Undelivered leases are dropped outside the lock, because dropping one calls this again.
-        let mut untaken = Vec::new();
+        let mut undelivered = Vec::new();
         loop {
             let mut state = self.state.lock();
-            let mut full: Vec<(u64, usize)> = Vec::new();
+            let mut full_orders: Vec<(u64, usize)> = Vec::new();
             let mut index = 0;
             while let Some(waiter) = state.waiters.get(index) {
                 if waiter.reply.is_none() {
                     break;
                 }
                 let order = waiter.request.order_id();
-                if full.contains(&order) {
+                if full_orders.contains(&order) {
                     index += 1;
                     continue;
                 }
-                let Some(lease) = waiter.request.find_place() else {
-                    // A waiter that excludes failed backends says nothing about later waiters.
-                    if waiter.request.failed.is_empty() {
-                        full.push(order);
+                let Some(lease) = waiter.request.try_acquire_slot() else {
+                    // Later waiters may still get a slot at a backend that this waiter excludes.
+                    if waiter.request.excluded.is_empty() {
+                        full_orders.push(order);
                     }
                     index += 1;
                     continue;
                 };
                 if let Some(Waiter { reply: Some(reply), .. }) = state.waiters.remove(index) {
-                    self.waiting.fetch_sub(1, Ordering::SeqCst);
+                    self.waiter_count.fetch_sub(1, Ordering::SeqCst);
                     state.turnover.served(time::now());
                     // Sending fails if the dial was just cancelled.
-                    untaken.extend(reply.send(QueueReply::Lease(lease)).err());
+                    undelivered.extend(reply.send(QueueReply::Lease(lease)).err());
                 }
             }
             drop(state);
-            if untaken.is_empty() {
+            if undelivered.is_empty() {
                 return;
             }
-            untaken.clear();
+            undelivered.clear();
         }
     }
 
     /// Claims the job of requesting permits for all waiters with the same allowed backends. Returns
     /// `None` while another waiter has it.
-    pub(super) fn begin_request<'a>(
+    pub(super) fn try_start_permit_request<'a>(
         &'a self,
         subset: Option<&'a Subset>,
-    ) -> Option<RequestGuard<'a>> {
-        let requesting = subset.and_then(Subset::requesting).unwrap_or(&self.requesting);
-        (!requesting.swap(true, Ordering::Relaxed)).then_some(RequestGuard(requesting))
+    ) -> Option<PermitRequestGuard<'a>> {
+        let requesting_permits = subset.and_then(Subset::requesting_permits).unwrap_or(&self.requesting_permits);
+        (!requesting_permits.swap(true, Ordering::Relaxed)).then_some(PermitRequestGuard(requesting_permits))
     }
 
-    fn leave(&self, id: u64) {
-        let left = {
+    fn remove(&self, id: u64) {
+        let removed = {
             let mut state = self.state.lock();
-            let found = state.waiters.iter().position(|waiter| waiter.id == id);
-            let left = found.and_then(|index| state.waiters.remove(index));
-            if left.is_some() {
-                self.waiting.fetch_sub(1, Ordering::SeqCst);
+            let position = state.waiters.iter().position(|waiter| waiter.id == id);
+            let removed = position.and_then(|index| state.waiters.remove(index));
+            if removed.is_some() {
+                self.waiter_count.fetch_sub(1, Ordering::SeqCst);
             }
-            left
+            removed
         };
         // Later waiters may have been held back while it moved to a new pool.
-        if left.is_some_and(|waiter| waiter.reply.is_none()) {
-            self.serve();
+        if removed.is_some_and(|waiter| waiter.reply.is_none()) {
+            self.dispatch_slots();
         }
     }
 }
 
-impl PlaceObserver for Queue {
-    fn place_freed(&self) {
-        if self.waiting() > 0 {
-            self.serve();
+impl SlotObserver for Queue {
+    fn slot_released(&self) {
+        if self.waiter_count() > 0 {
+            self.dispatch_slots();
         }
     }
 }
@@ -251,7 +252,7 @@ impl QueueState {
     /// Notifies the waiters whose pool was replaced.
     fn notify_replaced(&mut self) {
         for waiter in &mut self.waiters {
-            if waiter.request.outlives_pool
+            if waiter.request.follows_reload
                 && waiter.request.generation < self.generation
                 && let Some(reply) = waiter.reply.take()
             {
@@ -262,28 +263,28 @@ impl QueueState {
     }
 }
 
-impl PlaceRequest {
+impl SlotRequest {
     /// Equal for all requests that select from the same order.
     fn order_id(&self) -> (u64, usize) {
         (self.generation, self.subset.as_ref().map_or(0, Subset::id))
     }
 
     /// Takes a free slot at an allowed backend.
-    fn find_place(&self) -> Option<Lease> {
+    fn try_acquire_slot(&self) -> Option<Lease> {
         let set = self.view.load();
         // A subset of an older set gets nothing. Its dial has been woken and will recompute it.
-        let order = set.order_of(self.subset.as_ref())?;
-        match order.places(self.pick).next(&self.failed) {
-            PlaceResult::Place(lease) => Some(lease),
-            PlaceResult::Full | PlaceResult::Exhausted => None,
+        let order = set.order_for(self.subset.as_ref())?;
+        match order.slots(self.seed).next(&self.excluded) {
+            SlotResult::Acquired(lease) => Some(lease),
+            SlotResult::Full | SlotResult::Exhausted => None,
         }
     }
 }
 
 /// Marks a permit request as in progress until it is dropped.
-pub(super) struct RequestGuard<'a>(&'a AtomicBool);
+pub(super) struct PermitRequestGuard<'a>(&'a AtomicBool);
 
-impl Drop for RequestGuard<'_> {
+impl Drop for PermitRequestGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -291,7 +292,7 @@ impl Drop for RequestGuard<'_> {
 
 impl QueueEntry {
     /// Continues to wait with a `request` to the replacement pool.
-    pub(super) fn renew(&mut self, request: PlaceRequest) {
+    pub(super) fn move_to_new_pool(&mut self, request: SlotRequest) {
         let (sender, reply) = oneshot::channel();
         {
             let mut state = self.queue.state.lock();
@@ -301,7 +302,7 @@ impl QueueEntry {
             state.notify_replaced();
         }
         self.reply = reply;
-        self.queue.serve();
+        self.queue.dispatch_slots();
     }
 
     /// Replaces the allowed backends.
@@ -309,18 +310,18 @@ impl QueueEntry {
         if let Some(waiter) = self.queue.state.lock().find(self.id) {
             waiter.request.subset = Some(subset);
         }
-        self.queue.serve();
+        self.queue.dispatch_slots();
     }
 
     /// Waits for the reply. If the entry is dropped just as a lease arrives, that lease is dropped
     /// too and its slot goes to the next waiter.
-    pub(super) async fn reply(&mut self) -> Option<QueueReply> {
+    pub(super) async fn wait_for_reply(&mut self) -> Option<QueueReply> {
         (&mut self.reply).await.ok()
     }
 }
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        self.queue.leave(self.id);
+        self.queue.remove(self.id);
     }
 }

@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicU32, Ordering};
 #[derive(Clone, Debug)]
 pub(super) struct RequestCap {
     count: Arc<AtomicU32>,
-    most: u32,
+    max: u32,
 }
 
 impl RequestCap {
-    /// A limit of `most` that shares its count with the previous pool.
-    pub(super) fn new(most: NonZeroU32, before: Option<&RequestCap>) -> Self {
-        let count = before.map(|before| Arc::clone(&before.count)).unwrap_or_default();
-        RequestCap { count, most: most.get() }
+    /// Creates a limit of `max` that shares its count with the previous pool.
+    pub(super) fn new(max: NonZeroU32, previous: Option<&RequestCap>) -> Self {
+        let count = previous.map(|previous| Arc::clone(&previous.count)).unwrap_or_default();
+        RequestCap { count, max: max.get() }
     }
 
     pub(super) fn is_reached(&self) -> bool {
-        self.count.load(Ordering::Relaxed) >= self.most
+        self.count.load(Ordering::Relaxed) >= self.max
     }
 
     /// Counts one more request, unless the limit is reached.
     pub(super) fn acquire(&self) -> bool {
-        let more = |count: u32| (count < self.most).then_some(count + 1);
-        self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        let increment = |count: u32| (count < self.max).then_some(count + 1);
+        self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     pub(super) fn release(&self) {

@@ -2,8 +2,8 @@
 //! policy's order, each at most once.
 //!
 //! ```text
-//! Pool::select → Selection::next ── a free place, or a wait for one ─→ Lease ─→ used, or failed
-//!                    ↑────────────────────── the next one ────────────────────────────────┘
+//! Pool::select → Selection::next ── a free slot, or a wait for one ──→ Lease ─→ used, or failed
+//!                    ↑──────────────────── the next backend ──────────────────────────────┘
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +13,8 @@ use std::time::Duration;
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
 use super::pool::Pool;
-use super::selection_order::{PlaceResult, SelectionOrder};
-use super::sticky::KeptBackend;
+use super::selection_order::{SlotResult, SelectionOrder};
+use super::sticky::StickyBackend;
 use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
 use crate::base::{ClientAddr, id};
@@ -24,74 +24,74 @@ mod probing;
 mod sticky;
 mod waiting;
 
-pub(crate) use waiting::{Waiting, WaitingDialError};
+pub(crate) use waiting::{WaitContext, WaitingDialError};
 
 /// The inputs to a backend selection.
 #[derive(Clone, Copy)]
-pub(crate) struct Choice<'a> {
+pub(crate) struct SelectionParams<'a> {
     /// The key for consistent hashing. Equal keys get the same backend on every node.
-    pub(crate) key: u64,
+    pub(crate) hash_key: u64,
     /// The allowed backends; `None` allows all.
-    pub(crate) only: Option<BackendFilter<'a>>,
+    pub(crate) filter: Option<BackendFilter<'a>>,
     /// Backends to exclude because the request was already sent to them.
     pub(crate) tried: &'a [SocketAddr],
     /// Whether to queue if all backends are full. A caller that holds another slot must not, or two
     /// requests could deadlock.
-    pub(crate) waits: bool,
+    pub(crate) may_queue: bool,
     /// The client's sticky backend, which is tried first.
-    pub(crate) kept: Option<&'a KeptBackend>,
+    pub(crate) sticky: Option<&'a StickyBackend>,
     /// The request can be retried, which makes it a safe probe.
-    pub(crate) repeatable: bool,
-    /// Continues an earlier selection without taking another round-robin turn.
-    pub(crate) begun: Option<PickSeed>,
+    pub(crate) retryable: bool,
+    /// The seed of an earlier selection to resume without advancing the round-robin position.
+    pub(crate) resume_seed: Option<PickSeed>,
 }
 
-impl Choice<'_> {
+impl SelectionParams<'_> {
     /// Any backend, with no hash key.
-    const ANY: Self = Choice {
-        key: 0,
-        only: None,
+    const ANY: Self = SelectionParams {
+        hash_key: 0,
+        filter: None,
         tried: &[],
-        waits: true,
-        kept: None,
-        repeatable: true,
-        begun: None,
+        may_queue: true,
+        sticky: None,
+        retryable: true,
+        resume_seed: None,
     };
 
     /// Any backend, with the address of `client` as the hash key.
-    pub(crate) fn of(client: ClientAddr) -> Self {
-        let key = client_key(client);
-        Choice { key, ..Choice::ANY }
+    pub(crate) fn for_client(client: ClientAddr) -> Self {
+        let hash_key = client_key(client);
+        SelectionParams { hash_key, ..SelectionParams::ANY }
     }
 }
 
 /// A selection in progress.
 pub(crate) struct Selection<'a> {
     pool: &'a Pool,
-    waiting: Waiting<'a>,
+    wait_context: WaitContext<'a>,
     /// The client's sticky backend, until it has been tried.
-    kept: Option<&'a KeptBackend>,
-    pick: PickSeed,
-    only: Option<BackendFilter<'a>>,
-    /// What `only` allows of the most recently read backend set.
+    sticky: Option<&'a StickyBackend>,
+    seed: PickSeed,
+    filter: Option<BackendFilter<'a>>,
+    /// The backends that `filter` allows in the most recently read backend set.
     subset: Option<Subset>,
     /// Excluded backends: first those of earlier attempts, then those that failed in this
     /// selection. Allocates only if there are any.
-    failed: Vec<SocketAddr>,
-    /// How many entries of `failed` come from earlier attempts.
-    tried: u16,
-    waits: bool,
+    excluded: Vec<SocketAddr>,
+    /// The number of entries in `excluded` that come from earlier attempts.
+    tried_count: u16,
+    may_queue: bool,
     /// Time spent in the queue. Stored as milliseconds to keep the dial future small.
     queued_ms: u32,
-    repeatable: bool,
+    retryable: bool,
 }
 
 impl Pool {
-    /// Like [`Choice::of`], but hashes the client's address only if the policy needs it.
-    pub(crate) fn any_for(&self, client: ClientAddr) -> Choice<'static> {
+    /// Like [`SelectionParams::for_client`], but hashes the address only if the policy needs it.
+    pub(crate) fn selection_params(&self, client: ClientAddr) -> SelectionParams<'static> {
         match self.plan().policy {
-            Policy::ConsistentHash => Choice::of(client),
-            _ => Choice::ANY,
+            Policy::ConsistentHash => SelectionParams::for_client(client),
+            _ => SelectionParams::ANY,
         }
     }
 
@@ -100,10 +100,10 @@ impl Pool {
     pub(crate) fn try_lease(
         &self,
         client: ClientAddr,
-        only: Option<BackendFilter<'_>>,
+        filter: Option<BackendFilter<'_>>,
     ) -> Option<Lease> {
-        let choice = Choice { only, ..Choice::of(client) };
-        self.select(choice, Waiting::default()).ok()?.try_next()
+        let params = SelectionParams { filter, ..SelectionParams::for_client(client) };
+        self.select(params, WaitContext::default()).ok()?.try_next()
     }
 
     /// Starts a selection. With a filter, it behaves as if the pool had only the allowed backends.
@@ -112,50 +112,50 @@ impl Pool {
     /// The filter allows no backend.
     pub(crate) fn select<'a>(
         &'a self,
-        Choice { key, only, tried, waits, kept, repeatable, begun }: Choice<'a>,
-        waiting: Waiting<'a>,
+        SelectionParams { hash_key, filter, tried, may_queue, sticky, retryable, resume_seed }: SelectionParams<'a>,
+        wait_context: WaitContext<'a>,
     ) -> Result<Selection<'a>, DialError> {
         // Sticky requests never serve as probes.
-        if repeatable && kept.is_none() {
-            self.note_repeatable();
+        if retryable && sticky.is_none() {
+            self.record_retryable_request();
         }
-        // Sticky requests do not take a round-robin turn.
-        let has_turn = begun.is_some() || kept.is_some();
-        let seed = || begun.unwrap_or_else(|| self.filtered_pick(key));
-        let (pick, subset) = match only {
-            None if has_turn => (seed(), None),
-            None => (self.next_pick(key), None),
-            Some(only) => {
-                let seed = seed();
-                let subset = self.find_subset(seed, only)?;
-                let pick = if has_turn { seed } else { self.pick_among(&subset, seed) };
-                (pick, Some(subset))
+        // Sticky requests and resumed selections do not advance the round-robin position.
+        let skip_round_robin = resume_seed.is_some() || sticky.is_some();
+        let base_seed = || resume_seed.unwrap_or_else(|| self.filtered_seed(hash_key));
+        let (selection_seed, subset) = match filter {
+            None if skip_round_robin => (base_seed(), None),
+            None => (self.next_seed(hash_key), None),
+            Some(filter) => {
+                let initial_seed = base_seed();
+                let subset = self.find_subset(initial_seed, filter)?;
+                let subset_seed = if skip_round_robin { initial_seed } else { self.next_seed_in_subset(&subset, initial_seed) };
+                (subset_seed, Some(subset))
             }
         };
-        let (failed, tried) = (tried.to_vec(), tried.len() as u16);
+        let (excluded, tried) = (tried.to_vec(), tried.len() as u16);
         Ok(Selection {
             pool: self,
-            waiting,
-            kept,
-            pick,
-            only,
+            wait_context,
+            sticky,
+            seed: selection_seed,
+            filter,
             subset,
-            failed,
-            tried,
-            waits,
+            excluded,
+            tried_count: tried,
+            may_queue,
             queued_ms: 0,
-            repeatable,
+            retryable,
         })
     }
 
-    /// The backends that `only` allows.
-    fn find_subset(&self, pick: PickSeed, only: BackendFilter<'_>) -> Result<Subset, DialError> {
+    /// The backends that `filter` allows.
+    fn find_subset(&self, seed: PickSeed, filter: BackendFilter<'_>) -> Result<Subset, DialError> {
         let set = self.view().load();
-        let subset = set.subset(only, pick.noise);
+        let subset = set.subset(filter, seed.noise);
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
-            let lost = self.members().iter().any(|(name, address)| only(name, *address));
-            return Err(if lost { DialError::NoBackend } else { DialError::NotAllowed });
+            let allows_unresolved = self.members().iter().any(|(name, address)| filter(name, *address));
+            return Err(if allows_unresolved { DialError::NoBackend } else { DialError::NotAllowed });
         }
         Ok(subset)
     }
@@ -165,16 +165,16 @@ impl Selection<'_> {
     /// Like [`Selection::next`], but only if a slot is free now. Returns `None` while a probe is
     /// due, because a probe may have to wait for its permit.
     pub(crate) fn try_next(&mut self) -> Option<Lease> {
-        if let Some(kept) = self.kept {
+        if let Some(sticky) = self.sticky {
             // If the sticky backend has no free slot, `next` decides what to do.
-            return self.try_kept(kept);
+            return self.try_sticky(sticky);
         }
         if self.pool.is_probe_due() {
             return None;
         }
-        match self.take_free_place()? {
-            PlaceResult::Place(lease) => Some(lease),
-            PlaceResult::Full | PlaceResult::Exhausted => None,
+        match self.try_slot_unless_queued()? {
+            SlotResult::Acquired(lease) => Some(lease),
+            SlotResult::Full | SlotResult::Exhausted => None,
         }
     }
 
@@ -184,46 +184,46 @@ impl Selection<'_> {
     /// # Errors
     /// No backend is left, or none had a free slot in time.
     pub(crate) async fn next(&mut self) -> Result<Lease, WaitingDialError> {
-        if self.kept.is_some() {
-            if let Some(lease) = self.next_kept().await? {
+        if self.sticky.is_some() {
+            if let Some(lease) = self.next_sticky().await? {
                 return Ok(lease);
             }
-            self.take_turn();
+            self.advance_round_robin();
         }
         // A request that has already failed once is not used as a probe.
         if self.pool.is_probe_due()
-            && self.failed.is_empty()
-            && let Some(lease) = Box::pin(self.probe()).await
+            && self.excluded.is_empty()
+            && let Some(lease) = Box::pin(self.try_probe()).await
         {
             return Ok(lease);
         }
         self.next_by_policy().await
     }
 
-    /// Takes a round-robin turn after the sticky backend turned out to be unavailable.
-    fn take_turn(&mut self) {
-        self.pick = match &self.subset {
-            Some(subset) => self.pool.pick_among(subset, self.pick),
-            None => self.pool.next_pick(self.pick.client),
+    /// Takes the next round-robin position after the sticky backend turned out to be unavailable.
+    fn advance_round_robin(&mut self) {
+        self.seed = match &self.subset {
+            Some(subset) => self.pool.next_seed_in_subset(subset, self.seed),
+            None => self.pool.next_seed(self.seed.client),
         };
     }
 
     async fn next_by_policy(&mut self) -> Result<Lease, WaitingDialError> {
-        match self.take_free_place() {
-            Some(PlaceResult::Place(lease)) => Ok(lease),
-            _ if self.pool.has_max_requests() => Err(DialError::MaxRequests.into()),
-            Some(PlaceResult::Exhausted) if self.pool.has_open_circuit() => {
+        match self.try_slot_unless_queued() {
+            Some(SlotResult::Acquired(lease)) => Ok(lease),
+            _ if self.pool.is_at_max_requests() => Err(DialError::MaxRequests.into()),
+            Some(SlotResult::Exhausted) if self.pool.has_open_circuit() => {
                 Err(DialError::CircuitOpen.into())
             }
-            Some(PlaceResult::Exhausted) => Err(DialError::NoBackend.into()),
-            Some(PlaceResult::Full) => self.next_of_full().await,
-            None => self.next_of_queue().await,
+            Some(SlotResult::Exhausted) => Err(DialError::NoBackend.into()),
+            Some(SlotResult::Full) => self.next_when_full().await,
+            None => self.next_from_queue().await,
         }
     }
 
     /// Excludes the backend of `lease` from the rest of this selection.
-    pub(crate) fn failed(&mut self, lease: Lease) {
-        self.failed.push(lease.address().0);
+    pub(crate) fn mark_failed(&mut self, lease: Lease) {
+        self.excluded.push(lease.address().0);
     }
 
     /// Whether all allowed backends are down.
@@ -231,37 +231,37 @@ impl Selection<'_> {
         self.with_order(|order, _, _| order.last_resort)
     }
 
-    /// The seed to pass as [`Choice::begun`].
-    pub(super) fn pick(&self) -> PickSeed {
-        self.pick
+    /// The seed to pass as [`SelectionParams::resume_seed`].
+    pub(super) fn seed(&self) -> PickSeed {
+        self.seed
     }
 
     /// The number of backends that failed in this selection.
-    pub(crate) fn failures(&self) -> u32 {
-        (self.failed.len() - usize::from(self.tried)) as u32
+    pub(crate) fn failure_count(&self) -> u32 {
+        (self.excluded.len() - usize::from(self.tried_count)) as u32
     }
 
     /// The backends that failed in this selection.
-    pub(super) fn missed(&self) -> &[SocketAddr] {
-        &self.failed[self.tried as usize..]
+    pub(super) fn failed_backends(&self) -> &[SocketAddr] {
+        &self.excluded[self.tried_count as usize..]
     }
 
     /// Time spent in the backend queue.
-    pub(crate) fn queued(&self) -> Duration {
+    pub(crate) fn queue_time(&self) -> Duration {
         Duration::from_millis(self.queued_ms.into())
     }
 
-    /// Returns `None` if connections are queued. A released slot belongs to them, even in the
-    /// moment before it is handed over.
-    fn take_free_place(&mut self) -> Option<PlaceResult> {
+    /// Tries to take a slot, or returns `None` if connections are queued. A released slot belongs
+    /// to them, even in the moment before it is handed over.
+    fn try_slot_unless_queued(&mut self) -> Option<SlotResult> {
         let pool = self.pool;
-        let free = self.waiting.entry.is_none()
-            && (pool.plan().queue.size == 0 || pool.queue().waiting() == 0);
-        free.then(|| self.take_place())
+        let queue_is_empty = self.wait_context.entry.is_none()
+            && (pool.plan().queue.size == 0 || pool.queue().waiter_count() == 0);
+        queue_is_empty.then(|| self.try_acquire_slot())
     }
 
-    fn take_place(&mut self) -> PlaceResult {
-        self.with_order(|order, pick, failed| order.places(pick).next(failed))
+    fn try_acquire_slot(&mut self) -> SlotResult {
+        self.with_order(|order, seed, excluded| order.slots(seed).next(excluded))
     }
 
     /// Calls `read` with the current order of the allowed backends.
@@ -270,20 +270,20 @@ impl Selection<'_> {
         read: impl FnOnce(&SelectionOrder, PickSeed, &[SocketAddr]) -> T,
     ) -> T {
         let set = self.pool.view().load();
-        let (pick, failed) = (self.pick, &self.failed);
-        let Some(only) = self.only else { return read(set.order(), pick, failed) };
-        let subset = self.subset.take().filter(|subset| subset.is_of(set.inputs()));
-        let subset = subset.unwrap_or_else(|| set.subset(only, pick.noise));
-        read(self.subset.insert(subset).order().unwrap_or(set.order()), pick, failed)
+        let (seed, excluded) = (self.seed, &self.excluded);
+        let Some(filter) = self.filter else { return read(set.order(), seed, excluded) };
+        let subset = self.subset.take().filter(|subset| subset.belongs_to(set.inputs()));
+        let subset = subset.unwrap_or_else(|| set.subset(filter, seed.noise));
+        read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }
 
-    fn with_shared_caps(&mut self) -> Vec<Arc<PoolBackend>> {
-        self.with_order(SelectionOrder::with_shared_caps)
+    fn backends_with_shared_caps(&mut self) -> Vec<Arc<PoolBackend>> {
+        self.with_order(SelectionOrder::backends_with_shared_caps)
     }
 
     /// The allowed part of the current backend set, or `None` without a filter.
     fn current_subset(&mut self) -> Option<Subset> {
-        self.only?;
+        self.filter?;
         self.with_order(|_, _, _| {});
         self.subset.clone()
     }

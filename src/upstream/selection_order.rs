@@ -12,8 +12,8 @@ use crate::health::Selection;
 #[derive(Debug)]
 pub(super) struct SelectionOrder {
     first: Tier,
-    then: Tier,
-    /// Too few are healthy, so all are used.
+    second: Tier,
+    /// Panic mode: too few backends are healthy, so all are used.
     pub(super) panic: bool,
     /// All of these backends are down, and are tried in case one has restarted since its last check.
     pub(super) last_resort: bool,
@@ -25,8 +25,8 @@ struct Tier {
     backends: Box<[Arc<PoolBackend>]>,
     /// The backends' loads, stored here to save one indirection.
     loads: Box<[Arc<BackendLoad>]>,
-    /// The weights after slow start.
-    whole_weights: Box<[u32]>,
+    /// The weights that the backends have once slow start is over.
+    full_weights: Box<[u32]>,
 }
 
 impl Loads for Tier {
@@ -48,22 +48,22 @@ impl Loads for Tier {
     }
 
     fn whole_weight(&self, index: usize, _: u32) -> u32 {
-        self.whole_weights[index]
+        self.full_weights[index]
     }
 }
 
 impl Tier {
-    fn new(policy: Policy, backends: &[&Arc<PoolBackend>], chosen: &[(usize, u32)]) -> Self {
-        let weigh =
+    fn new(policy: Policy, backends: &[&Arc<PoolBackend>], selected: &[(usize, u32)]) -> Self {
+        let to_weighted =
             |&(index, weight): &(usize, u32)| WeightedBackend { id: backends[index].id, weight };
-        let weighted: Vec<_> = chosen.iter().map(weigh).collect();
+        let weighted: Vec<_> = selected.iter().map(to_weighted).collect();
         let backends: Box<[Arc<PoolBackend>]> =
-            chosen.iter().map(|(index, _)| Arc::clone(backends[*index])).collect();
+            selected.iter().map(|(index, _)| Arc::clone(backends[*index])).collect();
         let loads = backends.iter().map(|backend| Arc::clone(&backend.counters.load)).collect();
         // Effective weights are in hundredths of the configured weight.
-        let whole_weights = backends.iter().map(|backend| backend.weight.saturating_mul(100));
-        let whole_weights = whole_weights.collect();
-        Tier { selector: Selector::new(policy, &weighted), backends, loads, whole_weights }
+        let full_weights = backends.iter().map(|backend| backend.weight.saturating_mul(100));
+        let full_weights = full_weights.collect();
+        Tier { selector: Selector::new(policy, &weighted), backends, loads, full_weights }
     }
 }
 
@@ -76,61 +76,61 @@ impl SelectionOrder {
     ) -> Self {
         SelectionOrder {
             first: Tier::new(policy, backends, &selection.first),
-            then: Tier::new(policy, backends, &selection.then),
+            second: Tier::new(policy, backends, &selection.then),
             panic: selection.panic,
             last_resort: false,
         }
     }
 
     /// The slots that one connection can try.
-    pub(super) fn places(&self, pick: PickSeed) -> PlaceIter<'_> {
-        PlaceIter { first: TierIter::new(&self.first, pick), then: TierIter::new(&self.then, pick) }
+    pub(super) fn slots(&self, seed: PickSeed) -> SlotIter<'_> {
+        SlotIter { first: TierIter::new(&self.first, seed), second: TierIter::new(&self.second, seed) }
     }
 
     /// All selectable backends.
     pub(super) fn backends(&self) -> impl Iterator<Item = &Arc<PoolBackend>> {
-        self.first.backends.iter().chain(&self.then.backends)
+        self.first.backends.iter().chain(&self.second.backends)
     }
 
     /// Whether the backend at `address` is in the first tier.
-    pub(super) fn begins_with(&self, address: SocketAddr) -> bool {
+    pub(super) fn is_in_first_tier(&self, address: SocketAddr) -> bool {
         self.first.backends.iter().any(|backend| backend.counters.address == address)
     }
 
-    /// Whether every backend is in `failed`.
-    pub(super) fn is_exhausted(&self, failed: &[SocketAddr]) -> bool {
-        self.backends().all(|backend| failed.contains(&backend.counters.address))
+    /// Whether every backend is in `excluded`.
+    pub(super) fn is_exhausted(&self, excluded: &[SocketAddr]) -> bool {
+        self.backends().all(|backend| excluded.contains(&backend.counters.address))
     }
 
     /// The backends for which more cluster-wide permits can be requested, in this connection's
-    /// order and without the `failed` ones.
-    pub(super) fn with_shared_caps(
+    /// order and without the `excluded` ones.
+    pub(super) fn backends_with_shared_caps(
         &self,
-        pick: PickSeed,
-        failed: &[SocketAddr],
+        seed: PickSeed,
+        excluded: &[SocketAddr],
     ) -> Vec<Arc<PoolBackend>> {
         let tier = |tier: &Tier| {
-            let backends = tier.selector.candidates(pick, tier).map(|index| &tier.backends[index]);
-            let open = backends.filter(|backend| !failed.contains(&backend.counters.address));
-            open.cloned().collect::<Vec<_>>()
+            let backends = tier.selector.candidates(seed, tier).map(|index| &tier.backends[index]);
+            let untried = backends.filter(|backend| !excluded.contains(&backend.counters.address));
+            untried.cloned().collect::<Vec<_>>()
         };
         let first = tier(&self.first);
-        let mut backends = if first.is_empty() { tier(&self.then) } else { first };
+        let mut backends = if first.is_empty() { tier(&self.second) } else { first };
         backends.retain(|backend| backend.shared_cap.is_some());
         backends
     }
 }
 
 /// Lazily yields slots in order of preference.
-pub(super) struct PlaceIter<'a> {
+pub(super) struct SlotIter<'a> {
     first: TierIter<'a>,
-    then: TierIter<'a>,
+    second: TierIter<'a>,
 }
 
 #[derive(Debug)]
-pub(super) enum PlaceResult {
+pub(super) enum SlotResult {
     /// A slot was taken.
-    Place(Lease),
+    Acquired(Lease),
     /// All remaining backends are full.
     Full,
     /// No backend is left.
@@ -143,32 +143,32 @@ struct TierIter<'a> {
 }
 
 impl<'a> TierIter<'a> {
-    fn new(tier: &'a Tier, pick: PickSeed) -> Self {
-        TierIter { backends: &tier.backends, candidates: tier.selector.candidates(pick, tier) }
+    fn new(tier: &'a Tier, seed: PickSeed) -> Self {
+        TierIter { backends: &tier.backends, candidates: tier.selector.candidates(seed, tier) }
     }
 
-    fn next(&mut self, failed: &[SocketAddr]) -> PlaceResult {
-        let mut full = false;
+    fn next(&mut self, excluded: &[SocketAddr]) -> SlotResult {
+        let mut any_full = false;
         for index in &mut self.candidates {
             let backend = &self.backends[index];
-            if failed.contains(&backend.counters.address) {
+            if excluded.contains(&backend.counters.address) {
                 continue;
             }
-            if let Some(lease) = backend.take_place() {
-                return PlaceResult::Place(lease);
+            if let Some(lease) = backend.try_acquire_slot() {
+                return SlotResult::Acquired(lease);
             }
-            full = true;
+            any_full = true;
         }
-        if full { PlaceResult::Full } else { PlaceResult::Exhausted }
+        if any_full { SlotResult::Full } else { SlotResult::Exhausted }
     }
 }
 
-impl PlaceIter<'_> {
-    /// Takes a slot at the next backend that is not in `failed`. A full first tier does not
+impl SlotIter<'_> {
+    /// Takes a slot at the next backend that is not in `excluded`. A full first tier does not
     /// overflow into the second: backups replace failed backends, not busy ones.
-    pub(super) fn next(&mut self, failed: &[SocketAddr]) -> PlaceResult {
-        match self.first.next(failed) {
-            PlaceResult::Exhausted => self.then.next(failed),
+    pub(super) fn next(&mut self, excluded: &[SocketAddr]) -> SlotResult {
+        match self.first.next(excluded) {
+            SlotResult::Exhausted => self.second.next(excluded),
             result => result,
         }
     }

@@ -7,47 +7,48 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Maximum number of clients that [`SilentEnds`] tracks. Further clients are not counted.
-const MOST_CLIENTS: usize = 1024;
+/// Maximum number of clients that [`SilentCloses`] tracks. Further clients are not counted.
+const MAX_CLIENTS: usize = 1024;
 
-/// Why the open sessions of a backend are cut.
+/// The reason that the open sessions of a backend are cut (closed by force).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CutReason {
-    /// It went down.
+    /// The backend went down.
     Down,
-    /// An operator drained it with `--cut`.
+    /// An operator drained the backend with `--cut`.
     Drained,
 }
 
-/// When and why the sessions of a backend were last cut. Sessions need no state for this, because
-/// they compare it with their start time.
+/// The time and reason of the last cut of a backend's sessions. Sessions need no state for this,
+/// because they compare it with their start time.
 #[derive(Debug)]
-pub(super) struct Cuts {
+pub(super) struct LastCut {
     origin: Instant,
     /// Microseconds since `origin`, shifted left by one, with the reason in bit 0. Zero means
     /// never.
-    last: AtomicU64,
+    packed: AtomicU64,
 }
 
-impl Cuts {
+impl LastCut {
     /// `now` is when the backend was added.
     pub(super) fn new(now: Instant) -> Self {
-        Cuts { origin: now, last: AtomicU64::new(0) }
+        LastCut { origin: now, packed: AtomicU64::new(0) }
     }
 
     /// Cuts every session that holds a lease at `now`.
-    pub(super) fn cut(&self, reason: CutReason, now: Instant) {
-        let last = ((self.micros(now) + 1) << 1) | reason as u64;
-        self.last.store(last, Ordering::SeqCst);
+    pub(super) fn record(&self, reason: CutReason, now: Instant) {
+        let packed = ((self.micros_since_origin(now) + 1) << 1) | reason as u64;
+        self.packed.store(packed, Ordering::SeqCst);
     }
 
-    /// Why a session that took its lease at `began` was cut. Costs one read if there was no cut.
-    pub(super) fn since(&self, began: impl FnOnce() -> Instant) -> Option<CutReason> {
-        let last = self.last.load(Ordering::Relaxed);
-        if last == 0 || self.micros(began()) >= last >> 1 {
+    /// Returns the reason if a session that took its lease at `started_at` has been cut. Costs one
+    /// read if there was no cut.
+    pub(super) fn reason_since(&self, started_at: impl FnOnce() -> Instant) -> Option<CutReason> {
+        let packed = self.packed.load(Ordering::Relaxed);
+        if packed == 0 || self.micros_since_origin(started_at()) >= packed >> 1 {
             return None;
         }
-        Some(if last & 1 == 0 { CutReason::Down } else { CutReason::Drained })
+        Some(if packed & 1 == 0 { CutReason::Down } else { CutReason::Drained })
     }
 
     /// Time since the backend was added.
@@ -55,7 +56,7 @@ impl Cuts {
         now.saturating_duration_since(self.origin)
     }
 
-    fn micros(&self, at: Instant) -> u64 {
+    fn micros_since_origin(&self, at: Instant) -> u64 {
         self.age(at).as_micros() as u64
     }
 }
@@ -64,28 +65,28 @@ impl Cuts {
 /// responded to any client. Each counts once, so that a port scan or a single rejected client
 /// cannot eject the backend.
 #[derive(Debug, Default)]
-pub(super) struct SilentEnds {
-    any: AtomicBool,
+pub(super) struct SilentCloses {
+    has_clients: AtomicBool,
     clients: Mutex<Vec<u64>>,
 }
 
-impl SilentEnds {
+impl SilentCloses {
     /// Adds `client` and returns the new total, or `None` if it was not added.
     pub(super) fn add(&self, client: IpAddr) -> Option<u32> {
         let client = client_key(client);
         let mut clients = self.clients.lock();
-        if clients.len() >= MOST_CLIENTS || clients.contains(&client) {
+        if clients.len() >= MAX_CLIENTS || clients.contains(&client) {
             return None;
         }
         clients.push(client);
-        self.any.store(true, Ordering::Relaxed);
+        self.has_clients.store(true, Ordering::Relaxed);
         Some(clients.len() as u32)
     }
 
     /// Resets the list after the backend has responded. Costs one read if the list is empty.
     pub(super) fn clear(&self) {
-        if self.any.load(Ordering::Relaxed) {
-            self.any.store(false, Ordering::Relaxed);
+        if self.has_clients.load(Ordering::Relaxed) {
+            self.has_clients.store(false, Ordering::Relaxed);
             self.clients.lock().clear();
         }
     }
@@ -104,41 +105,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_for_the_sessions_before_it_and_says_why() {
+    fn cut_applies_to_earlier_sessions_and_reports_its_reason() {
         let origin = crate::base::time::now();
         let at = |ms| origin + Duration::from_millis(ms);
-        let cuts = Cuts::new(origin);
-        let found = |cuts: &Cuts| [0, 5, 15].map(|began| cuts.since(|| at(began)));
-        assert_eq!(found(&cuts), [None; 3]);
-        cuts.cut(CutReason::Drained, at(10));
-        assert_eq!(found(&cuts), [Some(CutReason::Drained), Some(CutReason::Drained), None]);
-        cuts.cut(CutReason::Down, at(20));
-        assert_eq!(found(&cuts), [Some(CutReason::Down); 3]);
-        assert_eq!(cuts.since(|| at(21)), None, "it began afterwards");
+        let last_cut = LastCut::new(origin);
+        let reasons = |last_cut: &LastCut| [0, 5, 15].map(|started_at| last_cut.reason_since(|| at(started_at)));
+        assert_eq!(reasons(&last_cut), [None; 3]);
+        last_cut.record(CutReason::Drained, at(10));
+        assert_eq!(reasons(&last_cut), [Some(CutReason::Drained), Some(CutReason::Drained), None]);
+        last_cut.record(CutReason::Down, at(20));
+        assert_eq!(reasons(&last_cut), [Some(CutReason::Down); 3]);
+        assert_eq!(last_cut.reason_since(|| at(21)), None, "the session started after the cut");
         // A cut at the origin is distinguishable from no cut.
-        let cuts = Cuts::new(origin);
-        cuts.cut(CutReason::Down, origin);
-        assert_eq!(cuts.since(|| origin), Some(CutReason::Down));
+        let last_cut = LastCut::new(origin);
+        last_cut.record(CutReason::Down, origin);
+        assert_eq!(last_cut.reason_since(|| origin), Some(CutReason::Down));
     }
 
     #[test]
-    fn a_client_counts_once_until_somebody_is_answered() {
-        let ends = SilentEnds::default();
+    fn client_counts_once_until_cleared() {
+        let closes = SilentCloses::default();
         let client = |text: &str| text.parse::<IpAddr>().unwrap();
-        assert_eq!(ends.add(client("192.0.2.1")), Some(1));
-        assert_eq!(ends.add(client("192.0.2.1")), None);
-        assert_eq!(ends.add(client("::ffff:192.0.2.1")), None, "the same one");
-        assert_eq!(ends.add(client("2001:db8::1")), Some(2));
-        assert_eq!(ends.add(client("2001:db8::2")), None, "one client has all of these");
-        assert_eq!(ends.add(client("2001:db8:0:1::2")), Some(3));
-        ends.clear();
-        assert_eq!(ends.add(client("192.0.2.1")), Some(1));
+        assert_eq!(closes.add(client("192.0.2.1")), Some(1));
+        assert_eq!(closes.add(client("192.0.2.1")), None);
+        assert_eq!(closes.add(client("::ffff:192.0.2.1")), None, "an IPv4-mapped address is the same client");
+        assert_eq!(closes.add(client("2001:db8::1")), Some(2));
+        assert_eq!(closes.add(client("2001:db8::2")), None, "a /64 counts as one client");
+        assert_eq!(closes.add(client("2001:db8:0:1::2")), Some(3));
+        closes.clear();
+        assert_eq!(closes.add(client("192.0.2.1")), Some(1));
     }
 
     #[test]
-    fn a_flood_of_clients_has_a_bound() {
-        let ends = SilentEnds::default();
-        let counted = (0..5000_u32).filter(|ip| ends.add(IpAddr::V4((*ip).into())).is_some());
-        assert_eq!(counted.count(), MOST_CLIENTS);
+    fn tracked_clients_are_bounded() {
+        let closes = SilentCloses::default();
+        let counted = (0..5000_u32).filter(|ip| closes.add(IpAddr::V4((*ip).into())).is_some());
+        assert_eq!(counted.count(), MAX_CLIENTS);
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Sources(BTreeMap<Source, Report>);
 #[derive(Debug, Default, PartialEq)]
 struct Report {
     backends: Vec<BackendPlan>,
-    /// Why the last refresh failed. `backends` is then the last successful result.
+    /// The error of the last refresh. `backends` is then the last successful result.
     error: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl Sources {
         endpoint.literal().is_none() && self.lookup(endpoint).is_none()
     }
 
-    /// Why the last lookup of the host name `endpoint` failed.
+    /// The error of the last lookup of the host name `endpoint`, if it failed.
     pub(super) fn lookup_error(&self, endpoint: &Endpoint) -> Option<&str> {
         self.lookup(endpoint)?.error.as_deref()
     }
@@ -116,11 +116,11 @@ impl Sources {
     /// The lists that a replacement pool starts with. Errors and empty lists are left out, so that
     /// a reload waits for a new lookup of each unresolved name.
     pub(super) fn inherited(&self) -> Sources {
-        let known = self.0.iter().filter(|(_, report)| !report.backends.is_empty());
+        let non_empty = self.0.iter().filter(|(_, report)| !report.backends.is_empty());
         let copy = |(source, report): (&Source, &Report)| {
             (source.clone(), Report { backends: report.backends.clone(), error: None })
         };
-        Sources(known.map(copy).collect())
+        Sources(non_empty.map(copy).collect())
     }
 
     /// The entries of all sources except DNS, without endpoints that an earlier source lists.

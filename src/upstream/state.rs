@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::backend::PoolBackend;
 use super::plan::{BackendPlan, PoolPlan};
-use super::probe_permit::ProbeRight;
+use super::probe_permit::ProbePermit;
 use super::source::Sources;
 use super::status::{BackendState, BackendStatus, CircuitStatus, PoolStatus};
 use super::verdict_entry::VerdictEntry;
@@ -25,12 +25,12 @@ use crate::http::RequestCounts;
 /// All backends of a pool.
 #[derive(Debug, Default)]
 pub(super) struct PoolState {
-    /// What each source has reported.
+    /// The latest report of each source.
     pub(super) sources: Sources,
     /// The merged list of all sources.
     pub(super) listed: Vec<ListedBackend>,
     /// The task that resolves each listed host name.
-    pub(super) dns_tasks: HashMap<Endpoint, Task>,
+    pub(super) dns_tasks: HashMap<Endpoint, AbortOnDropTask>,
     /// Startup is over, so new backends begin with a slow start.
     pub(super) is_running: bool,
     /// The eligibility in the published backend set.
@@ -39,8 +39,8 @@ pub(super) struct PoolState {
     pub(super) drained: HashSet<Endpoint>,
     /// The drained backends that also lose their sticky clients.
     pub(super) dismissed: HashSet<Endpoint>,
-    /// When a retryable request was last seen.
-    pub(super) repeatable_at: Option<Instant>,
+    /// The time at which a retryable request was last seen.
+    pub(super) last_retryable_at: Option<Instant>,
     /// The pool was replaced or dropped, and ignores further changes.
     pub(super) closed: bool,
 }
@@ -59,8 +59,8 @@ pub(super) struct BackendEntry {
     pub(super) verdict: Arc<VerdictEntry>,
     pub(super) health: BackendHealth,
     /// Triggers an immediate health check.
-    pub(super) poke: Arc<Notify>,
-    pub(super) _checker: Option<Task>,
+    pub(super) check_now: Arc<Notify>,
+    pub(super) _checker: Option<AbortOnDropTask>,
 }
 
 /// The health of an address, which persists across reloads.
@@ -69,21 +69,22 @@ pub(super) struct BackendHealth {
     pub(super) tracker: HealthTracker,
     pub(super) ejection: Ejection,
     pub(super) slow_start: SlowStart,
-    /// The pool has applied the opening of its circuit.
+    /// The backend's circuit is open, and the pool has applied that change.
     pub(super) circuit_open: bool,
     pub(super) error_rate: ErrorRate,
     /// The request totals at the last evaluation of the circuits.
-    pub(super) judged: RequestTotals,
-    /// It was added to a running pool, so even its first successful check begins a slow start.
-    pub(super) late: bool,
+    pub(super) last_totals: RequestTotals,
+    /// The backend was added to a running pool, so even its first successful check begins a slow
+    /// start.
+    pub(super) added_at_runtime: bool,
     pub(super) last_check: String,
 }
 
 /// A task that is aborted on drop.
 #[derive(Debug)]
-pub(super) struct Task(pub(super) JoinHandle<()>);
+pub(super) struct AbortOnDropTask(pub(super) JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for AbortOnDropTask {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -95,7 +96,7 @@ impl BackendEntry {
     }
 
     /// The state that a replacement for this entry starts with.
-    pub(super) fn inherited(&self) -> InheritedBackend {
+    pub(super) fn inherited_state(&self) -> InheritedBackend {
         InheritedBackend {
             backend: Arc::clone(&self.backend),
             verdict: Arc::clone(&self.verdict),
@@ -114,12 +115,12 @@ impl BackendEntry {
     fn condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
         match self.health.ejection.until().is_some() || self.health.circuit_open {
             true => Condition::Out,
-            false => self.checked_condition(plan, now),
+            false => self.condition_from_checks(plan, now),
         }
     }
 
-    /// Its condition according to health checks alone, ignoring ejection and the circuit.
-    fn checked_condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
+    /// The backend's condition according to health checks alone, ignoring ejection and the circuit.
+    fn condition_from_checks(&self, plan: &PoolPlan, now: Instant) -> Condition {
         let percent = self.health.slow_start.percent(plan.slow_start, now);
         match self.combined_verdict(plan) {
             CombinedVerdict::Good => Condition::Usable { percent },
@@ -166,8 +167,8 @@ impl BackendEntry {
             elsewhere: counters.load.elsewhere(),
             limit: self.backend.limit(),
             connections: count(&counters.connections),
-            connect_failures: count(&counters.failures),
-            requests: counters.answers.counts(),
+            connect_failures: count(&counters.connect_failures),
+            requests: counters.request_stats.counts(),
             last_check: self.health.last_check.clone(),
             own: plan.check.kind.as_ref().and(tracker.own()).and_then(|_| self.verdict.report()),
             votes: tracker.votes().to_vec(),
@@ -178,28 +179,28 @@ impl BackendEntry {
 
     /// Adopts the state of a circuit that the previous pool may have opened.
     pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
-        let open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
-        let opens = breaker.is_some_and(BreakerPlan::opens);
-        let was_open = std::mem::replace(&mut self.health.circuit_open, opens && open());
-        if !opens {
+        let is_open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
+        let breaker_enabled = breaker.is_some_and(BreakerPlan::opens);
+        let was_open = std::mem::replace(&mut self.health.circuit_open, breaker_enabled && is_open());
+        if !breaker_enabled {
             if was_open {
                 // A breaker that is enabled again later starts with a closed circuit.
                 self.backend.counters.circuit().with(|circuit| *circuit = Circuit::default());
             }
             // Release the permit: other nodes may still have a breaker and need to probe.
-            *self.backend.counters.probe_right.lock() = ProbeRight::default();
+            *self.backend.counters.probe_permit.lock() = ProbePermit::default();
         }
     }
 
-    /// The state of its circuit, or `None` without a circuit breaker.
+    /// The state of the backend's circuit, or `None` without a circuit breaker.
     fn circuit_status(&self, plan: &PoolPlan, now: Instant) -> Option<CircuitStatus> {
         plan.breaker.filter(BreakerPlan::opens)?;
-        let open = self.backend.counters.circuit().with(|circuit| circuit.state(now));
-        Some(open.map_or(CircuitStatus::Closed, CircuitStatus::Open))
+        let open_state = self.backend.counters.circuit().with(|circuit| circuit.state(now));
+        Some(open_state.map_or(CircuitStatus::Closed, CircuitStatus::Open))
     }
 
     /// Makes the next probe due now, for example because health checks saw the backend recover.
-    pub(super) fn hasten_probe(&self, now: Instant) {
+    pub(super) fn make_probe_due(&self, now: Instant) {
         if self.health.circuit_open {
             self.backend.counters.circuit().with(|circuit| circuit.hasten_probe(now));
         }
@@ -230,7 +231,7 @@ impl PoolState {
 
     /// Whether a backend is drained.
     pub(super) fn is_drained(&self, entry: &BackendEntry) -> bool {
-        is_named(&self.drained, entry)
+        is_listed(&self.drained, entry)
     }
 
     /// The eligibility of each backend, in listed order.
@@ -239,48 +240,48 @@ impl PoolState {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
             weight: if self.is_drained(entry) { 0 } else { entry.backend.weight },
             backup: entry.backend.backup,
-            condition: match is_named(&self.dismissed, entry) && self.is_drained(entry) {
+            condition: match is_listed(&self.dismissed, entry) && self.is_drained(entry) {
                 true => Condition::Out,
                 false => entry.condition(plan, now),
             },
         };
-        let mut all: Vec<_> = self.backends().map(eligibility_of).collect();
-        let weighted = || all.iter().filter(|one| one.weight > 0);
+        let mut eligibilities: Vec<_> = self.backends().map(eligibility_of).collect();
+        let weighted = || eligibilities.iter().filter(|eligibility| eligibility.weight > 0);
         let total = weighted().count();
-        if weighted().all(|one| one.condition == Condition::Out)
+        if weighted().all(|eligibility| eligibility.condition == Condition::Out)
             && most_out(&plan.outlier, total) < total
         {
-            // The other backends have gone since these were ejected, so use the ejected ones.
-            for (one, entry) in all.iter_mut().zip(self.backends()) {
-                if one.weight > 0 {
-                    one.condition = entry.checked_condition(plan, now);
-                    entry.hasten_probe(now);
+            // No other backend is left since these were ejected, so use the ejected ones.
+            for (eligibility, entry) in eligibilities.iter_mut().zip(self.backends()) {
+                if eligibility.weight > 0 {
+                    eligibility.condition = entry.condition_from_checks(plan, now);
+                    entry.make_probe_due(now);
                 }
             }
         }
-        all
+        eligibilities
     }
 
     /// For each backend in listed order, whether it may be tried when no backend is usable.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
-        let weighted = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
-        let total = self.backends().filter(weighted).count();
+        let accepts_traffic = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let total = self.backends().filter(accepts_traffic).count();
         // With `max_ejected: 100%`, ejections and open circuits apply to the last backend too.
-        let keeps_all_ejected = most_out(&plan.outlier, total) >= total;
+        let can_eject_all = most_out(&plan.outlier, total) >= total;
         let may_try = |entry: &BackendEntry| {
             entry.combined_verdict(plan) == CombinedVerdict::Bad
                 && entry.has_connect_check(plan)
-                && !(keeps_all_ejected && entry.state(plan) == BackendState::Ejected)
+                && !(can_eject_all && entry.state(plan) == BackendState::Ejected)
         };
         self.backends().map(may_try).collect()
     }
 
     /// Whether every backend has had its first check and every name its first lookup.
     pub(super) fn is_ready(&self, plan: &PoolPlan) -> bool {
-        let checked =
+        let is_checked =
             |entry: &BackendEntry| plan.check.kind.is_none() || entry.health.tracker.checked_once();
         let is_pending = |listed: &ListedBackend| self.sources.is_pending(&listed.plan.address);
-        !self.listed.iter().any(is_pending) && self.backends().all(checked)
+        !self.listed.iter().any(is_pending) && self.backends().all(is_checked)
     }
 
     /// Ejects the backend at `address` if that is allowed, and returns the ejection time.
@@ -290,23 +291,23 @@ impl PoolState {
         plan: &PoolPlan,
         now: Instant,
     ) -> Option<Duration> {
-        let out = |entry: &&BackendEntry| entry.health.ejection.until().is_some();
+        let is_ejected = |entry: &&BackendEntry| entry.health.ejection.until().is_some();
         let total = self.backends().filter(|entry| !self.is_drained(entry)).count();
-        let ejected = self.backends().filter(out).count();
+        let ejected = self.backends().filter(is_ejected).count();
         let entry = self.find(address)?;
         let in_use = entry.health.ejection.until().is_none()
             && matches!(
                 entry.combined_verdict(plan),
                 CombinedVerdict::Good | CombinedVerdict::Doubted
             );
-        let may = in_use && may_eject(&plan.outlier, ejected, total);
-        may.then(|| entry.health.ejection.eject(&plan.outlier, now))
+        let can_eject = in_use && may_eject(&plan.outlier, ejected, total);
+        can_eject.then(|| entry.health.ejection.eject(&plan.outlier, now))
     }
 
-    /// When the next ejection ends or the next slow start step is due.
+    /// The time at which the next ejection ends or the next slow start step is due.
     pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
-        let step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
-        self.backends().filter_map(|b| b.health.ejection.until().or_else(|| step(&b.health))).min()
+        let next_step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
+        self.backends().filter_map(|entry| entry.health.ejection.until().or_else(|| next_step(&entry.health))).min()
     }
 
     /// The pool's status, except for panic mode and the queue, which the caller fills in.
@@ -351,17 +352,17 @@ impl PoolState {
             }
         }
         let eligibility = self.eligibility(plan, now);
-        let usable = |(s, entry): &(&Eligibility, &BackendEntry)| {
-            matches!(s.condition, Condition::Usable { .. }) && !self.is_drained(entry)
+        let is_usable = |(candidate, entry): &(&Eligibility, &BackendEntry)| {
+            matches!(candidate.condition, Condition::Usable { .. }) && !self.is_drained(entry)
         };
-        let usable = eligibility.iter().zip(self.backends()).filter(usable).count();
+        let usable = eligibility.iter().zip(self.backends()).filter(is_usable).count();
         let total = backends.len();
         PoolStatus { backends, usable, total, ..PoolStatus::default() }
     }
 }
 
 /// Whether `entry` is among `backends`, by its name or its address.
-fn is_named(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
+fn is_listed(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
     !backends.is_empty()
         && (backends.contains(&entry.backend.name)
             || backends.contains(&Endpoint::from(entry.address())))
@@ -369,7 +370,7 @@ fn is_named(backends: &HashSet<Endpoint>, entry: &BackendEntry) -> bool {
 
 /// The state that a pool passes to its replacement.
 #[derive(Debug, Default)]
-pub(super) struct Inherited {
+pub(super) struct InheritedState {
     pub(super) by_address: HashMap<SocketAddr, InheritedBackend>,
     pub(super) sources: Sources,
 }
@@ -385,15 +386,15 @@ pub(super) struct InheritedBackend {
 impl PoolState {
     /// The state for the replacement pool. With `check_changed`, the first result of the new check
     /// decides each backend's health.
-    pub(super) fn inherited(&self, check_changed: bool) -> Inherited {
+    pub(super) fn inherited_state(&self, check_changed: bool) -> InheritedState {
         let inherit = |entry: &BackendEntry| {
-            let mut previous = entry.inherited();
+            let mut previous = entry.inherited_state();
             if check_changed {
                 previous.health.tracker.reset();
             }
             (entry.address(), previous)
         };
         let by_address = self.backends().map(inherit).collect();
-        Inherited { by_address, sources: self.sources.inherited() }
+        InheritedState { by_address, sources: self.sources.inherited() }
     }
 }

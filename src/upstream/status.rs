@@ -16,7 +16,7 @@ pub struct PoolStatus {
     pub usable: usize,
     /// The total number of backends.
     pub total: usize,
-    /// Too few are healthy, so all are used.
+    /// Panic mode: too few backends are healthy, so all are used.
     pub panic: bool,
     /// The number of queued connections.
     pub queued: u32,
@@ -31,7 +31,7 @@ pub struct BackendStatus {
     pub name: Endpoint,
     /// The resolved address; `None` for an unresolved name.
     pub address: Option<BackendAddr>,
-    /// Whether it receives traffic.
+    /// Whether the backend receives traffic.
     pub state: BackendState,
     /// Configured weight.
     pub weight: u32,
@@ -58,7 +58,7 @@ pub struct BackendStatus {
     pub votes: Vec<Vote>,
     /// This node checks the backend instead of delegating the check to peers.
     pub checked_here: bool,
-    /// The state of its circuit; `None` without a circuit breaker.
+    /// The state of the backend's circuit; `None` without a circuit breaker.
     pub circuit: Option<CircuitStatus>,
 }
 

@@ -8,34 +8,34 @@ use crate::base::{Endpoint, id};
 /// Identifies a backend by hashes that are the same on every node. The address is the primary key,
 /// because that is where the session lives. The name is the fallback if the address changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeptBackend {
+pub(crate) struct StickyBackend {
     /// Hash of the address.
-    pub(crate) address: u64,
+    pub(crate) address_hash: u64,
     /// Hash of the configured endpoint.
-    pub(crate) name: u32,
+    pub(crate) name_hash: u32,
 }
 
-impl KeptBackend {
+impl StickyBackend {
     /// Whether `backend` has the same host name, possibly at a new address.
-    pub(super) fn is_named(&self, backend: &PoolBackend) -> bool {
-        backend.name.literal().is_none() && name_hash(&backend.name) == self.name
+    pub(super) fn has_same_name(&self, backend: &PoolBackend) -> bool {
+        backend.name.literal().is_none() && name_hash(&backend.name) == self.name_hash
     }
 }
 
 impl Lease {
     /// The identity of this backend for a sticky cookie.
-    pub(crate) fn kept(&self) -> KeptBackend {
+    pub(crate) fn sticky_backend(&self) -> StickyBackend {
         let backend = self.backend();
-        KeptBackend { address: backend.id, name: name_hash(&backend.name) }
+        StickyBackend { address_hash: backend.id, name_hash: name_hash(&backend.name) }
     }
 
-    /// Whether this is the backend that `kept` refers to.
-    pub(crate) fn is_at(&self, kept: &KeptBackend) -> bool {
-        self.backend().id == kept.address
+    /// Whether this is the backend that `sticky` refers to.
+    pub(crate) fn is_for_backend(&self, sticky: &StickyBackend) -> bool {
+        self.backend().id == sticky.address_hash
     }
 
     /// Whether the backend accepts new clients, which a draining backend does not.
-    pub(crate) fn takes_new_clients(&self) -> bool {
+    pub(crate) fn accepts_new_clients(&self) -> bool {
         self.backend().in_use.load(Ordering::Relaxed)
     }
 }

@@ -22,7 +22,7 @@ use crate::health::{Condition, Eligibility, select};
 pub type BackendFilter<'a> = &'a (dyn Fn(&Endpoint, SocketAddr) -> bool + Sync);
 
 /// Maximum number of cached subsets per backend set.
-const MAX_KEPT: usize = 64;
+const MAX_CACHED_SUBSETS: usize = 64;
 
 /// The data from which a backend set and its subsets are built.
 #[derive(Debug)]
@@ -40,21 +40,23 @@ pub(super) struct SetInputs {
 
 impl SetInputs {
     /// Whether any backend with a weight is neither down nor ejected.
-    pub(super) fn has_hope(&self) -> bool {
-        let mut weighted = self.eligibility.iter().filter(|one| one.weight > 0);
-        weighted.any(|one| one.condition != Condition::Out)
+    pub(super) fn has_available_backend(&self) -> bool {
+        let mut weighted = self.eligibility.iter().filter(|eligibility| eligibility.weight > 0);
+        weighted.any(|eligibility| eligibility.condition != Condition::Out)
     }
 
-    /// The order of all backends.
+    /// The selection order of all backends.
     pub(super) fn order(&self) -> SelectionOrder {
         self.order_where(|_| true)
     }
 
     /// The order of the backends that `mask` allows.
-    fn order_of(&self, mask: &Mask) -> SelectionOrder {
+    fn order_for_mask(&self, mask: &Mask) -> SelectionOrder {
         self.order_where(|index| mask.allows(index))
     }
 
+    /// The order of the backends whose index `allows` accepts. If none of them is usable, the
+    /// last-resort backends are treated as unchecked, so that they are tried.
     fn order_where(&self, allows: impl Fn(usize) -> bool) -> SelectionOrder {
         let allowed = || (0..self.backends.len()).filter(|index| allows(*index));
         let backends: Vec<_> = allowed().map(|index| &self.backends[index]).collect();
@@ -80,10 +82,10 @@ impl SetInputs {
 struct Mask(Box<[u64]>);
 
 impl Mask {
-    fn new(backends: &[Arc<PoolBackend>], only: BackendFilter<'_>) -> Self {
+    fn new(backends: &[Arc<PoolBackend>], filter: BackendFilter<'_>) -> Self {
         let word = |backends: &[Arc<PoolBackend>]| {
             let bit = |(bit, backend): (usize, &Arc<PoolBackend>)| {
-                u64::from(only(&backend.name, backend.counters.address)) << bit
+                u64::from(filter(&backend.name, backend.counters.address)) << bit
             };
             backends.iter().enumerate().map(bit).fold(0, |word, bit| word | bit)
         };
@@ -104,38 +106,38 @@ impl Mask {
 pub(super) struct SubsetCache(Mutex<HashMap<Mask, Subset>>);
 
 impl SubsetCache {
-    /// The subset of `inputs` that `only` allows. A new subset starts its round robin at the random
+    /// The subset of `inputs` that `filter` allows. A new subset starts round robin at the random
     /// position `start`, so that the first client after a change does not always get the same
     /// backend.
-    pub(super) fn find(
+    pub(super) fn get_or_insert(
         &self,
         inputs: &Arc<SetInputs>,
-        only: BackendFilter<'_>,
+        filter: BackendFilter<'_>,
         start: u64,
     ) -> Subset {
-        let mask = Mask::new(&inputs.backends, only);
+        let mask = Mask::new(&inputs.backends, filter);
         // Build under the lock, so that two threads cannot create separate counters for one subset.
-        let mut kept = self.0.lock();
-        if let Some(subset) = kept.get(&mask) {
+        let mut cache = self.0.lock();
+        if let Some(subset) = cache.get(&mask) {
             return subset.clone();
         }
-        if kept.len() >= MAX_KEPT {
-            kept.clear();
+        if cache.len() >= MAX_CACHED_SUBSETS {
+            cache.clear();
         }
         let count = mask.count();
-        let reduced = (count < inputs.backends.len()).then(|| SubsetOrder {
-            order: inputs.order_of(&mask),
-            dials: AtomicU64::new(start),
-            requesting: AtomicBool::new(false),
+        let restricted = (count < inputs.backends.len()).then(|| SubsetOrder {
+            order: inputs.order_for_mask(&mask),
+            dial_counter: AtomicU64::new(start),
+            requesting_permits: AtomicBool::new(false),
         });
-        let inner = SubsetInner { inputs: Arc::clone(inputs), reduced, is_empty: count == 0 };
+        let inner = SubsetInner { inputs: Arc::clone(inputs), restricted, is_empty: count == 0 };
         let subset = Subset(Arc::new(inner));
-        kept.insert(mask, subset.clone());
+        cache.insert(mask, subset.clone());
         subset
     }
 
     #[cfg(test)]
-    pub(super) fn kept(&self) -> usize {
+    pub(super) fn cached_count(&self) -> usize {
         self.0.lock().len()
     }
 }
@@ -149,7 +151,7 @@ pub(super) struct Subset(Arc<SubsetInner>);
 struct SubsetInner {
     inputs: Arc<SetInputs>,
     /// `None`: all backends are allowed.
-    reduced: Option<SubsetOrder>,
+    restricted: Option<SubsetOrder>,
     is_empty: bool,
 }
 
@@ -158,14 +160,14 @@ struct SubsetInner {
 struct SubsetOrder {
     order: SelectionOrder,
     /// The round-robin position within the subset.
-    dials: AtomicU64,
+    dial_counter: AtomicU64,
     /// One waiter is requesting permits on behalf of all waiters with this subset.
-    requesting: AtomicBool,
+    requesting_permits: AtomicBool,
 }
 
 impl Subset {
     /// Whether this subset belongs to the backend set built from `inputs`.
-    pub(super) fn is_of(&self, inputs: &Arc<SetInputs>) -> bool {
+    pub(super) fn belongs_to(&self, inputs: &Arc<SetInputs>) -> bool {
         Arc::ptr_eq(&self.0.inputs, inputs)
     }
 
@@ -176,22 +178,22 @@ impl Subset {
 
     /// The order of the allowed backends, or `None` if all are allowed and the set's order applies.
     pub(super) fn order(&self) -> Option<&SelectionOrder> {
-        self.0.reduced.as_ref().map(|reduced| &reduced.order)
+        self.0.restricted.as_ref().map(|restricted| &restricted.order)
     }
 
     /// The next round-robin position, or `None` if all backends are allowed and the pool's applies.
-    pub(super) fn next_dial(&self) -> Option<u64> {
-        self.0.reduced.as_ref().map(|reduced| reduced.dials.fetch_add(1, Ordering::Relaxed))
+    pub(super) fn next_position(&self) -> Option<u64> {
+        self.0.restricted.as_ref().map(|restricted| restricted.dial_counter.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Whether permits for these backends are being requested; `None` when all backends are
     /// allowed.
-    pub(super) fn requesting(&self) -> Option<&AtomicBool> {
-        self.0.reduced.as_ref().map(|reduced| &reduced.requesting)
+    pub(super) fn requesting_permits(&self) -> Option<&AtomicBool> {
+        self.0.restricted.as_ref().map(|restricted| &restricted.requesting_permits)
     }
 
     /// Identifies the subset's order while it exists; 0 if all backends are allowed.
     pub(super) fn id(&self) -> usize {
-        self.0.reduced.as_ref().map_or(0, |_| Arc::as_ptr(&self.0).addr())
+        self.0.restricted.as_ref().map_or(0, |_| Arc::as_ptr(&self.0).addr())
     }
 }

@@ -24,22 +24,22 @@ impl VerdictEntry {
     }
 
     /// Registers the backend as health-checked, by this node or by peers.
-    pub(super) fn enroll(&self) {
+    pub(super) fn register(&self) {
         self.verdicts.enroll(&self.key);
     }
 
-    pub(super) fn record(&self, now: Instant, seen: CheckResult) {
-        self.verdicts.record(&self.key, now, seen);
+    pub(super) fn record(&self, now: Instant, result: CheckResult) {
+        self.verdicts.record(&self.key, now, result);
     }
 
     /// Discards the local verdict because peers have seen a change since the last local check.
-    pub(super) fn outdate(&self) {
+    pub(super) fn invalidate(&self) {
         self.verdicts.outdate(&self.key);
     }
 
     /// This node's last report.
     pub(super) fn report(&self) -> Option<HealthReport> {
-        self.verdicts.of(&self.key.rule, self.key.address).map(|own| own.report)
+        self.verdicts.of(&self.key.rule, self.key.address).map(|local| local.report)
     }
 }
 

@@ -5,73 +5,73 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::Source;
 
-type Path = Vec<String>;
+type ModulePath = Vec<String>;
 
 /// All source files, by module path.
-struct Files {
-    modules: BTreeMap<Path, Names>,
+struct SourceFiles {
+    modules: BTreeMap<ModulePath, Imports>,
 }
 
 /// The paths within this crate that a file refers to.
 #[derive(Default)]
-pub(crate) struct Names {
+pub(crate) struct Imports {
     /// Modules that are declared here.
     children: BTreeSet<String>,
     /// The `use` declarations, by local name.
-    imported: HashMap<String, Path>,
+    imported: HashMap<String, ModulePath>,
     /// All absolute paths, with their line numbers.
-    pub(crate) paths: Vec<(usize, Path)>,
+    pub(crate) paths: Vec<(usize, ModulePath)>,
 }
 
 /// Returns the modules on each import cycle.
-pub(crate) fn cycles(sources: &[Source]) -> Vec<Vec<String>> {
-    let files = Files::read(sources);
-    let edges: BTreeMap<&Path, BTreeSet<&Path>> =
-        files.modules.keys().map(|module| (module, files.imports(module))).collect();
+pub(crate) fn find_cycles(sources: &[Source]) -> Vec<Vec<String>> {
+    let files = SourceFiles::read(sources);
+    let edges: BTreeMap<&ModulePath, BTreeSet<&ModulePath>> =
+        files.modules.keys().map(|module| (module, files.imported_files(module))).collect();
     let mut found = Vec::new();
-    let mut done = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     for module in edges.keys() {
-        if done.contains(module) {
+        if visited.contains(module) {
             continue;
         }
         // The strongly connected component of `module`.
-        let ahead = reachable(module, &edges);
-        let cycle: Vec<&Path> = edges
+        let downstream = reachable(module, &edges);
+        let cycle: Vec<&ModulePath> = edges
             .keys()
             .copied()
-            .filter(|other| ahead.contains(other) && reachable(other, &edges).contains(module))
+            .filter(|other| downstream.contains(other) && reachable(other, &edges).contains(module))
             .collect();
         if !cycle.is_empty() {
             found.push(cycle.iter().map(|module| module.join("::")).collect());
         }
-        done.extend(cycle);
+        visited.extend(cycle);
     }
     found
 }
 
 /// All modules reachable from `start`. It includes `start` only if that is on a cycle.
 fn reachable<'a>(
-    start: &'a Path,
-    edges: &BTreeMap<&'a Path, BTreeSet<&'a Path>>,
-) -> BTreeSet<&'a Path> {
+    start: &'a ModulePath,
+    edges: &BTreeMap<&'a ModulePath, BTreeSet<&'a ModulePath>>,
+) -> BTreeSet<&'a ModulePath> {
     let mut seen = BTreeSet::new();
-    let mut open = vec![start];
-    while let Some(module) = open.pop() {
-        open.extend(edges[module].iter().copied().filter(|next| seen.insert(*next)));
+    let mut stack = vec![start];
+    while let Some(module) = stack.pop() {
+        stack.extend(edges[module].iter().copied().filter(|next| seen.insert(*next)));
     }
     seen
 }
 
-impl Files {
-    fn read(sources: &[Source]) -> Files {
+impl SourceFiles {
+    fn read(sources: &[Source]) -> SourceFiles {
         let modules = sources.iter().filter(|source| source.path.matches('/').count() > 1);
-        Files { modules: modules.map(|source| (source.module(), Names::read(source))).collect() }
+        SourceFiles { modules: modules.map(|source| (source.module(), Imports::read(source))).collect() }
     }
 
     /// The files that `module` imports, excluding its ancestors and descendants.
-    fn imports(&self, module: &Path) -> BTreeSet<&Path> {
-        let names = &self.modules[module];
-        names
+    fn imported_files(&self, module: &ModulePath) -> BTreeSet<&ModulePath> {
+        let imports = &self.modules[module];
+        imports
             .paths
             .iter()
             .filter_map(|(_, path)| self.defining_file(path))
@@ -82,13 +82,13 @@ impl Files {
     }
 
     /// The file that `path` is defined in.
-    fn defining_file(&self, path: &[String]) -> Option<&Path> {
+    fn defining_file(&self, path: &[String]) -> Option<&ModulePath> {
         let mut path = path.to_vec();
         // Follow re-exports, up to a depth that no real chain reaches.
         for _ in 0..10 {
             let length = (1..=path.len()).rev().find(|n| self.modules.contains_key(&path[..*n]))?;
-            let (defining_file, names) = self.modules.get_key_value(&path[..length])?;
-            let next = path.get(length).and_then(|name| names.imported.get(name));
+            let (defining_file, imports) = self.modules.get_key_value(&path[..length])?;
+            let next = path.get(length).and_then(|name| imports.imported.get(name));
             match next {
                 Some(next) => path = next.iter().chain(&path[length + 1..]).cloned().collect(),
                 None => return Some(defining_file),
@@ -98,9 +98,9 @@ impl Files {
     }
 }
 
-impl Names {
-    pub(crate) fn read(source: &Source) -> Names {
-        let (mut names, module) = (Names::default(), source.module());
+impl Imports {
+    pub(crate) fn read(source: &Source) -> Imports {
+        let (mut imports, module) = (Imports::default(), source.module());
         let mut code = String::new();
         let mut line = 1;
         for (number, text) in source.code() {
@@ -109,45 +109,45 @@ impl Names {
             code.push_str(text);
             line = number;
             let declared = text.split_once("mod ").filter(|(before, _)| starts_statement(before));
-            names
+            imports
                 .children
                 .extend(declared.and_then(|(_, child)| child.strip_suffix(';')).map(str::to_owned));
         }
         let (mut mentioned, mut line) = (Vec::new(), 1);
         for statement in code.split_inclusive(';') {
-            let import = statement.rfind("use ").filter(|at| starts_statement(&statement[..*at]));
+            let import = statement.rfind("use ").filter(|offset| starts_statement(&statement[..*offset]));
             let (before, tree) = statement.split_at(import.unwrap_or(statement.len()));
-            for (at, text) in before.split('\n').enumerate() {
-                mentioned.extend(paths(text).map(|path| (line + at, path)));
+            for (offset, text) in before.split('\n').enumerate() {
+                mentioned.extend(qualified_paths(text).map(|path| (line + offset, path)));
             }
             line += before.matches('\n').count();
             if let Some(tree) = tree.strip_prefix("use ") {
-                leaves(tree.trim_end_matches(';'), &[], &mut |path, name| {
-                    if let Some(path) = names.absolute(path, &module) {
-                        names.paths.push((line, path.clone()));
-                        names.imported.insert(name, path);
+                visit_use_leaves(tree.trim_end_matches(';'), &[], &mut |path, name| {
+                    if let Some(path) = imports.absolute(path, &module) {
+                        imports.paths.push((line, path.clone()));
+                        imports.imported.insert(name, path);
                     }
                 });
             }
             line += tree.matches('\n').count();
         }
         for (line, path) in mentioned {
-            let path = match names.imported.get(&path[0]) {
+            let path = match imports.imported.get(&path[0]) {
                 Some(imported) => Some(imported.iter().chain(&path[1..]).cloned().collect()),
-                None => names.absolute(path, &module),
+                None => imports.absolute(path, &module),
             };
-            names.paths.extend(path.map(|path| (line, path)));
+            imports.paths.extend(path.map(|path| (line, path)));
         }
-        names
+        imports
     }
 
     /// Makes `path` absolute. Returns `None` if it refers to another crate.
-    fn absolute(&self, path: Path, module: &[String]) -> Option<Path> {
-        let ups = path.iter().take_while(|part| *part == "super").count();
+    fn absolute(&self, path: ModulePath, module: &[String]) -> Option<ModulePath> {
+        let super_count = path.iter().take_while(|part| *part == "super").count();
         let (start, rest) = match path[0].as_str() {
             "crate" => (&[][..], &path[1..]),
             "self" => (module, &path[1..]),
-            "super" => (module.get(..module.len().checked_sub(ups)?)?, &path[ups..]),
+            "super" => (module.get(..module.len().checked_sub(super_count)?)?, &path[super_count..]),
             first if self.children.contains(first) => (module, &path[..]),
             _ => return None,
         };
@@ -161,23 +161,23 @@ fn starts_statement(before: &str) -> bool {
     line.is_empty() || line.starts_with("pub")
 }
 
-/// Calls `leaf` with each path in a `use` tree and its local name.
-fn leaves(tree: &str, before: &[String], leaf: &mut impl FnMut(Path, String)) {
+/// Calls `visit` with each path in a `use` tree and its local name.
+fn visit_use_leaves(tree: &str, prefix: &[String], visit: &mut impl FnMut(ModulePath, String)) {
     let tree = tree.trim();
     if let Some((head, inner)) = tree.split_once('{') {
-        let mut path = before.to_vec();
-        path.extend(parts(head));
+        let mut path = prefix.to_vec();
+        path.extend(path_segments(head));
         let inner = &inner[..inner.rfind('}').unwrap_or(inner.len())];
         let (mut depth, mut start) = (0, 0);
-        for (at, byte) in inner.bytes().chain([b',']).enumerate() {
+        for (offset, byte) in inner.bytes().chain([b',']).enumerate() {
             match byte {
                 b'{' => depth += 1,
                 b'}' => depth -= 1,
                 b',' if depth == 0 => {
-                    if !inner[start..at].trim().is_empty() {
-                        leaves(&inner[start..at], &path, leaf);
+                    if !inner[start..offset].trim().is_empty() {
+                        visit_use_leaves(&inner[start..offset], &path, visit);
                     }
-                    start = at + 1;
+                    start = offset + 1;
                 }
                 _ => {}
             }
@@ -186,24 +186,24 @@ fn leaves(tree: &str, before: &[String], leaf: &mut impl FnMut(Path, String)) {
     }
     let (path, alias) =
         tree.split_once(" as ").map_or((tree, None), |(path, name)| (path, Some(name)));
-    let mut absolute = before.to_vec();
-    absolute.extend(parts(path));
+    let mut absolute = prefix.to_vec();
+    absolute.extend(path_segments(path));
     if absolute.len() > 1 {
         absolute.pop_if(|last| last == "self" || last == "*");
     }
     let name =
         alias.map_or_else(|| absolute.last().cloned().unwrap_or_default(), |a| a.trim().to_owned());
-    leaf(absolute, name);
+    visit(absolute, name);
 }
 
-fn parts(path: &str) -> impl Iterator<Item = String> {
+fn path_segments(path: &str) -> impl Iterator<Item = String> {
     path.split("::").map(str::trim).filter(|part| !part.is_empty()).map(str::to_owned)
 }
 
-/// Everything of the form `a::b::c`.
-fn paths(code: &str) -> impl Iterator<Item = Path> {
+/// Finds all paths of the form `a::b::c` in `code`.
+fn qualified_paths(code: &str) -> impl Iterator<Item = ModulePath> {
     code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':')
         .filter(|word| word.contains("::"))
-        .map(|word| parts(word.trim_start_matches(':')).collect())
-        .filter(|path: &Path| !path.is_empty())
+        .map(|word| path_segments(word.trim_start_matches(':')).collect())
+        .filter(|path: &ModulePath| !path.is_empty())
 }

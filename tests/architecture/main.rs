@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cycles::Names;
+use cycles::Imports;
 
 /// Top-level modules by layer; a module imports only from layers below its own.
 const LAYERS: &[(&str, u8)] = &[
@@ -31,24 +31,24 @@ const LAYERS: &[(&str, u8)] = &[
 ];
 
 /// Modules of different layers that still must not import each other.
-const SEPARATE: &[(&str, &str)] = &[("proxy", "cluster")];
+const FORBIDDEN_IMPORTS: &[(&str, &str)] = &[("proxy", "cluster")];
 
 /// Modules that contain only decision logic, without sockets or a runtime.
-const PURE: &[&str] = &["auth", "balance", "health", "http", "traffic", "crdt"];
+const PURE_MODULES: &[&str] = &["auth", "balance", "health", "http", "traffic", "crdt"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {
     let layers: BTreeMap<&str, u8> = LAYERS.iter().copied().collect();
     let mut violations = Vec::new();
     for source in sources() {
-        let Some(&own) = layers.get(source.top.as_str()) else { continue };
-        for (line, other) in source.modules_named() {
+        let Some(&source_layer) = layers.get(source.top_module.as_str()) else { continue };
+        for (line, other) in source.referenced_modules() {
             let Some(&layer) = layers.get(other.as_str()) else { continue };
-            let separate = SEPARATE.contains(&(source.top.as_str(), other.as_str()));
-            if other != source.top && (layer >= own || separate) {
+            let separate = FORBIDDEN_IMPORTS.contains(&(source.top_module.as_str(), other.as_str()));
+            if other != source.top_module && (layer >= source_layer || separate) {
                 violations.push(format!(
                     "{}:{line}: {} must not import {other}",
-                    source.path, source.top
+                    source.path, source.top_module
                 ));
             }
         }
@@ -58,9 +58,9 @@ fn modules_import_only_from_lower_layers() {
 
 #[test]
 fn files_have_no_import_cycles() {
-    let cycles = cycles::cycles(&sources());
+    let cycles = cycles::find_cycles(&sources());
     let lines: Vec<String> = cycles.iter().map(|cycle| cycle.join(", ")).collect();
-    assert!(lines.is_empty(), "each in a circle:\n{}", lines.join("\n"));
+    assert!(lines.is_empty(), "import cycles:\n{}", lines.join("\n"));
 }
 
 /// Released log targets, which existing `log.level` settings may select.
@@ -99,19 +99,19 @@ const LOG_TARGETS: &[&str] = &[
 #[test]
 fn released_log_targets_still_exist() {
     let sources = sources();
-    let gone: Vec<&&str> = LOG_TARGETS
+    let missing: Vec<&&str> = LOG_TARGETS
         .iter()
         .filter(|target| {
             let file = format!("src/{}.rs", target.replace("::", "/"));
             let folder = format!("src/{}/mod.rs", target.replace("::", "/"));
             let literal = format!("\"tidegate::{target}\"");
             !sources.iter().any(|source| {
-                let own = source.path == file || source.path == folder;
-                source.text.contains(&literal) || own && source.text.contains("tracing::")
+                let is_target_module = source.path == file || source.path == folder;
+                source.text.contains(&literal) || is_target_module && source.text.contains("tracing::")
             })
         })
         .collect();
-    assert!(gone.is_empty(), "no events have these targets any more: {gone:?}");
+    assert!(missing.is_empty(), "no events have these targets any more: {missing:?}");
 }
 
 /// `cargo install --git` reads every manifest outside hidden directories, and fails if several
@@ -138,7 +138,7 @@ fn cargo_install_from_git_finds_one_package() {
 #[test]
 fn every_module_has_a_layer() {
     let known: Vec<&str> = LAYERS.iter().map(|(module, _)| *module).collect();
-    for entry in fs::read_dir(src()).unwrap() {
+    for entry in fs::read_dir(src_dir()).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
         let is_crate_root = ["lib.rs", "main.rs"].contains(&name.as_str());
@@ -152,7 +152,7 @@ fn every_module_has_a_layer() {
 #[test]
 fn pure_modules_use_no_runtime_and_no_socket() {
     forbid(
-        |source| PURE.contains(&source.top.as_str()),
+        |source| PURE_MODULES.contains(&source.top_module.as_str()),
         &["tokio::", "std::net::Tcp", "std::net::Udp", "std::thread::spawn", "std::fs"],
     );
 }
@@ -169,33 +169,33 @@ fn only_one_file_reads_a_clock() {
 #[test]
 fn listening_sockets_are_bound_through_the_registry() {
     forbid(
-        |source| ["node", "cluster", "admin", "proxy"].contains(&source.top.as_str()),
+        |source| ["node", "cluster", "admin", "proxy"].contains(&source.top_module.as_str()),
         &["TcpListener::bind(", "bind_listener(", "bind_listeners(", "bind_udp("],
     );
 }
 
 #[test]
 fn unsafe_stays_in_one_module() {
-    forbid(|source| source.top != "net", &["unsafe {", "unsafe fn", "unsafe impl"]);
+    forbid(|source| source.top_module != "net", &["unsafe {", "unsafe fn", "unsafe impl"]);
 }
 
-/// Fails if non-test code in a file selected by `applies_to` contains one of `words`.
-fn forbid(applies_to: impl Fn(&Source) -> bool, words: &[&str]) {
+/// Fails if non-test code in a file selected by `applies_to` contains one of `patterns`.
+fn forbid(applies_to: impl Fn(&Source) -> bool, patterns: &[&str]) {
     let mut violations = Vec::new();
     for source in sources().iter().filter(|source| applies_to(source)) {
         for (number, line) in source.code() {
-            for word in words.iter().filter(|word| line.contains(*word)) {
-                violations.push(format!("{}:{number}: `{word}`", source.path));
+            for pattern in patterns.iter().filter(|pattern| line.contains(*pattern)) {
+                violations.push(format!("{}:{number}: `{pattern}`", source.path));
             }
         }
     }
-    assert!(violations.is_empty(), "not here:\n{}", violations.join("\n"));
+    assert!(violations.is_empty(), "forbidden uses:\n{}", violations.join("\n"));
 }
 
 struct Source {
     path: String,
     /// The top-level module.
-    top: String,
+    top_module: String,
     text: String,
 }
 
@@ -205,17 +205,17 @@ impl Source {
         self.text
             .lines()
             .enumerate()
-            .map(|(at, line)| (at + 1, line))
+            .map(|(index, line)| (index + 1, line))
             .take_while(|(_, line)| *line != "#[cfg(test)]")
             .filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 
     /// The top-level modules that the code refers to, with line numbers.
-    fn modules_named(&self) -> Vec<(usize, String)> {
-        let paths = Names::read(self).paths.into_iter();
-        let mut named: Vec<_> = paths.map(|(line, mut path)| (line, path.swap_remove(0))).collect();
-        named.dedup();
-        named
+    fn referenced_modules(&self) -> Vec<(usize, String)> {
+        let paths = Imports::read(self).paths.into_iter();
+        let mut modules: Vec<_> = paths.map(|(line, mut path)| (line, path.swap_remove(0))).collect();
+        modules.dedup();
+        modules
     }
 
     /// The file's module path.
@@ -227,29 +227,29 @@ impl Source {
     }
 }
 
-fn src() -> PathBuf {
+fn src_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
 
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
-    let mut open = vec![src()];
-    while let Some(folder) = open.pop() {
+    let mut stack = vec![src_dir()];
+    while let Some(folder) = stack.pop() {
         for entry in fs::read_dir(&folder).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                open.push(path);
+                stack.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let inside = path.strip_prefix(src()).unwrap();
+                let relative = path.strip_prefix(src_dir()).unwrap();
                 // Test files are exempt.
-                if inside.file_name().is_some_and(|name| name == "tests.rs")
-                    || inside.components().any(|part| part.as_os_str() == "tests")
+                if relative.file_name().is_some_and(|name| name == "tests.rs")
+                    || relative.components().any(|part| part.as_os_str() == "tests")
                 {
                     continue;
                 }
                 found.push(Source {
-                    path: format!("src/{}", inside.display()),
-                    top: inside.components().next().unwrap().as_os_str().to_string_lossy().into(),
+                    path: format!("src/{}", relative.display()),
+                    top_module: relative.components().next().unwrap().as_os_str().to_string_lossy().into(),
                     text: fs::read_to_string(&path).unwrap(),
                 });
             }
@@ -264,12 +264,12 @@ fn sources() -> Vec<Source> {
 fn nested_use_trees_are_parsed() {
     let source = Source {
         path: "src/net/x.rs".into(),
-        top: "net".into(),
+        top_module: "net".into(),
         text:
             "use crate::{base::{Drain, View},\n    proxy, upstream::Pool};\nuse crate::node::Node;"
                 .into(),
     };
     let modules: Vec<String> =
-        source.modules_named().into_iter().map(|(_, module)| module).collect();
+        source.referenced_modules().into_iter().map(|(_, module)| module).collect();
     assert_eq!(modules, ["base", "proxy", "upstream", "node"]);
 }

@@ -1,12 +1,12 @@
-//! The reasons that the access log gives for requests: the page that explains them has each.
+//! `docs/metrics.md` documents every `reason` that the access log reports for a request.
 
 use std::collections::BTreeSet;
 
 use super::{Source, sources};
 
-/// Where requests are read, served and refused. The reasons for which any connection ends are a list in
-/// the code, which another test holds against the page.
-const GIVEN_IN: [&str; 6] = [
+/// The source paths that read, serve or reject requests. Connection close reasons are listed in
+/// `Reason::ALL`, which another test compares with the page.
+const REASON_SOURCES: [&str; 6] = [
     "src/proxy/http/",
     "src/http/chunked.rs",
     "src/http/error.rs",
@@ -16,27 +16,28 @@ const GIVEN_IN: [&str; 6] = [
 ];
 
 #[test]
-fn the_page_of_metrics_explains_every_reason_of_a_request() {
+fn metrics_page_documents_every_request_reason() {
     let sources = sources();
-    let judged = |source: &&Source| GIVEN_IN.iter().any(|path| source.path.starts_with(path));
-    let given: BTreeSet<_> = sources
+    let is_reason_source = |source: &&Source| REASON_SOURCES.iter().any(|path| source.path.starts_with(path));
+    let in_code: BTreeSet<_> = sources
         .iter()
-        .filter(judged)
-        .flat_map(|source| source.code().flat_map(|(_, line)| reasons(line)))
+        .filter(is_reason_source)
+        .flat_map(|source| source.code().flat_map(|(_, line)| reason_literals(line)))
         .collect();
-    assert!(given.len() > 40, "{given:?}");
+    assert!(in_code.len() > 40, "{in_code:?}");
     let page = include_str!("../../docs/metrics.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split(" | ").next());
-    let explained: BTreeSet<_> = rows.flat_map(|names| names.split(['`', ',', ' '])).collect();
-    let missing: Vec<_> = given.difference(&explained).collect();
+    let documented: BTreeSet<_> = rows.flat_map(|names| names.split(['`', ',', ' '])).collect();
+    let missing: Vec<_> = in_code.difference(&documented).collect();
     assert!(missing.is_empty(), "not in docs/metrics.md: {missing:?}");
 }
 
-/// Texts of a line that are a reason: words joined by `_`, or one word behind a status.
-fn reasons(line: &str) -> impl Iterator<Item = &str> {
+/// The string literals in `line` that look like a reason: words joined by `_`, or a single word
+/// after a status code.
+fn reason_literals(line: &str) -> impl Iterator<Item = &str> {
     let parts: Vec<_> = line.split('"').collect();
-    let texts = (1..parts.len()).step_by(2).map(move |at| (parts[at - 1], parts[at]));
-    texts.filter_map(|(before, text)| {
+    let literals = (1..parts.len()).step_by(2).map(move |index| (parts[index - 1], parts[index]));
+    literals.filter_map(|(before, text)| {
         let is_word =
             text.bytes().all(|byte| byte.is_ascii_lowercase() || b"_0123456789".contains(&byte));
         let has_status = before
@@ -47,8 +48,8 @@ fn reasons(line: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn reasons_are_told_from_other_texts() {
-    let found = |line| reasons(line).collect::<Vec<_>>();
+fn distinguishes_reasons_from_other_literals() {
+    let found = |line| reason_literals(line).collect::<Vec<_>>();
     assert_eq!(found(r#"(passes > 16).then_some((508, "loop"))"#), ["loop"]);
     assert_eq!(found(r#"Host = 400, "bad_host", "no host", "GET", "x-a""#), ["bad_host"]);
     assert!(found(r#"field("vary", "")"#).is_empty());

@@ -5,56 +5,56 @@
 
 use std::time::{Duration, Instant};
 
-use tidegate::http::compression::{Coding, Encoder};
+use tidegate::http::compression::{ContentEncoding, Encoder};
 
 /// The size of one read by a relay.
-const PIECE: usize = 64 * 1024;
-const ROUND: Duration = Duration::from_millis(300);
-const UNDER_WAY: usize = 20;
+const CHUNK_SIZE: usize = 64 * 1024;
+const ROUND_DURATION: Duration = Duration::from_millis(300);
+const CONCURRENT_ENCODERS: usize = 20;
 
 fn main() {
-    let page = std::fs::read("docs/reference.md").expect("it runs where the sources are");
-    let long = page.repeat(1 + 1_000_000 / page.len());
-    let samples = [("JSON", json(20)), ("JSON", json(400)), ("text", page)];
-    for coding in Coding::ALL {
+    let page = std::fs::read("docs/reference.md").expect("must run in the repository root");
+    let large_text = page.repeat(1 + 1_000_000 / page.len());
+    let samples = [("JSON", sample_json(20)), ("JSON", sample_json(400)), ("text", page)];
+    for encoding in ContentEncoding::ALL {
         for (kind, content) in &samples {
-            let (time, size) = time(coding, content);
+            let (seconds, size) = measure_compression(encoding, content);
             println!(
-                "{coding:4} {kind} of {:7} bytes: to {:4.1} %, {:6.0} us, {:3.0} MB/s",
+                "{encoding:4} {kind} of {:7} bytes: to {:4.1} %, {:6.0} us, {:3.0} MB/s",
                 content.len(),
                 100.0 * size as f64 / content.len() as f64,
-                time * 1e6,
-                content.len() as f64 / time / 1e6,
+                seconds * 1e6,
+                content.len() as f64 / seconds / 1e6,
             );
         }
-        let [streams, answers] = [Some(0), None].map(|worth| memory(coding, worth, &long));
-        println!("{coding:4} under way: {answers} KB, a stream of events {streams} KB");
+        let [stream_kb, response_kb] = [Some(0), None].map(|expected_length| encoder_memory_kb(encoding, expected_length, &large_text));
+        println!("{encoding:4} under way: {response_kb} KB, a stream of events {stream_kb} KB");
     }
 }
 
 /// Returns the seconds needed to compress `content`, and the compressed size in bytes.
-fn time(coding: Coding, content: &[u8]) -> (f64, usize) {
+fn measure_compression(encoding: ContentEncoding, content: &[u8]) -> (f64, usize) {
     let (mut best, mut size) = (f64::MAX, 0);
     for _ in 0..3 {
-        let (began, mut done) = (Instant::now(), 0);
-        while began.elapsed() < ROUND {
-            let mut encoder = Encoder::new(coding, Some(content.len() as u64)).unwrap();
-            size = code(&mut encoder, content);
-            done += 1;
+        let (started, mut iterations) = (Instant::now(), 0);
+        while started.elapsed() < ROUND_DURATION {
+            let mut encoder = Encoder::new(encoding, Some(content.len() as u64)).unwrap();
+            size = compress(&mut encoder, content);
+            iterations += 1;
         }
-        best = best.min(began.elapsed().as_secs_f64() / f64::from(done));
+        best = best.min(started.elapsed().as_secs_f64() / f64::from(iterations));
     }
     (best, size)
 }
 
-fn code(encoder: &mut Encoder, content: &[u8]) -> usize {
+fn compress(encoder: &mut Encoder, content: &[u8]) -> usize {
     let mut size = 0;
-    let mut pieces = content.chunks(PIECE).peekable();
-    while let Some(piece) = pieces.next() {
+    let mut chunks = content.chunks(CHUNK_SIZE).peekable();
+    while let Some(chunk) = chunks.next() {
         let mut out = Vec::new();
-        match pieces.peek() {
-            Some(_) => encoder.write(piece, &mut out).unwrap(),
-            None => encoder.finish(piece, &mut out).unwrap(),
+        match chunks.peek() {
+            Some(_) => encoder.write(chunk, &mut out).unwrap(),
+            None => encoder.finish(chunk, &mut out).unwrap(),
         }
         size += out.len();
     }
@@ -62,28 +62,28 @@ fn code(encoder: &mut Encoder, content: &[u8]) -> usize {
 }
 
 /// The memory that an encoder retains between two chunks, in KB.
-fn memory(coding: Coding, worth: Option<u64>, content: &[u8]) -> usize {
-    let before = allocated();
-    let encoders = [(); UNDER_WAY].map(|()| {
-        let mut encoder = Encoder::new(coding, worth).unwrap();
-        for piece in content.chunks(PIECE).take(8) {
-            encoder.write(piece, &mut Vec::new()).unwrap();
+fn encoder_memory_kb(encoding: ContentEncoding, expected_length: Option<u64>, content: &[u8]) -> usize {
+    let before = allocated_bytes();
+    let encoders = [(); CONCURRENT_ENCODERS].map(|()| {
+        let mut encoder = Encoder::new(encoding, expected_length).unwrap();
+        for chunk in content.chunks(CHUNK_SIZE).take(8) {
+            encoder.write(chunk, &mut Vec::new()).unwrap();
         }
         encoder.flush(&mut Vec::new()).unwrap();
         encoder
     });
-    let held = allocated().saturating_sub(before) / UNDER_WAY / 1024;
+    let retained_kb = allocated_bytes().saturating_sub(before) / CONCURRENT_ENCODERS / 1024;
     drop(encoders);
-    held
+    retained_kb
 }
 
-fn allocated() -> usize {
-    // SAFETY: it only reads the allocator's counts.
+fn allocated_bytes() -> usize {
+    // SAFETY: `mallinfo2` only reads the allocator's counters.
     let counts = unsafe { libc::mallinfo2() };
     counts.uordblks + counts.hblkhd
 }
 
-fn json(rows: u32) -> Vec<u8> {
+fn sample_json(rows: u32) -> Vec<u8> {
     let row = |id: u32| {
         let (score, name) =
             (id.wrapping_mul(2_654_435_761) % 10_000, id.wrapping_mul(40_503) % 977);

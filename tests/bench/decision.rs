@@ -22,28 +22,28 @@ use mimalloc::MiMalloc;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tidegate::base::{LimitId, publish_and_view};
-use tidegate::cluster::overrides::MOST_BANS;
+use tidegate::cluster::overrides::MAX_BANS;
 use tidegate::net::prefetch;
 use tidegate::traffic::{
     Action, Algorithm, Bans, Decision, LimitKey, LimitPlan, LimitScope, Limiter, Quota, Sharing,
 };
 
-const KEYS: u32 = 1_000_000;
-const BATCH: usize = 1_000;
+const KEY_COUNT: u32 = 1_000_000;
+const BATCH_SIZE: usize = 1_000;
 const BATCHES: usize = 2_000;
 const ROUNDS: usize = 10;
-const BAR_NS: f64 = 200.0;
+const TARGET_NS: f64 = 200.0;
 
 /// The binary's allocator, with an allocation counter.
-struct Counting;
+struct CountingAllocator;
 
 static ALLOCATIONS: AtomicU64 = AtomicU64::new(0);
 
-// SAFETY: everything is handed on to mimalloc as it came.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded to mimalloc unchanged.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
-        // SAFETY: the caller keeps the contract of `GlobalAlloc`.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { MiMalloc.alloc(layout) }
     }
 
@@ -53,166 +53,165 @@ unsafe impl GlobalAlloc for Counting {
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         ALLOCATIONS.fetch_add(1, Ordering::Relaxed);
         // SAFETY: as above.
-        unsafe { MiMalloc.realloc(at, layout, size) }
+        unsafe { MiMalloc.realloc(ptr, layout, size) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         // SAFETY: as above.
-        unsafe { MiMalloc.dealloc(at, layout) }
+        unsafe { MiMalloc.dealloc(ptr, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
-    let mut good = true;
-    for (name, max_keys) in [("all keys fit", KEYS + KEYS / 4), ("table full, evicting", KEYS / 2)]
+    let mut meets_target = true;
+    for (name, max_keys) in [("all keys fit", KEY_COUNT + KEY_COUNT / 4), ("table full, evicting", KEY_COUNT / 2)]
     {
-        good &= decide(name, max_keys);
+        meets_target &= bench_decisions(name, max_keys);
     }
-    good &= ask_bans();
-    good &= record_refusals();
-    if good {
+    meets_target &= bench_ban_lookups();
+    meets_target &= bench_rejection_recording();
+    if meets_target {
         return ExitCode::SUCCESS;
     }
-    println!("above the bar: {BAR_NS} ns median, no allocation");
+    println!("above the bar: {TARGET_NS} ns median, no allocation");
     ExitCode::FAILURE
 }
 
 /// Measures a decision with capacity for `max_keys`. Returns whether it meets the target.
-fn decide(name: &str, max_keys: u32) -> bool {
+fn bench_decisions(name: &str, max_keys: u32) -> bool {
     let start = Instant::now();
-    let limiter = Limiter::new(plan(max_keys), 1, 2, start).fetching(prefetch);
-    for n in 0..KEYS {
-        limiter.admit(client(n), start);
+    let limiter = Limiter::new(limit_plan(max_keys), 1, 2, start).fetching(prefetch);
+    for n in 0..KEY_COUNT {
+        limiter.admit(client_ip(n), start);
     }
-    let mut memory = Memory::new(limiter.bytes());
+    let mut memory = MemoryProbe::new(limiter.bytes());
     let mut rng = StdRng::seed_from_u64(1);
-    let asked: Vec<u32> = (0..BATCH * BATCHES).map(|_| rng.random_range(0..KEYS)).collect();
-    let (mut decisions, mut waiting, mut streaming) = (Vec::new(), Vec::new(), Vec::new());
-    for times in [&mut decisions, &mut waiting, &mut streaming] {
+    let keys: Vec<u32> = (0..BATCH_SIZE * BATCHES).map(|_| rng.random_range(0..KEY_COUNT)).collect();
+    let (mut decisions, mut dependent_loads, mut independent_loads) = (Vec::new(), Vec::new(), Vec::new());
+    for times in [&mut decisions, &mut dependent_loads, &mut independent_loads] {
         times.reserve(BATCHES);
     }
     let (mut allocations, mut admitted) = (0, 0);
     // Interleave the three measurements, so that background load affects them equally.
-    for round in asked.chunks(BATCH * BATCHES / ROUNDS) {
-        let before = ALLOCATIONS.load(Ordering::Relaxed);
-        for batch in round.chunks(BATCH) {
-            let began = Instant::now();
+    for round in keys.chunks(BATCH_SIZE * BATCHES / ROUNDS) {
+        let allocations_before = ALLOCATIONS.load(Ordering::Relaxed);
+        for batch in round.chunks(BATCH_SIZE) {
+            let started = Instant::now();
             for n in batch {
                 // Make each key depend on the previous result, as if connections arrived one at a
                 // time. This prevents the CPU from overlapping decisions.
-                let before = black_box(admitted >> 63) as u32;
-                let decision = limiter.admit(client(*n | before), began);
+                let dependency = black_box(admitted >> 63) as u32;
+                let decision = limiter.admit(client_ip(*n | dependency), started);
                 admitted += u64::from(decision == Decision::Admit);
             }
-            decisions.push(per_item(began));
+            decisions.push(ns_per_item(started));
         }
-        allocations += ALLOCATIONS.load(Ordering::Relaxed) - before;
-        memory.wait(&mut waiting);
-        memory.stream(&mut streaming);
+        allocations += ALLOCATIONS.load(Ordering::Relaxed) - allocations_before;
+        memory.measure_dependent_loads(&mut dependent_loads);
+        memory.measure_independent_loads(&mut independent_loads);
     }
-    let ((median, p99), (fetch, _)) = (middle_and_end(decisions), middle_and_end(waiting));
+    let ((median, p99), (cache_miss, _)) = (median_and_p99(decisions), median_and_p99(dependent_loads));
     println!(
         "{name}: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations in {} decisions \
          ({admitted} admitted), {:.1} B per key",
-        BATCH * BATCHES,
+        BATCH_SIZE * BATCHES,
         limiter.bytes() as f64 / f64::from(max_keys),
     );
     println!(
-        "  one fetch from as much memory: {fetch:.0} ns ({:.0} ns when many are under way); a \
+        "  one fetch from as much memory: {cache_miss:.0} ns ({:.0} ns when many are under way); a \
          decision is {:.2} of it",
-        middle_and_end(streaming).0,
-        median / fetch,
+        median_and_p99(independent_loads).0,
+        median / cache_miss,
     );
-    median <= BAR_NS && allocations == 0
+    median <= TARGET_NS && allocations == 0
 }
 
-fn client(n: u32) -> IpAddr {
+fn client_ip(n: u32) -> IpAddr {
     IpAddr::V4(n.wrapping_mul(2_654_435_761).into())
 }
 
-/// Nanoseconds per item of a batch that started at `began`.
-fn per_item(began: Instant) -> f64 {
-    began.elapsed().as_nanos() as f64 / BATCH as f64
+/// Returns the nanoseconds per item of a batch, measured from `started`.
+fn ns_per_item(started: Instant) -> f64 {
+    started.elapsed().as_nanos() as f64 / BATCH_SIZE as f64
 }
 
-/// Median and 99th percentile.
-fn middle_and_end(mut times: Vec<f64>) -> (f64, f64) {
+fn median_and_p99(mut times: Vec<f64>) -> (f64, f64) {
     times.sort_by(f64::total_cmp);
     (times[times.len() / 2], times[times.len() * 99 / 100])
 }
 
 /// Measures a ban lookup. Returns whether it meets the target.
-fn ask_bans() -> bool {
-    let mut good = true;
+fn bench_ban_lookups() -> bool {
+    let mut meets_target = true;
     let mut rng = StdRng::seed_from_u64(3);
-    let asked: Vec<IpAddr> =
-        (0..BATCH * BATCHES).map(|_| client(rng.random_range(0..2 * MOST_BANS as u32))).collect();
-    for number in [0, MOST_BANS as u32] {
+    let clients: Vec<IpAddr> =
+        (0..BATCH_SIZE * BATCHES).map(|_| client_ip(rng.random_range(0..2 * MAX_BANS as u32))).collect();
+    for ban_count in [0, MAX_BANS as u32] {
         // One ban in eight is a network, so that the lookup covers two prefix lengths.
         let network = |n: u32| {
-            let length = if n.is_multiple_of(8) { 24 } else { 32 };
-            IpNet::new(client(n), length).map(|net| (net.trunc(), false)).expect("a network")
+            let prefix_length = if n.is_multiple_of(8) { 24 } else { 32 };
+            IpNet::new(client_ip(n), prefix_length).map(|net| (net.trunc(), false)).expect("valid network")
         };
-        let all: Vec<(IpNet, bool)> = (0..number).map(network).collect();
-        let (_, view) = publish_and_view(Bans::new(all));
-        let (mut times, mut refused) = (Vec::with_capacity(BATCHES), 0u64);
+        let bans: Vec<(IpNet, bool)> = (0..ban_count).map(network).collect();
+        let (_, view) = publish_and_view(Bans::new(bans));
+        let (mut times, mut rejected) = (Vec::with_capacity(BATCHES), 0u64);
         // The first load on a thread allocates, so keep it out of the measurement.
         black_box(view.load());
         let allocations = ALLOCATIONS.load(Ordering::Relaxed);
-        for batch in asked.chunks(BATCH) {
-            let began = Instant::now();
+        for batch in clients.chunks(BATCH_SIZE) {
+            let started = Instant::now();
             for client in batch {
-                refused += u64::from(view.load().refuses(black_box(*client)));
+                rejected += u64::from(view.load().refuses(black_box(*client)));
             }
-            times.push(per_item(began));
+            times.push(ns_per_item(started));
         }
         let allocations = ALLOCATIONS.load(Ordering::Relaxed) - allocations;
-        let (median, p99) = middle_and_end(times);
+        let (median, p99) = median_and_p99(times);
         println!(
-            "{number} bans: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations ({refused} refused)"
+            "{ban_count} bans: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations ({rejected} refused)"
         );
-        good &= median <= BAR_NS && allocations == 0;
+        meets_target &= median <= TARGET_NS && allocations == 0;
     }
-    good
+    meets_target
 }
 
 /// Measures recording a rejection. Returns whether it meets the target.
-fn record_refusals() -> bool {
-    let mut good = true;
+fn bench_rejection_recording() -> bool {
+    let mut meets_target = true;
     for (name, clients) in [("100 clients, refused often", 100), ("each refused once", u32::MAX)] {
         let start = Instant::now();
-        let limiter = Limiter::new(plan(1024), 1, 2, start);
+        let limiter = Limiter::new(limit_plan(1024), 1, 2, start);
         let mut times = Vec::with_capacity(BATCHES);
         for batch in 0..BATCHES as u32 {
-            let began = Instant::now();
-            for n in 0..BATCH as u32 {
-                let client = client((batch * BATCH as u32 + n) % clients);
-                limiter.record_refusal(black_box(client).into(), began);
+            let started = Instant::now();
+            for n in 0..BATCH_SIZE as u32 {
+                let client = client_ip((batch * BATCH_SIZE as u32 + n) % clients);
+                limiter.record_refusal(black_box(client).into(), started);
             }
-            times.push(per_item(began));
+            times.push(ns_per_item(started));
         }
-        let (median, p99) = middle_and_end(times);
+        let (median, p99) = median_and_p99(times);
         println!("record of refusals, {name}: {median:.0} ns median, {p99:.0} ns p99");
-        good &= median <= BAR_NS;
+        meets_target &= median <= TARGET_NS;
     }
-    good
+    meets_target
 }
 
 /// A buffer the size of a limiter table, for measuring memory latency on this host.
-struct Memory {
+struct MemoryProbe {
     /// Each cache line stores the index of the next, forming a single cycle.
     lines: Vec<[u64; 8]>,
-    at: u64,
+    cursor: u64,
     rng: StdRng,
 }
 
-impl Memory {
+impl MemoryProbe {
     fn new(bytes: usize) -> Self {
         let mut rng = StdRng::seed_from_u64(2);
         let mut lines: Vec<[u64; 8]> = (0..bytes as u64 / 64).map(|n| [n; 8]).collect();
@@ -220,35 +219,35 @@ impl Memory {
         for n in (1..lines.len()).rev() {
             lines.swap(n, rng.random_range(0..n));
         }
-        Memory { lines, at: 0, rng }
+        MemoryProbe { lines, cursor: 0, rng }
     }
 
     /// Measures dependent loads, where each waits for the previous one.
-    fn wait(&mut self, times: &mut Vec<f64>) {
+    fn measure_dependent_loads(&mut self, times: &mut Vec<f64>) {
         for _ in 0..BATCHES / ROUNDS {
-            let began = Instant::now();
-            for _ in 0..BATCH {
-                self.at = self.lines[self.at as usize][0];
+            let started = Instant::now();
+            for _ in 0..BATCH_SIZE {
+                self.cursor = self.lines[self.cursor as usize][0];
             }
-            times.push(per_item(began));
+            times.push(ns_per_item(started));
         }
-        black_box(self.at);
+        black_box(self.cursor);
     }
 
     /// Measures independent loads, which the CPU can overlap.
-    fn stream(&mut self, times: &mut Vec<f64>) {
-        let mut from = [0; BATCH];
+    fn measure_independent_loads(&mut self, times: &mut Vec<f64>) {
+        let mut indexes = [0; BATCH_SIZE];
         for _ in 0..BATCHES / ROUNDS {
-            from.fill_with(|| self.rng.random_range(0..self.lines.len()));
-            let began = Instant::now();
-            let sum = from.iter().fold(0, |sum: u64, at| sum.wrapping_add(self.lines[*at][0]));
-            times.push(per_item(began));
+            indexes.fill_with(|| self.rng.random_range(0..self.lines.len()));
+            let started = Instant::now();
+            let sum = indexes.iter().fold(0, |sum: u64, index| sum.wrapping_add(self.lines[*index][0]));
+            times.push(ns_per_item(started));
             black_box(sum);
         }
     }
 }
 
-fn plan(max_keys: u32) -> LimitPlan {
+fn limit_plan(max_keys: u32) -> LimitPlan {
     LimitPlan {
         id: LimitId(1),
         algorithm: Algorithm::TokenBucket(Quota { rate: 10.0, burst: 20.0 }),
@@ -256,7 +255,7 @@ fn plan(max_keys: u32) -> LimitPlan {
         key: LimitKey::Client,
         action: Action::Delay { queue: 16, max: Duration::from_secs(1) },
         ipv6_prefix: 64,
-        exempt: vec!["10.0.0.0/8".parse().expect("a network"), "fd00::/8".parse().expect("too")],
+        exempt: vec!["10.0.0.0/8".parse().expect("valid network"), "fd00::/8".parse().expect("valid network")],
         shadow: false,
         max_keys,
         sharing: Sharing::default(),

@@ -10,7 +10,7 @@ use tidegate::cluster::limits::owners::Owners;
 use tidegate::cluster::machine::Input;
 use tidegate::traffic::{CapKey, Pacer};
 
-use crate::fabric::{BAD, Fabric, LAN, Links};
+use crate::fabric::{LOSSY, Fabric, LAN, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -18,95 +18,96 @@ const RATE: u64 = 10_000_000;
 const KEY: CapKey = CapKey { limit: LimitId(6), key: KeyHash(77) };
 
 /// One key, with a pacer on every host.
-struct Lab {
+struct Simulation {
     fabric: Fabric,
     pacers: Vec<Option<Arc<Pacer>>>,
     /// Each host's demand, in bytes per second.
-    wants: Vec<f64>,
-    due: Vec<f64>,
-    /// Bytes moved by each since the last call.
-    moved: Vec<u64>,
+    demand: Vec<f64>,
+    pending_bytes: Vec<f64>,
+    /// The bytes that each host has transferred in the current measurement.
+    transferred: Vec<u64>,
 }
 
-impl Lab {
-    fn new(seed: u64, links: Links, nodes: usize) -> Lab {
-        let mut lab = Lab {
+impl Simulation {
+    fn new(seed: u64, links: Links, nodes: usize) -> Simulation {
+        let mut sim = Simulation {
             fabric: Fabric::cluster(seed, links, nodes),
             pacers: Vec::new(),
-            wants: vec![0.0; nodes],
-            due: vec![0.0; nodes],
-            moved: vec![0; nodes],
+            demand: vec![0.0; nodes],
+            pending_bytes: vec![0.0; nodes],
+            transferred: vec![0; nodes],
         };
         let rate = NonZeroU64::new(RATE).unwrap();
-        let now = lab.fabric.now;
+        let now = sim.fabric.now;
         let pacer = |host: &crate::fabric::Host| Some(host.pacers.pacer(KEY, rate, now));
-        lab.pacers = lab.fabric.hosts.iter().map(pacer).collect();
-        lab.run(SECOND);
-        lab
+        sim.pacers = sim.fabric.hosts.iter().map(pacer).collect();
+        sim.run(SECOND);
+        sim
     }
 
-    fn run(&mut self, time: Duration) {
-        let until = self.fabric.now + time;
-        while self.fabric.now < until {
+    fn run(&mut self, duration: Duration) {
+        let deadline = self.fabric.now + duration;
+        while self.fabric.now < deadline {
             self.fabric.run(MS);
-            for host in self.fabric.living() {
+            for host in self.fabric.running_hosts() {
                 let (Some(pacer), now) = (&self.pacers[host], self.fabric.now) else { continue };
-                self.due[host] =
-                    (self.due[host] + self.wants[host] / 1000.0).min(RATE as f64 / 50.0);
-                while self.due[host] >= 1.0 && pacer.wait(now).is_zero() {
-                    let bytes = pacer.quantum().min(self.due[host] as usize);
-                    self.due[host] -= bytes as f64;
-                    self.moved[host] += bytes as u64;
+                self.pending_bytes[host] =
+                    (self.pending_bytes[host] + self.demand[host] / 1000.0).min(RATE as f64 / 50.0);
+                while self.pending_bytes[host] >= 1.0 && pacer.wait(now).is_zero() {
+                    let bytes = pacer.quantum().min(self.pending_bytes[host] as usize);
+                    self.pending_bytes[host] -= bytes as f64;
+                    self.transferred[host] += bytes as u64;
                     pacer.charge(bytes, now);
                 }
             }
         }
     }
 
-    /// Runs for `time`, and returns each host's throughput as a fraction of the rate.
-    fn parts(&mut self, time: Duration) -> Vec<f64> {
-        self.moved.fill(0);
-        self.run(time);
-        let whole = RATE as f64 * time.as_secs_f64();
-        self.moved.iter().map(|moved| *moved as f64 / whole).collect()
+    /// Runs for `duration`, and returns each host's throughput as a fraction of the rate.
+    fn measure_shares(&mut self, duration: Duration) -> Vec<f64> {
+        self.transferred.fill(0);
+        self.run(duration);
+        let allowed_bytes = RATE as f64 * duration.as_secs_f64();
+        self.transferred.iter().map(|transferred| *transferred as f64 / allowed_bytes).collect()
     }
 
     fn owner(&self) -> usize {
-        let living = self.fabric.living();
+        let running = self.fabric.running_hosts();
         let actor = |host: &usize| self.fabric.machine(*host).identity().actor;
-        let pair = Owners::new(living.iter().map(actor)).of(KEY.limit, KEY.key).unwrap();
-        living.into_iter().find(|host| actor(host) == pair.primary).unwrap()
+        let pair = Owners::new(running.iter().map(actor)).for_key(KEY.limit, KEY.key).unwrap();
+        running.into_iter().find(|host| actor(host) == pair.primary).unwrap()
     }
 }
 
-const ALL: f64 = 2.0 * RATE as f64;
+/// A demand of twice the limit, in bytes per second.
+const EXCESS_DEMAND: f64 = 2.0 * RATE as f64;
 
 #[test]
-fn one_node_that_moves_has_nearly_the_whole_rate_within_a_second() {
+fn single_active_node_gets_nearly_full_rate_within_a_second() {
     for nodes in [1, 3, 10] {
-        let mut lab = Lab::new(80, LAN, nodes);
+        let mut sim = Simulation::new(80, LAN, nodes);
         // Readers buffer little data compared with the rate.
-        lab.wants[nodes - 1] = ALL;
-        let first = lab.parts(SECOND)[nodes - 1];
-        let then = lab.parts(2 * SECOND)[nodes - 1];
-        println!("{nodes} nodes: first second {first:.3}, then {then:.3}");
-        assert!(first > 0.6 && then > 0.97 && then < 1.03, "{nodes}: {first}, {then}");
+        sim.demand[nodes - 1] = EXCESS_DEMAND;
+        let first_share = sim.measure_shares(SECOND)[nodes - 1];
+        let steady_share = sim.measure_shares(2 * SECOND)[nodes - 1];
+        println!("{nodes} nodes: first second {first_share:.3}, then {steady_share:.3}");
+        assert!(first_share > 0.6 && steady_share > 0.97 && steady_share < 1.03, "{nodes}: {first_share}, {steady_share}");
     }
 }
 
 #[test]
-fn all_together_move_no_more_than_the_rate_and_the_hungry_alike() {
-    for (nodes, links) in [(3, LAN), (3, BAD), (10, LAN), (10, BAD)] {
-        let mut lab = Lab::new(81, links, nodes);
-        lab.wants.fill(ALL);
-        lab.run(SECOND);
+fn saturated_nodes_share_the_rate_equally() {
+    for (nodes, links) in [(3, LAN), (3, LOSSY), (10, LAN), (10, LOSSY)] {
+        let mut sim = Simulation::new(81, links, nodes);
+        sim.demand.fill(EXCESS_DEMAND);
+        sim.run(SECOND);
         let mut worst = 0.0f64;
         for _ in 0..5 {
-            let parts = lab.parts(SECOND);
-            let sum: f64 = parts.iter().sum();
+            let shares = sim.measure_shares(SECOND);
+            let sum: f64 = shares.iter().sum();
             worst = worst.max(sum);
-            let even = 1.0 / nodes as f64;
-            assert!(parts.iter().all(|part| (part / even - 1.0).abs() < 0.25), "{parts:?}");
+            let even_share = 1.0 / nodes as f64;
+            assert!(shares.iter().all(|share| (share / even_share - 1.0).abs() < 0.25), "{shares:?}");
             assert!((0.9..1.05).contains(&sum), "{nodes} nodes: {sum}");
         }
         println!("{nodes} nodes: worst second {worst:.3}");
@@ -114,91 +115,91 @@ fn all_together_move_no_more_than_the_rate_and_the_hungry_alike() {
 }
 
 #[test]
-fn a_crowd_that_begins_at_once_and_a_shift_pass_the_rate_only_a_little() {
-    let mut lab = Lab::new(82, LAN, 10);
-    lab.wants[0] = ALL;
-    lab.run(3 * SECOND);
-    lab.wants.fill(ALL);
-    let crowd: f64 = lab.parts(SECOND).iter().sum();
-    lab.run(2 * SECOND);
-    lab.wants.fill(0.0);
-    lab.wants[5] = ALL;
-    let shift = lab.parts(SECOND);
+fn demand_surge_and_shift_overshoot_only_slightly() {
+    let mut sim = Simulation::new(82, LAN, 10);
+    sim.demand[0] = EXCESS_DEMAND;
+    sim.run(3 * SECOND);
+    sim.demand.fill(EXCESS_DEMAND);
+    let surge: f64 = sim.measure_shares(SECOND).iter().sum();
+    sim.run(2 * SECOND);
+    sim.demand.fill(0.0);
+    sim.demand[5] = EXCESS_DEMAND;
+    let shift = sim.measure_shares(SECOND);
     let shift: f64 = shift.iter().sum();
-    println!("crowd {crowd:.3}, shift {shift:.3}");
-    assert!(crowd < 1.15 && shift < 1.1, "{crowd} {shift}");
-    assert!(lab.parts(SECOND)[5] > 0.95);
+    println!("crowd {surge:.3}, shift {shift:.3}");
+    assert!(surge < 1.15 && shift < 1.1, "{surge} {shift}");
+    assert!(sim.measure_shares(SECOND)[5] > 0.95);
 }
 
 #[test]
-pub(crate) fn a_node_that_transfers_little_gets_it_and_the_others_share_the_rest() {
-    let mut lab = Lab::new(83, LAN, 3);
-    lab.wants = vec![0.1 * RATE as f64, ALL, ALL];
-    lab.run(2 * SECOND);
-    let parts = lab.parts(2 * SECOND);
-    println!("{parts:.3?}");
-    assert!((0.09..0.11).contains(&parts[0]), "{parts:?}");
-    assert!(parts[1] > 0.4 && parts[2] > 0.4 && parts.iter().sum::<f64>() < 1.04, "{parts:?}");
+pub(crate) fn low_demand_is_met_and_other_nodes_share_the_rest() {
+    let mut sim = Simulation::new(83, LAN, 3);
+    sim.demand = vec![0.1 * RATE as f64, EXCESS_DEMAND, EXCESS_DEMAND];
+    sim.run(2 * SECOND);
+    let shares = sim.measure_shares(2 * SECOND);
+    println!("{shares:.3?}");
+    assert!((0.09..0.11).contains(&shares[0]), "{shares:?}");
+    assert!(shares[1] > 0.4 && shares[2] > 0.4 && shares.iter().sum::<f64>() < 1.04, "{shares:?}");
 }
 
 #[test]
-pub(crate) fn a_dead_nodes_part_returns_and_a_silent_owner_leaves_nobody_less_than_its_even_share()
+pub(crate) fn nodes_keep_their_shares_when_peer_or_owner_fails()
 {
-    let mut lab = Lab::new(84, LAN, 4);
-    let owner = lab.owner();
+    let mut sim = Simulation::new(84, LAN, 4);
+    let owner = sim.owner();
     let others: Vec<usize> = (0..4).filter(|host| *host != owner).collect();
-    others.iter().for_each(|host| lab.wants[*host] = ALL);
-    lab.run(2 * SECOND);
-    lab.fabric.kill(others[2]);
-    lab.pacers[others[2]] = None;
-    lab.run(SECOND);
-    let parts = lab.parts(SECOND);
-    assert!(parts[others[0]] > 0.45 && parts[others[1]] > 0.45, "{parts:?}");
-    lab.fabric.kill(owner);
-    lab.run(1300 * MS);
-    let parts = lab.parts(SECOND / 2);
-    println!("without an owner: {parts:.3?}");
-    assert!(others[..2].iter().all(|host| parts[*host] > 0.2), "{parts:?}");
+    others.iter().for_each(|host| sim.demand[*host] = EXCESS_DEMAND);
+    sim.run(2 * SECOND);
+    sim.fabric.kill(others[2]);
+    sim.pacers[others[2]] = None;
+    sim.run(SECOND);
+    let shares = sim.measure_shares(SECOND);
+    assert!(shares[others[0]] > 0.45 && shares[others[1]] > 0.45, "{shares:?}");
+    sim.fabric.kill(owner);
+    sim.run(1300 * MS);
+    let shares = sim.measure_shares(SECOND / 2);
+    println!("without an owner: {shares:.3?}");
+    assert!(others[..2].iter().all(|host| shares[*host] > 0.2), "{shares:?}");
     // Another node becomes the owner once the failure is detected.
-    lab.run(4 * SECOND);
-    let parts = lab.parts(SECOND);
-    assert!(others[..2].iter().all(|host| parts[*host] > 0.45), "{parts:?}");
+    sim.run(4 * SECOND);
+    let shares = sim.measure_shares(SECOND);
+    assert!(others[..2].iter().all(|host| shares[*host] > 0.45), "{shares:?}");
 }
 
 #[test]
-fn a_node_that_transfers_alone_keeps_nearly_the_whole_rate_while_the_owner_dies_stalls_and_returns()
+fn single_active_node_keeps_its_rate_when_owner_dies_or_stalls()
 {
     for (seed, freeze) in [(86, false), (87, true)] {
-        let mut lab = Lab::new(seed, LAN, 5);
-        let owner = lab.owner();
-        let mover = (0..5).find(|host| *host != owner).unwrap();
-        lab.wants[mover] = ALL;
-        lab.run(2 * SECOND);
+        let mut sim = Simulation::new(seed, LAN, 5);
+        let owner = sim.owner();
+        let sender = (0..5).find(|host| *host != owner).unwrap();
+        sim.demand[sender] = EXCESS_DEMAND;
+        sim.run(2 * SECOND);
         match freeze {
-            true => lab.fabric.stall(owner, 5 * SECOND),
-            false => lab.fabric.kill(owner),
+            true => sim.fabric.stall(owner, 5 * SECOND),
+            false => sim.fabric.kill(owner),
         }
-        let parts: Vec<f64> = (0..20).map(|_| lab.parts(SECOND / 2)[mover]).collect();
-        println!("frozen: {freeze}, each half second: {parts:.2?}");
-        let lost: f64 = parts.iter().map(|part| (1.0 - part) / 2.0).sum();
-        assert!(lost < 1.0, "{lost} s of the rate were lost: {parts:?}");
+        let shares: Vec<f64> = (0..20).map(|_| sim.measure_shares(SECOND / 2)[sender]).collect();
+        println!("frozen: {freeze}, each half second: {shares:.2?}");
+        let lost: f64 = shares.iter().map(|share| (1.0 - share) / 2.0).sum();
+        assert!(lost < 1.0, "{lost} s of the rate were lost: {shares:?}");
     }
 }
 
 #[test]
-fn a_cut_leaves_each_side_the_rate_and_heals() {
-    let mut lab = Lab::new(85, LAN, 4);
-    lab.wants.fill(ALL);
-    lab.run(2 * SECOND);
-    lab.fabric.split(&[0, 1], &[2, 3]);
-    lab.run(8 * SECOND);
-    let parts = lab.parts(SECOND);
-    assert!((0.9..1.05).contains(&(parts[0] + parts[1])), "{parts:?}");
-    assert!((0.9..1.05).contains(&(parts[2] + parts[3])), "{parts:?}");
-    lab.fabric.heal();
-    lab.fabric.until("one view", 20 * SECOND, Fabric::one_view);
-    lab.run(2 * SECOND);
-    let sum: f64 = lab.parts(SECOND).iter().sum();
+fn each_partition_gets_full_rate_until_healed() {
+    let mut sim = Simulation::new(85, LAN, 4);
+    sim.demand.fill(EXCESS_DEMAND);
+    sim.run(2 * SECOND);
+    sim.fabric.partition(&[0, 1], &[2, 3]);
+    sim.run(8 * SECOND);
+    let shares = sim.measure_shares(SECOND);
+    assert!((0.9..1.05).contains(&(shares[0] + shares[1])), "{shares:?}");
+    assert!((0.9..1.05).contains(&(shares[2] + shares[3])), "{shares:?}");
+    sim.fabric.heal();
+    sim.fabric.run_until("the views converge", 20 * SECOND, Fabric::has_converged);
+    sim.run(2 * SECOND);
+    let sum: f64 = sim.measure_shares(SECOND).iter().sum();
     assert!((0.9..1.05).contains(&sum), "{sum}");
-    lab.fabric.input(0, Input::Leave);
+    sim.fabric.input(0, Input::Leave);
 }

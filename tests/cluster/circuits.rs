@@ -12,331 +12,331 @@ use tidegate::cluster::wire::Kind;
 use tidegate::health::SharedCircuit;
 use tidegate::traffic::{CapKey, OwnerReply, SharedCap};
 
-use crate::fabric::{BAD, Fabric, LAN, Links};
-use crate::versions::{NodeVersion, SEVERAL};
+use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::versions::{NodeVersion, ALL_VERSIONS};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(5);
-const OPEN_FOR: Duration = Duration::from_secs(2);
+const OPEN_DURATION: Duration = Duration::from_secs(2);
 /// The backend's response time.
-const ANSWER: Duration = Duration::from_millis(150);
-const FAILURES: u32 = 5;
+const RESPONSE_TIME: Duration = Duration::from_millis(150);
+const FAILURE_THRESHOLD: u32 = 5;
 
 /// The state of one node.
-struct Side {
+struct NodeState {
     circuit: Arc<SharedCircuit>,
     cap: Arc<SharedCap>,
-    in_a_row: u32,
+    consecutive_failures: u32,
     /// Requests per second.
     rate: f64,
-    /// The node can reach the backend.
-    reaches: bool,
-    /// When its in-flight requests complete.
-    requests: Vec<Instant>,
+    /// Whether the node can reach the backend.
+    can_reach_backend: bool,
+    /// The completion times of the node's in-flight requests.
+    in_flight: Vec<Instant>,
     /// The probe for which the node has requested the permit.
-    asking: Option<(RequestId, u64)>,
+    permit_request: Option<(RequestId, u64)>,
     /// The in-flight probe, and when it completes.
     probe: Option<(u64, Instant)>,
     /// After a failed probe, the node keeps the probe permit until this time.
-    right_until: Option<Instant>,
-    has_right: bool,
+    keep_permit_until: Option<Instant>,
+    has_permit: bool,
 }
 
-struct Lab {
+struct Simulation {
     fabric: Fabric,
-    sides: Vec<Option<Side>>,
-    /// The backend is healthy.
-    well: bool,
-    next_look: Instant,
+    nodes: Vec<Option<NodeState>>,
+    backend_healthy: bool,
+    next_peer_sync: Instant,
     next_id: u64,
     probes: u32,
-    most_at_once: usize,
+    max_concurrent_probes: usize,
     /// Non-probe requests that reached the backend.
-    others: u32,
+    regular_requests: u32,
 }
 
-impl Lab {
-    fn new(mut fabric: Fabric, nodes: usize) -> Lab {
-        fabric = fabric.grown(nodes);
-        let mut lab = Lab {
-            next_look: fabric.now,
+impl Simulation {
+    fn new(mut fabric: Fabric, nodes: usize) -> Simulation {
+        fabric = fabric.with_nodes(nodes);
+        let mut sim = Simulation {
+            next_peer_sync: fabric.now,
             fabric,
-            sides: Vec::new(),
-            well: true,
+            nodes: Vec::new(),
+            backend_healthy: true,
             next_id: 0,
             probes: 0,
-            most_at_once: 0,
-            others: 0,
+            max_concurrent_probes: 0,
+            regular_requests: 0,
         };
         for node in 0..nodes {
             // The first release has no circuits, so such a node only acts as an owner of permits.
-            let serves = lab.fabric.hosts[node].version != NodeVersion::Released;
-            lab.sides.push(serves.then(|| lab.side(node)));
+            let serves = sim.fabric.hosts[node].version != NodeVersion::Released;
+            sim.nodes.push(serves.then(|| sim.new_node_state(node)));
         }
-        lab.run(4 * SECOND);
-        lab
+        sim.run(4 * SECOND);
+        sim
     }
 
-    fn side(&self, node: usize) -> Side {
+    fn new_node_state(&self, node: usize) -> NodeState {
         let host = &self.fabric.hosts[node];
         let backend = BackendKey { rule: "web".into(), address: ([10, 9, 9, 9], 80).into() };
         let key = CapKey { limit: LimitId(5), key: KeyHash(9) };
-        Side {
+        NodeState {
             circuit: host.circuits.circuit(&backend),
             cap: host.permits.shared_cap(key, 1),
-            in_a_row: 0,
+            consecutive_failures: 0,
             rate: 40.0,
-            reaches: true,
-            requests: Vec::new(),
-            asking: None,
+            can_reach_backend: true,
+            in_flight: Vec::new(),
+            permit_request: None,
             probe: None,
-            right_until: None,
-            has_right: false,
+            keep_permit_until: None,
+            has_permit: false,
         }
     }
 
     fn kill(&mut self, node: usize) {
-        self.sides[node] = None;
+        self.nodes[node] = None;
         self.fabric.kill(node);
     }
 
-    fn at(&mut self, node: usize) -> &mut Side {
-        self.sides[node].as_mut().expect("it serves")
+    fn node_mut(&mut self, node: usize) -> &mut NodeState {
+        self.nodes[node].as_mut().expect("the node is serving")
     }
 
-    fn open(&self) -> Vec<bool> {
-        let open = |side: &Side| side.circuit.with(|circuit| circuit.is_open());
-        self.sides.iter().flatten().map(open).collect()
+    fn open_states(&self) -> Vec<bool> {
+        let is_open = |state: &NodeState| state.circuit.with(|circuit| circuit.is_open());
+        self.nodes.iter().flatten().map(is_open).collect()
     }
 
-    fn run(&mut self, time: Duration) {
-        let until = self.fabric.now + time;
-        while self.fabric.now < until {
+    fn run(&mut self, duration: Duration) {
+        let deadline = self.fabric.now + duration;
+        while self.fabric.now < deadline {
             self.fabric.run(STEP);
-            self.answers();
-            for node in 0..self.sides.len() {
-                if self.sides[node].is_some() {
-                    self.requests(node);
+            self.apply_replies();
+            for node in 0..self.nodes.len() {
+                if self.nodes[node].is_some() {
+                    self.step_requests(node);
                 }
             }
             let now = self.fabric.now;
-            if now >= self.next_look {
-                self.next_look = now + SECOND / 4;
-                for side in self.sides.iter().flatten() {
-                    if side.circuit.apply_peers(now, OPEN_FOR) {
-                        side.circuit.join_peers(now, OPEN_FOR);
+            if now >= self.next_peer_sync {
+                self.next_peer_sync = now + SECOND / 4;
+                for state in self.nodes.iter().flatten() {
+                    if state.circuit.apply_peers(now, OPEN_DURATION) {
+                        state.circuit.join_peers(now, OPEN_DURATION);
                     }
                 }
             }
-            let probing = self.sides.iter().flatten().filter(|side| side.probe.is_some()).count();
-            self.most_at_once = self.most_at_once.max(probing);
+            let probing = self.nodes.iter().flatten().filter(|state| state.probe.is_some()).count();
+            self.max_concurrent_probes = self.max_concurrent_probes.max(probing);
         }
     }
 
-    /// Runs until all circuits are open, or closed.
-    fn until(&mut self, open: bool, within: Duration) -> Duration {
-        let began = self.fabric.now;
-        while self.open().iter().any(|is| *is != open) {
-            assert!(self.fabric.now < began + within, "open: {:?}", self.open());
+    /// Runs until all circuits are open, or closed if `open` is false. Returns the time taken.
+    fn run_until_all(&mut self, open: bool, timeout: Duration) -> Duration {
+        let started_at = self.fabric.now;
+        while self.open_states().iter().any(|is_open| *is_open != open) {
+            assert!(self.fabric.now < started_at + timeout, "open: {:?}", self.open_states());
             self.run(STEP);
         }
-        self.fabric.now - began
+        self.fabric.now - started_at
     }
 
-    fn requests(&mut self, node: usize) {
-        let (now, well) = (self.fabric.now, self.well);
-        let comes = self.fabric.rng.random::<f64>();
-        let side = self.sides[node].as_mut().expect("it serves");
-        let good = well && side.reaches;
-        for _ in side.requests.extract_if(.., |at| *at <= now) {
-            side.in_a_row = if good { 0 } else { side.in_a_row + 1 };
-            if side.in_a_row >= FAILURES {
-                side.circuit.with(|circuit| circuit.trip(now, String::new(), OPEN_FOR));
+    /// Completes the node's finished requests and probe, and may start a new request.
+    fn step_requests(&mut self, node: usize) {
+        let (now, backend_healthy) = (self.fabric.now, self.backend_healthy);
+        let arrival_roll = self.fabric.rng.random::<f64>();
+        let state = self.nodes[node].as_mut().expect("the node is serving");
+        let succeeds = backend_healthy && state.can_reach_backend;
+        for _ in state.in_flight.extract_if(.., |completes_at| *completes_at <= now) {
+            state.consecutive_failures = if succeeds { 0 } else { state.consecutive_failures + 1 };
+            if state.consecutive_failures >= FAILURE_THRESHOLD {
+                state.circuit.with(|circuit| circuit.trip(now, String::new(), OPEN_DURATION));
             }
         }
-        if let Some((number, _)) = side.probe.take_if(|(_, at)| *at <= now) {
-            side.circuit.with(|circuit| circuit.end_probe(number, now, Some(good), OPEN_FOR));
-            side.in_a_row = 0;
-            side.right_until = Some(if good { now } else { now + SECOND });
+        if let Some((probe_id, _)) = state.probe.take_if(|(_, completes_at)| *completes_at <= now) {
+            state.circuit.with(|circuit| circuit.end_probe(probe_id, now, Some(succeeds), OPEN_DURATION));
+            state.consecutive_failures = 0;
+            state.keep_permit_until = Some(if succeeds { now } else { now + SECOND });
         }
-        if side.probe.is_none() && side.right_until.is_some_and(|until| until <= now) {
-            (side.right_until, side.has_right) = (None, false);
-            side.cap.release();
+        if state.probe.is_none() && state.keep_permit_until.is_some_and(|until| until <= now) {
+            (state.keep_permit_until, state.has_permit) = (None, false);
+            state.cap.release();
             self.fabric.input(node, Input::Urgent);
         }
-        let side = self.sides[node].as_mut().expect("it serves");
-        if comes >= side.rate * STEP.as_secs_f64() {
+        let state = self.nodes[node].as_mut().expect("the node is serving");
+        if arrival_roll >= state.rate * STEP.as_secs_f64() {
             return;
         }
-        if !side.circuit.with(|circuit| circuit.is_open()) {
-            side.circuit.with(|circuit| circuit.record_use(now));
-            side.requests.push(now + ANSWER);
-            self.others += 1;
-        } else if let Some(number) = side.circuit.with(|circuit| circuit.begin_probe(now)) {
-            self.seek(node, number);
+        if !state.circuit.with(|circuit| circuit.is_open()) {
+            state.circuit.with(|circuit| circuit.record_use(now));
+            state.in_flight.push(now + RESPONSE_TIME);
+            self.regular_requests += 1;
+        } else if let Some(probe_id) = state.circuit.with(|circuit| circuit.begin_probe(now)) {
+            self.probe_or_request_permit(node, probe_id);
         }
     }
 
     /// Sends the request as a probe once the node has the probe permit.
-    fn seek(&mut self, node: usize, number: u64) {
+    fn probe_or_request_permit(&mut self, node: usize, probe_id: u64) {
         let now = self.fabric.now;
-        let side = self.sides[node].as_mut().expect("it serves");
-        if side.has_right || side.cap.acquire() {
-            (side.has_right, side.right_until) = (true, None);
-            side.probe = Some((number, now + ANSWER));
+        let state = self.nodes[node].as_mut().expect("the node is serving");
+        if state.has_permit || state.cap.acquire() {
+            (state.has_permit, state.keep_permit_until) = (true, None);
+            state.probe = Some((probe_id, now + RESPONSE_TIME));
             self.probes += 1;
             self.fabric.input(node, Input::Urgent);
             return;
         }
         self.next_id += 1;
         let id = RequestId(self.next_id);
-        side.asking = Some((id, number));
-        let request = side.cap.key().ask(1);
+        state.permit_request = Some((id, probe_id));
+        let request = state.cap.key().ask(1);
         self.fabric.input(node, Input::Request { id, request });
     }
 
-    fn answers(&mut self) {
-        for (node, id, answer) in std::mem::take(&mut self.fabric.answers) {
+    fn apply_replies(&mut self) {
+        for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             let now = self.fabric.now;
-            let Some(side) = &mut self.sides[node] else { continue };
-            let Some((_, number)) = side.asking.take_if(|(asked, _)| *asked == id) else {
+            let Some(state) = &mut self.nodes[node] else { continue };
+            let Some((_, probe_id)) = state.permit_request.take_if(|(request_id, _)| *request_id == id) else {
                 continue;
             };
-            if let OwnerReply::Granted { .. } = answer {
-                self.seek(node, number);
+            if let OwnerReply::Granted { .. } = reply {
+                self.probe_or_request_permit(node, probe_id);
             } else {
-                side.circuit.with(|circuit| circuit.postpone_probe(number, now));
+                state.circuit.with(|circuit| circuit.postpone_probe(probe_id, now));
             }
         }
     }
 
     fn health_bytes(&self) -> u64 {
-        let living = self.fabric.living().into_iter();
-        living.map(|node| self.fabric.machine(node).traffic().sent_of(Kind::Health).1).sum()
+        let running = self.fabric.running_hosts().into_iter();
+        running.map(|node| self.fabric.machine(node).traffic().sent_by_kind(Kind::Health).1).sum()
     }
 }
 
-fn lab(seed: u64, links: Links, nodes: usize) -> Lab {
-    Lab::new(Fabric::new(seed, links), nodes)
+fn simulation(seed: u64, links: Links, nodes: usize) -> Simulation {
+    Simulation::new(Fabric::new(seed, links), nodes)
 }
 
 #[test]
-fn one_probe_at_a_time_reaches_a_dead_backend_and_its_return_closes_all_circuits() {
-    for (nodes, links) in [(3, LAN), (3, BAD), (10, BAD)] {
-        let mut lab = lab(210, links, nodes);
-        assert!(lab.open().iter().all(|open| !open) && lab.others > 0);
-        lab.well = false;
-        let opened = lab.until(true, 3 * SECOND);
-        lab.run(ANSWER);
-        (lab.probes, lab.others) = (0, 0);
-        lab.run(40 * SECOND);
-        let probes = lab.probes;
-        assert_eq!((lab.others, lab.most_at_once), (0, 1), "{nodes} nodes");
+fn cluster_sends_one_probe_at_a_time_and_closes_on_recovery() {
+    for (nodes, links) in [(3, LAN), (3, LOSSY), (10, LOSSY)] {
+        let mut sim = simulation(210, links, nodes);
+        assert!(sim.open_states().iter().all(|open| !open) && sim.regular_requests > 0);
+        sim.backend_healthy = false;
+        let time_to_open = sim.run_until_all(true, 3 * SECOND);
+        sim.run(RESPONSE_TIME);
+        (sim.probes, sim.regular_requests) = (0, 0);
+        sim.run(40 * SECOND);
+        let probes = sim.probes;
+        assert_eq!((sim.regular_requests, sim.max_concurrent_probes), (0, 1), "{nodes} nodes");
         // Expect one probe per two seconds plus its response time. Occasionally a second probe
         // starts before all nodes know of the first.
         assert!((12..=25).contains(&probes), "{probes} probes");
-        lab.well = true;
-        let closed = lab.until(false, OPEN_FOR + 2 * SECOND);
-        println!("{nodes} nodes: open after {opened:?}, {probes} probes, closed after {closed:?}");
-        assert_eq!(lab.most_at_once, 1);
-        lab.run(5 * SECOND);
-        assert!(lab.open().iter().all(|open| !open), "they stay closed");
+        sim.backend_healthy = true;
+        let time_to_close = sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
+        println!("{nodes} nodes: open after {time_to_open:?}, {probes} probes, closed after {time_to_close:?}");
+        assert_eq!(sim.max_concurrent_probes, 1);
+        sim.run(5 * SECOND);
+        assert!(sim.open_states().iter().all(|open| !open), "they stay closed");
     }
 }
 
 #[test]
-fn nodes_that_die_with_the_right_to_probe_leave_it_to_the_others() {
-    let mut lab = lab(211, BAD, 5);
-    lab.well = false;
-    lab.until(true, 3 * SECOND);
-    lab.run(ANSWER);
-    lab.others = 0;
+fn probing_continues_after_permit_holder_dies() {
+    let mut sim = simulation(211, LOSSY, 5);
+    sim.backend_healthy = false;
+    sim.run_until_all(true, 3 * SECOND);
+    sim.run(RESPONSE_TIME);
+    sim.regular_requests = 0;
     for _ in 0..3 {
-        let probing = |lab: &Lab| {
-            lab.sides.iter().position(|s| s.as_ref().is_some_and(|s| s.probe.is_some()))
+        let probing = |sim: &Simulation| {
+            sim.nodes.iter().position(|s| s.as_ref().is_some_and(|s| s.probe.is_some()))
         };
-        while probing(&lab).is_none() {
-            lab.run(STEP);
+        while probing(&sim).is_none() {
+            sim.run(STEP);
         }
-        let node = probing(&lab).unwrap();
-        lab.kill(node);
-        lab.probes = 0;
-        lab.run(15 * SECOND);
-        assert!(lab.probes > 0, "nobody probes after {node} died");
+        let node = probing(&sim).unwrap();
+        sim.kill(node);
+        sim.probes = 0;
+        sim.run(15 * SECOND);
+        assert!(sim.probes > 0, "nobody probes after {node} died");
     }
-    assert_eq!((lab.others, lab.most_at_once), (0, 1));
-    lab.well = true;
-    lab.until(false, OPEN_FOR + 2 * SECOND);
+    assert_eq!((sim.regular_requests, sim.max_concurrent_probes), (0, 1));
+    sim.backend_healthy = true;
+    sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
 }
 
 #[test]
-fn a_node_without_requests_keeps_nobody_from_probing() {
-    let mut lab = lab(212, LAN, 3);
-    lab.well = false;
-    lab.until(true, 3 * SECOND);
+fn idle_permit_holder_does_not_block_probes() {
+    let mut sim = simulation(212, LAN, 3);
+    sim.backend_healthy = false;
+    sim.run_until_all(true, 3 * SECOND);
     // The node that probed last, and still holds the permit, stops receiving requests.
-    while lab.probes == 0 {
-        lab.run(STEP);
+    while sim.probes == 0 {
+        sim.run(STEP);
     }
-    let holder = lab.sides.iter().flatten().position(|side| side.has_right).unwrap();
-    lab.at(holder).rate = 0.0;
-    lab.run(10 * SECOND);
-    assert!(lab.probes > 3);
-    lab.well = true;
-    lab.until(false, OPEN_FOR + 2 * SECOND);
+    let holder = sim.nodes.iter().flatten().position(|state| state.has_permit).unwrap();
+    sim.node_mut(holder).rate = 0.0;
+    sim.run(10 * SECOND);
+    assert!(sim.probes > 3);
+    sim.backend_healthy = true;
+    sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
 }
 
 #[test]
-fn a_node_whose_own_way_is_broken_stands_alone_with_it() {
-    let mut lab = lab(213, BAD, 3);
-    lab.at(0).reaches = false;
-    lab.run(20 * SECOND);
-    assert_eq!(lab.open(), [true, false, false]);
-    lab.at(0).reaches = true;
-    lab.until(false, OPEN_FOR + 2 * SECOND);
+fn broken_route_on_one_node_opens_only_its_circuit() {
+    let mut sim = simulation(213, LOSSY, 3);
+    sim.node_mut(0).can_reach_backend = false;
+    sim.run(20 * SECOND);
+    assert_eq!(sim.open_states(), [true, false, false]);
+    sim.node_mut(0).can_reach_backend = true;
+    sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
     // Two of three nodes are a majority.
-    (lab.at(0).reaches, lab.at(1).reaches) = (false, false);
-    lab.until(true, 3 * SECOND);
+    (sim.node_mut(0).can_reach_backend, sim.node_mut(1).can_reach_backend) = (false, false);
+    sim.run_until_all(true, 3 * SECOND);
     // The third node repeatedly finds the backend healthy, so it still serves most of its requests.
-    (lab.at(0).reaches, lab.at(1).reaches) = (true, true);
-    lab.until(false, 2 * OPEN_FOR + 2 * SECOND);
+    (sim.node_mut(0).can_reach_backend, sim.node_mut(1).can_reach_backend) = (true, true);
+    sim.run_until_all(false, 2 * OPEN_DURATION + 2 * SECOND);
 }
 
 #[test]
-fn parts_of_a_cluster_that_was_cut_probe_for_themselves_and_agree_again() {
-    let mut lab = lab(214, BAD, 4);
-    lab.well = false;
-    lab.until(true, 3 * SECOND);
-    lab.fabric.split(&[0], &[1, 2, 3]);
-    lab.run(20 * SECOND);
-    assert!(lab.most_at_once <= 2, "one on each side");
-    lab.fabric.heal();
-    lab.run(10 * SECOND);
-    lab.most_at_once = 0;
-    lab.run(20 * SECOND);
-    assert_eq!(lab.most_at_once, 1);
-    lab.fabric.split(&[0], &[1, 2, 3]);
-    lab.well = true;
-    lab.until(false, OPEN_FOR + 12 * SECOND);
+fn partitions_probe_independently_until_healed() {
+    let mut sim = simulation(214, LOSSY, 4);
+    sim.backend_healthy = false;
+    sim.run_until_all(true, 3 * SECOND);
+    sim.fabric.partition(&[0], &[1, 2, 3]);
+    sim.run(20 * SECOND);
+    assert!(sim.max_concurrent_probes <= 2, "one on each side");
+    sim.fabric.heal();
+    sim.run(10 * SECOND);
+    sim.max_concurrent_probes = 0;
+    sim.run(20 * SECOND);
+    assert_eq!(sim.max_concurrent_probes, 1);
+    sim.fabric.partition(&[0], &[1, 2, 3]);
+    sim.backend_healthy = true;
+    sim.run_until_all(false, OPEN_DURATION + 12 * SECOND);
 }
 
 #[test]
-fn nodes_of_other_versions_change_nothing() {
-    let mut fabric = Fabric::new(215, BAD);
-    fabric.versions = SEVERAL;
-    let mut lab = Lab::new(fabric, 6);
-    lab.well = false;
-    lab.until(true, 3 * SECOND);
-    lab.run(20 * SECOND);
-    assert_eq!(lab.most_at_once, 1);
-    lab.well = true;
-    lab.until(false, OPEN_FOR + 2 * SECOND);
+fn circuits_work_in_mixed_version_cluster() {
+    let mut fabric = Fabric::new(215, LOSSY);
+    fabric.versions = ALL_VERSIONS;
+    let mut sim = Simulation::new(fabric, 6);
+    sim.backend_healthy = false;
+    sim.run_until_all(true, 3 * SECOND);
+    sim.run(20 * SECOND);
+    assert_eq!(sim.max_concurrent_probes, 1);
+    sim.backend_healthy = true;
+    sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
 }
 
 #[test]
-fn circuits_that_stay_closed_cost_no_gossip() {
-    let mut lab = lab(216, LAN, 3);
-    assert_eq!(lab.health_bytes(), 0);
-    lab.run(10 * SECOND);
-    assert_eq!(lab.health_bytes(), 0);
+fn closed_circuits_cause_no_gossip() {
+    let mut sim = simulation(216, LAN, 3);
+    assert_eq!(sim.health_bytes(), 0);
+    sim.run(10 * SECOND);
+    assert_eq!(sim.health_bytes(), 0);
 }

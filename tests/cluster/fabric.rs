@@ -1,6 +1,6 @@
 //! A simulated network that runs real gossip machines in virtual time. Events are kept in a heap
-//! ordered by (time, order, sequence), and all randomness comes from one seed, so `SIM_SEED=… cargo
-//! test` replays a run.
+//! ordered by (time, priority, sequence), and all randomness comes from one seed, so
+//! `SIM_SEED=… cargo test` replays a run.
 //!
 //! Gossip is encrypted unless a test or `SIM_PLAINTEXT=1` disables it. All nodes run the same
 //! version unless a test or `SIM_VERSIONS=1` mixes versions.
@@ -18,7 +18,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use tidegate::balance::LoadTable;
 use tidegate::base::{Actor, BootId, NodeId, time};
 use tidegate::cluster::limits::requests::RequestId;
-use tidegate::cluster::limits::sync::INTERVAL;
+use tidegate::cluster::limits::sync::REPORT_INTERVAL;
 use tidegate::cluster::machine::{
     CallId, GossipMachine, Input, MachineDeps, Output, Setup, StreamEvent,
 };
@@ -27,9 +27,9 @@ use tidegate::cluster::state::State;
 use tidegate::cluster::transport::keyring::Keyring;
 use tidegate::cluster::transport::push_pull::StreamId;
 use tidegate::cluster::wire::{
-    AssociatedData, Head, Kind, MAX_PAYLOAD, PLAINTEXT, PlainCodec, Seal,
+    AssociatedData, DatagramHeader, Kind, MAX_PAYLOAD, PLAINTEXT, PlainCodec, DatagramCipher,
 };
-use tidegate::cluster::{MemberState, PeerAnswer, Profile, SyncAt};
+use tidegate::cluster::{MemberState, PeerResponse, Profile, SyncAddress};
 use tidegate::health::{CircuitTable, LocalVerdicts};
 use tidegate::net::tls::{TICKET_LIFETIME, TicketKeys};
 use tidegate::traffic::{
@@ -37,14 +37,14 @@ use tidegate::traffic::{
     UsageSource,
 };
 
-use crate::support::{FakeLimiter, ring};
+use crate::support::{FakeLimiter, test_keyring};
 use crate::translator::StreamTranslator;
-use crate::versions::{NodeVersion, translate, versions};
+use crate::versions::{NodeVersion, translate, default_versions};
 
 /// The initial wall-clock time of all nodes, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
 /// Failures detected this long after a cut or stall has ended do not count as false.
-const EXPLAINS: Duration = Duration::from_secs(10);
+const FAILURE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The loss and delay that links apply to datagrams.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ pub(crate) struct Links {
     /// The fraction of datagrams that are lost.
     pub(crate) loss: f64,
     /// The fraction of datagrams that are duplicated.
-    pub(crate) twice: f64,
+    pub(crate) duplication: f64,
     /// Minimum one-way delay.
     pub(crate) latency: Duration,
     /// Maximum random extra delay, which also reorders datagrams.
@@ -62,15 +62,15 @@ pub(crate) struct Links {
 /// A lossless LAN.
 pub(crate) const LAN: Links = Links {
     loss: 0.0,
-    twice: 0.0,
+    duplication: 0.0,
     latency: Duration::from_micros(300),
     jitter: Duration::from_micros(400),
 };
 
 /// A degraded LAN that loses, duplicates and reorders datagrams.
-pub(crate) const BAD: Links = Links {
+pub(crate) const LOSSY: Links = Links {
     loss: 0.05,
-    twice: 0.01,
+    duplication: 0.01,
     latency: Duration::from_micros(300),
     jitter: Duration::from_millis(4),
 };
@@ -83,19 +83,19 @@ pub(crate) struct Disk {
     pub(crate) overrides: Vec<OverrideRow>,
 }
 /// Sites 50 ms apart, with 2% loss.
-pub(crate) const FAR: Links = Links {
+pub(crate) const WAN: Links = Links {
     loss: 0.02,
-    twice: 0.001,
+    duplication: 0.001,
     latency: Duration::from_millis(50),
     jitter: Duration::from_millis(10),
 };
 
-/// One host.
+/// A simulated host, which can run one node process at a time.
 pub(crate) struct Host {
     pub(crate) name: String,
-    /// The source address of its packets.
+    /// The source address of the host's packets.
     pub(crate) source: SocketAddr,
-    /// The address that it advertises.
+    /// The address that the node advertises to its peers.
     pub(crate) advertised: SocketAddr,
     pub(crate) seeds: Vec<SocketAddr>,
     /// `None` while its process is dead.
@@ -103,80 +103,82 @@ pub(crate) struct Host {
     pub(crate) fake_limiter: Arc<FakeLimiter>,
     /// Replaces `fake_limiter` if the fabric has a limit.
     pub(crate) limiter: Option<Arc<Limiter>>,
-    /// The limits of its next process, if a test provides them.
+    /// The limiters for the host's next process, if a test provides them.
     pub(crate) registry: Option<Arc<LimiterRegistry>>,
-    /// Whether its workers have something urgent for the machine.
+    /// Set when the workers have urgent work for the gossip machine.
     urgent: Arc<AtomicBool>,
     pub(crate) verdicts: Arc<LocalVerdicts>,
     /// Permits that its process holds.
     pub(crate) permits: Arc<PermitStore>,
     pub(crate) overrides: Arc<Overrides>,
-    /// Pacers that it shares.
+    /// The pacers of cluster-wide bandwidth limits.
     pub(crate) pacers: Arc<SharedPacers>,
     pub(crate) loads: Arc<LoadTable>,
-    /// The circuits of its backends.
+    /// The circuit breakers of the node's backends.
     pub(crate) circuits: Arc<CircuitTable>,
     /// The process's session ticket encryption keys.
     pub(crate) tickets: Arc<TicketKeys>,
     /// The number of ticket keys that its processes have generated.
-    pub(crate) minted: Arc<AtomicU64>,
+    pub(crate) ticket_keys_generated: Arc<AtomicU64>,
     /// The handler for calls from peers, and its delay. With a delay of `None`, it never responds.
-    pub(crate) answers_with: fn(&[u8]) -> Vec<u8>,
-    pub(crate) answers_after: Option<Duration>,
+    pub(crate) call_handler: fn(&[u8]) -> Vec<u8>,
+    pub(crate) response_delay: Option<Duration>,
     /// The version that the host appears to run.
     pub(crate) version: NodeVersion,
     /// Added to the wall clock when a process starts.
-    pub(crate) clock_off_ms: i64,
-    /// Whether its clock has ever been off.
-    clock_was_off: bool,
+    pub(crate) clock_offset_ms: i64,
+    /// Whether the host's wall clock has ever had an offset.
+    clock_was_skewed: bool,
     /// State that persists across restarts, if the host has a disk.
     pub(crate) disk: Option<Disk>,
-    boots: u64,
+    boot_count: u64,
     boot: u64,
     highest_generation: u64,
     stalled: bool,
-    waiting: VecDeque<(SocketAddr, Vec<u8>)>,
-    wake: Option<Instant>,
+    socket_buffer: VecDeque<(SocketAddr, Vec<u8>)>,
+    wake_at: Option<Instant>,
 }
 
 /// A datagram as it is seen on the wire.
 #[derive(Clone, Debug)]
-pub(crate) struct Recorded {
+pub(crate) struct CapturedDatagram {
     pub(crate) source: SocketAddr,
     pub(crate) to: SocketAddr,
     pub(crate) bytes: Vec<u8>,
 }
 
 #[derive(Debug)]
-enum What {
+enum EventKind {
     Deliver {
         from: usize,
         source: SocketAddr,
         to: SocketAddr,
         bytes: Vec<u8>,
     },
-    Flow {
+    Stream {
         from: usize,
-        to: End,
-        what: Flow,
+        to: StreamEnd,
+        message: StreamMessage,
     },
+    /// Delivers the resolved seed addresses to (host, boot).
     Seeds(usize, u64),
     /// A node's response to a peer's call, dropped if the node has restarted.
-    Answer(usize, u64, StreamId, Vec<u8>),
-    Thaw(usize),
+    CallResponse(usize, u64, StreamId, Vec<u8>),
+    /// Ends the stall of a host.
+    Resume(usize),
     Wake(usize),
 }
 
 /// One end of a stream: a host's process, and its ID for the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct End {
+pub(crate) struct StreamEnd {
     host: usize,
     boot: u64,
     pub(crate) stream: StreamId,
 }
 
 #[derive(Clone, Debug)]
-enum Flow {
+enum StreamMessage {
     Accepted(SocketAddr),
     Connected,
     Bytes(Vec<u8>),
@@ -186,9 +188,9 @@ enum Flow {
 #[derive(Debug)]
 struct Event {
     at: Instant,
-    order: u8,
+    priority: u8,
     seq: u64,
-    what: What,
+    kind: EventKind,
 }
 
 impl PartialEq for Event {
@@ -207,13 +209,14 @@ impl PartialOrd for Event {
 
 impl Ord for Event {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.order, self.seq).cmp(&(other.at, other.order, other.seq))
+        (self.at, self.priority, self.seq).cmp(&(other.at, other.priority, other.seq))
     }
 }
 
+/// The simulated network, its hosts and the virtual clock.
 pub(crate) struct Fabric {
     pub(crate) now: Instant,
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) rng: StdRng,
     pub(crate) links: Links,
     /// Gossip encryption keys for processes started from now on.
@@ -221,22 +224,22 @@ pub(crate) struct Fabric {
     /// When nodes with keys stop accepting plaintext, in Unix milliseconds.
     pub(crate) plaintext_until: u64,
     /// All datagrams sent, while it is `Some`.
-    pub(crate) recorded: Option<Vec<Recorded>>,
+    pub(crate) captured: Option<Vec<CapturedDatagram>>,
     /// Datagram kinds that are always dropped.
-    pub(crate) mute: Vec<Kind>,
+    pub(crate) dropped_kinds: Vec<Kind>,
     /// All bytes written to streams, while it is `Some`.
-    pub(crate) written: Option<Vec<(usize, Vec<u8>)>>,
+    pub(crate) stream_writes: Option<Vec<(usize, Vec<u8>)>>,
     /// The fraction of datagrams that are corrupted in transit, with a valid tag or checksum.
-    pub(crate) mutate: f64,
+    pub(crate) corruption_rate: f64,
     /// Restricts corruption to this kind. `None` means all kinds.
-    pub(crate) mutated: Option<Kind>,
+    pub(crate) corrupted_kind: Option<Kind>,
     /// The versions assigned to hosts, in round-robin order.
     pub(crate) versions: &'static [NodeVersion],
     pub(crate) hosts: Vec<Host>,
-    /// Bytes per second a process may send, for those started from now on.
-    pub(crate) cap: u64,
-    /// Hosts added from now on have a disk.
-    pub(crate) keeps_disks: bool,
+    /// The gossip traffic cap in bytes per second, for processes started from now on.
+    pub(crate) traffic_cap: u64,
+    /// Whether hosts added from now on have a disk.
+    pub(crate) with_disks: bool,
     /// The limit that the nodes share, and their report interval.
     pub(crate) limit: Option<LimitPlan>,
     pub(crate) interval: Duration,
@@ -244,27 +247,27 @@ pub(crate) struct Fabric {
     pub(crate) ticket_span: Duration,
     /// The profile for processes started from now on.
     pub(crate) profile: Profile,
-    /// Healthy nodes that were declared failed: (when, by which node, which node).
-    pub(crate) false_downs: Vec<(Duration, String, String)>,
+    /// Healthy nodes that were declared failed, as (time, observer, subject).
+    pub(crate) false_failures: Vec<(Duration, String, String)>,
     /// Replies to the workers of a node, until the test takes them.
-    pub(crate) answers: Vec<(usize, RequestId, OwnerReply)>,
+    pub(crate) owner_replies: Vec<(usize, RequestId, OwnerReply)>,
     /// The results of nodes' calls, until the test takes them.
-    pub(crate) called: Vec<(usize, CallId, Vec<PeerAnswer>)>,
+    pub(crate) call_results: Vec<(usize, CallId, Vec<PeerResponse>)>,
     /// Largest backlog of any machine.
-    pub(crate) backlog: usize,
-    at: HashMap<SocketAddr, usize>,
+    pub(crate) max_backlog: usize,
+    host_by_address: HashMap<SocketAddr, usize>,
     events: BinaryHeap<Reverse<Event>>,
     seq: u64,
     /// Maps each stream end to its opposite end.
-    pipes: HashMap<End, End>,
+    stream_peers: HashMap<StreamEnd, StreamEnd>,
     /// Translators for streams between different versions, by the caller's end.
-    translators: HashMap<End, StreamTranslator>,
-    /// When the latest bytes to each end arrive, so that streams stay in order.
-    flows_until: HashMap<End, Instant>,
-    streams: u64,
-    cuts: HashSet<(usize, usize)>,
-    excused_until: HashMap<(usize, usize), Instant>,
-    reported: HashSet<(usize, u64)>,
+    translators: HashMap<StreamEnd, StreamTranslator>,
+    /// The arrival time of the last message to each stream end, which keeps streams in order.
+    last_stream_arrival: HashMap<StreamEnd, Instant>,
+    stream_count: u64,
+    cut_links: HashSet<(usize, usize)>,
+    grace_until: HashMap<(usize, usize), Instant>,
+    reported_failures: HashSet<(usize, u64)>,
 }
 
 impl Fabric {
@@ -276,49 +279,49 @@ impl Fabric {
         let now = time::now();
         Fabric {
             now,
-            began: now,
+            started_at: now,
             rng: StdRng::seed_from_u64(seed),
             links,
-            keys: std::env::var_os("SIM_PLAINTEXT").is_none().then(|| ring(&[1])),
+            keys: std::env::var_os("SIM_PLAINTEXT").is_none().then(|| test_keyring(&[1])),
             plaintext_until: 0,
-            recorded: None,
-            mute: Vec::new(),
-            written: None,
-            mutate: 0.0,
-            mutated: None,
-            versions: versions(),
+            captured: None,
+            dropped_kinds: Vec::new(),
+            stream_writes: None,
+            corruption_rate: 0.0,
+            corrupted_kind: None,
+            versions: default_versions(),
             hosts: Vec::new(),
-            cap: 3 << 20,
-            keeps_disks: false,
+            traffic_cap: 3 << 20,
+            with_disks: false,
             limit: None,
-            interval: INTERVAL,
+            interval: REPORT_INTERVAL,
             ticket_span: TICKET_LIFETIME,
             profile: Profile::Lan,
-            false_downs: Vec::new(),
-            answers: Vec::new(),
-            called: Vec::new(),
-            backlog: 0,
-            at: HashMap::new(),
+            false_failures: Vec::new(),
+            owner_replies: Vec::new(),
+            call_results: Vec::new(),
+            max_backlog: 0,
+            host_by_address: HashMap::new(),
             events: BinaryHeap::new(),
             seq: 0,
-            pipes: HashMap::new(),
+            stream_peers: HashMap::new(),
             translators: HashMap::new(),
-            flows_until: HashMap::new(),
-            streams: 0,
-            cuts: HashSet::new(),
-            excused_until: HashMap::new(),
-            reported: HashSet::new(),
+            last_stream_arrival: HashMap::new(),
+            stream_count: 0,
+            cut_links: HashSet::new(),
+            grace_until: HashMap::new(),
+            reported_failures: HashSet::new(),
         }
     }
 
     /// Starts `nodes` hosts, with the first as the seed, and waits for their views to converge.
     /// Gossip is encrypted.
     pub(crate) fn cluster(default_seed: u64, links: Links, nodes: usize) -> Fabric {
-        Fabric::cluster_of(Profile::Lan, default_seed, links, nodes)
+        Fabric::cluster_with_profile(Profile::Lan, default_seed, links, nodes)
     }
 
     /// Like `cluster`, with the given profile.
-    pub(crate) fn cluster_of(
+    pub(crate) fn cluster_with_profile(
         profile: Profile,
         default_seed: u64,
         links: Links,
@@ -326,34 +329,35 @@ impl Fabric {
     ) -> Fabric {
         let mut fabric = Fabric::new(default_seed, links);
         fabric.profile = profile;
-        fabric.grown(nodes)
+        fabric.with_nodes(nodes)
     }
 
     /// Like `cluster`, with plaintext gossip.
     pub(crate) fn plaintext(default_seed: u64, links: Links, nodes: usize) -> Fabric {
         let mut fabric = Fabric::new(default_seed, links);
         fabric.keys = None;
-        fabric.grown(nodes)
+        fabric.with_nodes(nodes)
     }
 
-    pub(crate) fn grown(mut self, nodes: usize) -> Fabric {
+    /// Adds and starts `nodes` hosts, and waits for their views to converge.
+    pub(crate) fn with_nodes(mut self, nodes: usize) -> Fabric {
         let fabric = &mut self;
         for _ in 0..nodes {
-            fabric.host();
+            fabric.add_host();
         }
         for host in 0..nodes {
             fabric.start(host);
         }
-        fabric.until("the first full view", Duration::from_secs(30), Fabric::one_view);
+        fabric.run_until("the views converge", Duration::from_secs(30), Fabric::has_converged);
         self
     }
 
     /// Adds a host without starting it. The first host is its seed.
-    pub(crate) fn host(&mut self) -> usize {
+    pub(crate) fn add_host(&mut self) -> usize {
         let index = self.hosts.len();
         let source =
             SocketAddr::from(([10, 0, (index / 200) as u8, (index % 200) as u8 + 1], 9090));
-        self.at.insert(source, index);
+        self.host_by_address.insert(source, index);
         self.hosts.push(Host {
             name: format!("n{index}"),
             source,
@@ -371,64 +375,64 @@ impl Fabric {
             loads: Arc::default(),
             circuits: Arc::default(),
             tickets: TicketKeys::new(),
-            minted: Arc::default(),
-            answers_with: <[u8]>::to_vec,
-            answers_after: Some(Duration::from_millis(1)),
+            ticket_keys_generated: Arc::default(),
+            call_handler: <[u8]>::to_vec,
+            response_delay: Some(Duration::from_millis(1)),
             version: self.versions[index % self.versions.len()],
-            clock_off_ms: 0,
-            clock_was_off: false,
-            disk: self.keeps_disks.then(Disk::default),
-            boots: 0,
+            clock_offset_ms: 0,
+            clock_was_skewed: false,
+            disk: self.with_disks.then(Disk::default),
+            boot_count: 0,
             boot: 0,
             highest_generation: 0,
             stalled: false,
-            waiting: VecDeque::new(),
-            wake: None,
+            socket_buffer: VecDeque::new(),
+            wake_at: None,
         });
         index
     }
 
     /// Starts a host's process.
     pub(crate) fn start(&mut self, index: usize) {
-        let gone = self.now.duration_since(self.began).as_millis() as u64;
-        let (fresh, boot) = (self.rng.next_u64() | 1, BootId::new(self.rng.next_u64()));
+        let elapsed_ms = self.now.duration_since(self.started_at).as_millis() as u64;
+        let (new_node_id, boot) = (self.rng.next_u64() | 1, BootId::new(self.rng.next_u64()));
         let host = &mut self.hosts[index];
         let node = match &mut host.disk {
-            None => fresh,
+            None => new_node_id,
             Some(Disk { node: 0, .. }) => {
-                host.disk = Some(Disk { node: fresh, ..Disk::default() });
-                fresh
+                host.disk = Some(Disk { node: new_node_id, ..Disk::default() });
+                new_node_id
             }
             Some(disk) => disk.node,
         };
         let actor = Actor { node: NodeId(node), boot };
-        host.clock_was_off |= host.clock_off_ms != 0;
-        host.boots += 1;
+        host.clock_was_skewed |= host.clock_offset_ms != 0;
+        host.boot_count += 1;
         host.boot = actor.boot.bits();
         host.fake_limiter = Arc::default();
         host.permits = Arc::default();
         host.pacers = Arc::default();
         let setup = Setup {
             label: "sim".to_owned(),
-            digest: "digest".to_owned(),
-            seeds: true,
-            sync: Some(SyncAt::Gossip),
-            traffic_cap: self.cap,
+            config_digest: "digest".to_owned(),
+            has_seeds: true,
+            sync_address: Some(SyncAddress::SameAsGossip),
+            traffic_cap: self.traffic_cap,
             profile: self.profile,
             keys: self.keys.clone(),
             plaintext_until: self.plaintext_until,
-            unix_ms: (EPOCH_MS + gone).saturating_add_signed(host.clock_off_ms),
-            seed: self.rng.next_u64(),
+            unix_ms: (EPOCH_MS + elapsed_ms).saturating_add_signed(host.clock_offset_ms),
+            rng_seed: self.rng.next_u64(),
             state: host.disk.as_ref().map(|disk| disk.state.clone()).unwrap_or_default(),
-            interval: self.interval,
-            ticket_span: self.ticket_span,
+            report_interval: self.interval,
+            ticket_lifetime: self.ticket_span,
             ..Setup::new(actor, host.name.as_str().into(), host.advertised)
         };
-        self.start_as(index, setup);
+        self.start_with_setup(index, setup);
     }
 
     /// Starts a host's process with a custom setup.
-    pub(crate) fn start_as(&mut self, index: usize, setup: Setup) {
+    pub(crate) fn start_with_setup(&mut self, index: usize, setup: Setup) {
         let setup = Setup { keys: setup.keys.or_else(|| self.keys.clone()), ..setup };
         let host = &mut self.hosts[index];
         let mut deps = MachineDeps::empty();
@@ -436,7 +440,7 @@ impl Fabric {
         deps.levels = host.fake_limiter.clone();
         if let Some(plan) = &self.limit {
             let origin = ClockOrigin { at: self.now, unix_ms: setup.unix_ms };
-            let limiter = Arc::new(Limiter::new(plan.clone(), 7, setup.seed, origin));
+            let limiter = Arc::new(Limiter::new(plan.clone(), 7, setup.rng_seed, origin));
             host.registry.insert(Arc::default()).replace(vec![Arc::clone(&limiter)]);
             host.limiter = Some(limiter);
         }
@@ -458,9 +462,9 @@ impl Fabric {
         deps.circuits = host.circuits.clone();
         host.tickets = TicketKeys::new();
         deps.tickets = host.tickets.clone();
-        let (minted, rng) = (host.minted.clone(), Mutex::new(StdRng::seed_from_u64(!setup.seed)));
+        let (ticket_keys_generated, rng) = (host.ticket_keys_generated.clone(), Mutex::new(StdRng::seed_from_u64(!setup.rng_seed)));
         deps.random = Arc::new(move |bytes| {
-            minted.fetch_add(1, Ordering::Relaxed);
+            ticket_keys_generated.fetch_add(1, Ordering::Relaxed);
             rng.lock().fill_bytes(bytes);
             true
         });
@@ -470,42 +474,42 @@ impl Fabric {
         self.input(index, Input::Tick);
     }
 
-    /// Offsets a host's wall clock by `off_ms`. Its process notices shortly afterward.
-    pub(crate) fn set_clock(&mut self, index: usize, off_ms: i64) {
+    /// Offsets a host's wall clock by `offset_ms`. Its process notices shortly afterward.
+    pub(crate) fn set_clock(&mut self, index: usize, offset_ms: i64) {
         let host = &mut self.hosts[index];
-        host.clock_off_ms = off_ms;
-        host.clock_was_off = true;
-        let gone = self.now.duration_since(self.began).as_millis() as u64;
-        let unix_ms = (EPOCH_MS + gone).saturating_add_signed(off_ms);
+        host.clock_offset_ms = offset_ms;
+        host.clock_was_skewed = true;
+        let elapsed_ms = self.now.duration_since(self.started_at).as_millis() as u64;
+        let unix_ms = (EPOCH_MS + elapsed_ms).saturating_add_signed(offset_ms);
         self.input(index, Input::Clock(unix_ms));
     }
 
-    /// `kill -9`.
+    /// Kills a host's process, like `kill -9`.
     pub(crate) fn kill(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         host.machine = None;
-        host.waiting.clear();
-        host.wake = None;
+        host.socket_buffer.clear();
+        host.wake_at = None;
     }
 
     /// Freezes the process for `stall`. Its socket keeps buffering.
     pub(crate) fn stall(&mut self, index: usize, stall: Duration) {
         self.hosts[index].stalled = true;
         for other in 0..self.hosts.len() {
-            self.excuse(other, index, stall);
+            self.add_grace_period(other, index, stall);
         }
-        self.push(self.now + stall, 1, What::Thaw(index));
+        self.schedule(self.now + stall, 1, EventKind::Resume(index));
     }
 
-    /// Datagrams from `from` no longer reach `to`.
+    /// Drops all datagrams from `from` to `to`, in that direction only.
     pub(crate) fn cut(&mut self, from: usize, to: usize) {
-        self.cuts.insert((from, to));
+        self.cut_links.insert((from, to));
     }
 
     /// Drops all datagrams between the two sides.
-    pub(crate) fn split(&mut self, one: &[usize], other: &[usize]) {
-        for &a in one {
-            for &b in other {
+    pub(crate) fn partition(&mut self, side_a: &[usize], side_b: &[usize]) {
+        for &a in side_a {
+            for &b in side_b {
                 self.cut(a, b);
                 self.cut(b, a);
             }
@@ -514,19 +518,20 @@ impl Fabric {
 
     /// Restores all links. Failures detected shortly afterward do not count as false.
     pub(crate) fn heal(&mut self) {
-        for (a, b) in std::mem::take(&mut self.cuts) {
-            self.excuse(a, b, Duration::ZERO);
-            self.excuse(b, a, Duration::ZERO);
+        for (a, b) in std::mem::take(&mut self.cut_links) {
+            self.add_grace_period(a, b, Duration::ZERO);
+            self.add_grace_period(b, a, Duration::ZERO);
         }
     }
 
     /// Restores all links, without the grace period of `heal`.
-    pub(crate) fn mend(&mut self) {
-        self.cuts.clear();
+    pub(crate) fn heal_without_grace(&mut self) {
+        self.cut_links.clear();
     }
 
-    fn excuse(&mut self, who: usize, whom: usize, during: Duration) {
-        self.excused_until.insert((who, whom), self.now + during + EXPLAINS);
+    /// Lets `observer` declare `subject` failed for `duration` plus the grace period.
+    fn add_grace_period(&mut self, observer: usize, subject: usize, duration: Duration) {
+        self.grace_until.insert((observer, subject), self.now + duration + FAILURE_GRACE_PERIOD);
     }
 
     /// Passes an input to a node's machine, if its process is running.
@@ -534,18 +539,19 @@ impl Fabric {
         let now = self.now;
         let Some(machine) = &mut self.hosts[index].machine else { return };
         machine.handle(now, input);
-        self.after(index);
+        self.process_outputs(index);
     }
 
     /// Wakes a node's machine if its workers have something urgent.
-    pub(crate) fn ring(&mut self, index: usize) {
+    pub(crate) fn wake_if_urgent(&mut self, index: usize) {
         if self.hosts[index].urgent.swap(false, Ordering::Relaxed) && !self.hosts[index].stalled {
             self.input(index, Input::Urgent);
         }
     }
 
-    fn after(&mut self, index: usize) {
-        let mut look = false;
+    /// Handles all pending outputs of a node's machine, and schedules its next timer.
+    fn process_outputs(&mut self, index: usize) {
+        let mut members_changed = false;
         loop {
             let host = &mut self.hosts[index];
             let Some(machine) = &mut host.machine else { return };
@@ -553,25 +559,25 @@ impl Fabric {
             match output {
                 Output::Send { to, bytes } => self.transmit(index, to, bytes),
                 Output::Connect { stream, to } => self.connect(index, stream, to),
-                Output::Write { stream, bytes } => self.flow(index, stream, Flow::Bytes(bytes)),
-                Output::Close { stream, .. } => self.flow(index, stream, Flow::Closed),
-                Output::Resolve => {
+                Output::Write { stream, bytes } => self.send_on_stream(index, stream, StreamMessage::Bytes(bytes)),
+                Output::Close { stream, .. } => self.send_on_stream(index, stream, StreamMessage::Closed),
+                Output::ResolveSeeds => {
                     let boot = host.boot;
-                    self.push(self.now + Duration::from_millis(1), 1, What::Seeds(index, boot));
+                    self.schedule(self.now + Duration::from_millis(1), 1, EventKind::Seeds(index, boot));
                 }
-                Output::Members => look = true,
-                Output::Votes => {}
-                Output::Reply { id: ticket, reply: answer } => {
-                    self.answers.push((index, ticket, answer))
+                Output::MembersChanged => members_changed = true,
+                Output::VotesChanged => {}
+                Output::Reply { id, reply } => {
+                    self.owner_replies.push((index, id, reply))
                 }
-                Output::Question { stream, question } => {
+                Output::Query { stream, query: request } => {
                     let boot = host.boot;
-                    if let Some(after) = host.answers_after {
-                        let answer = (host.answers_with)(&question);
-                        self.push(self.now + after, 1, What::Answer(index, boot, stream, answer));
+                    if let Some(delay) = host.response_delay {
+                        let response = (host.call_handler)(&request);
+                        self.schedule(self.now + delay, 1, EventKind::CallResponse(index, boot, stream, response));
                     }
                 }
-                Output::Answers { call, answers } => self.called.push((index, call, answers)),
+                Output::CallResults { call, results: responses } => self.call_results.push((index, call, responses)),
                 Output::Persist => {
                     let state = machine.state(self.now);
                     if let Some(disk) = &mut host.disk {
@@ -581,126 +587,126 @@ impl Fabric {
                 }
             }
         }
-        if look {
-            self.look_for_false_downs(index);
+        if members_changed {
+            self.record_false_failures(index);
         }
         let now = self.now;
         let host = &mut self.hosts[index];
         let Some(machine) = &host.machine else { return };
-        self.backlog = self.backlog.max(machine.backlog());
+        self.max_backlog = self.max_backlog.max(machine.backlog());
         let generation = machine.identity().generation;
-        assert!(generation >= host.highest_generation || host.clock_was_off, "a generation fell");
+        assert!(generation >= host.highest_generation || host.clock_was_skewed, "the generation decreased");
         host.highest_generation = host.highest_generation.max(generation);
-        let wake = machine.poll_timeout().max(now + Duration::from_micros(50));
-        if host.wake.is_none_or(|at| at > wake || at <= now) {
-            host.wake = Some(wake);
-            self.push(wake, 2, What::Wake(index));
+        let wake_at = machine.poll_timeout().max(now + Duration::from_micros(50));
+        if host.wake_at.is_none_or(|at| at > wake_at || at <= now) {
+            host.wake_at = Some(wake_at);
+            self.schedule(wake_at, 2, EventKind::Wake(index));
         }
     }
 
     fn transmit(&mut self, from: usize, to: SocketAddr, mut bytes: Vec<u8>) {
         assert!(bytes.len() <= 1200, "a datagram of {} bytes", bytes.len());
-        if self.mute.iter().any(|kind| *kind as u8 == bytes[2]) {
+        if self.dropped_kinds.iter().any(|kind| *kind as u8 == bytes[2]) {
             return;
         }
-        if let Some(versions) = self.at.get(&to).and_then(|to| self.differing_versions(from, *to)) {
+        if let Some(versions) = self.host_by_address.get(&to).and_then(|to| self.differing_versions(from, *to)) {
             self.rewrite(from, to, &mut bytes, |_, kind, payload| {
                 *payload = translate(versions, kind, payload);
             });
         }
-        let copies = if self.rng.random_bool(self.links.twice) { 2 } else { 1 };
+        let copies = if self.rng.random_bool(self.links.duplication) { 2 } else { 1 };
         let source = self.hosts[from].source;
-        if let Some(recorded) = &mut self.recorded {
-            recorded.push(Recorded { source, to, bytes: bytes.clone() });
+        if let Some(captured) = &mut self.captured {
+            captured.push(CapturedDatagram { source, to, bytes: bytes.clone() });
         }
         for _ in 0..copies {
             if self.rng.random_bool(self.links.loss) {
                 continue;
             }
             let mut bytes = bytes.clone();
-            if self.mutate > 0.0 && self.rng.random_bool(self.mutate) {
+            if self.corruption_rate > 0.0 && self.rng.random_bool(self.corruption_rate) {
                 self.corrupt(from, to, &mut bytes);
             }
             let jitter = self.links.jitter.mul_f64(self.rng.random::<f64>());
             let at = self.now + self.links.latency + jitter;
-            self.push(at, 0, What::Deliver { from, source, to, bytes });
+            self.schedule(at, 0, EventKind::Deliver { from, source, to, bytes });
         }
     }
 
     /// Opens a stream to the host at `to`. Streams are lossless, but do not cross a cut link.
     fn connect(&mut self, from: usize, stream: StreamId, to: SocketAddr) {
-        let caller = End { host: from, boot: self.hosts[from].boot, stream };
-        let listening = self.at.get(&to).copied().filter(|to| self.hosts[*to].machine.is_some());
+        let caller = StreamEnd { host: from, boot: self.hosts[from].boot, stream };
+        let listening = self.host_by_address.get(&to).copied().filter(|to| self.hosts[*to].machine.is_some());
         let Some(host) = listening else {
-            self.push_flow(from, caller, Flow::Closed);
+            self.schedule_stream_message(from, caller, StreamMessage::Closed);
             return;
         };
-        self.streams += 1;
-        let stream = StreamId::In(self.streams);
-        let called = End { host, boot: self.hosts[host].boot, stream };
-        self.pipes.extend([(caller, called), (called, caller)]);
-        self.push_flow(from, called, Flow::Accepted(self.hosts[from].source));
-        self.push_flow(host, caller, Flow::Connected);
+        self.stream_count += 1;
+        let stream = StreamId::In(self.stream_count);
+        let callee = StreamEnd { host, boot: self.hosts[host].boot, stream };
+        self.stream_peers.extend([(caller, callee), (callee, caller)]);
+        self.schedule_stream_message(from, callee, StreamMessage::Accepted(self.hosts[from].source));
+        self.schedule_stream_message(host, caller, StreamMessage::Connected);
     }
 
-    fn flow(&mut self, from: usize, stream: StreamId, what: Flow) {
-        let end = End { host: from, boot: self.hosts[from].boot, stream };
-        if let (Flow::Bytes(bytes), Some(written)) = (&what, &mut self.written) {
-            written.push((from, bytes.clone()));
+    fn send_on_stream(&mut self, from: usize, stream: StreamId, message: StreamMessage) {
+        let end = StreamEnd { host: from, boot: self.hosts[from].boot, stream };
+        if let (StreamMessage::Bytes(bytes), Some(stream_writes)) = (&message, &mut self.stream_writes) {
+            stream_writes.push((from, bytes.clone()));
         }
-        let Some(&to) = self.pipes.get(&end) else { return };
-        let called = matches!(stream, StreamId::In(_));
-        let caller = if called { to } else { end };
-        let what = match (what, self.differing_versions(from, to.host)) {
-            (Flow::Bytes(bytes), Some(versions)) => {
-                let between = self.translators.entry(caller).or_default();
-                Flow::Bytes(between.translate(called, versions, self.keys.as_deref(), &bytes))
+        let Some(&to) = self.stream_peers.get(&end) else { return };
+        let from_callee = matches!(stream, StreamId::In(_));
+        let caller = if from_callee { to } else { end };
+        let message = match (message, self.differing_versions(from, to.host)) {
+            (StreamMessage::Bytes(bytes), Some(versions)) => {
+                let translator = self.translators.entry(caller).or_default();
+                StreamMessage::Bytes(translator.translate(from_callee, versions, self.keys.as_deref(), &bytes))
             }
-            (what, _) => what,
+            (message, _) => message,
         };
-        if matches!(what, Flow::Closed) {
-            self.pipes.remove(&end);
+        if matches!(message, StreamMessage::Closed) {
+            self.stream_peers.remove(&end);
             self.translators.remove(&caller);
         }
-        self.push_flow(from, to, what);
+        self.schedule_stream_message(from, to, message);
     }
 
     /// The versions of the sender and receiver, unless both are current.
     fn differing_versions(&self, from: usize, to: usize) -> Option<[NodeVersion; 2]> {
         let versions = [from, to].map(|host| self.hosts[host].version);
-        (versions != [NodeVersion::Today; 2]).then_some(versions)
+        (versions != [NodeVersion::Current; 2]).then_some(versions)
     }
 
-    fn push_flow(&mut self, from: usize, to: End, what: Flow) {
+    fn schedule_stream_message(&mut self, from: usize, to: StreamEnd, message: StreamMessage) {
         let jitter = self.links.jitter.mul_f64(self.rng.random::<f64>());
         let at = self.now + self.links.latency + jitter;
-        let at = self.flows_until.get(&to).map_or(at, |until| at.max(*until));
-        self.flows_until.insert(to, at);
-        self.push(at, 0, What::Flow { from, to, what });
+        let at = self.last_stream_arrival.get(&to).map_or(at, |until| at.max(*until));
+        self.last_stream_arrival.insert(to, at);
+        self.schedule(at, 0, EventKind::Stream { from, to, message });
     }
 
-    fn arrive(&mut self, from: usize, to: End, what: &Flow) {
+    fn deliver_stream_message(&mut self, from: usize, to: StreamEnd, message: &StreamMessage) {
         let host = &self.hosts[to.host];
-        if host.boot != to.boot || host.machine.is_none() || self.cuts.contains(&(from, to.host)) {
+        if host.boot != to.boot || host.machine.is_none() || self.cut_links.contains(&(from, to.host)) {
             return;
         }
         let stream = to.stream;
         if host.stalled {
             // The kernel buffers the data, and the process reads it later.
-            let later = self.now + Duration::from_millis(50);
-            self.flows_until.insert(to, later);
-            self.push(later, 0, What::Flow { from, to, what: what.clone() });
+            let retry_at = self.now + Duration::from_millis(50);
+            self.last_stream_arrival.insert(to, retry_at);
+            self.schedule(retry_at, 0, EventKind::Stream { from, to, message: message.clone() });
             return;
         }
-        let event = match what {
-            Flow::Accepted(from) => StreamEvent::Accepted { from: *from },
-            Flow::Connected => StreamEvent::Connected,
-            Flow::Closed => {
-                self.pipes.remove(&to);
-                self.flows_until.remove(&to);
+        let event = match message {
+            StreamMessage::Accepted(from) => StreamEvent::Accepted { from: *from },
+            StreamMessage::Connected => StreamEvent::Connected,
+            StreamMessage::Closed => {
+                self.stream_peers.remove(&to);
+                self.last_stream_arrival.remove(&to);
                 StreamEvent::Closed("connection closed by peer")
             }
-            Flow::Bytes(bytes) => {
+            StreamMessage::Bytes(bytes) => {
                 for event in bytes.chunks(16 << 10).map(StreamEvent::Bytes) {
                     self.input(to.host, Input::Stream { stream, event });
                 }
@@ -711,9 +717,9 @@ impl Fabric {
     }
 
     /// Opens a stream to a host from a non-member, and sends `bytes`.
-    pub(crate) fn call(&mut self, host: usize, bytes: &[u8]) -> StreamId {
-        self.streams += 1;
-        let stream = StreamId::In(self.streams);
+    pub(crate) fn open_external_stream(&mut self, host: usize, bytes: &[u8]) -> StreamId {
+        self.stream_count += 1;
+        let stream = StreamId::In(self.stream_count);
         let event = StreamEvent::Accepted { from: SocketAddr::from(([10, 9, 9, 9], 999)) };
         self.input(host, Input::Stream { stream, event });
         self.input(host, Input::Stream { stream, event: StreamEvent::Bytes(bytes) });
@@ -722,20 +728,20 @@ impl Fabric {
 
     /// Corrupts the payload and re-encrypts it, so that it still authenticates.
     fn corrupt(&mut self, from: usize, to: SocketAddr, bytes: &mut Vec<u8>) {
-        let wanted = self.mutated;
+        let target_kind = self.corrupted_kind;
         self.rewrite(from, to, bytes, |rng, kind, payload| {
-            if wanted.is_some_and(|wanted| wanted != kind) {
+            if target_kind.is_some_and(|target_kind| target_kind != kind) {
                 return;
             }
             for _ in 0..rng.random_range(1..4) {
                 if payload.is_empty() {
                     break;
                 }
-                let at = rng.random_range(0..payload.len());
+                let offset = rng.random_range(0..payload.len());
                 match rng.random_range(0..3) {
-                    0 => payload[at] ^= 1 << rng.random_range(0..8),
-                    1 => payload.truncate(at),
-                    _ => payload.insert(at, rng.random()),
+                    0 => payload[offset] ^= 1 << rng.random_range(0..8),
+                    1 => payload.truncate(offset),
+                    _ => payload.insert(offset, rng.random()),
                 }
             }
             payload.truncate(MAX_PAYLOAD);
@@ -753,129 +759,130 @@ impl Fabric {
         let Some(sender) = self.hosts[from].machine.as_ref().map(GossipMachine::identity) else {
             return;
         };
-        let Some(receiver) = self.at.get(&to).and_then(|to| self.hosts[*to].machine.as_ref())
+        let Some(receiver) = self.host_by_address.get(&to).and_then(|to| self.hosts[*to].machine.as_ref())
         else {
             return;
         };
-        let head = Head::read(bytes).expect("our own head");
-        let kind = Kind::of(head.kind).expect("our own kind");
-        let own = receiver.identity().actor.node;
-        let node = (!head.anyone()).then_some(own);
-        let seal = self
+        let header = DatagramHeader::decode(bytes).expect("a valid header");
+        let kind = Kind::from_byte(header.kind).expect("a known kind");
+        let local_id = receiver.identity().actor.node;
+        let node = (!header.is_unaddressed()).then_some(local_id);
+        let cipher = self
             .keys
             .as_ref()
-            .map(|ring| Seal::new(ring.first(), &ring.first().root(), "sim", sender.actor))
-            .filter(|_| head.key != PLAINTEXT);
-        let mut payload = match &seal {
+            .map(|keyring| DatagramCipher::new(keyring.primary(), &keyring.primary().root(), "sim", sender.actor))
+            .filter(|_| header.key_id != PLAINTEXT);
+        let mut payload = match &cipher {
             // It was encrypted for another boot or with other keys, so it will be dropped anyway.
-            Some(seal) => match seal.open(&head, own, bytes) {
+            Some(cipher) => match cipher.decrypt(&header, local_id, bytes) {
                 Some(payload) => payload,
                 None => return,
             },
-            None if head.key != PLAINTEXT => return,
+            None if header.key_id != PLAINTEXT => return,
             None => bytes[24..bytes.len() - 16].to_vec(),
         };
         // Preserve an echoed nonce, so that the payload after it is accepted.
-        let answer = head.answers().then(|| u64::from_be_bytes(*payload.first_chunk().unwrap()));
-        payload.drain(..if answer.is_some() { 8 } else { 0 });
+        let echoed_nonce = header.has_echo().then(|| u64::from_be_bytes(*payload.first_chunk().unwrap()));
+        payload.drain(..if echoed_nonce.is_some() { 8 } else { 0 });
         change(&mut self.rng, kind, &mut payload);
-        *bytes = match seal {
-            Some(seal) => {
-                let cover = AssociatedData { kind, to: node, counter: head.counter, answer };
-                seal.datagram(cover, &payload).expect("a number that fits")
+        *bytes = match cipher {
+            Some(cipher) => {
+                let associated_data = AssociatedData { kind, to: node, counter: header.counter, echo_nonce: echoed_nonce };
+                cipher.encrypt(associated_data, &payload).expect("the counter is in range")
             }
             None => PlainCodec::new("sim", sender.actor).encode(kind, node, &payload),
         };
     }
 
-    fn push(&mut self, at: Instant, order: u8, what: What) {
+    fn schedule(&mut self, at: Instant, priority: u8, kind: EventKind) {
         self.seq += 1;
-        self.events.push(Reverse(Event { at, order, seq: self.seq, what }));
+        self.events.push(Reverse(Event { at, priority, seq: self.seq, kind }));
     }
 
-    fn look_for_false_downs(&mut self, index: usize) {
+    /// Records each healthy, reachable peer that the node considers failed.
+    fn record_false_failures(&mut self, index: usize) {
         let Some(machine) = &self.hosts[index].machine else { return };
         for member in machine.members() {
-            let Some(&whom) = self.at.get(&member.address.0) else { continue };
-            let healthy = self.hosts[whom].machine.is_some()
-                && self.hosts[whom].boot == member.boot_id.bits()
-                && !self.hosts[whom].stalled;
-            let cut = self.cuts.contains(&(whom, index)) || self.cuts.contains(&(index, whom));
-            let excused =
-                self.excused_until.get(&(index, whom)).is_some_and(|until| *until > self.now);
-            let down = member.state == MemberState::Failed && !member.own;
+            let Some(&subject) = self.host_by_address.get(&member.address.0) else { continue };
+            let healthy = self.hosts[subject].machine.is_some()
+                && self.hosts[subject].boot == member.boot_id.bits()
+                && !self.hosts[subject].stalled;
+            let cut = self.cut_links.contains(&(subject, index)) || self.cut_links.contains(&(index, subject));
+            let in_grace_period =
+                self.grace_until.get(&(index, subject)).is_some_and(|until| *until > self.now);
+            let down = member.state == MemberState::Failed && !member.is_local;
             if down
                 && healthy
                 && !cut
-                && !excused
-                && self.reported.insert((index, self.hosts[whom].boot))
+                && !in_grace_period
+                && self.reported_failures.insert((index, self.hosts[subject].boot))
             {
-                let who = self.hosts[index].name.clone();
-                let whom = self.hosts[whom].name.clone();
-                self.false_downs.push((self.now - self.began, who, whom));
+                let observer = self.hosts[index].name.clone();
+                let subject = self.hosts[subject].name.clone();
+                self.false_failures.push((self.now - self.started_at, observer, subject));
             }
         }
     }
 
-    /// Advances the simulation by `time`.
-    pub(crate) fn run(&mut self, time: Duration) {
-        let until = self.now + time;
-        while self.step(until) {}
-        self.now = until;
+    /// Advances the simulation by `duration`.
+    pub(crate) fn run(&mut self, duration: Duration) {
+        let deadline = self.now + duration;
+        while self.step(deadline) {}
+        self.now = deadline;
     }
 
-    /// Runs until `holds` is true, checking every 10 ms. Returns the time taken.
-    pub(crate) fn until(
+    /// Runs until `condition` is true, checking every 10 ms. Returns the time taken.
+    pub(crate) fn run_until(
         &mut self,
-        what: &str,
-        within: Duration,
-        mut holds: impl FnMut(&Fabric) -> bool,
+        description: &str,
+        timeout: Duration,
+        mut condition: impl FnMut(&Fabric) -> bool,
     ) -> Duration {
-        let from = self.now;
-        while !holds(self) {
+        let started_at = self.now;
+        while !condition(self) {
             assert!(
-                self.now - from < within,
-                "not within {within:?}: {what}\n{}",
+                self.now - started_at < timeout,
+                "not within {timeout:?}: {description}\n{}",
                 self.describe_views()
             );
             self.run(Duration::from_millis(10));
         }
-        self.now - from
+        self.now - started_at
     }
 
-    fn step(&mut self, until: Instant) -> bool {
+    fn step(&mut self, deadline: Instant) -> bool {
         match self.events.peek() {
-            Some(Reverse(event)) if event.at <= until => {}
+            Some(Reverse(event)) if event.at <= deadline => {}
             _ => return false,
         }
         let Some(Reverse(event)) = self.events.pop() else { return false };
         self.now = self.now.max(event.at);
-        match event.what {
-            What::Deliver { from, source, to, bytes } => self.deliver(from, source, to, bytes),
-            What::Flow { from, to, what } => self.arrive(from, to, &what),
-            What::Seeds(index, boot) => {
+        match event.kind {
+            EventKind::Deliver { from, source, to, bytes } => self.deliver(from, source, to, bytes),
+            EventKind::Stream { from, to, message } => self.deliver_stream_message(from, to, &message),
+            EventKind::Seeds(index, boot) => {
                 let host = &self.hosts[index];
                 if host.boot == boot && !host.stalled {
                     let seeds = host.seeds.clone();
                     self.input(index, Input::Seeds(seeds));
                 }
             }
-            What::Answer(index, boot, stream, answer) => {
+            EventKind::CallResponse(index, boot, stream, response) => {
                 if self.hosts[index].boot == boot {
-                    self.input(index, Input::Answer { stream, answer: Some(&answer) });
+                    self.input(index, Input::QueryResponse { stream, response: Some(&response) });
                 }
             }
-            What::Thaw(index) => {
+            EventKind::Resume(index) => {
                 self.hosts[index].stalled = false;
                 self.input(index, Input::Tick);
-                while let Some((from, bytes)) = self.hosts[index].waiting.pop_front() {
+                while let Some((from, bytes)) = self.hosts[index].socket_buffer.pop_front() {
                     self.input(index, Input::Datagram { from, bytes: &bytes });
                 }
             }
-            What::Wake(index) => {
+            EventKind::Wake(index) => {
                 let host = &mut self.hosts[index];
-                if host.wake == Some(event.at) {
-                    host.wake = None;
+                if host.wake_at == Some(event.at) {
+                    host.wake_at = None;
                     if !host.stalled {
                         self.input(index, Input::Tick);
                     }
@@ -886,15 +893,15 @@ impl Fabric {
     }
 
     fn deliver(&mut self, from: usize, source: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
-        let Some(&index) = self.at.get(&to) else { return };
-        if self.cuts.contains(&(from, index)) {
+        let Some(&index) = self.host_by_address.get(&to) else { return };
+        if self.cut_links.contains(&(from, index)) {
             return;
         }
         let host = &mut self.hosts[index];
         if host.stalled && host.machine.is_some() {
             // Socket buffers are bounded.
-            if host.waiting.len() < 1000 {
-                host.waiting.push_back((source, bytes));
+            if host.socket_buffer.len() < 1000 {
+                host.socket_buffer.push_back((source, bytes));
             }
             return;
         }
@@ -903,23 +910,23 @@ impl Fabric {
 
     /// The machine of a running host.
     pub(crate) fn machine(&self, index: usize) -> &GossipMachine {
-        self.hosts[index].machine.as_ref().expect("its process lives")
+        self.hosts[index].machine.as_ref().expect("the process is running")
     }
 
     /// Hosts whose process is running.
-    pub(crate) fn living(&self) -> Vec<usize> {
+    pub(crate) fn running_hosts(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].machine.is_some()).collect()
     }
 
     /// The generations of all running nodes.
     pub(crate) fn generations(&self) -> Vec<u64> {
-        self.living().iter().map(|i| self.machine(*i).identity().generation).collect()
+        self.running_hosts().iter().map(|i| self.machine(*i).identity().generation).collect()
     }
 
-    /// The state of `whom` in the view of `who`, looked up by name. There is at most one entry.
-    pub(crate) fn state(&self, who: usize, whom: usize) -> Option<MemberState> {
-        let name = self.hosts[whom].name.as_str();
-        let members = self.machine(who).members();
+    /// The state of `subject` in the view of `observer`, looked up by name. There is at most one entry.
+    pub(crate) fn member_state(&self, observer: usize, subject: usize) -> Option<MemberState> {
+        let name = self.hosts[subject].name.as_str();
+        let members = self.machine(observer).members();
         let mut found = members.iter().filter(|member| &*member.name.0 == name);
         let state = found.next().map(|member| member.state);
         assert!(found.next().is_none(), "two rows are called {name}\n{members:#?}");
@@ -928,16 +935,16 @@ impl Fabric {
 
     /// Whether every running node sees the current boot of all running nodes, and has the right
     /// count of nodes that share limits.
-    pub(crate) fn one_view(&self) -> bool {
-        let living = self.living();
-        let boots: HashSet<(&str, u64)> = living
+    pub(crate) fn has_converged(&self) -> bool {
+        let running = self.running_hosts();
+        let boots: HashSet<(&str, u64)> = running
             .iter()
             .map(|index| (self.hosts[*index].name.as_str(), self.hosts[*index].boot))
             .collect();
-        let all_share = |index: &usize| self.machine(*index).alive() == living.len();
+        let counts_all_nodes = |index: &usize| self.machine(*index).alive_count() == running.len();
         // The cheap check first: this runs very often.
-        living.iter().all(all_share)
-            && living.iter().all(|index| {
+        running.iter().all(counts_all_nodes)
+            && running.iter().all(|index| {
                 let members = self.machine(*index).members();
                 let alive = members.iter().filter(|member| member.state == MemberState::Alive);
                 let seen: HashSet<(&str, u64)> =
@@ -946,10 +953,10 @@ impl Fabric {
             })
     }
 
-    /// The views of all nodes, for a failed test.
+    /// Formats the nodes' member views for a failure message.
     pub(crate) fn describe_views(&self) -> String {
-        let mut lines = vec![format!("after {:?}", self.now - self.began)];
-        for index in self.living().into_iter().take(12) {
+        let mut lines = vec![format!("after {:?}", self.now - self.started_at)];
+        for index in self.running_hosts().into_iter().take(12) {
             let members = self.machine(index).members();
             let seen: Vec<String> = members
                 .iter()

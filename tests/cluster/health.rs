@@ -5,22 +5,22 @@ use std::time::Duration;
 use tidegate::base::{BackendKey, RuleName};
 use tidegate::health::Verdict::{self, Down, Up};
 
-use crate::fabric::{BAD, Fabric, LAN};
+use crate::fabric::{LOSSY, Fabric, LAN};
 use crate::support::check_result;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn backend(number: u16) -> BackendKey {
-    BackendKey { rule: RuleName::from("web"), address: ([10, 9, 9, 9], number).into() }
+fn backend(port: u16) -> BackendKey {
+    BackendKey { rule: RuleName::from("web"), address: ([10, 9, 9, 9], port).into() }
 }
 
-fn set_verdict(fabric: &Fabric, host: usize, number: u16, verdict: Verdict) {
+fn set_verdict(fabric: &Fabric, host: usize, port: u16, verdict: Verdict) {
     let verdicts = &fabric.hosts[host].verdicts;
-    verdicts.record(&backend(number), fabric.now, check_result(verdict, fabric.now));
+    verdicts.record(&backend(port), fabric.now, check_result(verdict, fabric.now));
 }
 
-fn votes(fabric: &Fabric, who: usize, backend: &BackendKey) -> Vec<(String, Verdict)> {
-    let votes = fabric.machine(who).votes();
+fn votes(fabric: &Fabric, node: usize, backend: &BackendKey) -> Vec<(String, Verdict)> {
+    let votes = fabric.machine(node).votes();
     let votes = votes.get(&backend.id()).cloned().unwrap_or_default();
     let mut votes: Vec<_> =
         votes.into_iter().map(|vote| (vote.observer.to_string(), vote.report.verdict)).collect();
@@ -28,82 +28,82 @@ fn votes(fabric: &Fabric, who: usize, backend: &BackendKey) -> Vec<(String, Verd
     votes
 }
 
-fn named(votes: &[(&str, Verdict)]) -> Vec<(String, Verdict)> {
+fn owned_votes(votes: &[(&str, Verdict)]) -> Vec<(String, Verdict)> {
     votes.iter().map(|(name, verdict)| ((*name).to_owned(), *verdict)).collect()
 }
 
 #[test]
-fn a_verdict_is_known_at_once_and_ends_with_its_observer() {
+fn verdict_propagates_quickly_and_expires_with_its_observer() {
     let mut fabric = Fabric::cluster(31, LAN, 3);
     set_verdict(&fabric, 0, 80, Up);
     set_verdict(&fabric, 1, 80, Up);
     fabric.run(SECOND / 2);
-    assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Up), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Up), ("n1", Up)]));
     set_verdict(&fabric, 0, 80, Down);
     fabric.run(SECOND / 4);
-    assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Down), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down), ("n1", Up)]));
     // Heartbeats keep unchanged verdicts alive.
     fabric.run(60 * SECOND);
-    assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Down), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down), ("n1", Up)]));
     fabric.hosts[1].verdicts.forget(&backend(80));
     fabric.run(SECOND / 4);
-    assert_eq!(votes(&fabric, 2, &backend(80)), named(&[("n0", Down)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down)]));
     fabric.kill(0);
     fabric.run(5 * SECOND);
     assert_eq!(votes(&fabric, 2, &backend(80)), []);
 }
 
 #[test]
-fn hundreds_of_verdicts_arrive_complete_although_datagrams_are_lost() {
-    let mut fabric = Fabric::cluster(32, BAD, 3);
-    for number in 1..=500 {
-        set_verdict(&fabric, 0, number, if number % 7 == 0 { Down } else { Up });
+fn hundreds_of_verdicts_propagate_despite_loss() {
+    let mut fabric = Fabric::cluster(32, LOSSY, 3);
+    for port in 1..=500 {
+        set_verdict(&fabric, 0, port, if port % 7 == 0 { Down } else { Up });
     }
     fabric.run(5 * SECOND);
-    for number in 1..=500 {
-        let verdict = if number % 7 == 0 { Down } else { Up };
-        assert_eq!(votes(&fabric, 2, &backend(number)), named(&[("n0", verdict)]), "{number}");
+    for port in 1..=500 {
+        let verdict = if port % 7 == 0 { Down } else { Up };
+        assert_eq!(votes(&fabric, 2, &backend(port)), owned_votes(&[("n0", verdict)]), "{port}");
     }
     // A node that joins later receives the verdict too.
-    let late = fabric.host();
-    fabric.start(late);
+    let new_node = fabric.add_host();
+    fabric.start(new_node);
     fabric.run(10 * SECOND);
-    assert_eq!(votes(&fabric, late, &backend(7)), named(&[("n0", Down)]));
+    assert_eq!(votes(&fabric, new_node, &backend(7)), owned_votes(&[("n0", Down)]));
 }
 
 #[test]
-fn a_node_that_alone_sees_its_backends_down_is_impaired_and_silent() {
+fn only_node_seeing_backends_down_is_impaired_and_stops_voting() {
     let mut fabric = Fabric::cluster(33, LAN, 4);
-    for number in [80, 81, 82] {
+    for port in [80, 81, 82] {
         for host in 0..4 {
-            set_verdict(&fabric, host, number, Up);
+            set_verdict(&fabric, host, port, Up);
         }
     }
     fabric.run(SECOND);
-    for number in [80, 81] {
-        set_verdict(&fabric, 0, number, Down);
+    for port in [80, 81] {
+        set_verdict(&fabric, 0, port, Down);
     }
     fabric.run(SECOND);
     // The node may simply be the first to notice a real failure.
-    assert!(!fabric.machine(0).impaired());
+    assert!(!fabric.machine(0).is_impaired());
     assert_eq!(votes(&fabric, 1, &backend(80))[0], ("n0".to_owned(), Down));
     fabric.run(3 * SECOND);
-    assert!(fabric.machine(0).impaired());
-    assert!((1..4).all(|other| !fabric.machine(other).impaired()));
+    assert!(fabric.machine(0).is_impaired());
+    assert!((1..4).all(|other| !fabric.machine(other).is_impaired()));
     assert!(votes(&fabric, 1, &backend(80)).iter().all(|(_, verdict)| *verdict == Up));
     for host in 1..4 {
-        for number in [80, 81] {
-            set_verdict(&fabric, host, number, Down);
+        for port in [80, 81] {
+            set_verdict(&fabric, host, port, Down);
         }
     }
     fabric.run(2 * SECOND);
-    assert!(!fabric.machine(0).impaired());
-    let seen = votes(&fabric, 1, &backend(80));
-    assert_eq!(seen, named(&[("n0", Down), ("n2", Down), ("n3", Down)]));
+    assert!(!fabric.machine(0).is_impaired());
+    let received = votes(&fabric, 1, &backend(80));
+    assert_eq!(received, owned_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
 }
 
 #[test]
-fn a_death_that_all_see_at_once_makes_nobody_think_itself_ill() {
+fn backend_failure_seen_by_all_impairs_no_node() {
     let mut fabric = Fabric::cluster(34, LAN, 4);
     for verdict in [Up, Down] {
         for host in 0..4 {
@@ -113,8 +113,8 @@ fn a_death_that_all_see_at_once_makes_nobody_think_itself_ill() {
     }
     for _ in 0..100 {
         fabric.run(SECOND / 10);
-        assert!((0..4).all(|host| !fabric.machine(host).impaired()));
+        assert!((0..4).all(|host| !fabric.machine(host).is_impaired()));
     }
-    let seen = votes(&fabric, 1, &backend(80));
-    assert_eq!(seen, named(&[("n0", Down), ("n2", Down), ("n3", Down)]));
+    let received = votes(&fabric, 1, &backend(80));
+    assert_eq!(received, owned_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
 }

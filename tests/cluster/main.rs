@@ -1,26 +1,27 @@
-//! Clusters: many gossip machines on a simulated fabric in virtual time, and real ones on loopback.
+//! Cluster tests. Most run gossip state machines on a simulated network in virtual time, and some
+//! run real nodes on the loopback interface.
 
-mod alone;
+mod isolation;
 mod bandwidth;
-mod bars;
+mod accuracy;
 mod calls;
 mod circuits;
 mod counters;
-mod crowd;
+mod many_keys;
 mod fabric;
 mod failover;
-mod far;
+mod wan;
 mod forget;
 mod health;
-mod lasting;
+mod long_windows;
 mod loads;
 mod loopback;
 mod malformed;
-mod measure;
+mod measurements;
 mod membership;
-mod memory;
+mod persistent_state;
 mod mixed;
-mod names;
+mod dns_seeds;
 mod overrides;
 mod permits;
 #[path = "../support/ports.rs"]
@@ -29,8 +30,8 @@ mod push_pull;
 mod quotas;
 mod released;
 mod scenarios;
-mod sealed;
-mod sharing;
+mod encryption;
+mod shared_checks;
 mod support;
 mod tickets;
 mod translator;

@@ -8,165 +8,165 @@ use tidegate::cluster::overrides::{BackendRef, OverrideKey, OverrideValue};
 use tidegate::cluster::wire::Kind;
 use tidegate::health::Verdict;
 
-use crate::counters::known;
-use crate::fabric::{BAD, Fabric, LAN};
+use crate::counters::usage_at_owner;
+use crate::fabric::{LOSSY, Fabric, LAN};
 use crate::malformed::dropped;
-use crate::overrides::{BAN, client, everywhere, holds, issue, one_mind};
-use crate::support::{check_result, ring};
-use crate::versions::{NodeVersion, SEVERAL, of_several_versions};
-use crate::{bandwidth, bars, permits, tickets};
+use crate::overrides::{BAN, client, is_active_everywhere, is_active_on, issue, overrides_in_sync};
+use crate::support::{check_result, test_keyring};
+use crate::versions::{NodeVersion, ALL_VERSIONS, with_mixed_versions};
+use crate::{bandwidth, accuracy, permits, tickets};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// An encrypted and a plaintext cluster, each with five nodes of mixed versions.
-fn clusters(seed: u64) -> Vec<Fabric> {
-    let keys = [Some(ring(&[1])), None];
+fn mixed_clusters(seed: u64) -> Vec<Fabric> {
+    let keys = [Some(test_keyring(&[1])), None];
     let cluster = |keys| {
-        let mut fabric = Fabric::new(seed, BAD);
-        fabric.versions = SEVERAL;
+        let mut fabric = Fabric::new(seed, LOSSY);
+        fabric.versions = ALL_VERSIONS;
         fabric.keys = keys;
-        fabric.grown(5)
+        fabric.with_nodes(5)
     };
     keys.map(cluster).into()
 }
 
 /// Asserts that no datagram was dropped because of its content.
-fn understood(fabric: &Fabric) {
-    for host in fabric.living() {
-        let figures = fabric.machine(host).metrics();
+fn assert_no_decode_errors(fabric: &Fabric) {
+    for host in fabric.running_hosts() {
+        let metrics = fabric.machine(host).metrics();
         for reason in ["undecodable", "unknown_type"] {
-            assert_eq!(dropped(&figures, reason), 0, "host {host}: {reason}");
+            assert_eq!(dropped(&metrics, reason), 0, "host {host}: {reason}");
         }
-        assert!(figures.push_pulls.called > 0, "host {host} calls nobody");
+        assert!(metrics.push_pulls.outgoing_completed > 0, "host {host} calls nobody");
     }
-    assert!(fabric.false_downs.is_empty(), "{:?}", fabric.false_downs);
+    assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
 }
 
 #[test]
 fn members_limits_votes_and_overrides_reach_every_version() {
-    for mut fabric in clusters(190) {
+    for mut fabric in mixed_clusters(190) {
         let backend = BackendKey { rule: "web".into(), address: ([10, 9, 9, 9], 80).into() };
-        let place = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
-        let drain = OverrideKey::Drain(place);
+        let backend_ref = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
+        let drain = OverrideKey::Drain(backend_ref);
         for host in 0..5 {
             let verdicts = fabric.hosts[host].verdicts.clone();
             verdicts.record(&backend, fabric.now, check_result(Verdict::Down, fabric.now));
             (1..=20).for_each(|key| fabric.hosts[host].fake_limiter.spend(key, 10));
             issue(&mut fabric, host, &client(host as u32), BAN, None);
         }
-        issue(&mut fabric, 0, &drain, OverrideValue::Drain { fingerprint: 1, cut: false }, None);
-        fabric.until("all overrides are everywhere", 2 * SECOND, |fabric| {
-            one_mind(fabric) && everywhere(fabric, &drain) && everywhere(fabric, &client(4))
+        issue(&mut fabric, 0, &drain, OverrideValue::Drain { fingerprint: 1, close_connections: false }, None);
+        fabric.run_until("all overrides are everywhere", 2 * SECOND, |fabric| {
+            overrides_in_sync(fabric) && is_active_everywhere(fabric, &drain) && is_active_everywhere(fabric, &client(4))
         });
         fabric.run(5 * SECOND);
-        assert!((1..=20).all(|key| known(&fabric, key) == Some(50)));
+        assert!((1..=20).all(|key| usage_at_owner(&fabric, key) == Some(50)));
         for host in 0..5 {
             assert_eq!(fabric.machine(host).votes()[&backend.id()].len(), 4, "votes at {host}");
-            assert!(fabric.machine(host).answered(), "host {host} is not ready");
+            assert!(fabric.machine(host).has_peer_responded(), "host {host} is not ready");
         }
-        understood(&fabric);
+        assert_no_decode_errors(&fabric);
     }
 }
 
 #[test]
-fn a_drain_that_cuts_does_so_on_all_nodes_that_can_and_drains_on_the_others() {
-    for mut fabric in clusters(194) {
-        let place = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
-        let drain = OverrideKey::Drain(place);
-        let today = |fabric: &Fabric| -> Vec<usize> {
-            let released = |host: &usize| fabric.hosts[*host].version == NodeVersion::Released;
-            fabric.living().into_iter().filter(|host| !released(host)).collect()
+fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
+    for mut fabric in mixed_clusters(194) {
+        let backend_ref = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
+        let drain = OverrideKey::Drain(backend_ref);
+        let non_released_hosts = |fabric: &Fabric| -> Vec<usize> {
+            let is_released = |host: &usize| fabric.hosts[*host].version == NodeVersion::Released;
+            fabric.running_hosts().into_iter().filter(|host| !is_released(host)).collect()
         };
-        let cutting = OverrideValue::Drain { fingerprint: 1, cut: true };
-        let issuer = today(&fabric)[0];
-        issue(&mut fabric, issuer, &drain, cutting, None);
-        fabric.until("all drain, and those that can cut", 2 * SECOND, |fabric| {
-            let cuts = |host: usize| {
+        let drain_with_cut = OverrideValue::Drain { fingerprint: 1, close_connections: true };
+        let issuer = non_released_hosts(&fabric)[0];
+        issue(&mut fabric, issuer, &drain, drain_with_cut, None);
+        fabric.run_until("all nodes drain, and newer nodes also cut", 2 * SECOND, |fabric| {
+            let has_cut = |host: usize| {
                 let active = fabric.hosts[host].overrides.active(fabric.now, &drain);
-                active.is_some_and(|entry| entry.value == cutting)
+                active.is_some_and(|entry| entry.value == drain_with_cut)
             };
-            one_mind(fabric) && everywhere(fabric, &drain) && today(fabric).into_iter().all(cuts)
+            overrides_in_sync(fabric) && is_active_everywhere(fabric, &drain) && non_released_hosts(fabric).into_iter().all(has_cut)
         });
         fabric.run(5 * SECOND);
-        understood(&fabric);
+        assert_no_decode_errors(&fabric);
     }
 }
 
 #[test]
-fn a_node_of_any_version_learns_everything_by_push_pull() {
-    for mut fabric in clusters(191) {
+fn new_node_of_any_version_syncs_by_push_pull() {
+    for mut fabric in mixed_clusters(191) {
         issue(&mut fabric, 0, &client(1), BAN, None);
         issue(&mut fabric, 1, &client(2), BAN, None);
-        fabric.until("all know", 2 * SECOND, one_mind);
-        fabric.mute = vec![Kind::Overrides, Kind::View, Kind::Health];
+        fabric.run_until("all know", 2 * SECOND, overrides_in_sync);
+        fabric.dropped_kinds = vec![Kind::Overrides, Kind::View, Kind::Health];
         for _ in 0..3 {
-            let newcomer = fabric.host();
+            let newcomer = fabric.add_host();
             fabric.start(newcomer);
-            fabric.until("the newcomer knows", 5 * SECOND, |fabric| {
-                holds(fabric, newcomer, &client(1)) && holds(fabric, newcomer, &client(2))
+            fabric.run_until("the new node has the bans", 5 * SECOND, |fabric| {
+                is_active_on(fabric, newcomer, &client(1)) && is_active_on(fabric, newcomer, &client(2))
             });
         }
-        fabric.until("one view", 5 * SECOND, Fabric::one_view);
-        understood(&fabric);
+        fabric.run_until("the views converge", 5 * SECOND, Fabric::has_converged);
+        assert_no_decode_errors(&fabric);
     }
 }
 
 #[test]
-fn an_upgrade_node_by_node_loses_nothing() {
-    for mut fabric in clusters(192) {
+fn rolling_upgrade_preserves_overrides() {
+    for mut fabric in mixed_clusters(192) {
         fabric.hosts.iter_mut().for_each(|host| host.version = NodeVersion::Released);
         issue(&mut fabric, 0, &client(1), BAN, None);
         for host in 0..5 {
             fabric.run(SECOND);
             fabric.kill(host);
             fabric.run(SECOND);
-            fabric.hosts[host].version = NodeVersion::Tomorrow;
+            fabric.hosts[host].version = NodeVersion::Future;
             fabric.start(host);
-            fabric.until("it is back, and knows", 5 * SECOND, |fabric| {
-                fabric.one_view() && holds(fabric, host, &client(1))
+            fabric.run_until("the node rejoins and has the ban", 5 * SECOND, |fabric| {
+                fabric.has_converged() && is_active_on(fabric, host, &client(1))
             });
         }
         fabric.run(SECOND);
-        understood(&fabric);
+        assert_no_decode_errors(&fabric);
     }
 }
 
 /// Nodes must not mistake differences in record encoding for differences in state.
 #[test]
-fn versions_of_one_mind_are_as_quiet_as_one_version() {
-    let sent = |versions: &'static [NodeVersion]| {
+fn mixed_versions_in_sync_cause_no_extra_gossip() {
+    let datagrams_per_minute = |versions: &'static [NodeVersion]| {
         let mut fabric = Fabric::new(193, LAN);
         fabric.versions = versions;
-        let mut fabric = fabric.grown(4);
+        let mut fabric = fabric.with_nodes(4);
         issue(&mut fabric, 0, &client(1), BAN, None);
         fabric.run(20 * SECOND);
         let datagrams = |fabric: &Fabric| -> u64 {
-            let of = |host: usize| {
+            let sent_by = |host: usize| {
                 let traffic = fabric.machine(host).traffic();
-                [Kind::Overrides, Kind::View, Kind::Meta].map(|kind| traffic.sent_of(kind).0)
+                [Kind::Overrides, Kind::View, Kind::Meta].map(|kind| traffic.sent_by_kind(kind).0)
             };
-            (0..4).flat_map(of).sum()
+            (0..4).flat_map(sent_by).sum()
         };
         let before = datagrams(&fabric);
         fabric.run(60 * SECOND);
         datagrams(&fabric) - before
     };
-    let (one, several) = (sent(&[NodeVersion::Today]), sent(SEVERAL));
-    println!("datagrams in a minute: {one} of one version, {several} of three");
-    assert!(several <= one + one / 5);
+    let (single_version, mixed_versions) = (datagrams_per_minute(&[NodeVersion::Current]), datagrams_per_minute(ALL_VERSIONS));
+    println!("datagrams in a minute: {single_version} of one version, {mixed_versions} of three");
+    assert!(mixed_versions <= single_version + single_version / 5);
 }
 
 /// Runs single-version tests on mixed clusters. `SIM_VERSIONS=1` does this for the whole suite.
 #[test]
 fn limits_permits_bandwidth_and_tickets_are_shared_by_all_versions() {
     let tests = [
-        bars::a_fixed_window_is_one_window_over_the_cluster,
-        bars::an_owner_that_leaves_neither_opens_nor_closes_the_limit,
-        permits::a_joining_owner_takes_over_permit_records_without_a_gap,
-        permits::an_owner_that_dies_is_followed_within_a_second_and_nobody_is_cut,
-        bandwidth::a_node_that_transfers_little_gets_it_and_the_others_share_the_rest,
-        bandwidth::a_dead_nodes_part_returns_and_a_silent_owner_leaves_nobody_less_than_its_even_share,
-        tickets::a_secret_outlives_the_node_that_made_it,
+        accuracy::fixed_window_is_shared_by_all_nodes,
+        accuracy::limit_stays_accurate_when_owner_leaves,
+        permits::joining_owner_takes_over_without_rejections,
+        permits::owner_failover_is_fast_and_keeps_connections,
+        bandwidth::low_demand_is_met_and_other_nodes_share_the_rest,
+        bandwidth::nodes_keep_their_shares_when_peer_or_owner_fails,
+        tickets::key_survives_failure_of_its_generator,
     ];
-    tests.into_iter().for_each(|test: fn()| of_several_versions(test));
+    tests.into_iter().for_each(|test: fn()| with_mixed_versions(test));
 }

@@ -13,91 +13,90 @@ use tidegate::cluster::machine::{Input, Setup};
 use tidegate::cluster::wire::Kind;
 use tidegate::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 
-use crate::fabric::{BAD, Fabric, LAN, Links};
+use crate::fabric::{LOSSY, Fabric, LAN, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
 /// Maximum wait for a permit, plus one simulation step of 1 ms.
-const BOUND: Duration = Duration::from_millis(22);
+const MAX_WAIT: Duration = Duration::from_millis(22);
 
 /// One key with its cap on every host, and the connections.
-struct Lab {
+struct Simulation {
     fabric: Fabric,
     key: CapKey,
     cap: u32,
     caps: Vec<Option<Arc<SharedCap>>>,
-    live: Vec<u32>,
-    waiting: Vec<Waiting>,
+    open_connections: Vec<u32>,
+    pending: Vec<PendingRequest>,
     next_id: u64,
-    /// Whether all nodes together must never hold more than the cap.
-    exact: bool,
+    /// Whether to assert that all nodes together never hold more than the cap.
+    enforce_cap: bool,
     counts: Counts,
 }
 
-struct Waiting {
+struct PendingRequest {
     host: usize,
     id: RequestId,
     since: Instant,
-    requests: u32,
+    attempts: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     admitted: u32,
-    refused: u32,
+    rejected: u32,
     unconfirmed: u32,
-    longest: Duration,
+    max_wait: Duration,
 }
 
-impl Lab {
-    fn new(seed: u64, links: Links, nodes: usize, cap: u32) -> Lab {
+impl Simulation {
+    fn new(seed: u64, links: Links, nodes: usize, cap: u32) -> Simulation {
         let fabric = Fabric::cluster(seed, links, nodes);
-        let mut lab = Lab {
+        let mut sim = Simulation {
             fabric,
             key: CapKey { limit: LimitId(5), key: KeyHash(seed) },
             cap,
             caps: Vec::new(),
-            live: Vec::new(),
-            waiting: Vec::new(),
+            open_connections: Vec::new(),
+            pending: Vec::new(),
             next_id: 0,
-            exact: true,
+            enforce_cap: true,
             counts: Counts::default(),
         };
-        (0..nodes).for_each(|host| lab.open(host));
+        (0..nodes).for_each(|host| sim.start_serving(host));
         // Let the cluster settle.
-        lab.run(4 * SECOND);
-        lab
+        sim.run(4 * SECOND);
+        sim
     }
 
-    /// Makes `host` start serving.
-    fn open(&mut self, host: usize) {
+    fn start_serving(&mut self, host: usize) {
         self.caps.resize(self.fabric.hosts.len(), None);
-        self.live.resize(self.fabric.hosts.len(), 0);
+        self.open_connections.resize(self.fabric.hosts.len(), 0);
         let shared_cap = self.fabric.hosts[host].permits.shared_cap(self.key, self.cap);
-        (self.caps[host], self.live[host]) = (Some(shared_cap), 0);
+        (self.caps[host], self.open_connections[host]) = (Some(shared_cap), 0);
     }
 
     /// Closes all connections, and switches to another key.
-    fn rekey(&mut self, key: KeyHash) {
-        for host in self.fabric.living() {
-            while self.live[host] > 0 {
+    fn switch_key(&mut self, key: KeyHash) {
+        for host in self.fabric.running_hosts() {
+            while self.open_connections[host] > 0 {
                 self.disconnect(host);
             }
         }
         self.key.key = key;
-        self.fabric.living().into_iter().for_each(|host| self.open(host));
+        self.fabric.running_hosts().into_iter().for_each(|host| self.start_serving(host));
     }
 
     fn kill(&mut self, host: usize) {
         self.fabric.kill(host);
-        (self.caps[host], self.live[host]) = (None, 0);
-        self.waiting.retain(|waiting| waiting.host != host);
+        (self.caps[host], self.open_connections[host]) = (None, 0);
+        self.pending.retain(|pending| pending.host != host);
     }
 
     fn connect(&mut self, host: usize) {
-        let taken = self.caps[host].as_ref().expect("it serves").acquire();
-        if taken {
-            self.live[host] += 1;
+        let acquired = self.caps[host].as_ref().expect("the node is serving").acquire();
+        if acquired {
+            self.open_connections[host] += 1;
             self.counts.admitted += 1;
             self.wake(host);
         } else {
@@ -110,55 +109,55 @@ impl Lab {
         self.fabric.input(host, Input::Urgent);
     }
 
-    fn request_permit(&mut self, host: usize, since: Instant, requests: u32) {
+    fn request_permit(&mut self, host: usize, since: Instant, attempts: u32) {
         self.next_id += 1;
         let id = RequestId(self.next_id);
-        self.waiting.push(Waiting { host, id, since, requests });
+        self.pending.push(PendingRequest { host, id, since, attempts });
         let request = self.key.ask(self.cap);
         self.fabric.input(host, Input::Request { id, request });
     }
 
     fn disconnect(&mut self, host: usize) {
-        self.live[host] -= 1;
-        self.caps[host].as_ref().expect("it serves").release();
+        self.open_connections[host] -= 1;
+        self.caps[host].as_ref().expect("the node is serving").release();
         self.wake(host);
     }
 
-    fn run(&mut self, time: Duration) {
-        let until = self.fabric.now + time;
-        while self.fabric.now < until {
+    fn run(&mut self, duration: Duration) {
+        let deadline = self.fabric.now + duration;
+        while self.fabric.now < deadline {
             self.fabric.run(MS);
-            self.answers();
-            self.count();
+            self.apply_replies();
+            self.check_invariants();
         }
     }
 
-    fn answers(&mut self) {
-        for (host, id, answer) in std::mem::take(&mut self.fabric.answers) {
-            let who = |waiting: &Waiting| (waiting.host, waiting.id) == (host, id);
-            let Some(at) = self.waiting.iter().position(who) else { continue };
-            let Waiting { since, requests, .. } = self.waiting.swap_remove(at);
-            let shared_cap = self.caps[host].clone().expect("it serves");
-            let taken = match answer {
+    fn apply_replies(&mut self) {
+        for (host, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
+            let is_match = |pending: &PendingRequest| (pending.host, pending.id) == (host, id);
+            let Some(index) = self.pending.iter().position(is_match) else { continue };
+            let PendingRequest { since, attempts, .. } = self.pending.swap_remove(index);
+            let shared_cap = self.caps[host].clone().expect("the node is serving");
+            let acquired = match reply {
                 OwnerReply::Granted { .. } => shared_cap.acquire(),
                 OwnerReply::Refused { .. } => false,
                 OwnerReply::Nobody => {
-                    let taken =
+                    let acquired =
                         self.fabric.hosts[host].permits.acquire_shared_unconfirmed(&shared_cap);
-                    self.counts.unconfirmed += u32::from(taken);
-                    taken
+                    self.counts.unconfirmed += u32::from(acquired);
+                    acquired
                 }
             };
             let waited = self.fabric.now - since;
-            self.counts.longest = self.counts.longest.max(waited);
-            if taken {
-                self.live[host] += 1;
+            self.counts.max_wait = self.counts.max_wait.max(waited);
+            if acquired {
+                self.open_connections[host] += 1;
                 self.counts.admitted += 1;
                 self.wake(host);
-            } else if matches!(answer, OwnerReply::Granted { .. }) && requests < 50 {
-                self.request_permit(host, since, requests + 1);
+            } else if matches!(reply, OwnerReply::Granted { .. }) && attempts < 50 {
+                self.request_permit(host, since, attempts + 1);
             } else {
-                self.counts.refused += 1;
+                self.counts.rejected += 1;
             }
         }
     }
@@ -167,344 +166,344 @@ impl Lab {
         self.fabric.hosts[host].permits.usage(self.key).map_or(0, |usage| usage.held)
     }
 
-    fn held(&self) -> u32 {
-        self.fabric.living().into_iter().map(|host| self.held_by(host)).sum()
+    fn total_held(&self) -> u32 {
+        self.fabric.running_hosts().into_iter().map(|host| self.held_by(host)).sum()
     }
 
     fn in_use(&self) -> u32 {
-        self.live.iter().sum()
+        self.open_connections.iter().sum()
     }
 
-    fn count(&self) {
-        let held = self.held();
-        assert!(!self.exact || held <= self.cap, "{held} of {} held: {}", self.cap, self.state());
-        for host in self.fabric.living().into_iter().filter(|host| *host < self.live.len()) {
+    fn check_invariants(&self) {
+        let held = self.total_held();
+        assert!(!self.enforce_cap || held <= self.cap, "{held} of {} held: {}", self.cap, self.describe());
+        for host in self.fabric.running_hosts().into_iter().filter(|host| *host < self.open_connections.len()) {
             let used = self.caps[host].as_ref().map_or(0, |shared_cap| shared_cap.used());
-            assert_eq!(used, self.live[host]);
+            assert_eq!(used, self.open_connections[host]);
         }
     }
 
-    fn state(&self) -> String {
-        let held: Vec<u32> = self.fabric.living().iter().map(|host| self.held_by(*host)).collect();
-        format!("held {held:?}, live {:?}, {:?}", self.live, self.counts)
+    fn describe(&self) -> String {
+        let held: Vec<u32> = self.fabric.running_hosts().iter().map(|host| self.held_by(*host)).collect();
+        format!("held {held:?}, live {:?}, {:?}", self.open_connections, self.counts)
     }
 
     /// The counts since the last call.
-    fn counts(&mut self) -> Counts {
+    fn take_counts(&mut self) -> Counts {
         std::mem::take(&mut self.counts)
     }
 
-    /// Makes `wanted` sequential connections to `hosts` in turn, and returns the number open.
-    fn fill(&mut self, hosts: &[usize], wanted: u32) -> u32 {
-        for n in 0..wanted {
+    /// Makes `count` sequential connections to `hosts` in turn, and returns the number open.
+    fn fill(&mut self, hosts: &[usize], count: u32) -> u32 {
+        for n in 0..count {
             self.connect(hosts[n as usize % hosts.len()]);
             self.run(25 * MS);
         }
-        hosts.iter().map(|host| self.live[*host]).sum()
+        hosts.iter().map(|host| self.open_connections[*host]).sum()
     }
 
     fn owner(&self) -> usize {
-        self.by_rank(0)
+        self.owner_by_rank(0)
     }
 
     /// The host that is primary (0) or backup (1) for the key.
-    fn by_rank(&self, rank: usize) -> usize {
-        let living = self.fabric.living();
+    fn owner_by_rank(&self, rank: usize) -> usize {
+        let running = self.fabric.running_hosts();
         let actor = |host: &usize| self.fabric.machine(*host).identity().actor;
-        let pair = Owners::new(living.iter().map(actor)).of(self.key.limit, self.key.key).unwrap();
-        let wanted = if rank == 0 { pair.primary } else { pair.backup.unwrap() };
-        living.into_iter().find(|host| actor(host) == wanted).unwrap()
+        let pair = Owners::new(running.iter().map(actor)).for_key(self.key.limit, self.key.key).unwrap();
+        let expected = if rank == 0 { pair.primary } else { pair.backup.unwrap() };
+        running.into_iter().find(|host| actor(host) == expected).unwrap()
     }
 }
 
 #[test]
-fn the_nodes_never_hold_more_than_the_cap_whatever_the_links_do() {
+fn held_permits_never_exceed_cap_on_lossy_links() {
     for (nodes, cap, links) in [
         (3, 1, LAN),
-        (3, 5, BAD),
-        (3, 40, BAD),
-        (10, 2, BAD),
+        (3, 5, LOSSY),
+        (3, 40, LOSSY),
+        (10, 2, LOSSY),
         (10, 5, LAN),
-        (10, 30, Links { twice: 0.2, ..BAD }),
-        (10, 500, BAD),
+        (10, 30, Links { duplication: 0.2, ..LOSSY }),
+        (10, 500, LOSSY),
     ] {
-        let mut lab = Lab::new(1, links, nodes, cap);
-        lab.counts();
+        let mut sim = Simulation::new(1, links, nodes, cap);
+        sim.take_counts();
         for _ in 0..6_000 {
-            let host = lab.fabric.rng.random_range(0..nodes);
+            let host = sim.fabric.rng.random_range(0..nodes);
             // Too many connect for a while, then most of them close.
-            let crowd = (lab.fabric.now - lab.fabric.began).as_secs() % 4 < 2;
-            let comes = lab.fabric.rng.random_bool(if crowd { 0.7 } else { 0.3 });
-            match comes {
-                true if lab.waiting.len() < 50 => lab.connect(host),
-                false if lab.live[host] > 0 => lab.disconnect(host),
+            let is_overloaded = (sim.fabric.now - sim.fabric.started_at).as_secs() % 4 < 2;
+            let connects = sim.fabric.rng.random_bool(if is_overloaded { 0.7 } else { 0.3 });
+            match connects {
+                true if sim.pending.len() < 50 => sim.connect(host),
+                false if sim.open_connections[host] > 0 => sim.disconnect(host),
                 _ => {}
             }
-            lab.run(2 * MS);
+            sim.run(2 * MS);
         }
-        let counts = lab.counts();
+        let counts = sim.take_counts();
         println!("{nodes} nodes, cap {cap}: {counts:?}");
         assert!(counts.admitted > 300 && counts.unconfirmed == 0, "{counts:?}");
         // Requests are repeated when another connection took the permit first.
-        assert!(counts.longest <= BOUND * 6, "{counts:?}");
+        assert!(counts.max_wait <= MAX_WAIT * 6, "{counts:?}");
     }
 }
 
 #[test]
-fn a_small_cap_is_used_to_the_last_permit_and_nobody_is_refused_for_idle_ones() {
+fn small_cap_is_fully_usable_from_any_node() {
     for (nodes, cap) in [(3, 1), (10, 1), (10, 2), (10, 5), (100, 1), (100, 5)] {
-        let mut lab = Lab::new(62, LAN, nodes, cap);
-        lab.counts();
+        let mut sim = Simulation::new(62, LAN, nodes, cap);
+        sim.take_counts();
         for _ in 0..200 {
             // A slot is free on some node, and a client connects to a random node.
-            if lab.in_use() == cap {
-                let busy: Vec<usize> = (0..nodes).filter(|host| lab.live[*host] > 0).collect();
-                let host = busy[lab.fabric.rng.random_range(0..busy.len())];
-                lab.disconnect(host);
-                let pause = lab.fabric.rng.random_range(0..5);
-                lab.run(pause * MS);
+            if sim.in_use() == cap {
+                let busy: Vec<usize> = (0..nodes).filter(|host| sim.open_connections[*host] > 0).collect();
+                let host = busy[sim.fabric.rng.random_range(0..busy.len())];
+                sim.disconnect(host);
+                let pause = sim.fabric.rng.random_range(0..5);
+                sim.run(pause * MS);
             }
-            let host = lab.fabric.rng.random_range(0..nodes);
-            lab.connect(host);
-            lab.run(30 * MS);
+            let host = sim.fabric.rng.random_range(0..nodes);
+            sim.connect(host);
+            sim.run(30 * MS);
         }
-        let counts = lab.counts();
+        let counts = sim.take_counts();
         println!("{nodes} nodes, cap {cap}: {counts:?}");
-        assert_eq!((counts.admitted, counts.refused), (200, 0), "cap {cap} on {nodes} nodes");
-        assert!(counts.longest <= BOUND, "{counts:?}");
+        assert_eq!((counts.admitted, counts.rejected), (200, 0), "cap {cap} on {nodes} nodes");
+        assert!(counts.max_wait <= MAX_WAIT, "{counts:?}");
     }
 }
 
 #[test]
-fn a_connection_over_the_cap_is_refused_in_half_the_longest_wait() {
-    let mut lab = Lab::new(63, LAN, 5, 10);
-    assert_eq!(lab.fill(&[0, 1, 2, 3, 4], 10), 10);
-    lab.run(SECOND);
-    lab.counts();
+fn connection_over_cap_is_rejected_within_half_the_max_wait() {
+    let mut sim = Simulation::new(63, LAN, 5, 10);
+    assert_eq!(sim.fill(&[0, 1, 2, 3, 4], 10), 10);
+    sim.run(SECOND);
+    sim.take_counts();
     for n in 0..50 {
-        lab.connect(n % 5);
-        lab.run(30 * MS);
+        sim.connect(n % 5);
+        sim.run(30 * MS);
     }
-    let counts = lab.counts();
-    assert_eq!((counts.admitted, counts.refused), (0, 50));
+    let counts = sim.take_counts();
+    assert_eq!((counts.admitted, counts.rejected), (0, 50));
     // Replies are applied every millisecond.
-    assert!(counts.longest <= 11 * MS, "{counts:?}");
+    assert!(counts.max_wait <= 11 * MS, "{counts:?}");
 }
 
 #[test]
-fn a_dead_nodes_permits_return_when_it_is_surely_gone_and_no_sooner() {
-    let mut lab = Lab::new(64, LAN, 4, 8);
-    let dead = (0..4).find(|host| ![lab.owner(), lab.by_rank(1)].contains(host)).unwrap();
+fn failed_node_permits_are_reclaimed_only_after_timeout() {
+    let mut sim = Simulation::new(64, LAN, 4, 8);
+    let dead = (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
     let others: Vec<usize> = (0..4).filter(|host| *host != dead).collect();
-    assert_eq!(lab.fill(&[dead], 5), 5);
-    assert_eq!(lab.fill(&others, 5), 3, "the cap is reached");
-    lab.kill(dead);
-    lab.fabric.until("it is failed", 5 * SECOND, |fabric| {
-        fabric.state(others[0], dead) == Some(MemberState::Failed)
+    assert_eq!(sim.fill(&[dead], 5), 5);
+    assert_eq!(sim.fill(&others, 5), 3, "the cap is reached");
+    sim.kill(dead);
+    sim.fabric.run_until("it is failed", 5 * SECOND, |fabric| {
+        fabric.member_state(others[0], dead) == Some(MemberState::Failed)
     });
-    lab.run(4 * SECOND);
-    assert_eq!(lab.fill(&others, 1), 3, "its connections may live on at the backends");
-    lab.run(2 * SECOND);
-    assert_eq!(lab.fill(&others, 6), 8);
+    sim.run(4 * SECOND);
+    assert_eq!(sim.fill(&others, 1), 3, "the failed node's permits are still reserved");
+    sim.run(2 * SECOND);
+    assert_eq!(sim.fill(&others, 6), 8);
 }
 
 #[test]
-fn a_node_that_leaves_takes_no_permit_along() {
-    let mut lab = Lab::new(65, LAN, 4, 8);
-    let leaver = (0..4).find(|host| ![lab.owner(), lab.by_rank(1)].contains(host)).unwrap();
-    let others: Vec<usize> = (0..4).filter(|host| *host != leaver).collect();
-    lab.fill(&[leaver], 5);
-    lab.fabric.input(leaver, Input::Leaving);
-    lab.run(SECOND);
-    assert_eq!(lab.fill(&others, 5), 3, "it drains, and counts");
-    lab.fabric.input(leaver, Input::Leave);
-    lab.run(SECOND / 10);
-    lab.kill(leaver);
-    lab.run(SECOND / 2);
-    assert_eq!(lab.fill(&others, 8), 8);
+fn leaving_node_returns_its_permits() {
+    let mut sim = Simulation::new(65, LAN, 4, 8);
+    let leaving_node = (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
+    let others: Vec<usize> = (0..4).filter(|host| *host != leaving_node).collect();
+    sim.fill(&[leaving_node], 5);
+    sim.fabric.input(leaving_node, Input::Leaving);
+    sim.run(SECOND);
+    assert_eq!(sim.fill(&others, 5), 3, "the draining node's permits still count");
+    sim.fabric.input(leaving_node, Input::Leave);
+    sim.run(SECOND / 10);
+    sim.kill(leaving_node);
+    sim.run(SECOND / 2);
+    assert_eq!(sim.fill(&others, 8), 8);
 }
 
 #[test]
-fn an_owner_that_leaves_is_followed_without_a_refusal() {
-    let mut lab = Lab::new(66, LAN, 4, 20);
-    let leaver = lab.owner();
-    let others: Vec<usize> = (0..4).filter(|host| *host != leaver).collect();
-    lab.fill(&others, 10);
-    lab.counts();
-    lab.fabric.input(leaver, Input::Leaving);
+fn owner_leaves_without_causing_rejections() {
+    let mut sim = Simulation::new(66, LAN, 4, 20);
+    let leaving_node = sim.owner();
+    let others: Vec<usize> = (0..4).filter(|host| *host != leaving_node).collect();
+    sim.fill(&others, 10);
+    sim.take_counts();
+    sim.fabric.input(leaving_node, Input::Leaving);
     for n in 0..9 {
-        lab.connect(others[n % 3]);
-        lab.run(30 * MS);
+        sim.connect(others[n % 3]);
+        sim.run(30 * MS);
     }
-    lab.fabric.input(leaver, Input::Leave);
-    lab.run(SECOND);
-    let counts = lab.counts();
-    assert_eq!((counts.admitted, counts.refused, counts.unconfirmed), (9, 0, 0));
+    sim.fabric.input(leaving_node, Input::Leave);
+    sim.run(SECOND);
+    let counts = sim.take_counts();
+    assert_eq!((counts.admitted, counts.rejected, counts.unconfirmed), (9, 0, 0));
 }
 
 #[test]
-pub(crate) fn an_owner_that_dies_is_followed_within_a_second_and_nobody_is_cut() {
-    let mut lab = Lab::new(67, LAN, 5, 20);
-    let owner = lab.owner();
+pub(crate) fn owner_failover_is_fast_and_keeps_connections() {
+    let mut sim = Simulation::new(67, LAN, 5, 20);
+    let owner = sim.owner();
     let others: Vec<usize> = (0..5).filter(|host| *host != owner).collect();
-    lab.fill(&others, 10);
-    let held = lab.held();
+    sim.fill(&others, 10);
+    let held = sim.total_held();
     assert!((10..=20).contains(&held));
-    lab.kill(owner);
-    let died = lab.fabric.now;
-    lab.counts();
-    while lab.in_use() < 20 && lab.fabric.now < died + 3 * SECOND {
-        let host = others[lab.fabric.rng.random_range(0..4)];
-        lab.connect(host);
-        lab.run(20 * MS);
+    sim.kill(owner);
+    let killed_at = sim.fabric.now;
+    sim.take_counts();
+    while sim.in_use() < 20 && sim.fabric.now < killed_at + 3 * SECOND {
+        let host = others[sim.fabric.rng.random_range(0..4)];
+        sim.connect(host);
+        sim.run(20 * MS);
     }
-    let took = lab.fabric.now - died;
-    println!("full again {took:?} after its owner died: {:?}", lab.counts());
-    assert!(lab.in_use() == 20 && took < 2 * SECOND, "{took:?} {}", lab.state());
+    let elapsed = sim.fabric.now - killed_at;
+    println!("full again {elapsed:?} after its owner died: {:?}", sim.take_counts());
+    assert!(sim.in_use() == 20 && elapsed < 2 * SECOND, "{elapsed:?} {}", sim.describe());
     // The cap is still enforced after the members agree that the node is gone.
-    lab.run(12 * SECOND);
-    lab.fill(&others, 5);
-    assert_eq!(lab.in_use(), 20);
+    sim.run(12 * SECOND);
+    sim.fill(&others, 5);
+    assert_eq!(sim.in_use(), 20);
 }
 
 #[test]
-pub(crate) fn a_joining_owner_takes_over_permit_records_without_a_gap() {
-    let mut lab = Lab::new(68, LAN, 3, 6);
+pub(crate) fn joining_owner_takes_over_without_rejections() {
+    let mut sim = Simulation::new(68, LAN, 3, 6);
     for round in 0..8u64 {
-        let host = lab.fabric.host();
-        let old = host;
+        let host = sim.fabric.add_host();
+        let existing_nodes = host;
         let actor = Actor { node: NodeId(round + 1), boot: BootId::new(round + 1) };
         // A key that the new node will own.
-        let living = lab.fabric.living();
-        let mut all: Vec<Actor> =
-            living.iter().map(|host| lab.fabric.machine(*host).identity().actor).collect();
-        all.push(actor);
-        let owners = Owners::new(all);
-        let theirs = |key: &u64| {
-            owners.of(lab.key.limit, KeyHash(*key)).is_some_and(|pair| pair.primary == actor)
+        let running = sim.fabric.running_hosts();
+        let mut actors: Vec<Actor> =
+            running.iter().map(|host| sim.fabric.machine(*host).identity().actor).collect();
+        actors.push(actor);
+        let owners = Owners::new(actors);
+        let is_owned_by_new_node = |key: &u64| {
+            owners.for_key(sim.key.limit, KeyHash(*key)).is_some_and(|pair| pair.primary == actor)
         };
-        let key = (0..1000).find(theirs).unwrap();
-        lab.rekey(KeyHash(key));
-        lab.fill(&living, 3);
-        lab.counts();
-        let name = lab.fabric.hosts[host].name.as_str().into();
-        let at = lab.fabric.hosts[host].advertised;
+        let key = (0..1000).find(is_owned_by_new_node).unwrap();
+        sim.switch_key(KeyHash(key));
+        sim.fill(&running, 3);
+        sim.take_counts();
+        let name = sim.fabric.hosts[host].name.as_str().into();
+        let address = sim.fabric.hosts[host].advertised;
         let setup = Setup {
             label: "sim".to_owned(),
-            digest: "digest".to_owned(),
-            seeds: true,
+            config_digest: "digest".to_owned(),
+            has_seeds: true,
             unix_ms: crate::fabric::EPOCH_MS + 1_000_000,
-            ..Setup::new(actor, name, at)
+            ..Setup::new(actor, name, address)
         };
-        lab.fabric.start_as(host, setup);
-        let began = lab.fabric.now;
-        let mut tallies = [Counts::default(); 2];
+        sim.fabric.start_with_setup(host, setup);
+        let started_at = sim.fabric.now;
+        let mut counts_by_phase = [Counts::default(); 2];
         // In every other round, demand far exceeds the cap while the key changes owner.
-        while round % 2 == 0 && lab.fabric.now < began + SECOND {
-            for host in 0..old {
-                lab.connect(host);
+        while round % 2 == 0 && sim.fabric.now < started_at + SECOND {
+            for host in 0..existing_nodes {
+                sim.connect(host);
             }
-            lab.run(MS);
-            if lab.fabric.rng.random_bool(0.1) {
-                let busy = (0..old).find(|host| lab.live[*host] > 0);
-                busy.into_iter().for_each(|host| lab.disconnect(host));
+            sim.run(MS);
+            if sim.fabric.rng.random_bool(0.1) {
+                let busy = (0..existing_nodes).find(|host| sim.open_connections[*host] > 0);
+                busy.into_iter().for_each(|host| sim.disconnect(host));
             }
         }
-        lab.run(50 * MS);
-        lab.counts();
-        while lab.fabric.now < began + 6 * SECOND {
-            let early = lab.fabric.now < began + SECOND / 2;
-            if lab.in_use() == 6 {
-                let busy: Vec<usize> = (0..old).filter(|host| lab.live[*host] > 0).collect();
-                let busy = busy[lab.fabric.rng.random_range(0..busy.len())];
-                lab.disconnect(busy);
-                lab.run(3 * MS);
+        sim.run(50 * MS);
+        sim.take_counts();
+        while sim.fabric.now < started_at + 6 * SECOND {
+            let early = sim.fabric.now < started_at + SECOND / 2;
+            if sim.in_use() == 6 {
+                let busy: Vec<usize> = (0..existing_nodes).filter(|host| sim.open_connections[*host] > 0).collect();
+                let busy = busy[sim.fabric.rng.random_range(0..busy.len())];
+                sim.disconnect(busy);
+                sim.run(3 * MS);
             }
             // A slot is free for every connection.
-            if lab.in_use() + (lab.waiting.len() as u32) < 6 {
-                let host = lab.fabric.rng.random_range(0..old);
-                lab.connect(host);
+            if sim.in_use() + (sim.pending.len() as u32) < 6 {
+                let host = sim.fabric.rng.random_range(0..existing_nodes);
+                sim.connect(host);
             }
-            lab.run(30 * MS);
-            let counts = lab.counts();
-            tallies[usize::from(!early)].refused += counts.refused;
-            tallies[usize::from(!early)].admitted += counts.admitted;
+            sim.run(30 * MS);
+            let counts = sim.take_counts();
+            counts_by_phase[usize::from(!early)].rejected += counts.rejected;
+            counts_by_phase[usize::from(!early)].admitted += counts.admitted;
         }
-        println!("joined: before and after all know of it: {tallies:?}");
-        assert_eq!(lab.owner(), host, "the test is about another key");
-        assert_eq!(tallies.map(|counts| counts.refused), [0, 0]);
-        lab.open(host);
+        println!("joined: before and after all know of it: {counts_by_phase:?}");
+        assert_eq!(sim.owner(), host, "the test is about another key");
+        assert_eq!(counts_by_phase.map(|counts| counts.rejected), [0, 0]);
+        sim.start_serving(host);
     }
 }
 
 #[test]
-fn a_partition_leaves_each_side_its_permits_then_the_cap_and_heals_by_draining() {
-    let mut lab = Lab::new(69, LAN, 6, 12);
-    let (one, other) = ([0, 1, 2], [3, 4, 5]);
-    assert_eq!(lab.fill(&one, 4) + lab.fill(&other, 4), 8);
-    lab.fabric.split(&one, &other);
-    lab.exact = false;
+fn each_partition_gets_full_cap_and_excess_drains_after_heal() {
+    let mut sim = Simulation::new(69, LAN, 6, 12);
+    let (side_a, side_b) = ([0, 1, 2], [3, 4, 5]);
+    assert_eq!(sim.fill(&side_a, 4) + sim.fill(&side_b, 4), 8);
+    sim.fabric.partition(&side_a, &side_b);
+    sim.enforce_cap = false;
     // Permits that no node held may be granted on either side, once each.
     for _ in 0..40 {
-        lab.connect(0);
-        lab.connect(3);
-        lab.run(100 * MS);
+        sim.connect(0);
+        sim.connect(3);
+        sim.run(100 * MS);
     }
-    assert!((8..=16).contains(&lab.in_use()), "{}", lab.state());
-    lab.run(10 * SECOND);
-    assert_eq!((lab.fill(&one, 15), lab.fill(&other, 15)), (12, 12));
-    lab.fabric.heal();
-    lab.fabric.until("one view", 20 * SECOND, Fabric::one_view);
-    lab.run(2 * SECOND);
-    assert_eq!(lab.in_use(), 24, "nobody is cut");
+    assert!((8..=16).contains(&sim.in_use()), "{}", sim.describe());
+    sim.run(10 * SECOND);
+    assert_eq!((sim.fill(&side_a, 15), sim.fill(&side_b, 15)), (12, 12));
+    sim.fabric.heal();
+    sim.fabric.run_until("the views converge", 20 * SECOND, Fabric::has_converged);
+    sim.run(2 * SECOND);
+    assert_eq!(sim.in_use(), 24, "no connection is closed");
     // No connection is admitted until enough have closed.
-    lab.counts();
+    sim.take_counts();
     for n in 0..24 {
-        if lab.live[n % 6] > 0 {
-            lab.disconnect(n % 6);
+        if sim.open_connections[n % 6] > 0 {
+            sim.disconnect(n % 6);
         }
-        lab.run(10 * MS);
-        if lab.in_use() >= 12 {
-            lab.connect((n + 1) % 6);
-            lab.run(30 * MS);
+        sim.run(10 * MS);
+        if sim.in_use() >= 12 {
+            sim.connect((n + 1) % 6);
+            sim.run(30 * MS);
         }
     }
-    lab.run(SECOND);
-    assert!(lab.held() <= 12, "{}", lab.state());
-    lab.exact = true;
-    let all = [0, 1, 2, 3, 4, 5];
-    lab.fill(&all, 14);
-    assert_eq!(lab.in_use(), 12);
+    sim.run(SECOND);
+    assert!(sim.total_held() <= 12, "{}", sim.describe());
+    sim.enforce_cap = true;
+    let hosts = [0, 1, 2, 3, 4, 5];
+    sim.fill(&hosts, 14);
+    assert_eq!(sim.in_use(), 12);
 }
 
 #[test]
-fn alone_a_node_has_the_whole_cap() {
-    let mut lab = Lab::new(70, LAN, 1, 7);
-    assert_eq!(lab.fill(&[0], 9), 7);
-    assert_eq!(lab.counts().refused, 2);
+fn single_node_gets_full_cap() {
+    let mut sim = Simulation::new(70, LAN, 1, 7);
+    assert_eq!(sim.fill(&[0], 9), 7);
+    assert_eq!(sim.take_counts().rejected, 2);
 }
 
 #[test]
-fn an_owner_that_stands_still_cuts_nobody_and_the_cap_holds_again_after_it() {
-    let mut lab = Lab::new(71, LAN, 4, 12);
-    let owner = lab.owner();
+fn stalled_owner_keeps_connections_and_cap_recovers() {
+    let mut sim = Simulation::new(71, LAN, 4, 12);
+    let owner = sim.owner();
     let others: Vec<usize> = (0..4).filter(|host| *host != owner).collect();
-    lab.fill(&others, 6);
-    lab.fabric.stall(owner, Duration::from_millis(1200));
+    sim.fill(&others, 6);
+    sim.fabric.stall(owner, Duration::from_millis(1200));
     // A delayed reply from the stalled owner may exceed the cap until connections drain.
-    lab.exact = false;
-    lab.run(SECOND);
-    lab.fill(&others, 4);
-    assert!(lab.in_use() >= 6);
-    lab.run(3 * SECOND);
-    while lab.in_use() > 0 {
-        let busy = (0..4).find(|host| lab.live[*host] > 0).unwrap();
-        lab.disconnect(busy);
-        lab.run(5 * MS);
+    sim.enforce_cap = false;
+    sim.run(SECOND);
+    sim.fill(&others, 4);
+    assert!(sim.in_use() >= 6);
+    sim.run(3 * SECOND);
+    while sim.in_use() > 0 {
+        let busy = (0..4).find(|host| sim.open_connections[*host] > 0).unwrap();
+        sim.disconnect(busy);
+        sim.run(5 * MS);
     }
-    lab.run(3 * SECOND);
-    lab.exact = true;
-    assert_eq!(lab.fill(&others, 14), 12);
+    sim.run(3 * SECOND);
+    sim.enforce_cap = true;
+    assert_eq!(sim.fill(&others, 14), 12);
 }
 
 /// Connects `keys` one-time clients to three nodes, `per_ms` per millisecond, for 50 ms each.
@@ -513,18 +512,18 @@ fn flood(keys: u64, per_ms: u64) {
     fabric.run(4 * SECOND);
     let key =
         |n: u64| CapKey { limit: LimitId(9), key: KeyHash(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)) };
-    let resident = || {
+    let resident_mib = || {
         let status = std::fs::read_to_string("/proc/self/status").unwrap();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
     };
-    let (before, sent_before) = (resident(), fabric.machine(0).traffic().bytes_sent());
-    let (mut served, mut refused, mut unconfirmed) = (0u64, 0u64, 0u64);
-    let (mut most_claimed, mut most_booked, mut most_resident) = (0, 0, 0);
-    let mut leaving = std::collections::VecDeque::new();
-    let began = fabric.now;
+    let (before, sent_before) = (resident_mib(), fabric.machine(0).traffic().bytes_sent());
+    let (mut served, mut rejected, mut unconfirmed) = (0u64, 0u64, 0u64);
+    let (mut max_claimed, mut max_owned, mut max_resident) = (0, 0, 0);
+    let mut open_connections = std::collections::VecDeque::new();
+    let started_at = fabric.now;
     let mut next = 0;
-    while next < keys || !leaving.is_empty() {
+    while next < keys || !open_connections.is_empty() {
         for _ in 0..per_ms.min(keys - next) {
             let host = (next % 3) as usize;
             let request = key(next).ask(4);
@@ -532,9 +531,9 @@ fn flood(keys: u64, per_ms: u64) {
             next += 1;
         }
         fabric.run(MS);
-        for (host, id, answer) in std::mem::take(&mut fabric.answers) {
+        for (host, id, reply) in std::mem::take(&mut fabric.owner_replies) {
             let permits = &fabric.hosts[host].permits;
-            let taken = match answer {
+            let acquired = match reply {
                 OwnerReply::Granted { .. } => permits.acquire(key(id.0), 4),
                 OwnerReply::Refused { .. } => false,
                 OwnerReply::Nobody => {
@@ -542,77 +541,77 @@ fn flood(keys: u64, per_ms: u64) {
                     permits.acquire_unconfirmed(key(id.0), 4)
                 }
             };
-            served += u64::from(taken);
-            refused += u64::from(!taken);
-            if taken {
-                leaving.push_back((fabric.now + 50 * MS, host, id.0));
+            served += u64::from(acquired);
+            rejected += u64::from(!acquired);
+            if acquired {
+                open_connections.push_back((fabric.now + 50 * MS, host, id.0));
             }
         }
-        while leaving.front().is_some_and(|(at, ..)| *at <= fabric.now) {
-            let Some((_, host, n)) = leaving.pop_front() else { break };
+        while open_connections.front().is_some_and(|(closes_at, ..)| *closes_at <= fabric.now) {
+            let Some((_, host, n)) = open_connections.pop_front() else { break };
             fabric.hosts[host].permits.release(key(n));
         }
         (0..3).for_each(|host| fabric.input(host, Input::Urgent));
         if next.is_multiple_of(per_ms * 100) {
             let metrics = fabric.machine(0).metrics().permits;
-            most_claimed = most_claimed.max(metrics.claimed);
-            most_booked = most_booked.max(metrics.booked);
-            most_resident = most_resident.max(resident());
+            max_claimed = max_claimed.max(metrics.claimed_keys);
+            max_owned = max_owned.max(metrics.owned_keys);
+            max_resident = max_resident.max(resident_mib());
         }
     }
-    let seconds = (fabric.now - began).as_secs_f64();
+    let seconds = (fabric.now - started_at).as_secs_f64();
     let sent = (fabric.machine(0).traffic().bytes_sent() - sent_before) as f64 / seconds;
     fabric.run(20 * SECOND);
     let metrics = fabric.machine(0).metrics().permits;
     println!(
-        "{keys} clients in {seconds:.1} s: served {served}, refused {refused}, unasked {unconfirmed}; \
-         a node sends {:.0} kB/s, claims {most_claimed} and books {most_booked} keys at most; \
-         resident {before} → {most_resident} → {} MiB; at the end {metrics:?}",
+        "{keys} clients in {seconds:.1} s: served {served}, refused {rejected}, unconfirmed {unconfirmed}; \
+         a node sends {:.0} kB/s, claims {max_claimed} and owns {max_owned} keys at most; \
+         resident {before} → {max_resident} → {} MiB; at the end {metrics:?}",
         sent / 1000.0,
-        resident()
+        resident_mib()
     );
-    assert_eq!((metrics.claimed, metrics.booked), (0, 0), "{metrics:?}");
+    assert_eq!((metrics.claimed_keys, metrics.owned_keys), (0, 0), "{metrics:?}");
     assert!(fabric.hosts.iter().all(|host| host.permits.clients() == 0));
-    assert!(fabric.false_downs.is_empty() && fabric.one_view());
+    assert!(fabric.false_failures.is_empty() && fabric.has_converged());
     assert!(sent <= (3 << 20) as f64 * 1.1);
     assert!(served > keys * 95 / 100, "{served} of {keys}");
 }
 
 #[test]
-fn a_flood_of_clients_that_come_once_leaves_nothing_behind() {
+fn flood_of_one_time_clients_leaves_no_state() {
     flood(20_000, 10);
 }
 
 /// Produces the figures quoted in `docs/internals/limits.md`.
 #[test]
 #[ignore = "a measurement"]
-fn a_million_clients_that_come_once() {
+fn measure_million_one_time_clients() {
     flood(1_000_000, 20);
 }
 
 #[test]
-fn datagrams_that_were_changed_on_their_way_break_nothing_for_long() {
-    let mut lab = Lab::new(73, LAN, 4, 10);
+fn cap_recovers_from_corrupted_datagrams() {
+    let mut sim = Simulation::new(73, LAN, 4, 10);
     // Nodes trust their peers and may accept corrupted data, so the cap is not checked here.
-    lab.exact = false;
-    (lab.fabric.mutate, lab.fabric.mutated) = (0.3, Some(Kind::Permits));
+    sim.enforce_cap = false;
+    (sim.fabric.corruption_rate, sim.fabric.corrupted_kind) = (0.3, Some(Kind::Permits));
     for _ in 0..3000 {
-        let host = lab.fabric.rng.random_range(0..4);
-        match lab.fabric.rng.random_bool(0.5) {
-            true if lab.waiting.len() < 50 => lab.connect(host),
-            false if lab.live[host] > 0 => lab.disconnect(host),
+        let host = sim.fabric.rng.random_range(0..4);
+        match sim.fabric.rng.random_bool(0.5) {
+            true if sim.pending.len() < 50 => sim.connect(host),
+            false if sim.open_connections[host] > 0 => sim.disconnect(host),
             _ => {}
         }
-        lab.run(MS);
+        sim.run(MS);
     }
-    lab.fabric.mutate = 0.0;
+    sim.fabric.corruption_rate = 0.0;
     for host in 0..4 {
-        while lab.live[host] > 0 {
-            lab.disconnect(host);
+        while sim.open_connections[host] > 0 {
+            sim.disconnect(host);
         }
     }
     // Every node has reported everything once more.
-    lab.run(40 * SECOND);
-    lab.exact = true;
-    assert_eq!(lab.fill(&[0, 1, 2, 3], 13), 10);
+    sim.run(40 * SECOND);
+    sim.enforce_cap = true;
+    assert_eq!(sim.fill(&[0, 1, 2, 3], 13), 10);
 }

@@ -11,17 +11,17 @@ use tidegate::cluster::transport::keyring::{Key, KeyId};
 use tidegate::cluster::transport::push_pull::StreamId;
 use tidegate::cluster::wire::Kind;
 use tidegate::cluster::wire::records::{Record, StateDigest, ViewDigest};
-use tidegate::cluster::wire::stream::{HELLO, StreamHalf, StreamHello, stream_halves};
+use tidegate::cluster::wire::stream::{HELLO_LEN, StreamHalf, StreamHello, stream_halves};
 use tidegate::health::Verdict;
 
-use crate::fabric::{BAD, Fabric, LAN};
+use crate::fabric::{LOSSY, Fabric, LAN};
 use crate::malformed;
-use crate::overrides::{BAN, client, everywhere, holds, issue, one_mind};
-use crate::support::{check_result, ring};
+use crate::overrides::{BAN, client, is_active_everywhere, is_active_on, issue, overrides_in_sync};
+use crate::support::{check_result, test_keyring};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The gossip kinds whose state push/pull also transfers.
-const GOSSIP: [Kind; 3] = [Kind::Overrides, Kind::View, Kind::Health];
+const GOSSIP_KINDS: [Kind; 3] = [Kind::Overrides, Kind::View, Kind::Health];
 
 fn push_pulls(fabric: &Fabric, host: usize) -> PushPullMetrics {
     fabric.machine(host).metrics().push_pulls
@@ -36,8 +36,8 @@ fn actor(fabric: &Fabric, host: usize) -> Actor {
 }
 
 #[test]
-fn a_newcomer_learns_everything_although_gossip_is_lost() {
-    let mut fabric = Fabric::cluster(140, BAD, 3);
+fn new_node_syncs_all_state_without_gossip() {
+    let mut fabric = Fabric::cluster(140, LOSSY, 3);
     let backend = BackendKey { rule: "web".into(), address: ([10, 9, 9, 9], 80).into() };
     for host in 0..3 {
         let verdicts = fabric.hosts[host].verdicts.clone();
@@ -46,103 +46,103 @@ fn a_newcomer_learns_everything_although_gossip_is_lost() {
     for number in 0..2000 {
         issue(&mut fabric, number as usize % 3, &client(number), BAN, None);
     }
-    fabric.until("all have all bans", 30 * SECOND, one_mind);
-    fabric.mute = GOSSIP.to_vec();
-    let newcomer = fabric.host();
+    fabric.run_until("all have all bans", 30 * SECOND, overrides_in_sync);
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
+    let newcomer = fabric.add_host();
     fabric.start(newcomer);
-    let took = fabric.until("the newcomer has them", 3 * SECOND, |fabric| {
-        (0..2000).all(|number| holds(fabric, newcomer, &client(number)))
+    let elapsed = fabric.run_until("the newcomer has them", 3 * SECOND, |fabric| {
+        (0..2000).all(|number| is_active_on(fabric, newcomer, &client(number)))
     });
-    println!("2000 bans after {took:?}");
-    assert_eq!(push_pulls(&fabric, newcomer).called, 1);
+    println!("2000 bans after {elapsed:?}");
+    assert_eq!(push_pulls(&fabric, newcomer).outgoing_completed, 1);
     let votes = fabric.machine(newcomer).votes();
-    assert!(!votes[&backend.id()].is_empty(), "what its peer thinks of a backend");
-    assert!(fabric.machine(newcomer).answered(), "it is ready: it has what its peers have");
+    assert!(!votes[&backend.id()].is_empty(), "the peer's votes were transferred");
+    assert!(fabric.machine(newcomer).has_peer_responded(), "the new node is ready");
 }
 
 #[test]
-fn a_node_that_was_alone_shares_as_soon_as_it_has_a_peer() {
+fn isolated_node_syncs_as_soon_as_it_has_a_peer() {
     let mut fabric = Fabric::cluster(141, LAN, 3);
-    fabric.split(&[0], &[1, 2]);
+    fabric.partition(&[0], &[1, 2]);
     fabric.run(20 * SECOND);
     issue(&mut fabric, 0, &client(1), BAN, None);
     issue(&mut fabric, 1, &client(2), BAN, None);
     fabric.run(SECOND);
-    fabric.mute = GOSSIP.to_vec();
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     fabric.heal();
-    fabric.until("both know both", 6 * SECOND, |fabric| {
-        let knows = |host| holds(fabric, host, &client(1)) && holds(fabric, host, &client(2));
-        knows(0) && (knows(1) || knows(2))
+    fabric.run_until("both sides have both bans", 6 * SECOND, |fabric| {
+        let has_both_bans = |host| is_active_on(fabric, host, &client(1)) && is_active_on(fabric, host, &client(2));
+        has_both_bans(0) && (has_both_bans(1) || has_both_bans(2))
     });
     // Eventually all nodes converge, even those that are not isolated.
-    fabric.until("all know both", 150 * SECOND, one_mind);
+    fabric.run_until("all nodes have both bans", 150 * SECOND, overrides_in_sync);
 }
 
 #[test]
-fn what_gossip_never_brings_comes_in_time() {
+fn periodic_push_pull_repairs_lost_gossip() {
     let mut fabric = Fabric::cluster(142, LAN, 10);
-    fabric.mute = GOSSIP.to_vec();
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     issue(&mut fabric, 3, &client(1), BAN, None);
-    let took = fabric.until("it is everywhere", 600 * SECOND, |f| everywhere(f, &client(1)));
-    println!("everywhere after {took:?}");
+    let elapsed = fabric.run_until("it is everywhere", 600 * SECOND, |f| is_active_everywhere(f, &client(1)));
+    println!("everywhere after {elapsed:?}");
 }
 
 #[test]
-fn a_dead_peer_is_not_waited_for() {
+fn stalled_peer_does_not_block_push_pull() {
     let mut fabric = Fabric::cluster(143, LAN, 3);
-    fabric.mute = GOSSIP.to_vec();
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     issue(&mut fabric, 2, &client(1), BAN, None);
     fabric.run(SECOND);
     let before = push_pulls(&fabric, 0);
     // The stalled node's kernel accepts the connection, but the node never responds.
     fabric.stall(1, 400 * SECOND);
-    let newcomer = fabric.host();
+    let newcomer = fabric.add_host();
     fabric.start(newcomer);
     fabric.run(200 * SECOND);
     let after = push_pulls(&fabric, 0);
-    assert!(after.called > before.called, "{before:?} {after:?}");
-    assert!(holds(&fabric, newcomer, &client(1)));
+    assert!(after.outgoing_completed > before.outgoing_completed, "{before:?} {after:?}");
+    assert!(is_active_on(&fabric, newcomer, &client(1)));
 }
 
 #[test]
-fn equal_states_cost_little() {
-    for (nodes, most) in [(3, 25.0), (10, 15.0)] {
+fn push_pull_is_cheap_when_states_are_equal() {
+    for (nodes, max_rate) in [(3, 25.0), (10, 15.0)] {
         let mut fabric = Fabric::cluster(144, LAN, nodes);
         fabric.run(60 * SECOND);
-        let sent = |fabric: &Fabric| -> u64 {
-            let all = fabric.hosts.iter().filter_map(|host| host.machine.as_ref());
-            all.map(|machine| machine.traffic().sent_of(Kind::PushPull).1).sum()
+        let bytes_sent = |fabric: &Fabric| -> u64 {
+            let machines = fabric.hosts.iter().filter_map(|host| host.machine.as_ref());
+            machines.map(|machine| machine.traffic().sent_by_kind(Kind::PushPull).1).sum()
         };
-        let before = sent(&fabric);
+        let before = bytes_sent(&fabric);
         fabric.run(300 * SECOND);
-        let rate = (sent(&fabric) - before) as f64 / 300.0 / nodes as f64;
+        let rate = (bytes_sent(&fabric) - before) as f64 / 300.0 / nodes as f64;
         println!("{nodes} nodes: {rate:.1} bytes of push/pull a second and node");
-        assert!(rate > 0.5 && rate < most, "{rate}");
+        assert!(rate > 0.5 && rate < max_rate, "{rate}");
     }
 }
 
 /// A caller that claims to be `caller` and knows the cluster's key `key`.
 struct Caller {
-    own: StreamHello,
+    hello: StreamHello,
     key: Key,
 }
 
 impl Caller {
     fn new(caller: Actor, key: u8) -> Caller {
-        let own = StreamHello { key, actor: caller, nonce: [9; 16] };
-        Caller { own, key: Key::new(KeyId::new(key).unwrap(), [key; 32]) }
+        let hello = StreamHello { key_id: key, actor: caller, nonce: [9; 16] };
+        Caller { hello, key: Key::new(KeyId::new(key).unwrap(), [key; 32]) }
     }
 
-    /// Calls a host; `None` when it sends no hello.
+    /// Opens a stream to `host`. Returns `None` if the host does not reply with a hello.
     fn call(&self, fabric: &mut Fabric, host: usize) -> Option<(StreamId, StreamHalf)> {
-        fabric.written = Some(Vec::new());
-        let stream = fabric.call(host, &self.own.bytes());
-        let written = fabric.written.take().unwrap();
-        let (_, answer) = written.into_iter().find(|(from, _)| *from == host)?;
-        assert_eq!(answer.len(), HELLO);
-        let theirs = StreamHello::read(&answer).unwrap().unwrap();
-        let [out, _] = stream_halves(Some(&self.key.root()), "sim", &self.own, &theirs);
-        Some((stream, out))
+        fabric.stream_writes = Some(Vec::new());
+        let stream = fabric.open_external_stream(host, &self.hello.encode());
+        let written = fabric.stream_writes.take().unwrap();
+        let (_, reply) = written.into_iter().find(|(from, _)| *from == host)?;
+        assert_eq!(reply.len(), HELLO_LEN);
+        let peer_hello = StreamHello::decode(&reply).unwrap().unwrap();
+        let [writer, _] = stream_halves(Some(&self.key.root()), "sim", &self.hello, &peer_hello);
+        Some((stream, writer))
     }
 }
 
@@ -150,152 +150,152 @@ fn send(fabric: &mut Fabric, host: usize, stream: StreamId, bytes: &[u8]) {
     fabric.input(host, Input::Stream { stream, event: StreamEvent::Bytes(bytes) });
 }
 
-fn opening() -> Vec<u8> {
-    let view = ViewDigest { count: 1, hash: 1, answer: false };
+fn state_digest() -> Vec<u8> {
+    let view = ViewDigest { count: 1, hash: 1, is_reply: false };
     let overrides = OverridesDigest { count: 0, hash: 0 };
-    Record::StateDigest(StateDigest { view, metas: 1, overrides }).bytes()
+    Record::StateDigest(StateDigest { view, meta_hash: 1, overrides }).to_bytes()
 }
 
-fn frame(half: &mut StreamHalf, more: bool, records: &[u8]) -> Vec<u8> {
+fn frame(writer: &mut StreamHalf, more: bool, records: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    half.put(more, records, &mut bytes);
+    writer.encode_frame(more, records, &mut bytes);
     bytes
 }
 
 #[test]
-fn a_sender_without_a_key_gets_no_reply() {
+fn sender_without_key_gets_no_reply() {
     let mut fabric = Fabric::new(145, LAN);
-    fabric.keys = Some(ring(&[1]));
-    let mut fabric = fabric.grown(3);
+    fabric.keys = Some(test_keyring(&[1]));
+    let mut fabric = fabric.with_nodes(3);
     issue(&mut fabric, 0, &client(1), BAN, None);
     fabric.run(2 * SECOND);
     let peer = actor(&fabric, 1);
-    let stranger = Actor { node: NodeId(77), boot: BootId::new(7) };
-    let try_it = |fabric: &mut Fabric, reason: &str, bytes: &[u8]| {
+    let unknown_actor = Actor { node: NodeId(77), boot: BootId::new(7) };
+    let assert_dropped = |fabric: &mut Fabric, reason: &str, bytes: &[u8]| {
         let before = dropped(fabric, 0, reason);
-        fabric.written = Some(Vec::new());
-        fabric.call(0, bytes);
+        fabric.stream_writes = Some(Vec::new());
+        fabric.open_external_stream(0, bytes);
         assert_eq!(dropped(fabric, 0, reason), before + 1, "{reason}");
-        assert!(fabric.written.take().unwrap().is_empty(), "it is answered: {reason}");
+        assert!(fabric.stream_writes.take().unwrap().is_empty(), "the host replied: {reason}");
     };
-    let hello = |actor, key| StreamHello { key, actor, nonce: [3; 16] }.bytes();
-    try_it(&mut fabric, "bad_version", b"GET / HTTP/1.1\r\n");
-    try_it(&mut fabric, "unknown_sender", &hello(stranger, 1));
-    try_it(&mut fabric, "unknown_key", &hello(peer, 9));
-    try_it(&mut fabric, "plaintext", &hello(peer, 0));
-    let own = actor(&fabric, 0);
-    try_it(&mut fabric, "own", &hello(own, 1));
+    let hello = |actor, key| StreamHello { key_id: key, actor, nonce: [3; 16] }.encode();
+    assert_dropped(&mut fabric, "bad_version", b"GET / HTTP/1.1\r\n");
+    assert_dropped(&mut fabric, "unknown_sender", &hello(unknown_actor, 1));
+    assert_dropped(&mut fabric, "unknown_key", &hello(peer, 9));
+    assert_dropped(&mut fabric, "plaintext", &hello(peer, 0));
+    let local = actor(&fabric, 0);
+    assert_dropped(&mut fabric, "own", &hello(local, 1));
     // A caller with a member's id gets a hello, and nothing more without the key.
     let mut forger = Caller::new(peer, 1);
     forger.key = Key::new(KeyId::new(1).unwrap(), [77; 32]);
-    let (stream, mut half) = forger.call(&mut fabric, 0).unwrap();
-    let forged = frame(&mut half, false, &opening());
+    let (stream, mut writer) = forger.call(&mut fabric, 0).unwrap();
+    let forged = frame(&mut writer, false, &state_digest());
     let before = dropped(&fabric, 0, "bad_seal");
-    fabric.written = Some(Vec::new());
+    fabric.stream_writes = Some(Vec::new());
     send(&mut fabric, 0, stream, &forged);
     assert_eq!(dropped(&fabric, 0, "bad_seal"), before + 1);
-    assert!(fabric.written.take().unwrap().is_empty());
-    let endless = Caller::new(peer, 1).call(&mut fabric, 0).unwrap().0;
+    assert!(fabric.stream_writes.take().unwrap().is_empty());
+    let oversized_stream = Caller::new(peer, 1).call(&mut fabric, 0).unwrap().0;
     let before = dropped(&fabric, 0, "too_long");
-    send(&mut fabric, 0, endless, &[255; 100_000]);
+    send(&mut fabric, 0, oversized_stream, &[255; 100_000]);
     assert_eq!(dropped(&fabric, 0, "too_long"), before + 1);
-    assert!(fabric.one_view() && one_mind(&fabric));
+    assert!(fabric.has_converged() && overrides_in_sync(&fabric));
 }
 
 #[test]
-fn a_recorded_push_pull_is_dead() {
+fn rejects_replayed_push_pull() {
     let mut fabric = Fabric::new(146, LAN);
-    fabric.keys = Some(ring(&[1]));
-    fabric.host();
-    fabric.host();
+    fabric.keys = Some(test_keyring(&[1]));
+    fabric.add_host();
+    fabric.add_host();
     fabric.start(0);
     issue(&mut fabric, 0, &client(1), BAN, None);
-    fabric.written = Some(Vec::new());
+    fabric.stream_writes = Some(Vec::new());
     fabric.start(1);
-    fabric.until("one called the other", 5 * SECOND, |f| push_pulls(f, 0).answered > 0);
-    let written = fabric.written.take().unwrap();
-    let recorded: Vec<Vec<u8>> =
+    fabric.run_until("one called the other", 5 * SECOND, |f| push_pulls(f, 0).incoming_completed > 0);
+    let written = fabric.stream_writes.take().unwrap();
+    let captured: Vec<Vec<u8>> =
         written.into_iter().filter(|(from, _)| *from == 1).map(|(_, bytes)| bytes).collect();
-    assert!(recorded.len() >= 3, "a hello and two turns");
+    assert!(captured.len() >= 3, "a hello and two messages");
     fabric.run(5 * SECOND);
-    let (answered, bad) = (push_pulls(&fabric, 0).answered, dropped(&fabric, 0, "bad_seal"));
-    fabric.call(0, &recorded.concat());
-    assert_eq!(dropped(&fabric, 0, "bad_seal"), bad + 1);
-    assert_eq!(push_pulls(&fabric, 0).answered, answered);
+    let (served_before, dropped_before) = (push_pulls(&fabric, 0).incoming_completed, dropped(&fabric, 0, "bad_seal"));
+    fabric.open_external_stream(0, &captured.concat());
+    assert_eq!(dropped(&fabric, 0, "bad_seal"), dropped_before + 1);
+    assert_eq!(push_pulls(&fabric, 0).incoming_completed, served_before);
 }
 
 #[test]
-fn a_peer_that_calls_too_often_or_breaks_off_is_cut_short() {
+fn drops_too_frequent_invalid_and_unfinished_exchanges() {
     let mut fabric = Fabric::new(147, LAN);
-    fabric.keys = Some(ring(&[1]));
-    let mut fabric = fabric.grown(3);
+    fabric.keys = Some(test_keyring(&[1]));
+    let mut fabric = fabric.with_nodes(3);
     fabric.run(2 * SECOND);
     let caller = Caller::new(actor(&fabric, 1), 1);
-    let (stream, mut half) = caller.call(&mut fabric, 0).unwrap();
-    let first = frame(&mut half, false, &opening());
+    let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
+    let first = frame(&mut writer, false, &state_digest());
     send(&mut fabric, 0, stream, &first);
-    let again = caller.call(&mut fabric, 0).unwrap();
-    let (stream, mut half) = again;
+    let second_call = caller.call(&mut fabric, 0).unwrap();
+    let (stream, mut writer) = second_call;
     let before = dropped(&fabric, 0, "rate_limited");
-    let first = frame(&mut half, false, &opening());
+    let first = frame(&mut writer, false, &state_digest());
     send(&mut fabric, 0, stream, &first);
     assert_eq!(dropped(&fabric, 0, "rate_limited"), before + 1);
-    // Send a turn without a state digest, and a record that is not valid here.
-    for bad in [Record::PullMeta.bytes(), Vec::new()] {
+    // Send a record that is not valid here, and a message without a state digest.
+    for invalid_records in [Record::PullMeta.to_bytes(), Vec::new()] {
         fabric.run(2 * SECOND);
-        let (stream, mut half) = caller.call(&mut fabric, 0).unwrap();
+        let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
         let before = dropped(&fabric, 0, "undecodable");
-        let turn = frame(&mut half, false, &bad);
-        send(&mut fabric, 0, stream, &turn);
+        let message = frame(&mut writer, false, &invalid_records);
+        send(&mut fabric, 0, stream, &message);
         assert_eq!(dropped(&fabric, 0, "undecodable"), before + 1);
     }
     // A stream that is never ended is closed by the host.
-    let before = push_pulls(&fabric, 0).unanswered;
-    let (stream, mut half) = caller.call(&mut fabric, 0).unwrap();
-    let begun = frame(&mut half, true, &opening());
-    send(&mut fabric, 0, stream, &begun);
+    let before = push_pulls(&fabric, 0).incoming_failed;
+    let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
+    let partial_message = frame(&mut writer, true, &state_digest());
+    send(&mut fabric, 0, stream, &partial_message);
     fabric.run(11 * SECOND);
-    assert!(push_pulls(&fabric, 0).unanswered > before);
-    assert!(fabric.one_view());
+    assert!(push_pulls(&fabric, 0).incoming_failed > before);
+    assert!(fabric.has_converged());
 }
 
 #[test]
-fn a_crowd_of_silent_callers_keeps_nobody_out() {
+fn idle_connections_do_not_block_new_node() {
     let mut fabric = Fabric::new(148, LAN);
-    fabric.keys = Some(ring(&[1]));
-    let mut fabric = fabric.grown(2);
+    fabric.keys = Some(test_keyring(&[1]));
+    let mut fabric = fabric.with_nodes(2);
     issue(&mut fabric, 0, &client(1), BAN, None);
     for _ in 0..2000 {
-        fabric.call(0, b"");
+        fabric.open_external_stream(0, b"");
     }
-    let newcomer = fabric.host();
+    let newcomer = fabric.add_host();
     fabric.hosts[newcomer].seeds = vec![fabric.hosts[0].source];
-    fabric.mute = GOSSIP.to_vec();
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     fabric.kill(1);
     fabric.start(newcomer);
-    fabric.until("it knows", 5 * SECOND, |fabric| holds(fabric, newcomer, &client(1)));
+    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| is_active_on(fabric, newcomer, &client(1)));
     fabric.run(15 * SECOND);
-    assert!(push_pulls(&fabric, 0).unanswered >= 2000);
+    assert!(push_pulls(&fabric, 0).incoming_failed >= 2000);
 }
 
 #[test]
-fn without_keys_it_is_plaintext_and_another_cluster_is_not_accepted() {
+fn plaintext_push_pull_works_and_rejects_other_label() {
     let mut fabric = Fabric::plaintext(149, LAN, 2);
     issue(&mut fabric, 0, &client(1), BAN, None);
     fabric.run(SECOND);
-    fabric.mute = GOSSIP.to_vec();
-    let newcomer = fabric.host();
+    fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
+    let newcomer = fabric.add_host();
     fabric.start(newcomer);
-    fabric.until("it knows", 5 * SECOND, |fabric| holds(fabric, newcomer, &client(1)));
-    let caller = StreamHello { key: 0, actor: actor(&fabric, 1), nonce: [9; 16] };
+    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| is_active_on(fabric, newcomer, &client(1)));
+    let caller = StreamHello { key_id: 0, actor: actor(&fabric, 1), nonce: [9; 16] };
     fabric.run(2 * SECOND);
-    fabric.written = Some(Vec::new());
-    let stream = fabric.call(0, &caller.bytes());
-    let (_, answer) = fabric.written.take().unwrap().remove(0);
-    let theirs = StreamHello::read(&answer).unwrap().unwrap();
-    let [mut half, _] = stream_halves(None, "other", &caller, &theirs);
+    fabric.stream_writes = Some(Vec::new());
+    let stream = fabric.open_external_stream(0, &caller.encode());
+    let (_, reply) = fabric.stream_writes.take().unwrap().remove(0);
+    let peer_hello = StreamHello::decode(&reply).unwrap().unwrap();
+    let [mut writer, _] = stream_halves(None, "other", &caller, &peer_hello);
     let before = dropped(&fabric, 0, "bad_label");
-    let turn = frame(&mut half, false, &opening());
-    send(&mut fabric, 0, stream, &turn);
+    let message = frame(&mut writer, false, &state_digest());
+    send(&mut fabric, 0, stream, &message);
     assert_eq!(dropped(&fabric, 0, "bad_label"), before + 1);
 }

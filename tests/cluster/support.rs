@@ -1,4 +1,4 @@
-//! Shared by the tests of this suite: verdicts, keys, and a limiter that only keeps counts.
+//! Shared test helpers: health check results, keyrings and a mock limiter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,11 @@ pub(crate) fn check_result(verdict: Verdict, now: Instant) -> CheckResult {
 }
 
 /// A keyring of predictable test keys with these IDs. The first is the primary key.
-pub(crate) fn ring(ids: &[u8]) -> Arc<Keyring> {
+pub(crate) fn test_keyring(ids: &[u8]) -> Arc<Keyring> {
     let key = |id: u8| Key::new(KeyId::new(id).unwrap(), [id; 32]);
-    let mut ring = Keyring::new([7; 16], key(ids[0]));
-    ids[1..].iter().for_each(|id| ring.install(key(*id)).unwrap());
-    Arc::new(ring)
+    let mut keyring = Keyring::new([7; 16], key(ids[0]));
+    ids[1..].iter().for_each(|id| keyring.install(key(*id)).unwrap());
+    Arc::new(keyring)
 }
 
 pub(crate) const LIMIT: LimitId = LimitId(7);
@@ -40,61 +40,61 @@ pub(crate) struct FakeLimiter(Mutex<FakeUsage>);
 
 #[derive(Debug, Default)]
 struct FakeUsage {
-    own: BTreeMap<u64, u64>,
+    local_usage: BTreeMap<u64, u64>,
     dirty: BTreeSet<u64>,
     levels: BTreeMap<u64, LevelUpdate>,
     cluster_size: Option<ClusterSize>,
 }
 
 impl FakeLimiter {
-    /// Admits `tokens` of `key` on this node.
+    /// Records that this node admitted `tokens` for `key`.
     pub(crate) fn spend(&self, key: u64, tokens: u64) {
         let mut usage = self.0.lock();
-        *usage.own.entry(key).or_default() += tokens;
+        *usage.local_usage.entry(key).or_default() += tokens;
         usage.dirty.insert(key);
     }
 
     /// The cluster-wide usage of `key`, according to the last level from its owner.
-    pub(crate) fn spent(&self, key: u64) -> u64 {
+    pub(crate) fn cluster_usage(&self, key: u64) -> u64 {
         let usage = self.0.lock();
         usage.levels.get(&key).map_or(0, |levels| BURST - levels.level.round() as u64)
     }
 
-    /// Nodes that should share the limits.
-    pub(crate) fn known(&self) -> usize {
+    /// The number of nodes that are expected to share the limits, including failed ones.
+    pub(crate) fn known_nodes(&self) -> usize {
         self.0.lock().cluster_size.map_or(0, |cluster_size| cluster_size.known)
     }
 
-    /// Nodes that share the limits.
-    pub(crate) fn nodes(&self) -> usize {
+    /// The number of live nodes that share the limits.
+    pub(crate) fn alive_nodes(&self) -> usize {
         self.0.lock().cluster_size.map_or(0, |cluster_size| cluster_size.alive)
     }
 }
 
 impl FakeUsage {
     fn report(&self, key: u64) -> Option<UsageReport> {
-        let total = *self.own.get(&key)?;
-        let all = u32::try_from(total).unwrap();
-        let held = |levels: &LevelUpdate| levels.level - all.wrapping_sub(levels.acked) as f32;
-        let level = self.levels.get(&key).map(held);
+        let total = *self.local_usage.get(&key)?;
+        let wrapped_total = u32::try_from(total).unwrap();
+        let adjusted_level = |levels: &LevelUpdate| levels.level - wrapped_total.wrapping_sub(levels.acked) as f32;
+        let level = self.levels.get(&key).map(adjusted_level);
         Some(UsageReport {
             limit: LIMIT,
             key: KeyHash(key),
             total,
-            tenure: all,
-            recent: all,
+            tenure: wrapped_total,
+            recent: wrapped_total,
             level,
         })
     }
 }
 
 impl UsageSource for FakeLimiter {
-    fn drain(&self, _: Instant, all: bool, most: usize, out: &mut Vec<UsageReport>) {
+    fn drain(&self, _: Instant, include_all: bool, max_reports: usize, out: &mut Vec<UsageReport>) {
         let mut usage = self.0.lock();
-        if !all {
+        if !include_all {
             return;
         }
-        for key in usage.dirty.iter().take(most).copied().collect::<Vec<_>>() {
+        for key in usage.dirty.iter().take(max_reports).copied().collect::<Vec<_>>() {
             usage.dirty.remove(&key);
             out.extend(usage.report(key));
         }

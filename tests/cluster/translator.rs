@@ -16,32 +16,32 @@ pub(crate) struct StreamTranslator {
 }
 
 impl StreamTranslator {
-    /// Translates bytes from the caller, or from the callee if `called`, between the `versions` of
-    /// the sender and receiver. The bytes must be complete hellos and frames, as machines write
-    /// them.
+    /// Translates bytes from the caller, or from the callee if `from_callee`, between the
+    /// `versions` of the sender and receiver. The bytes must be complete hellos and frames, as
+    /// machines write them.
     pub(crate) fn translate(
         &mut self,
-        called: bool,
+        from_callee: bool,
         versions: [NodeVersion; 2],
         keys: Option<&Keyring>,
         bytes: &[u8],
     ) -> Vec<u8> {
-        let Some([opened, sealed]) = &mut self.halves else {
-            self.hellos.extend(StreamHello::read(bytes).expect("a hello"));
-            if let [caller, called] = &self.hellos[..] {
-                let root = keys.filter(|_| caller.key != 0).map(|ring| ring.first().root());
+        let Some([readers, writers]) = &mut self.halves else {
+            self.hellos.extend(StreamHello::decode(bytes).expect("a hello"));
+            if let [caller, callee] = &self.hellos[..] {
+                let root = keys.filter(|_| caller.key_id != 0).map(|keyring| keyring.primary().root());
                 self.halves =
-                    Some([(); 2].map(|()| stream_halves(root.as_ref(), "sim", caller, called)));
+                    Some([(); 2].map(|()| stream_halves(root.as_ref(), "sim", caller, callee)));
             }
             return bytes.to_vec();
         };
-        let half = usize::from(called);
+        let direction = usize::from(from_callee);
         let (mut rest, mut out) = (bytes, Vec::new());
         while !rest.is_empty() {
             // The frame is not encrypted with the fabric's keys, so pass it through unchanged.
-            let Ok(Some((frame, length))) = opened[half].take(rest) else { return bytes.to_vec() };
+            let Ok(Some((frame, length))) = readers[direction].decode_frame(rest) else { return bytes.to_vec() };
             let records = translate(versions, Kind::PushPull, &frame.records);
-            sealed[half].put(frame.more, &records, &mut out);
+            writers[direction].encode_frame(frame.more, &records, &mut out);
             rest = &rest[length..];
         }
         out

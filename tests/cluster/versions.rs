@@ -7,37 +7,37 @@ use foca::{Codec, Header, Message};
 use tidegate::base::hex;
 use tidegate::cluster::membership::codec::SwimCodec;
 use tidegate::cluster::membership::identity::Identity;
-use tidegate::cluster::wire::stream::MOST_RECORDS;
+use tidegate::cluster::wire::stream::MAX_FRAME_PAYLOAD;
 use tidegate::cluster::wire::{Kind, MAX_PAYLOAD};
 
-/// The version by which a node reads and writes.
+/// The wire format version that a simulated node reads and writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum NodeVersion {
     /// Exactly the format of c80ac89.
     Released,
     /// The current code.
     #[default]
-    Today,
+    Current,
     /// Appends extra fields, and sends a record type that no other version knows.
-    Tomorrow,
+    Future,
 }
 
 /// All three versions, assigned to hosts in turn.
-pub(crate) const SEVERAL: &[NodeVersion] =
-    &[NodeVersion::Released, NodeVersion::Tomorrow, NodeVersion::Today];
+pub(crate) const ALL_VERSIONS: &[NodeVersion] =
+    &[NodeVersion::Released, NodeVersion::Future, NodeVersion::Current];
 
 thread_local! {
     static MIXED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The versions of the hosts of a fabric.
-pub(crate) fn versions() -> &'static [NodeVersion] {
+pub(crate) fn default_versions() -> &'static [NodeVersion] {
     let mixed = MIXED.get() || std::env::var_os("SIM_VERSIONS").is_some();
-    if mixed { SEVERAL } else { &[NodeVersion::Today] }
+    if mixed { ALL_VERSIONS } else { &[NodeVersion::Current] }
 }
 
 /// Runs a test in clusters of several versions.
-pub(crate) fn of_several_versions(test: impl FnOnce()) {
+pub(crate) fn with_mixed_versions(test: impl FnOnce()) {
     MIXED.set(true);
     test();
     MIXED.set(false);
@@ -52,40 +52,41 @@ pub(crate) fn translate(
 ) -> Vec<u8> {
     let sent = match sender {
         NodeVersion::Released => as_released(kind, payload),
-        NodeVersion::Today => payload.to_vec(),
-        NodeVersion::Tomorrow => as_later(kind, payload),
+        NodeVersion::Current => payload.to_vec(),
+        NodeVersion::Future => as_future(kind, payload),
     };
     if receiver == NodeVersion::Released { as_released(kind, &sent) } else { sent }
 }
 
 fn as_released(kind: Kind, payload: &[u8]) -> Vec<u8> {
-    let read = match kind {
-        Kind::Swim => message(payload, &released_part, &released_records),
+    let converted = match kind {
+        Kind::Swim => transform_swim_message(payload, &released_part, &released_records),
         _ => released_records(payload),
     };
-    read.unwrap_or_else(|| panic!("c80ac89 does not read this {kind:?}: {}", hex(payload)))
+    converted.unwrap_or_else(|| panic!("c80ac89 does not read this {kind:?}: {}", hex(payload)))
 }
 
 /// Extends a payload like a future version. It is left unchanged if the result would not fit.
-fn as_later(kind: Kind, payload: &[u8]) -> Vec<u8> {
-    let longer = |part: &[u8], _: &str| Some([part, MORE].concat());
-    let (sent, most) = match kind {
-        Kind::Swim => (message(payload, &longer, &|item| Some(later_records(item))), MAX_PAYLOAD),
-        Kind::PushPull => (Some(later_records(payload)), MOST_RECORDS),
-        _ => (Some(later_records(payload)), MAX_PAYLOAD),
+fn as_future(kind: Kind, payload: &[u8]) -> Vec<u8> {
+    let extend_part = |part: &[u8], _: &str| Some([part, EXTRA_BYTES].concat());
+    let (sent, max_len) = match kind {
+        Kind::Swim => (transform_swim_message(payload, &extend_part, &|item| Some(future_records(item))), MAX_PAYLOAD),
+        Kind::PushPull => (Some(future_records(payload)), MAX_FRAME_PAYLOAD),
+        _ => (Some(future_records(payload)), MAX_PAYLOAD),
     };
-    sent.filter(|sent| sent.len() <= most).unwrap_or_else(|| payload.to_vec())
+    sent.filter(|sent| sent.len() <= max_len).unwrap_or_else(|| payload.to_vec())
 }
 
-/// What a later version appends, and a type that it adds.
-const MORE: &[u8] = b"more";
-const ADDED: u8 = 250;
+/// The bytes that the future version appends to every record.
+const EXTRA_BYTES: &[u8] = b"more";
+/// A record type that only the future version knows.
+const UNKNOWN_RECORD_TYPE: u8 = 250;
 
-fn later_records(payload: &[u8]) -> Vec<u8> {
-    let mut out = vec![ADDED, 0, MORE.len() as u8];
-    out.extend_from_slice(MORE);
-    for (number, body) in split(payload).unwrap_or_default() {
-        put(&mut out, number, &[body, MORE].concat());
+fn future_records(payload: &[u8]) -> Vec<u8> {
+    let mut out = vec![UNKNOWN_RECORD_TYPE, 0, EXTRA_BYTES.len() as u8];
+    out.extend_from_slice(EXTRA_BYTES);
+    for (record_type, body) in split_records(payload).unwrap_or_default() {
+        put_record(&mut out, record_type, &[body, EXTRA_BYTES].concat());
     }
     out
 }
@@ -93,42 +94,42 @@ fn later_records(payload: &[u8]) -> Vec<u8> {
 /// Keeps only the records and fields that c80ac89 knows.
 fn released_records(payload: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
-    for (number, body) in split(payload)? {
-        if let Some((_, shape)) = RECORDS.iter().find(|(known, _)| *known == number) {
-            put(&mut out, number, &released_part(body, shape)?);
+    for (record_type, body) in split_records(payload)? {
+        if let Some((_, shape)) = RECORDS.iter().find(|(known, _)| *known == record_type) {
+            put_record(&mut out, record_type, &released_part(body, shape)?);
         }
     }
     Some(out)
 }
 
-fn split(mut payload: &[u8]) -> Option<Vec<(u8, &[u8])>> {
-    let mut all = Vec::new();
-    while let [number, high, low, rest @ ..] = payload {
+fn split_records(mut payload: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let mut records = Vec::new();
+    while let [record_type, high, low, rest @ ..] = payload {
         let (body, rest) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;
-        all.push((*number, body));
+        records.push((*record_type, body));
         payload = rest;
     }
-    payload.is_empty().then_some(all)
+    payload.is_empty().then_some(records)
 }
 
-fn put(out: &mut Vec<u8>, number: u8, body: &[u8]) {
-    out.push(number);
+fn put_record(out: &mut Vec<u8>, record_type: u8, body: &[u8]) {
+    out.push(record_type);
     out.extend_from_slice(&(body.len() as u16).to_be_bytes());
     out.extend_from_slice(body);
 }
 
 /// Transforms one part of a message, given its shape.
-type Part<'a> = &'a dyn Fn(&[u8], &str) -> Option<Vec<u8>>;
+type PartTransform<'a> = &'a dyn Fn(&[u8], &str) -> Option<Vec<u8>>;
 
 /// Transforms a foca message: `part` applies to its header and members, and `item` to its
 /// broadcasts.
-fn message(
+fn transform_swim_message(
     payload: &[u8],
-    part: Part<'_>,
+    part: PartTransform<'_>,
     item: &dyn Fn(&[u8]) -> Option<Vec<u8>>,
 ) -> Option<Vec<u8>> {
-    let nobody = Identity::unknown(([0, 0, 0, 0], 0).into());
-    let header: Header<Identity> = SwimCodec::new(nobody).decode_header(payload).ok()?;
+    let placeholder = Identity::unknown(([0, 0, 0, 0], 0).into());
+    let header: Header<Identity> = SwimCodec::new(placeholder).decode_header(payload).ok()?;
     let (mut rest, mut out) = (payload, Vec::new());
     let copy = |rest: &mut &[u8], out: &mut Vec<u8>, shape| {
         let (length, tail) = rest.split_first()?;
@@ -166,46 +167,46 @@ fn released_part(body: &[u8], shape: &str) -> Option<Vec<u8>> {
     let shape = shape.replace('M', META).replace('S', STAMP).replace('I', IDENTITY);
     let shape = shape.replace('A', ADDRESS).replace('C', COUNTS).replace('R', REPORT);
     let mut rest = body;
-    walk(&shape, &mut rest)?;
+    skip_shape(&shape, &mut rest)?;
     Some(body[..body.len() - rest.len()].to_vec())
 }
 
 /// Consumes bytes according to a shape: `n` is a number, `b` a byte, `o` 0 or 1, `f` and `d` four
 /// and eight bytes, `t` a string or bytes, `?(…)` an option, `*(…)` a list, and `<…|…>` an enum.
-fn walk(shape: &str, rest: &mut &[u8]) -> Option<()> {
-    let mut at = 0;
-    while let Some(what) = shape[at..].chars().next() {
-        let group = || &shape[at + 2..at + end(&shape[at..], '(', ')')];
-        at += match what {
+fn skip_shape(shape: &str, rest: &mut &[u8]) -> Option<()> {
+    let mut offset = 0;
+    while let Some(symbol) = shape[offset..].chars().next() {
+        let group = || &shape[offset + 2..offset + group_end(&shape[offset..], '(', ')')];
+        offset += match symbol {
             'n' => {
-                number(rest)?;
+                read_varint(rest)?;
                 1
             }
             'b' | 'f' | 'd' => {
-                let length = [('b', 1), ('f', 4), ('d', 8)].iter().find(|(c, _)| *c == what)?.1;
+                let length = [('b', 1), ('f', 4), ('d', 8)].iter().find(|(c, _)| *c == symbol)?.1;
                 *rest = rest.get(length..)?;
                 1
             }
             'o' => {
-                number(rest).filter(|number| *number < 2)?;
+                read_varint(rest).filter(|number| *number < 2)?;
                 1
             }
             't' => {
-                let length = number(rest)?;
+                let length = read_varint(rest)?;
                 *rest = rest.get(usize::try_from(length).ok()?..)?;
                 1
             }
             '?' | '*' => {
-                let times = number(rest).filter(|times| what == '*' || *times < 2)?;
-                for _ in 0..times {
-                    walk(group(), rest)?;
+                let count = read_varint(rest).filter(|count| symbol == '*' || *count < 2)?;
+                for _ in 0..count {
+                    skip_shape(group(), rest)?;
                 }
                 group().len() + 3
             }
             '<' => {
-                let end = end(&shape[at..], '<', '>');
-                let variant = usize::try_from(number(rest)?).ok()?;
-                walk(variants(&shape[at + 1..at + end]).get(variant)?, rest)?;
+                let end = group_end(&shape[offset..], '<', '>');
+                let variant = usize::try_from(read_varint(rest)?).ok()?;
+                skip_shape(variants(&shape[offset + 1..offset + end]).get(variant)?, rest)?;
                 end + 1
             }
             other => panic!("no shape: {other}"),
@@ -215,27 +216,27 @@ fn walk(shape: &str, rest: &mut &[u8]) -> Option<()> {
 }
 
 /// The end of the group that begins with `open`.
-fn end(shape: &str, open: char, shut: char) -> usize {
+fn group_end(shape: &str, open: char, close: char) -> usize {
     let mut depth = 0;
-    let ends = |(_, c): &(usize, char)| {
-        depth += i32::from(*c == open) - i32::from(*c == shut);
-        *c == shut && depth == 0
+    let is_group_end = |(_, c): &(usize, char)| {
+        depth += i32::from(*c == open) - i32::from(*c == close);
+        *c == close && depth == 0
     };
-    shape.char_indices().find(ends).expect("it ends").0
+    shape.char_indices().find(is_group_end).expect("it ends").0
 }
 
 /// Splits a shape into its top-level alternatives, which may be nested.
 fn variants(shape: &str) -> Vec<&str> {
     let mut depth = 0;
-    let between = |c: char| {
+    let is_separator = |c: char| {
         depth += i32::from(c == '<') - i32::from(c == '>');
         c == '|' && depth == 0
     };
-    shape.split(between).collect()
+    shape.split(is_separator).collect()
 }
 
 /// Reads a bincode varint: one byte, or a marker followed by 2, 4 or 8 bytes.
-fn number(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let (first, tail) = rest.split_first()?;
     let length = match first {
         251 => 2,
@@ -252,6 +253,8 @@ fn number(rest: &mut &[u8]) -> Option<u64> {
     Some(bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
+// The shapes of the released format, in the notation of `skip_shape`. `released_part` expands the
+// uppercase letters.
 const ADDRESS: &str = "<bbbbn|bbbbbbbbbbbbbbbbn>";
 const IDENTITY: &str = "nnAn";
 const META: &str = "nnntttt?(A)";

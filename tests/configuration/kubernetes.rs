@@ -11,41 +11,41 @@ use super::root;
 
 /// Every object in the directory's files.
 fn objects() -> Vec<Value> {
-    let listed = fs::read_to_string(root().join("deploy/kubernetes/kustomization.yaml")).unwrap();
-    let listed: Value = serde_yaml::from_str(&listed).unwrap();
+    let kustomization = fs::read_to_string(root().join("deploy/kubernetes/kustomization.yaml")).unwrap();
+    let kustomization: Value = serde_yaml::from_str(&kustomization).unwrap();
     let mut objects = Vec::new();
-    for file in listed["resources"].as_array().unwrap() {
+    for file in kustomization["resources"].as_array().unwrap() {
         let path = root().join("deploy/kubernetes").join(file.as_str().unwrap());
         let text = fs::read_to_string(path).unwrap();
         // Comments before the first `---` form an empty document.
-        let all = text.split("\n---\n").map(|one| serde_yaml::from_str::<Value>(one).unwrap());
-        objects.extend(all.filter(Value::is_object));
+        let documents = text.split("\n---\n").map(|document| serde_yaml::from_str::<Value>(document).unwrap());
+        objects.extend(documents.filter(Value::is_object));
     }
     objects
 }
 
-fn of_kind(kind: &str) -> Value {
+fn find_object(kind: &str) -> Value {
     objects().into_iter().find(|object| object["kind"] == kind).expect(kind)
 }
 
 /// Validates a value against an OpenAPI 3.0 schema. Unknown fields are errors.
-fn faults(schemas: &Value, schema: &Value, value: &Value, at: &str, out: &mut Vec<String>) {
+fn validate(schemas: &Value, schema: &Value, value: &Value, path: &str, errors: &mut Vec<String>) {
     if let Some(name) = schema["$ref"].as_str() {
         let name = name.rsplit('/').next().unwrap();
-        return faults(schemas, &schemas[name], value, at, out);
+        return validate(schemas, &schemas[name], value, path, errors);
     }
-    if let Some(kinds) = schema["oneOf"].as_array() {
-        let fits = |kind: &Value| {
-            let mut found = Vec::new();
-            faults(schemas, kind, value, at, &mut found);
-            found.is_empty()
+    if let Some(alternatives) = schema["oneOf"].as_array() {
+        let is_valid = |alternative: &Value| {
+            let mut errors = Vec::new();
+            validate(schemas, alternative, value, path, &mut errors);
+            errors.is_empty()
         };
-        if !kinds.iter().any(fits) {
-            out.push(format!("{at}: {value} is of no kind that may stand there"));
+        if !alternatives.iter().any(is_valid) {
+            errors.push(format!("{path}: {value} matches no alternative"));
         }
         return;
     }
-    let fits = match schema["type"].as_str() {
+    let type_matches = match schema["type"].as_str() {
         Some("string") => value.is_string(),
         Some("integer") => value.is_i64(),
         Some("number") => value.is_number(),
@@ -54,63 +54,63 @@ fn faults(schemas: &Value, schema: &Value, value: &Value, at: &str, out: &mut Ve
         Some("object") => value.is_object(),
         _ => true,
     };
-    let listed = schema["enum"].as_array().is_none_or(|all| all.contains(value));
-    if !fits || !listed {
-        out.push(format!("{at}: {value} should be {schema}"));
+    let in_enum = schema["enum"].as_array().is_none_or(|variants| variants.contains(value));
+    if !type_matches || !in_enum {
+        errors.push(format!("{path}: {value} should be {schema}"));
     }
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-        faults(schemas, &schema["items"], item, &format!("{at}[{index}]"), out);
+        validate(schemas, &schema["items"], item, &format!("{path}[{index}]"), errors);
     }
     let required = schema["required"].as_array().into_iter().flatten();
     for name in required.filter_map(Value::as_str).filter(|name| value[*name].is_null()) {
-        out.push(format!("{at}: lacks {name}"));
+        errors.push(format!("{path}: lacks {name}"));
     }
     for (name, field) in value.as_object().into_iter().flatten() {
-        let known = schema["properties"].get(name).or(schema.get("additionalProperties"));
-        match known {
-            Some(schema) => faults(schemas, schema, field, &format!("{at}.{name}"), out),
-            None => out.push(format!("{at}: unknown field {name}")),
+        let field_schema = schema["properties"].get(name).or(schema.get("additionalProperties"));
+        match field_schema {
+            Some(schema) => validate(schemas, schema, field, &format!("{path}.{name}"), errors),
+            None => errors.push(format!("{path}: unknown field {name}")),
         }
     }
 }
 
-fn faults_of(object: &Value) -> Vec<String> {
-    let all: Value = serde_json::from_str(include_str!("kubernetes.json")).unwrap();
-    let schemas = &all["components"]["schemas"];
+fn schema_errors(object: &Value) -> Vec<String> {
+    let document: Value = serde_json::from_str(include_str!("kubernetes.json")).unwrap();
+    let schemas = &document["components"]["schemas"];
     let version = object["apiVersion"].as_str().unwrap().replace('/', ".");
     let group = if version.contains('.') { version } else { format!("core.{version}") };
     let kind = object["kind"].as_str().unwrap();
     let schema = &schemas[format!("io.k8s.api.{group}.{kind}")];
     assert!(schema.is_object(), "no schema of {group}.{kind}");
-    let mut found = Vec::new();
-    faults(schemas, schema, object, kind, &mut found);
-    found
+    let mut errors = Vec::new();
+    validate(schemas, schema, object, kind, &mut errors);
+    errors
 }
 
 #[test]
-fn kubernetes_knows_every_field_of_the_manifests() {
+fn manifests_match_kubernetes_schemas() {
     let objects = objects();
     assert_eq!(objects.len(), 5);
     for object in &objects {
-        assert_eq!(faults_of(object), [""; 0]);
+        assert_eq!(schema_errors(object), [""; 0]);
     }
     // Check that the schemas do detect errors.
-    let mut wrong = of_kind("StatefulSet");
-    wrong["spec"]["replicas"] = "three".into();
-    wrong["spec"]["podManagementPolicy"] = "Random".into();
-    let pod = &mut wrong["spec"]["template"]["spec"];
+    let mut invalid = find_object("StatefulSet");
+    invalid["spec"]["replicas"] = "three".into();
+    invalid["spec"]["podManagementPolicy"] = "Random".into();
+    let pod = &mut invalid["spec"]["template"]["spec"];
     pod["containers"][0]["readinesProbe"] = Value::Null;
     pod["containers"][0].as_object_mut().unwrap().remove("name");
-    assert_eq!(faults_of(&wrong).len(), 4, "{:?}", faults_of(&wrong));
+    assert_eq!(schema_errors(&invalid).len(), 4, "{:?}", schema_errors(&invalid));
 }
 
 #[test]
-fn what_the_manifests_name_is_there() {
-    let set = of_kind("StatefulSet");
-    let pod = &set["spec"]["template"]["spec"];
+fn manifest_references_resolve() {
+    let stateful_set = find_object("StatefulSet");
+    let pod = &stateful_set["spec"]["template"]["spec"];
     let container = &pod["containers"][0];
     let names = |list: &Value| -> Vec<Value> {
-        list.as_array().unwrap().iter().map(|one| one["name"].clone()).collect()
+        list.as_array().unwrap().iter().map(|item| item["name"].clone()).collect()
     };
     let ports = names(&container["ports"]);
     for probe in ["readinessProbe", "livenessProbe"] {
@@ -119,47 +119,47 @@ fn what_the_manifests_name_is_there() {
     for mount in names(&container["volumeMounts"]) {
         assert!(names(&pod["volumes"]).contains(&mount), "no volume {mount}");
     }
-    let labels = &set["spec"]["template"]["metadata"]["labels"];
-    assert_eq!(&set["spec"]["selector"]["matchLabels"], labels);
-    assert_eq!(&of_kind("PodDisruptionBudget")["spec"]["selector"]["matchLabels"], labels);
+    let labels = &stateful_set["spec"]["template"]["metadata"]["labels"];
+    assert_eq!(&stateful_set["spec"]["selector"]["matchLabels"], labels);
+    assert_eq!(&find_object("PodDisruptionBudget")["spec"]["selector"]["matchLabels"], labels);
     let mut services = objects();
     services.retain(|object| object["kind"] == "Service");
     for service in &services {
         assert_eq!(&service["spec"]["selector"], labels);
     }
     assert!(ports.contains(&services[0]["spec"]["ports"][0]["targetPort"]));
-    let seed = &set["spec"]["serviceName"];
-    assert!(services.iter().any(|one| one["metadata"]["name"] == *seed), "no service {seed}");
+    let seed = &stateful_set["spec"]["serviceName"];
+    assert!(services.iter().any(|service| service["metadata"]["name"] == *seed), "no service {seed}");
 }
 
 #[test]
-fn the_configuration_of_the_pods_loads_and_its_drain_fits_their_grace() {
+fn pod_config_loads_and_drain_fits_grace_period() {
     let dir = tempfile::tempdir().unwrap();
-    let text = of_kind("ConfigMap")["data"]["lb.yaml"].as_str().unwrap().to_owned();
+    let text = find_object("ConfigMap")["data"]["lb.yaml"].as_str().unwrap().to_owned();
     // This is the only path outside the mounted directory.
     let text = text.replace("/var/lib/tidegate", &dir.path().join("state").display().to_string());
     fs::write(dir.path().join("lb.yaml"), &text).unwrap();
     fs::write(dir.path().join("token"), "secret\n").unwrap();
     keys::generate(&dir.path().join("cluster.keys")).unwrap();
-    let said = check(dir.path());
-    assert!(said.contains(" 0 warnings"), "{said}");
+    let output = run_check(dir.path());
+    assert!(output.contains(" 0 warnings"), "{output}");
 
     let seconds = |key: &str| -> u64 {
         let line = text.lines().find_map(|line| line.strip_prefix(key)).expect(key);
         line.trim_start().split('s').next().unwrap().parse().unwrap()
     };
-    let set = of_kind("StatefulSet");
-    let grace = &set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
+    let stateful_set = find_object("StatefulSet");
+    let grace = &stateful_set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"];
     let drain = seconds("drain_delay:") + seconds("shutdown_timeout:");
     assert!(grace.as_u64().unwrap() > drain + 5, "{drain} s do not fit into {grace} s");
 }
 
-fn check(dir: &Path) -> String {
-    let mut check = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-    check.arg("check").arg(dir.join("lb.yaml")).env("POD_NAME", "tidegate-0");
-    let done = check.output().unwrap();
-    let said = [done.stdout, done.stderr].concat();
-    let said = String::from_utf8(said).unwrap();
-    assert!(done.status.success(), "{said}");
-    said
+fn run_check(dir: &Path) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+    command.arg("check").arg(dir.join("lb.yaml")).env("POD_NAME", "tidegate-0");
+    let result = command.output().unwrap();
+    let output = [result.stdout, result.stderr].concat();
+    let output = String::from_utf8(output).unwrap();
+    assert!(result.status.success(), "{output}");
+    output
 }

@@ -9,14 +9,14 @@ use serde_json::Value;
 use super::root;
 
 /// The files that `Route::find` takes its paths from.
-const ROUTING: [&str; 6] =
+const ROUTING_FILES: [&str; 6] =
     ["routes/route.rs", "views.rs", "commands.rs", "connections.rs", "assets.rs", "manual.rs"];
 
 fn read(file: &str) -> String {
     fs::read_to_string(root().join(file)).unwrap()
 }
 
-fn paths() -> serde_json::Map<String, Value> {
+fn openapi_paths() -> serde_json::Map<String, Value> {
     let document: Value = serde_yaml::from_str(&read("docs/openapi.yaml")).unwrap();
     document["paths"].as_object().unwrap().clone()
 }
@@ -24,7 +24,7 @@ fn paths() -> serde_json::Map<String, Value> {
 #[test]
 fn every_path_in_the_code_is_in_the_openapi_file() {
     let mut in_code = BTreeSet::new();
-    for file in ROUTING {
+    for file in ROUTING_FILES {
         let source = read(&format!("src/admin/{file}"));
         let code = source.split("\nmod tests {").next().unwrap();
         for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
@@ -33,15 +33,15 @@ fn every_path_in_the_code_is_in_the_openapi_file() {
         }
     }
     // The code matches `/docs/{page}` and `/dashboard/{file}` by their prefixes.
-    let documented = paths().into_iter().filter(|(path, _)| path != "/docs/search");
+    let documented = openapi_paths().into_iter().filter(|(path, _)| path != "/docs/search");
     let documented = documented.map(|(path, _)| path.split('{').next().unwrap().to_owned());
     assert_eq!(in_code, documented.collect());
 }
 
 #[test]
-fn the_page_lists_every_operation_of_the_openapi_file() {
+fn admin_api_page_lists_every_openapi_operation() {
     let mut operations = BTreeSet::new();
-    for (path, item) in paths() {
+    for (path, item) in openapi_paths() {
         let methods = item.as_object().unwrap().keys();
         operations.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }

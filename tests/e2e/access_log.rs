@@ -9,16 +9,16 @@ use serde_json::Value;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, free_port, run, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn goaccess_reads_requests_and_sessions() {
-    let needs = [Need::Tool("curl", "curl"), Need::Tool("goaccess", "goaccess")];
-    let Some(_turn) = turn(&needs) else { return };
+fn goaccess_parses_http_and_tcp_entries() {
+    let requirements = [Requirement::Tool("curl", "curl"), Requirement::Tool("goaccess", "goaccess")];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
     let backend = Backend::http("b");
     let [tcp, http] = [(); 2].map(|()| {
         SocketAddr::new(Ipv4Addr::LOCALHOST.into(), free_port(IpAddr::from([127, 0, 0, 1])))
@@ -34,9 +34,9 @@ rules:
         file.display(),
         at = backend.address(),
     );
-    let _node = Node::start(Host::here(), "n", &rules);
+    let _node = Node::start(Host::local(), "n", &rules);
     let curl = |arguments: &[&str]| {
-        run(Command::new("curl").args(["--silent", "--max-time", "10"]).args(arguments), PATIENCE)
+        run(Command::new("curl").args(["--silent", "--max-time", "10"]).args(arguments), TIMEOUT)
     };
     // The tool rejects a file if it cannot parse the first ten lines.
     for _ in 0..12 {
@@ -44,8 +44,8 @@ rules:
     }
     curl(&["-A", "a \"b\" \\", &format!("http://{http}/status/404?a=\"b")]);
     curl(&["--http1.0", &format!("http://{http}/old")]);
-    let lines = || fs::read_to_string(&file).unwrap_or_default().lines().count();
-    until("all is logged", SOON, || (lines() == 14).then_some(()));
+    let line_count = || fs::read_to_string(&file).unwrap_or_default().lines().count();
+    wait_until("all 14 entries are logged", DEFAULT_TIMEOUT, || (line_count() == 14).then_some(()));
 
     let report = dir.path().join("report.json");
     let mut goaccess = Command::new("goaccess");
@@ -56,7 +56,7 @@ rules:
         "-o",
     ]);
     goaccess.arg(&report);
-    run(&mut goaccess, PATIENCE);
+    run(&mut goaccess, TIMEOUT);
     let report: Value = serde_json::from_str(&fs::read_to_string(&report).unwrap()).unwrap();
     let general = &report["general"];
     assert_eq!((&general["valid_requests"], &general["failed_requests"]), (&14.into(), &0.into()));

@@ -2,113 +2,113 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::node::{Node, SOON};
-use crate::harness::trio::Trio;
-use crate::harness::{Need, report, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::test_cluster::TestCluster;
+use crate::harness::{Requirement, report, acquire_permit, wait_until};
 
 /// Maximum median time until all other nodes report a killed node as failed.
-const DETECTED: Duration = Duration::from_secs(3);
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(3);
 /// Maximum time until all nodes see a restarted node as a member again.
-const REJOINED: Duration = Duration::from_secs(2);
+const MAX_REJOIN_TIME: Duration = Duration::from_secs(2);
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_killed_node_is_noticed_and_rejoins_and_clients_of_the_others_see_nothing() {
-    let Some(_turn) = turn(&[Need::IdleHost]) else { return };
-    let mut trio = Trio::start(&[]);
+fn killed_node_is_detected_and_rejoins_without_client_errors() {
+    let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
+    let mut cluster = TestCluster::start(&[]);
     let start = Instant::now();
-    let load = trio.load(&[0, 1]);
-    let (mut detected, mut rejoined) = (Vec::new(), Vec::new());
+    let load = cluster.start_load(&[0, 1]);
+    let (mut detection_times, mut rejoin_times) = (Vec::new(), Vec::new());
     for _ in 0..5 {
-        trio.nodes[2].kill();
-        let noticed = || trio.nodes[..2].iter().all(|node| node.sees("n3") == "failed");
-        detected.push(until("n1 and n2 see n3 failed", SOON, || noticed().then_some(())).1);
-        trio.nodes[2].relaunch();
-        rejoined.push(trio.wait_whole(SOON));
+        cluster.nodes[2].kill();
+        let is_detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
+        detection_times.push(wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(())).1);
+        cluster.nodes[2].relaunch();
+        rejoin_times.push(cluster.wait_converged(DEFAULT_TIMEOUT));
         // Each round starts with a stable cluster.
-        trio.nodes[2].wait_ready();
+        cluster.nodes[2].wait_ready();
     }
     let records = load.stop();
-    detected.sort();
-    rejoined.sort();
-    report(&format!("kill -9: failed after {detected:.2?}, rejoined after {rejoined:.2?}"));
+    detection_times.sort();
+    rejoin_times.sort();
+    report(&format!("kill -9: failed after {detection_times:.2?}, rejoined after {rejoin_times:.2?}"));
     report(&format!("kill -9: {} requests at the two others", records.len()));
-    records.assert_flawless(start, 2);
-    assert!(detected[2] <= DETECTED, "shown as failed after {detected:?}");
-    assert!(rejoined[2] <= REJOINED, "a member again after {rejoined:?}");
+    records.assert_no_failures(start, 2);
+    assert!(detection_times[2] <= MAX_DETECTION_TIME, "shown as failed after {detection_times:?}");
+    assert!(rejoin_times[2] <= MAX_REJOIN_TIME, "rejoined after {rejoin_times:?}");
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_frozen_node_is_noticed_and_heals_when_it_thaws() {
-    let Some(_turn) = turn(&[]) else { return };
-    let trio = Trio::start(&[]);
+fn frozen_node_is_detected_and_rejoins_when_resumed() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let cluster = TestCluster::start(&[]);
     let start = Instant::now();
-    let load = trio.load(&[0, 1]);
-    trio.nodes[2].signal(libc::SIGSTOP);
-    let noticed = || trio.nodes[..2].iter().all(|node| node.sees("n3") == "failed");
-    let (_, froze) = until("n1 and n2 see n3 failed", SOON, || noticed().then_some(()));
-    trio.nodes[2].signal(libc::SIGCONT);
-    let healed = trio.wait_whole(SOON);
-    trio.nodes[2].wait_ready();
+    let load = cluster.start_load(&[0, 1]);
+    cluster.nodes[2].signal(libc::SIGSTOP);
+    let is_detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
+    let (_, detection_time) = wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(()));
+    cluster.nodes[2].signal(libc::SIGCONT);
+    let rejoin_time = cluster.wait_converged(DEFAULT_TIMEOUT);
+    cluster.nodes[2].wait_ready();
     let records = load.stop();
-    report(&format!("frozen: failed after {froze:.2?}, healed after {healed:.2?}"));
-    records.assert_flawless(start, 2);
-    assert_eq!(trio.nodes[2].view("status")["ready"], true);
+    report(&format!("frozen: failed after {detection_time:.2?}, healed after {rejoin_time:.2?}"));
+    records.assert_no_failures(start, 2);
+    assert_eq!(cluster.nodes[2].api_view("status")["ready"], true);
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_short_freeze_costs_nobody_membership() {
-    let Some(_turn) = turn(&[]) else { return };
-    let trio = Trio::start(&[]);
-    trio.nodes[2].signal(libc::SIGSTOP);
+fn short_freeze_does_not_mark_node_failed() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let cluster = TestCluster::start(&[]);
+    cluster.nodes[2].signal(libc::SIGSTOP);
     std::thread::sleep(Duration::from_millis(400));
-    trio.nodes[2].signal(libc::SIGCONT);
+    cluster.nodes[2].signal(libc::SIGCONT);
     // The freeze is shorter than the suspicion timeout, so no node may declare a failure afterward.
-    let calm = Instant::now() + Duration::from_secs(3);
-    while Instant::now() < calm {
-        for node in &trio.nodes[..2] {
-            assert_ne!(node.sees("n3"), "failed");
+    let deadline = Instant::now() + Duration::from_secs(3);
+    while Instant::now() < deadline {
+        for node in &cluster.nodes[..2] {
+            assert_ne!(node.member_state("n3"), "failed");
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    trio.wait_whole(SOON);
+    cluster.wait_converged(DEFAULT_TIMEOUT);
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_stopped_backend_gets_no_connection_after_its_check_time() {
-    let Some(_turn) = turn(&[]) else { return };
-    let mut trio = Trio::start(&[]);
-    let gone = trio.backends[1].address().to_string();
+fn stopped_backend_gets_no_connections_once_marked_down() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let mut cluster = TestCluster::start(&[]);
+    let stopped_addr = cluster.backends[1].address().to_string();
     // Two 500 ms intervals plus a 300 ms timeout.
     let check_time = Duration::from_millis(1300);
     let slack = Duration::from_millis(300);
 
     let start = Instant::now();
-    let load = trio.load(&[0, 1, 2]);
-    until("the backend answers through every node", SOON, || {
-        let used = |node: &Node| number(node, &gone, "connections") > 0;
-        trio.nodes.iter().all(used).then_some(())
+    let load = cluster.start_load(&[0, 1, 2]);
+    wait_until("every node uses the backend", DEFAULT_TIMEOUT, || {
+        let used = |node: &Node| backend_counter(node, &stopped_addr, "connections") > 0;
+        cluster.nodes.iter().all(used).then_some(())
     });
-    trio.backends[1].kill();
-    let (_, took) = until("every node sees it down", check_time + slack, || {
-        let down = |node: &Node| state(node, &gone) != "up";
-        trio.nodes.iter().all(down).then_some(())
+    cluster.backends[1].kill();
+    let (_, took) = wait_until("every node sees the backend down", check_time + slack, || {
+        let down = |node: &Node| backend_state(node, &stopped_addr) != "up";
+        cluster.nodes.iter().all(down).then_some(())
     });
     // No node sends traffic to the backend any more, so none counts a failed connect.
-    let tries =
-        || trio.nodes.iter().map(|node| number(node, &gone, "connect_failures")).sum::<u64>();
-    let before = tries();
+    let connect_failures =
+        || cluster.nodes.iter().map(|node| backend_counter(node, &stopped_addr, "connect_failures")).sum::<u64>();
+    let before = connect_failures();
     std::thread::sleep(Duration::from_millis(1500));
-    assert_eq!(tries(), before, "a backend that is down is still sent to");
+    assert_eq!(connect_failures(), before, "a backend that is down still gets connection attempts");
 
-    trio.backends[1].restart();
-    until("it is up again everywhere", check_time + slack, || {
-        trio.nodes.iter().all(|node| state(node, &gone) == "up").then_some(())
+    cluster.backends[1].restart();
+    wait_until("every node sees the backend up", check_time + slack, || {
+        cluster.nodes.iter().all(|node| backend_state(node, &stopped_addr) == "up").then_some(())
     });
-    let back = Instant::now();
+    let recovered_at = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
     let records = load.stop();
 
@@ -119,40 +119,40 @@ fn a_stopped_backend_gets_no_connection_after_its_check_time() {
         records.len()
     ));
     // A refused connection is retried on another backend, so only requests in flight can fail.
-    let in_flight = 12;
-    assert!(failures.len() <= in_flight, "{} failed:\n{}", failures.len(), failures.join("\n"));
-    let again = records
-        .between(back, Instant::now())
-        .filter(|record| record.result.as_deref() == Ok(trio.backends[1].name()))
+    let max_in_flight = 12;
+    assert!(failures.len() <= max_in_flight, "{} failed:\n{}", failures.len(), failures.join("\n"));
+    let requests_after_recovery = records
+        .between(recovered_at, Instant::now())
+        .filter(|record| record.result.as_deref() == Ok(cluster.backends[1].name()))
         .count();
-    assert!(again > 10, "the backend is back and gets {again} requests");
+    assert!(requests_after_recovery > 10, "the backend is back and gets {requests_after_recovery} requests");
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_backend_that_says_it_is_unwell_is_left_alone_by_all() {
-    let Some(_turn) = turn(&[]) else { return };
-    let trio = Trio::start(&[]);
-    let unwell = trio.backends[0].address().to_string();
+fn all_nodes_avoid_backend_that_fails_health_checks() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let cluster = TestCluster::start(&[]);
+    let unhealthy_addr = cluster.backends[0].address().to_string();
     let start = Instant::now();
-    let load = trio.load(&[0, 1, 2]);
-    trio.backends[0].ask("/fail").unwrap();
-    let limit = Duration::from_millis(1600);
-    until("every node sees it down, with three votes", limit, || {
+    let load = cluster.start_load(&[0, 1, 2]);
+    cluster.backends[0].send_request("/fail").unwrap();
+    let timeout = Duration::from_millis(1600);
+    wait_until("every node sees the backend down, with three votes", timeout, || {
         let agreed = |node: &Node| {
-            let backends = node.view("backends");
-            let ours = backend(&backends, &unwell);
-            ours["state"] == "down"
-                && ["n1", "n2", "n3"].iter().all(|name| ours["votes"][name] == "down")
+            let backends = node.api_view("backends");
+            let entry = find_backend(&backends, &unhealthy_addr);
+            entry["state"] == "down"
+                && ["n1", "n2", "n3"].iter().all(|name| entry["votes"][name] == "down")
         };
-        trio.nodes.iter().all(agreed).then_some(())
+        cluster.nodes.iter().all(agreed).then_some(())
     });
     // Wait for requests that were in flight when the last node stopped using the backend.
     std::thread::sleep(Duration::from_millis(100));
     let since = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
     let records = load.stop();
-    records.assert_flawless(start, 3);
+    records.assert_no_failures(start, 3);
     let sent = records
         .between(since, Instant::now())
         .filter(|record| record.result.as_deref() == Ok("b1"))
@@ -160,15 +160,15 @@ fn a_backend_that_says_it_is_unwell_is_left_alone_by_all() {
     assert_eq!(sent, 0, "a backend that is down still gets requests");
 }
 
-fn backend<'a>(view: &'a serde_json::Value, address: &str) -> &'a serde_json::Value {
-    let all = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
-    all.iter().find(|backend| backend["address"] == address).unwrap_or(&serde_json::Value::Null)
+fn find_backend<'a>(view: &'a serde_json::Value, address: &str) -> &'a serde_json::Value {
+    let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
+    backends.iter().find(|backend| backend["address"] == address).unwrap_or(&serde_json::Value::Null)
 }
 
-fn state(node: &Node, address: &str) -> String {
-    backend(&node.view("backends"), address)["state"].as_str().unwrap_or_default().to_owned()
+fn backend_state(node: &Node, address: &str) -> String {
+    find_backend(&node.api_view("backends"), address)["state"].as_str().unwrap_or_default().to_owned()
 }
 
-fn number(node: &Node, address: &str, field: &str) -> u64 {
-    backend(&node.view("backends"), address)[field].as_u64().unwrap_or_default()
+fn backend_counter(node: &Node, address: &str, field: &str) -> u64 {
+    find_backend(&node.api_view("backends"), address)[field].as_u64().unwrap_or_default()
 }

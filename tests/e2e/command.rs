@@ -9,22 +9,22 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{self, Node};
 use crate::harness::terminal::Terminal;
-use crate::harness::{Need, binary, free_port, repository, run, try_run, turn, until};
+use crate::harness::{Requirement, binary, free_port, repo_root, run, try_run, acquire_permit, wait_until};
 
-fn tidegate(arguments: &[&str]) -> Output {
+fn run_tidegate(arguments: &[&str]) -> Output {
     try_run(Command::new(binary()).args(arguments), Duration::from_secs(10))
-        .unwrap_or_else(|| panic!("tidegate {arguments:?} did not end"))
+        .unwrap_or_else(|| panic!("tidegate {arguments:?} timed out"))
 }
 
-fn said(output: &Output) -> String {
-    let both = [&output.stdout[..], &output.stderr[..]].concat();
-    String::from_utf8_lossy(&both).into_owned()
+fn combined_output(output: &Output) -> String {
+    let combined = [&output.stdout[..], &output.stderr[..]].concat();
+    String::from_utf8_lossy(&combined).into_owned()
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_bad_configuration_gives_exit_code_1_and_every_fault_with_its_line() {
-    let Some(_turn) = turn(&[]) else { return };
+fn invalid_config_exits_1_and_reports_each_error_with_its_line() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("bad.yaml");
     let text = "rules:\n\
@@ -36,24 +36,24 @@ fn a_bad_configuration_gives_exit_code_1_and_every_fault_with_its_line() {
     fs::write(&file, text).unwrap();
     let file = file.to_str().unwrap();
     for command in ["check", "run"] {
-        let output = tidegate(&[command, "--config", file]);
-        let said = said(&output);
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        for told in
+        let output = run_tidegate(&[command, "--config", file]);
+        let printed = combined_output(&output);
+        assert_eq!(output.status.code(), Some(1), "{printed}");
+        for expected in
             ["bad.yaml:3", "bad.yaml:4", "bad.yaml:5", "bad.yaml:6", "balanse", "balance", "fast"]
         {
-            assert!(said.contains(told), "{command}: no {told} in:\n{said}");
+            assert!(printed.contains(expected), "{command}: no {expected} in:\n{printed}");
         }
     }
-    let output = tidegate(&["check", "--config", "/nowhere/lb.yaml"]);
+    let output = run_tidegate(&["check", "--config", "/nowhere/lb.yaml"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains("/nowhere/lb.yaml"));
+    assert!(combined_output(&output).contains("/nowhere/lb.yaml"));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn no_bytes_in_place_of_a_configuration_make_it_panic() {
-    let Some(_turn) = turn(&[]) else { return };
+fn malformed_config_does_not_panic() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("lb.yaml");
     let texts: [&[u8]; 10] = [
@@ -70,71 +70,71 @@ fn no_bytes_in_place_of_a_configuration_make_it_panic() {
     ];
     for text in texts {
         fs::write(&file, text).unwrap();
-        let output = tidegate(&["check", "--config", file.to_str().unwrap()]);
-        let said = said(&output);
-        assert_eq!(output.status.code(), Some(1), "{}: {said}", String::from_utf8_lossy(text));
-        assert!(said.contains("lb.yaml") && !said.contains("panicked"), "{said}");
+        let output = run_tidegate(&["check", "--config", file.to_str().unwrap()]);
+        let printed = combined_output(&output);
+        assert_eq!(output.status.code(), Some(1), "{}: {printed}", String::from_utf8_lossy(text));
+        assert!(printed.contains("lb.yaml") && !printed.contains("panicked"), "{printed}");
     }
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_good_configuration_gives_exit_code_0_and_wrong_usage_2() {
-    let Some(_turn) = turn(&[]) else { return };
+fn valid_config_exits_0_and_usage_error_exits_2() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     for name in ["node1", "node2", "node3", "single"] {
-        let file = crate::harness::repository().join(format!("cluster-configs/{name}.yaml"));
-        let output = tidegate(&["check", "--config", file.to_str().unwrap()]);
-        assert_eq!(output.status.code(), Some(0), "{name}: {}", said(&output));
+        let file = crate::harness::repo_root().join(format!("cluster-configs/{name}.yaml"));
+        let output = run_tidegate(&["check", "--config", file.to_str().unwrap()]);
+        assert_eq!(output.status.code(), Some(0), "{name}: {}", combined_output(&output));
     }
-    let example = crate::harness::repository().join("deploy/vm/lb.yaml");
-    let output = tidegate(&["check", "--config", example.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
-    for wrong in [&["fly"][..], &["run", "--no-such"], &["members", "--format", "poem"]] {
-        assert_eq!(tidegate(wrong).status.code(), Some(2), "{wrong:?}");
+    let example = crate::harness::repo_root().join("deploy/vm/lb.yaml");
+    let output = run_tidegate(&["check", "--config", example.to_str().unwrap()]);
+    assert_eq!(output.status.code(), Some(0), "{}", combined_output(&output));
+    for invalid_args in [&["fly"][..], &["run", "--no-such"], &["members", "--format", "poem"]] {
+        assert_eq!(run_tidegate(invalid_args).status.code(), Some(2), "{invalid_args:?}");
     }
-    assert!(said(&tidegate(&["--version"])).starts_with("tidegate "));
+    assert!(combined_output(&run_tidegate(&["--version"])).starts_with("tidegate "));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn the_commands_ask_a_running_node() {
-    let Some(_turn) = turn(&[]) else { return };
+fn commands_query_a_running_node() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::http("b");
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let (web, gossip) = (SocketAddr::new(ip, free_port(ip)), SocketAddr::new(ip, free_port(ip)));
-    let body = format!(
+    let config = format!(
         "rules:\n  - name: web\n    listen: \"{web}\"\n    backends: [\"{}\"]\n    rate_limit: {{ requests_per_second: 50 }}\n\
          cluster: {{ enabled: true, bind_addr: \"{gossip}\", node_name: only }}\n",
         backend.address()
     );
-    let mut node = Node::start(Host::here(), "only", &body);
+    let mut node = Node::start(Host::local(), "only", &config);
     let admin = format!("http://{}", node.admin);
-    for (view, shown) in
+    for (view, expected) in
         [("members", "only"), ("backends", "web"), ("limits", "web"), ("status", "only")]
     {
-        let table = tidegate(&[view, "--admin", &admin]);
-        assert_eq!(table.status.code(), Some(0), "{view}: {}", said(&table));
-        assert!(said(&table).contains(shown), "{view}:\n{}", said(&table));
-        let json = tidegate(&[view, "--admin", &admin, "--format", "json"]);
+        let table = run_tidegate(&[view, "--admin", &admin]);
+        assert_eq!(table.status.code(), Some(0), "{view}: {}", combined_output(&table));
+        assert!(combined_output(&table).contains(expected), "{view}:\n{}", combined_output(&table));
+        let json = run_tidegate(&[view, "--admin", &admin, "--format", "json"]);
         let value: serde_json::Value = serde_json::from_slice(&json.stdout).expect("JSON");
         assert!(value.is_object(), "{view}: {value}");
     }
-    assert_eq!(tidegate(&["health", "--admin", &admin]).status.code(), Some(0));
+    assert_eq!(run_tidegate(&["health", "--admin", &admin]).status.code(), Some(0));
     node.kill();
-    let output = tidegate(&["health", "--admin", &admin]);
+    let output = run_tidegate(&["health", "--admin", &admin]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(said(&output).contains(&node.admin.to_string()), "{}", said(&output));
+    assert!(combined_output(&output).contains(&node.admin.to_string()), "{}", combined_output(&output));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_port_that_is_taken_is_a_start_up_fault_that_names_it() {
-    let Some(_turn) = turn(&[]) else { return };
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let web = taken.local_addr().unwrap();
-    let body =
+fn port_in_use_fails_startup_and_logs_the_address() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let web = occupied.local_addr().unwrap();
+    let config =
         format!("rules: [{{ name: web, listen: \"{web}\", backends: [\"127.0.0.1:1\"] }}]\n");
-    let mut node = Node::launch(Host::here(), "n", &body);
+    let mut node = Node::launch(Host::local(), "n", &config);
     let (status, _) = node.wait_exit(Duration::from_secs(10));
     assert_eq!(status.code(), Some(1));
     assert!(node.log().contains(&web.to_string()), "{}", node.log());
@@ -142,30 +142,30 @@ fn a_port_that_is_taken_is_a_start_up_fault_that_names_it() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_terminal_that_shows_only_text_gets_no_other() {
-    let Some(_turn) = turn(&[]) else { return };
+fn dumb_terminal_gets_no_escape_sequences() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = server.local_addr().unwrap().to_string();
     let mut bench = Command::new("env");
     bench.arg("TERM=dumb").arg(binary());
     bench.args(["bench", "connect", &address, "--duration", "300ms", "--connections", "1"]);
     let terminal = Terminal::start(&mut bench, 80, 24);
-    let mut all = String::new();
-    until("the report is there", node::SOON, || {
-        all += &terminal.take();
-        all.contains("max").then_some(())
+    let mut output = String::new();
+    wait_until("the report is printed", node::DEFAULT_TIMEOUT, || {
+        output += &terminal.take_output();
+        output.contains("max").then_some(())
     });
-    assert!(!all.contains('\x1b'), "{all:?}");
+    assert!(!output.contains('\x1b'), "{output:?}");
 }
 
 #[test]
 #[ignore = "needs make: run with cargo test --test e2e -- --ignored"]
-fn make_lists_every_habit() {
-    let Some(_turn) = turn(&[Need::Tool("make", "make")]) else { return };
-    let text = fs::read_to_string(repository().join("Makefile")).unwrap();
-    let habits = text.lines().find_map(|line| line.strip_prefix(".PHONY: ")).unwrap();
-    let told = run(Command::new("make").arg("--directory").arg(repository()), node::SOON);
-    for habit in habits.split_whitespace() {
-        assert!(told.contains(&format!("  make {habit} ")), "{habit}\n{told}");
+fn make_help_lists_every_target() {
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("make", "make")]) else { return };
+    let text = fs::read_to_string(repo_root().join("Makefile")).unwrap();
+    let targets = text.lines().find_map(|line| line.strip_prefix(".PHONY: ")).unwrap();
+    let help = run(Command::new("make").arg("--directory").arg(repo_root()), node::DEFAULT_TIMEOUT);
+    for target in targets.split_whitespace() {
+        assert!(help.contains(&format!("  make {target} ")), "{target}\n{help}");
     }
 }

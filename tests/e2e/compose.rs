@@ -8,28 +8,28 @@ use serde_json::Value;
 
 use crate::harness::host::Host;
 use crate::harness::load::{self, Load};
-use crate::harness::node::{self, SOON};
+use crate::harness::node::{self, DEFAULT_TIMEOUT};
 use crate::harness::{
-    Need, free_port, is_installed, report, repository, run, static_binary, try_run, turn, until,
+    Requirement, free_port, is_installed, report, repo_root, run, static_binary, try_run, acquire_permit, wait_until,
 };
 
-const NEEDS: [Need; 4] =
-    [Need::Root, Need::Docker, Need::StaticBinary, Need::Tool("iptables", "iptables")];
+const REQUIREMENTS: [Requirement; 4] =
+    [Requirement::Root, Requirement::Docker, Requirement::StaticBinary, Requirement::Tool("iptables", "iptables")];
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 /// Maximum time until a killed or partitioned node is reported as failed.
-const DETECTED: Duration = Duration::from_secs(5);
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(5);
 /// Maximum time until all nodes see a restarted node, including container startup.
-const REJOINED: Duration = Duration::from_secs(5);
+const MAX_REJOIN_TIME: Duration = Duration::from_secs(5);
 /// Maximum time until the cluster merges after a partition heals.
-const HEALED: Duration = Duration::from_secs(15);
+const MAX_HEAL_TIME: Duration = Duration::from_secs(15);
 
 /// Delay between requests to a rule with a low rate limit.
-const PAUSE: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The cluster; taken down on drop.
-struct Cluster {
+/// A Docker Compose project, taken down on drop.
+struct ComposeCluster {
     /// The compose file. `None` uses the file named in `.env`.
     file: Option<&'static str>,
     /// The published address of each node, in order. The test overrides the ports with free ones.
@@ -40,33 +40,33 @@ struct Cluster {
     admin: Vec<SocketAddr>,
 }
 
-impl Cluster {
-    fn up(file: Option<&'static str>) -> Cluster {
-        image();
+impl ComposeCluster {
+    fn up(file: Option<&'static str>) -> ComposeCluster {
+        build_image();
         let ip = [127, 0, 0, 1].into();
-        let free = || (0..3).map(|_| SocketAddr::new(ip, free_port(ip))).collect();
-        let cluster = Cluster { file, published: free(), http: free(), admin: free() };
+        let free_addrs = || (0..3).map(|_| SocketAddr::new(ip, free_port(ip))).collect();
+        let cluster = ComposeCluster { file, published: free_addrs(), http: free_addrs(), admin: free_addrs() };
         // Clean up after a previous run that was killed.
         cluster.down();
         cluster.compose(&["up", "--detach", "--no-build"], 120);
         cluster
     }
 
-    fn compose(&self, arguments: &[&str], limit: u64) -> String {
-        run(self.command().args(arguments), Duration::from_secs(limit))
+    fn compose(&self, arguments: &[&str], timeout_secs: u64) -> String {
+        run(self.command().args(arguments), Duration::from_secs(timeout_secs))
     }
 
     fn command(&self) -> Command {
         let standalone = is_installed("docker-compose");
         let mut command = Command::new(if standalone { "docker-compose" } else { "docker" });
         command.args((!standalone).then_some("compose"));
-        command.current_dir(repository()).args(["--project-name", PROJECT]);
+        command.current_dir(repo_root()).args(["--project-name", PROJECT]);
         command.args(self.file.iter().flat_map(|file| ["--file", file]));
-        let kinds =
+        let port_variables =
             [("PORT", &self.published), ("HTTP_PORT", &self.http), ("ADMIN_PORT", &self.admin)];
-        for (kind, published) in kinds {
-            for (at, node) in published.iter().zip(1..) {
-                command.env(format!("NODE{node}_{kind}"), at.port().to_string());
+        for (variable, published) in port_variables {
+            for (address, node) in published.iter().zip(1..) {
+                command.env(format!("NODE{node}_{variable}"), address.port().to_string());
             }
         }
         command.env("NODE_PORT", self.published[0].port().to_string());
@@ -80,8 +80,8 @@ impl Cluster {
     }
 
     /// Starts clients for these nodes. Their total rate is well below the example's limit of 300/s.
-    fn clients(&self, nodes: &[usize]) -> Load {
-        let target = |node: &usize| (Host::here(), self.published[*node]);
+    fn start_load(&self, nodes: &[usize]) -> Load {
+        let target = |node: &usize| (Host::local(), self.published[*node]);
         let targets: Vec<_> = nodes.iter().map(target).collect();
         Load::start(&targets, 2, Duration::from_millis(25))
     }
@@ -93,10 +93,10 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for ComposeCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = try_run(self.command().args(["logs", "--tail", "20"]), SOON);
+            let log = try_run(self.command().args(["logs", "--tail", "20"]), DEFAULT_TIMEOUT);
             println!("{}", String::from_utf8_lossy(&log.map(|o| o.stdout).unwrap_or_default()));
         }
         self.down();
@@ -104,21 +104,21 @@ impl Drop for Cluster {
 }
 
 /// Builds an image of the static binary under test, equivalent to deploy/Dockerfile.
-pub(crate) fn image() {
+pub(crate) fn build_image() {
     let context = tempfile::tempdir().unwrap();
     std::fs::copy(static_binary(), context.path().join("tidegate")).unwrap();
-    let named = || run(Command::new("docker").args(["images", "-q", "tidegate:local"]), SOON);
-    let before = named();
+    let image_id = || run(Command::new("docker").args(["images", "-q", "tidegate:local"]), DEFAULT_TIMEOUT);
+    let previous_id = image_id();
     run(
         Command::new("docker")
             .args(["build", "--tag", "tidegate:local", "--file"])
-            .arg(repository().join("deploy/Dockerfile.local"))
+            .arg(repo_root().join("deploy/Dockerfile.local"))
             .arg(context.path()),
         Duration::from_secs(120),
     );
     // The image from the previous run is now untagged.
-    if !before.is_empty() && before != named() {
-        let _ = try_run(Command::new("docker").args(["rmi", before.trim()]), SOON);
+    if !previous_id.is_empty() && previous_id != image_id() {
+        let _ = try_run(Command::new("docker").args(["rmi", previous_id.trim()]), DEFAULT_TIMEOUT);
     }
 }
 
@@ -138,9 +138,9 @@ impl Container {
         run(Command::new("docker").args(arguments), Duration::from_secs(20)).trim().to_owned()
     }
 
-    /// Its network namespace, while it runs.
+    /// The container's network namespace. The container must be running.
     fn host(&self) -> Host {
-        Host::netns(format!("/proc/{}/ns/net", self.inspect("{{.State.Pid}}")))
+        Host::from_netns(format!("/proc/{}/ns/net", self.inspect("{{.State.Pid}}")))
     }
 
     fn address(&self) -> String {
@@ -149,11 +149,11 @@ impl Container {
 }
 
 /// A node's admin listener, queried inside its namespace because Docker's route may be cut.
-struct Admin(Host);
+struct AdminClient(Host);
 
-impl Admin {
-    fn of(container: &Container) -> Admin {
-        Admin(container.host())
+impl AdminClient {
+    fn from_container(container: &Container) -> AdminClient {
+        AdminClient(container.host())
     }
 
     fn view(&self, name: &str) -> Value {
@@ -161,165 +161,165 @@ impl Admin {
         let url = format!("http://127.0.0.1:9900/api/v1/{name}");
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--fail", "--max-time", "2", "--header", token, &url]);
-        let answer = self.0.inside(|| try_run(&mut curl, SOON));
-        serde_json::from_slice(&answer.map(|answer| answer.stdout).unwrap_or_default())
+        let response = self.0.run_inside(|| try_run(&mut curl, DEFAULT_TIMEOUT));
+        serde_json::from_slice(&response.map(|response| response.stdout).unwrap_or_default())
             .unwrap_or_default()
     }
 
-    fn sees(&self, name: &str) -> String {
-        node::members(&self.view("members")).get(name).cloned().unwrap_or_default()
+    fn member_state(&self, name: &str) -> String {
+        node::parse_members(&self.view("members")).get(name).cloned().unwrap_or_default()
     }
 
     fn sees_alive(&self, names: &[&str]) -> bool {
-        let members = node::members(&self.view("members"));
+        let members = node::parse_members(&self.view("members"));
         members.values().filter(|state| *state == "alive").count() == names.len()
             && names.iter().all(|name| members.get(*name).is_some_and(|state| state == "alive"))
     }
 }
 
 #[track_caller]
-fn wait_whole(containers: &[Container], limit: Duration) -> Duration {
-    let admins: Vec<Admin> = containers.iter().map(Admin::of).collect();
-    let whole = || admins.iter().all(|admin| admin.sees_alive(&NODES)).then_some(());
-    until("all three see three alive", limit, whole).1
+fn wait_converged(containers: &[Container], timeout: Duration) -> Duration {
+    let admins: Vec<AdminClient> = containers.iter().map(AdminClient::from_container).collect();
+    let converged = || admins.iter().all(|admin| admin.sees_alive(&NODES)).then_some(());
+    wait_until("all nodes see three members alive", timeout, converged).1
 }
 
 #[test]
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
-fn the_compose_cluster_survives_whatever_happens_to_one_node() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let cluster = Cluster::up(None);
+fn cluster_survives_node_kill_and_pause() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
-    let up = wait_whole(&nodes, Duration::from_secs(20));
+    let startup_time = wait_converged(&nodes, Duration::from_secs(20));
     for address in &cluster.published {
-        until("it answers on its published port", SOON, || load::ask(*address, "/").ok());
+        wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || load::send_request(*address, "/").ok());
     }
     for address in &cluster.http {
         for (path, backends) in
             [("/apiA/users", &["backend1", "backend2"][..]), ("/apiB", &["backend3"])]
         {
             // Poll slowly: the limit is 100 requests per minute, including failed ones.
-            let ask = || load::ask(*address, path).map_err(|_| std::thread::sleep(PAUSE)).ok();
-            let (by, _) = until("its routes answer", SOON, ask);
-            assert!(backends.contains(&&*by), "{path} went to {by}");
+            let try_request = || load::send_request(*address, path).map_err(|_| std::thread::sleep(POLL_INTERVAL)).ok();
+            let (served_by, _) = wait_until("the route responds", DEFAULT_TIMEOUT, try_request);
+            assert!(backends.contains(&&*served_by), "{path} went to {served_by}");
         }
     }
     for address in &cluster.admin {
-        let asked = node::get(*address, "/").map(|(status, page)| (status, page.contains("<form")));
-        assert_eq!(asked, Some((401, true)), "the dashboard asks for the token");
+        let login_page = node::http_get(*address, "/").map(|(status, page)| (status, page.contains("<form")));
+        assert_eq!(login_page, Some((401, true)), "the dashboard requires the token");
     }
     // The command recommended in the file's header comment.
     let table = cluster.compose(&["exec", "-T", "node1", "/tidegate", "members"], 60);
     for name in NODES {
         assert!(table.contains(name), "{table}");
     }
-    report(&format!("compose: three alive {up:.2?} after up"));
+    report(&format!("compose: three alive {startup_time:.2?} after up"));
 
     // Kill and restart a node.
     let start = Instant::now();
-    let load = cluster.clients(&[0, 1]);
-    let admins = [Admin::of(&nodes[0]), Admin::of(&nodes[1])];
+    let load = cluster.start_load(&[0, 1]);
+    let admins = [AdminClient::from_container(&nodes[0]), AdminClient::from_container(&nodes[1])];
     nodes[2].docker("kill");
-    let failed = || admins.iter().all(|admin| admin.sees("node3") == "failed").then_some(());
-    let (_, killed) = until("the others see node3 failed", DETECTED, failed);
+    let failed = || admins.iter().all(|admin| admin.member_state("node3") == "failed").then_some(());
+    let (_, kill_detection_time) = wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
     nodes[2].docker("start");
-    let rejoined = wait_whole(&nodes, REJOINED);
+    let rejoin_time = wait_converged(&nodes, MAX_REJOIN_TIME);
 
     // A paused node freezes with all its sockets open.
     nodes[2].docker("pause");
-    let (_, paused) = until("the others see node3 failed", DETECTED, failed);
+    let (_, pause_detection_time) = wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
     nodes[2].docker("unpause");
-    let thawed = wait_whole(&nodes, SOON);
+    let unpause_rejoin_time = wait_converged(&nodes, DEFAULT_TIMEOUT);
     let records = load.stop();
     report(&format!(
-        "compose: docker kill noticed after {killed:.2?}, rejoined after {rejoined:.2?}; pause noticed after {paused:.2?}, healed after {thawed:.2?}; {} requests",
+        "compose: docker kill noticed after {kill_detection_time:.2?}, rejoined after {rejoin_time:.2?}; pause noticed after {pause_detection_time:.2?}, healed after {unpause_rejoin_time:.2?}; {} requests",
         records.len()
     ));
-    records.assert_flawless(start, 2);
+    records.assert_no_failures(start, 2);
 }
 
 #[test]
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
-fn the_compose_cluster_heals_after_a_cut_and_turns_from_a_stopped_backend() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let cluster = Cluster::up(None);
+fn cluster_heals_partition_and_avoids_stopped_backend() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let cluster = ComposeCluster::up(None);
     let nodes = NODES.map(|name| cluster.container(name));
-    wait_whole(&nodes, Duration::from_secs(20));
+    wait_converged(&nodes, Duration::from_secs(20));
     let start = Instant::now();
-    let load = cluster.clients(&[0, 1, 2]);
+    let load = cluster.start_load(&[0, 1, 2]);
 
     // Partition node1 from node2 and node3. All nodes still reach the backends. Both directions are
     // blocked, because any datagram that reaches node1 clears its suspicion of the sender.
     let isolated = nodes[0].address();
     let majority = [nodes[1].host(), nodes[2].host()];
-    let cut = |action: &str| {
+    let partition_rules = |action: &str| {
         for host in &majority {
             for direction in ["INPUT -s", "OUTPUT -d"] {
                 let rule = format!("-w 5 {action} {direction} {isolated} -j DROP");
-                host.inside(|| run(Command::new("iptables").args(rule.split(' ')), SOON));
+                host.run_inside(|| run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT));
             }
         }
     };
-    let admins: Vec<Admin> = nodes.iter().map(Admin::of).collect();
-    cut("-A");
-    let (_, split) = until("each side sees itself alone", DETECTED, || {
+    let admins: Vec<AdminClient> = nodes.iter().map(AdminClient::from_container).collect();
+    partition_rules("-A");
+    let (_, detection_time) = wait_until("both sides detect the partition", MAX_DETECTION_TIME, || {
         // An isolated node suspects itself first, so it is slower to declare other nodes failed.
-        let doubts = admins[0].sees_alive(&["node1"]);
-        (doubts && admins[1..].iter().all(|admin| admin.sees("node1") == "failed")).then_some(())
+        let minority_alone = admins[0].sees_alive(&["node1"]);
+        (minority_alone && admins[1..].iter().all(|admin| admin.member_state("node1") == "failed")).then_some(())
     });
-    cut("-D");
-    let healed = wait_whole(&nodes, HEALED);
-    report(&format!("compose: cut noticed after {split:.2?}, healed after {healed:.2?}"));
+    partition_rules("-D");
+    let heal_time = wait_converged(&nodes, MAX_HEAL_TIME);
+    report(&format!("compose: cut noticed after {detection_time:.2?}, healed after {heal_time:.2?}"));
 
     // The health check detects a stopped backend after 2 × 1 s + 0.5 s.
-    let gone = cluster.container("backend2");
-    gone.docker("kill");
-    let all_see = |up: usize| {
-        let sees = |admin: &Admin| {
+    let stopped_backend = cluster.container("backend2");
+    stopped_backend.docker("kill");
+    let all_see_backends_up = |up_count: usize| {
+        let has_expected_count = |admin: &AdminClient| {
             let view = admin.view("backends");
             let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
             // The backend is listed once per rule.
-            let of_web = backends.iter().filter(|backend| backend["rule"] == "web");
-            of_web.filter(|backend| backend["state"] == "up").count() == up
+            let web_backends = backends.iter().filter(|backend| backend["rule"] == "web");
+            web_backends.filter(|backend| backend["state"] == "up").count() == up_count
         };
-        admins.iter().all(sees).then_some(())
+        admins.iter().all(has_expected_count).then_some(())
     };
-    let (_, turned) = until("every node sees it down", Duration::from_secs(4), || all_see(2));
-    gone.docker("start");
-    until("every node sees it up", Duration::from_secs(15), || all_see(3));
-    let back = Instant::now();
+    let (_, down_time) = wait_until("every node sees the backend down", Duration::from_secs(4), || all_see_backends_up(2));
+    stopped_backend.docker("start");
+    wait_until("every node sees the backend up", Duration::from_secs(15), || all_see_backends_up(3));
+    let recovered_at = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
     let records = load.stop();
     let failures = records.failures(start);
     report(&format!(
-        "compose: {} down everywhere after {turned:.2?}; {} of {} requests failed",
-        gone.service,
+        "compose: {} down everywhere after {down_time:.2?}; {} of {} requests failed",
+        stopped_backend.service,
         failures.len(),
         records.len()
     ));
     // Only requests in flight when the backend died may fail.
     assert!(failures.len() <= 6, "{} failed:\n{}", failures.len(), failures.join("\n"));
     for target in 0..3 {
-        let again = records
-            .between(back, Instant::now())
+        let after_recovery = records
+            .between(recovered_at, Instant::now())
             .filter(|record| record.target == target && record.result.as_deref() == Ok("backend2"));
-        assert!(again.count() > 5, "node{} does not use it again", target + 1);
+        assert!(after_recovery.count() > 5, "node{} does not use the restarted backend", target + 1);
     }
 }
 
 #[test]
 #[ignore = "needs docker, docker-compose, root and a static binary: run with cargo test --test e2e -- --ignored"]
-fn the_single_node_composition_serves() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let cluster = Cluster::up(Some("deploy/docker-compose.single.yml"));
+fn single_node_compose_file_serves_requests() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let cluster = ComposeCluster::up(Some("deploy/docker-compose.single.yml"));
     let address = cluster.published[0];
     let mut seen = std::collections::BTreeSet::new();
-    until("all three backends answer", SOON, || {
-        seen.extend(load::ask(address, "/"));
+    wait_until("all three backends respond", DEFAULT_TIMEOUT, || {
+        seen.extend(load::send_request(address, "/"));
         (seen.len() == 3).then_some(())
     });
     let node = cluster.container("tidegate");
-    until("docker calls it healthy", Duration::from_secs(20), || {
+    wait_until("Docker reports the container healthy", Duration::from_secs(20), || {
         (node.inspect("{{.State.Health.Status}}") == "healthy").then_some(())
     });
 }

@@ -12,32 +12,32 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::server::{Server, directory, loopback, text};
-use crate::harness::{Need, run, signal, turn, until};
-use crate::tls::rule;
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
+use crate::harness::{Requirement, run, signal, acquire_permit, wait_until};
+use crate::tls::rule_yaml;
 
-const MARIADB: [Need; 2] = [
-    Need::Tool("mariadb-install-db", "mariadb-server-core"),
-    Need::Tool("mariadb", "mariadb-client-core"),
+const MARIADB: [Requirement; 2] = [
+    Requirement::Tool("mariadb-install-db", "mariadb-server-core"),
+    Requirement::Tool("mariadb", "mariadb-client-core"),
 ];
-const REDIS: Need = Need::Tool("redis-server", "redis-server");
+const REDIS: Requirement = Requirement::Tool("redis-server", "redis-server");
 /// Debian's `nobody` user, for servers that do not run as root.
 const NOBODY: u32 = 65_534;
 
 /// Starts a node with one rule for each named health check of `server`.
-fn node(server: SocketAddr, checks: &[(&str, &str)]) -> Node {
+fn start_node(server: SocketAddr, checks: &[(&str, &str)]) -> Node {
     let rule = |(name, check): &(&str, &str)| {
         let check = format!("health_check: {{ interval: 50ms, {check} }}");
-        rule(name, loopback(), &[server], &[&check])
+        rule_yaml(name, free_loopback_addr(), &[server], &[&check])
     };
     let rules: String = checks.iter().map(rule).collect();
-    Node::start(Host::here(), "n", &format!("rules:\n{rules}"))
+    Node::start(Host::local(), "n", &format!("rules:\n{rules}"))
 }
 
-/// State and last check of the only backend of a rule.
-fn found(node: &Node, rule: &str) -> (String, String) {
-    let view = node.view("backends");
+/// The state and last check result of a rule's only backend.
+fn check_result(node: &Node, rule: &str) -> (String, String) {
+    let view = node.api_view("backends");
     let backends = view["backends"].as_array().into_iter().flatten();
     let backend = backends.into_iter().find(|backend| backend["rule"] == rule);
     let field = |name: &str| Some(backend?[name].as_str()?.to_owned());
@@ -45,23 +45,23 @@ fn found(node: &Node, rule: &str) -> (String, String) {
 }
 
 #[track_caller]
-fn wait_found(node: &Node, rule: &str, state: &str, says: &str) {
+fn wait_for_check_result(node: &Node, rule: &str, state: &str, expected_text: &str) {
     let mut last = None;
     let reached = || {
-        let found = found(node, rule);
-        let reached = found.0 == state && found.1.contains(says);
-        last = Some(found);
+        let result = check_result(node, rule);
+        let reached = result.0 == state && result.1.contains(expected_text);
+        last = Some(result);
         reached.then_some(())
     };
-    let what = format!("{rule} is {state}: {says}");
-    let _guard = Shown(&what);
-    until(&what, SOON, reached);
+    let description = format!("{rule} is {state}: {expected_text}");
+    let _guard = PrintOnPanic(&description);
+    wait_until(&description, DEFAULT_TIMEOUT, reached);
 }
 
 /// Prints the awaited condition if the wait fails.
-struct Shown<'a>(&'a str);
+struct PrintOnPanic<'a>(&'a str);
 
-impl Drop for Shown<'_> {
+impl Drop for PrintOnPanic<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             println!("waited for: {}", self.0);
@@ -71,26 +71,26 @@ impl Drop for Shown<'_> {
 
 #[test]
 #[ignore = "needs MariaDB: run with cargo test --test e2e -- --ignored"]
-fn mariadb_is_logged_in_to_and_counts_no_error() {
-    let Some(_turn) = turn(&MARIADB) else { return };
-    let (directory, address) = (directory(), loopback());
-    let at = |name: &str| text(&directory.path().join(name));
+fn mariadb_check_logs_in_without_aborted_connections() {
+    let Some(_permit) = acquire_permit(&MARIADB) else { return };
+    let (directory, address) = (temp_dir(), free_loopback_addr());
+    let path_of = |name: &str| path_string(&directory.path().join(name));
     let users = "CREATE USER tidegate@'%';\nCREATE USER other@'%' IDENTIFIED BY 'secret';\n";
-    fs::write(at("users.sql"), users).unwrap();
-    let data = format!("--datadir={}", at("data"));
+    fs::write(path_of("users.sql"), users).unwrap();
+    let data = format!("--datadir={}", path_of("data"));
     let mut install = Command::new("mariadb-install-db");
     install.args(["--no-defaults", "--user=root", &data, "--skip-test-db"]);
     install.args(["--auth-root-authentication-method=normal", "--innodb-log-file-size=4M"]);
     run(&mut install, Duration::from_secs(60));
     let mut mariadbd = Command::new("mariadbd");
     mariadbd.args(["--no-defaults", "--user=root", &data, "--bind-address=127.0.0.1"]);
-    mariadbd.args([format!("--port={}", address.port()), format!("--socket={}", at("socket"))]);
-    mariadbd.args([format!("--init-file={}", at("users.sql")), "--max-connections=10".into()]);
+    mariadbd.args([format!("--port={}", address.port()), format!("--socket={}", path_of("socket"))]);
+    mariadbd.args([format!("--init-file={}", path_of("users.sql")), "--max-connections=10".into()]);
     mariadbd.args(["--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M"]);
     let server = Server::launch(mariadbd, address, directory);
 
-    let good = node(server.address, &[("good", "type: mysql, user: tidegate")]);
-    wait_found(&good, "good", "up", "logged in, 5.5.5-10");
+    let healthy_node = start_node(server.address, &[("good", "type: mysql, user: tidegate")]);
+    wait_for_check_result(&healthy_node, "good", "up", "logged in, 5.5.5-10");
     let status = |name: &str| -> u64 {
         let (port, query) =
             (address.port().to_string(), format!("SHOW GLOBAL STATUS LIKE '{name}'"));
@@ -105,39 +105,40 @@ fn mariadb_is_logged_in_to_and_counts_no_error() {
             "-e",
             &query,
         ]);
-        let answer = run(&mut client, SOON);
-        answer.split_whitespace().last().unwrap().parse().unwrap()
+        let response = run(&mut client, DEFAULT_TIMEOUT);
+        response.split_whitespace().last().unwrap().parse().unwrap()
     };
     let aborted = || status("Aborted_clients") + status("Aborted_connects");
     // Polling for the server's startup has already left some aborted connections.
-    let (before, others) = (status("Connections"), aborted());
-    until("it was checked ten times more", SOON, || {
+    let (before, aborted_before) = (status("Connections"), aborted());
+    wait_until("at least ten more checks have run", DEFAULT_TIMEOUT, || {
         (status("Connections") > before + 20).then_some(())
     });
     // A session that ends without COM_QUIT, or a failed login, would increase this counter.
-    assert_eq!(aborted(), others);
+    assert_eq!(aborted(), aborted_before);
 
-    let refused = [("nobody", "type: mysql, user: nobody"), ("other", "type: mysql, user: other")];
-    let node = node(server.address, &refused);
-    wait_found(&node, "nobody", "down", "error 1045: Access denied for user 'nobody'@");
-    wait_found(&node, "other", "down", "error 1045: Access denied for user 'other'@");
+    let rejected_users = [("nobody", "type: mysql, user: nobody"), ("other", "type: mysql, user: other")];
+    let node = start_node(server.address, &rejected_users);
+    wait_for_check_result(&node, "nobody", "down", "error 1045: Access denied for user 'nobody'@");
+    wait_for_check_result(&node, "other", "down", "error 1045: Access denied for user 'other'@");
     drop(node);
 
     // Fill all connection slots with unauthenticated sessions.
     let held: Vec<TcpStream> = (0..11).map(|_| TcpStream::connect(address).unwrap()).collect();
-    wait_found(&good, "good", "up", "full: error 1040: Too many connections");
+    wait_for_check_result(&healthy_node, "good", "up", "full: error 1040: Too many connections");
     drop(held);
-    wait_found(&good, "good", "up", "logged in");
+    wait_for_check_result(&healthy_node, "good", "up", "logged in");
 }
 
 /// The binary directory of the newest installed PostgreSQL on Debian.
-fn postgresql() -> Option<PathBuf> {
+fn postgresql_bin_dir() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").ok()?;
     versions.filter_map(|version| Some(version.ok()?.path().join("bin"))).max()
 }
 
-/// Prepares a PostgreSQL command, which cannot run as root, and gives its user `directory`.
-fn unprivileged(program: PathBuf, directory: &Path) -> Command {
+/// Prepares a PostgreSQL command. PostgreSQL cannot run as root, so if the test does, the command
+/// runs as `nobody` and `directory` is assigned to that user.
+fn unprivileged_command(program: PathBuf, directory: &Path) -> Command {
     let mut command = Command::new(program);
     // SAFETY: geteuid has no preconditions and cannot fail.
     if unsafe { libc::geteuid() } == 0 {
@@ -148,61 +149,61 @@ fn unprivileged(program: PathBuf, directory: &Path) -> Command {
     command
 }
 
-fn start_postgresql(programs: &Path) -> (Server, TempDir) {
-    let (data, own, address) = (directory(), directory(), loopback());
-    let path = text(data.path());
-    let mut initdb = unprivileged(programs.join("initdb"), data.path());
+fn start_postgresql(bin_dir: &Path) -> (Server, TempDir) {
+    let (data, log_dir, address) = (temp_dir(), temp_dir(), free_loopback_addr());
+    let path = path_string(data.path());
+    let mut initdb = unprivileged_command(bin_dir.join("initdb"), data.path());
     initdb.args(["-D", &path, "--no-sync", "--auth=trust", "--username=postgres"]);
     run(&mut initdb, Duration::from_secs(60));
     let access = "host all guest 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n";
     fs::write(data.path().join("pg_hba.conf"), access).unwrap();
-    let mut postgres = unprivileged(programs.join("postgres"), data.path());
+    let mut postgres = unprivileged_command(bin_dir.join("postgres"), data.path());
     let port = address.port().to_string();
     postgres.args(["-D", &path, "-p", &port, "-h", "127.0.0.1", "-c", "fsync=off"]);
     postgres.args(["-c", "shared_buffers=1MB", "-c", "unix_socket_directories="]);
-    (Server::launch(postgres, address, own), data)
+    (Server::launch(postgres, address, log_dir), data)
 }
 
 #[test]
 #[ignore = "needs PostgreSQL: run with cargo test --test e2e -- --ignored"]
-fn postgresql_is_asked_in_and_complains_of_nothing() {
-    let Some(programs) = postgresql() else {
-        let missing = Need::Tool("initdb", "postgresql");
-        assert!(turn(&[missing]).is_none());
+fn postgresql_check_causes_no_server_errors() {
+    let Some(bin_dir) = postgresql_bin_dir() else {
+        let missing = Requirement::Tool("initdb", "postgresql");
+        assert!(acquire_permit(&[missing]).is_none());
         return;
     };
-    let Some(_turn) = turn(&[]) else { return };
-    let (server, _data) = start_postgresql(&programs);
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (server, _data) = start_postgresql(&bin_dir);
     let checks = [("trusted", "type: postgresql"), ("guest", "type: postgresql, user: guest")];
-    let node = node(server.address, &checks);
-    wait_found(&node, "trusted", "up", "ready for queries");
-    wait_found(&node, "guest", "up", "password requested");
-    let said = server.said();
-    let complaints = ["ERROR", "FATAL", "could not receive", "startup packet"];
-    assert!(complaints.iter().all(|complaint| !said.contains(complaint)), "{said}");
+    let node = start_node(server.address, &checks);
+    wait_for_check_result(&node, "trusted", "up", "ready for queries");
+    wait_for_check_result(&node, "guest", "up", "password requested");
+    let server_log = server.output();
+    let error_markers = ["ERROR", "FATAL", "could not receive", "startup packet"];
+    assert!(error_markers.iter().all(|marker| !server_log.contains(marker)), "{server_log}");
 
-    let strangers =
+    let unknown_logins =
         [("user", "type: postgres, user: nobody"), ("database", "type: pgsql, database: x")];
-    let strangers = self::node(server.address, &strangers);
-    wait_found(&strangers, "user", "up", "role \"nobody\" does not exist");
-    wait_found(&strangers, "database", "up", "database \"x\" does not exist");
-    drop(strangers);
+    let second_node = self::start_node(server.address, &unknown_logins);
+    wait_for_check_result(&second_node, "user", "up", "role \"nobody\" does not exist");
+    wait_for_check_result(&second_node, "database", "up", "database \"x\" does not exist");
+    drop(second_node);
 
     // During shutdown, the server waits for its last client and rejects new ones.
     let mut client = TcpStream::connect(server.address).unwrap();
     client.write_all(b"\0\0\0\x17\0\x03\0\0user\0postgres\0\0").unwrap();
-    let mut answer = [0; 1];
-    client.read_exact(&mut answer).unwrap();
-    assert_eq!(answer, *b"R");
+    let mut response = [0; 1];
+    client.read_exact(&mut response).unwrap();
+    assert_eq!(response, *b"R");
     signal(server.pid(), libc::SIGTERM);
-    wait_found(&node, "trusted", "down", "the database system is shutting down (57P03)");
-    wait_found(&node, "guest", "down", "shutting down");
+    wait_for_check_result(&node, "trusted", "down", "the database system is shutting down (57P03)");
+    wait_for_check_result(&node, "guest", "down", "shutting down");
 }
 
 #[test]
 #[ignore = "needs Redis: run with cargo test --test e2e -- --ignored"]
-fn redis_is_pinged_and_asked_for_its_role() {
-    let Some(_turn) = turn(&[REDIS]) else { return };
+fn redis_check_pings_and_queries_the_role() {
+    let Some(_permit) = acquire_permit(&[REDIS]) else { return };
     let server = Server::start("redis-server", |port| {
         let options = ["--port", port, "--save", "", "--requirepass", "a secret"];
         options.map(str::to_owned).into()
@@ -217,10 +218,10 @@ fn redis_is_pinged_and_asked_for_its_role() {
         ("primary", &primary),
         ("replica", &replica),
     ];
-    let node = node(server.address, &checks);
-    wait_found(&node, "pinged", "up", "PONG");
-    wait_found(&node, "silent", "down", "set `password`");
-    wait_found(&node, "wrong", "down", "WRONGPASS");
-    wait_found(&node, "primary", "up", "response matches");
-    wait_found(&node, "replica", "down", "timed out after 200 ms");
+    let node = start_node(server.address, &checks);
+    wait_for_check_result(&node, "pinged", "up", "PONG");
+    wait_for_check_result(&node, "silent", "down", "set `password`");
+    wait_for_check_result(&node, "wrong", "down", "WRONGPASS");
+    wait_for_check_result(&node, "primary", "up", "response matches");
+    wait_for_check_result(&node, "replica", "down", "timed out after 200 ms");
 }

@@ -5,103 +5,103 @@ use std::time::Duration;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::line::Line;
+use crate::harness::echo_connection::EchoConnection;
 use crate::harness::node::Node;
-use crate::harness::trio::Trio;
-use crate::harness::{free_port, turn, until};
+use crate::harness::test_cluster::TestCluster;
+use crate::harness::{free_port, acquire_permit, wait_until};
 
 /// Starts a node with `drain_delay: 1s` and `shutdown_timeout`. Also returns its rule's address.
-fn node(backend: &Backend, shutdown_timeout: &str) -> (Node, SocketAddr) {
+fn start_node(backend: &Backend, shutdown_timeout: &str) -> (Node, SocketAddr) {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let web = SocketAddr::new(ip, free_port(ip));
-    let body = format!(
+    let config = format!(
         "drain_delay: 1s\nshutdown_timeout: {shutdown_timeout}\nrules:\n  - {{ name: web, listen: \"{web}\", backends: [\"{}\"] }}\n",
         backend.address()
     );
-    (Node::start(Host::here(), "n", &body), web)
+    (Node::start(Host::local(), "n", &config), web)
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn sigterm_fails_readiness_first_then_listeners_close_and_live_connections_finish() {
-    let Some(_turn) = turn(&[]) else { return };
+fn sigterm_fails_readiness_then_closes_listeners_and_drains() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");
-    let (mut node, web) = node(&backend, "20s");
-    let mut line = Line::open(web).unwrap();
+    let (mut node, web) = start_node(&backend, "20s");
+    let mut connection = EchoConnection::open(web).unwrap();
 
     node.signal(libc::SIGTERM);
-    let (_, failing) = until("/readyz fails", Duration::from_millis(500), || {
+    let (_, time_to_unready) = wait_until("/readyz fails", Duration::from_millis(500), || {
         (node.get("/readyz")?.0 == 503).then_some(())
     });
     assert_eq!(node.get("/livez").map(|(status, _)| status), Some(200));
     // Load balancers in front have not noticed yet, so new connections must still be served.
-    let mut late = Line::open(web).expect("accepted during drain_delay");
-    assert_eq!(late.lives(), Ok(()));
+    let mut late_connection = EchoConnection::open(web).expect("accepted during drain_delay");
+    assert_eq!(late_connection.check_alive(), Ok(()));
 
-    let (_, closed) = until("the listener closes", Duration::from_secs(2), || {
-        Line::open(web).is_err().then_some(())
+    let (_, time_to_close) = wait_until("the listener closes", Duration::from_secs(2), || {
+        EchoConnection::open(web).is_err().then_some(())
     });
-    assert!(failing + closed >= Duration::from_millis(900), "closed after {:?}", failing + closed);
-    assert_eq!(line.lives(), Ok(()));
-    assert_eq!(late.lives(), Ok(()));
+    assert!(time_to_unready + time_to_close >= Duration::from_millis(900), "closed after {:?}", time_to_unready + time_to_close);
+    assert_eq!(connection.check_alive(), Ok(()));
+    assert_eq!(late_connection.check_alive(), Ok(()));
 
-    drop((line, late));
+    drop((connection, late_connection));
     let (status, took) = node.wait_exit(Duration::from_secs(4));
     assert_eq!(status.code(), Some(0));
-    assert!(took < Duration::from_secs(4), "it waits for nothing when nobody is left");
+    assert!(took < Duration::from_secs(4), "the node exits once all clients have left");
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn live_connections_get_shutdown_timeout_and_no_more() {
-    let Some(_turn) = turn(&[]) else { return };
+fn open_connections_are_closed_after_shutdown_timeout() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");
-    let (mut node, web) = node(&backend, "2s");
-    let mut line = Line::open(web).unwrap();
+    let (mut node, web) = start_node(&backend, "2s");
+    let mut connection = EchoConnection::open(web).unwrap();
     node.signal(libc::SIGTERM);
     let (status, took) = node.wait_exit(Duration::from_secs(6));
     assert_eq!(status.code(), Some(0));
-    assert!(took >= Duration::from_millis(2900), "gone after {took:?}");
-    assert!(line.lives().is_err());
+    assert!(took >= Duration::from_millis(2900), "exited after {took:?}");
+    assert!(connection.check_alive().is_err());
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_second_signal_stops_at_once() {
-    let Some(_turn) = turn(&[]) else { return };
+fn second_signal_stops_immediately() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
     let backend = Backend::echo("b");
-    for second in [libc::SIGTERM, libc::SIGINT] {
-        let (mut node, web) = node(&backend, "30s");
-        let _line = Line::open(web).unwrap();
+    for second_signal in [libc::SIGTERM, libc::SIGINT] {
+        let (mut node, web) = start_node(&backend, "30s");
+        let _connection = EchoConnection::open(web).unwrap();
         node.signal(libc::SIGTERM);
-        until("it drains", Duration::from_secs(1), || {
+        wait_until("the node is draining", Duration::from_secs(1), || {
             (node.get("/readyz")?.0 == 503).then_some(())
         });
-        node.signal(second);
+        node.signal(second_signal);
         node.wait_exit(Duration::from_millis(1500));
     }
 }
 
 #[test]
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
-fn a_drained_node_has_left_and_is_never_called_failed() {
-    let Some(_turn) = turn(&[]) else { return };
-    let mut trio = Trio::start(&[]);
-    trio.nodes[2].signal(libc::SIGTERM);
+fn drained_node_is_marked_left_and_never_failed() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let mut cluster = TestCluster::start(&[]);
+    cluster.nodes[2].signal(libc::SIGTERM);
     let others = [0, 1];
-    until("the others see that it left", Duration::from_secs(5), || {
+    wait_until("the others see that n3 left", Duration::from_secs(5), || {
         for index in others {
-            assert_ne!(trio.nodes[index].sees("n3"), "failed");
+            assert_ne!(cluster.nodes[index].member_state("n3"), "failed");
         }
-        others.iter().all(|index| trio.nodes[*index].sees("n3") == "left").then_some(())
+        others.iter().all(|index| cluster.nodes[*index].member_state("n3") == "left").then_some(())
     });
-    let (status, _) = trio.nodes[2].wait_exit(Duration::from_secs(6));
+    let (status, _) = cluster.nodes[2].wait_exit(Duration::from_secs(6));
     assert_eq!(status.code(), Some(0));
     // The state must persist: no probe may mark the departed node as failed.
     std::thread::sleep(Duration::from_secs(3));
     for index in others {
-        assert_eq!(trio.nodes[index].sees("n3"), "left");
+        assert_eq!(cluster.nodes[index].member_state("n3"), "left");
     }
-    trio.nodes[2].relaunch();
-    trio.wait_whole(Duration::from_secs(4));
+    cluster.nodes[2].relaunch();
+    cluster.wait_converged(Duration::from_secs(4));
 }

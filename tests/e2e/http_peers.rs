@@ -2,8 +2,8 @@
 
 mod backends;
 mod breaker;
-mod busy;
-mod calm;
+mod overload;
+mod zero_downtime;
 mod clients;
 mod h2_backends;
 mod retries;
@@ -18,6 +18,6 @@ use crate::tls;
 
 /// Starts a node with one HTTP rule `web` and these settings, one per line. Also returns the rule's
 /// address.
-fn node(backends: &[SocketAddr], keys: &[&str]) -> (Node, SocketAddr) {
-    tls::node(backends, &[&["protocol: http"][..], keys].concat())
+fn start_node(backends: &[SocketAddr], settings: &[&str]) -> (Node, SocketAddr) {
+    tls::start_node(backends, &[&["protocol: http"][..], settings].concat())
 }

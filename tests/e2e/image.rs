@@ -6,15 +6,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Need, report, repository, run, turn, until};
+use crate::harness::{Requirement, report, repo_root, run, acquire_permit, wait_until};
 
 const IMAGE: &str = "tidegate:e2e-multistage";
 const CONTAINER: &str = "tidegate-e2e-multistage";
 
 /// Removes the container and image on drop. The layers stay in the build cache.
-struct Built;
+struct ImageGuard;
 
-impl Drop for Built {
+impl Drop for ImageGuard {
     fn drop(&mut self) {
         let _ = Command::new("docker").args(["rm", "--force", CONTAINER]).output();
         let _ = Command::new("docker").args(["rmi", "--force", IMAGE]).output();
@@ -22,40 +22,40 @@ impl Drop for Built {
 }
 
 #[track_caller]
-fn docker(arguments: &[&str], limit: u64) -> String {
-    run(Command::new("docker").args(arguments), Duration::from_secs(limit))
+fn docker(arguments: &[&str], timeout_secs: u64) -> String {
+    run(Command::new("docker").args(arguments), Duration::from_secs(timeout_secs))
 }
 
 #[test]
 #[ignore = "needs docker, root, debootstrap and the registry; takes minutes: run with cargo test --test e2e -- --ignored"]
-fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
-    let needs = [Need::Root, Need::Docker, Need::Tool("debootstrap", "debootstrap")];
-    let Some(_turn) = turn(&needs) else { return };
-    let _built = Built;
-    let bases = repository().join("tests/e2e/base-images");
-    run(&mut Command::new(&bases), Duration::from_secs(300));
+fn dockerfile_builds_small_healthy_non_root_image() {
+    let requirements = [Requirement::Root, Requirement::Docker, Requirement::Tool("debootstrap", "debootstrap")];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let _guard = ImageGuard;
+    let base_images_script = repo_root().join("tests/e2e/base-images");
+    run(&mut Command::new(&base_images_script), Duration::from_secs(300));
     let start = std::time::Instant::now();
     let profile = std::env::var("BUILD_PROFILE").unwrap_or_else(|_| "dist".into());
     run(
         Command::new("docker")
             .args(["build", "--build-arg", &format!("BUILD_PROFILE={profile}")])
             .args(["--file", "deploy/Dockerfile", "--tag", IMAGE, "."])
-            .current_dir(repository()),
+            .current_dir(repo_root()),
         Duration::from_secs(1500),
     );
     let size: u64 =
         docker(&["image", "inspect", "--format", "{{.Size}}", IMAGE], 20).trim().parse().unwrap();
     // Registries store and transfer compressed layers, so measure the compressed size.
-    let packed = format!("docker save {IMAGE} | gzip | wc --bytes");
-    let packed = run(Command::new("sh").args(["-c", &packed]), Duration::from_secs(60));
-    let packed: u64 = packed.trim().parse().unwrap();
-    let [on_disk, to_pull] = [size, packed].map(|bytes| bytes as f64 / 1e6);
+    let size_command = format!("docker save {IMAGE} | gzip | wc --bytes");
+    let size_output = run(Command::new("sh").args(["-c", &size_command]), Duration::from_secs(60));
+    let compressed_size: u64 = size_output.trim().parse().unwrap();
+    let [on_disk, to_pull] = [size, compressed_size].map(|bytes| bytes as f64 / 1e6);
     let took = start.elapsed();
     report(&format!(
         "image ({profile}): {to_pull:.1} MB to pull, {on_disk:.1} MB on disk, built in {took:.0?}"
     ));
     // The `ci` profile is not optimized, and its binary is much larger.
-    assert!(profile == "ci" || packed < 15_000_000, "{packed} bytes");
+    assert!(profile == "ci" || compressed_size < 15_000_000, "{compressed_size} bytes");
     let user = docker(&["image", "inspect", "--format", "{{.Config.User}}", IMAGE], 20);
     assert_eq!(user.trim(), "65532:65532");
     let title = "{{index .Config.Labels \"org.opencontainers.image.title\"}}";
@@ -68,17 +68,17 @@ fn the_dockerfile_gives_a_small_image_that_runs_as_nobody_and_is_healthy() {
     std::fs::write(dir.path().join("lb.yaml"), format!("rules: [{rule}]\n")).unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     let volume = format!("{}:/etc/tidegate:ro", dir.path().display());
-    let run = ["run", "--rm", "--volume", &volume, IMAGE];
-    let said = docker(&[&run[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
-    assert!(said.contains("0 warnings"), "{said}");
+    let run_args = ["run", "--rm", "--volume", &volume, IMAGE];
+    let output = docker(&[&run_args[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
+    assert!(output.contains("0 warnings"), "{output}");
 
     // The node becomes ready even without published ports or backends.
-    let configs = format!("{}:/etc/tidegate:ro", repository().join("cluster-configs").display());
+    let configs = format!("{}:/etc/tidegate:ro", repo_root().join("cluster-configs").display());
     let config = "/etc/tidegate/single.yaml";
-    let begin =
+    let detach_args =
         ["run", "--detach", "--read-only", "--name", CONTAINER, "--volume", &configs, IMAGE];
-    docker(&[&begin[..], &["run", "--config", config]].concat(), 30);
-    until("docker calls it healthy", Duration::from_secs(30), || {
+    docker(&[&detach_args[..], &["run", "--config", config]].concat(), 30);
+    wait_until("Docker reports the container healthy", Duration::from_secs(30), || {
         let state = docker(&["inspect", "--format", "{{.State.Health.Status}}", CONTAINER], 20);
         (state.trim() == "healthy").then_some(())
     });

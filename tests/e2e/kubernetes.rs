@@ -13,10 +13,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tidegate::cli::keys;
 
-use crate::compose::image;
-use crate::harness::node::{SOON, get};
-use crate::harness::server::{directory, text};
-use crate::harness::{Need, load, report, repository, run, turn, until};
+use crate::compose::build_image;
+use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
+use crate::harness::server::{temp_dir, path_string};
+use crate::harness::{Requirement, load, report, repo_root, run, acquire_permit, wait_until};
 
 const NETWORK: &str = "tidegate-e2e-pods";
 const BACKEND: &str = "tidegate-e2e-app";
@@ -33,19 +33,19 @@ struct Pods {
 
 impl Pods {
     fn new() -> Pods {
-        image();
-        let pods = Pods { directory: directory(), arguments: arguments() };
+        build_image();
+        let pods = Pods { directory: temp_dir(), arguments: statefulset_args() };
         // Clean up after a previous run that was killed.
-        pods.clear();
+        pods.remove_all();
         docker(&["network", "create", "--subnet", "10.213.77.0/24", NETWORK]);
         let web = ["--network-alias", "web-headless.default.svc.cluster.local", "tidegate:local"];
         let serve = ["backend-server", "--http", "--listen", "0.0.0.0:8080", "--name", "app"];
-        let begin = ["run", "--detach", "--name", BACKEND, "--network", NETWORK];
-        docker(&[&begin[..], &web, &serve].concat());
+        let run_args = ["run", "--detach", "--name", BACKEND, "--network", NETWORK];
+        docker(&[&run_args[..], &web, &serve].concat());
 
         let etc = pods.path("etc");
         fs::create_dir(&etc).unwrap();
-        fs::write(etc.join("lb.yaml"), configuration()).unwrap();
+        fs::write(etc.join("lb.yaml"), pod_config()).unwrap();
         fs::write(etc.join("token"), "secret\n").unwrap();
         keys::generate(&etc.join("cluster.keys")).unwrap();
         // Match the permissions that Kubernetes sets for `fsGroup`.
@@ -63,48 +63,48 @@ impl Pods {
         self.directory.path().join(name)
     }
 
-    /// Starts a pod at 10.213.77.`last`, with its previous state directory.
-    fn start(&self, pod: &str, last: u8) {
+    /// Starts a pod at 10.213.77.`last_octet`, with its previous state directory.
+    fn start(&self, pod: &str, last_octet: u8) {
         let state = self.path(pod);
         fs::create_dir_all(&state).unwrap();
         chown(&state, Some(USER), Some(USER)).unwrap();
-        let (etc, state) = (text(&self.path("etc")), text(&state));
+        let (etc, state) = (path_string(&self.path("etc")), path_string(&state));
         let volumes = [format!("{etc}:/etc/tidegate:ro"), format!("{state}:/var/lib/tidegate")];
-        let address = format!("10.213.77.{last}");
-        let named = format!("POD_NAME={pod}");
-        let mut run = vec!["run", "--detach", "--name", pod, "--hostname", pod, "--ip", &address];
-        run.extend(["--network", NETWORK, "--network-alias", "tidegate-headless"]);
-        run.extend(["--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]);
-        run.extend(["--volume", &volumes[0], "--volume", &volumes[1], "--env", &named]);
-        run.extend(["--env", "TIDEGATE_TOKEN_FILE=/etc/tidegate/token", "tidegate:local"]);
-        run.extend(self.arguments.iter().map(String::as_str));
-        docker(&run);
+        let address = format!("10.213.77.{last_octet}");
+        let pod_name_env = format!("POD_NAME={pod}");
+        let mut run_args = vec!["run", "--detach", "--name", pod, "--hostname", pod, "--ip", &address];
+        run_args.extend(["--network", NETWORK, "--network-alias", "tidegate-headless"]);
+        run_args.extend(["--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]);
+        run_args.extend(["--volume", &volumes[0], "--volume", &volumes[1], "--env", &pod_name_env]);
+        run_args.extend(["--env", "TIDEGATE_TOKEN_FILE=/etc/tidegate/token", "tidegate:local"]);
+        run_args.extend(self.arguments.iter().map(String::as_str));
+        docker(&run_args);
     }
 
     /// Waits until every pod sees all three, at these addresses and no others.
     #[track_caller]
-    fn wait_whole(&self, last: [u8; 3]) -> Duration {
-        let addresses = last.map(|last| format!("10.213.77.{last}:9090"));
-        let wanted: BTreeMap<_, _> = PODS.into_iter().zip(addresses.iter().map(|a| &**a)).collect();
+    fn wait_converged(&self, last_octets: [u8; 3]) -> Duration {
+        let addresses = last_octets.map(|last_octet| format!("10.213.77.{last_octet}:9090"));
+        let expected: BTreeMap<_, _> = PODS.into_iter().zip(addresses.iter().map(|a| &**a)).collect();
         let sees_all = |pod: &&str| {
-            let asked = ["exec", pod, "/tidegate", "members", "--format", "json"];
-            let output = Command::new("docker").args(asked).output().unwrap();
+            let exec_args = ["exec", pod, "/tidegate", "members", "--format", "json"];
+            let output = Command::new("docker").args(exec_args).output().unwrap();
             let view: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let rows = view["members"].as_array().into_iter().flatten();
             let alive = rows.filter(|row| row["state"] == "alive");
             let alive =
                 alive.map(|row| (row["name"].as_str().unwrap(), row["address"].as_str().unwrap()));
-            alive.collect::<BTreeMap<_, _>>() == wanted
+            alive.collect::<BTreeMap<_, _>>() == expected
         };
-        until("all pods are one cluster", Duration::from_secs(20), || {
+        wait_until("all pods are one cluster", Duration::from_secs(20), || {
             PODS.iter().all(sees_all).then_some(())
         })
         .1
     }
 
-    fn clear(&self) {
-        let all = [&["rm", "--force", BACKEND][..], &PODS].concat();
-        let _ = Command::new("docker").args(all).output();
+    fn remove_all(&self) {
+        let rm_args = [&["rm", "--force", BACKEND][..], &PODS].concat();
+        let _ = Command::new("docker").args(rm_args).output();
         let _ = Command::new("docker").args(["network", "rm", NETWORK]).output();
     }
 }
@@ -118,7 +118,7 @@ impl Drop for Pods {
                 println!("--- {pod}:\n{}", String::from_utf8_lossy(&log));
             }
         }
-        self.clear();
+        self.remove_all();
     }
 }
 
@@ -128,18 +128,18 @@ fn docker(arguments: &[&str]) -> String {
 }
 
 fn manifest(file: &str) -> Value {
-    let text = fs::read_to_string(repository().join("deploy/kubernetes").join(file)).unwrap();
+    let text = fs::read_to_string(repo_root().join("deploy/kubernetes").join(file)).unwrap();
     serde_yaml::from_str(&text).unwrap()
 }
 
-fn arguments() -> Vec<String> {
-    let set = manifest("statefulset.yaml");
-    let all = set["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap().iter();
-    all.map(|argument| argument.as_str().unwrap().to_owned()).collect()
+fn statefulset_args() -> Vec<String> {
+    let stateful_set = manifest("statefulset.yaml");
+    let args = stateful_set["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap().iter();
+    args.map(|argument| argument.as_str().unwrap().to_owned()).collect()
 }
 
 /// The pods' configuration, with a shorter drain.
-fn configuration() -> String {
+fn pod_config() -> String {
     let text = manifest("config.yaml")["data"]["lb.yaml"].as_str().unwrap().to_owned();
     assert!(text.contains("drain_delay: 10s"));
     text.replace("drain_delay: 10s", "drain_delay: 1s")
@@ -147,46 +147,46 @@ fn configuration() -> String {
 
 #[test]
 #[ignore = "needs docker, root and a static binary: run with cargo test --test e2e -- --ignored"]
-fn pods_find_each_other_by_one_name_whatever_their_addresses() {
-    let Some(_turn) = turn(&[Need::Root, Need::Docker, Need::StaticBinary]) else {
+fn pods_discover_each_other_by_dns_after_address_changes() {
+    let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::Docker, Requirement::StaticBinary]) else {
         return;
     };
     let pods = Pods::new();
-    for (pod, last) in PODS.into_iter().zip(10..) {
-        pods.start(pod, last);
+    for (pod, last_octet) in PODS.into_iter().zip(10..) {
+        pods.start(pod, last_octet);
     }
-    let first = pods.wait_whole([10, 11, 12]);
+    let formation_time = pods.wait_converged([10, 11, 12]);
     let web = SocketAddr::from(([10, 213, 77, 10], 8080));
-    until("a pod serves", SOON, || load::ask(web, "/").ok());
+    wait_until("a pod serves", DEFAULT_TIMEOUT, || load::send_request(web, "/").ok());
     let admin = SocketAddr::from(([10, 213, 77, 10], 9900));
-    let code = |path: &str| get(admin, path).map(|(code, _)| code);
+    let code = |path: &str| http_get(admin, path).map(|(code, _)| code);
     assert_eq!(
         ["/readyz", "/livez"].map(code),
         [Some(200); 2],
         "probes come from outside of the pod"
     );
-    assert_eq!(code("/metrics"), Some(401), "and nobody else without the token");
+    assert_eq!(code("/metrics"), Some(401), "other paths require the token");
 
     // Restart all pods together, each at an address that the others do not know.
     docker(&[&["rm", "--force"][..], &PODS].concat());
-    for (pod, last) in PODS.into_iter().zip(20..) {
-        pods.start(pod, last);
+    for (pod, last_octet) in PODS.into_iter().zip(20..) {
+        pods.start(pod, last_octet);
     }
-    let moved = pods.wait_whole([20, 21, 22]);
+    let reformation_time = pods.wait_converged([20, 21, 22]);
 
     // Rolling update: replace one pod at a time, starting with the last, and discard its state.
-    let mut at = [20, 21, 22];
+    let mut last_octets = [20, 21, 22];
     for index in [2, 1, 0] {
         docker(&["stop", "--time", "60", PODS[index]]);
         let code = docker(&["inspect", "--format", "{{.State.ExitCode}}", PODS[index]]);
-        assert_eq!(code.trim(), "0", "it drains within its grace");
+        assert_eq!(code.trim(), "0", "the pod drains within its grace period");
         docker(&["rm", PODS[index]]);
         fs::remove_dir_all(pods.path(PODS[index])).unwrap();
-        at[index] += 10;
-        pods.start(PODS[index], at[index]);
-        pods.wait_whole(at);
+        last_octets[index] += 10;
+        pods.start(PODS[index], last_octets[index]);
+        pods.wait_converged(last_octets);
     }
     report(&format!(
-        "pods: one cluster {first:.1?} after their start, and {moved:.1?} after all moved"
+        "pods: one cluster {formation_time:.1?} after their start, and {reformation_time:.1?} after all moved"
     ));
 }

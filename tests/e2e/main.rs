@@ -4,8 +4,8 @@
 //! cargo test --test e2e -- --ignored --test-threads 256
 //! ```
 //!
-//! The harness limits how many tests run in parallel (`harness/schedule.rs`). The large thread count
-//! only ensures that a test that waits for its turn does not hold up the others.
+//! The harness limits how many tests run in parallel (`harness/schedule.rs`). The large thread
+//! count only ensures that a test waiting for a permit does not block the others.
 //!
 //! A test that lacks root, Docker or a tool is reported as skipped; with `TIDEGATE_E2E_REQUIRE=1` it
 //! fails instead. `TIDEGATE_BIN` overrides the binary that Cargo built. Tests with containers or
@@ -15,10 +15,10 @@ mod access_log;
 mod alerts;
 mod clients;
 mod cluster;
-mod coming_from;
+mod migration;
 mod command;
 mod compose;
-mod crowd;
+mod scale;
 mod dashboard;
 mod databases;
 mod drain;
@@ -34,7 +34,7 @@ mod namespace;
 mod netns;
 mod out_of_ports;
 mod overview;
-mod page_commands;
+mod doc_commands;
 #[path = "../support/pages.rs"]
 mod pages;
 #[path = "../support/ports.rs"]

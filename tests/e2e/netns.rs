@@ -11,23 +11,23 @@ use std::time::{Duration, Instant};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
-use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, binary, report, repository, run, try_run, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::{Requirement, binary, report, repo_root, run, try_run, acquire_permit, wait_until};
 
-const NEEDS: [Need; 4] = [
-    Need::Root,
-    Need::Tool("ip", "iproute2"),
-    Need::Tool("iptables", "iptables"),
-    Need::Exclusive(BRIDGE),
+const REQUIREMENTS: [Requirement; 4] = [
+    Requirement::Root,
+    Requirement::Tool("ip", "iproute2"),
+    Requirement::Tool("iptables", "iptables"),
+    Requirement::Exclusive(BRIDGE),
 ];
 
 /// The namespace of the bridge, and the prefix of the hosts' namespaces.
 const BRIDGE: &str = "tge2e-lan";
 /// Maximum time until a killed or partitioned node is reported as failed.
-const DETECTED: Duration = Duration::from_secs(5);
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(5);
 /// Maximum time until the cluster merges after a partition heals. Nodes periodically retry their
 /// seeds and lost members.
-const HEALED: Duration = Duration::from_secs(15);
+const MAX_HEAL_TIME: Duration = Duration::from_secs(15);
 
 /// Hosts on one network. All namespaces are deleted on drop.
 struct Lan {
@@ -38,35 +38,35 @@ impl Lan {
     fn new() -> Lan {
         // Clean up after a previous run that was killed.
         let lan = Lan { hosts: Vec::new() };
-        lan.clear();
+        lan.delete_namespaces();
         ip(&["netns", "add", BRIDGE]);
         ip(&["-n", BRIDGE, "link", "add", "br0", "type", "bridge"]);
         ip(&["-n", BRIDGE, "link", "set", "br0", "up"]);
         lan
     }
 
-    /// A new host 10.0.0.`last`, with loopback and one link.
-    fn host(&mut self, last: u8) -> Host {
-        let name = format!("{BRIDGE}-{last}");
-        let (near, far) = (format!("tge2e{last}"), format!("port{last}"));
+    /// Creates the host 10.0.0.`last_octet`, with loopback and one link.
+    fn add_host(&mut self, last_octet: u8) -> Host {
+        let name = format!("{BRIDGE}-{last_octet}");
+        let (host_end, bridge_end) = (format!("tge2e{last_octet}"), format!("port{last_octet}"));
         ip(&["netns", "add", &name]);
         self.hosts.push(name.clone());
         ip(&["-n", &name, "link", "set", "lo", "up"]);
         // Create the peer in the bridge's namespace, so that neither end appears in the root
         // namespace.
         ip(&[
-            "link", "add", &near, "netns", &name, "type", "veth", "peer", "name", &far, "netns",
+            "link", "add", &host_end, "netns", &name, "type", "veth", "peer", "name", &bridge_end, "netns",
             BRIDGE,
         ]);
-        ip(&["-n", &name, "link", "set", &near, "name", "eth0"]);
-        ip(&["-n", &name, "address", "add", &format!("10.0.0.{last}/24"), "dev", "eth0"]);
+        ip(&["-n", &name, "link", "set", &host_end, "name", "eth0"]);
+        ip(&["-n", &name, "address", "add", &format!("10.0.0.{last_octet}/24"), "dev", "eth0"]);
         ip(&["-n", &name, "link", "set", "eth0", "up"]);
-        ip(&["-n", BRIDGE, "link", "set", &far, "master", "br0", "up"]);
-        Host::netns(format!("/run/netns/{name}"))
+        ip(&["-n", BRIDGE, "link", "set", &bridge_end, "master", "br0", "up"]);
+        Host::from_netns(format!("/run/netns/{name}"))
     }
 
-    fn clear(&self) {
-        let listed = run(Command::new("ip").args(["netns", "list"]), SOON);
+    fn delete_namespaces(&self) {
+        let listed = run(Command::new("ip").args(["netns", "list"]), DEFAULT_TIMEOUT);
         let names = listed.lines().filter_map(|line| line.split_whitespace().next());
         for name in names.filter(|name| name.starts_with(BRIDGE)) {
             ip(&["netns", "delete", name]);
@@ -82,19 +82,19 @@ impl Drop for Lan {
                 let _ = Command::new("ip").args(["netns", "delete", name]).status();
             }
         } else {
-            self.clear();
+            self.delete_namespaces();
         }
     }
 }
 
 #[track_caller]
 fn ip(arguments: &[&str]) {
-    run(Command::new("ip").args(arguments), SOON);
+    run(Command::new("ip").args(arguments), DEFAULT_TIMEOUT);
 }
 
 /// The README's configuration file, with the three node-specific lines filled in.
-fn configuration(name: &str, address: &str, peers: &str) -> String {
-    let text = fs::read_to_string(repository().join("deploy/vm/lb.yaml")).unwrap();
+fn node_config(name: &str, address: &str, peers: &str) -> String {
+    let text = fs::read_to_string(repo_root().join("deploy/vm/lb.yaml")).unwrap();
     let lines = text.lines().map(|line| match line.split_once(':') {
         Some(("  advertise_addr", _)) => format!("  advertise_addr: \"{address}:9090\""),
         Some(("  node_name", _)) => format!("  node_name: {name}"),
@@ -103,11 +103,11 @@ fn configuration(name: &str, address: &str, peers: &str) -> String {
         _ if line.trim_start().starts_with("state_dir:") => "  state_dir: ./state".to_owned(),
         _ => line.to_owned(),
     });
-    let body = lines.collect::<Vec<_>>().join("\n") + "\n";
-    for set in [name, address, peers] {
-        assert!(body.contains(set), "deploy/vm/lb.yaml has changed: no {set} in\n{body}");
+    let config = lines.collect::<Vec<_>>().join("\n") + "\n";
+    for value in [name, address, peers] {
+        assert!(config.contains(value), "deploy/vm/lb.yaml has changed: no {value} in\n{config}");
     }
-    body
+    config
 }
 
 /// The backends and three nodes. The first node is the only seed.
@@ -122,164 +122,164 @@ struct Site {
 impl Site {
     fn start() -> Site {
         let mut lan = Lan::new();
-        let app = |lan: &mut Lan, last: u8, name: &str| {
-            let listen = SocketAddr::from(([10, 0, 0, last], 8080));
-            Backend::start(lan.host(last), listen, name, &["--http"])
+        let app = |lan: &mut Lan, last_octet: u8, name: &str| {
+            let listen = SocketAddr::from(([10, 0, 0, last_octet], 8080));
+            Backend::start(lan.add_host(last_octet), listen, name, &["--http"])
         };
         let apps = vec![app(&mut lan, 11, "app1"), app(&mut lan, 12, "app2")];
-        let client = lan.host(200);
+        let client = lan.add_host(200);
         let mut site = Site { nodes: Vec::new(), _apps: apps, client, lan };
-        site.add(1, "lb1", "10.0.0.1", "[]");
-        site.add(2, "lb2", "10.0.0.2", r#"["10.0.0.1:9090"]"#);
-        site.add(3, "lb3", "10.0.0.3", r#"["10.0.0.1:9090"]"#);
-        site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
+        site.add_node(1, "lb1", "10.0.0.1", "[]");
+        site.add_node(2, "lb2", "10.0.0.2", r#"["10.0.0.1:9090"]"#);
+        site.add_node(3, "lb3", "10.0.0.3", r#"["10.0.0.1:9090"]"#);
+        site.wait_alive(&["lb1", "lb2", "lb3"], DEFAULT_TIMEOUT);
         site
     }
 
-    /// A node on a new host.
-    fn add(&mut self, last: u8, name: &str, address: &str, peers: &str) {
-        let host = self.lan.host(last);
-        self.nodes.push(Node::start(host, name, &configuration(name, address, peers)));
+    /// Starts a node on a new host.
+    fn add_node(&mut self, last_octet: u8, name: &str, address: &str, peers: &str) {
+        let host = self.lan.add_host(last_octet);
+        self.nodes.push(Node::start(host, name, &node_config(name, address, peers)));
     }
 
-    /// Waits until every running node sees exactly these alive.
+    /// Waits until every running node sees exactly these members alive.
     #[track_caller]
-    fn wait_alive(&self, names: &[&str], limit: Duration) -> Duration {
+    fn wait_alive(&self, names: &[&str], timeout: Duration) -> Duration {
         let agreed = || self.nodes.iter().all(|node| node.sees_alive(names)).then_some(());
-        until(&format!("all see {names:?} alive"), limit, agreed).1
+        wait_until(&format!("all see {names:?} alive"), timeout, agreed).1
     }
 
     /// Starts clients for these nodes on a separate host, well below the example's rate limit.
-    fn load(&self, lasts: &[u8]) -> Load {
-        let target = |last: &u8| (self.client.clone(), SocketAddr::from(([10, 0, 0, *last], 80)));
-        let targets: Vec<_> = lasts.iter().map(target).collect();
+    fn start_load(&self, last_octets: &[u8]) -> Load {
+        let target = |last_octet: &u8| (self.client.clone(), SocketAddr::from(([10, 0, 0, *last_octet], 80)));
+        let targets: Vec<_> = last_octets.iter().map(target).collect();
         Load::start(&targets, 2, Duration::from_millis(20))
     }
 }
 
-fn address_of(node: &Node, name: &str) -> String {
-    let view = node.view("members");
+fn member_address(node: &Node, name: &str) -> String {
+    let view = node.api_view("members");
     let members = view["members"].as_array().cloned().unwrap_or_default();
-    let ours = members.iter().find(|m| m["name"] == name && m["state"] == "alive");
-    ours.and_then(|member| member["address"].as_str()).unwrap_or_default().to_owned()
+    let alive_member = members.iter().find(|m| m["name"] == name && m["state"] == "alive");
+    alive_member.and_then(|member| member["address"].as_str()).unwrap_or_default().to_owned()
 }
 
-/// The configuration that `tidegate init` writes on `host`.
-fn written(host: &Host, arguments: &[&str]) -> String {
+/// Runs `tidegate init` on `host` and returns the configuration that it writes.
+fn run_init(host: &Host, arguments: &[&str]) -> String {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("lb.yaml");
-    host.inside(|| run(Command::new(binary()).arg("init").arg(&file).args(arguments), SOON));
+    host.run_inside(|| run(Command::new(binary()).arg("init").arg(&file).args(arguments), DEFAULT_TIMEOUT));
     fs::read_to_string(file).unwrap()
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn the_files_of_init_make_one_cluster() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn configs_from_init_form_a_cluster() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
-    let hosts = [lan.host(1), lan.host(2)];
-    let first = written(&hosts[0], &["--cluster", "--node-name", "lb1"]);
-    let second = written(&hosts[1], &["--join", "10.0.0.1", "--node-name", "lb2"]);
+    let hosts = [lan.add_host(1), lan.add_host(2)];
+    let first = run_init(&hosts[0], &["--cluster", "--node-name", "lb1"]);
+    let second = run_init(&hosts[1], &["--join", "10.0.0.1", "--node-name", "lb2"]);
     // No host has a default route. The first names no peer, but it has only one address to choose.
-    let [one, other] = hosts;
-    let nodes = [Node::start(one, "lb1", &first), Node::start(other.clone(), "lb2", &second)];
-    until("both see both", SOON, || {
+    let [first_host, second_host] = hosts;
+    let nodes = [Node::start(first_host, "lb1", &first), Node::start(second_host.clone(), "lb2", &second)];
+    wait_until("both nodes see each other", DEFAULT_TIMEOUT, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
-    assert_eq!(address_of(&nodes[1], "lb1"), "10.0.0.1:9090");
+    assert_eq!(member_address(&nodes[1], "lb1"), "10.0.0.1:9090");
     // Over plaintext gossip, a request to close connections behaves the same way as a ban.
     let admin = format!("http://{}", nodes[1].admin);
     let kill = ["connections", "kill", "--client", "203.0.113.7", "--admin", &admin];
-    let said = other.inside(|| run(Command::new(binary()).args(kill), SOON));
-    assert_eq!(said, "no connections were closed\n");
+    let stdout = second_host.run_inside(|| run(Command::new(binary()).args(kill), DEFAULT_TIMEOUT));
+    assert_eq!(stdout, "no connections were closed\n");
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn a_first_node_with_several_addresses_is_found_at_the_one_that_the_second_came_by() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn multihomed_seed_advertises_the_address_its_peer_used() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
-    let host = lan.host(1);
+    let host = lan.add_host(1);
     ip(&["-n", "tge2e-lan-1", "link", "add", "other0", "type", "veth", "peer", "name", "other1"]);
     ip(&["-n", "tge2e-lan-1", "address", "add", "192.168.56.1/24", "dev", "other0"]);
     ip(&["-n", "tge2e-lan-1", "link", "set", "other0", "up"]);
     ip(&["-n", "tge2e-lan-1", "link", "set", "other1", "up"]);
-    let file = written(&host, &["--cluster", "--node-name", "lb1"]);
+    let file = run_init(&host, &["--cluster", "--node-name", "lb1"]);
     let first = Node::start(host, "lb1", &file);
     first.wait_ready();
-    assert_eq!(address_of(&first, "lb1"), "127.0.0.1:9090");
-    let host = lan.host(2);
-    let second = written(&host, &["--join", "10.0.0.1", "--node-name", "lb2"]);
+    assert_eq!(member_address(&first, "lb1"), "127.0.0.1:9090");
+    let host = lan.add_host(2);
+    let second = run_init(&host, &["--join", "10.0.0.1", "--node-name", "lb2"]);
     let nodes = [first, Node::start(host, "lb2", &second)];
-    until("both see both", SOON, || {
+    wait_until("both nodes see each other", DEFAULT_TIMEOUT, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
     // The cluster must stay stable, with no node marked as failed.
     std::thread::sleep(Duration::from_secs(4));
     for node in &nodes {
         assert!(node.sees_alive(&["lb1", "lb2"]));
-        assert_eq!(address_of(node, "lb1"), "10.0.0.1:9090");
+        assert_eq!(member_address(node, "lb1"), "10.0.0.1:9090");
     }
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn the_only_seed_dies_and_comes_back_with_the_same_address() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn only_seed_rejoins_at_the_same_address() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
     let start = Instant::now();
-    let load = site.load(&[2, 3]);
+    let load = site.start_load(&[2, 3]);
 
     site.nodes[0].kill();
     let others = ["lb2", "lb3"];
-    let (_, noticed) = until("lb2 and lb3 see lb1 failed", DETECTED, || {
+    let (_, detection_time) = wait_until("lb2 and lb3 see lb1 failed", MAX_DETECTION_TIME, || {
         site.nodes[1..]
             .iter()
-            .all(|n| n.sees("lb1") == "failed" && n.sees_alive(&others))
+            .all(|n| n.member_state("lb1") == "failed" && n.sees_alive(&others))
             .then_some(())
     });
     // The seed lists no peers. The other nodes find it because they keep retrying their seed.
     site.nodes[0].relaunch();
-    let rejoined = site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
+    let rejoin_time = site.wait_alive(&["lb1", "lb2", "lb3"], DEFAULT_TIMEOUT);
     site.nodes[0].wait_ready();
     let records = load.stop();
     report(&format!(
-        "seed killed: failed after {noticed:.2?}, back at its address after {rejoined:.2?}"
+        "seed killed: failed after {detection_time:.2?}, back at its address after {rejoin_time:.2?}"
     ));
-    records.assert_flawless(start, 2);
+    records.assert_no_failures(start, 2);
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn the_only_seed_comes_back_with_another_address_and_a_fourth_joins_by_any_member() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn seed_rejoins_at_new_address_and_new_node_joins_via_any_member() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
     let start = Instant::now();
-    let load = site.load(&[2, 3]);
+    let load = site.start_load(&[2, 3]);
 
     let mut dead = site.nodes.remove(0);
     dead.kill();
     drop(dead);
-    until("lb2 and lb3 see lb1 failed", DETECTED, || {
-        site.nodes.iter().all(|node| node.sees("lb1") == "failed").then_some(())
+    wait_until("lb2 and lb3 see lb1 failed", MAX_DETECTION_TIME, || {
+        site.nodes.iter().all(|node| node.member_state("lb1") == "failed").then_some(())
     });
     // A replacement host with the old name, which knows one live member.
-    let launched = Instant::now();
-    site.add(5, "lb1", "10.0.0.5", r#"["10.0.0.2:9090"]"#);
-    site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
-    let moved = launched.elapsed();
-    until("lb1 is shown where it is now", SOON, || {
-        site.nodes.iter().all(|node| address_of(node, "lb1") == "10.0.0.5:9090").then_some(())
+    let launched_at = Instant::now();
+    site.add_node(5, "lb1", "10.0.0.5", r#"["10.0.0.2:9090"]"#);
+    site.wait_alive(&["lb1", "lb2", "lb3"], DEFAULT_TIMEOUT);
+    let rejoin_time = launched_at.elapsed();
+    wait_until("all nodes list the new address of lb1", DEFAULT_TIMEOUT, || {
+        site.nodes.iter().all(|node| member_address(node, "lb1") == "10.0.0.5:9090").then_some(())
     });
     // A fourth node joins later, through a member that was never a seed.
-    let launched = Instant::now();
-    site.add(4, "lb4", "10.0.0.4", r#"["10.0.0.3:9090"]"#);
-    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], SOON);
-    let joined = launched.elapsed();
+    let launched_at = Instant::now();
+    site.add_node(4, "lb4", "10.0.0.4", r#"["10.0.0.3:9090"]"#);
+    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], DEFAULT_TIMEOUT);
+    let join_time = launched_at.elapsed();
     // Every node votes on every backend.
-    until("four votes on each backend", SOON, || {
+    wait_until("four votes on each backend", DEFAULT_TIMEOUT, || {
         let agreed = |node: &Node| {
-            let view = node.view("backends");
+            let view = node.api_view("backends");
             let backends = view["backends"].as_array().cloned().unwrap_or_default();
             backends.len() == 2
                 && backends.iter().all(|backend| {
@@ -288,69 +288,69 @@ fn the_only_seed_comes_back_with_another_address_and_a_fourth_joins_by_any_membe
         };
         site.nodes.iter().all(agreed).then_some(())
     });
-    let new = site.load(&[5, 4]);
+    let new_nodes_load = site.start_load(&[5, 4]);
     std::thread::sleep(Duration::from_secs(1));
-    new.stop().assert_flawless(start, 2);
+    new_nodes_load.stop().assert_no_failures(start, 2);
     let records = load.stop();
-    report(&format!("seed moved: rejoined after {moved:.2?}; a fourth joined after {joined:.2?}"));
-    records.assert_flawless(start, 2);
+    report(&format!("seed moved: rejoined after {rejoin_time:.2?}; a fourth joined after {join_time:.2?}"));
+    records.assert_no_failures(start, 2);
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn a_cluster_cut_in_two_halves_carries_traffic_in_both_and_heals() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn partitioned_cluster_serves_on_both_sides_and_heals() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
-    site.add(4, "lb4", "10.0.0.4", r#"["10.0.0.3:9090"]"#);
-    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], SOON);
+    site.add_node(4, "lb4", "10.0.0.4", r#"["10.0.0.3:9090"]"#);
+    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], DEFAULT_TIMEOUT);
     let start = Instant::now();
-    let load = site.load(&[1, 2, 3, 4]);
+    let load = site.start_load(&[1, 2, 3, 4]);
 
     let halves: [[usize; 2]; 2] = [[0, 1], [2, 3]];
-    let cut = |action: &str| {
-        for (ours, theirs) in [(halves[0], halves[1]), (halves[1], halves[0])] {
-            for (node, other) in ours.iter().flat_map(|n| theirs.map(|t| (*n, t + 1))) {
+    let partition_rules = |action: &str| {
+        for (local_half, remote_half) in [(halves[0], halves[1]), (halves[1], halves[0])] {
+            for (node, other) in local_half.iter().flat_map(|n| remote_half.map(|t| (*n, t + 1))) {
                 let rule = format!("-w 5 {action} INPUT -s 10.0.0.{other} -j DROP");
-                site.nodes[node].host.inside(|| {
-                    run(Command::new("iptables").args(rule.split(' ')), SOON);
+                site.nodes[node].host.run_inside(|| {
+                    run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT);
                 });
             }
         }
     };
-    cut("-A");
-    let (_, split) = until("each half sees itself alone", DETECTED, || {
-        let apart = |half: [usize; 2], ours: [&str; 2], theirs: [&str; 2]| {
+    partition_rules("-A");
+    let (_, detection_time) = wait_until("both halves detect the partition", MAX_DETECTION_TIME, || {
+        let sees_partition = |half: [usize; 2], local_names: [&str; 2], remote_names: [&str; 2]| {
             half.iter().map(|index| &site.nodes[*index]).all(|node| {
-                node.sees_alive(&ours) && theirs.iter().all(|name| node.sees(name) == "failed")
+                node.sees_alive(&local_names) && remote_names.iter().all(|name| node.member_state(name) == "failed")
             })
         };
         let (left, right) = (["lb1", "lb2"], ["lb3", "lb4"]);
-        (apart(halves[0], left, right) && apart(halves[1], right, left)).then_some(())
+        (sees_partition(halves[0], left, right) && sees_partition(halves[1], right, left)).then_some(())
     });
     // Wait until no message from the other half is still in flight.
     std::thread::sleep(Duration::from_secs(2));
-    let healing = Instant::now();
-    cut("-D");
-    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], HEALED);
-    let healed = healing.elapsed();
+    let heal_started_at = Instant::now();
+    partition_rules("-D");
+    site.wait_alive(&["lb1", "lb2", "lb3", "lb4"], MAX_HEAL_TIME);
+    let heal_time = heal_started_at.elapsed();
     let records = load.stop();
     report(&format!(
-        "cut in halves: noticed after {split:.2?}, one cluster again after {healed:.2?}"
+        "cut in halves: noticed after {detection_time:.2?}, one cluster again after {heal_time:.2?}"
     ));
-    records.assert_flawless(start, 4);
+    records.assert_no_failures(start, 4);
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn a_rolling_restart_by_the_page_loses_no_request_behind_a_balancer_that_asks_readyz() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn rolling_restart_loses_no_requests_on_other_nodes() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut site = Site::start();
     for index in 0..3 {
         // The load balancer in front uses every node except the one that restarts.
         let others: Vec<u8> =
             (0..3u8).filter(|i| usize::from(*i) != index).map(|i| i + 1).collect();
         let start = Instant::now();
-        let load = site.load(&others);
+        let load = site.start_load(&others);
         site.nodes[index].signal(libc::SIGTERM);
         // Covers the example's `drain_delay` and leaving the cluster. No connection delays the
         // exit.
@@ -358,18 +358,18 @@ fn a_rolling_restart_by_the_page_loses_no_request_behind_a_balancer_that_asks_re
         assert_eq!(status.code(), Some(0));
         site.nodes[index].relaunch();
         site.nodes[index].wait_ready();
-        site.wait_alive(&["lb1", "lb2", "lb3"], SOON);
-        load.stop().assert_flawless(start, 2);
+        site.wait_alive(&["lb1", "lb2", "lb3"], DEFAULT_TIMEOUT);
+        load.stop().assert_no_failures(start, 2);
     }
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn a_client_that_dies_in_a_download_is_noticed_and_one_that_pauses_is_kept() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn dead_client_is_detected_and_paused_client_is_kept() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let mut lan = Lan::new();
-    let (host, dying, pausing) = (lan.host(1), lan.host(2), lan.host(3));
-    let listener = host.inside(|| TcpListener::bind("127.0.0.1:8080").unwrap());
+    let (host, dying_host, pausing_host) = (lan.add_host(1), lan.add_host(2), lan.add_host(3));
+    let listener = host.run_inside(|| TcpListener::bind("127.0.0.1:8080").unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             std::thread::spawn(move || while stream.write_all(&[0; 65536]).is_ok() {});
@@ -384,59 +384,59 @@ rules:
   - { name: web, listen: "0.0.0.0:80", backends: ["127.0.0.1:8080"], health_check: { type: none } }
 "#,
     );
-    let connect = |host: &Host| host.inside(|| TcpStream::connect("10.0.0.1:80").unwrap());
-    let (mut paused, mut reading) = (connect(&pausing), connect(&dying));
+    let connect = |host: &Host| host.run_inside(|| TcpStream::connect("10.0.0.1:80").unwrap());
+    let (mut paused, mut reading) = (connect(&pausing_host), connect(&dying_host));
     reading.read_exact(&mut vec![0; 8 << 20]).unwrap();
     std::thread::spawn(move || while let Ok(1..) = reading.read(&mut [0; 65536]) {});
-    dying.inside(|| {
+    dying_host.run_inside(|| {
         for chain in ["INPUT", "OUTPUT"] {
-            run(Command::new("iptables").args(["-w", "5", "-A", chain, "-j", "DROP"]), SOON);
+            run(Command::new("iptables").args(["-w", "5", "-A", chain, "-j", "DROP"]), DEFAULT_TIMEOUT);
         }
     });
     // With Linux defaults, detection would take 15 minutes.
-    let lost = || node.metric("tidegate_sessions_total", &["reason=\"client_lost\""]);
-    let (_, noticed) = until("the dead client is noticed", Duration::from_secs(60), || {
-        (lost() == Some(1.0)).then_some(())
+    let lost_sessions = || node.metric("tidegate_sessions_total", &["reason=\"client_lost\""]);
+    let (_, detection_time) = wait_until("the dead client is noticed", Duration::from_secs(60), || {
+        (lost_sessions() == Some(1.0)).then_some(())
     });
-    report(&format!("a client that died in a download was noticed after {noticed:.2?}"));
+    report(&format!("a client that died in a download was noticed after {detection_time:.2?}"));
     // The paused client has read nothing so far, and must survive several times the timeout.
     std::thread::sleep(Duration::from_secs(15));
     paused.read_exact(&mut vec![0; 64 << 20]).expect("a paused download was cut");
 }
 
 /// The findings of `tidegate doctor` about a node's peers.
-fn found_of_peers(node: &Node) -> Vec<String> {
+fn peer_findings(node: &Node) -> Vec<String> {
     let mut command = Command::new(binary());
     command.args(["doctor", "--format", "json", "--admin", &node.admin.to_string(), "--config"]);
-    let said = node.host.inside(|| try_run(command.arg(node.config()), SOON)).unwrap().stdout;
-    let report: serde_json::Value = serde_json::from_slice(&said).unwrap();
+    let stdout = node.host.run_inside(|| try_run(command.arg(node.config_path()), DEFAULT_TIMEOUT)).unwrap().stdout;
+    let report: serde_json::Value = serde_json::from_slice(&stdout).unwrap();
     let findings = report["findings"].as_array().unwrap().iter();
-    let peers = findings.filter(|one| one["check"] == "peers");
-    peers.map(|one| one["measured"].as_str().unwrap().to_owned()).collect()
+    let peers = findings.filter(|finding| finding["check"] == "peers");
+    peers.map(|finding| finding["measured"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
-fn the_doctor_sees_at_once_that_datagrams_go_one_way_alone() {
-    let Some(_turn) = turn(&NEEDS) else { return };
+fn doctor_detects_one_way_udp_loss() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let site = Site::start();
-    let found = || site.nodes.iter().map(found_of_peers).collect::<Vec<_>>();
-    let well = || found().iter().all(Vec::is_empty).then_some(());
-    until("nothing is found", SOON, well);
+    let all_findings = || site.nodes.iter().map(peer_findings).collect::<Vec<_>>();
+    let no_findings = || all_findings().iter().all(Vec::is_empty).then_some(());
+    wait_until("doctor has no findings", DEFAULT_TIMEOUT, no_findings);
     let firewall = |action: &str| {
         let rule = format!("-w 5 {action} INPUT -p udp -s 10.0.0.1 -j DROP");
-        site.nodes[1].host.inside(|| run(Command::new("iptables").args(rule.split(' ')), SOON));
+        site.nodes[1].host.run_inside(|| run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT));
     };
     firewall("-A");
-    let want = [
+    let expected = [
         vec!["no UDP datagrams from this node reach the peer (lb2 at 10.0.0.2:9090)"],
         vec!["no UDP datagrams arrive from the peer (lb1 at 10.0.0.1:9090)"],
         vec![],
     ];
     // Recently received messages still count for a while.
-    let (_, noticed) =
-        until("both ends say which way is cut", SOON, || (found() == want).then_some(()));
-    report(&format!("datagrams one way alone: found after {noticed:.2?}"));
+    let (_, detection_time) =
+        wait_until("both ends report the blocked direction", DEFAULT_TIMEOUT, || (all_findings() == expected).then_some(()));
+    report(&format!("one-way UDP loss: detected after {detection_time:.2?}"));
     firewall("-D");
-    until("nothing is found any more", SOON, well);
+    wait_until("the findings are cleared", DEFAULT_TIMEOUT, no_findings);
 }

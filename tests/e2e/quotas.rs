@@ -9,12 +9,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::server::loopback;
-use crate::harness::trio::NAMES;
-use crate::harness::{turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::server::free_loopback_addr;
+use crate::harness::test_cluster::NODE_NAMES;
+use crate::harness::{acquire_permit, wait_until};
 
-const KEYS: usize = 10;
+const API_KEY_COUNT: usize = 10;
 const QUOTA: usize = 40;
 /// Covers the interval between two saves, and the longest graceful stop.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,22 +22,22 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn quotas_stay_exact_across_a_kill_and_a_full_restart() {
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[]) else { return };
     avoid_midnight();
-    let mut cluster = Cluster::start(&NAMES);
+    let mut cluster = Cluster::start(&NODE_NAMES);
     let mut used = 0;
 
     // A killed node loses the admissions that it has not yet reported. Waiting for its periodic
     // save, and then using only the other nodes, leaves none of those.
     used += cluster.use_quota(&[2, 0, 1], 9, "on a healthy cluster");
     let saved = usage_file(&cluster.nodes[2]);
-    until("n3 saves its usage", SAVE_TIMEOUT, || saved.exists().then_some(()));
+    wait_until("n3 saves its usage", SAVE_TIMEOUT, || saved.exists().then_some(()));
     used += cluster.use_quota(&[0, 1], 4, "before the kill");
 
     cluster.nodes[2].kill();
     used += cluster.use_quota(&[0, 1], 6, "immediately after the kill");
-    let detected = || cluster.nodes[..2].iter().all(|node| node.sees("n3") == "failed");
-    until("n1 and n2 see n3 failed", SOON, || detected().then_some(()));
+    let detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
+    wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || detected().then_some(()));
     used += cluster.use_quota(&[0, 1], 4, "after the failure was detected");
 
     cluster.nodes[2].relaunch();
@@ -47,8 +47,8 @@ fn quotas_stay_exact_across_a_kill_and_a_full_restart() {
     cluster.stop();
     cluster.relaunch();
     cluster.use_quota(&[0, 1, 2], QUOTA - used, "after the full restart");
-    for key in 0..KEYS {
-        for (name, address) in NAMES.iter().zip(&cluster.web) {
+    for key in 0..API_KEY_COUNT {
+        for (name, address) in NODE_NAMES.iter().zip(&cluster.web) {
             assert_eq!(request(*address, key), 429, "key {key} exceeded its quota on {name}");
         }
     }
@@ -56,11 +56,11 @@ fn quotas_stay_exact_across_a_kill_and_a_full_restart() {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_node_with_a_corrupt_usage_file_warns_and_serves() {
+fn corrupt_usage_file_logs_warning_and_node_serves() {
     const WARNING: &str = "cannot restore rate limit usage";
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[]) else { return };
     avoid_midnight();
-    let mut cluster = Cluster::start(&NAMES[..1]);
+    let mut cluster = Cluster::start(&NODE_NAMES[..1]);
     cluster.use_quota(&[0], QUOTA, "before the restart");
     cluster.stop();
     assert!(!cluster.nodes[0].log().contains(WARNING), "a missing file needs no warning");
@@ -73,7 +73,7 @@ fn a_node_with_a_corrupt_usage_file_warns_and_serves() {
 
     cluster.relaunch();
     let node = &cluster.nodes[0];
-    until("the warning is logged", SOON, || node.log().contains(WARNING).then_some(()));
+    wait_until("the warning is logged", DEFAULT_TIMEOUT, || node.log().contains(WARNING).then_some(()));
     cluster.use_quota(&[0], 1, "without the saved usage");
 }
 
@@ -89,8 +89,8 @@ impl Cluster {
     fn start(names: &[&str]) -> Cluster {
         let backend = Backend::http("b1");
         let upstream = backend.address();
-        let web: Vec<SocketAddr> = names.iter().map(|_| loopback()).collect();
-        let gossip: Vec<SocketAddr> = names.iter().map(|_| loopback()).collect();
+        let web: Vec<SocketAddr> = names.iter().map(|_| free_loopback_addr()).collect();
+        let gossip: Vec<SocketAddr> = names.iter().map(|_| free_loopback_addr()).collect();
         let peers: Vec<String> = gossip.iter().map(|address| format!("\"{address}\"")).collect();
         let peers = peers.join(", ");
         let mut nodes = Vec::new();
@@ -113,7 +113,7 @@ cluster:
   state_dir: state
 "#
             );
-            nodes.push(Node::launch(Host::here(), name, &body));
+            nodes.push(Node::launch(Host::local(), name, &body));
         }
         let cluster = Cluster { nodes, web, _backend: backend };
         cluster.wait_ready();
@@ -124,7 +124,7 @@ cluster:
     fn wait_ready(&self) {
         let names: Vec<&str> = self.nodes.iter().map(|node| node.name.as_str()).collect();
         let formed = || self.nodes.iter().all(|node| node.sees_alive(&names));
-        until("all nodes see each other", SOON, || formed().then_some(()));
+        wait_until("all nodes see each other", DEFAULT_TIMEOUT, || formed().then_some(()));
         for node in &self.nodes {
             node.wait_ready();
         }
@@ -151,9 +151,9 @@ cluster:
     #[track_caller]
     fn use_quota(&self, nodes: &[usize], count: usize, phase: &str) -> usize {
         for round in 0..count {
-            for key in 0..KEYS {
+            for key in 0..API_KEY_COUNT {
                 let node = nodes[(key / 2 + key % 2 * round) % nodes.len()];
-                let (status, name) = (request(self.web[node], key), NAMES[node]);
+                let (status, name) = (request(self.web[node], key), NODE_NAMES[node]);
                 assert_eq!(status, 200, "{phase}: request {round} of key {key} on {name}");
             }
         }
@@ -162,13 +162,13 @@ cluster:
 }
 
 fn usage_file(node: &Node) -> PathBuf {
-    node.config().with_file_name("state").join("usage.bin")
+    node.config_path().with_file_name("state").join("usage.bin")
 }
 
 /// Sends one request with an API key, and returns the response status.
 fn request(address: SocketAddr, key: usize) -> u16 {
-    let mut stream = TcpStream::connect_timeout(&address, SOON).expect("the node accepts");
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    let mut stream = TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT).expect("the node accepts");
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
     let message = format!(
         "GET / HTTP/1.1\r\nHost: {address}\r\nX-Api-Key: key-{key}\r\nConnection: close\r\n\r\n"
     );
@@ -182,8 +182,8 @@ fn request(address: SocketAddr, key: usize) -> u16 {
 /// Daily windows end at midnight UTC, so a test that would run across it waits for the next window.
 fn avoid_midnight() {
     const DAY: u64 = 86_400;
-    let left = DAY - SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() % DAY;
-    if left < 120 {
-        thread::sleep(Duration::from_secs(left + 1));
+    let seconds_left = DAY - SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() % DAY;
+    if seconds_left < 120 {
+        thread::sleep(Duration::from_secs(seconds_left + 1));
     }
 }

@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::server::directory;
-use crate::harness::{Need, repository, run};
+use crate::harness::server::temp_dir;
+use crate::harness::{Requirement, repo_root, run};
 
 /// Debian's interpreter, because another one on the path would not find Debian's packages.
 const INTERPRETER: &str = "/usr/bin/python3";
-const PYTHON: Need = Need::Tool(INTERPRETER, "python3-jsonschema python3-yaml");
+const PYTHON: Requirement = Requirement::Tool(INTERPRETER, "python3-jsonschema python3-yaml");
 
 /// Validates each case and returns its errors. `validate.py` describes the format of a case.
 fn validate(document: &Value, cases: &[Value]) -> Vec<Vec<String>> {
-    let directory = directory();
+    let directory = temp_dir();
     let input = directory.path().join("input.json");
     fs::write(&input, json!({ "document": document, "cases": cases }).to_string()).unwrap();
-    let script = repository().join("tests/e2e/schemas/validate.py");
+    let script = repo_root().join("tests/e2e/schemas/validate.py");
     let output = run(Command::new(INTERPRETER).arg(script).arg(input), Duration::from_secs(60));
     let errors: Vec<Vec<String>> = serde_json::from_str(&output).unwrap();
     assert_eq!(errors.len(), cases.len());

@@ -6,7 +6,7 @@ mod examples;
 mod half_open;
 mod identity;
 mod proxy_headers;
-mod refused;
+mod client_certs;
 mod renewal;
 mod resumption;
 mod scanners;
@@ -17,45 +17,45 @@ use std::time::Duration;
 
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::server::loopback;
-use crate::harness::{Need, run, try_run, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::server::free_loopback_addr;
+use crate::harness::{Requirement, run, try_run, wait_until};
 
-const OPENSSL: Need = Need::Tool("openssl", "openssl");
-const CURL: Need = Need::Tool("curl", "curl");
+const OPENSSL: Requirement = Requirement::Tool("openssl", "openssl");
+const CURL: Requirement = Requirement::Tool("curl", "curl");
 
 /// Starts a node with one rule `web` and these settings, one per line. Also returns its address.
-pub(crate) fn node(backends: &[SocketAddr], keys: &[&str]) -> (Node, SocketAddr) {
-    let web = loopback();
-    (Node::start(Host::here(), "n", &format!("rules:\n{}", rule("web", web, backends, keys))), web)
+pub(crate) fn start_node(backends: &[SocketAddr], settings: &[&str]) -> (Node, SocketAddr) {
+    let web = free_loopback_addr();
+    (Node::start(Host::local(), "n", &format!("rules:\n{}", rule_yaml("web", web, backends, settings))), web)
 }
 
 /// Formats one entry of `rules`.
-pub(crate) fn rule(
+pub(crate) fn rule_yaml(
     name: &str,
     listen: SocketAddr,
     backends: &[SocketAddr],
-    keys: &[&str],
+    settings: &[&str],
 ) -> String {
     let backends: Vec<String> = backends.iter().map(|backend| format!("\"{backend}\"")).collect();
-    let keys: String = keys.iter().map(|key| format!("    {key}\n")).collect();
+    let settings: String = settings.iter().map(|setting| format!("    {setting}\n")).collect();
     format!(
-        "  - name: {name}\n    listen: \"{listen}\"\n    backends: [{}]\n{keys}",
+        "  - name: {name}\n    listen: \"{listen}\"\n    backends: [{}]\n{settings}",
         backends.join(", ")
     )
 }
 
-/// How many sessions ended for this reason.
-fn ended(node: &Node, reason: &str) -> u64 {
+/// The number of sessions that ended with this reason.
+fn session_count(node: &Node, reason: &str) -> u64 {
     let label = format!("reason=\"{reason}\"");
     node.metric("tidegate_sessions_total", &[&label]).unwrap_or(0.0) as u64
 }
 
 /// Waits until `count` sessions have ended for this reason.
 #[track_caller]
-pub(crate) fn wait_ended(node: &Node, reason: &str, count: u64) {
-    let what = format!("{count} sessions end with {reason}");
-    until(&what, SOON, || (ended(node, reason) == count).then_some(()));
+pub(crate) fn wait_for_sessions(node: &Node, reason: &str, count: u64) {
+    let description = format!("{count} sessions end with {reason}");
+    wait_until(&description, DEFAULT_TIMEOUT, || (session_count(node, reason) == count).then_some(()));
 }
 
 fn curl_command(arguments: &[&str]) -> Command {
@@ -78,19 +78,19 @@ pub(crate) fn curl(arguments: &[&str]) -> String {
 
 /// Asserts that curl fails, and returns its error message.
 #[track_caller]
-fn curl_fails(arguments: &[&str]) -> String {
-    let output = try_run(&mut curl_command(arguments), Duration::from_secs(20)).expect("curl ends");
+fn curl_expect_failure(arguments: &[&str]) -> String {
+    let output = try_run(&mut curl_command(arguments), Duration::from_secs(20)).expect("curl exits in time");
     assert!(!output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// `tls: { … }` with the server certificate and the settings in `more`.
-pub(crate) fn terminate(certs: &Certs, more: &str) -> String {
-    format!("tls: {{ {}{more} }}", certs.pair("server"))
+/// Returns `tls: { … }` with the server certificate, followed by the settings in `extra`.
+pub(crate) fn termination_setting(certs: &Certs, extra: &str) -> String {
+    format!("tls: {{ {}{extra} }}", certs.yaml_pair("server"))
 }
 
 /// The rule setting that requires a client certificate and rejects revoked ones.
-fn mutual(certs: &Certs) -> String {
-    let (ca, revoked) = (certs.path("ca.crt"), certs.path("ca.crl"));
-    terminate(certs, &format!(", client_ca: \"{ca}\", client_crl: \"{revoked}\""))
+fn mtls_setting(certs: &Certs) -> String {
+    let (ca, crl) = (certs.path("ca.crt"), certs.path("ca.crl"));
+    termination_setting(certs, &format!(", client_ca: \"{ca}\", client_crl: \"{crl}\""))
 }

@@ -2,18 +2,18 @@
 
 use std::process::Command;
 
-use crate::harness::node::{Node, SOON};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
 use crate::harness::terminal::Terminal;
-use crate::harness::trio::Trio;
-use crate::harness::{binary, signal, try_run, turn, until};
+use crate::harness::test_cluster::TestCluster;
+use crate::harness::{binary, signal, try_run, acquire_permit, wait_until};
 
 /// The escape sequences that enter and leave the alternate screen.
-const SCREEN: [&str; 2] = ["\x1b[?1049h", "\x1b[?1049l"];
+const ALT_SCREEN: [&str; 2] = ["\x1b[?1049h", "\x1b[?1049l"];
 
 /// The common prefix of all text color escape sequences.
-const COLOR: &str = "\x1b[38;5;";
+const COLOR_PREFIX: &str = "\x1b[38;5;";
 
-fn top(node: &Node) -> Command {
+fn top_command(node: &Node) -> Command {
     let mut command = Command::new(binary());
     command.args(["top", "--admin", &format!("http://{}", node.admin)]).env_remove("NO_COLOR");
     command
@@ -21,71 +21,71 @@ fn top(node: &Node) -> Command {
 
 /// Waits until all `words` have been written. Ctrl-L forces a full redraw.
 #[track_caller]
-fn wait_for(terminal: &mut Terminal, words: &[&str]) -> String {
-    let mut all = String::new();
-    let what = format!("the screen shows {words:?}");
-    until(&what, SOON, || {
+fn wait_for_text(terminal: &mut Terminal, words: &[&str]) -> String {
+    let mut output = String::new();
+    let description = format!("the screen shows {words:?}");
+    wait_until(&description, DEFAULT_TIMEOUT, || {
         terminal.press("\x0c");
-        all += &terminal.take();
-        words.iter().all(|word| all.contains(word)).then_some(())
+        output += &terminal.take_output();
+        words.iter().all(|word| output.contains(word)).then_some(())
     });
-    all
+    output
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn top_shows_the_cluster_and_leaves_the_terminal_as_it_was() {
-    let Some(_turn) = turn(&[]) else { return };
-    let mut trio = Trio::start(&[]);
-    let mut terminal = Terminal::start(&mut top(&trio.nodes[0]), 80, 24);
-    let screen = wait_for(&mut terminal, &["Backends", "Quit", "n1"]);
-    assert!(screen.contains(SCREEN[0]) && !terminal.is_cooked());
+fn top_shows_cluster_and_restores_terminal() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let mut cluster = TestCluster::start(&[]);
+    let mut terminal = Terminal::start(&mut top_command(&cluster.nodes[0]), 80, 24);
+    let screen = wait_for_text(&mut terminal, &["Backends", "Quit", "n1"]);
+    assert!(screen.contains(ALT_SCREEN[0]) && !terminal.is_cooked());
     terminal.press("5");
-    wait_for(&mut terminal, &["n2", "n3"]);
+    wait_for_text(&mut terminal, &["n2", "n3"]);
 
     // A failed node appears automatically and in color. Then the queried node restarts.
-    trio.nodes[2].kill();
-    wait_for(&mut terminal, &["failed", COLOR]);
-    trio.nodes[0].relaunch();
-    wait_for(&mut terminal, &["stale"]);
-    // Its rule listens on a different port, which the verdict reports once it is available again.
-    wait_for(&mut terminal, &["different", "configuration"]);
+    cluster.nodes[2].kill();
+    wait_for_text(&mut terminal, &["failed", COLOR_PREFIX]);
+    cluster.nodes[0].relaunch();
+    wait_for_text(&mut terminal, &["stale"]);
+    // Each node's rule listens on a different port. The verdict reports this after reconnecting.
+    wait_for_text(&mut terminal, &["different", "configuration"]);
 
     // Ctrl-Z must not suspend the process, because there is no shell to resume it.
     terminal.press("\x1a");
-    wait_for(&mut terminal, &[SCREEN[1], SCREEN[0]]);
+    wait_for_text(&mut terminal, &[ALT_SCREEN[1], ALT_SCREEN[0]]);
 
     signal(terminal.child.id(), libc::SIGTERM);
-    let (status, _) = until("it ends", SOON, || terminal.child.try_wait().unwrap());
+    let (status, _) = wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
     assert!(status.success(), "{status}");
-    let rest = wait_for(&mut terminal, &[SCREEN[1], "\x1b[?25h"]);
+    let rest = wait_for_text(&mut terminal, &[ALT_SCREEN[1], "\x1b[?25h"]);
     assert!(terminal.is_cooked(), "{rest:?}");
 
-    let output = try_run(&mut top(&trio.nodes[0]), SOON).unwrap();
+    let output = try_run(&mut top_command(&cluster.nodes[0]), DEFAULT_TIMEOUT).unwrap();
     assert_eq!(output.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&output.stderr).contains("needs a terminal"));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn top_changes_what_the_cluster_does_after_a_question() {
-    let Some(_turn) = turn(&[]) else { return };
-    let trio = Trio::start(&[]);
-    let mut terminal = Terminal::start(top(&trio.nodes[1]).env("NO_COLOR", "1"), 100, 30);
-    let mut all = wait_for(&mut terminal, &["Backends"]);
-    let bans = || trio.nodes[2].view("bans")["bans"].to_string();
+fn top_applies_overrides_after_confirmation() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let cluster = TestCluster::start(&[]);
+    let mut terminal = Terminal::start(top_command(&cluster.nodes[1]).env("NO_COLOR", "1"), 100, 30);
+    let mut output = wait_for_text(&mut terminal, &["Backends"]);
+    let bans = || cluster.nodes[2].api_view("bans")["bans"].to_string();
     terminal.press("b203.0.113.7 10m\r");
-    until("the ban holds at another node", SOON, || bans().contains("203.0.113.7").then_some(()));
+    wait_until("the ban reaches another node", DEFAULT_TIMEOUT, || bans().contains("203.0.113.7").then_some(()));
     terminal.press("7");
     // The ban is shown with its remaining time.
-    all += &wait_for(&mut terminal, &["203.0.113.7", "9m5"]);
+    output += &wait_for_text(&mut terminal, &["203.0.113.7", "9m5"]);
     terminal.press("uy");
-    until("it is lifted", SOON, || (!bans().contains("203.0.113.7")).then_some(()));
+    wait_until("the ban is lifted", DEFAULT_TIMEOUT, || (!bans().contains("203.0.113.7")).then_some(()));
     terminal.press("2dy");
-    let state = |node: &Node| node.view("backends").to_string().contains("\"drain\"");
-    until("a backend is drained", SOON, || state(&trio.nodes[0]).then_some(()));
+    let has_drained_backend = |node: &Node| node.api_view("backends").to_string().contains("\"drain\"");
+    wait_until("a backend is drained", DEFAULT_TIMEOUT, || has_drained_backend(&cluster.nodes[0]).then_some(()));
     terminal.press("q");
-    until("it ends", SOON, || terminal.child.try_wait().unwrap());
-    all += &terminal.take();
-    assert!(!all.contains(COLOR), "{all:?}");
+    wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
+    output += &terminal.take_output();
+    assert!(!output.contains(COLOR_PREFIX), "{output:?}");
 }

@@ -10,7 +10,7 @@ mod seeds;
 use std::fs;
 use std::path::PathBuf;
 
-use targets::datagram::{World, who};
+use targets::datagram::{Harness, source};
 use tidegate::cluster::wire::Kind;
 
 fn corpus(target: &str) -> PathBuf {
@@ -18,15 +18,15 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 #[test]
-fn the_kept_corpus_passes() {
-    for (name, take) in targets::ALL {
+fn saved_corpus_passes() {
+    for (name, run_target) in targets::ALL {
         let inputs: Vec<_> =
             fs::read_dir(corpus(name)).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert!(!inputs.is_empty(), "{name} has no corpus");
         for input in inputs {
             // Identifies the input if the target panics.
             println!("{}", input.display());
-            take(&fs::read(&input).unwrap());
+            run_target(&fs::read(&input).unwrap());
         }
     }
 }
@@ -46,43 +46,43 @@ fn every_target_has_a_libfuzzer_entry_point() {
 }
 
 #[test]
-fn the_corpus_is_small() {
+fn corpus_is_small() {
     let inputs = targets::ALL.iter().flat_map(|(name, _)| fs::read_dir(corpus(name)).unwrap());
     let bytes: u64 = inputs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 400_000, "{bytes} bytes: `cargo fuzz cmin` keeps one input per behaviour");
 }
 
 #[test]
-fn a_seed_of_every_kind_gets_behind_the_checks() {
-    for (at, kind) in Kind::ALL.into_iter().enumerate() {
+fn every_datagram_kind_has_seed_that_passes_validation() {
+    for (index, kind) in Kind::ALL.into_iter().enumerate() {
         // Tickets are accepted only when encrypted, and the fuzzers use plaintext. `tests/cluster`
         // covers corrupted ones.
         if kind == Kind::Tickets {
-            assert_eq!(World::new().step(who::PEER, at as u8, &seeds::payloads(kind)[0]), 0);
+            assert_eq!(Harness::new().step(source::PEER, index as u8, &seeds::payloads(kind)[0]), 0);
             continue;
         }
         let payloads = seeds::payloads(kind);
-        let heard = |payload: &Vec<u8>| World::new().step(who::PEER, at as u8, payload) == 1;
-        assert!(payloads.iter().any(heard), "no seed of the kind {} is taken", kind.label());
+        let is_accepted = |payload: &Vec<u8>| Harness::new().step(source::PEER, index as u8, payload) == 1;
+        assert!(payloads.iter().any(is_accepted), "no seed of the kind {} is accepted", kind.label());
     }
 }
 
 #[test]
 fn every_target_has_seeds_that_pass() {
-    for (name, take) in targets::ALL {
-        let seeds = seeds::of(name);
+    for (name, run_target) in targets::ALL {
+        let seeds = seeds::for_target(name);
         assert!(!seeds.is_empty(), "{name} has no seeds");
-        seeds.iter().for_each(|seed| take(seed));
+        seeds.iter().for_each(|seed| run_target(seed));
     }
 }
 
 #[test]
-#[ignore = "writes into tests/fuzz/corpus: run it when the wire or the configuration has something new"]
+#[ignore = "writes into tests/fuzz/corpus: run it after a wire format or configuration change"]
 fn write_the_seeds() {
     for (name, _) in targets::ALL {
         fs::create_dir_all(corpus(name)).unwrap();
-        for (nth, seed) in seeds::of(name).into_iter().enumerate() {
-            fs::write(corpus(name).join(format!("seed-{nth:02}")), seed).unwrap();
+        for (index, seed) in seeds::for_target(name).into_iter().enumerate() {
+            fs::write(corpus(name).join(format!("seed-{index:02}")), seed).unwrap();
         }
     }
 }

@@ -17,48 +17,48 @@ use tidegate::net::{
     HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, read_hello, write_header, write_local,
 };
 
-use crate::targets::datagram::{OWN, PEER, STRANGER, World, identity, step, who};
-use crate::targets::stream::{self, how, piece};
+use crate::targets::datagram::{LOCAL, PEER, UNKNOWN_NODE, Harness, identity, encode_step, source};
+use crate::targets::stream::{self, framing, encode_piece};
 
 mod http;
 
 /// Seeds of a target.
-pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
+pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
     match target {
-        "codec" => messages(),
-        "config" => files(),
+        "codec" => swim_messages(),
+        "config" => config_files(),
         "credentials" => credentials(),
-        "datagram" => conversations(),
+        "datagram" => datagram_sequences(),
         "grpc" => http::grpc(),
-        "hello" => hellos(),
+        "hello" => client_hellos(),
         "http2" => http::frames(),
         "http_chunked" => http::bodies(),
-        "http_coding" => http::codings(),
+        "http_coding" => http::encoding_exchanges(),
         "http_cookie" => http::cookies(),
         "http_path" => http::paths(),
         "http_request" => http::requests(),
         "http_response" => http::responses(),
-        "proxy_header" => headers(),
-        "records" => golden(),
+        "proxy_header" => proxy_headers(),
+        "records" => golden_records(),
         "state" => saved_states(),
         "stream" => push_pulls(),
-        "words" => words(),
+        "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),
     }
 }
 
 /// One example of every record, from `tests/cluster/released`.
-fn golden() -> Vec<Vec<u8>> {
+fn golden_records() -> Vec<Vec<u8>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let released = fs::read_to_string(root.join("tests/cluster/released/wire.txt")).unwrap();
     let mut all: Vec<_> = released.split_whitespace().filter_map(unhex).collect();
-    all.retain(|bytes| one_record(bytes));
-    assert!(all.len() > 10, "where are the golden bytes?");
+    all.retain(|bytes| is_single_record(bytes));
+    assert!(all.len() > 10, "too few golden records");
     all
 }
 
 /// Whether `bytes` is exactly one record: type, length and payload.
-fn one_record(bytes: &[u8]) -> bool {
+fn is_single_record(bytes: &[u8]) -> bool {
     let length = bytes.get(1..3).map(|length| u16::from_be_bytes([length[0], length[1]]));
     length.is_some_and(|length| bytes.len() == 3 + usize::from(length))
 }
@@ -69,15 +69,15 @@ fn unhex(digits: &str) -> Option<Vec<u8>> {
     }
     (0..digits.len())
         .step_by(2)
-        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).ok())
+        .map(|index| u8::from_str_radix(&digits[index..index + 2], 16).ok())
         .collect()
 }
 
 /// Candidate datagram payloads. The gossip machine decides which records are valid for `kind`.
 pub(crate) fn payloads(kind: Kind) -> Vec<Vec<u8>> {
     match kind {
-        Kind::Swim => messages(),
-        _ => golden(),
+        Kind::Swim => swim_messages(),
+        _ => golden_records(),
     }
 }
 
@@ -87,13 +87,13 @@ fn meta() -> Meta {
 }
 
 fn member(state: State) -> Member<tidegate::cluster::membership::identity::Identity> {
-    Member::new(identity(STRANGER), 1, state)
+    Member::new(identity(UNKNOWN_NODE), 1, state)
 }
 
 /// foca's messages, with members and with a broadcast item.
-fn messages() -> Vec<Vec<u8>> {
-    let mut codec = SwimCodec::new(identity(OWN));
-    let (own, peer, other) = (identity(OWN), identity(PEER), identity(STRANGER));
+fn swim_messages() -> Vec<Vec<u8>> {
+    let mut codec = SwimCodec::new(identity(LOCAL));
+    let (local, peer, other) = (identity(LOCAL), identity(PEER), identity(UNKNOWN_NODE));
     let probe_number = 1;
     let kinds = [
         Message::Ping(probe_number),
@@ -111,15 +111,15 @@ fn messages() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for message in kinds {
         let broadcast = matches!(message, Message::Broadcast);
-        let bare = matches!(message, Message::Announce | Message::TurnUndead);
-        let header = Header { src: peer, src_incarnation: 1, dst: own, message };
+        let has_no_members = matches!(message, Message::Announce | Message::TurnUndead);
+        let header = Header { src: peer, src_incarnation: 1, dst: local, message };
         let mut bytes = Vec::new();
         codec.encode_header(&header, &mut bytes).unwrap();
         if broadcast {
-            let item = Record::Meta(meta()).bytes();
+            let item = Record::Meta(meta()).to_bytes();
             bytes.extend_from_slice(&(item.len() as u16).to_be_bytes());
             bytes.extend_from_slice(&item);
-        } else if !bare {
+        } else if !has_no_members {
             let states = [State::Alive, State::Suspect, State::Down];
             bytes.extend_from_slice(&(states.len() as u16).to_be_bytes());
             for state in states {
@@ -133,24 +133,24 @@ fn messages() -> Vec<Vec<u8>> {
 
 /// Each accepted payload from the member and from an unknown node, followed by a pause; each as a
 /// raw datagram; and all of them in one long sequence.
-fn conversations() -> Vec<Vec<u8>> {
-    let pause = step(who::NOBODY, 0, &[0; 40]);
+fn datagram_sequences() -> Vec<Vec<u8>> {
+    let pause = encode_step(source::ADVANCE_TIME, 0, &[0; 40]);
     let mut all = Vec::new();
-    let mut conversation = Vec::new();
-    for (at, kind) in Kind::ALL.into_iter().enumerate() {
+    let mut sequence = Vec::new();
+    for (index, kind) in Kind::ALL.into_iter().enumerate() {
         for payload in payloads(kind) {
-            if World::new().step(who::PEER, at as u8, &payload) == 0 {
+            if Harness::new().step(source::PEER, index as u8, &payload) == 0 {
                 continue;
             }
-            let member = step(who::PEER, at as u8, &payload);
-            conversation.extend_from_slice(&member);
-            let sealed = PlainCodec::new("default", PEER).encode(kind, Some(OWN.node), &payload);
-            let stranger = step(who::STRANGER, at as u8, &payload);
-            all.push([member, stranger, step(who::ANYBODY, 0, &sealed), pause.clone()].concat());
+            let member = encode_step(source::PEER, index as u8, &payload);
+            sequence.extend_from_slice(&member);
+            let datagram = PlainCodec::new("default", PEER).encode(kind, Some(LOCAL.node), &payload);
+            let unknown_node = encode_step(source::UNKNOWN_NODE, index as u8, &payload);
+            all.push([member, unknown_node, encode_step(source::RAW, 0, &datagram), pause.clone()].concat());
         }
     }
-    conversation.extend_from_slice(&step(who::NOBODY, 0, &[0; 400]));
-    all.push(conversation);
+    sequence.extend_from_slice(&encode_step(source::ADVANCE_TIME, 0, &[0; 400]));
+    all.push(sequence);
     all
 }
 
@@ -166,7 +166,7 @@ fn credentials() -> Vec<Vec<u8>> {
 }
 
 /// The examples of the documentation and the shipped configurations.
-fn files() -> Vec<Vec<u8>> {
+fn config_files() -> Vec<Vec<u8>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pages = fs::read_dir(root.join("docs")).unwrap().map(|file| file.unwrap().path());
     let mut pages: Vec<_> = pages.filter(|path| path.extension() == Some("md".as_ref())).collect();
@@ -187,12 +187,12 @@ fn saved_states() -> Vec<Vec<u8>> {
     let peers = (1..=3u8).map(|last| (([10, 0, 0, last], 9090).into(), unix_ms)).collect();
     let backend = || BackendRef { rule: "web".into(), backend: "10.0.0.1:80".parse().unwrap() };
     let changes = [
-        (OverrideKey::Client("203.0.113.0/24".parse().unwrap()), OverrideValue::Ban { cut: true }),
-        (OverrideKey::Drain(backend()), OverrideValue::Drain { fingerprint: 7, cut: true }),
+        (OverrideKey::Client("203.0.113.0/24".parse().unwrap()), OverrideValue::Ban { close_connections: true }),
+        (OverrideKey::Drain(backend()), OverrideValue::Drain { fingerprint: 7, close_connections: true }),
         (OverrideKey::Backend(backend()), OverrideValue::Weight { weight: 3, fingerprint: 7 }),
     ];
     let overrides = Overrides::new(PEER, &"n1".into());
-    overrides.issue(now, unix_ms, &changes, None).expect("there is room");
+    overrides.issue(now, unix_ms, &changes, None).expect("the override table has capacity");
     let all = [
         SavedState { node: PEER.node, state: state::State::default(), overrides: Vec::new() },
         SavedState {
@@ -215,29 +215,29 @@ fn saved_states() -> Vec<Vec<u8>> {
 
 /// Complete push/pull exchanges in both directions, with every record that is valid in them.
 fn push_pulls() -> Vec<Vec<u8>> {
-    let view = ViewDigest { count: 1, hash: 1, answer: false };
+    let view = ViewDigest { count: 1, hash: 1, is_reply: false };
     let overrides = OverridesDigest { count: 1, hash: 1 };
-    let digest = Record::StateDigest(StateDigest { view, metas: 1, overrides }).bytes();
-    let accepted = golden().into_iter().filter(|record| {
+    let digest = Record::StateDigest(StateDigest { view, meta_hash: 1, overrides }).to_bytes();
+    let accepted = golden_records().into_iter().filter(|record| {
         // Any other record ends the stream.
-        stream::completes(&called(&[&digest[..], record].concat()))
+        stream::run_exchange(&member_initiated(&[&digest[..], record].concat()))
     });
     let accepted: Vec<_> = accepted.collect();
     assert!(accepted.len() >= 5, "{}", accepted.len());
     let everything = [&digest[..], &accepted.concat()].concat();
-    let calling = [vec![1], piece(how::LAST, &everything)].concat();
-    assert!(stream::completes(&calling));
-    let raw = [vec![0], piece(how::RAW, &[0, 40]), piece(how::RAW, &[7; 40])].concat();
-    let each = accepted.iter().map(|record| called(&[&digest[..], record].concat()));
-    each.chain([called(&everything), calling, raw]).collect()
+    let machine_initiated = [vec![1], encode_piece(framing::LAST, &everything)].concat();
+    assert!(stream::run_exchange(&machine_initiated));
+    let raw = [vec![0], encode_piece(framing::RAW, &[0, 40]), encode_piece(framing::RAW, &[7; 40])].concat();
+    let each = accepted.iter().map(|record| member_initiated(&[&digest[..], record].concat()));
+    each.chain([member_initiated(&everything), machine_initiated, raw]).collect()
 }
 
 /// An exchange initiated by the member: one turn with `records`, then an empty turn.
-fn called(records: &[u8]) -> Vec<u8> {
-    [vec![0], piece(how::LAST, records), piece(how::LAST, &[])].concat()
+fn member_initiated(records: &[u8]) -> Vec<u8> {
+    [vec![0], encode_piece(framing::LAST, records), encode_piece(framing::LAST, &[])].concat()
 }
 
-fn words() -> Vec<Vec<u8>> {
+fn operator_inputs() -> Vec<Vec<u8>> {
     let words = "127.0.0.1:80 [::1]:8080 [fe80::1%2]:1 app.internal:8082 a_b.example.:65535 \
                  http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0";
     let commands = [
@@ -248,22 +248,22 @@ fn words() -> Vec<Vec<u8>> {
 }
 
 /// A real ClientHello from the parser's tests, in one record and in two, and a minimal one.
-fn hellos() -> Vec<Vec<u8>> {
+fn client_hellos() -> Vec<Vec<u8>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/net/client_hello/tests.rs");
     let text = fs::read_to_string(source).unwrap().replace("\\\n", "");
     let digits = |literal: &str| literal.split_whitespace().collect::<String>();
-    let known = |bytes: &Vec<u8>| matches!(read_hello(bytes), Ok(Some(_)));
-    let real = text.split('"').find_map(|text| unhex(&digits(text)).filter(known)).unwrap();
+    let parses = |bytes: &Vec<u8>| matches!(read_hello(bytes), Ok(Some(_)));
+    let real = text.split('"').find_map(|text| unhex(&digits(text)).filter(parses)).unwrap();
     let (one, two) = real[5..].split_at(70);
     let record = |part: &[u8]| [&[0x16, 3, 1, 0, part.len() as u8], part].concat();
-    let cut = [record(one), record(two)].concat();
+    let split = [record(one), record(two)].concat();
     let body = [&[3, 1][..], &[7; 32], &[0, 0, 2, 0, 0x2f, 1, 0]].concat();
-    let bare = record(&[&[1, 0, 0, body.len() as u8], &body[..]].concat());
-    assert!(known(&cut) && known(&bare));
-    vec![real, cut, bare, b"GET / HTTP/1.1\r\n".to_vec()]
+    let minimal = record(&[&[1, 0, 0, body.len() as u8], &body[..]].concat());
+    assert!(parses(&split) && parses(&minimal));
+    vec![real, split, minimal, b"GET / HTTP/1.1\r\n".to_vec()]
 }
 
-fn headers() -> Vec<Vec<u8>> {
+fn proxy_headers() -> Vec<Vec<u8>> {
     let pairs = [("192.0.2.1:5", "198.51.100.1:443"), ("[2001:db8::1]:5", "192.0.2.1:443")];
     let (cipher, common_name) = (Some("TLS13_AES_128_GCM_SHA256"), Some("client.a"));
     let tls =
@@ -280,8 +280,8 @@ fn headers() -> Vec<Vec<u8>> {
     });
     // One header with a checksum, and one for a Unix socket.
     let fixed = |family, length| [&b"\r\n\r\n\0\r\nQUIT\n\x21"[..], &[family, 0, length]].concat();
-    let summed = [fixed(0, 7), vec![3, 0, 4, 0x3e, 0xc9, 0x89, 0x4e]].concat();
+    let with_checksum = [fixed(0, 7), vec![3, 0, 4, 0x3e, 0xc9, 0x89, 0x4e]].concat();
     let unix = [fixed(0x31, 216), vec![b'/'; 216]].concat();
-    assert!(matches!(read_header(&summed), Ok(Some(_))));
-    written.chain([summed, unix]).collect()
+    assert!(matches!(read_header(&with_checksum), Ok(Some(_))));
+    written.chain([with_checksum, unix]).collect()
 }

@@ -26,9 +26,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 /// Handshake timeout, so that a silent client cannot keep its connection open.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Fault = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// State shared by all connections.
 struct Program {
@@ -39,7 +39,7 @@ struct Program {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Fault> {
+async fn main() -> Result<(), BoxError> {
     let mut arguments = std::env::args().skip(1);
     let listen = arguments.next().ok_or("usage: LISTEN BACKEND… [--certs DIR] [RULE…]")?;
     let (mut backends, mut rules, mut terminator) = (Vec::new(), Vec::new(), None);
@@ -66,34 +66,34 @@ async fn main() -> Result<(), Fault> {
         let program = Arc::clone(&program);
         tokio::spawn(async move {
             match program.serve(stream, from).await {
-                Ok(told) => println!("{from} {told}"),
-                Err(fault) => println!("{from} was not served: {fault}"),
+                Ok(summary) => println!("{from} {summary}"),
+                Err(error) => println!("{from} was not served: {error}"),
             }
         });
     }
 }
 
 impl Program {
-    async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, Fault> {
+    async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, BoxError> {
         let (client, identity): (Leg, _) = match &self.terminator {
             None => {
                 let name = Some(from.ip().to_string());
                 (stream.into(), Identity { common_name: name, ..Identity::default() })
             }
             Some(terminator) => {
-                let shaking = terminator.accept(&mut stream, Vec::new());
-                let (session, identity) = timeout(HANDSHAKE, shaking).await??;
+                let handshake = terminator.accept(&mut stream, Vec::new());
+                let (session, identity) = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
                 (Leg::sealed(stream, session), identity.ok_or("it has shown no certificate")?)
             }
         };
-        let may = |backend: &&SocketAddr| {
+        let is_allowed = |backend: &&SocketAddr| {
             let name = (**backend).into();
-            let judged = self
+            let decision = self
                 .authorization
                 .judge(Some(&identity), Way { name: &name, address: **backend, route: None });
-            judged.permission == Permission::Allow
+            decision.permission == Permission::Allow
         };
-        let allowed: Vec<_> = self.backends.iter().filter(may).copied().collect();
+        let allowed: Vec<_> = self.backends.iter().filter(is_allowed).copied().collect();
         let served = self.balancer.balance(client, identity.name(), &allowed).await?;
         let (backend, up, down) = (served.backend, served.bytes_up, served.bytes_down);
         let reason = served.outcome.reason.label();
@@ -102,7 +102,7 @@ impl Program {
 }
 
 /// Configures mutual TLS from the files that `tidegate certs` generates.
-fn mutual_tls(dir: &Path) -> Result<Terminator, Fault> {
+fn mutual_tls(dir: &Path) -> Result<Terminator, BoxError> {
     let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
     let certificate = Arc::new(Certificate::read(CertificateFiles { cert, key, ocsp: None })?);
     let ca = Arc::new(Roots::read(dir.join("ca.crt"))?);

@@ -21,9 +21,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 #[derive(Default)]
-struct Counted(AtomicU64, AtomicU64);
+struct ByteCounter(AtomicU64, AtomicU64);
 
-impl Meter for Counted {
+impl Meter for ByteCounter {
     fn moved(&self, up: u64, down: u64) {
         self.0.fetch_add(up, Ordering::Relaxed);
         self.1.fetch_add(down, Ordering::Relaxed);
@@ -31,17 +31,17 @@ impl Meter for Counted {
 }
 
 #[tokio::test]
-async fn a_relay_by_its_old_names_carries_bytes_and_counts_them() {
-    let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let back = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut client = TcpStream::connect(front.local_addr().unwrap()).await.unwrap();
-    let mut accepted: Leg = front.accept().await.unwrap().0.into();
-    let mut upstream: Leg = TcpStream::connect(back.local_addr().unwrap()).await.unwrap().into();
-    let mut server = back.accept().await.unwrap().0;
+async fn deprecated_relay_api_forwards_and_counts_bytes() {
+    let proxy_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let backend_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = TcpStream::connect(proxy_listener.local_addr().unwrap()).await.unwrap();
+    let mut accepted: Leg = proxy_listener.accept().await.unwrap().0.into();
+    let mut upstream: Leg = TcpStream::connect(backend_listener.local_addr().unwrap()).await.unwrap().into();
+    let mut server = backend_listener.accept().await.unwrap().0;
     assert!(matches!(accepted, Leg::Bare(_)));
 
-    let counted = Arc::new(Counted::default());
-    let meter = Arc::clone(&counted);
+    let counter = Arc::new(ByteCounter::default());
+    let meter = Arc::clone(&counter);
     let relaying = tokio::spawn(async move {
         let pacer = Pacer::new(NonZeroU64::new(1 << 30).unwrap(), Instant::now());
         assert_eq!(pacer.pace(), 1 << 30);
@@ -54,18 +54,18 @@ async fn a_relay_by_its_old_names_carries_bytes_and_counts_them() {
     });
     client.write_all(b"question").await.unwrap();
     client.shutdown().await.unwrap();
-    let mut heard = String::new();
-    server.read_to_string(&mut heard).await.unwrap();
+    let mut received = String::new();
+    server.read_to_string(&mut received).await.unwrap();
     server.write_all(b"an answer").await.unwrap();
     drop(server);
-    client.read_to_string(&mut heard).await.unwrap();
-    assert_eq!(heard, "questionan answer");
+    client.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received, "questionan answer");
     assert!(matches!(relaying.await.unwrap(), End::Done { first: Side::Client }));
-    assert_eq!((counted.0.load(Ordering::Relaxed), counted.1.load(Ordering::Relaxed)), (8, 9));
+    assert_eq!((counter.0.load(Ordering::Relaxed), counter.1.load(Ordering::Relaxed)), (8, 9));
 }
 
 #[test]
-fn limits_and_rules_by_their_old_names_decide_as_they_did() {
+fn deprecated_limiter_and_authorization_apis_still_work() {
     let now = Instant::now();
     let plan = LimitPlan {
         id: LimitId::of_rule(&RuleName::from("logins")),
@@ -85,8 +85,8 @@ fn limits_and_rules_by_their_old_names_decide_as_they_did() {
     let admitted = (0..5).filter(|_| matches!(limiter.admit(ann, now), Decision::Admit)).count();
     assert_eq!(admitted, 2);
 
-    let fault: Mutex<Option<ShortFault>> = Mutex::new(parse_short("ann-may-everything").err());
-    assert!(fault.lock().unwrap().is_some());
+    let error: Mutex<Option<ShortFault>> = Mutex::new(parse_short("ann-may-everything").err());
+    assert!(error.lock().unwrap().is_some());
     let rules = vec![parse_short("ann-deny-127.0.0.1:9001").unwrap()];
     let authorization =
         Authorization::new(&AuthorizationPlan { default: Permission::Allow, rules });

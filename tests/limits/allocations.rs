@@ -12,60 +12,60 @@ use tidegate::traffic::{Limiter, MAX_KEYS};
 use crate::flood::plan;
 
 /// Wraps the system allocator and counts allocations per thread.
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
     /// Number of allocations and total bytes.
-    static ASKED: Cell<(u64, usize)> = const { Cell::new((0, 0)) };
+    static ALLOCATIONS: Cell<(u64, usize)> = const { Cell::new((0, 0)) };
 }
 
-fn count(bytes: usize) {
+fn record_allocation(bytes: usize) {
     // The thread-local counter is unavailable while a thread exits.
-    let _ = ASKED.try_with(|asked| {
-        let (times, sum) = asked.get();
-        asked.set((times + 1, sum + bytes));
+    let _ = ALLOCATIONS.try_with(|counter| {
+        let (allocations, total_bytes) = counter.get();
+        counter.set((allocations + 1, total_bytes + bytes));
     });
 }
 
 /// Returns the number of allocations and bytes that `work` requests.
-fn asked(work: impl FnOnce()) -> (u64, usize) {
-    let before = ASKED.get();
+fn measure_allocations(work: impl FnOnce()) -> (u64, usize) {
+    let before = ALLOCATIONS.get();
     work();
-    let after = ASKED.get();
+    let after = ALLOCATIONS.get();
     (after.0 - before.0, after.1 - before.1)
 }
 
-// SAFETY: everything is handed on to the system's allocator as it came.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded unchanged to the system allocator.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        count(layout.size());
-        // SAFETY: the caller's promise is the system allocator's demand.
+        record_allocation(layout.size());
+        // SAFETY: the caller upholds the same contract that the system allocator requires.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        count(layout.size());
+        record_allocation(layout.size());
         // SAFETY: as above.
         unsafe { System.alloc_zeroed(layout) }
     }
 
-    unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        count(size);
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        record_allocation(size);
         // SAFETY: as above.
-        unsafe { System.realloc(at, layout, size) }
+        unsafe { System.realloc(ptr, layout, size) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         // SAFETY: as above.
-        unsafe { System.dealloc(at, layout) }
+        unsafe { System.dealloc(ptr, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 #[test]
-fn a_flood_of_decisions_asks_for_no_memory_once_the_table_has_grown() {
+fn decisions_do_not_allocate_once_table_is_full() {
     let start = time::now();
     let limiter = Limiter::new(plan(10.0, 5.0, 65_536), 1, 7, start);
     let client = |n: u32| IpAddr::V4((0x0a00_0000 + n).into());
@@ -80,23 +80,23 @@ fn a_flood_of_decisions_asks_for_no_memory_once_the_table_has_grown() {
     };
     // Each of the 64 shards doubles its sets from 1 to 128, so half of the allocated bytes stay in
     // use. One more allocation reports evicted keys.
-    let (times, bytes) = asked(|| flood(0));
-    assert!(times <= 64 * 8 + 1, "{times} allocations while the table grows");
+    let (allocations, bytes) = measure_allocations(|| flood(0));
+    assert!(allocations <= 64 * 8 + 1, "{allocations} allocations while the table grows");
     assert!(bytes <= 2 * 57 * 65_536, "{bytes} B while the table grows");
-    let grown = limiter.bytes();
-    assert_eq!(asked(|| flood(500_000)), (0, 0), "allocations once it has grown");
-    assert_eq!((limiter.bytes(), grown / 65_536), (grown, 56));
-    assert_eq!(asked(|| drop(vec![1u8])), (1, 1), "allocations are counted");
+    let full_size = limiter.bytes();
+    assert_eq!(measure_allocations(|| flood(500_000)), (0, 0), "allocations once it has grown");
+    assert_eq!((limiter.bytes(), full_size / 65_536), (full_size, 56));
+    assert_eq!(measure_allocations(|| drop(vec![1u8])), (1, 1), "allocations are counted");
 }
 
 #[test]
-fn a_limit_that_nobody_has_come_to_costs_some_kilobytes() {
+fn unused_limiter_allocates_only_a_few_kilobytes() {
     let start = time::now();
     let mut limiter = None;
-    let (_, bytes) = asked(|| {
+    let (_, bytes) = measure_allocations(|| {
         limiter = Some(Limiter::new(plan(10.0, 5.0, MAX_KEYS), 1, 7, start));
     });
     assert!(bytes <= 20 << 10, "{bytes} B");
-    let (_, bytes) = asked(|| drop(limiter.unwrap().succeed(plan(10.0, 6.0, MAX_KEYS), start)));
+    let (_, bytes) = measure_allocations(|| drop(limiter.unwrap().succeed(plan(10.0, 6.0, MAX_KEYS), start)));
     assert!(bytes <= 1 << 10, "{bytes} B for another plan");
 }

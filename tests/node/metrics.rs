@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
 use crate::certificates::self_signed;
-use crate::support::SOON;
+use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::world::{World, host, served};
+use crate::world::{TestNode, unique_host, is_served};
 
 const CONFIG: &str = include_str!("metrics/rules.yaml");
 /// The series of every node.
@@ -25,14 +25,14 @@ const CLUSTER: &str = include_str!("metrics/cluster.txt");
 const VARIABLE_LABELS: [&str; 5] = ["backend", "file", "name", "serial", "version"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_standalone_node_exports_the_released_series() {
+async fn standalone_node_exports_released_series() {
     let text = scrape_until_equal(false, COMMON).await;
     assert!(text.contains("\ntidegate_members{state=\"alive\"} 0\n"), "{text}");
     assert!(!text.contains("tidegate_gossip_") && !text.contains("tidegate_permits"), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clustered_node_exports_the_released_series_and_passes_promtool() {
+async fn clustered_node_exports_released_series_and_passes_promtool() {
     let text = scrape_until_equal(true, &[COMMON, CLUSTER].concat()).await;
     assert!(text.contains("\ntidegate_members{state=\"alive\"} 1\n"), "{text}");
 
@@ -55,7 +55,7 @@ async fn a_clustered_node_exports_the_released_series_and_passes_promtool() {
 /// Sends one TCP connection and one gRPC call through a new node, waits until its metrics match
 /// `golden`, and returns them.
 async fn scrape_until_equal(clustered: bool, golden: &str) -> String {
-    let (backend, host, dir) = (Backend::echo().await, host(), tempfile::tempdir().unwrap());
+    let (backend, host, dir) = (Backend::echo().await, unique_host(), tempfile::tempdir().unwrap());
     let (cert, key) = self_signed("localhost");
     std::fs::write(dir.path().join("server.crt"), cert).unwrap();
     std::fs::write(dir.path().join("server.key"), key).unwrap();
@@ -66,27 +66,27 @@ async fn scrape_until_equal(clustered: bool, golden: &str) -> String {
     if clustered {
         config += &format!("cluster: {{ enabled: true, bind_addr: \"{host}:9090\" }}\n");
     }
-    let world = World::start(host, &config).await;
+    let node = TestNode::start(host, &config).await;
 
-    assert!(served(world.at(8001)).await);
+    assert!(is_served(node.address(8001)).await);
     // The backend echoes the request, which is not a valid response, so the call fails.
-    let mut client = TcpStream::connect(world.at(8003)).await.unwrap();
+    let mut client = TcpStream::connect(node.address(8003)).await.unwrap();
     let call = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\n\
                  Content-Length: 0\r\nConnection: close\r\n\r\n";
     client.write_all(call).await.unwrap();
     client.read_to_end(&mut Vec::new()).await.unwrap();
     drop(client);
 
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let response = world.metrics().await;
+        let response = node.metrics().await;
         let (_, text) = response.split_once("\r\n\r\n").unwrap();
         let differences = differences(golden, text);
         if differences.is_empty() {
             return text.to_owned();
         }
         assert!(Instant::now() < deadline, "{differences:#?}");
-        sleep(SOON / 200).await;
+        sleep(TEST_TIMEOUT / 200).await;
     }
 }
 

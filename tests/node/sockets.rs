@@ -4,9 +4,9 @@ use std::net::{TcpListener, UdpSocket};
 
 use tidegate::config;
 use tidegate::net::socket_registry::Transport::{self, Tcp, Udp};
-use tidegate::node::{Node, Reload};
+use tidegate::node::{Node, ReloadOutcome};
 
-use crate::world::{host, until};
+use crate::world::{unique_host, wait_until};
 
 const WORKERS: usize = 2;
 
@@ -18,7 +18,7 @@ fn registered(node: &Node) -> Vec<(Transport, u16, usize)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registry_follows_startup_reloads_and_shutdown() {
-    let host = host();
+    let host = unique_host();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let write_config = |ports: &[u16]| {
@@ -37,7 +37,7 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     };
     // A child process of another test can hold a closed socket briefly, between fork and exec.
     let released = |port: u16| {
-        until("the port is free", move || async move { TcpListener::bind((host, port)).is_ok() })
+        wait_until("the port is free", move || async move { TcpListener::bind((host, port)).is_ok() })
     };
 
     write_config(&[8001]);
@@ -45,20 +45,20 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     assert_eq!(registered(&node), expected(8001));
 
     write_config(&[8002]);
-    assert_eq!(node.reload(&file).await, Reload::Applied);
+    assert_eq!(node.reload(&file).await, ReloadOutcome::Applied);
     assert_eq!(registered(&node), expected(8002));
     released(8001).await;
 
     // This reload binds 8003 before it fails on 8004.
     let _occupied = TcpListener::bind((host, 8004)).unwrap();
     write_config(&[8003, 8004]);
-    assert_eq!(node.reload(&file).await, Reload::Refused);
+    assert_eq!(node.reload(&file).await, ReloadOutcome::Rejected);
     assert_eq!(registered(&node), expected(8002));
     released(8003).await;
 
     node.drain().await;
     let gossip = [(Tcp, 9090, 1), (Udp, 9090, 1)];
-    until("only the gossip sockets remain", || async { registered(&node) == gossip }).await;
+    wait_until("only the gossip sockets remain", || async { registered(&node) == gossip }).await;
     for port in [8002, 9900, 9901] {
         released(port).await;
     }
@@ -66,7 +66,7 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     // The gossip agent runs until the node is dropped.
     let registry = node.sockets().clone();
     drop(node);
-    until("the registry is empty", || async { registry.export().unwrap().is_empty() }).await;
+    wait_until("the registry is empty", || async { registry.export().unwrap().is_empty() }).await;
     released(9090).await;
-    until("the gossip port is free", || async { UdpSocket::bind((host, 9090)).is_ok() }).await;
+    wait_until("the gossip port is free", || async { UdpSocket::bind((host, 9090)).is_ok() }).await;
 }

@@ -6,54 +6,54 @@ use serde_json::json;
 use tidegate::admin::commands::CommandKind;
 use tokio::time::timeout;
 
-use crate::overrides::{run_command, served_from};
-use crate::support::SOON;
+use crate::overrides::{run_command, is_served_from};
+use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::world::{Caller, World, backends_of, host, web_rule};
+use crate::world::{EchoClient, TestNode, backends_yaml, unique_host, web_rule};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_connection_is_subject_to_the_bans_of_peers() {
+async fn bans_from_peers_apply_to_first_connection() {
     let backend = Backend::echo().await;
-    let (seed, joiner) = (host(), host());
+    let (seed, joiner) = (unique_host(), unique_host());
     let config = |host, name| {
-        let rules = web_rule(host, &backends_of(&[&backend]));
+        let rules = web_rule(host, &backends_yaml(&[&backend]));
         format!(
             "{rules}cluster: {{ node_name: {name}, bind_addr: \"{host}:9090\", peers: [\"{seed}:9090\"] }}\n"
         )
     };
-    let first = World::start(seed, &config(seed, "n1")).await;
+    let first = TestNode::start(seed, &config(seed, "n1")).await;
     run_command(&first, CommandKind::Ban, json!({ "client": "127.0.0.1" })).await.unwrap();
 
     let address = SocketAddr::from((joiner, 8001));
     let first_connection = tokio::spawn(async move {
         loop {
-            if let Ok(mut client) = Caller::connect(address).await {
+            if let Ok(mut client) = EchoClient::connect(address).await {
                 return client.echoes().await;
             }
             tokio::task::yield_now().await;
         }
     });
-    let _second = World::start(joiner, &config(joiner, "n2")).await;
-    assert!(!timeout(SOON, first_connection).await.unwrap().unwrap());
-    assert!(served_from("127.0.0.2", address).await);
+    let _second = TestNode::start(joiner, &config(joiner, "n2")).await;
+    assert!(!timeout(TEST_TIMEOUT, first_connection).await.unwrap().unwrap());
+    assert!(is_served_from("127.0.0.2", address).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_made_during_the_wait_is_served_when_no_seed_responds() {
+async fn connection_during_startup_is_served_when_no_seed_responds() {
     let backend = Backend::echo().await;
-    let (own, stopped_seed) = (host(), host());
+    let (address, stopped_seed) = (unique_host(), unique_host());
     let config = format!(
-        "{}cluster: {{ bind_addr: \"{own}:9090\", peers: [\"{stopped_seed}:9090\"] }}\n",
-        web_rule(own, &backends_of(&[&backend]))
+        "{}cluster: {{ bind_addr: \"{address}:9090\", peers: [\"{stopped_seed}:9090\"] }}\n",
+        web_rule(address, &backends_yaml(&[&backend]))
     );
     let first_connection = tokio::spawn(async move {
         loop {
-            if let Ok(mut client) = Caller::connect(SocketAddr::from((own, 8001))).await {
+            if let Ok(mut client) = EchoClient::connect(SocketAddr::from((address, 8001))).await {
                 return client.echoes().await;
             }
             tokio::task::yield_now().await;
         }
     });
-    let _node = World::start(own, &config).await;
-    assert!(timeout(SOON, first_connection).await.unwrap().unwrap());
+    let _node = TestNode::start(address, &config).await;
+    assert!(timeout(TEST_TIMEOUT, first_connection).await.unwrap().unwrap());
 }

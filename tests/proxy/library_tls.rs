@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tidegate::Balancer;
-use tidegate::cli::certs::{CertsOptions, make};
+use tidegate::cli::certs::{CertsOptions, generate};
 use tidegate::net::MaybeTlsStream;
 use tidegate::net::tls::{
     Certificate, CertificateFiles, ClientsPlan, Roots, ServedPlan, TerminatePlan, Terminator,
@@ -54,10 +54,10 @@ async fn connect(certs: &Path, id: &str, stream: TcpStream) -> TlsStream<TcpStre
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_reaches_the_backends_of_its_certificate_and_they_receive_plaintext() {
+async fn client_certificate_selects_plaintext_backend() {
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().to_owned();
-    let wanted = CertsOptions {
+    let options = CertsOptions {
         dir: certs.clone(),
         clients: 2,
         server_names: vec!["localhost".to_owned()],
@@ -65,9 +65,9 @@ async fn a_client_reaches_the_backends_of_its_certificate_and_they_receive_plain
         wrong_ca: false,
         force: false,
     };
-    make(&wanted).unwrap();
-    let (for_a, for_b) = (Backend::echo().await, Backend::echo().await);
-    let (a, b) = (for_a.address, for_b.address);
+    generate(&options).unwrap();
+    let (backend_a, backend_b) = (Backend::echo().await, Backend::echo().await);
+    let (a, b) = (backend_a.address, backend_b.address);
     let balancer = Arc::new(Balancer::new([a, b]).unwrap());
     let terminator = Arc::new(terminator(&certs));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -75,9 +75,9 @@ async fn a_client_reaches_the_backends_of_its_certificate_and_they_receive_plain
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut accepted, _) = listener.accept().await.unwrap();
         let (balancer, terminator) = (Arc::clone(&balancer), Arc::clone(&terminator));
-        let serving = tokio::spawn(async move {
-            let accepting = terminator.accept(&mut accepted, Vec::new());
-            let (session, identity) = accepting.await.unwrap();
+        let server_task = tokio::spawn(async move {
+            let handshake = terminator.accept(&mut accepted, Vec::new());
+            let (session, identity) = handshake.await.unwrap();
             let identity = identity.unwrap();
             let allowed = if identity.name() == "client.a" { [a] } else { [b] };
             let client = MaybeTlsStream::sealed(accepted, session);
@@ -86,10 +86,10 @@ async fn a_client_reaches_the_backends_of_its_certificate_and_they_receive_plain
         let mut client = connect(&certs, id, stream).await;
         client.write_all(id.as_bytes()).await.unwrap();
         client.shutdown().await.unwrap();
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        assert_eq!(answer, id);
-        let served = serving.await.unwrap().unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, id);
+        let served = server_task.await.unwrap().unwrap();
         assert_eq!((served.backend, served.bytes_up), (backend, id.len() as u64));
     }
 }

@@ -15,11 +15,11 @@ use tokio::net::TcpStream;
 
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::{bytes, until};
-use crate::upstream::reset;
+use crate::support::{random_bytes, wait_until};
+use crate::upstream::reset_connection;
 
 /// Allows a burst of `burst` connections, then `rate` per second.
-pub(crate) fn limited(plan: &mut RulePlan, rate: f64, burst: f64, action: Action) {
+pub(crate) fn set_rate_limit(plan: &mut RulePlan, rate: f64, burst: f64, action: Action) {
     plan.rate_limit = Some(LimitPlan {
         id: LimitId::of_rule(&plan.name),
         algorithm: Algorithm::TokenBucket(Quota { rate, burst }),
@@ -35,98 +35,98 @@ pub(crate) fn limited(plan: &mut RulePlan, rate: f64, burst: f64, action: Action
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_rate_reject_ends_the_connection_in_order() {
+async fn rate_limit_reject_closes_cleanly() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
-    limited(&mut plan, 0.001, 2.0, Action::Reject);
-    let proxy = Proxy::of(plan).await;
+    set_rate_limit(&mut plan, 0.001, 2.0, Action::Reject);
+    let proxy = Proxy::start(plan).await;
     for _ in 0..2 {
         proxy.connect().await.read_u8().await.unwrap();
     }
     for _ in 0..3 {
-        let mut refused = proxy.connect().await;
+        let mut rejected = proxy.connect().await;
         // A client that sends first must see EOF rather than a reset, although its bytes were never
         // read.
-        refused.write_all(&bytes(4096, 1)).await.unwrap();
-        assert_eq!(refused.read(&mut [0; 8]).await.unwrap(), 0);
+        rejected.write_all(&random_bytes(4096, 1)).await.unwrap();
+        assert_eq!(rejected.read(&mut [0; 8]).await.unwrap(), 0);
     }
-    proxy.has_ended("rate_limited", 3).await;
+    proxy.wait_for_outcome("rate_limited", 3).await;
     assert_eq!(backend.connections(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_rate_drop_resets_the_connection() {
+async fn rate_limit_drop_resets_connection() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
-    limited(&mut plan, 0.001, 1.0, Action::Drop);
-    let proxy = Proxy::of(plan).await;
+    set_rate_limit(&mut plan, 0.001, 1.0, Action::Drop);
+    let proxy = Proxy::start(plan).await;
     proxy.connect().await.read_u8().await.unwrap();
     // The reset may arrive before `connect` returns.
-    let refused = async { TcpStream::connect(proxy.address).await?.read(&mut [0; 8]).await };
-    assert_eq!(refused.await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-    proxy.has_ended("rate_limited", 1).await;
+    let rejected = async { TcpStream::connect(proxy.address).await?.read(&mut [0; 8]).await };
+    assert_eq!(rejected.await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+    proxy.wait_for_outcome("rate_limited", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn over_the_rate_delay_lets_some_wait_for_a_token_and_rejects_the_rest() {
+async fn rate_limit_delay_queues_some_and_rejects_the_rest() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
     let delay = Action::Delay { queue: 2, max: Duration::from_secs(5) };
-    limited(&mut plan, 5.0, 1.0, delay);
-    let proxy = Proxy::of(plan).await;
-    let begun = Instant::now();
+    set_rate_limit(&mut plan, 5.0, 1.0, delay);
+    let proxy = Proxy::start(plan).await;
+    let started_at = Instant::now();
     let mut clients = Vec::new();
     for _ in 0..5 {
         let mut client = proxy.connect().await;
         clients.push(tokio::spawn(async move { client.read(&mut [0; 1]).await.unwrap() }));
         // Connect sequentially, so that the test knows which client waits.
-        until("it was accepted", || proxy.counts().connections == clients.len() as u64).await;
+        wait_until("the connection is accepted", || proxy.counts().connections == clients.len() as u64).await;
     }
     let mut served = 0;
     for client in clients {
         served += client.await.unwrap();
     }
     assert_eq!(served, 3, "one by the burst, two by waiting");
-    assert!(begun.elapsed() >= Duration::from_millis(350), "{:?}", begun.elapsed());
-    proxy.has_ended("rate_limited", 2).await;
+    assert!(started_at.elapsed() >= Duration::from_millis(350), "{:?}", started_at.elapsed());
+    proxy.wait_for_outcome("rate_limited", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_for_a_token_ends_when_none_can_come_in_time() {
+async fn rate_limit_delay_rejects_wait_beyond_max() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
     let delay = Action::Delay { queue: 8, max: Duration::from_millis(200) };
-    limited(&mut plan, 0.01, 1.0, delay);
-    let proxy = Proxy::of(plan).await;
+    set_rate_limit(&mut plan, 0.01, 1.0, delay);
+    let proxy = Proxy::start(plan).await;
     proxy.connect().await.read_u8().await.unwrap();
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("rate_limited", 1).await;
+    proxy.wait_for_outcome("rate_limited", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_closes_while_it_waits_for_a_token_reaches_no_backend() {
+async fn client_that_disconnects_while_delayed_reaches_no_backend() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
     let delay = Action::Delay { queue: 8, max: Duration::from_secs(3600) };
-    limited(&mut plan, 0.001, 1.0, delay);
-    let proxy = Proxy::of(plan).await;
+    set_rate_limit(&mut plan, 0.001, 1.0, delay);
+    let proxy = Proxy::start(plan).await;
     proxy.connect().await.read_u8().await.unwrap();
-    for (sent, gone) in [(&b""[..], 1), (b"GET /", 2)] {
-        let mut leaves = proxy.connect().await;
-        leaves.write_all(sent).await.unwrap();
-        until("it was accepted", || proxy.counts().connections == 1 + gone).await;
+    for (sent, disconnects) in [(&b""[..], 1), (b"GET /", 2)] {
+        let mut client = proxy.connect().await;
+        client.write_all(sent).await.unwrap();
+        wait_until("the connection is accepted", || proxy.counts().connections == 1 + disconnects).await;
         if sent.is_empty() {
-            drop(leaves)
+            drop(client)
         } else {
-            reset(leaves)
+            reset_connection(client)
         }
-        proxy.has_ended("client_gone", gone).await;
+        proxy.wait_for_outcome("client_gone", disconnects).await;
     }
     assert_eq!(backend.connections(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn caps_hold_and_places_come_back() {
+async fn connection_caps_are_enforced_and_released() {
     for (caps, reason) in [
         (CapsPlan { per_client: NonZeroU32::new(2), ..CapsPlan::default() }, "client_cap"),
         (CapsPlan { total: NonZeroU32::new(2), ..CapsPlan::default() }, "rule_cap"),
@@ -134,75 +134,75 @@ async fn caps_hold_and_places_come_back() {
         let backend = Backend::greeting("!").await;
         let mut plan = plan(&[backend.address]);
         plan.caps = caps;
-        let proxy = Proxy::of(plan).await;
+        let proxy = Proxy::start(plan).await;
         let mut first = proxy.connect().await;
         let mut second = proxy.connect().await;
         first.read_u8().await.unwrap();
         second.read_u8().await.unwrap();
         assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-        proxy.has_ended(reason, 1).await;
+        proxy.wait_for_outcome(reason, 1).await;
         drop(first);
-        proxy.has_ended("ok", 1).await;
+        proxy.wait_for_outcome("ok", 1).await;
         proxy.connect().await.read_u8().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_network_that_may_not_connect_reaches_no_backend() {
+async fn denied_network_reaches_no_backend() {
     let backend = Backend::greeting("!").await;
     let mut plan = plan(&[backend.address]);
     plan.access = AccessPlan { allow: Vec::new(), deny: vec!["127.0.0.0/8".parse().unwrap()] };
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("access_denied", 1).await;
+    proxy.wait_for_outcome("access_denied", 1).await;
     assert_eq!(backend.connections(), 0);
 }
 
-/// Bytes per second that come through in each direction within about three seconds.
-async fn measured(plan: RulePlan, upload: bool) -> f64 {
-    let proxy = Proxy::of(plan).await;
+/// Measures the upload or download rate in bytes per second, over about three seconds.
+async fn measure_throughput(plan: RulePlan, upload: bool) -> f64 {
+    let proxy = Proxy::start(plan).await;
     let (mut read, mut write) = proxy.connect().await.into_split();
-    let moving = tokio::spawn(async move {
+    let transfer = tokio::spawn(async move {
         if upload {
-            let piece = bytes(64 * 1024, 1);
-            while write.write_all(&piece).await.is_ok() {}
+            let chunk = random_bytes(64 * 1024, 1);
+            while write.write_all(&chunk).await.is_ok() {}
         } else {
             let mut buf = vec![0; 64 * 1024];
             while let Ok(1..) = read.read(&mut buf).await {}
         }
     });
-    let count = || {
+    let transferred = || {
         let counts = proxy.counts();
         if upload { counts.bytes_up } else { counts.bytes_down }
     };
     // Bytes are reported to the meter about once a second: measure between two reports.
-    until("bytes move", || count() > 0).await;
-    let (first, begun) = (count(), Instant::now());
+    wait_until("the first byte count is reported", || transferred() > 0).await;
+    let (initial_bytes, started_at) = (transferred(), Instant::now());
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    let before = count();
-    until("bytes still move", || count() > before).await;
-    let rate = (count() - first) as f64 / begun.elapsed().as_secs_f64();
-    moving.abort();
+    let last_report = transferred();
+    wait_until("the next byte count is reported", || transferred() > last_report).await;
+    let rate = (transferred() - initial_bytes) as f64 / started_at.elapsed().as_secs_f64();
+    transfer.abort();
     rate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bandwidth_is_within_five_percent_of_its_limit_slow_or_fast_up_or_down() {
+async fn bandwidth_stays_within_5_percent_of_limit() {
     const KIB: u64 = 1024;
     let source = Backend::start(|mut stream| async move {
-        let piece = bytes(256 * 1024, 1);
-        while stream.write_all(&piece).await.is_ok() {}
+        let chunk = random_bytes(256 * 1024, 1);
+        while stream.write_all(&chunk).await.is_ok() {}
     })
     .await;
     let sink = Backend::sink().await;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for rate in [64 * KIB, 100 * KIB * KIB] {
-        let some = NonZeroU64::new(rate);
+        let limit = NonZeroU64::new(rate);
         for upload in [true, false] {
             let rates = if upload {
-                Rates { upload: some, download: None }
+                Rates { upload: limit, download: None }
             } else {
-                Rates { upload: None, download: some }
+                Rates { upload: None, download: limit }
             };
             let mut plan = plan(&[if upload { sink.address } else { source.address }]);
             if upload {
@@ -210,12 +210,12 @@ async fn bandwidth_is_within_five_percent_of_its_limit_slow_or_fast_up_or_down()
             } else {
                 plan.pool.bandwidth = rates;
             }
-            let share = measured(plan, upload).await / rate as f64;
-            println!("{rate} B/s, upload {upload}: {share:.3}");
-            if !(0.95..=1.05).contains(&share) {
-                wrong.push((rate, upload, share));
+            let ratio = measure_throughput(plan, upload).await / rate as f64;
+            println!("{rate} B/s, upload {upload}: {ratio:.3}");
+            if !(0.95..=1.05).contains(&ratio) {
+                failures.push((rate, upload, ratio));
             }
         }
     }
-    assert!(wrong.is_empty(), "(rate, upload, measured share): {wrong:?}");
+    assert!(failures.is_empty(), "(rate, upload, measured ratio): {failures:?}");
 }

@@ -13,136 +13,136 @@ use tidegate::traffic::{Action, AuthorizationPlan, AuthorizationRule, Permission
 use tidegate::upstream::QueuePlan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::limits::limited;
-use crate::support::backend::{Backend, nobody};
+use crate::limits::set_rate_limit;
+use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{Authority, TLS13, over, terminate, terminated};
+use crate::support::tls::{TestCa, TLS13, connect_over, terminate_plan, terminating_tls};
 
-fn log(dir: &Path) -> Arc<AccessLog> {
+fn open_log(dir: &Path) -> Arc<AccessLog> {
     let output = AccessLogOutput::File(dir.join("access.log"));
     AccessLog::open(&AccessLogPlan { output, format: AccessLogFormat::Json }).unwrap()
 }
 
 /// All lines of the log. They are all written once the last handle of the log is dropped.
-fn lines(dir: &Path) -> Vec<serde_json::Value> {
+fn read_log_lines(dir: &Path) -> Vec<serde_json::Value> {
     let text = std::fs::read_to_string(dir.join("access.log")).unwrap();
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_session_leaves_one_line_that_says_how_it_went() {
+async fn logs_one_line_per_session_with_its_outcome() {
     let dir = tempfile::tempdir().unwrap();
-    let log = log(dir.path());
+    let log = open_log(dir.path());
     let backend = Backend::echo().await;
-    let dead = nobody().await;
+    let dead = closed_address().await;
     let rule = plan(&[dead, backend.address]);
-    let proxy = Proxy::with(rule, TcpOptions::default(), Some(log)).await;
+    let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(log)).await;
     let listener = proxy.address.to_string();
 
     let mut client = proxy.connect().await;
-    let name = client.local_addr().unwrap().to_string();
+    let client_address = client.local_addr().unwrap().to_string();
     client.write_all(b"hello").await.unwrap();
     client.read_exact(&mut [0; 5]).await.unwrap();
     drop(client);
-    proxy.has_ended("ok", 1).await;
+    proxy.wait_for_outcome("ok", 1).await;
     proxy.reload(plan(&[dead])).await;
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("connect_failed", 1).await;
+    proxy.wait_for_outcome("connect_failed", 1).await;
     drop(proxy);
 
-    let lines = lines(dir.path());
+    let lines = read_log_lines(dir.path());
     assert_eq!(lines.len(), 2, "{lines:?}");
-    let (served, refused) = (&lines[0], &lines[1]);
+    let (served, failed) = (&lines[0], &lines[1]);
     assert_eq!(served["rule"], "web");
-    assert_eq!(served["client"], name);
+    assert_eq!(served["client"], client_address);
     assert_eq!(served["listener"], listener);
     assert_eq!(served["backend"], backend.address.to_string());
     assert_eq!((&served["bytes_up"], &served["bytes_down"]), (&5.into(), &5.into()));
-    assert_eq!(served["attempts"], 2, "the dead one was tried first");
+    assert_eq!(served["attempts"], 2, "the dead backend was tried first");
     assert_eq!((&served["reason"], &served["side"]), (&"ok".into(), &"client".into()));
     let total = served["total_ms"].as_f64().unwrap();
     let connect = served["connect_ms"].as_f64().unwrap();
     assert!(0.0 < connect && connect <= total, "{served}");
 
-    assert_eq!(refused["backend"], dead.to_string());
+    assert_eq!(failed["backend"], dead.to_string());
     assert_eq!(
-        (&refused["reason"], &refused["side"]),
+        (&failed["reason"], &failed["side"]),
         (&"connect_failed".into(), &"upstream".into())
     );
-    assert_eq!(refused["bytes_down"], 0);
-    assert!(refused["fault"].as_str().unwrap().starts_with("Connection refused"), "{refused}");
+    assert_eq!(failed["bytes_down"], 0);
+    assert!(failed["fault"].as_str().unwrap().starts_with("Connection refused"), "{failed}");
     assert_eq!(served["handshake_ms"], 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_for_a_backend_is_logged_although_none_came_free() {
+async fn logs_queue_wait_after_queue_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Backend::greeting("!").await;
-    let dead = nobody().await;
-    let cap = |to: &[SocketAddr]| {
-        let mut plan = plan(to);
+    let dead = closed_address().await;
+    let capped_plan = |backends: &[SocketAddr]| {
+        let mut plan = plan(backends);
         plan.pool.connection_limit = NonZeroU32::new(1);
         plan.pool.queue = QueuePlan { size: 8, timeout: Duration::from_millis(100) };
         plan
     };
     let proxy =
-        Proxy::with(cap(&[backend.address]), TcpOptions::default(), Some(log(dir.path()))).await;
+        Proxy::with_options(capped_plan(&[backend.address]), TcpOptions::default(), Some(open_log(dir.path()))).await;
     let mut first = proxy.connect().await;
     first.read_u8().await.unwrap();
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("queue_timeout", 1).await;
+    proxy.wait_for_outcome("queue_timeout", 1).await;
     drop(first);
-    proxy.has_ended("ok", 1).await;
-    proxy.reload(cap(&[dead])).await;
+    proxy.wait_for_outcome("ok", 1).await;
+    proxy.reload(capped_plan(&[dead])).await;
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("connect_failed", 1).await;
+    proxy.wait_for_outcome("connect_failed", 1).await;
     drop(proxy);
-    let lines = lines(dir.path());
-    let of = |reason: &str| {
+    let lines = read_log_lines(dir.path());
+    let timings = |reason: &str| {
         let line = lines.iter().find(|line| line["reason"] == reason).unwrap();
         ["wait_ms", "connect_ms"].map(|field| line[field].as_f64().unwrap())
     };
-    let ([queued, none], [at_once, connecting]) = (of("queue_timeout"), of("connect_failed"));
-    assert!(queued >= 100.0 && none == 0.0, "{lines:?}");
-    assert!(at_once < 100.0 && connecting > 0.0, "{lines:?}");
+    let ([queued_wait, queued_connect], [failed_wait, failed_connect]) = (timings("queue_timeout"), timings("connect_failed"));
+    assert!(queued_wait >= 100.0 && queued_connect == 0.0, "{lines:?}");
+    assert!(failed_wait < 100.0 && failed_connect > 0.0, "{lines:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_for_a_token_is_logged_although_none_came() {
+async fn logs_wait_of_rate_limited_connection() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Backend::greeting("!").await;
     let mut rule = plan(&[backend.address]);
     let delay = Action::Delay { queue: 8, max: Duration::from_millis(100) };
-    limited(&mut rule, 0.01, 1.0, delay);
-    let proxy = Proxy::with(rule, TcpOptions::default(), Some(log(dir.path()))).await;
+    set_rate_limit(&mut rule, 0.01, 1.0, delay);
+    let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(open_log(dir.path()))).await;
     let mut first = proxy.connect().await;
     first.read_u8().await.unwrap();
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
-    proxy.has_ended("rate_limited", 1).await;
+    proxy.wait_for_outcome("rate_limited", 1).await;
     drop((first, proxy));
-    let lines = lines(dir.path());
-    let refused = lines.iter().find(|line| line["reason"] == "rate_limited").unwrap();
-    assert_eq!(refused["wait_ms"], refused["total_ms"]);
+    let lines = read_log_lines(dir.path());
+    let rejected = lines.iter().find(|line| line["reason"] == "rate_limited").unwrap();
+    assert_eq!(rejected["wait_ms"], rejected["total_ms"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_handshake_is_a_time_of_its_own_and_no_waiting_for_a_backend() {
+async fn logs_handshake_time_separately_from_wait_time() {
     let dir = tempfile::tempdir().unwrap();
-    let (authority, backend) = (Authority::new(), Backend::echo().await);
-    let tls = terminated(terminate(&[&authority.pair(&["localhost"])]));
+    let (ca, backend) = (TestCa::new(), Backend::echo().await);
+    let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
     let rule = RulePlan { tls: Some(tls), ..plan(&[backend.address]) };
-    let proxy = Proxy::with(rule, TcpOptions::default(), Some(log(dir.path()))).await;
+    let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(open_log(dir.path()))).await;
     let client = proxy.connect().await;
-    // The backend delays its greeting.
+    // The client delays its ClientHello, which counts as handshake time.
     tokio::time::sleep(Duration::from_millis(80)).await;
-    let config = Arc::new(authority.client(TLS13, None));
-    let mut client = over(&config, client, "localhost").await.unwrap();
+    let config = Arc::new(ca.client_config(TLS13, None));
+    let mut client = connect_over(&config, client, "localhost").await.unwrap();
     client.write_all(b"x").await.unwrap();
     client.read_u8().await.unwrap();
     drop(client);
-    proxy.has_ended("ok", 1).await;
+    proxy.wait_for_outcome("ok", 1).await;
     drop(proxy);
-    let line = &lines(dir.path())[0];
+    let line = &read_log_lines(dir.path())[0];
     let [handshake, wait, total] =
         ["handshake_ms", "wait_ms", "total_ms"].map(|field| line[field].as_f64().unwrap());
     assert!(wait < 80.0 && (80.0..=total - wait).contains(&handshake), "{line}");
@@ -150,29 +150,29 @@ async fn a_handshake_is_a_time_of_its_own_and_no_waiting_for_a_backend() {
 
 /// An operator who is paged about a certificate must find the cause in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_refused_in_its_handshake_is_logged_with_its_name_and_the_reason() {
+async fn logs_server_name_and_cause_of_failed_handshake() {
     let dir = tempfile::tempdir().unwrap();
-    let log = log(dir.path());
-    let (authority, stranger) = (Authority::new(), Authority::new());
-    let mut tls = terminate(&[&authority.pair(&["localhost"])]);
-    tls.clients = Some(authority.clients(true));
-    let rule = RulePlan { tls: Some(terminated(tls)), ..plan(&[nobody().await]) };
-    let proxy = Proxy::with(rule, TcpOptions::default(), Some(log)).await;
+    let log = open_log(dir.path());
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
+    tls.clients = Some(ca.client_auth_plan(true));
+    let rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[closed_address().await]) };
+    let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(log)).await;
 
-    let config = Arc::new(authority.client(TLS13, Some(&stranger.pair(&["client.a"]))));
-    let mut client = over(&config, proxy.connect().await, "localhost").await.unwrap();
+    let config = Arc::new(ca.client_config(TLS13, Some(&other_ca.issue(&["client.a"]))));
+    let mut client = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
     assert!(client.read_u8().await.is_err());
-    proxy.has_ended("tls_untrusted_certificate", 1).await;
+    proxy.wait_for_outcome("tls_untrusted_certificate", 1).await;
     let mut client = proxy.connect().await;
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    proxy.has_ended("not_tls", 1).await;
+    proxy.wait_for_outcome("not_tls", 1).await;
     drop(proxy);
 
-    let lines = lines(dir.path());
+    let lines = read_log_lines(dir.path());
     let [untrusted, plain] = &lines[..] else { panic!("{lines:?}") };
     assert_eq!(untrusted["server_name"], "localhost");
-    let fault = "the certificate is not trusted: it is not signed by a trusted CA";
-    assert_eq!(untrusted["fault"], fault);
+    let expected_error = "the certificate is not trusted: it is not signed by a trusted CA";
+    assert_eq!(untrusted["fault"], expected_error);
     assert_eq!(
         (&plain["fault"], plain["server_name"].is_null()),
         (&"not a TLS handshake".into(), true)
@@ -180,14 +180,14 @@ async fn a_connection_refused_in_its_handshake_is_logged_with_its_name_and_the_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_without_a_backend_is_refused_by_the_rule_that_denies_rather_than_by_the_default()
+async fn logs_denying_rule_rather_than_default()
 {
     let dir = tempfile::tempdir().unwrap();
-    let authority = Authority::new();
-    let (one, two) = (nobody().await, nobody().await);
-    let mut tls = terminate(&[&authority.pair(&["localhost"])]);
-    tls.clients = Some(authority.clients(true));
-    let mut rule = RulePlan { tls: Some(terminated(tls)), ..plan(&[one, two]) };
+    let ca = TestCa::new();
+    let (one, two) = (closed_address().await, closed_address().await);
+    let mut tls = terminate_plan(&[&ca.issue(&["localhost"])]);
+    tls.clients = Some(ca.client_auth_plan(true));
+    let mut rule = RulePlan { tls: Some(terminating_tls(tls)), ..plan(&[one, two]) };
     let text = "client.*-deny-two".to_owned();
     rule.authorization = Some(AuthorizationPlan {
         default: Permission::Deny,
@@ -199,12 +199,12 @@ async fn a_client_without_a_backend_is_refused_by_the_rule_that_denies_rather_th
             route: None,
         }],
     });
-    let proxy = Proxy::with(rule, TcpOptions::default(), Some(log(dir.path()))).await;
-    let config = Arc::new(authority.client(TLS13, Some(&authority.pair(&["client.a"]))));
-    let mut client = over(&config, proxy.connect().await, "localhost").await.unwrap();
+    let proxy = Proxy::with_options(rule, TcpOptions::default(), Some(open_log(dir.path()))).await;
+    let config = Arc::new(ca.client_config(TLS13, Some(&ca.issue(&["client.a"]))));
+    let mut client = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
     assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
-    proxy.has_ended("not_authorized", 1).await;
+    proxy.wait_for_outcome("not_authorized", 1).await;
     drop(proxy);
-    let lines = lines(dir.path());
+    let lines = read_log_lines(dir.path());
     assert_eq!((&lines[0]["identity"], &lines[0]["denied_by"]), (&"client.a".into(), &text.into()));
 }

@@ -5,17 +5,17 @@ mod grpc_peers;
 #[path = "../support/mod.rs"]
 mod support;
 
-mod ending;
+mod teardown;
 mod http;
 mod library;
 mod library_tls;
 mod limits;
 mod log;
-mod many;
+mod many_connections;
 mod mysql_check;
 mod relaying;
-mod silent_ends;
+mod closing_backends;
 mod starving;
-mod surveying;
+mod live_connections;
 mod tls;
 mod upstream;

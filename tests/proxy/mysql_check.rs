@@ -12,8 +12,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{Authority, TLS13};
-use crate::support::until;
+use crate::support::tls::{TestCa, TLS13};
+use crate::support::wait_until;
 
 /// Version 8.4.0 with all lower capability flags set, including `CLIENT_SSL`.
 const GREETING: &[u8] = b"\x0a8.4.0\0\x01\0\0\0abcdefgh\0\xff\xff";
@@ -33,14 +33,14 @@ struct Server {
     acceptor: Option<TlsAcceptor>,
     /// The reply to the statement.
     result: &'static [u8],
-    /// For each login, whether it asked for TLS.
+    /// For each login, whether it requested TLS.
     logins: Arc<Mutex<Vec<bool>>>,
 }
 
 impl Server {
     fn new(rejection: &'static [u8], result: &'static [u8]) -> Server {
-        let ca = Authority::new();
-        let acceptor = TlsAcceptor::from(Arc::new(ca.server(TLS13, &ca.pair(&["db.example"]))));
+        let ca = TestCa::new();
+        let acceptor = TlsAcceptor::from(Arc::new(ca.server_config(TLS13, &ca.issue(&["db.example"]))));
         Server { rejection, acceptor: Some(acceptor), result, logins: Arc::default() }
     }
 
@@ -56,40 +56,40 @@ impl Server {
     }
 
     async fn serve(self, mut stream: TcpStream) -> Option<()> {
-        send(&mut stream, 0, GREETING).await?;
-        let wants_tls = receive(&mut stream, 1).await?[1] & 0x08 != 0;
+        send_packet(&mut stream, 0, GREETING).await?;
+        let wants_tls = read_packet(&mut stream, 1).await?[1] & 0x08 != 0;
         self.logins.lock().push(wants_tls);
         if !wants_tls {
-            return send(&mut stream, 2, self.rejection).await;
+            return send_packet(&mut stream, 2, self.rejection).await;
         }
         let mut stream = self.acceptor?.accept(stream).await.ok()?;
-        receive(&mut stream, 2).await?;
-        send(&mut stream, 3, OK).await?;
-        receive(&mut stream, 0).await?;
-        send(&mut stream, 1, self.result).await
+        read_packet(&mut stream, 2).await?;
+        send_packet(&mut stream, 3, OK).await?;
+        read_packet(&mut stream, 0).await?;
+        send_packet(&mut stream, 1, self.result).await
     }
 
-    /// The backend's status after four logins, and whether each of them asked for TLS.
-    async fn checked(self) -> (BackendStatus, Vec<bool>) {
+    /// Returns the backend's status after four logins, and whether each login requested TLS.
+    async fn run_checks(self) -> (BackendStatus, Vec<bool>) {
         let logins = Arc::clone(&self.logins);
         let mut plan = plan(&[self.start().await]);
         let kind = Some(CheckKind::Mysql { user: "check".into() });
         plan.pool.check =
             CheckPlan { kind, interval: Duration::from_millis(10), ..CheckPlan::default() };
-        let proxy = Proxy::of(plan).await;
-        until("four logins", || logins.lock().len() >= 4).await;
+        let proxy = Proxy::start(plan).await;
+        wait_until("four logins", || logins.lock().len() >= 4).await;
         let status = proxy.snapshot.current().rules[0].pool.snapshot().backends.remove(0);
         (status, logins.lock()[..4].to_vec())
     }
 }
 
-async fn send(stream: &mut (impl AsyncWrite + Unpin), sequence: u8, payload: &[u8]) -> Option<()> {
+async fn send_packet(stream: &mut (impl AsyncWrite + Unpin), sequence: u8, payload: &[u8]) -> Option<()> {
     stream.write_all(&[&[payload.len() as u8, 0, 0, sequence], payload].concat()).await.ok()?;
     stream.flush().await.ok()
 }
 
 /// Reads a packet, which must have this sequence number.
-async fn receive(stream: &mut (impl AsyncRead + Unpin), sequence: u8) -> Option<Vec<u8>> {
+async fn read_packet(stream: &mut (impl AsyncRead + Unpin), sequence: u8) -> Option<Vec<u8>> {
     let mut header = [0; 4];
     stream.read_exact(&mut header).await.ok()?;
     let mut payload = vec![0; header[0].into()];
@@ -98,28 +98,28 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin), sequence: u8) -> Option<
 }
 
 #[tokio::test]
-async fn a_rejected_plaintext_login_switches_the_check_to_tls() {
+async fn rejected_plaintext_login_switches_check_to_tls() {
     for rejection in [TLS_REQUIRED, ACCESS_DENIED] {
-        let (status, logins) = Server::new(rejection, OK).checked().await;
+        let (status, logins) = Server::new(rejection, OK).run_checks().await;
         assert_eq!((status.state, &*status.last_check), (BackendState::Up, "logged in, 8.4.0"));
         assert_eq!(logins, [false, true, true, true]);
     }
 }
 
 #[tokio::test]
-async fn a_server_that_rejects_statements_over_tls_is_down() {
-    let (status, _) = Server::new(TLS_REQUIRED, NOT_READY).checked().await;
+async fn server_that_rejects_statement_over_tls_is_down() {
+    let (status, _) = Server::new(TLS_REQUIRED, NOT_READY).run_checks().await;
     assert_eq!(status.state, BackendState::Down);
     assert_eq!(status.last_check, "error 1047: WSREP is not ready");
 }
 
 #[tokio::test]
-async fn after_a_failed_handshake_the_plaintext_reply_decides() {
+async fn plaintext_reply_decides_after_failed_handshake() {
     for (rejection, state) in
         [(TLS_REQUIRED, BackendState::Up), (ACCESS_DENIED, BackendState::Down)]
     {
         let (status, logins) =
-            Server { acceptor: None, ..Server::new(rejection, OK) }.checked().await;
+            Server { acceptor: None, ..Server::new(rejection, OK) }.run_checks().await;
         assert_eq!((status.state, logins), (state, vec![false, true, false, false]));
     }
 }

@@ -6,41 +6,41 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::{SOON, bytes, read_slowly, round_trip};
+use crate::support::{TEST_TIMEOUT, random_bytes, read_slowly, assert_round_trip};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_client_sends_comes_back_from_an_echo() {
+async fn relays_and_counts_bytes_in_both_directions() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::before(&[backend.address]).await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
     for message in [&b"hello"[..], b"again"] {
         client.write_all(message).await.unwrap();
-        let mut answer = vec![0; message.len()];
-        client.read_exact(&mut answer).await.unwrap();
-        assert_eq!(answer, message);
+        let mut response = vec![0; message.len()];
+        client.read_exact(&mut response).await.unwrap();
+        assert_eq!(response, message);
     }
     drop(client);
-    proxy.has_ended("ok", 1).await;
+    proxy.wait_for_outcome("ok", 1).await;
     let counts = proxy.counts();
     assert_eq!((counts.connections, counts.active), (1, 0));
     assert_eq!((counts.bytes_up, counts.bytes_down), (10, 10));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_ended_its_half_still_gets_its_answer() {
-    let backend = Backend::echo_at_end().await;
-    let proxy = Proxy::before(&[backend.address]).await;
+async fn half_closed_client_receives_response() {
+    let backend = Backend::echo_after_eof().await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
     client.write_all(b"all of it").await.unwrap();
     client.shutdown().await.unwrap();
-    let mut answer = Vec::new();
-    client.read_to_end(&mut answer).await.unwrap();
-    assert_eq!(answer, b"all of it");
-    proxy.has_ended("ok", 1).await;
+    let mut response = Vec::new();
+    client.read_to_end(&mut response).await.unwrap();
+    assert_eq!(response, b"all of it");
+    proxy.wait_for_outcome("ok", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backend_that_ended_its_half_still_receives_from_the_client() {
+async fn half_closed_backend_receives_client_data() {
     let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
     let backend = Backend::start(move |mut stream| {
         let sender = sender.clone();
@@ -53,7 +53,7 @@ async fn a_backend_that_ended_its_half_still_receives_from_the_client() {
         }
     })
     .await;
-    let proxy = Proxy::before(&[backend.address]).await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
     let mut received = Vec::new();
     client.read_to_end(&mut received).await.unwrap();
@@ -61,77 +61,77 @@ async fn a_backend_that_ended_its_half_still_receives_from_the_client() {
     client.write_all(b"late words").await.unwrap();
     drop(client);
     assert_eq!(receiver.recv().await.unwrap(), b"late words");
-    proxy.has_ended("ok", 1).await;
+    proxy.wait_for_outcome("ok", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_megabytes_arrive_byte_for_byte_both_ways() {
-    const MUCH: usize = 100 * 1024 * 1024;
+async fn relays_100_mib_intact_in_both_directions() {
+    const SIZE: usize = 100 * 1024 * 1024;
     let backend = Backend::echo().await;
-    let proxy = Proxy::before(&[backend.address]).await;
-    round_trip(proxy.connect().await, MUCH, 11).await;
-    proxy.has_ended("ok", 1).await;
-    assert_eq!(proxy.counts().bytes_up, MUCH as u64);
-    assert_eq!(proxy.counts().bytes_down, MUCH as u64);
+    let proxy = Proxy::for_backends(&[backend.address]).await;
+    assert_round_trip(proxy.connect().await, SIZE, 11).await;
+    proxy.wait_for_outcome("ok", 1).await;
+    assert_eq!(proxy.counts().bytes_up, SIZE as u64);
+    assert_eq!(proxy.counts().bytes_down, SIZE as u64);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_reader_gets_everything() {
-    const MUCH: usize = 24 * 1024 * 1024;
+async fn slow_reader_receives_all_data() {
+    const SIZE: usize = 24 * 1024 * 1024;
     let backend = Backend::start(|mut stream| async move {
-        stream.write_all(&bytes(MUCH, 5)).await.unwrap();
+        stream.write_all(&random_bytes(SIZE, 5)).await.unwrap();
     })
     .await;
-    let proxy = Proxy::before(&[backend.address]).await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
-    let got = read_slowly(&mut client, Duration::from_millis(1)).await;
-    assert!(got == bytes(MUCH, 5), "{} bytes of {MUCH} came, or were changed", got.len());
+    let received = read_slowly(&mut client, Duration::from_millis(1)).await;
+    assert!(received == random_bytes(SIZE, 5), "{} bytes of {SIZE} arrived, or their content differs", received.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_of_one_connection_never_reach_another() {
+async fn data_never_leaks_between_connections() {
     // A client that disconnects during a splice leaves unread bytes in the pipe.
-    const MUCH: usize = 8 * 1024 * 1024;
+    const SIZE: usize = 8 * 1024 * 1024;
     let backend = Backend::start(|mut stream| async move {
         let seed = stream.read_u8().await.unwrap();
-        let _ = stream.write_all(&bytes(MUCH, seed.into())).await;
+        let _ = stream.write_all(&random_bytes(SIZE, seed.into())).await;
     })
     .await;
-    let proxy = Proxy::before(&[backend.address]).await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     for seed in 1..=20_u8 {
         let mut client = proxy.connect().await;
         client.write_u8(seed).await.unwrap();
-        let much = if seed % 2 == 0 { MUCH } else { MUCH / 4 };
-        let mut got = vec![0; much];
-        client.read_exact(&mut got).await.unwrap();
-        assert!(got == bytes(much, seed.into()), "client {seed} got another's bytes");
+        let size = if seed % 2 == 0 { SIZE } else { SIZE / 4 };
+        let mut received = vec![0; size];
+        client.read_exact(&mut received).await.unwrap();
+        assert!(received == random_bytes(size, seed.into()), "client {seed} received another client's bytes");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_connection_ends_by_the_idle_timeout() {
+async fn idle_timeout_resets_connection() {
     let backend = Backend::echo().await;
     let mut plan = plan(&[backend.address]);
     plan.idle_timeout = Duration::from_millis(300);
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let mut client = proxy.connect().await;
     client.write_all(b"x").await.unwrap();
     client.read_u8().await.unwrap();
-    let silent = Instant::now();
-    let read = tokio::time::timeout(SOON, client.read(&mut [0; 8])).await.unwrap();
+    let idle_since = Instant::now();
+    let read = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut [0; 8])).await.unwrap();
     assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-    assert!(silent.elapsed() >= Duration::from_millis(250), "{:?}", silent.elapsed());
-    proxy.has_ended("idle_timeout", 1).await;
+    assert!(idle_since.elapsed() >= Duration::from_millis(250), "{:?}", idle_since.elapsed());
+    proxy.wait_for_outcome("idle_timeout", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reset_by_the_client_is_logged_as_such_and_not_as_a_fault() {
+async fn client_reset_is_counted_as_client_reset() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::before(&[backend.address]).await;
+    let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
     client.write_all(b"x").await.unwrap();
     client.read_u8().await.unwrap();
     socket2::SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
     drop(client);
-    proxy.has_ended("client_reset", 1).await;
+    proxy.wait_for_outcome("client_reset", 1).await;
 }

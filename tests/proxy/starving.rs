@@ -10,53 +10,54 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::SOON;
+use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
 
-const INSIDE: &str = "TIDEGATE_TEST_STARVED";
-const FILES: usize = 96;
+const CHILD_ENV_VAR: &str = "TIDEGATE_TEST_STARVED";
+const MAX_OPEN_FILES: usize = 96;
 
 #[test]
 fn without_descriptors_accepting_pauses_and_goes_on_when_some_come_back() {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(CHILD_ENV_VAR).is_some() {
         let runtime = tokio::runtime::Builder::new_multi_thread();
-        { runtime }.enable_all().worker_threads(2).build().unwrap().block_on(starved());
+        { runtime }.enable_all().worker_threads(2).build().unwrap().block_on(exhaust_and_recover());
         return;
     }
-    let own = std::env::current_exe().unwrap();
-    let test = "starving::without_descriptors_accepting_pauses_and_goes_on_when_some_come_back";
-    let done = Command::new("sh")
-        .args(["-c", &format!("ulimit -n {FILES}; exec \"$0\" --exact {test} --nocapture")])
-        .arg(own)
-        .env(INSIDE, "1")
+    let test_binary = std::env::current_exe().unwrap();
+    // Must match this test's path. Otherwise the child runs no test and still succeeds.
+    let test_name = "starving::without_descriptors_accepting_pauses_and_goes_on_when_some_come_back";
+    let output = Command::new("sh")
+        .args(["-c", &format!("ulimit -n {MAX_OPEN_FILES}; exec \"$0\" --exact {test_name} --nocapture")])
+        .arg(test_binary)
+        .env(CHILD_ENV_VAR, "1")
         .output()
         .unwrap();
     assert!(
-        done.status.success(),
+        output.status.success(),
         "{}\n{}",
-        String::from_utf8_lossy(&done.stdout),
-        String::from_utf8_lossy(&done.stderr)
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
     );
 }
 
-async fn starved() {
+async fn exhaust_and_recover() {
     let backend = Backend::greeting("!").await;
     // The backend also runs out of descriptors. The idle timeout ends sessions that it cannot
     // accept.
     let idle_timeout = Duration::from_millis(500);
-    let proxy = Proxy::of(RulePlan { idle_timeout, ..plan(&[backend.address]) }).await;
+    let proxy = Proxy::start(RulePlan { idle_timeout, ..plan(&[backend.address]) }).await;
     // The clients and the backend share this process, so descriptors may run out with no connection
     // waiting to be accepted. Releasing a reserved descriptor then allows one more client, which
     // the proxy has no descriptor to accept.
-    let mut kept_back: Vec<File> = (0..16).map(|_| File::open("/dev/null").unwrap()).collect();
+    let mut reserved: Vec<File> = (0..16).map(|_| File::open("/dev/null").unwrap()).collect();
     let mut clients = Vec::new();
-    let starve = async {
+    let exhaust = async {
         while proxy.workers.accept_pauses().contains(&("emfile", 0)) {
             match TcpStream::connect(proxy.address).await {
                 Ok(client) => clients.push(client),
                 Err(_) => {
-                    kept_back.pop();
+                    reserved.pop();
                     // Poll, because failed connects and accepts release descriptors in the
                     // meantime.
                     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -64,10 +65,10 @@ async fn starved() {
             }
         }
     };
-    timeout(SOON, starve).await.expect("accepting never paused for want of descriptors");
-    drop((clients, kept_back));
+    timeout(TEST_TIMEOUT, exhaust).await.expect("accepting never paused on EMFILE");
+    drop((clients, reserved));
     // The accept loop has survived and serves new clients.
-    let served = async {
+    let recover = async {
         loop {
             if let Ok(mut client) = TcpStream::connect(proxy.address).await
                 && client.read_u8().await.is_ok()
@@ -77,5 +78,5 @@ async fn starved() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(SOON, served).await.expect("nobody is accepted any more");
+    timeout(TEST_TIMEOUT, recover).await.expect("accepting did not resume");
 }

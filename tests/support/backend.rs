@@ -53,7 +53,7 @@ impl Backend {
     }
 
     /// Reads until EOF, and then sends everything back.
-    pub(crate) async fn echo_at_end() -> Backend {
+    pub(crate) async fn echo_after_eof() -> Backend {
         Backend::start(|mut stream| async move {
             let mut received = Vec::new();
             stream.read_to_end(&mut received).await.unwrap();
@@ -93,8 +93,8 @@ impl Drop for Backend {
     }
 }
 
-/// An address without a listener: connecting is refused.
-pub(crate) async fn nobody() -> SocketAddr {
+/// Returns an address without a listener, so that connections to it are refused.
+pub(crate) async fn closed_address() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap()
 }

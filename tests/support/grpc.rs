@@ -1,6 +1,6 @@
 //! A gRPC client and server built on `tonic`. Messages are raw bytes.
 
-#![allow(dead_code, reason = "every test binary uses its own part")]
+#![allow(dead_code, reason = "every test binary uses a different subset")]
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -26,47 +26,48 @@ use tonic::{Code, Request, Response, Status};
 
 /// A codec that passes messages through unchanged.
 #[derive(Clone, Copy)]
-pub(crate) struct Raw;
+pub(crate) struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Raw {
-        Raw
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Raw {
-        Raw
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
-    fn encode(&mut self, item: Bytes, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        to.put(item);
+    fn encode(&mut self, item: Bytes, dst: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        dst.put(item);
         Ok(())
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
-    fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(from.copy_to_bytes(from.remaining())))
+    fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(src.copy_to_bytes(src.remaining())))
     }
 }
 
-/// A server whose methods are named by what they do.
+/// A gRPC server with the methods `Echo`, `Join`, `Repeat`, `Fail`, `FailLate` and `Hang`, and a
+/// health service.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     /// Number of calls in flight.
-    pub(crate) live: Arc<AtomicUsize>,
+    pub(crate) in_flight: Arc<AtomicUsize>,
     /// The status reported to health checks.
     pub(crate) serving: Arc<AtomicBool>,
 }
@@ -75,21 +76,21 @@ impl Server {
     pub(crate) async fn start() -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let live = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&live);
+        let in_flight = Arc::new(AtomicUsize::new(0));
+        let call_count = Arc::clone(&in_flight);
         let serving = Arc::new(AtomicBool::new(true));
         let healthy = Arc::clone(&serving);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (count, healthy) = (Arc::clone(&count), Arc::clone(&healthy));
+                let (call_count, healthy) = (Arc::clone(&call_count), Arc::clone(&healthy));
                 let respond = service_fn(move |request: http::Request<Incoming>| {
-                    let method = Method {
+                    let method = MethodService {
                         name: request.uri().path().trim_start_matches("/test.Echo/").to_owned(),
-                        live: Arc::clone(&count),
+                        in_flight: Arc::clone(&call_count),
                         healthy: healthy.load(Ordering::SeqCst),
                     };
                     async move {
-                        let mut server = tonic::server::Grpc::new(Raw);
+                        let mut server = tonic::server::Grpc::new(RawCodec);
                         Ok::<_, Infallible>(server.streaming(method, request).await)
                     }
                 });
@@ -97,96 +98,98 @@ impl Server {
                 tokio::spawn(server.serve_connection(TokioIo::new(stream), respond));
             }
         });
-        Server { address, live, serving }
+        Server { address, in_flight, serving }
     }
 }
 
-struct Method {
+struct MethodService {
     name: String,
-    live: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
     healthy: bool,
 }
 
 /// Counts a call as in flight until dropped.
-struct Live(Arc<AtomicUsize>);
+struct InFlightGuard(Arc<AtomicUsize>);
 
-impl Drop for Live {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-type Answering = Pin<Box<dyn Future<Output = Result<Response<Answers>, Status>> + Send>>;
+type ResponseStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseStream>, Status>> + Send>>;
 
-impl Service<Request<Streaming<Bytes>>> for Method {
-    type Response = Response<Answers>;
+impl Service<Request<Streaming<Bytes>>> for MethodService {
+    type Response = Response<ResponseStream>;
     type Error = Status;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Streaming<Bytes>>) -> Answering {
+    fn call(&mut self, request: Request<Streaming<Bytes>>) -> ResponseFuture {
         if self.name == "/grpc.health.v1.Health/Check" {
+            // `HealthCheckResponse.status` (tag byte 8): 1 is SERVING, 2 is NOT_SERVING.
             let status = if self.healthy { 1 } else { 2 };
-            let answers: Answers = Box::pin(tokio_stream::once(Ok(vec![8, status].into())));
-            return Box::pin(std::future::ready(Ok(Response::new(answers))));
+            let responses: ResponseStream = Box::pin(tokio_stream::once(Ok(vec![8, status].into())));
+            return Box::pin(std::future::ready(Ok(Response::new(responses))));
         }
-        self.live.fetch_add(1, Ordering::SeqCst);
-        let live = Live(Arc::clone(&self.live));
-        Box::pin(answer(self.name.clone(), request, live))
+        self.in_flight.fetch_add(1, Ordering::SeqCst);
+        let guard = InFlightGuard(Arc::clone(&self.in_flight));
+        Box::pin(handle_call(self.name.clone(), request, guard))
     }
 }
 
-async fn answer(
+/// Runs `method`, and copies request metadata named `x-own*` to the response.
+async fn handle_call(
     method: String,
     request: Request<Streaming<Bytes>>,
-    live: Live,
-) -> Result<Response<Answers>, Status> {
-    let (asked, _, mut messages) = request.into_parts();
-    let answers: Answers = match &*method {
+    guard: InFlightGuard,
+) -> Result<Response<ResponseStream>, Status> {
+    let (request_metadata, _, mut messages) = request.into_parts();
+    let responses: ResponseStream = match &*method {
         // Each message comes back before the next one is sent.
         "Echo" => Box::pin(messages.map(move |message| {
-            let _ = &live;
+            let _ = &guard;
             message
         })),
         "Join" => {
-            let mut all = Vec::new();
+            let mut joined = Vec::new();
             while let Some(message) = messages.next().await {
-                all.extend_from_slice(&message?);
+                joined.extend_from_slice(&message?);
             }
-            Box::pin(tokio_stream::once(Ok(all.into())))
+            Box::pin(tokio_stream::once(Ok(joined.into())))
         }
         "Repeat" => {
             let message = messages.next().await.unwrap()?;
             Box::pin(tokio_stream::iter(vec![Ok(message); 100]))
         }
-        "Fail" => return Err(failure()),
+        "Fail" => return Err(error_status()),
         "FailLate" => {
             let message = messages.next().await.unwrap();
-            Box::pin(tokio_stream::iter([message, Err(failure())]))
+            Box::pin(tokio_stream::iter([message, Err(error_status())]))
         }
         "Hang" => {
             std::future::pending::<()>().await;
-            drop(live);
+            drop(guard);
             Box::pin(messages)
         }
         _ => return Err(Status::unimplemented("no such method")),
     };
-    let mut answer = Response::new(answers);
+    let mut response = Response::new(responses);
     for (name, value) in
-        asked.as_ref().iter().filter(|(name, _)| name.as_str().starts_with("x-own"))
+        request_metadata.as_ref().iter().filter(|(name, _)| name.as_str().starts_with("x-own"))
     {
-        answer.metadata_mut().as_mut().append(name.clone(), value.clone());
+        response.metadata_mut().as_mut().append(name.clone(), value.clone());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// An error with text that is invalid in a header, details larger than many proxies accept, and
 /// metadata names that have a meaning as HTTP headers.
-pub(crate) fn failure() -> Status {
+pub(crate) fn error_status() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert("retry-after", "7".parse().unwrap());
     metadata.insert("location", "there".parse().unwrap());
@@ -196,9 +199,9 @@ pub(crate) fn failure() -> Status {
 }
 
 /// A stream of outgoing messages.
-struct Messages(mpsc::UnboundedReceiver<Bytes>);
+struct MessageStream(mpsc::UnboundedReceiver<Bytes>);
 
-impl Stream for Messages {
+impl Stream for MessageStream {
     type Item = Bytes;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
@@ -209,12 +212,12 @@ impl Stream for Messages {
 #[derive(Clone)]
 pub(crate) struct GrpcClient(tonic::client::Grpc<Channel>);
 
-fn method(name: &str) -> PathAndQuery {
+fn method_path(name: &str) -> PathAndQuery {
     format!("/test.Echo/{name}").parse().unwrap()
 }
 
 impl GrpcClient {
-    pub(crate) async fn of(address: SocketAddr) -> GrpcClient {
+    pub(crate) async fn connect(address: SocketAddr) -> GrpcClient {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
         let endpoint = endpoint.http2_max_header_list_size(64 * 1024);
         GrpcClient(tonic::client::Grpc::new(endpoint.connect().await.unwrap()))
@@ -226,31 +229,32 @@ impl GrpcClient {
         request: impl tonic::IntoRequest<Bytes>,
     ) -> Result<Response<Bytes>, Status> {
         self.0.ready().await.unwrap();
-        self.0.unary(request.into_request(), method(name), Raw).await
+        self.0.unary(request.into_request(), method_path(name), RawCodec).await
     }
 
+    /// Streams `messages` to the server and returns their concatenation.
     pub(crate) async fn join(&mut self, messages: Vec<Bytes>) -> Result<Bytes, Status> {
         self.0.ready().await.unwrap();
         let messages = Request::new(tokio_stream::iter(messages));
-        let answer = self.0.client_streaming(messages, method("Join"), Raw).await;
-        answer.map(Response::into_inner)
+        let response = self.0.client_streaming(messages, method_path("Join"), RawCodec).await;
+        response.map(Response::into_inner)
     }
 
     /// Sends one message and returns all of the server's replies.
     pub(crate) async fn repeat(&mut self, message: Bytes) -> Result<Vec<Bytes>, Status> {
         self.0.ready().await.unwrap();
-        let answer = self.0.server_streaming(Request::new(message), method("Repeat"), Raw).await?;
-        answer.into_inner().collect().await
+        let response = self.0.server_streaming(Request::new(message), method_path("Repeat"), RawCodec).await?;
+        response.into_inner().collect().await
     }
 
     /// Starts a call whose messages are sent one at a time.
-    pub(crate) async fn begin(
+    pub(crate) async fn start_call(
         &mut self,
         name: &str,
     ) -> (mpsc::UnboundedSender<Bytes>, Result<Response<Streaming<Bytes>>, Status>) {
         self.0.ready().await.unwrap();
         let (sender, receiver) = mpsc::unbounded_channel();
-        let answer = self.0.streaming(Request::new(Messages(receiver)), method(name), Raw).await;
-        (sender, answer)
+        let response = self.0.streaming(Request::new(MessageStream(receiver)), method_path(name), RawCodec).await;
+        (sender, response)
     }
 }

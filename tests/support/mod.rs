@@ -1,7 +1,6 @@
-//! Shared by the tests of the proxy and of whole nodes: a proxy without a node, scripted backends,
-//! clients.
+//! Helpers shared by the proxy and node tests: a standalone proxy, scripted backends and clients.
 
-#![allow(dead_code, reason = "every test binary uses its own part")]
+#![allow(dead_code, reason = "every test binary uses a different subset")]
 
 pub(crate) mod backend;
 pub(crate) mod ports;
@@ -13,61 +12,61 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// Timeout for any expected event. It is generous to allow for a busy host.
-pub(crate) const SOON: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `reached` is true. Panics with `what` after [`SOON`].
-pub(crate) async fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !reached() {
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+/// Waits until `condition` is true. Panics with `description` after [`TEST_TIMEOUT`].
+pub(crate) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting for: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Reads to the end in large pieces, with a pause after each.
-pub(crate) async fn read_slowly(from: &mut (impl AsyncRead + Unpin), pause: Duration) -> Vec<u8> {
-    let (mut got, mut buf) = (Vec::new(), vec![0; 512 * 1024]);
+/// Reads until EOF in large chunks, pausing after each chunk.
+pub(crate) async fn read_slowly(reader: &mut (impl AsyncRead + Unpin), pause: Duration) -> Vec<u8> {
+    let (mut received, mut buf) = (Vec::new(), vec![0; 512 * 1024]);
     loop {
-        match from.read(&mut buf).await.unwrap() {
-            0 => return got,
-            n => got.extend_from_slice(&buf[..n]),
+        match reader.read(&mut buf).await.unwrap() {
+            0 => return received,
+            n => received.extend_from_slice(&buf[..n]),
         }
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Sends `count` bytes to an echo server while reading them back, closes, and asserts that they
+/// Sends `len` bytes to an echo server while reading them back, closes, and asserts that they
 /// match.
-pub(crate) async fn round_trip(
+pub(crate) async fn assert_round_trip(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
-    count: usize,
+    len: usize,
     seed: u64,
 ) {
-    let sent = bytes(count, seed);
+    let sent = random_bytes(len, seed);
     let (mut read, mut write) = tokio::io::split(stream);
-    let writing = tokio::spawn({
+    let writer_task = tokio::spawn({
         let sent = sent.clone();
         async move {
             write.write_all(&sent).await.unwrap();
             write.shutdown().await.unwrap();
         }
     });
-    let mut got = Vec::with_capacity(count);
-    read.read_to_end(&mut got).await.unwrap();
-    writing.await.unwrap();
-    assert!(got == sent, "{} bytes of {count} came back, or were changed", got.len());
+    let mut received = Vec::with_capacity(len);
+    read.read_to_end(&mut received).await.unwrap();
+    writer_task.await.unwrap();
+    assert!(received == sent, "{} bytes of {len} were echoed, or their content differs", received.len());
 }
 
 /// Pseudorandom bytes, so that lost, duplicated or reordered data is detected.
-pub(crate) fn bytes(n: usize, seed: u64) -> Vec<u8> {
-    let mut x = seed | 1;
-    let mut bytes = Vec::with_capacity(n + 8);
-    while bytes.len() < n {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        bytes.extend_from_slice(&x.to_le_bytes());
+pub(crate) fn random_bytes(len: usize, seed: u64) -> Vec<u8> {
+    let mut state = seed | 1;
+    let mut bytes = Vec::with_capacity(len + 8);
+    while bytes.len() < len {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        bytes.extend_from_slice(&state.to_le_bytes());
     }
-    bytes.truncate(n);
+    bytes.truncate(len);
     bytes
 }

@@ -1,31 +1,31 @@
 //! Builds raw OCSP responses without a valid signature.
 
-/// The status of a certificate.
+/// DER encodings of the certificate statuses.
 pub(crate) const GOOD: &[u8] = &[0x80, 0];
-#[allow(dead_code, reason = "not every test asks for it")]
+#[allow(dead_code, reason = "not every test uses it")]
 pub(crate) const REVOKED: &[u8] = b"\xa1\x11\x18\x0f20240101000000Z";
-#[allow(dead_code, reason = "not every test asks for it")]
+#[allow(dead_code, reason = "not every test uses it")]
 pub(crate) const UNKNOWN: &[u8] = &[0x82, 0];
 
 /// A response for the certificate with this serial number, valid from the start of 2024.
 pub(crate) fn response(serial: &[u8], status: &[u8], next_update: Option<&str>) -> Vec<u8> {
-    let sha1 = [6, 5, 0x2b, 0x0e, 3, 2, 0x1a, 5, 0];
-    let ecdsa = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
-    let basic = [6, 9, 0x2b, 6, 1, 5, 5, 7, 0x30, 1, 1];
-    let hash = part(0x04, &[&[7; 20]]);
-    let time = |text: &str| part(0x18, &[text.as_bytes()]);
+    let sha1_oid = [6, 5, 0x2b, 0x0e, 3, 2, 0x1a, 5, 0];
+    let ecdsa_oid = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
+    let basic_oid = [6, 9, 0x2b, 6, 1, 5, 5, 7, 0x30, 1, 1];
+    let hash = encode_der(0x04, &[&[7; 20]]);
+    let time = |text: &str| encode_der(0x18, &[text.as_bytes()]);
     let now = time("20240101000000Z");
-    let about = part(0x30, &[&part(0x30, &[&sha1]), &hash, &hash, &part(0x02, &[serial])]);
-    let next = next_update.map_or_else(Vec::new, |next| part(0xa0, &[&time(next)]));
-    let single = part(0x30, &[&about, status, &now, &next]);
-    let data = part(0x30, &[&part(0xa2, &[&hash]), &now, &part(0x30, &[&single])]);
-    let signed = part(0x30, &[&data, &part(0x30, &[&ecdsa]), &part(0x03, &[&[0, 1, 2, 3]])]);
-    let body = part(0x30, &[&basic, &part(0x04, &[&signed])]);
-    part(0x30, &[&[0x0a, 1, 0], &part(0xa0, &[&body])])
+    let cert_id = encode_der(0x30, &[&encode_der(0x30, &[&sha1_oid]), &hash, &hash, &encode_der(0x02, &[serial])]);
+    let next = next_update.map_or_else(Vec::new, |next| encode_der(0xa0, &[&time(next)]));
+    let single_response = encode_der(0x30, &[&cert_id, status, &now, &next]);
+    let response_data = encode_der(0x30, &[&encode_der(0xa2, &[&hash]), &now, &encode_der(0x30, &[&single_response])]);
+    let basic_response = encode_der(0x30, &[&response_data, &encode_der(0x30, &[&ecdsa_oid]), &encode_der(0x03, &[&[0, 1, 2, 3]])]);
+    let body = encode_der(0x30, &[&basic_oid, &encode_der(0x04, &[&basic_response])]);
+    encode_der(0x30, &[&[0x0a, 1, 0], &encode_der(0xa0, &[&body])])
 }
 
 /// Encodes a DER value.
-fn part(tag: u8, content: &[&[u8]]) -> Vec<u8> {
+fn encode_der(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
     let length = content.len();
     let mut bytes = vec![tag];

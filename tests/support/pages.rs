@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The base rule that completes examples showing only top-level keys or rule keys.
-const RULE: &str =
+const BASE_RULE: &str =
     "rules:\n  - name: example\n    listen: \"0.0.0.0:8080\"\n    backends: [\"127.0.0.1:8081\"]\n";
 
 /// Every Markdown page: the README, and everything under `docs/` and `deploy/`.
@@ -25,60 +25,60 @@ pub(crate) fn all_pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The one example that contains all `markers`, on whichever page it is. The reference and the
+/// Returns the only example, on any page, that contains all `markers`. The reference and the
 /// migration guide are skipped, because their examples combine many features.
 #[allow(dead_code, reason = "not every test binary runs an example")]
 #[track_caller]
 pub(crate) fn example_with(markers: &[&str]) -> String {
     let mut pages = all_pages();
     pages.retain(|page| !page.ends_with("reference.md") && !page.ends_with("migrating.md"));
-    let all = pages.iter().flat_map(|page| examples(page)).map(|(_, text)| text);
+    let configs = pages.iter().flat_map(|page| examples(page)).map(|(_, text)| text);
     let mut found: Vec<_> =
-        all.filter(|text| markers.iter().all(|marker| text.contains(marker))).collect();
+        configs.filter(|text| markers.iter().all(|marker| text.contains(marker))).collect();
     assert_eq!(found.len(), 1, "expected one example with {markers:?}, found {found:#?}");
     found.remove(0)
 }
 
 /// Returns the line number and complete configuration of each example on a page.
 pub(crate) fn examples(page: &Path) -> Vec<(usize, String)> {
-    let of = |(line, kind, block): (usize, String, String)| Some((line, whole(&kind, &block)?));
-    blocks(page, "yaml").into_iter().filter_map(of).collect()
+    let to_example = |(line, kind, block): (usize, String, String)| Some((line, complete_config(&kind, &block)?));
+    fenced_blocks(page, "yaml").into_iter().filter_map(to_example).collect()
 }
 
 /// Returns the line number, the rest of the info string and the text of each fenced block in
 /// `language`. A block inside a list item is returned without its indentation.
-pub(crate) fn blocks(page: &Path, language: &str) -> Vec<(usize, String, String)> {
+pub(crate) fn fenced_blocks(page: &Path, language: &str) -> Vec<(usize, String, String)> {
     let fence = format!("```{language}");
     let text = fs::read_to_string(page).unwrap_or_default();
     let mut blocks = Vec::new();
-    let mut open: Option<(usize, String, String)> = None;
+    let mut open_block: Option<(usize, String, String)> = None;
     let mut indent = "";
     for (i, line) in text.lines().enumerate() {
-        match &mut open {
+        match &mut open_block {
             None => {
-                if let Some(word) = line.trim_start().strip_prefix(&*fence) {
+                if let Some(info) = line.trim_start().strip_prefix(&*fence) {
                     indent = &line[..line.len() - line.trim_start().len()];
-                    open = Some((i + 1, word.trim().to_owned(), String::new()));
+                    open_block = Some((i + 1, info.trim().to_owned(), String::new()));
                 }
             }
-            Some(_) if line.strip_prefix(indent) == Some("```") => blocks.extend(open.take()),
+            Some(_) if line.strip_prefix(indent) == Some("```") => blocks.extend(open_block.take()),
             Some((_, _, block)) => {
                 *block += &format!("{}\n", line.strip_prefix(indent).unwrap_or(line))
             }
         }
     }
-    assert!(open.is_none(), "{}: a block is not closed", page.display());
+    assert!(open_block.is_none(), "{}: a block is not closed", page.display());
     blocks
 }
 
 /// Expands a block into a complete configuration. `yaml top` marks top-level keys and `yaml rule`
 /// marks rule keys. Returns `None` for other YAML, such as a Compose file.
-fn whole(kind: &str, block: &str) -> Option<String> {
+fn complete_config(kind: &str, block: &str) -> Option<String> {
     match kind {
         "" => block.lines().any(|line| line.starts_with("rules:")).then(|| block.to_owned()),
-        "top" => Some(format!("{RULE}{block}")),
+        "top" => Some(format!("{BASE_RULE}{block}")),
         "rule" => {
-            Some(block.lines().fold(RULE.to_owned(), |text, line| text + "    " + line + "\n"))
+            Some(block.lines().fold(BASE_RULE.to_owned(), |text, line| text + "    " + line + "\n"))
         }
         other => panic!("unknown kind of block: {other}"),
     }

@@ -1,4 +1,4 @@
-//! A proxy without a node around it: rules, workers and listeners on port 0.
+//! A standalone proxy without a node: rules, workers and a listener on an ephemeral port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(crate) struct Proxy {
     drain: DrainSignal,
 }
 
-/// The default rule of tests: no checks, no limits.
+/// Returns the default test rule, which has no health checks and no limits.
 pub(crate) fn plan(backends: &[SocketAddr]) -> RulePlan {
     let name: RuleName = "web".into();
     RulePlan {
@@ -58,18 +58,18 @@ pub(crate) fn plan(backends: &[SocketAddr]) -> RulePlan {
 }
 
 /// Session ticket keys, as on a standalone node.
-fn tickets() -> Arc<TicketKeys> {
+fn ticket_keys() -> Arc<TicketKeys> {
     let secret = TicketSecret::new(0, [7; 32]);
     let keys = TicketKeys::new();
-    let sealing = Some(secret.id);
-    keys.publish(TicketSet { secrets: vec![secret], sealing, since_ms: 0, shared: false });
+    let primary_id = Some(secret.id);
+    keys.publish(TicketSet { secrets: vec![secret], sealing: primary_id, since_ms: 0, shared: false });
     keys
 }
 
-/// A rule that runs `plan`.
-fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc<Rule> {
+/// Builds the runtime rule for `plan` and starts its pools.
+fn build_rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc<Rule> {
     let now = std::time::Instant::now();
-    let windows = PoolDeps {
+    let pool_deps = PoolDeps {
         resolver: Resolver::from_system().unwrap(),
         verdicts: Arc::new(LocalVerdicts::default()),
         loads: Arc::default(),
@@ -84,23 +84,23 @@ fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc
         limited.then(|| Arc::new(ClientPacers::new(client, 64)))
     };
     let caps = plan.caps;
-    let start = |plan: &PoolPlan| Pool::start(plan.clone(), windows.clone(), None, 1);
-    let pool = start(&plan.pool);
+    let start_pool = |plan: &PoolPlan| Pool::start(plan.clone(), pool_deps.clone(), None, 1);
+    let pool = start_pool(&plan.pool);
     Arc::new(Rule {
         http: plan.http.as_ref().map(|http| {
             let pools = |action: &RouteAction| match action {
                 RouteAction::Forward(groups) => {
-                    groups.iter().map(|group| start(&group.pool)).collect()
+                    groups.iter().map(|group| start_pool(&group.pool)).collect()
                 }
                 _ => Vec::new(),
             };
             let passwords = Arc::default();
             let auth = |options: &HttpOptions| {
                 let plan = options.auth.as_ref()?;
-                Some(Authenticator::new(Arc::clone(plan), &passwords, [], start))
+                Some(Authenticator::new(Arc::clone(plan), &passwords, [], start_pool))
             };
             let parts = |pools| RouteParts { pools, ..Default::default() };
-            let own = (!plan.pool.backends.is_empty()).then(|| RouteParts {
+            let default_route = (!plan.pool.backends.is_empty()).then(|| RouteParts {
                 auth: auth(&http.options),
                 ..parts(vec![Arc::clone(&pool)])
             });
@@ -112,7 +112,7 @@ fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc
                 ..parts(pools(&route.action))
             });
             let routes = routes.collect();
-            Arc::new(HttpRule::new(http, own, routes).unwrap())
+            Arc::new(HttpRule::new(http, default_route, routes).unwrap())
         }),
         pool,
         access: Access::new(&plan.access),
@@ -133,15 +133,15 @@ fn rule(plan: RulePlan, stats: Arc<RuleStats>, tickets: &Arc<TicketKeys>) -> Arc
 
 impl Proxy {
     /// Starts a proxy for `backends` with the default rule.
-    pub(crate) async fn before(backends: &[SocketAddr]) -> Proxy {
-        Proxy::of(plan(backends)).await
+    pub(crate) async fn for_backends(backends: &[SocketAddr]) -> Proxy {
+        Proxy::start(plan(backends)).await
     }
 
-    pub(crate) async fn of(plan: RulePlan) -> Proxy {
-        Proxy::with(plan, TcpOptions::default(), None).await
+    pub(crate) async fn start(plan: RulePlan) -> Proxy {
+        Proxy::with_options(plan, TcpOptions::default(), None).await
     }
 
-    pub(crate) async fn with(
+    pub(crate) async fn with_options(
         mut plan: RulePlan,
         tcp: TcpOptions,
         access_log: Option<Arc<AccessLog>>,
@@ -150,8 +150,8 @@ impl Proxy {
         let address = sockets[0].local_addr().unwrap();
         plan.listen = vec![address];
         let stats = Arc::new(RuleStats::default());
-        let tickets = tickets();
-        let rule = rule(plan, Arc::clone(&stats), &tickets);
+        let tickets = ticket_keys();
+        let rule = build_rule(plan, Arc::clone(&stats), &tickets);
         rule.pool.first_checks().await;
         let (snapshot, view) = publish_and_view(Snapshot::new(vec![rule], tcp, access_log));
         let (drain, drain_watch) = drain_signal();
@@ -168,16 +168,16 @@ impl Proxy {
         self.stats.counts()
     }
 
-    /// Sessions that ended for `reason`.
-    pub(crate) fn ended(&self, reason: &str) -> u64 {
+    /// Returns the number of sessions that ended with `reason`.
+    pub(crate) fn outcome_count(&self, reason: &str) -> u64 {
         let counts = self.counts();
         counts.outcomes.iter().find(|(label, _)| *label == reason).map_or(0, |(_, count)| *count)
     }
 
-    /// Waits until `count` sessions ended for `reason`.
-    pub(crate) async fn has_ended(&self, reason: &str, count: u64) {
-        let reached = tokio::time::timeout(super::SOON, async {
-            while self.ended(reason) != count {
+    /// Waits until exactly `count` sessions have ended with `reason`.
+    pub(crate) async fn wait_for_outcome(&self, reason: &str, count: u64) {
+        let reached = tokio::time::timeout(super::TEST_TIMEOUT, async {
+            while self.outcome_count(reason) != count {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         });
@@ -186,7 +186,7 @@ impl Proxy {
     }
 
     /// Ends the drain period for live connections.
-    pub(crate) fn over(&self) {
+    pub(crate) fn end_drain(&self) {
         self.drain.advance(Draining::Over);
     }
 
@@ -196,18 +196,18 @@ impl Proxy {
     }
 
     /// Like [`Proxy::reload`], but the result is a different rule with new statistics.
-    pub(crate) async fn replace(&self, plan: RulePlan) {
-        let before = self.snapshot.current();
+    pub(crate) async fn replace_rule(&self, plan: RulePlan) {
+        let previous = self.snapshot.current();
         self.publish(plan, Arc::default()).await;
-        assert!(before.abandons_clients(&self.snapshot.current()));
+        assert!(previous.abandons_clients(&self.snapshot.current()));
         self.workers.recheck_clients();
     }
 
     async fn publish(&self, mut plan: RulePlan, stats: Arc<RuleStats>) {
         plan.listen = vec![self.address];
-        let rule = rule(plan, stats, &self.tickets);
+        let rule = build_rule(plan, stats, &self.tickets);
         rule.pool.first_checks().await;
-        let before = self.snapshot.current();
-        self.snapshot.publish(Snapshot::new(vec![rule], before.tcp, before.access_log.clone()));
+        let previous = self.snapshot.current();
+        self.snapshot.publish(Snapshot::new(vec![rule], previous.tcp, previous.access_log.clone()));
     }
 }

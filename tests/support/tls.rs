@@ -28,92 +28,92 @@ use super::backend::Backend;
 pub(crate) static TLS12: &[&SupportedProtocolVersion] = &[&rustls::version::TLS12];
 pub(crate) static TLS13: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-static AUTHORITIES: AtomicU8 = AtomicU8::new(1);
+static NEXT_CA_ID: AtomicU8 = AtomicU8::new(1);
 
 /// A CA and the directory that contains its files.
-pub(crate) struct Authority {
+pub(crate) struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     root: CertificateDer<'static>,
     /// The chain to the root, if this is an intermediate CA.
-    links: Vec<CertificateDer<'static>>,
+    intermediates: Vec<CertificateDer<'static>>,
     serial: AtomicU8,
 }
 
 /// A certificate, its key and their file paths.
-pub(crate) struct Pair {
+pub(crate) struct TestCert {
     pub(crate) chain: Vec<CertificateDer<'static>>,
     pub(crate) key: PrivateKeyDer<'static>,
     pub(crate) serial: SerialNumber,
     files: CertificateFiles,
 }
 
-impl Authority {
-    pub(crate) fn new() -> Authority {
+impl TestCa {
+    pub(crate) fn new() -> TestCa {
         // Names must be unique, or one CA would be mistaken for another with a bad signature.
-        Authority::named(&format!("authority {}", AUTHORITIES.fetch_add(1, Relaxed)))
+        TestCa::with_name(&format!("authority {}", NEXT_CA_ID.fetch_add(1, Relaxed)))
     }
 
     /// Creates a CA with this name. Reusing a name simulates a CA that has renewed its key.
-    pub(crate) fn named(name: &str) -> Authority {
+    pub(crate) fn with_name(name: &str) -> TestCa {
         let dir = tempfile::tempdir().unwrap();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let made = params.self_signed(&key).unwrap();
-        std::fs::write(dir.path().join("ca.crt"), made.pem()).unwrap();
-        let (root, links) = (made.der().clone(), Vec::new());
-        Authority { dir, issuer: Issuer::new(params, key), root, links, serial: AtomicU8::new(1) }
+        let cert = params.self_signed(&key).unwrap();
+        std::fs::write(dir.path().join("ca.crt"), cert.pem()).unwrap();
+        let (root, intermediates) = (cert.der().clone(), Vec::new());
+        TestCa { dir, issuer: Issuer::new(params, key), root, intermediates, serial: AtomicU8::new(1) }
     }
 
     /// Creates an intermediate CA signed by this one. Also returns its certificate, which is part
     /// of every chain that it issues.
-    pub(crate) fn under(&self) -> (Authority, Pair) {
-        self.under_named(&format!("intermediate {}", AUTHORITIES.fetch_add(1, Relaxed)))
+    pub(crate) fn intermediate(&self) -> (TestCa, TestCert) {
+        self.intermediate_with_name(&format!("intermediate {}", NEXT_CA_ID.fetch_add(1, Relaxed)))
     }
 
-    /// As [`Authority::under`], with this name.
-    pub(crate) fn under_named(&self, name: &str) -> (Authority, Pair) {
-        let mut made = CertificateParams::default();
-        let pair = self.pair_of(&[], |params| {
+    /// Like [`TestCa::intermediate`], with this name.
+    pub(crate) fn intermediate_with_name(&self, name: &str) -> (TestCa, TestCert) {
+        let mut ca_params = CertificateParams::default();
+        let ca_cert = self.issue_with(&[], |params| {
             params.distinguished_name.push(DnType::CommonName, name);
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-            made = params.clone();
+            ca_params = params.clone();
         });
         let dir = tempfile::tempdir().unwrap();
-        std::fs::copy(self.file(), dir.path().join("ca.crt")).unwrap();
-        let key = KeyPair::try_from(&pair.key).unwrap();
-        let issuer = Issuer::new(made, key);
-        let (root, links) = (self.root.clone(), pair.chain.clone());
-        (Authority { dir, issuer, root, links, serial: AtomicU8::new(1) }, pair)
+        std::fs::copy(self.cert_file(), dir.path().join("ca.crt")).unwrap();
+        let key = KeyPair::try_from(&ca_cert.key).unwrap();
+        let issuer = Issuer::new(ca_params, key);
+        let (root, intermediates) = (self.root.clone(), ca_cert.chain.clone());
+        (TestCa { dir, issuer, root, intermediates, serial: AtomicU8::new(1) }, ca_cert)
     }
 
-    /// A certificate with these DNS names, the first of which is its common name.
-    pub(crate) fn pair(&self, names: &[&str]) -> Pair {
-        self.pair_of(names, |_| {})
+    /// Issues a certificate with these DNS names. The first name is also the common name.
+    pub(crate) fn issue(&self, names: &[&str]) -> TestCert {
+        self.issue_with(names, |_| {})
     }
 
-    /// As [`Authority::pair`], changed by `change` before it is signed.
-    pub(crate) fn pair_of(
+    /// Like [`TestCa::issue`], but `customize` edits the parameters before signing.
+    pub(crate) fn issue_with(
         &self,
         names: &[&str],
-        change: impl FnOnce(&mut CertificateParams),
-    ) -> Pair {
-        self.pair_with(&rcgen::PKCS_ECDSA_P256_SHA256, names, change)
+        customize: impl FnOnce(&mut CertificateParams),
+    ) -> TestCert {
+        self.issue_with_algorithm(&rcgen::PKCS_ECDSA_P256_SHA256, names, customize)
     }
 
-    /// Like [`Authority::pair_of`], with the given key type.
-    pub(crate) fn pair_with(
+    /// Like [`TestCa::issue_with`], with the given key type.
+    pub(crate) fn issue_with_algorithm(
         &self,
-        kind: &'static SignatureAlgorithm,
+        algorithm: &'static SignatureAlgorithm,
         names: &[&str],
-        change: impl FnOnce(&mut CertificateParams),
-    ) -> Pair {
+        customize: impl FnOnce(&mut CertificateParams),
+    ) -> TestCert {
         let number = self.serial.fetch_add(1, Relaxed);
-        let key = KeyPair::generate_for(kind).unwrap();
+        let key = KeyPair::generate_for(algorithm).unwrap();
         let mut params = CertificateParams::default();
         for name in names {
             params.subject_alt_names.push(SanType::DnsName((*name).try_into().unwrap()));
@@ -124,47 +124,47 @@ impl Authority {
         }
         let serial = SerialNumber::from_slice(&[number]);
         params.serial_number = Some(serial.clone());
-        change(&mut params);
-        let made = params.signed_by(&key, &self.issuer).unwrap();
-        let file = |end: &str| self.dir.path().join(format!("{number}.{end}"));
-        let files = CertificateFiles { cert: file("crt"), key: file("key"), ocsp: None };
-        std::fs::write(&files.cert, made.pem()).unwrap();
+        customize(&mut params);
+        let cert = params.signed_by(&key, &self.issuer).unwrap();
+        let path_for = |extension: &str| self.dir.path().join(format!("{number}.{extension}"));
+        let files = CertificateFiles { cert: path_for("crt"), key: path_for("key"), ocsp: None };
+        std::fs::write(&files.cert, cert.pem()).unwrap();
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
-        let chain = [made.der().clone()].into_iter().chain(self.links.clone()).collect();
-        Pair { chain, key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(), serial, files }
+        let chain = [cert.der().clone()].into_iter().chain(self.intermediates.clone()).collect();
+        TestCert { chain, key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(), serial, files }
     }
 
-    pub(crate) fn file(&self) -> PathBuf {
+    pub(crate) fn cert_file(&self) -> PathBuf {
         self.dir.path().join("ca.crt")
     }
 
     pub(crate) fn roots(&self) -> Arc<Roots> {
-        Arc::new(Roots::read(self.file()).unwrap())
+        Arc::new(Roots::read(self.cert_file()).unwrap())
     }
 
-    /// This CA and another in one file.
-    pub(crate) fn roots_with(&self, other: &Authority) -> Arc<Roots> {
-        let both = [self, other].map(|one| std::fs::read_to_string(one.file()).unwrap());
+    /// Returns a trust store with this CA and `other`, read from one file.
+    pub(crate) fn roots_with(&self, other: &TestCa) -> Arc<Roots> {
+        let pems = [self, other].map(|ca| std::fs::read_to_string(ca.cert_file()).unwrap());
         let file = self.dir.path().join("both.crt");
-        std::fs::write(&file, both.concat()).unwrap();
+        std::fs::write(&file, pems.concat()).unwrap();
         Arc::new(Roots::read(file).unwrap())
     }
 
-    pub(crate) fn store(&self) -> Arc<RootCertStore> {
-        let mut store = RootCertStore::empty();
-        store.add(self.root.clone()).unwrap();
-        Arc::new(store)
+    pub(crate) fn root_store(&self) -> Arc<RootCertStore> {
+        let mut root_store = RootCertStore::empty();
+        root_store.add(self.root.clone()).unwrap();
+        Arc::new(root_store)
     }
 
-    /// A CRL that revokes `pairs`.
-    pub(crate) fn revoking(&self, pairs: &[&Pair]) -> Arc<RevocationLists> {
-        self.revoked_in(2024, pairs)
+    /// Issues a CRL that revokes `certs`.
+    pub(crate) fn crl(&self, certs: &[&TestCert]) -> Arc<RevocationLists> {
+        self.crl_issued_in(2024, certs)
     }
 
-    /// A CRL issued in `year` that revokes `pairs`.
-    pub(crate) fn revoked_in(&self, year: i32, pairs: &[&Pair]) -> Arc<RevocationLists> {
-        let revoked = |pair: &&Pair| RevokedCertParams {
-            serial_number: pair.serial.clone(),
+    /// Issues a CRL dated `year` that revokes `certs`.
+    pub(crate) fn crl_issued_in(&self, year: i32, certs: &[&TestCert]) -> Arc<RevocationLists> {
+        let to_entry = |cert: &&TestCert| RevokedCertParams {
+            serial_number: cert.serial.clone(),
             revocation_time: date_time_ymd(2024, 1, 1),
             reason_code: None,
             invalidity_date: None,
@@ -174,7 +174,7 @@ impl Authority {
             next_update: date_time_ymd(4000, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
-            revoked_certs: pairs.iter().map(revoked).collect(),
+            revoked_certs: certs.iter().map(to_entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let file = self.dir.path().join(format!("{}.crl", self.serial.fetch_add(1, Relaxed)));
@@ -183,18 +183,18 @@ impl Authority {
     }
 
     /// A copy of this CA's CRL without the authority key identifier.
-    pub(crate) fn without_key_id(&self, list: &RevocationLists) -> Arc<RevocationLists> {
+    pub(crate) fn crl_without_key_id(&self, list: &RevocationLists) -> Arc<RevocationLists> {
         let list = list.der().next().unwrap();
-        let whole = parts(der(list).1);
-        let mut fields = parts(der(whole[0]).1);
-        let extensions = parts(der(der(fields.pop().unwrap()).1).1).into_iter();
-        let names_key =
+        let crl_parts = der_values(split_der(list).1);
+        let mut fields = der_values(split_der(crl_parts[0]).1);
+        let extensions = der_values(split_der(split_der(fields.pop().unwrap()).1).1).into_iter();
+        let is_key_id =
             |extension: &&[u8]| extension.windows(3).any(|part| part == [0x55, 0x1d, 35]);
-        let others: Vec<_> = extensions.filter(|extension| !names_key(extension)).collect();
-        let others = enclosed(0xa0, &enclosed(0x30, &others.concat()));
-        fields.push(&others);
-        let made = signed(&fields, whole[1], self.issuer.key());
-        let lines: Vec<_> = made.chunks(48).map(base64).collect();
+        let kept_extensions: Vec<_> = extensions.filter(|extension| !is_key_id(extension)).collect();
+        let kept_extensions = encode_der(0xa0, &encode_der(0x30, &kept_extensions.concat()));
+        fields.push(&kept_extensions);
+        let crl_der = sign_der(&fields, crl_parts[1], self.issuer.key());
+        let lines: Vec<_> = crl_der.chunks(48).map(base64).collect();
         let pem =
             format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", lines.join("\n"));
         let file = self.dir.path().join(format!("{}.crl", self.serial.fetch_add(1, Relaxed)));
@@ -202,8 +202,8 @@ impl Authority {
         Arc::new(RevocationLists::read(file).unwrap())
     }
 
-    /// Several revocation lists in one file, as `client_crl` takes them.
-    pub(crate) fn bundle(&self, lists: &[Arc<RevocationLists>]) -> Arc<RevocationLists> {
+    /// Concatenates several CRLs into one file, as `client_crl` expects.
+    pub(crate) fn bundle_crls(&self, lists: &[Arc<RevocationLists>]) -> Arc<RevocationLists> {
         let read = |list: &Arc<RevocationLists>| std::fs::read_to_string(&list.file).unwrap();
         let file = self.dir.path().join(format!("{}.crl", self.serial.fetch_add(1, Relaxed)));
         std::fs::write(&file, lists.iter().map(read).collect::<String>()).unwrap();
@@ -211,67 +211,68 @@ impl Authority {
     }
 
     /// Client authentication that trusts this CA.
-    pub(crate) fn clients(&self, required: bool) -> ClientsPlan {
+    pub(crate) fn client_auth_plan(&self, required: bool) -> ClientsPlan {
         ClientsPlan { ca: self.roots(), required, crl: None }
     }
 
-    /// A client that trusts this CA and presents `pair`.
-    pub(crate) fn client(
+    /// Returns a client configuration that trusts this CA and presents `cert`.
+    pub(crate) fn client_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],
-        pair: Option<&Pair>,
+        cert: Option<&TestCert>,
     ) -> ClientConfig {
         let builder = ClientConfig::builder_with_protocol_versions(versions)
-            .with_root_certificates(self.store());
-        match pair {
+            .with_root_certificates(self.root_store());
+        match cert {
             None => builder.with_no_client_auth(),
-            Some(pair) => {
-                builder.with_client_auth_cert(pair.chain.clone(), pair.key.clone_key()).unwrap()
+            Some(cert) => {
+                builder.with_client_auth_cert(cert.chain.clone(), cert.key.clone_key()).unwrap()
             }
         }
     }
 
-    /// A server that presents `pair` and requests no client certificate.
-    pub(crate) fn server(
+    /// Returns a server configuration that presents `cert` and requests no client certificate.
+    pub(crate) fn server_config(
         &self,
         versions: &[&'static SupportedProtocolVersion],
-        pair: &Pair,
+        cert: &TestCert,
     ) -> ServerConfig {
         ServerConfig::builder_with_protocol_versions(versions)
             .with_no_client_auth()
-            .with_single_cert(pair.chain.clone(), pair.key.clone_key())
+            .with_single_cert(cert.chain.clone(), cert.key.clone_key())
             .unwrap()
     }
 
-    /// A server that presents `pair` and requires a client certificate from this CA.
-    pub(crate) fn strict_server(&self, pair: &Pair) -> ServerConfig {
-        let verifier = WebPkiClientVerifier::builder(self.store()).build().unwrap();
+    /// Returns a server configuration that presents `cert` and requires a client certificate from
+    /// this CA.
+    pub(crate) fn mtls_server_config(&self, cert: &TestCert) -> ServerConfig {
+        let verifier = WebPkiClientVerifier::builder(self.root_store()).build().unwrap();
         ServerConfig::builder()
             .with_client_cert_verifier(verifier)
-            .with_single_cert(pair.chain.clone(), pair.key.clone_key())
+            .with_single_cert(cert.chain.clone(), cert.key.clone_key())
             .unwrap()
     }
 }
 
-impl Pair {
+impl TestCert {
     /// A self-signed copy of this certificate in X.509 v1, which has no extensions.
-    pub(crate) fn in_version_1(&self) -> Pair {
+    pub(crate) fn to_x509_v1(&self) -> TestCert {
         let key = KeyPair::try_from(&self.key).unwrap();
-        let whole = der(&self.chain[0]).1;
-        let (fields, algorithm) = (parts(der(whole).1), parts(whole)[1]);
+        let encoded = split_der(&self.chain[0]).1;
+        let (fields, algorithm) = (der_values(split_der(encoded).1), der_values(encoded)[1]);
         // Drop the version (the first field) and the extensions (the last).
-        let chain = vec![CertificateDer::from(signed(&fields[1..7], algorithm, &key))];
+        let chain = vec![CertificateDer::from(sign_der(&fields[1..7], algorithm, &key))];
         let cert = self.files.cert.with_extension("v1.crt");
         std::fs::write(&cert, &chain[0]).unwrap();
         let files = CertificateFiles { cert, ..self.files.clone() };
-        Pair { chain, key: self.key.clone_key(), serial: self.serial.clone(), files }
+        TestCert { chain, key: self.key.clone_key(), serial: self.serial.clone(), files }
     }
 
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         Arc::new(Certificate::read(self.files.clone()).unwrap())
     }
 
-    pub(crate) fn served(&self) -> ServedPlan {
+    pub(crate) fn served_plan(&self) -> ServedPlan {
         ServedPlan { server_name: None, certificate: self.certificate() }
     }
 
@@ -290,78 +291,79 @@ impl Pair {
 }
 
 /// Splits off the first DER value. Returns its full encoding, its content and the remaining bytes.
-fn der(bytes: &[u8]) -> (&[u8], &[u8], &[u8]) {
-    let (head, length) = match bytes[1] {
+fn split_der(bytes: &[u8]) -> (&[u8], &[u8], &[u8]) {
+    let (header_len, length) = match bytes[1] {
         short @ ..0x80 => (2, usize::from(short)),
         long => {
-            let head = 2 + usize::from(long & 0x7f);
-            (head, bytes[2..head].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+            let header_len = 2 + usize::from(long & 0x7f);
+            (header_len, bytes[2..header_len].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
         }
     };
-    (&bytes[..head + length], &bytes[head..head + length], &bytes[head + length..])
+    (&bytes[..header_len + length], &bytes[header_len..header_len + length], &bytes[header_len + length..])
 }
 
 /// Splits `bytes` into consecutive DER values.
-fn parts(mut bytes: &[u8]) -> Vec<&[u8]> {
-    let mut all = Vec::new();
+fn der_values(mut bytes: &[u8]) -> Vec<&[u8]> {
+    let mut values = Vec::new();
     while !bytes.is_empty() {
-        let (whole, _, rest) = der(bytes);
-        all.push(whole);
+        let (encoded, _, rest) = split_der(bytes);
+        values.push(encoded);
         bytes = rest;
     }
-    all
+    values
 }
 
-/// A certificate or a revocation list with these fields.
-fn signed(fields: &[&[u8]], algorithm: &[u8], key: &KeyPair) -> Vec<u8> {
-    let content = enclosed(0x30, &fields.concat());
+/// Encodes and signs a certificate or a CRL with these fields.
+fn sign_der(fields: &[&[u8]], algorithm: &[u8], key: &KeyPair) -> Vec<u8> {
+    let content = encode_der(0x30, &fields.concat());
     let signature = [vec![0], key.sign(&content).unwrap()].concat();
-    enclosed(0x30, &[&content[..], algorithm, &enclosed(0x03, &signature)].concat())
+    encode_der(0x30, &[&content[..], algorithm, &encode_der(0x03, &signature)].concat())
 }
 
 fn base64(bytes: &[u8]) -> String {
-    const SIGNS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
-    for three in bytes.chunks(3) {
-        let all = (0..3).fold(0, |all, at| all << 8 | u32::from(*three.get(at).unwrap_or(&0)));
-        for at in 0..4 {
-            let sign = SIGNS[(all >> (18 - 6 * at) & 63) as usize];
-            text.push(if at > three.len() { '=' } else { sign.into() });
+    for group in bytes.chunks(3) {
+        let bits = (0..3).fold(0, |bits, i| bits << 8 | u32::from(*group.get(i).unwrap_or(&0)));
+        for i in 0..4 {
+            let symbol = ALPHABET[(bits >> (18 - 6 * i) & 63) as usize];
+            text.push(if i > group.len() { '=' } else { symbol.into() });
         }
     }
     text
 }
 
-fn enclosed(tag: u8, content: &[u8]) -> Vec<u8> {
+/// Encodes a DER value.
+fn encode_der(tag: u8, content: &[u8]) -> Vec<u8> {
     let [high, low] = (content.len() as u16).to_be_bytes();
-    let head = match content.len() {
+    let header = match content.len() {
         ..0x80 => vec![tag, low],
         0x80..0x100 => vec![tag, 0x81, low],
         _ => vec![tag, 0x82, high, low],
     };
-    [&head, content].concat()
+    [&header, content].concat()
 }
 
 /// TLS termination with these certificates and default settings.
-pub(crate) fn terminate(pairs: &[&Pair]) -> TerminatePlan {
+pub(crate) fn terminate_plan(certs: &[&TestCert]) -> TerminatePlan {
     TerminatePlan {
-        certificates: pairs.iter().map(|pair| pair.served()).collect(),
+        certificates: certs.iter().map(|cert| cert.served_plan()).collect(),
         clients: None,
         min_version: TlsVersion::Tls12,
         alpn: Vec::new(),
     }
 }
 
-pub(crate) fn terminated(plan: TerminatePlan) -> TlsPlan {
-    tls(TlsMode::Terminate(plan))
+pub(crate) fn terminating_tls(plan: TerminatePlan) -> TlsPlan {
+    tls_plan(TlsMode::Terminate(plan))
 }
 
-pub(crate) fn tls(mode: TlsMode) -> TlsPlan {
+pub(crate) fn tls_plan(mode: TlsMode) -> TlsPlan {
     TlsPlan { mode, handshake_timeout: Duration::from_secs(10), routes: Vec::new() }
 }
 
 /// TLS to backends, verified as `name` according to `trust`.
-pub(crate) fn originate(trust: Trust, name: &str) -> OriginatePlan {
+pub(crate) fn originate_plan(trust: Trust, name: &str) -> OriginatePlan {
     OriginatePlan { trust, server_name: Some(name.to_owned()), certificate: None }
 }
 
@@ -371,11 +373,11 @@ pub(crate) async fn connect(
     address: SocketAddr,
     name: &str,
 ) -> io::Result<client::TlsStream<TcpStream>> {
-    over(config, TcpStream::connect(address).await?, name).await
+    connect_over(config, TcpStream::connect(address).await?, name).await
 }
 
 /// Like [`connect`], over an existing connection.
-pub(crate) async fn over(
+pub(crate) async fn connect_over(
     config: &Arc<ClientConfig>,
     stream: TcpStream,
     name: &str,
@@ -416,7 +418,7 @@ where
 }
 
 /// Extracts the TLS alert from a rustls error.
-pub(crate) fn alert(error: &io::Error) -> Option<rustls::AlertDescription> {
+pub(crate) fn received_alert(error: &io::Error) -> Option<rustls::AlertDescription> {
     match error.get_ref()?.downcast_ref()? {
         rustls::Error::AlertReceived(alert) => Some(*alert),
         _ => None,

@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 
 /// The responses of all nodes to a query with `?nodes=all`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FromNodes<T> {
+pub struct NodeResponses<T> {
     /// The queried node first, then the others by name.
-    pub nodes: Vec<NodeAnswer<T>>,
+    pub nodes: Vec<NodeResponse<T>>,
     /// Members that did not respond.
-    pub missing: Vec<NodeMissing>,
+    pub missing: Vec<MissingNode>,
 }
 
 /// The response of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeAnswer<T> {
+pub struct NodeResponse<T> {
     /// Node name.
     pub node: String,
     /// The same content as without `?nodes=all`.
@@ -22,7 +22,7 @@ pub struct NodeAnswer<T> {
 
 /// A node that did not respond.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeMissing {
+pub struct MissingNode {
     /// Node name.
     pub node: String,
     /// The reason, phrased to follow the node name.

@@ -65,17 +65,17 @@ impl Backend {
     /// A single node may have missed a brief change, or may be partitioned from the backend. A node
     /// whose result has never changed only provides a lower bound.
     pub fn time_in_state(&self, verdict: &str) -> Option<f64> {
-        let agree = || self.opinions.values().filter(|opinion| opinion.verdict == verdict);
+        let matching_results = || self.opinions.values().filter(|result| result.verdict == verdict);
         let has_majority = |seconds: &f64| {
-            let longer = agree().filter(|opinion| opinion.since_s >= *seconds).count();
-            let changed = |opinion: &&CheckResult| opinion.since_s < *seconds && opinion.seq > 1;
+            let longer_count = matching_results().filter(|result| result.since_s >= *seconds).count();
+            let changed_later = |result: &&CheckResult| result.since_s < *seconds && result.seq > 1;
             // A tie favors `up`: a backend is up while any node can reach it.
-            match longer.cmp(&agree().filter(changed).count()) {
+            match longer_count.cmp(&matching_results().filter(changed_later).count()) {
                 Ordering::Equal => verdict == "up",
-                order => order.is_gt(),
+                ordering => ordering.is_gt(),
             }
         };
-        agree().map(|opinion| opinion.since_s).filter(has_majority).max_by(f64::total_cmp)
+        matching_results().map(|result| result.since_s).filter(has_majority).max_by(f64::total_cmp)
     }
 }
 
@@ -85,7 +85,7 @@ pub struct Circuit {
     /// `closed`, `open` (the backend is `ejected` and receives no requests) or `half_open` (one
     /// probe request decides whether the circuit closes).
     pub state: String,
-    /// Why it is open.
+    /// The reason why the circuit is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Seconds since the circuit opened.

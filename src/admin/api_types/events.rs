@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::all_nodes::NodeMissing;
+use super::all_nodes::MissingNode;
 
 /// `GET /api/v1/events`: the events of all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ pub struct Events {
     /// The number of events omitted because they expired or did not fit in the response.
     pub left_off: u64,
     /// Members that did not respond. Their events are delivered once they respond again.
-    pub missing: Vec<NodeMissing>,
+    pub missing: Vec<MissingNode>,
 }
 
 /// One event.

@@ -35,18 +35,18 @@ pub struct Member {
     /// Whether it is this node.
     #[serde(rename = "self")]
     pub own: bool,
-    /// Digest of its configuration; empty until received.
+    /// Digest of the node's configuration; empty until received.
     pub config_digest: String,
     /// Node ID in hexadecimal.
     pub node_id: String,
     /// Boot ID in hexadecimal.
     pub boot_id: String,
-    /// Its version; empty until received.
+    /// The node's version; empty until received.
     pub version: String,
-    /// The numbers of its gossip keys, primary first; empty with plaintext gossip.
+    /// The IDs of the node's gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,
-    /// Seconds since its state last changed.
+    /// Seconds since the node's state last changed.
     pub since_s: f64,
     /// Typical round-trip time in milliseconds; `None` for this node and before the first reply.
     #[serde(default)]
@@ -59,8 +59,8 @@ pub struct Member {
 impl Member {
     /// Whether this member is active and has reported a configuration digest other than `digest`.
     pub(crate) fn drifts_from(&self, digest: Option<&str>) -> bool {
-        let gone = ["failed", "left"].contains(&&*self.state);
-        !gone && !self.config_digest.is_empty() && digest != Some(self.config_digest.as_str())
+        let is_gone = ["failed", "left"].contains(&&*self.state);
+        !is_gone && !self.config_digest.is_empty() && digest != Some(self.config_digest.as_str())
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_active_member_with_another_digest_drifts() {
+    fn only_active_members_with_different_digest_drift() {
         for (state, digest, expected) in [
             ("alive", "b", true),
             ("suspect", "b", true),

@@ -9,15 +9,15 @@ pub struct PeerLinks {
     pub peers: Vec<PeerLink>,
     /// Peers that have failed, or that are configured but not members.
     #[serde(default)]
-    pub absent: Vec<AbsentLink>,
+    pub absent: Vec<AbsentPeerLink>,
 }
 
 /// Connectivity to a peer that is not an active member.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct AbsentLink {
+pub struct AbsentPeerLink {
     /// The peer's name, or its address if the name is unknown.
     pub node: String,
-    /// Its gossip address.
+    /// The peer's gossip address.
     pub address: String,
     /// Whether it was a member and has failed.
     pub failed: bool,
@@ -39,7 +39,7 @@ pub struct AbsentLink {
 pub struct PeerLink {
     /// The peer's name.
     pub node: String,
-    /// Its gossip address.
+    /// The peer's gossip address.
     pub address: String,
     /// Seconds since its last UDP datagram arrived; `None` if none has.
     pub heard_s: Option<f64>,

@@ -58,7 +58,7 @@ pub struct Rule {
 pub struct Route {
     /// Name.
     pub name: String,
-    /// Its requests.
+    /// The route's request counters.
     #[serde(flatten)]
     pub requests: Requests,
     /// The weight of each backend group, by its pool name in `GET /api/v1/backends`. Empty if the

@@ -46,12 +46,12 @@ pub struct Status {
     pub tickets: TicketStatus,
     /// Rules and routes without an available backend.
     #[serde(default)]
-    pub unserved: Vec<Unserved>,
+    pub unserved: Vec<UnservedRule>,
 }
 
 /// A rule or route without an available backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unserved {
+pub struct UnservedRule {
     /// `rule` or `rule/route`.
     pub rule: String,
     /// The states of its backends and the effect on clients.
@@ -157,7 +157,7 @@ pub struct ReloadResult {
 impl ConfigStatus {
     /// The status as of the reload with this number, even if later reloads have finished.
     #[must_use]
-    pub fn after(self, reload: u64) -> ConfigStatus {
+    pub fn as_of_reload(self, reload: u64) -> ConfigStatus {
         let Some(result) = self.results.iter().find(|result| result.reload == reload) else {
             return self;
         };
@@ -171,7 +171,7 @@ impl ConfigStatus {
 /// The effect of a reload on one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleChange {
-    /// Its name.
+    /// The rule name.
     pub rule: String,
     /// `added`, `changed` or `removed`.
     pub change: String,
@@ -218,7 +218,7 @@ pub struct GossipStatus {
     /// The state directory; `None`: none is configured.
     #[serde(default)]
     pub state: Option<StateStatus>,
-    /// The numbers of this node's keys, primary first; empty with plaintext gossip.
+    /// The IDs of this node's gossip keys, primary first; empty with plaintext gossip.
     #[serde(default)]
     pub keys: Vec<u8>,
     /// For a node with keys, the time until which it also accepts plaintext, RFC 3339 UTC.

@@ -15,7 +15,7 @@ pub enum ClientError {
     NotListening(Target),
     /// The name cannot be resolved.
     #[error("cannot resolve {0}: {1}; select another node with --admin")]
-    NoAddress(Target, String),
+    Resolve(Target, String),
     /// The connection failed.
     #[error("cannot reach {0}: {1}; select another node with --admin")]
     Unreachable(Target, io::Error),
@@ -33,13 +33,13 @@ pub enum ClientError {
     NotTidegate(Target, String),
     /// A token is missing, or wrong.
     #[error("{0}: {1}; specify the token file with --token-file or TIDEGATE_TOKEN_FILE")]
-    Token(Target, String),
+    Unauthorized(Target, String),
     /// The node rejected the request.
     #[error("{0} rejected the request: {1}")]
-    Refused(Target, String),
+    Rejected(Target, String),
     /// The command would remove the last usable backend of these rules and routes.
     #[error("{0} rejected the request: it is the last usable backend of {of}", of = .1.join(", "))]
-    LastUsable(Target, Vec<String>),
+    LastUsableBackend(Target, Vec<String>),
     /// The node is not ready.
     #[error("{0} is not ready: {1}")]
     NotReady(Target, String),

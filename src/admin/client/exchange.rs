@@ -18,10 +18,10 @@ use crate::base::{Endpoint, Host};
 use crate::net::Resolver;
 use crate::net::tls::{HandshakeFault, OriginatePlan, Originator};
 
-/// Largest response accepted, bytes.
-const MAX_BODY: usize = 64 << 20;
+/// Maximum size of a response body, in bytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// The node's side of a connection, with TLS or without.
+/// A connection to the node, with or without TLS.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -45,7 +45,7 @@ impl Client {
         path: &str,
         body: Option<&serde_json::Value>,
     ) -> Result<(StatusCode, String), ClientError> {
-        let not_tidegate = |what: String| ClientError::NotTidegate(self.target.clone(), what);
+        let not_tidegate = |reason: String| ClientError::NotTidegate(self.target.clone(), reason);
         let stream = self.connect().await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
             .await
@@ -57,7 +57,7 @@ impl Client {
                 .await
                 .map_err(|error| not_tidegate(error.to_string()))?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_BODY)
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
                 .collect()
                 .await
                 .map_err(|error| not_tidegate(error.to_string()))?
@@ -68,10 +68,10 @@ impl Client {
         };
         // hyper's connection must be polled to make progress. Its errors surface in the exchange.
         let mut connection = std::pin::pin!(connection);
-        let mut ended = false;
+        let mut connection_closed = false;
         let mut exchange = std::pin::pin!(exchange);
         poll_fn(|context| {
-            ended = ended || connection.as_mut().poll(context).is_ready();
+            connection_closed = connection_closed || connection.as_mut().poll(context).is_ready();
             exchange.as_mut().poll(context)
         })
         .await
@@ -95,14 +95,14 @@ impl Client {
         if let Ok(uri) = path.parse() {
             *request.uri_mut() = uri;
         }
-        if let Ok(host) = HeaderValue::from_str(&self.target.at.to_string()) {
+        if let Ok(host) = HeaderValue::from_str(&self.target.endpoint.to_string()) {
             request.headers_mut().insert(HOST, host);
         }
         if let Some(token) = &self.token {
             let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| {
-                let what =
+                let reason =
                     "the token contains characters that are not valid in an HTTP header".to_owned();
-                ClientError::Token(self.target.clone(), what)
+                ClientError::Unauthorized(self.target.clone(), reason)
             })?;
             value.set_sensitive(true);
             request.headers_mut().insert(AUTHORIZATION, value);
@@ -117,8 +117,8 @@ impl Client {
         }
         let plan =
             OriginatePlan { trust: self.trust.clone(), server_name: None, certificate: None };
-        let secured = Originator::new(&plan, &self.target.at).connect_plainly(stream).await;
-        match secured {
+        let handshake = Originator::new(&plan, &self.target.endpoint).connect_plainly(stream).await;
+        match handshake {
             Ok(stream) => Ok(Box::new(stream)),
             Err(HandshakeFault::Protocol(_)) => Err(ClientError::NoTls(self.target.clone())),
             Err(error) => Err(ClientError::Tls(self.target.clone(), error.to_string())),
@@ -142,21 +142,21 @@ impl Client {
     }
 
     async fn addresses(&self) -> Result<Vec<SocketAddr>, ClientError> {
-        let Endpoint { host, port } = &self.target.at;
-        let found = match host {
+        let Endpoint { host, port } = &self.target.endpoint;
+        let ips = match host {
             Host::Ip(ip) => vec![*ip],
             // Resolved without a DNS query (RFC 6761).
             Host::Name(name) if &**name == "localhost" => {
                 vec![IpAddr::from(Ipv4Addr::LOCALHOST), IpAddr::from(Ipv6Addr::LOCALHOST)]
             }
             Host::Name(_) => {
-                let to_error = |what: String| ClientError::NoAddress(self.target.clone(), what);
+                let to_error = |reason: String| ClientError::Resolve(self.target.clone(), reason);
                 let resolver =
                     Resolver::from_system().map_err(|error| to_error(error.to_string()))?;
                 let resolved = resolver.resolve(host).await;
                 resolved.map_err(|error| to_error(error.to_string()))?.addresses
             }
         };
-        Ok(found.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect())
+        Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect())
     }
 }

@@ -15,7 +15,7 @@ const DEFAULT_PORT: &str = "9900";
 /// The value of `--admin`: an `http://` or `https://` URL with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    pub(super) at: Endpoint,
+    pub(super) endpoint: Endpoint,
     pub(super) tls: bool,
 }
 
@@ -43,7 +43,7 @@ impl FromStr for Target {
         authority
             .parse()
             .or_else(|_| format!("{authority}:{DEFAULT_PORT}").parse())
-            .map(|at| Target { at, tls })
+            .map(|endpoint| Target { endpoint, tls })
             .map_err(|_| to_error())
     }
 }
@@ -57,7 +57,7 @@ impl Target {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http{}://{}", if self.tls { "s" } else { "" }, self.at)
+        write!(f, "http{}://{}", if self.tls { "s" } else { "" }, self.endpoint)
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn parses_urls_and_bare_addresses() {
-        for (text, want) in [
+        for (text, expected) in [
             ("http://127.0.0.1:9900", "http://127.0.0.1:9900"),
             ("HTTP://node1:1/", "http://node1:1"),
             ("node1:9901", "http://node1:9901"),
@@ -78,7 +78,7 @@ mod tests {
             (" http://node1:9901\r\n", "http://node1:9901"),
             ("https://node1", "https://node1:9900"),
         ] {
-            assert_eq!(text.parse::<Target>().unwrap().to_string(), want);
+            assert_eq!(text.parse::<Target>().unwrap().to_string(), expected);
         }
         for text in ["", "http://", "ftp://node1:9900", "http://node1/api", "a b", "node1:99999"] {
             assert!(text.parse::<Target>().is_err(), "{text}");

@@ -13,7 +13,7 @@ use super::Guard;
 /// The previous token remains valid for a grace period, because its holder may have requested the
 /// reload and still be waiting for the result. Dashboard sessions get no grace period.
 #[derive(Debug)]
-pub struct CurrentGuard {
+pub struct RotatingGuard {
     grace: Duration,
     state: Mutex<State>,
 }
@@ -24,17 +24,17 @@ struct State {
     guard: Arc<Guard>,
     /// When `token` was last known to be the configured one. The grace period starts here, so
     /// noticing a change late can only shorten it.
-    confirmed: Instant,
+    confirmed_at: Instant,
     /// The guard for the previous token, and the end of its grace period.
     previous: Option<(Arc<Guard>, Instant)>,
 }
 
-impl CurrentGuard {
-    /// Starts with `token`, and [trusts](Guard::trusting) pages from `origins`.
+impl RotatingGuard {
+    /// Starts with `token`, and [trusts](Guard::with_trusted_origins) pages from `origins`.
     pub fn new(token: Option<String>, origins: Vec<String>, grace: Duration, now: Instant) -> Self {
-        let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
-        let state = Mutex::new(State { token, guard, confirmed: now, previous: None });
-        CurrentGuard { grace, state }
+        let guard = Arc::new(Guard::new(token.as_deref()).with_trusted_origins(origins));
+        let state = Mutex::new(State { token, guard, confirmed_at: now, previous: None });
+        RotatingGuard { grace, state }
     }
 
     /// Records the token that is configured at `now`; `None` keeps the last one. `configured` is
@@ -43,13 +43,13 @@ impl CurrentGuard {
         let mut state = self.state.lock();
         let token = configured();
         if token.is_some() && state.token != token {
-            let origins = state.guard.trusted.clone();
-            let guard = Arc::new(Guard::new(token.as_deref()).trusting(origins));
+            let origins = state.guard.trusted_origins.clone();
+            let guard = Arc::new(Guard::new(token.as_deref()).with_trusted_origins(origins));
             let previous = std::mem::replace(&mut state.guard, guard);
-            state.previous = Some((previous, state.confirmed + self.grace));
+            state.previous = Some((previous, state.confirmed_at + self.grace));
             state.token = token;
         }
-        state.confirmed = now;
+        state.confirmed_at = now;
     }
 
     /// The guard that evaluates a request with these `headers`.
@@ -74,11 +74,12 @@ mod tests {
 
     use super::*;
 
-    /// Returns a function of the elapsed seconds, the configured token and the presented token.
-    fn listener() -> impl Fn(u64, &str, &str) -> bool {
+    /// Returns a function that takes the elapsed seconds, the configured token and the presented
+    /// token, and returns whether the presented token is accepted.
+    fn token_checker() -> impl Fn(u64, &str, &str) -> bool {
         let start = crate::base::time::now();
         let grace = Duration::from_secs(10);
-        let guard = CurrentGuard::new(Some("one".to_owned()), Vec::new(), grace, start);
+        let guard = RotatingGuard::new(Some("one".to_owned()), Vec::new(), grace, start);
         move |seconds, configured, presented| {
             let value = format!("Bearer {presented}").parse().unwrap();
             let headers = HeaderMap::from_iter([(AUTHORIZATION, value)]);
@@ -89,8 +90,8 @@ mod tests {
     }
 
     #[test]
-    fn the_previous_token_is_valid_for_the_grace_period_only() {
-        let accepts = listener();
+    fn previous_token_expires_after_grace_period() {
+        let accepts = token_checker();
         assert!(accepts(100, "one", "one") && !accepts(100, "one", "two"));
         assert!(accepts(101, "two", "two") && !accepts(101, "two", "three"));
         assert!(accepts(109, "two", "one"));
@@ -98,8 +99,8 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_is_noticed_late_does_not_extend_the_grace_period() {
-        let accepts = listener();
+    fn late_detection_does_not_extend_grace_period() {
+        let accepts = token_checker();
         assert!(!accepts(18, "two", "one"));
     }
 }

@@ -45,10 +45,10 @@ pub(super) fn sections(markdown: &str) -> Vec<Section> {
             if in_heading { &mut section.heading } else { &mut section.text }.push_str(text);
         }
     }
-    let mut seen: HashMap<String, usize> = HashMap::new();
+    let mut anchor_counts: HashMap<String, usize> = HashMap::new();
     for section in &mut sections {
         let anchor = anchor(&section.heading);
-        let count = seen.entry(anchor.clone()).or_default();
+        let count = anchor_counts.entry(anchor.clone()).or_default();
         section.anchor = if *count == 0 { anchor } else { format!("{anchor}-{count}") };
         *count += 1;
     }
@@ -58,20 +58,20 @@ pub(super) fn sections(markdown: &str) -> Vec<Section> {
 /// Renders a page as HTML.
 pub(super) fn render(markdown: &str) -> String {
     let mut anchors = sections(markdown).into_iter().map(|section| section.anchor);
-    let mut table = Table::default();
-    let mut is_link = false;
+    let mut table = TableRewriter::default();
+    let mut keep_link = false;
     let events = parse(markdown).filter_map(|mut event| {
         match &mut event {
             Event::Start(Tag::Heading { id, .. }) => *id = anchors.next().map(Into::into),
             Event::Start(Tag::Link { dest_url, .. }) => {
                 let target = link_target(dest_url);
-                is_link = target.is_some();
+                keep_link = target.is_some();
                 *dest_url = target?.into();
             }
-            Event::End(TagEnd::Link) if !is_link => return None,
+            Event::End(TagEnd::Link) if !keep_link => return None,
             _ => {}
         }
-        Some(table.adapt(event))
+        Some(table.rewrite(event))
     });
     let mut out = String::with_capacity(2 * markdown.len());
     html::push_html(&mut out, events);
@@ -88,19 +88,21 @@ fn parse(markdown: &str) -> impl Iterator<Item = Event<'_>> {
     let options = Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH;
     let mut in_image = false;
     Parser::new_ext(markdown, options).filter(move |event| {
-        let ends = matches!(event, Event::End(TagEnd::Image));
-        in_image = !ends && (in_image || matches!(event, Event::Start(Tag::Image { .. })));
-        !in_image && !ends
+        let is_image_end = matches!(event, Event::End(TagEnd::Image));
+        in_image = !is_image_end && (in_image || matches!(event, Event::Start(Tag::Image { .. })));
+        !in_image && !is_image_end
     })
 }
 
-/// Follows GitHub's rules, so that the same links work in the repository and here.
+/// Derives a heading's anchor by GitHub's rules, so that the same links work in the repository and
+/// in the built-in manual.
 fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
-    kept.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
+    let allowed_chars = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
+    allowed_chars.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// Returns `None` for a file that exists only in the repository. Such a link becomes plain text.
+/// Maps a Markdown link to its URL in the manual. Returns `None` for a file that exists only in the
+/// repository. Such a link becomes plain text.
 fn link_target(url: &str) -> Option<String> {
     let (file, fragment) = url.split_at(url.find('#').unwrap_or(url.len()));
     match file {
@@ -113,19 +115,19 @@ fn link_target(url: &str) -> Option<String> {
 /// Prepares tables for narrow screens. Each cell gets its column heading as `data-label`, which the
 /// stylesheet shows when it stacks the cells of a row.
 #[derive(Default)]
-struct Table {
+struct TableRewriter {
     labels: Vec<String>,
     column: usize,
     in_head: bool,
     in_body: bool,
 }
 
-impl Table {
-    fn adapt<'a>(&mut self, event: Event<'a>) -> Event<'a> {
+impl TableRewriter {
+    fn rewrite<'a>(&mut self, event: Event<'a>) -> Event<'a> {
         match &event {
             Event::Start(Tag::TableHead) => self.in_head = true,
             Event::End(TagEnd::TableHead) => (self.in_head, self.in_body) = (false, true),
-            Event::End(TagEnd::Table) => *self = Table::default(),
+            Event::End(TagEnd::Table) => *self = TableRewriter::default(),
             Event::Start(Tag::TableRow) => self.column = 0,
             Event::Start(Tag::TableCell) if self.in_head => self.labels.push(String::new()),
             Event::Start(Tag::TableCell) => {

@@ -14,11 +14,11 @@ pub(super) fn notices(name: &str) -> String {
             "<p class=\"moved\" id=\"{anchor}\">This section has moved to <a href=\"{target}\">{target}</a>.</p>\n"
         ))
     };
-    released().filter_map(notice).collect()
+    released_anchors().filter_map(notice).collect()
 }
 
 /// Every released `page#anchor`, with its new location if it has moved.
-pub(super) fn released() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+pub(super) fn released_anchors() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
     let lines = RELEASED_ANCHORS.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| line.split_once(" -> ").map_or((line, None), |(old, new)| (old, Some(new))))
 }

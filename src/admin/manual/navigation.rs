@@ -22,7 +22,7 @@ pub(super) fn sidebar(current: Option<(&str, &[Section])>) -> String {
     let mut html = String::new();
     for (group, entries) in groups() {
         let items: String =
-            entries.into_iter().filter(is_built_in).map(|entry| item(&entry, current)).collect();
+            entries.into_iter().filter(is_built_in).map(|entry| sidebar_item(&entry, current)).collect();
         if !items.is_empty() {
             html += &format!("<h2>{}</h2><ul>{items}</ul>", escape(group));
         }
@@ -47,7 +47,7 @@ fn is_built_in(entry: &Entry) -> bool {
     pages::find(entry.name).is_some()
 }
 
-fn item(entry: &Entry, current: Option<(&str, &[Section])>) -> String {
+fn sidebar_item(entry: &Entry, current: Option<(&str, &[Section])>) -> String {
     let (name, title) = (entry.name, escape(entry.title));
     let Some((_, sections)) = current.filter(|(current, _)| *current == name) else {
         return format!("<li><a href=\"{name}\">{title}</a></li>");

@@ -9,7 +9,7 @@ const MAX_QUERY_BYTES: usize = 200;
 const MAX_TERMS: usize = 8;
 const MAX_RESULTS: usize = 30;
 /// Bytes of an excerpt before and after the start of the first match.
-const EXCERPT: (usize, usize) = (70, 170);
+const EXCERPT_BYTES: (usize, usize) = (70, 170);
 
 /// A section that contains every term of the query.
 pub(super) struct Hit {
@@ -25,7 +25,7 @@ pub(super) fn truncate(query: &str) -> &str {
 }
 
 /// The body of the results page.
-pub(super) fn results(query: &str) -> String {
+pub(super) fn render_results(query: &str) -> String {
     let (hits, terms) = (search(query), terms(query));
     let summary = match hits.len() {
         _ if terms.is_empty() => "Enter one or more words in the search field.".to_owned(),
@@ -66,7 +66,8 @@ pub(super) fn search(query: &str) -> Vec<Hit> {
     hits
 }
 
-/// Only ASCII is folded, so that offsets in the folded text are valid in the original.
+/// Splits a query into lowercase terms. Only ASCII is folded, so that offsets in the folded text
+/// are valid in the original.
 fn terms(query: &str) -> Vec<String> {
     let words = query.split_whitespace().map(|word| word.trim_matches(['"', '`']));
     words.filter(|word| !word.is_empty()).take(MAX_TERMS).map(str::to_ascii_lowercase).collect()
@@ -77,20 +78,20 @@ fn terms(query: &str) -> Vec<String> {
 fn score(page: &str, section: &Section, terms: &[String]) -> Option<usize> {
     let [page, heading, text] =
         [page, &section.heading, &section.text].map(str::to_ascii_lowercase);
-    let weigh = |term: &str| {
-        let count = |text: &str, max: usize| matches(text, term).take(max).count();
+    let term_score = |term: &str| {
+        let count = |text: &str, max: usize| match_offsets(text, term).take(max).count();
         12 * count(&heading, 1) + 4 * count(&page, 1) + count(&text, 6)
     };
-    let words = terms.iter().map(|term| Some(weigh(term)).filter(|weight| *weight > 0));
-    Some(words.sum::<Option<usize>>()? + 2 * weigh(&terms.join(" ")))
+    let term_scores = terms.iter().map(|term| Some(term_score(term)).filter(|weight| *weight > 0));
+    Some(term_scores.sum::<Option<usize>>()? + 2 * term_score(&terms.join(" ")))
 }
 
 /// The offsets at which a word of `text` starts with `term`. A term of one or two characters must be
 /// the whole word: "CA" does not find "cache".
-fn matches<'a>(text: &'a str, term: &'a str) -> impl Iterator<Item = usize> + 'a {
-    text.match_indices(term).map(|(at, _)| at).filter(move |at| {
-        let starts_word = !text[..*at].ends_with(char::is_alphanumeric);
-        let ends_word = !text[at + term.len()..].starts_with(char::is_alphanumeric);
+fn match_offsets<'a>(text: &'a str, term: &'a str) -> impl Iterator<Item = usize> + 'a {
+    text.match_indices(term).map(|(offset, _)| offset).filter(move |offset| {
+        let starts_word = !text[..*offset].ends_with(char::is_alphanumeric);
+        let ends_word = !text[offset + term.len()..].starts_with(char::is_alphanumeric);
         starts_word && (ends_word || term.len() > 2)
     })
 }
@@ -99,19 +100,19 @@ fn matches<'a>(text: &'a str, term: &'a str) -> impl Iterator<Item = usize> + 'a
 fn excerpt(text: &str, terms: &[String]) -> String {
     let folded = text.to_ascii_lowercase();
     let phrase = terms.join(" ");
-    let first = |term: &String| matches(&folded, term).next().map(|at| (at, at + term.len()));
-    let (from, to) = [&phrase].into_iter().chain(terms).find_map(first).unwrap_or_default();
-    let mut before = &text[text.floor_char_boundary(from.saturating_sub(EXCERPT.0))..from];
-    let mut after = &text[to..text.floor_char_boundary(from + EXCERPT.1).max(to)];
-    let (mut open, mut close) = ("", "");
-    if before.len() < from {
-        (open, before) = ("… ", before.split_once(' ').map_or(before, |(_, words)| words));
+    let first_match = |term: &String| match_offsets(&folded, term).next().map(|offset| (offset, offset + term.len()));
+    let (match_start, match_end) = [&phrase].into_iter().chain(terms).find_map(first_match).unwrap_or_default();
+    let mut before = &text[text.floor_char_boundary(match_start.saturating_sub(EXCERPT_BYTES.0))..match_start];
+    let mut after = &text[match_end..text.floor_char_boundary(match_start + EXCERPT_BYTES.1).max(match_end)];
+    let (mut leading_ellipsis, mut trailing_ellipsis) = ("", "");
+    if before.len() < match_start {
+        (leading_ellipsis, before) = ("… ", before.split_once(' ').map_or(before, |(_, words)| words));
     }
-    if to + after.len() < text.len() {
-        (after, close) = (after.rsplit_once(' ').map_or(after, |(words, _)| words), " …");
+    if match_end + after.len() < text.len() {
+        (after, trailing_ellipsis) = (after.rsplit_once(' ').map_or(after, |(words, _)| words), " …");
     }
-    let [before, found, after] = [before, &text[from..to], after].map(escape);
-    format!("{open}{before}<mark>{found}</mark>{after}{close}")
+    let [before, highlighted, after] = [before, &text[match_start..match_end], after].map(escape);
+    format!("{leading_ellipsis}{before}<mark>{highlighted}</mark>{after}{trailing_ellipsis}")
 }
 
 #[cfg(test)]
@@ -121,14 +122,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_match_at_the_start_of_words_and_short_terms_match_whole_words() {
-        let found = |text, term| matches(text, term).collect::<Vec<_>>();
-        assert_eq!(found("cache, client_ca, local ca", "ca"), [14, 24]);
-        assert_eq!(found("reloads preload", "reload"), [0]);
+    fn terms_match_word_prefixes_and_short_terms_whole_words() {
+        let offsets = |text, term| match_offsets(text, term).collect::<Vec<_>>();
+        assert_eq!(offsets("cache, client_ca, local ca", "ca"), [14, 24]);
+        assert_eq!(offsets("reloads preload", "reload"), [0]);
     }
 
     #[test]
-    fn an_excerpt_highlights_the_phrase_and_escapes_the_text() {
+    fn excerpt_highlights_phrase_and_escapes_html() {
         let text = format!("Basic {}<b> Basic Auth & more", "word ".repeat(40));
         let excerpt = excerpt(&text, &terms("basic auth"));
         assert!(excerpt.starts_with("… word "), "{excerpt}");

@@ -2,13 +2,13 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-fn html(name: &str, query: Option<&str>) -> String {
+fn render_page(name: &str, query: Option<&str>) -> String {
     let page = Page::find(&format!("/docs/{name}"));
-    page.unwrap_or_else(|| panic!("no page `{name}`")).html(query)
+    page.unwrap_or_else(|| panic!("no page `{name}`")).render(query)
 }
 
 /// Whether `page` or `page#anchor` names a page and one of its headings.
-fn exists(url: &str) -> bool {
+fn url_exists(url: &str) -> bool {
     let (name, anchor) = url.split_once('#').unwrap_or((url, ""));
     pages::find(name).is_some_and(|document| {
         anchor.is_empty()
@@ -47,15 +47,15 @@ fn table_cells_are_labeled_and_only_long_code_may_wrap() {
 #[test]
 fn every_operator_page_is_served_and_listed() {
     let groups = navigation::groups().filter(|(group, _)| *group != "Development");
-    let listed: BTreeSet<_> = groups.flat_map(|(_, all)| all).map(|entry| entry.name).collect();
+    let listed: BTreeSet<_> = groups.flat_map(|(_, entries)| entries).map(|entry| entry.name).collect();
     let served: BTreeSet<_> = pages::ALL.iter().map(|document| document.name).collect();
     assert_eq!(listed, served, "docs/README.md and pages.rs differ");
-    let contents = html("", None);
+    let contents = render_page("", None);
     assert!(!contents.contains("Development"));
     for name in served {
         // Once in the table of contents and once in the sidebar.
         assert!(contents.matches(&format!("href=\"{name}\"")).count() >= 2, "{name}");
-        let page = html(name, None);
+        let page = render_page(name, None);
         assert!(page.contains("<h1 id="), "{name}");
         assert!(page.contains(&format!("href=\"{name}\" aria-current")), "{name}");
     }
@@ -63,7 +63,7 @@ fn every_operator_page_is_served_and_listed() {
 }
 
 #[test]
-fn every_page_of_docs_is_in_the_table_of_contents() {
+fn contents_lists_every_docs_page() {
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap() {
         let name = file.unwrap().file_name().into_string().unwrap();
         if name.ends_with(".md") && name != "README.md" {
@@ -73,33 +73,33 @@ fn every_page_of_docs_is_in_the_table_of_contents() {
 }
 
 #[test]
-fn released_urls_lead_to_an_existing_section() {
+fn released_urls_resolve() {
     let mut broken = Vec::new();
-    for (url, target) in moved::released() {
-        if !exists(target.unwrap_or(url)) || target.is_some() && exists(url) {
+    for (url, target) in moved::released_anchors() {
+        if !url_exists(target.unwrap_or(url)) || target.is_some() && url_exists(url) {
             broken.push((url, target));
         }
         let (name, anchor) = url.split_once('#').unwrap();
         if target.is_some() {
-            assert!(html(name, None).contains(&format!(" id=\"{anchor}\"")), "{url}");
+            assert!(render_page(name, None).contains(&format!(" id=\"{anchor}\"")), "{url}");
         }
     }
     assert!(broken.is_empty(), "update released_anchors.txt: {broken:?}");
-    assert!(moved::released().count() > 100);
+    assert!(moved::released_anchors().count() > 100);
 }
 
 #[test]
-fn dashboard_help_links_lead_to_an_existing_section() {
+fn dashboard_help_links_resolve() {
     let links = crate::admin::assets::INDEX.split("href=\"docs/").skip(1);
     let links: Vec<_> = links.filter_map(|rest| rest.split('"').next()).collect();
     assert!(links.len() >= 7, "{links:?}");
     for url in links {
-        assert!(url.is_empty() || exists(url), "{url}");
+        assert!(url.is_empty() || url_exists(url), "{url}");
     }
 }
 
 #[test]
-fn search_ranks_the_page_of_a_topic_among_the_first_three_results() {
+fn search_ranks_topic_page_in_top_three() {
     for (query, page) in [
         ("sticky session", "load-balancing#"),
         ("Graceful", "reloads#"),
@@ -113,12 +113,12 @@ fn search_ranks_the_page_of_a_topic_among_the_first_three_results() {
         assert!(urls.iter().any(|url| url.starts_with(page)), "{query}: {urls:?}");
     }
     assert!(search::search("sticky xyzzy").is_empty());
-    assert!(html("search", None).contains("Enter one or more words"));
+    assert!(render_page("search", None).contains("Enter one or more words"));
 }
 
 #[test]
-fn a_query_stays_text() {
-    let page = html("search", Some("\"><img src=x>"));
+fn search_query_is_html_escaped() {
+    let page = render_page("search", Some("\"><img src=x>"));
     assert!(!page.contains("<img"), "{page}");
     assert!(page.contains("value=\"&quot;&gt;&lt;img src=x&gt;\""), "{page}");
 }

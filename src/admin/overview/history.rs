@@ -18,14 +18,14 @@ pub const MAX_STEPS: usize = 150;
 const RECENT_STEPS: usize = 3;
 /// The error rate at which a rule is reported as failing.
 pub const ERROR_RATE_THRESHOLD: f64 = 0.02;
-/// The names of the HTTP status classes, in the order of [`Totals::statuses`].
+/// The names of the HTTP status classes, in the order of [`TrafficCounters::statuses`].
 pub const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// Maximum number of series. Rules and routes beyond it have no history.
 const MAX_SERIES: usize = 2000;
 
 /// Identifies the rule, route or rate limit of a series.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Subject {
+pub struct SeriesKey {
     /// The rule.
     pub rule: String,
     /// `None` for the whole rule; empty for the rule's own backends.
@@ -37,7 +37,7 @@ pub struct Subject {
 /// Counters since the node started, or their increase over some steps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Totals {
+pub struct TrafficCounters {
     /// HTTP requests, TCP connections, or admissions of a limit.
     pub count: u64,
     /// Failures, or rejections of a limit.
@@ -57,12 +57,12 @@ pub struct Totals {
     pub times: LatencyCounts,
 }
 
-/// The current rates of a subject, on one node or summed over several.
+/// The current rates of a rule, route or limit, on one node or summed over several.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Traffic {
-    /// As in [`Totals`], per second.
+pub struct TrafficRates {
+    /// As in [`TrafficCounters`], per second.
     pub rate: f64,
-    /// As in [`Totals`], per second.
+    /// As in [`TrafficCounters`], per second.
     pub errors: f64,
     /// Bytes per second.
     pub up: f64,
@@ -79,28 +79,28 @@ pub struct Traffic {
     pub failing_since: Option<f64>,
 }
 
-impl Traffic {
+impl TrafficRates {
     /// Adds the traffic of another node or route.
-    pub fn add(&mut self, other: &Traffic) {
+    pub fn add(&mut self, other: &TrafficRates) {
         self.rate += other.rate;
         self.errors += other.errors;
         self.up += other.up;
         self.down += other.down;
         self.statuses = std::array::from_fn(|class| self.statuses[class] + other.statuses[class]);
         self.times.add(other.times.iter());
-        let combine = [self.failing_since, other.failing_since];
-        self.failing_since = combine.into_iter().flatten().reduce(f64::min);
+        let start_times = [self.failing_since, other.failing_since];
+        self.failing_since = start_times.into_iter().flatten().reduce(f64::min);
     }
 }
 
 /// Time series, oldest point first. `None` marks a step without a measurement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Points {
+pub struct TimeSeries {
     /// The step of the last point, counted from the Unix epoch.
     pub step: u64,
-    /// As in [`Totals`], per second.
+    /// As in [`TrafficCounters`], per second.
     pub rate: VecDeque<Option<f32>>,
-    /// As in [`Totals`], per second.
+    /// As in [`TrafficCounters`], per second.
     pub errors: VecDeque<Option<f32>>,
     /// Median latency in milliseconds; empty for TCP rules. Percentiles cannot be summed, so merged
     /// series use the slowest node, which is an upper bound.
@@ -119,68 +119,68 @@ pub struct Points {
 #[derive(Debug, Default)]
 pub struct TrafficHistory {
     step: u64,
-    series: HashMap<Subject, Series>,
+    series: HashMap<SeriesKey, SeriesState>,
     /// Recent traffic per backend.
     pub backends: BackendHistory,
 }
 
 #[derive(Debug, Default)]
-struct Series {
-    before: Totals,
-    points: Points,
-    recent: VecDeque<Totals>,
+struct SeriesState {
+    previous: TrafficCounters,
+    points: TimeSeries,
+    recent: VecDeque<TrafficCounters>,
     /// The step in which the error rate reached the threshold.
     failing_since: Option<u64>,
 }
 
 impl TrafficHistory {
-    /// Records the counters of all subjects at the end of `step`, and drops subjects that are not
+    /// Records the counters of all series at the end of `step`, and drops the series that are not
     /// listed.
-    pub fn record(&mut self, step: u64, now: impl IntoIterator<Item = (Subject, Totals)>) {
-        let missed = step.saturating_sub(self.step).saturating_sub(1).min(MAX_STEPS as u64);
-        let first = self.step == 0;
+    pub fn record(&mut self, step: u64, samples: impl IntoIterator<Item = (SeriesKey, TrafficCounters)>) {
+        let missed_steps = step.saturating_sub(self.step).saturating_sub(1).min(MAX_STEPS as u64);
+        let is_first_step = self.step == 0;
         self.step = step;
-        let mut known = std::mem::take(&mut self.series);
-        for (subject, totals) in now.into_iter().take(MAX_SERIES) {
-            let series = known.remove(&subject);
+        let mut previous_series = std::mem::take(&mut self.series);
+        for (key, totals) in samples.into_iter().take(MAX_SERIES) {
+            let series = previous_series.remove(&key);
             // The first sample is only a baseline, because it covers an unknown period.
-            let fresh = series.is_none() && first;
+            let is_baseline = series.is_none() && is_first_step;
             // Pad a new series, so that all series have the same length.
-            let missed = if series.is_none() { MAX_STEPS as u64 } else { missed };
+            let missed_steps = if series.is_none() { MAX_STEPS as u64 } else { missed_steps };
             let mut series = series.unwrap_or_default();
-            let before = std::mem::replace(&mut series.before, totals.clone());
-            let since = if fresh { Totals::default() } else { totals.since(&before) };
-            (0..missed).for_each(|_| series.points.push(None, &LatencyCounts::default()));
-            series.recent.push_back(since);
+            let previous = std::mem::replace(&mut series.previous, totals.clone());
+            let increase = if is_baseline { TrafficCounters::default() } else { totals.increase_since(&previous) };
+            (0..missed_steps).for_each(|_| series.points.push(None, &LatencyCounts::default()));
+            series.recent.push_back(increase);
             series.recent.drain(..series.recent.len().saturating_sub(RECENT_STEPS));
             series.points.step = step;
             // Use the latencies of several steps, because percentiles of few requests are noisy.
-            let times = series.now().times;
-            series.points.push(series.recent.back(), &times);
+            let latencies = series.current_rates().times;
+            series.points.push(series.recent.back(), &latencies);
             let is_failing = series.is_failing();
             series.failing_since = series.failing_since.or(Some(step)).filter(|_| is_failing);
-            self.series.insert(subject, series);
+            self.series.insert(key, series);
         }
     }
 
-    /// The current rates of each subject.
-    pub fn now(&self) -> impl Iterator<Item = (Subject, Traffic)> {
-        self.series.iter().map(|(subject, series)| (subject.clone(), series.now()))
+    /// The current rates of each rule, route and limit.
+    pub fn current_rates(&self) -> impl Iterator<Item = (SeriesKey, TrafficRates)> {
+        self.series.iter().map(|(key, series)| (key.clone(), series.current_rates()))
     }
 
-    /// The time series of each subject.
-    pub fn points(&self) -> impl Iterator<Item = (&Subject, &Points)> {
-        self.series.iter().map(|(subject, series)| (subject, &series.points))
+    /// The time series of each rule, route and limit.
+    pub fn time_series(&self) -> impl Iterator<Item = (&SeriesKey, &TimeSeries)> {
+        self.series.iter().map(|(key, series)| (key, &series.points))
     }
 
     /// The series of rules and routes that fit in `budget` bytes of JSON. Rules come first, in name
     /// order, so that all nodes omit the same series.
-    pub fn plots(&self, mut budget: usize) -> impl Iterator<Item = (&Subject, &Points)> {
-        let mut plots: Vec<_> =
-            self.points().filter(|(subject, _)| subject.limit.is_none()).collect();
-        plots.sort_unstable_by_key(|(subject, _)| (subject.route.is_some(), *subject));
-        plots.into_iter().take_while(move |plot| {
-            let length = serde_json::to_vec(plot).map_or(usize::MAX, |json| json.len() + 1);
+    pub fn series_within_budget(&self, mut budget: usize) -> impl Iterator<Item = (&SeriesKey, &TimeSeries)> {
+        let mut candidates: Vec<_> =
+            self.time_series().filter(|(key, _)| key.limit.is_none()).collect();
+        candidates.sort_unstable_by_key(|(key, _)| (key.route.is_some(), *key));
+        candidates.into_iter().take_while(move |entry| {
+            let length = serde_json::to_vec(entry).map_or(usize::MAX, |json| json.len() + 1);
             let fits = length <= budget;
             budget = budget.saturating_sub(length);
             fits
@@ -188,38 +188,38 @@ impl TrafficHistory {
     }
 }
 
-impl Series {
+impl SeriesState {
     fn is_failing(&self) -> bool {
-        let sum = |of: fn(&Totals) -> u64| self.recent.iter().map(of).sum::<u64>() as f64;
+        let sum = |counter: fn(&TrafficCounters) -> u64| self.recent.iter().map(counter).sum::<u64>() as f64;
         let (count, errors) = (sum(|step| step.count), sum(|step| step.errors));
         errors > 0.0 && errors >= ERROR_RATE_THRESHOLD * count
     }
 
-    fn now(&self) -> Traffic {
-        let mut sum = Totals::default();
+    fn current_rates(&self) -> TrafficRates {
+        let mut sum = TrafficCounters::default();
         for step in &self.recent {
             sum.add(step);
         }
         let failing_since = self.failing_since.map(|step| (step * STEP_MS / 1000) as f64);
-        Traffic { failing_since, ..sum.rates(self.recent.len()) }
+        TrafficRates { failing_since, ..sum.rates(self.recent.len()) }
     }
 }
 
-impl Totals {
-    fn since(&self, before: &Totals) -> Totals {
-        Totals {
-            count: self.count.saturating_sub(before.count),
-            errors: self.errors.saturating_sub(before.errors),
-            up: self.up.saturating_sub(before.up),
-            down: self.down.saturating_sub(before.down),
+impl TrafficCounters {
+    fn increase_since(&self, previous: &TrafficCounters) -> TrafficCounters {
+        TrafficCounters {
+            count: self.count.saturating_sub(previous.count),
+            errors: self.errors.saturating_sub(previous.errors),
+            up: self.up.saturating_sub(previous.up),
+            down: self.down.saturating_sub(previous.down),
             statuses: std::array::from_fn(|class| {
-                self.statuses[class].saturating_sub(before.statuses[class])
+                self.statuses[class].saturating_sub(previous.statuses[class])
             }),
-            times: self.times.since(&before.times),
+            times: self.times.since(&previous.times),
         }
     }
 
-    fn add(&mut self, other: &Totals) {
+    fn add(&mut self, other: &TrafficCounters) {
         self.count += other.count;
         self.errors += other.errors;
         self.up += other.up;
@@ -229,10 +229,10 @@ impl Totals {
     }
 
     /// Converts the increase over `steps` steps to rates.
-    fn rates(&self, steps: usize) -> Traffic {
+    fn rates(&self, steps: usize) -> TrafficRates {
         let seconds = steps.max(1) as f64 * STEP_MS as f64 / 1000.0;
         let rate = |count: u64| count as f64 / seconds;
-        Traffic {
+        TrafficRates {
             rate: rate(self.count),
             errors: rate(self.errors),
             up: rate(self.up),
@@ -244,24 +244,25 @@ impl Totals {
     }
 }
 
-impl Points {
-    fn push(&mut self, since: Option<&Totals>, times: &LatencyCounts) {
+impl TimeSeries {
+    /// Appends one step. `increase` is `None` for a step that was missed.
+    fn push(&mut self, increase: Option<&TrafficCounters>, latencies: &LatencyCounts) {
         let rate = |count: u64| (count as f64 * 1000.0 / STEP_MS as f64) as f32;
-        let ms = |quantile| {
-            Some(round_significant(times.quantile(quantile)?.as_secs_f64() * 1000.0) as f32)
+        let quantile_ms = |quantile| {
+            Some(round_significant(latencies.quantile(quantile)?.as_secs_f64() * 1000.0) as f32)
         };
-        push(&mut self.rate, since.map(|since| rate(since.count)));
-        push(&mut self.errors, since.map(|since| rate(since.errors)));
+        push_bounded(&mut self.rate, increase.map(|increase| rate(increase.count)));
+        push_bounded(&mut self.errors, increase.map(|increase| rate(increase.errors)));
         for (points, quantile) in [(&mut self.p50, 0.5), (&mut self.p99, 0.99)] {
-            let point = ms(quantile);
+            let point = quantile_ms(quantile);
             if point.is_some() || !points.is_empty() {
-                push(points, point);
+                push_bounded(points, point);
             }
         }
         for (index, class) in STATUS_CLASSES.into_iter().enumerate() {
-            let point = since.map(|since| rate(since.statuses[index]));
+            let point = increase.map(|increase| rate(increase.statuses[index]));
             if let Some(points) = self.statuses.get_mut(class) {
-                push(points, point);
+                push_bounded(points, point);
             } else if point > Some(0.0) {
                 self.statuses.insert(class.to_owned(), [point].into());
             }
@@ -270,18 +271,18 @@ impl Points {
     }
 
     /// Merges the series of another node, aligned by step.
-    pub fn add(&mut self, other: &Points) {
+    pub fn add(&mut self, other: &TimeSeries) {
         if self.rate.is_empty() {
             self.step = other.step;
         }
         let steps = (self.step, other.step);
-        join(&mut self.rate, &other.rate, steps, |own, other| own + other);
-        join(&mut self.errors, &other.errors, steps, |own, other| own + other);
-        join(&mut self.p50, &other.p50, steps, f32::max);
-        join(&mut self.p99, &other.p99, steps, f32::max);
+        merge_points(&mut self.rate, &other.rate, steps, |local, other| local + other);
+        merge_points(&mut self.errors, &other.errors, steps, |local, other| local + other);
+        merge_points(&mut self.p50, &other.p50, steps, f32::max);
+        merge_points(&mut self.p99, &other.p99, steps, f32::max);
         for (class, points) in &other.statuses {
-            let own = self.statuses.entry(class.clone()).or_default();
-            join(own, points, steps, |own, other| own + other);
+            let local = self.statuses.entry(class.clone()).or_default();
+            merge_points(local, points, steps, |local, other| local + other);
         }
     }
 }
@@ -290,33 +291,33 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-fn push(points: &mut VecDeque<Option<f32>>, point: Option<f32>) {
+fn push_bounded(points: &mut VecDeque<Option<f32>>, point: Option<f32>) {
     points.push_back(point);
     points.drain(..points.len().saturating_sub(MAX_STEPS));
 }
 
-/// Merges `other`, which ends at `other_end`, into `own`, which ends at `own_end`.
-fn join(
-    own: &mut VecDeque<Option<f32>>,
+/// Merges `other`, which ends at step `other_end`, into `local`, which ends at step `local_end`.
+fn merge_points(
+    local: &mut VecDeque<Option<f32>>,
     other: &VecDeque<Option<f32>>,
-    (own_end, other_end): (u64, u64),
+    (local_end, other_end): (u64, u64),
     combine: fn(f32, f32) -> f32,
 ) {
     // Iterate backward from the latest point, skipping steps that this node has not reached.
-    let ahead = other_end.saturating_sub(own_end) as usize;
-    let behind = own_end.saturating_sub(other_end) as usize;
-    for (back, point) in other.iter().rev().skip(ahead).enumerate() {
-        let back = back + behind;
-        if back >= MAX_STEPS {
+    let ahead = other_end.saturating_sub(local_end) as usize;
+    let behind = local_end.saturating_sub(other_end) as usize;
+    for (steps_back, point) in other.iter().rev().skip(ahead).enumerate() {
+        let steps_back = steps_back + behind;
+        if steps_back >= MAX_STEPS {
             break;
         }
-        while own.len() <= back {
-            own.push_front(None);
+        while local.len() <= steps_back {
+            local.push_front(None);
         }
-        let index = own.len() - 1 - back;
-        own[index] = match (own[index], point) {
-            (Some(own), Some(point)) => Some(combine(own, *point)),
-            (own, point) => own.or(*point),
+        let index = local.len() - 1 - steps_back;
+        local[index] = match (local[index], point) {
+            (Some(local), Some(point)) => Some(combine(local, *point)),
+            (local, point) => local.or(*point),
         };
     }
 }
@@ -335,46 +336,46 @@ pub(super) fn round_significant(value: f64) -> f64 {
 mod tests {
     use super::*;
 
-    fn web() -> Subject {
-        Subject { rule: "web".into(), route: None, limit: None }
+    fn web_key() -> SeriesKey {
+        SeriesKey { rule: "web".into(), route: None, limit: None }
     }
 
-    fn totals(count: u64) -> Totals {
-        Totals { count, errors: count / 10, ..Totals::default() }
+    fn totals(count: u64) -> TrafficCounters {
+        TrafficCounters { count, errors: count / 10, ..TrafficCounters::default() }
     }
 
     #[test]
     fn counters_become_rates_and_points() {
         let mut history = TrafficHistory::default();
-        history.record(100, [(web(), totals(5000))]);
-        let now = |history: &TrafficHistory| history.now().next().unwrap().1;
-        assert_eq!(now(&history).rate, 0.0, "the first sample is a baseline");
+        history.record(100, [(web_key(), totals(5000))]);
+        let latest = |history: &TrafficHistory| history.current_rates().next().unwrap().1;
+        assert_eq!(latest(&history).rate, 0.0, "the first sample is a baseline");
         for step in 1..=10 {
-            history.record(100 + step, [(web(), totals(5000 + 20 * step))]);
+            history.record(100 + step, [(web_key(), totals(5000 + 20 * step))]);
         }
-        assert_eq!((now(&history).rate, now(&history).errors), (10.0, 1.0));
+        assert_eq!((latest(&history).rate, latest(&history).errors), (10.0, 1.0));
         // Three steps are missed, and the next one includes their traffic.
-        history.record(114, [(web(), totals(5300))]);
-        let (_, points) = history.points().next().unwrap();
+        history.record(114, [(web_key(), totals(5300))]);
+        let (_, points) = history.time_series().next().unwrap();
         assert_eq!(
             points.rate.iter().rev().take(5).copied().collect::<Vec<_>>(),
             [Some(50.0), None, None, None, Some(10.0)]
         );
-        let later = Subject { rule: "later".into(), ..web() };
-        history.record(115, [(web(), totals(5300)), (later, totals(10))]);
-        let lengths: Vec<_> = history.points().map(|(_, points)| points.rate.len()).collect();
+        let new_rule = SeriesKey { rule: "later".into(), ..web_key() };
+        history.record(115, [(web_key(), totals(5300)), (new_rule, totals(10))]);
+        let lengths: Vec<_> = history.time_series().map(|(_, points)| points.rate.len()).collect();
         assert_eq!(lengths, [MAX_STEPS, MAX_STEPS], "all series cover the same period");
         history.record(116, []);
-        assert_eq!(history.points().count(), 0, "a rule that is gone is forgotten");
+        assert_eq!(history.time_series().count(), 0, "a removed rule loses its series");
     }
 
     #[test]
-    fn failing_since_is_the_step_that_crossed_the_threshold() {
+    fn failing_since_marks_threshold_crossing() {
         let mut history = TrafficHistory::default();
         let record = |history: &mut TrafficHistory, step, errors| {
-            let totals = Totals { count: 100 * step, errors, ..Totals::default() };
-            history.record(step, [(web(), totals)]);
-            history.now().next().unwrap().1.failing_since
+            let totals = TrafficCounters { count: 100 * step, errors, ..TrafficCounters::default() };
+            history.record(step, [(web_key(), totals)]);
+            history.current_rates().next().unwrap().1.failing_since
         };
         assert_eq!((1..=5).find_map(|step| record(&mut history, step, step)), None);
         assert_eq!(record(&mut history, 6, 50), Some(12.0));
@@ -386,57 +387,57 @@ mod tests {
             "the failure ends with the window"
         );
 
-        let mut sum = Traffic { failing_since: Some(20.0), ..Traffic::default() };
-        sum.add(&Traffic { failing_since: Some(12.0), ..Traffic::default() });
-        sum.add(&Traffic::default());
+        let mut sum = TrafficRates { failing_since: Some(20.0), ..TrafficRates::default() };
+        sum.add(&TrafficRates { failing_since: Some(12.0), ..TrafficRates::default() });
+        sum.add(&TrafficRates::default());
         assert_eq!(sum.failing_since, Some(12.0));
     }
 
     /// A histogram with `requests` in the bucket that ends at `ms`.
-    fn times(ms: u64, requests: u64) -> LatencyCounts {
-        let mut times = LatencyCounts::default();
+    fn latency_histogram(ms: u64, requests: u64) -> LatencyCounts {
+        let mut histogram = LatencyCounts::default();
         let index = [(1, 9), (10, 16), (100, 23)].iter().find(|(bound, _)| *bound == ms).unwrap().1;
-        times.add(std::iter::repeat_n(0, index).chain([requests]));
-        times
+        histogram.add(std::iter::repeat_n(0, index).chain([requests]));
+        histogram
     }
 
     #[test]
     fn only_rules_with_latencies_have_latency_series() {
         let mut history = TrafficHistory::default();
-        let mut all = LatencyCounts::default();
-        history.record(1, [(web(), Totals::default())]);
+        let mut cumulative = LatencyCounts::default();
+        history.record(1, [(web_key(), TrafficCounters::default())]);
         for (step, ms, requests) in [(2, 10, 98), (3, 100, 2), (4, 10, 0), (5, 10, 0), (6, 10, 0)] {
-            all.add(times(ms, requests).iter());
-            let totals = Totals { times: all.clone(), ..Totals::default() };
-            history.record(step, [(web(), totals)]);
+            cumulative.add(latency_histogram(ms, requests).iter());
+            let totals = TrafficCounters { times: cumulative.clone(), ..TrafficCounters::default() };
+            history.record(step, [(web_key(), totals)]);
         }
-        let (_, points) = history.points().next().unwrap();
-        let within = |points: &VecDeque<Option<f32>>, max: &[f32]| {
-            let all = points.iter().map(|point| point.unwrap_or(0.0));
-            points.len() == max.len() && all.zip(max).all(|(ms, max)| ms <= *max && ms >= 0.7 * max)
+        let (_, points) = history.time_series().next().unwrap();
+        let is_just_below = |points: &VecDeque<Option<f32>>, max: &[f32]| {
+            let values = points.iter().map(|point| point.unwrap_or(0.0));
+            points.len() == max.len() && values.zip(max).all(|(ms, max)| ms <= *max && ms >= 0.7 * max)
         };
-        assert!(within(&points.p50, &[10.0, 10.0, 10.0, 100.0, 0.0]), "{:?}", points.p50);
-        assert!(within(&points.p99, &[10.0, 100.0, 100.0, 100.0, 0.0]), "{:?}", points.p99);
+        assert!(is_just_below(&points.p50, &[10.0, 10.0, 10.0, 100.0, 0.0]), "{:?}", points.p50);
+        assert!(is_just_below(&points.p99, &[10.0, 100.0, 100.0, 100.0, 0.0]), "{:?}", points.p99);
 
         let mut tcp = TrafficHistory::default();
-        (1..=9).for_each(|step| tcp.record(step, [(web(), totals(step))]));
-        let (_, points) = tcp.points().next().unwrap();
+        (1..=9).for_each(|step| tcp.record(step, [(web_key(), totals(step))]));
+        let (_, points) = tcp.time_series().next().unwrap();
         assert!(points.p50.is_empty() && points.p99.is_empty() && !points.rate.is_empty());
     }
 
     #[test]
-    fn a_status_class_has_a_series_only_while_it_has_responses() {
+    fn status_series_exists_only_while_it_has_responses() {
         let mut history = TrafficHistory::default();
         let mut record = |step: u64, not_found| {
             let statuses = [0, 4 * step, 0, not_found, 0];
-            history.record(step, [(web(), Totals { statuses, ..Totals::default() })]);
-            (history.points().next().unwrap().1.clone(), history.now().next().unwrap().1)
+            history.record(step, [(web_key(), TrafficCounters { statuses, ..TrafficCounters::default() })]);
+            (history.time_series().next().unwrap().1.clone(), history.current_rates().next().unwrap().1)
         };
         record(1, 0);
         record(2, 0);
         record(3, 6);
-        let (points, now) = record(4, 6);
-        assert_eq!(now.statuses, [0.0, 2.0, 0.0, 1.0, 0.0]);
+        let (points, rates) = record(4, 6);
+        assert_eq!(rates.statuses, [0.0, 2.0, 0.0, 1.0, 0.0]);
         assert_eq!(points.statuses.keys().collect::<Vec<_>>(), ["2xx", "4xx"]);
         assert_eq!(points.statuses["4xx"], [Some(3.0), Some(0.0)]);
 
@@ -444,16 +445,16 @@ mod tests {
         sum.add(&points);
         assert_eq!(sum.statuses["4xx"], [Some(6.0), Some(0.0)]);
 
-        let (later, _) = (5..=4 + MAX_STEPS as u64).map(|step| record(step, 6)).last().unwrap();
-        assert_eq!(later.statuses.keys().collect::<Vec<_>>(), ["2xx"]);
+        let (new_rule, _) = (5..=4 + MAX_STEPS as u64).map(|step| record(step, 6)).last().unwrap();
+        assert_eq!(new_rule.statuses.keys().collect::<Vec<_>>(), ["2xx"]);
     }
 
     #[test]
     fn series_length_is_bounded() {
         let mut history = TrafficHistory::default();
-        let totals = |step| Totals { times: times(10, step), ..totals(step) };
-        (1..=1800).for_each(|step| history.record(step, [(web(), totals(step))]));
-        let (_, points) = history.points().next().unwrap();
+        let totals = |step| TrafficCounters { times: latency_histogram(10, step), ..totals(step) };
+        (1..=1800).for_each(|step| history.record(step, [(web_key(), totals(step))]));
+        let (_, points) = history.time_series().next().unwrap();
         let lengths = [&points.rate, &points.errors, &points.p50, &points.p99].map(VecDeque::len);
         assert_eq!(lengths, [MAX_STEPS; 4]);
     }
@@ -461,47 +462,47 @@ mod tests {
     #[test]
     fn routes_are_omitted_first_when_series_exceed_the_budget() {
         let mut history = TrafficHistory::default();
-        let subject = |rule: &str, route: Option<&str>, limit| Subject {
+        let series_key = |rule: &str, route: Option<&str>, limit| SeriesKey {
             rule: rule.into(),
             route: route.map(Into::into),
             limit,
         };
-        let all = [
-            subject("b", Some("r"), None),
-            subject("a", Some("r"), None),
-            subject("a", None, Some(0)),
-            subject("b", None, None),
-            subject("a", None, None),
+        let keys = [
+            series_key("b", Some("r"), None),
+            series_key("a", Some("r"), None),
+            series_key("a", None, Some(0)),
+            series_key("b", None, None),
+            series_key("a", None, None),
         ];
-        history.record(1, all.map(|subject| (subject, totals(1))));
-        let plots = |budget| -> Vec<_> {
-            let points = history.plots(budget);
-            points.map(|(subject, _)| (&*subject.rule, subject.route.is_some())).collect()
+        history.record(1, keys.map(|key| (key, totals(1))));
+        let keys_within = |budget| -> Vec<_> {
+            let points = history.series_within_budget(budget);
+            points.map(|(key, _)| (&*key.rule, key.route.is_some())).collect()
         };
-        assert_eq!(plots(usize::MAX), [("a", false), ("b", false), ("a", true), ("b", true)]);
-        let first: Vec<_> = history.plots(usize::MAX).take(3).collect();
-        let budget = serde_json::to_string(&first).unwrap().len();
-        assert_eq!(plots(budget), [("a", false), ("b", false), ("a", true)]);
-        assert_eq!(plots(budget - 2), [("a", false), ("b", false)]);
-        assert_eq!(plots(0), []);
+        assert_eq!(keys_within(usize::MAX), [("a", false), ("b", false), ("a", true), ("b", true)]);
+        let first_three: Vec<_> = history.series_within_budget(usize::MAX).take(3).collect();
+        let budget = serde_json::to_string(&first_three).unwrap().len();
+        assert_eq!(keys_within(budget), [("a", false), ("b", false), ("a", true)]);
+        assert_eq!(keys_within(budget - 2), [("a", false), ("b", false)]);
+        assert_eq!(keys_within(0), []);
     }
 
     #[test]
-    fn series_of_nodes_are_merged_by_step() {
-        let points = |step, rate: &[f32]| Points {
+    fn merges_node_series_by_step() {
+        let points = |step, rate: &[f32]| TimeSeries {
             step,
             rate: rate.iter().copied().map(Some).collect(),
             p99: rate.iter().copied().map(Some).collect(),
-            ..Points::default()
+            ..TimeSeries::default()
         };
-        let mut sum = Points::default();
+        let mut sum = TimeSeries::default();
         sum.add(&points(10, &[1.0, 2.0, 3.0]));
         sum.add(&points(11, &[10.0, 20.0, 30.0]));
         sum.add(&points(9, &[100.0, 200.0, 300.0]));
         assert_eq!(sum.step, 10);
-        let all: Vec<_> = sum.rate.iter().map(|point| point.unwrap_or(-1.0)).collect();
-        assert_eq!(all, [100.0, 201.0, 312.0, 23.0]);
+        let rates: Vec<_> = sum.rate.iter().map(|point| point.unwrap_or(-1.0)).collect();
+        assert_eq!(rates, [100.0, 201.0, 312.0, 23.0]);
         let slowest: Vec<_> = sum.p99.iter().flatten().copied().collect();
-        assert_eq!(slowest, [100.0, 200.0, 300.0, 20.0], "quantiles do not add up");
+        assert_eq!(slowest, [100.0, 200.0, 300.0, 20.0], "percentiles use the maximum, not the sum");
     }
 }

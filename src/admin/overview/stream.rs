@@ -27,24 +27,25 @@ use crate::admin::node_api::NodeApi;
 use crate::base::time;
 
 /// The reconnection delay for browsers, in milliseconds.
-const RETRY: &str = "retry: 500\n";
+const RETRY_FIELD: &str = "retry: 500\n";
 
-/// Streams until `ends`. `read_only` is the reason why this client cannot make changes.
+/// Streams the overview until `deadline`. `read_only` is the reason why this client cannot make
+/// changes.
 pub fn stream(
     api: Arc<dyn NodeApi>,
     read_only: Option<&'static str>,
-    ends: Instant,
+    deadline: Instant,
 ) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-    let mut overviews = api.overviews();
+    let mut overviews = api.subscribe_overview();
     // If another subscriber exists, send the current overview without waiting for the next.
     if *overviews.borrow() != Arc::default() {
         overviews.mark_changed();
     }
-    let plots = tokio::spawn(async move { plots(&*api).await });
-    let begin = Subscriber { overviews, sent: None, plots: Some(plots) };
-    unfold(begin, move |mut subscriber| async move {
+    let series_task = tokio::spawn(async move { history_json(&*api).await });
+    let initial_state = Subscriber { overviews, last_sent: None, pending_series: Some(series_task) };
+    unfold(initial_state, move |mut subscriber| async move {
         // End the stream cleanly, so that the browser reconnects.
-        let text = timeout_at(ends.into(), subscriber.next(read_only)).await.ok()??;
+        let text = timeout_at(deadline.into(), subscriber.next_message(read_only)).await.ok()??;
         Some((Ok(Frame::data(Bytes::from(text))), subscriber))
     })
 }
@@ -52,52 +53,52 @@ pub fn stream(
 struct Subscriber {
     overviews: watch::Receiver<Arc<Overview>>,
     /// The last overview that was sent.
-    sent: Option<Overview>,
+    last_sent: Option<Overview>,
     /// The pending time series; `None` once they have been sent.
-    plots: Option<JoinHandle<Value>>,
+    pending_series: Option<JoinHandle<Value>>,
 }
 
 impl Subscriber {
     /// The next message, or `None` if the node has stopped.
-    async fn next(&mut self, read_only: Option<&'static str>) -> Option<String> {
+    async fn next_message(&mut self, read_only: Option<&'static str>) -> Option<String> {
         tokio::select! {
-            plots = wait_for_plots(&mut self.plots), if self.sent.is_some() => {
-                self.plots = None;
-                return Some(message([("history".to_owned(), plots)].into_iter().collect()));
+            series = wait_for_series(&mut self.pending_series), if self.last_sent.is_some() => {
+                self.pending_series = None;
+                return Some(encode_message([("history".to_owned(), series)].into_iter().collect()));
             }
             changed = self.overviews.changed() => changed.ok()?,
         }
         let next = Overview::clone(&self.overviews.borrow_and_update());
         let read_only = read_only.map(str::to_owned);
-        let next = Overview { read_only, ..next }.without_ages();
-        let text = match &self.sent {
-            Some(sent) => message(changes(sent, &next)),
+        let next = Overview { read_only, ..next }.without_relative_times();
+        let text = match &self.last_sent {
+            Some(last_sent) => encode_message(diff_overview(last_sent, &next)),
             None => {
-                let mut all = object(&next);
-                all.insert("now".to_owned(), (time::unix_ms() / 1000).into());
-                RETRY.to_owned() + &message(all)
+                let mut snapshot = to_object(&next);
+                snapshot.insert("now".to_owned(), (time::unix_ms() / 1000).into());
+                RETRY_FIELD.to_owned() + &encode_message(snapshot)
             }
         };
-        self.sent = Some(next);
+        self.last_sent = Some(next);
         Some(text)
     }
 }
 
 /// Waits for the time series. Stays pending if they have already been sent.
-async fn wait_for_plots(plots: &mut Option<JoinHandle<Value>>) -> Value {
-    match plots {
-        Some(plots) => plots.await.unwrap_or_default(),
+async fn wait_for_series(pending_series: &mut Option<JoinHandle<Value>>) -> Value {
+    match pending_series {
+        Some(task) => task.await.unwrap_or_default(),
         None => pending().await,
     }
 }
 
 /// Compact JSON contains no newlines, so it fits on one `data` line.
-fn message(update: Map<String, Value>) -> String {
+fn encode_message(update: Map<String, Value>) -> String {
     format!("data: {}\n\n", Value::from(update))
 }
 
 /// The parts of `new` that differ from `old`.
-fn changes(old: &Overview, new: &Overview) -> Map<String, Value> {
+fn diff_overview(old: &Overview, new: &Overview) -> Map<String, Value> {
     let parts = [
         ("node", diff_value(&old.node, &new.node)),
         ("version", diff_value(&old.version, &new.version)),
@@ -125,7 +126,7 @@ fn diff_rows<T: PartialEq + Serialize>(old: &[T], new: &[T]) -> Option<Value> {
     }
     let pairs = old.iter().zip(new).enumerate().filter(|(_, (old, new))| old != new);
     let row = |(index, (old, new)): (usize, (&T, &T))| {
-        let (old, mut new) = (object(old), object(new));
+        let (old, mut new) = (to_object(old), to_object(new));
         new.retain(|name, value| old.get(name) != Some(value));
         (index.to_string(), Value::from(new))
     };
@@ -134,20 +135,20 @@ fn diff_rows<T: PartialEq + Serialize>(old: &[T], new: &[T]) -> Option<Value> {
 }
 
 /// Serializes a struct to a JSON object.
-fn object(value: &impl Serialize) -> Map<String, Value> {
+fn to_object(value: &impl Serialize) -> Map<String, Value> {
     match to_value(value) {
         Ok(Value::Object(fields)) => fields,
         _ => Map::new(),
     }
 }
 
-async fn plots(api: &dyn NodeApi) -> Value {
-    let series = api.overview_plots().await;
+async fn history_json(api: &dyn NodeApi) -> Value {
+    let series = api.overview_series().await;
     json!({ "step_ms": history::STEP_MS, "length": history::MAX_STEPS, "series": series })
 }
 
 /// Waits for the next overview.
-pub async fn next(mut overviews: watch::Receiver<Arc<Overview>>) -> Option<Arc<Overview>> {
+pub async fn next_overview(mut overviews: watch::Receiver<Arc<Overview>>) -> Option<Arc<Overview>> {
     overviews.changed().await.ok()?;
     let next = Arc::clone(&overviews.borrow_and_update());
     Some(next)
@@ -168,23 +169,23 @@ mod tests {
 
     #[test]
     fn sends_only_changes() {
-        let old = overview().without_ages();
+        let old = overview().without_relative_times();
         let mut next = overview();
         (next.nodes[0].since_s, next.backends[0].since_s) = (7.0, Some(3.0));
         assert_eq!(
-            changes(&old, &next.clone().without_ages()),
+            diff_overview(&old, &next.clone().without_relative_times()),
             Map::new(),
             "elapsed time is not a change"
         );
 
         (next.backends[1].active, next.verdict.text) = (7, "well".into());
-        let next = next.without_ages();
-        let mut update = Value::from(changes(&old, &next));
+        let next = next.without_relative_times();
+        let mut update = Value::from(diff_overview(&old, &next));
         assert_eq!(update["verdict"].take()["text"], "well");
         assert_eq!(update, json!({ "verdict": null, "backends": { "1": { "active": 7 } } }));
 
         let mut fewer = next.clone();
         fewer.backends.truncate(1);
-        assert_eq!(changes(&next, &fewer)["backends"].as_array().map(Vec::len), Some(1));
+        assert_eq!(diff_overview(&next, &fewer)["backends"].as_array().map(Vec::len), Some(1));
     }
 }

@@ -27,30 +27,30 @@ pub type Body = UnsyncBoxBody<Bytes, Infallible>;
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
 pub(super) const HTML: &str = "text/html; charset=utf-8";
 
-pub(super) fn command_error_response(rejected: &CommandError) -> HttpResponse {
-    let status = match rejected {
+pub(super) fn command_error_response(rejection: &CommandError) -> HttpResponse {
+    let status = match rejection {
         CommandError::Invalid(_) => StatusCode::BAD_REQUEST,
         CommandError::NotFound(_) => StatusCode::NOT_FOUND,
         CommandError::Conflict(_) => StatusCode::CONFLICT,
-        CommandError::LastUsable(of) => {
-            let body = json!({ "error": rejected.text(), "last_of": of });
+        CommandError::LastUsableBackend(pools) => {
+            let body = json!({ "error": rejection.message(), "last_of": pools });
             return json(StatusCode::CONFLICT, &body);
         }
     };
-    error(status, &rejected.text())
+    error(status, &rejection.message())
 }
 
 /// An empty event stream response that tells nginx not to buffer it.
-pub(super) fn streamed() -> HttpResponse {
+pub(super) fn event_stream_response() -> HttpResponse {
     let mut response = respond(StatusCode::OK, EVENT_STREAM, "");
-    let unbuffered = HeaderName::from_static("x-accel-buffering");
-    response.headers_mut().insert(unbuffered, HeaderValue::from_static("no"));
+    let buffering_header = HeaderName::from_static("x-accel-buffering");
+    response.headers_mut().insert(buffering_header, HeaderValue::from_static("no"));
     response
 }
 
 /// The response to a body that is larger than any command.
-pub fn too_large() -> HttpResponse {
-    let message = format!("the body is larger than {} bytes", commands::MAX_BODY);
+pub fn body_too_large() -> HttpResponse {
+    let message = format!("the body is larger than {} bytes", commands::MAX_BODY_BYTES);
     error(StatusCode::PAYLOAD_TOO_LARGE, &message)
 }
 
@@ -60,11 +60,11 @@ pub fn body_timeout() -> HttpResponse {
 }
 
 /// Replaces the body of `response` with an HTML page.
-pub(super) fn page_with(mut response: HttpResponse, html: impl Into<Bytes>) -> HttpResponse {
+pub(super) fn with_html_page(mut response: HttpResponse, html: impl Into<Bytes>) -> HttpResponse {
     *response.body_mut() = Full::new(html.into()).boxed_unsync();
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(HTML));
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(assets::POLICY));
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(assets::CSP));
     response
 }
 
@@ -79,10 +79,10 @@ pub(super) fn rejection_response(rejection: Rejection) -> HttpResponse {
         | Rejection::TlsRequired
         | Rejection::MissingChangeToken
         | Rejection::UnknownProxy => {
-            return error(StatusCode::FORBIDDEN, rejection.text());
+            return error(StatusCode::FORBIDDEN, rejection.message());
         }
     };
-    let mut response = error(StatusCode::UNAUTHORIZED, rejection.text());
+    let mut response = error(StatusCode::UNAUTHORIZED, rejection.message());
     response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
     response
 }
@@ -110,13 +110,13 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> HttpResponse {
 
 pub(super) fn respond(
     status: StatusCode,
-    kind: &'static str,
+    content_type: &'static str,
     body: impl Into<Bytes>,
 ) -> HttpResponse {
     let mut response = Response::new(Full::new(body.into()).boxed_unsync());
     *response.status_mut() = status;
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

@@ -36,17 +36,17 @@ pub(super) enum Route {
 impl Route {
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
         use CommandKind::{Add, Ban, Drain, Forget, Remove, SetWeight, Unban, Undrain};
-        let post = method == Method::POST;
+        let is_post = method == Method::POST;
         let kinds = [Ban, Unban, Drain, Undrain, Add, Remove, SetWeight, Forget];
         if let Some(kind) = kinds.into_iter().find(|kind| kind.path() == path)
-            && (kind != Ban || post)
+            && (kind != Ban || is_post)
         {
             return Some(Route::Command(kind));
         }
-        if let Some((kind, text)) = assets::find(path) {
-            return Some(Route::Asset(kind, text));
+        if let Some((content_type, text)) = assets::find(path) {
+            return Some(Route::Asset(content_type, text));
         }
-        if let Some(view) = View::at(path) {
+        if let Some(view) = View::from_path(path) {
             return Some(Route::View(view));
         }
         if let Some(page) = manual::Page::find(path) {
@@ -88,7 +88,8 @@ impl Route {
         matches!(self, Route::Live | Route::Ready | Route::Metrics)
     }
 
-    pub(super) fn allow(self) -> &'static str {
+    /// The value of the `Allow` header.
+    pub(super) fn allowed_methods(self) -> &'static str {
         match self {
             Route::View(View::Bans) | Route::Command(CommandKind::Ban) => "GET, HEAD, POST",
             Route::Session => "POST, DELETE",
@@ -97,7 +98,7 @@ impl Route {
         }
     }
 
-    pub(super) fn accepts(self, method: &Method) -> bool {
+    pub(super) fn accepts_method(self, method: &Method) -> bool {
         if self == Route::Session {
             method == Method::POST || method == Method::DELETE
         } else if self.is_mutating() {

@@ -12,29 +12,29 @@ use super::*;
 use crate::base::drain::{DrainSignal, drain_signal};
 
 /// A generous timeout for every wait.
-const DEADLINE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct Running {
+struct TestServer {
     address: SocketAddr,
     fake: Arc<FakeNode>,
     signal: DrainSignal,
     task: JoinHandle<()>,
 }
 
-async fn start(plan: ServerPlan) -> Running {
+async fn start(plan: ServerPlan) -> TestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let fake = Arc::new(FakeNode::busy());
+    let fake = Arc::new(FakeNode::sample());
     let (signal, drain) = drain_signal();
     let task = tokio::spawn(serve(plan, listener, Arc::clone(&fake) as _, drain));
-    Running { address, fake, signal, task }
+    TestServer { address, fake, signal, task }
 }
 
 fn default_plan() -> ServerPlan {
     ServerPlan::new(None)
 }
 
-impl Running {
+impl TestServer {
     async fn connect(&self) -> TcpStream {
         TcpStream::connect(self.address).await.unwrap()
     }
@@ -54,14 +54,14 @@ impl Running {
 }
 
 async fn read_to_end(stream: &mut TcpStream) -> String {
-    let mut all = Vec::new();
+    let mut received = Vec::new();
     // A reset after the response (the server left some input unread) still leaves the response.
-    let _ = timeout(DEADLINE, stream.read_to_end(&mut all)).await.expect("the server must close");
-    String::from_utf8(all).unwrap()
+    let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut received)).await.expect("the server must close");
+    String::from_utf8(received).unwrap()
 }
 
 #[tokio::test]
-async fn serves_a_plaintext_request() {
+async fn serves_plaintext_request() {
     let node = start(default_plan()).await;
     let response = node.get("/api/v1/members").await;
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
@@ -70,27 +70,27 @@ async fn serves_a_plaintext_request() {
 }
 
 #[tokio::test]
-async fn head_is_get_without_the_body() {
+async fn head_returns_get_headers_without_body() {
     let node = start(default_plan()).await;
     for path in ["/livez", "/metrics", "/api/v1/status", "/"] {
-        let got = node.get(path).await;
+        let get_response = node.get(path).await;
         let head = format!("HEAD {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
         let response = node.send(head.as_bytes()).await;
         assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
         assert!(response.ends_with("\r\n\r\n"), "{path} has a body: {response}");
         if path != "/metrics" {
-            let length = got.split_once("\r\n\r\n").unwrap().1.len();
+            let length = get_response.split_once("\r\n\r\n").unwrap().1.len();
             assert!(response.contains(&format!("content-length: {length}\r\n")), "{response}");
         }
     }
 }
 
 #[tokio::test]
-async fn two_requests_share_a_connection() {
+async fn serves_pipelined_requests() {
     let node = start(default_plan()).await;
-    let one = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let two = "GET /nothing HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    let response = node.send(format!("{one}{two}").as_bytes()).await;
+    let first = "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
+    let second = "GET /nothing HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let response = node.send(format!("{first}{second}").as_bytes()).await;
     assert!(
         response.contains("HTTP/1.1 200 OK") && response.contains("HTTP/1.1 404 "),
         "{response}"
@@ -100,8 +100,8 @@ async fn two_requests_share_a_connection() {
 #[tokio::test]
 async fn malformed_requests_are_rejected_without_affecting_others() {
     let node = start(default_plan()).await;
-    let long = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(64 * 1024));
-    let many = format!("GET / HTTP/1.1\r\n{}\r\n", "X: a\r\n".repeat(1_000));
+    let oversized_header = format!("GET / HTTP/1.1\r\nX: {}\r\n\r\n", "a".repeat(64 * 1024));
+    let too_many_headers = format!("GET / HTTP/1.1\r\n{}\r\n", "X: a\r\n".repeat(1_000));
     let tls = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\x00\xff\xfe";
     for request in [
         &b"\r\n\r\n\0\0\0\r\n\r\n"[..],
@@ -112,15 +112,15 @@ async fn malformed_requests_are_rejected_without_affecting_others() {
         b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         b"POST / HTTP/1.1\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
         tls,
-        long.as_bytes(),
-        many.as_bytes(),
+        oversized_header.as_bytes(),
+        too_many_headers.as_bytes(),
     ] {
         let mut stream = node.connect().await;
         let _ = stream.write_all(request).await;
         let _ = stream.shutdown().await;
         let response = read_to_end(&mut stream).await;
-        let refused = response.is_empty() || response.starts_with("HTTP/1.1 4");
-        assert!(refused, "{:?} got {response}", String::from_utf8_lossy(request));
+        let is_rejected = response.is_empty() || response.starts_with("HTTP/1.1 4");
+        assert!(is_rejected, "{:?} got {response}", String::from_utf8_lossy(request));
         assert!(node.get("/livez").await.starts_with("HTTP/1.1 200"));
     }
 }
@@ -146,20 +146,20 @@ async fn trickled_bytes_do_not_extend_the_header_timeout() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(DEADLINE, trickle).await.expect("the trickle must be cut");
+    timeout(TEST_TIMEOUT, trickle).await.expect("the server must close the connection");
 }
 
 #[tokio::test]
-async fn a_client_that_never_reads_is_closed_at_max_age() {
+async fn closes_non_reading_client_at_max_age() {
     let node = start(ServerPlan { max_age: Duration::from_millis(300), ..default_plan() }).await;
     let mut stream = node.connect().await;
     let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(200);
     let flood = async { while stream.write_all(&request).await.is_ok() {} };
-    timeout(DEADLINE, flood).await.expect("the client must be cut");
+    timeout(TEST_TIMEOUT, flood).await.expect("the server must close the connection");
 }
 
 #[tokio::test]
-async fn the_oldest_connection_is_evicted_at_the_limit() {
+async fn evicts_oldest_connection_at_limit() {
     let node = start(ServerPlan { max_connections: 4, ..default_plan() }).await;
     let mut idle = Vec::new();
     for _ in 0..4 {
@@ -179,9 +179,9 @@ async fn protected_routes_require_the_token() {
     assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
     assert!(response.contains("www-authenticate: Bearer "), "{response}");
     assert!(node.get("/readyz").await.starts_with("HTTP/1.1 200"));
-    let with = b"GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer t0ken\r\n\
+    let with_token = b"GET /metrics HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer t0ken\r\n\
                  Connection: close\r\n\r\n";
-    assert!(node.send(with).await.starts_with("HTTP/1.1 200"));
+    assert!(node.send(with_token).await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test]
@@ -201,13 +201,13 @@ async fn leave_is_accepted_locally_but_not_cross_origin() {
         let response = node.send(post(foreign).as_bytes()).await;
         assert!(response.starts_with("HTTP/1.1 403 "), "{foreign}: {response}");
     }
-    assert_eq!(node.fake.left.load(Ordering::Relaxed), 0);
+    assert_eq!(node.fake.leave_calls.load(Ordering::Relaxed), 0);
     let response = node.send(post("Host: localhost\r\n").as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 202 "), "{response}");
-    assert_eq!(node.fake.left.load(Ordering::Relaxed), 1);
+    assert_eq!(node.fake.leave_calls.load(Ordering::Relaxed), 1);
 }
 
-fn ban(headers: &str, body: &str) -> String {
+fn ban_request(headers: &str, body: &str) -> String {
     let length = body.len();
     format!(
         "POST /api/v1/bans HTTP/1.1\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n{body}"
@@ -215,7 +215,7 @@ fn ban(headers: &str, body: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_cross_origin_page_cannot_ban() {
+async fn rejects_cross_origin_ban() {
     let node = start(default_plan()).await;
     let body = r#"{"client": "10.0.0.1"}"#;
     for foreign in [
@@ -223,13 +223,13 @@ async fn a_cross_origin_page_cannot_ban() {
         "Host: localhost\r\nOrigin: http://evil.example\r\n",
         "Host: localhost\r\nOrigin: null\r\nContent-Type: text/plain\r\n",
     ] {
-        let response = node.send(ban(foreign, body).as_bytes()).await;
+        let response = node.send(ban_request(foreign, body).as_bytes()).await;
         assert!(response.starts_with("HTTP/1.1 403 "), "{foreign}: {response}");
     }
     let get = node.get("/api/v1/bans?client=10.0.0.1").await;
     assert!(get.starts_with("HTTP/1.1 200 "), "{get}");
     assert!(node.fake.commands.lock().is_empty());
-    let response = node.send(ban("Host: localhost\r\n", body).as_bytes()).await;
+    let response = node.send(ban_request("Host: localhost\r\n", body).as_bytes()).await;
     assert!(
         response.starts_with("HTTP/1.1 200 ") && response.ends_with("{\"done\":\"done\"}\n"),
         "{response}"
@@ -238,11 +238,11 @@ async fn a_cross_origin_page_cannot_ban() {
 }
 
 #[tokio::test]
-async fn a_body_is_bounded_in_size_and_in_time() {
+async fn rejects_oversized_and_slow_bodies() {
     let plan = ServerPlan { header_timeout: Duration::from_millis(300), ..default_plan() };
     let node = start(plan).await;
     let large = format!("{{\"client\": \"{}\"}}", "1".repeat(5000));
-    let response = node.send(ban("Host: localhost\r\n", &large).as_bytes()).await;
+    let response = node.send(ban_request("Host: localhost\r\n", &large).as_bytes()).await;
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
     let chunked =
         "POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -251,22 +251,22 @@ async fn a_body_is_bounded_in_size_and_in_time() {
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
 
     let mut slow = node.connect().await;
-    let half = ban("Host: localhost\r\n", r#"{"client": "10.0.0.1"}"#);
-    slow.write_all(&half.as_bytes()[..half.len() - 5]).await.unwrap();
+    let request = ban_request("Host: localhost\r\n", r#"{"client": "10.0.0.1"}"#);
+    slow.write_all(&request.as_bytes()[..request.len() - 5]).await.unwrap();
     let response = read_to_end(&mut slow).await;
     assert!(response.starts_with("HTTP/1.1 408 "), "{response}");
     assert!(node.fake.commands.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_draining_node_responds_until_the_drain_is_over() {
+async fn responds_until_drain_is_over() {
     let node = start(default_plan()).await;
     node.signal.advance(Draining::Started);
     assert!(node.get("/readyz").await.starts_with("HTTP/1.1 200"));
     let mut idle = node.connect().await;
     let address = node.address;
     node.signal.advance(Draining::Over);
-    timeout(DEADLINE, node.task).await.expect("serve must return").unwrap();
+    timeout(TEST_TIMEOUT, node.task).await.expect("serve must return").unwrap();
     assert_eq!(read_to_end(&mut idle).await, "");
     assert!(TcpStream::connect(address).await.is_err());
 }
@@ -282,11 +282,11 @@ fn spare_descriptors_are_released_and_refilled() {
 }
 
 #[tokio::test]
-async fn the_readiness_listener_reveals_only_readiness() {
-    for (fake, status, word) in [
-        (FakeNode::busy(), "200 OK", "ready\n"),
+async fn readiness_listener_exposes_only_readiness() {
+    for (fake, status, readiness_text) in [
+        (FakeNode::sample(), "200 OK", "ready\n"),
         (
-            FakeNode { not_ready: vec!["a secret".into()], ..FakeNode::busy() },
+            FakeNode { not_ready: vec!["a secret".into()], ..FakeNode::sample() },
             "503 Service Unavailable",
             "not ready\n",
         ),
@@ -296,36 +296,36 @@ async fn the_readiness_listener_reveals_only_readiness() {
         let (signal, drain) = drain_signal();
         let fake = Arc::new(fake);
         let task = tokio::spawn(serve_readiness(listener, Arc::clone(&fake) as _, drain));
-        let node = Running { address, fake, signal, task };
+        let node = TestServer { address, fake, signal, task };
         // A client that connects without sending anything must not affect the others.
         drop(node.connect().await);
         for (request, version, body) in [
-            ("GET /readyz HTTP/1.1\r\nHost: lb\r\n\r\n", "1.1", word),
+            ("GET /readyz HTTP/1.1\r\nHost: lb\r\n\r\n", "1.1", readiness_text),
             ("HEAD / HTTP/1.1\r\nHost: lb\r\n\r\n", "1.1", ""),
-            ("GET /api/v1/status HTTP/1.0\r\n\r\n", "1.0", word),
+            ("GET /api/v1/status HTTP/1.0\r\n\r\n", "1.0", readiness_text),
             // HAProxy's default health check.
-            ("OPTIONS / HTTP/1.0\r\n\r\n", "1.0", word),
-            ("POST /api/v1/leave HTTP/1.1\r\nHost: lb\r\nContent-Length: 0\r\n\r\n", "1.1", word),
+            ("OPTIONS / HTTP/1.0\r\n\r\n", "1.0", readiness_text),
+            ("POST /api/v1/leave HTTP/1.1\r\nHost: lb\r\nContent-Length: 0\r\n\r\n", "1.1", readiness_text),
         ] {
             let response = node.send(request.as_bytes()).await;
             assert!(response.starts_with(&format!("HTTP/{version} {status}\r\n")), "{response}");
-            let (head, got) = response.split_once("\r\n\r\n").unwrap();
-            assert_eq!(got, body, "{request}");
+            let (head, actual_body) = response.split_once("\r\n\r\n").unwrap();
+            assert_eq!(actual_body, body, "{request}");
             assert!(!head.contains("secret"), "{head}");
         }
-        assert_eq!(node.fake.left.load(Ordering::Relaxed), 0);
+        assert_eq!(node.fake.leave_calls.load(Ordering::Relaxed), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_prober_is_closed() {
+async fn readiness_listener_closes_slow_client() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_signal, drain) = drain_signal();
-    tokio::spawn(serve_readiness(listener, Arc::new(FakeNode::busy()), drain));
+    tokio::spawn(serve_readiness(listener, Arc::new(FakeNode::sample()), drain));
     let mut slow = TcpStream::connect(address).await.unwrap();
     slow.write_all(b"GET / HT").await.unwrap();
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let _ = slow.read_to_end(&mut Vec::new()).await;
-    assert!(begun.elapsed() <= PROBE_TIMEOUT * 3, "{:?}", begun.elapsed());
+    assert!(started.elapsed() <= PROBE_TIMEOUT * 3, "{:?}", started.elapsed());
 }

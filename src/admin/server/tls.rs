@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use crate::net::tls::{Certificate, ServedPlan, SetupError, TerminatePlan, Terminator, TlsVersion};
 
 /// Whether the client starts with a TLS record; `None` if it times out or disconnects.
-pub(super) async fn begins_with_tls(stream: &TcpStream, header_timeout: Duration) -> Option<bool> {
-    const HANDSHAKE: u8 = 22;
-    let mut first = [0];
-    match timeout(header_timeout, stream.peek(&mut first)).await {
-        Ok(Ok(1)) => Some(first[0] == HANDSHAKE),
+pub(super) async fn detect_tls(stream: &TcpStream, header_timeout: Duration) -> Option<bool> {
+    const HANDSHAKE_RECORD_TYPE: u8 = 22;
+    let mut first_byte = [0];
+    match timeout(header_timeout, stream.peek(&mut first_byte)).await {
+        Ok(Ok(1)) => Some(first_byte[0] == HANDSHAKE_RECORD_TYPE),
         _ => None,
     }
 }
@@ -28,9 +28,9 @@ pub(super) struct TerminatorCache(Mutex<Option<(Arc<Certificate>, Arc<Terminator
 impl TerminatorCache {
     /// Returns the terminator, after putting `certificate` into its store if it was renewed.
     pub(super) fn get(&self, certificate: Arc<Certificate>) -> Result<Arc<Terminator>, SetupError> {
-        let mut last = self.0.lock();
+        let mut cache = self.0.lock();
         let served = ServedPlan { server_name: None, certificate: Arc::clone(&certificate) };
-        if let Some((cached, terminator)) = &mut *last {
+        if let Some((cached, terminator)) = &mut *cache {
             if !Arc::ptr_eq(cached, &certificate) {
                 terminator.replace_certificates(&[served]);
                 *cached = certificate;
@@ -45,7 +45,7 @@ impl TerminatorCache {
         };
         let tickets = aws_lc_rs::Ticketer::new().map_err(SetupError::Tls)?;
         let terminator = Arc::new(Terminator::new(&plan, tickets)?);
-        *last = Some((certificate, Arc::clone(&terminator)));
+        *cache = Some((certificate, Arc::clone(&terminator)));
         Ok(terminator)
     }
 }

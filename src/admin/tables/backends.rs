@@ -1,12 +1,12 @@
 //! Backends and their HTTP requests.
 
 use super::layout::{Table, Width};
-use super::requests::requests;
+use super::requests::render_requests;
 use crate::admin::api_types::{Backend, Backends};
 use crate::admin::humanize;
 
 /// `tidegate backends`.
-pub fn backends(view: &Backends, width: Width) -> String {
+pub fn render_backends(view: &Backends, width: Width) -> String {
     if view.backends.is_empty() {
         return "no backends\n".to_owned();
     }
@@ -38,7 +38,7 @@ pub fn backends(view: &Backends, width: Width) -> String {
             } else {
                 backend.state.clone()
             },
-            since(backend).map_or("-".into(), humanize::seconds),
+            seconds_in_state(backend).map_or("-".into(), humanize::seconds),
             backend.weight.to_string(),
             humanize::count(backend.active),
             humanize::count(backend.cluster_active),
@@ -63,13 +63,13 @@ pub fn backends(view: &Backends, width: Width) -> String {
     let mut with_requests = with_requests.peekable();
     if with_requests.peek().is_some() {
         text.push('\n');
-        text.push_str(&requests(&["RULE", "ADDRESS"], with_requests, width));
+        text.push_str(&render_requests(&["RULE", "ADDRESS"], with_requests, width));
     }
     text
 }
 
 /// How long a backend has been in its state.
-fn since(backend: &Backend) -> Option<f64> {
+fn seconds_in_state(backend: &Backend) -> Option<f64> {
     if let Some(open) = backend.circuit.as_ref().and_then(|circuit| circuit.open_s) {
         return Some(open);
     }
@@ -84,18 +84,19 @@ mod tests {
 
     #[test]
     fn renders_backends() {
-        let want = "\
+        let expected = "\
 RULE  ADDRESS        STATE   FOR  WEIGHT  ACTIVE  CLUSTER  TOTAL  FAILED  VOTES   LAST CHECK
 web   10.0.0.7:8081  up     2m5s       1       7       21    600       0  2/2 up  connected
 web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up  connection refused
 ";
-        assert_eq!(backends(&FakeNode::busy().backends, None), want);
+        assert_eq!(render_backends(&FakeNode::sample().backends, None), expected);
     }
 
     #[test]
     fn time_in_state_follows_the_majority_of_nodes() {
-        const DAYS: f64 = 864_000.0;
-        for (what, state, opinions, wanted) in [
+        const TEN_DAYS: f64 = 864_000.0;
+        // Each result is one node's (seconds since the last change, number of changes).
+        for (scenario, state, results, expected) in [
             (
                 "one node missed the recovery between two outages",
                 "down",
@@ -103,39 +104,39 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
                 11.0,
             ),
             ("one node has been partitioned for an hour", "down", &[(10.0, 2), (3600.0, 2)], 10.0),
-            ("two nodes restarted", "up", &[(300.0, 1), (240.0, 1), (DAYS, 2)], DAYS),
-            ("one node was partitioned a minute ago", "up", &[(60.0, 3), (DAYS, 1)], DAYS),
+            ("two nodes restarted", "up", &[(300.0, 1), (240.0, 1), (TEN_DAYS, 2)], TEN_DAYS),
+            ("one node was partitioned a minute ago", "up", &[(60.0, 3), (TEN_DAYS, 1)], TEN_DAYS),
             (
                 "the same with three nodes",
                 "up",
-                &[(60.0, 3), (DAYS, 1), (DAYS + 1.0, 1)],
-                DAYS + 1.0,
+                &[(60.0, 3), (TEN_DAYS, 1), (TEN_DAYS + 1.0, 1)],
+                TEN_DAYS + 1.0,
             ),
             ("all nodes restarted", "up", &[(60.0, 1), (50.0, 1)], 60.0),
         ] {
-            let mut backend = FakeNode::busy().backends.backends.remove(0);
-            let opinion = |(node, (since_s, seq)): (u64, &(f64, u64))| {
+            let mut backend = FakeNode::sample().backends.backends.remove(0);
+            let named_result = |(node, (since_s, seq)): (u64, &(f64, u64))| {
                 let (verdict, latency_ms) = (state.to_owned(), None);
-                let opinion =
+                let result =
                     CheckResult { verdict, since_s: *since_s, streak: 3, latency_ms, seq: *seq };
-                (format!("n{node}"), opinion)
+                (format!("n{node}"), result)
             };
-            backend.opinions = (1..).zip(opinions).map(opinion).collect();
+            backend.opinions = (1..).zip(results).map(named_result).collect();
             backend.state = state.to_owned();
-            assert_eq!(since(&backend), Some(wanted), "{what}");
+            assert_eq!(seconds_in_state(&backend), Some(expected), "{scenario}");
         }
     }
 
     #[test]
-    fn an_open_circuit_shows_its_reason_and_duration() {
-        let mut view = FakeNode::busy().backends;
+    fn open_circuit_shows_reason_and_duration() {
+        let mut view = FakeNode::sample().backends;
         view.backends[1].state = "ejected".into();
         view.backends[1].circuit = Some(Circuit {
             state: "half_open".into(),
             reason: Some("status 500, 5 in a row".into()),
             open_s: Some(12.0),
         });
-        let text = backends(&view, None);
+        let text = render_backends(&view, None);
         let line = text.lines().last().unwrap();
         assert!(line.contains("  ejected ") && line.contains("  12s "), "{line}");
         assert!(line.ends_with("circuit open: status 500, 5 in a row"), "{line}");
@@ -143,41 +144,41 @@ web   10.0.0.8:8081  down   2m5s       1       0        0    600       4  1/2 up
 
     #[test]
     fn renders_request_counters_below_the_backends() {
-        let mut view = FakeNode::busy().backends;
-        assert!(!backends(&view, None).contains("REQUESTS"));
+        let mut view = FakeNode::sample().backends;
+        assert!(!render_backends(&view, None).contains("REQUESTS"));
         let latency_ms = Latency { p50: Some(1.25), p99: Some(20.0) };
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };
         view.backends[0].requests = Some(requests);
         view.backends[1].requests = Some(Requests::default());
-        let shown = backends(&view, None);
+        let output = render_backends(&view, None);
         let address = &view.backends[0].address;
-        let want = format!(
+        let expected = format!(
             "\
 RULE  ADDRESS        REQUESTS  ERRORS     P50      P99
 web   {address}      1200       3  1.2 ms  20.0 ms
 "
         );
-        assert_eq!(shown.split_once("\n\n").unwrap().1, want);
+        assert_eq!(output.split_once("\n\n").unwrap().1, expected);
     }
 
     #[test]
-    fn a_narrow_terminal_truncates_only_descriptions() {
-        let mut fake = FakeNode::busy();
+    fn narrow_terminal_truncates_only_descriptions() {
+        let mut fake = FakeNode::sample();
         let [rule, name] =
             ["a-rule-with-quite-a-long-name", "backend-with-a-name.of.some.internal.zone:8081"];
         for backend in &mut fake.backends.backends {
             (backend.rule, backend.name) = (rule.into(), name.into());
             backend.last_check = "connection refused, ".repeat(8) + "again";
         }
-        let full = format!("{rule}  10.0.0.7:8081 ({name})  up");
+        let leading_columns = format!("{rule}  10.0.0.7:8081 ({name})  up");
         let widest = |text: &str| text.lines().map(|line| line.chars().count()).max();
-        let untruncated = backends(&fake.backends, None);
-        assert!(untruncated.contains(&full) && !untruncated.contains('…'), "{untruncated}");
-        assert_eq!(backends(&fake.backends, widest(&untruncated)), untruncated);
-        let shown = backends(&fake.backends, Some(200));
-        assert!(shown.contains(&full) && shown.contains("connection refused, connec"), "{shown}");
-        assert_eq!(widest(&shown), Some(200));
-        let narrow = backends(&fake.backends, Some(40));
-        assert!(narrow.contains(&full) && narrow.contains("  connect…\n"), "{narrow}");
+        let untruncated = render_backends(&fake.backends, None);
+        assert!(untruncated.contains(&leading_columns) && !untruncated.contains('…'), "{untruncated}");
+        assert_eq!(render_backends(&fake.backends, widest(&untruncated)), untruncated);
+        let output = render_backends(&fake.backends, Some(200));
+        assert!(output.contains(&leading_columns) && output.contains("connection refused, connec"), "{output}");
+        assert_eq!(widest(&output), Some(200));
+        let narrow = render_backends(&fake.backends, Some(40));
+        assert!(narrow.contains(&leading_columns) && narrow.contains("  connect…\n"), "{narrow}");
     }
 }

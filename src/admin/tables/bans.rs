@@ -5,7 +5,7 @@ use crate::admin::api_types::Bans;
 use crate::admin::humanize;
 
 /// `tidegate bans`.
-pub fn bans(view: &Bans, width: Width) -> String {
+pub fn render_bans(view: &Bans, width: Width) -> String {
     if view.bans.is_empty() {
         return "no bans\n".to_owned();
     }
@@ -29,12 +29,12 @@ mod tests {
 
     #[test]
     fn renders_bans() {
-        let want = "\
+        let expected = "\
 CLIENT              LEFT  CUT  BY  SINCE
 203.0.113.7        9m50s  yes  n2  2026-01-02T03:04:05Z
 2001:db8::/32  permanent  -    n1  2026-01-02T03:04:05Z
 ";
-        assert_eq!(bans(&FakeNode::busy().bans, None), want);
-        assert_eq!(bans(&Bans::default(), None), "no bans\n");
+        assert_eq!(render_bans(&FakeNode::sample().bans, None), expected);
+        assert_eq!(render_bans(&Bans::default(), None), "no bans\n");
     }
 }

@@ -1,23 +1,23 @@
 //! `tidegate connections`.
 
 use super::layout::{Table, Width, truncate};
-use crate::admin::api_types::{FromNodes, NodeMissing};
-use crate::admin::connections::{Connection, ConnectionQuery, Connections, Killed};
+use crate::admin::api_types::{NodeResponses, MissingNode};
+use crate::admin::connections::{Connection, ConnectionQuery, Connections, KillResult};
 use crate::admin::humanize;
 
 /// The top connections of all queried nodes, followed by notes on incomplete results.
-pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width: Width) -> String {
+pub fn render_connections(view: &NodeResponses<Connections>, query: &ConnectionQuery, width: Width) -> String {
     let mut rows: Vec<(&str, &Connection)> = view
         .nodes
         .iter()
-        .flat_map(|node| node.answer.connections.iter().map(|one| (node.node.as_str(), one)))
+        .flat_map(|node| node.answer.connections.iter().map(|connection| (node.node.as_str(), connection)))
         .collect();
-    rows.sort_by(|(_, one), (_, other)| {
-        query.sort.sort_key(other).total_cmp(&query.sort.sort_key(one))
+    rows.sort_by(|(_, left), (_, right)| {
+        query.sort.sort_key(right).total_cmp(&query.sort.sort_key(left))
     });
     rows.truncate(query.limit);
     let total: u64 = view.nodes.iter().map(|node| node.answer.total).sum();
-    let mut text = if rows.is_empty() { String::new() } else { table(&rows, width) };
+    let mut text = if rows.is_empty() { String::new() } else { render_table(&rows, width) };
     if rows.len() as u64 != total || total == 0 {
         text += &match (total, rows.len()) {
             (0, _) => "no connections\n".to_owned(),
@@ -25,11 +25,11 @@ pub fn connections(view: &FromNodes<Connections>, query: &ConnectionQuery, width
             (_, shown) => format!("the first {shown} of {total} connections; see `--limit`\n"),
         };
     }
-    let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text + &incomplete_results(unasked, &view.missing)
+    let uninspected = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
+    text + &incomplete_results(uninspected, &view.missing)
 }
 
-fn table(rows: &[(&str, &Connection)], width: Width) -> String {
+fn render_table(rows: &[(&str, &Connection)], width: Width) -> String {
     let mut header = vec![
         "ID",
         "CLIENT",
@@ -44,15 +44,15 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
         "~TLS",
     ];
     // Node names are empty if only one node was queried.
-    let named = rows.iter().any(|(node, _)| !node.is_empty());
-    if named {
+    let show_nodes = rows.iter().any(|(node, _)| !node.is_empty());
+    if show_nodes {
         header.insert(0, "NODE");
     }
     let mut table = Table::new(&header);
     for (node, connection) in rows {
         let backend = match &connection.backends[..] {
             [] => "-".to_owned(),
-            [one] => one.clone(),
+            [only] => only.clone(),
             [first, more @ ..] => format!("{first} +{}", more.len()),
         };
         let state = match connection.requests {
@@ -73,7 +73,7 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
             humanize::bytes(connection.bytes_down),
             tls.into_iter().flatten().next().cloned().unwrap_or_else(|| "-".to_owned()),
         ];
-        if named {
+        if show_nodes {
             row.insert(0, (*node).to_owned());
         }
         table.rows.push(row);
@@ -82,12 +82,12 @@ fn table(rows: &[(&str, &Connection)], width: Width) -> String {
 }
 
 /// `tidegate connections kill`.
-pub fn killed(view: &FromNodes<Killed>) -> String {
+pub fn render_kill_result(view: &NodeResponses<KillResult>) -> String {
     let killed: u64 = view.nodes.iter().map(|node| node.answer.killed).sum();
     let mut text = match killed {
         0 => "no connections were closed".to_owned(),
         1 => "1 connection was closed".to_owned(),
-        many => format!("{many} connections were closed"),
+        count => format!("{count} connections were closed"),
     };
     // Name the nodes, so that a partial result is not mistaken for a complete one.
     if !view.missing.is_empty() && !view.nodes.is_empty() {
@@ -95,31 +95,31 @@ pub fn killed(view: &FromNodes<Killed>) -> String {
         text += &truncate(&format!(" on {}", nodes.join(", ")), usize::MAX);
     }
     text.push('\n');
-    let unasked = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
-    text += &incomplete_results(unasked, &view.missing);
+    let uninspected = view.nodes.iter().map(|node| (node.node.as_str(), node.answer.unasked));
+    text += &incomplete_results(uninspected, &view.missing);
     text
 }
 
 /// One line for each node whose result is incomplete or missing.
 fn incomplete_results<'a>(
-    unasked: impl Iterator<Item = (&'a str, u64)>,
-    missing: &'a [NodeMissing],
+    uninspected: impl Iterator<Item = (&'a str, u64)>,
+    missing: &'a [MissingNode],
 ) -> String {
-    let busy = unasked.filter(|(_, unasked)| *unasked > 0).map(|(node, unasked)| {
-        (node, format!("is busy: {unasked} of its connections could not be inspected in time"))
+    let busy = uninspected.filter(|(_, uninspected)| *uninspected > 0).map(|(node, uninspected)| {
+        (node, format!("is busy: {uninspected} of its connections could not be inspected in time"))
     });
     let missing = missing.iter().map(|missing| (missing.node.as_str(), missing.why.clone()));
     let lines = busy.chain(missing);
-    let named = |node: &'a str| if node.is_empty() { "this node" } else { node };
+    let display_name = |node: &'a str| if node.is_empty() { "this node" } else { node };
     lines
-        .map(|(node, why)| truncate(&format!("{} {why}", named(node)), usize::MAX) + "\n")
+        .map(|(node, reason)| truncate(&format!("{} {reason}", display_name(node)), usize::MAX) + "\n")
         .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api_types::NodeAnswer;
+    use crate::admin::api_types::NodeResponse;
     use crate::admin::connections::ConnectionFilter;
     use crate::proxy::ConnectionOrder;
 
@@ -139,9 +139,9 @@ mod tests {
         }
     }
 
-    fn node(node: &str, total: u64, connections: Vec<Connection>) -> NodeAnswer<Connections> {
-        let answer = Connections { live: 9, total, connections, ..Connections::default() };
-        NodeAnswer { node: node.into(), answer }
+    fn node(node: &str, total: u64, connections: Vec<Connection>) -> NodeResponse<Connections> {
+        let response = Connections { live: 9, total, connections, ..Connections::default() };
+        NodeResponse { node: node.into(), answer: response }
     }
 
     fn query(limit: usize) -> ConnectionQuery {
@@ -151,37 +151,37 @@ mod tests {
 
     #[test]
     fn connections_are_sorted_across_nodes() {
-        let one = node("n1", 2, vec![connection("a", 5 << 20), connection("b", 10)]);
-        let two = node("n2", 1, vec![connection("c", 1 << 20)]);
-        let view = FromNodes { nodes: vec![one, two], missing: Vec::new() };
-        let text = connections(&view, &query(50), None);
+        let first_node = node("n1", 2, vec![connection("a", 5 << 20), connection("b", 10)]);
+        let second_node = node("n2", 1, vec![connection("c", 1 << 20)]);
+        let view = NodeResponses { nodes: vec![first_node, second_node], missing: Vec::new() };
+        let text = render_connections(&view, &query(50), None);
         let lines: Vec<Vec<&str>> =
             text.lines().map(|line| line.split("  ").filter(|s| !s.is_empty()).collect()).collect();
         assert_eq!(
             lines.iter().map(|line| line[1].trim()).collect::<Vec<_>>(),
             ["ID", "a", "c", "b"]
         );
-        let want = "n1 a 203.0.113.7:4711 web 10.0.0.1:80 +1 http/2 relaying, 3 requests 3m12s - 0 B \
+        let expected = "n1 a 203.0.113.7:4711 web 10.0.0.1:80 +1 http/2 relaying, 3 requests 3m12s - 0 B \
                     5.0 MiB CN=?[2Ja";
-        assert_eq!(lines[1].iter().map(|cell| cell.trim()).collect::<Vec<_>>().join(" "), want);
+        assert_eq!(lines[1].iter().map(|cell| cell.trim()).collect::<Vec<_>>().join(" "), expected);
 
-        let cut = connections(&view, &query(2), None);
-        assert!(cut.ends_with("the first 2 of 3 connections; see `--limit`\n"), "{cut}");
-        assert_eq!(connections(&view, &query(0), None), "3 connections\n");
+        let truncated = render_connections(&view, &query(2), None);
+        assert!(truncated.ends_with("the first 2 of 3 connections; see `--limit`\n"), "{truncated}");
+        assert_eq!(render_connections(&view, &query(0), None), "3 connections\n");
     }
 
     #[test]
     fn incomplete_results_are_reported() {
         let mut busy = node("n1", 0, Vec::new());
         busy.answer.unasked = 12;
-        let missing = vec![NodeMissing { node: "n2".into(), why: "is\nasleep".into() }];
-        let view = FromNodes { nodes: vec![busy], missing: missing.clone() };
+        let missing = vec![MissingNode { node: "n2".into(), why: "is\nasleep".into() }];
+        let view = NodeResponses { nodes: vec![busy], missing: missing.clone() };
         assert_eq!(
-            connections(&view, &query(5), None),
+            render_connections(&view, &query(5), None),
             "no connections\nn1 is busy: 12 of its connections could not be inspected in time\nn2 is?asleep\n"
         );
-        let answer = Killed { killed: 1, unasked: 0 };
-        let view = FromNodes { nodes: vec![NodeAnswer { node: "n1".into(), answer }], missing };
-        assert_eq!(killed(&view), "1 connection was closed on n1\nn2 is?asleep\n");
+        let response = KillResult { killed: 1, unasked: 0 };
+        let view = NodeResponses { nodes: vec![NodeResponse { node: "n1".into(), answer: response }], missing };
+        assert_eq!(render_kill_result(&view), "1 connection was closed on n1\nn2 is?asleep\n");
     }
 }

@@ -6,9 +6,9 @@ use crate::base::text::masked;
 pub type Width = Option<usize>;
 
 /// Spaces between columns.
-const GAP: usize = 2;
+const COLUMN_GAP: usize = 2;
 /// No column is truncated below this width.
-const MIN_COLUMN: usize = 8;
+const MIN_COLUMN_WIDTH: usize = 8;
 
 /// A header and rows with the same number of cells. A `>` before a column name right-aligns the
 /// column, and a `~` allows it to be truncated.
@@ -31,25 +31,25 @@ impl Table {
                 *width = (*width).max(cell.chars().count());
             }
         }
-        let gaps = GAP * widths.len().saturating_sub(1);
+        let gaps = COLUMN_GAP * widths.len().saturating_sub(1);
         let truncatable = || self.header.iter().map(|name| name.starts_with('~'));
         while width.is_some_and(|width| widths.iter().sum::<usize>() + gaps > width) {
-            let cut =
+            let shrinkable =
                 widths.iter_mut().zip(truncatable()).filter(|(_, can_truncate)| *can_truncate);
-            match cut.map(|(width, _)| width).max() {
-                Some(widest) if *widest > MIN_COLUMN => *widest -= 1,
+            match shrinkable.map(|(width, _)| width).max() {
+                Some(widest) if *widest > MIN_COLUMN_WIDTH => *widest -= 1,
                 _ => break,
             }
         }
         let mut out = String::new();
-        self.line(&mut out, &widths, names.into_iter());
+        self.write_row(&mut out, &widths, names.into_iter());
         for row in &self.rows {
-            self.line(&mut out, &widths, row.iter().map(String::as_str));
+            self.write_row(&mut out, &widths, row.iter().map(String::as_str));
         }
         out
     }
 
-    fn line<'a>(&self, out: &mut String, widths: &[usize], cells: impl Iterator<Item = &'a str>) {
+    fn write_row<'a>(&self, out: &mut String, widths: &[usize], cells: impl Iterator<Item = &'a str>) {
         let mut line = String::new();
         for ((cell, width), name) in cells.zip(widths).zip(&self.header) {
             let cell = truncate(cell, *width);
@@ -80,21 +80,21 @@ pub(super) fn truncate(cell: &str, width: usize) -> String {
 
 /// `name  value` lines with aligned values.
 #[derive(Default)]
-pub(super) struct Lines(Vec<(String, String)>);
+pub(super) struct KeyValueLines(Vec<(String, String)>);
 
-impl Lines {
+impl KeyValueLines {
     pub(super) fn add(&mut self, name: &str, value: &str) {
         self.0.push((name.to_owned(), truncate(value, usize::MAX)));
     }
 
     pub(super) fn render(&self) -> String {
-        let width = self.0.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + GAP;
+        let width = self.0.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + COLUMN_GAP;
         let line = |(name, value): &(String, String)| format!("{name:width$}{value}\n");
         self.0.iter().map(line).collect()
     }
 }
 
 /// The prefix of a configuration digest that is displayed.
-pub(super) fn digest(full: &str) -> &str {
+pub(super) fn short_digest(full: &str) -> &str {
     full.get(..8).unwrap_or(full)
 }

@@ -5,11 +5,11 @@ use crate::admin::humanize;
 use crate::admin::limited_clients::{LimitedClient, LimitedClients};
 
 /// `tidegate limits --clients`.
-pub fn limited_clients(view: &LimitedClients, width: Width) -> String {
+pub fn render_limited_clients(view: &LimitedClients, width: Width) -> String {
     let mut text = if view.clients.is_empty() {
         "no client was rejected in the last 5 minutes, and none is being throttled\n".to_owned()
     } else {
-        table(view).render(width)
+        build_table(view).render(width)
     };
     if view.left_out > 0 {
         let qualifier = if view.or_more { "at least " } else { "" };
@@ -26,13 +26,13 @@ pub fn limited_clients(view: &LimitedClients, width: Width) -> String {
             humanize::count(limit.unnamed_5m)
         );
     }
-    for (node, why) in &view.missing {
-        text += &format!("missing: {} {}\n", truncate(node, usize::MAX), truncate(why, usize::MAX));
+    for (node, reason) in &view.missing {
+        text += &format!("missing: {} {}\n", truncate(node, usize::MAX), truncate(reason, usize::MAX));
     }
     text
 }
 
-fn table(view: &LimitedClients) -> Table {
+fn build_table(view: &LimitedClients) -> Table {
     let header = [
         "LIMIT",
         "COUNTS",
@@ -59,9 +59,9 @@ fn table(view: &LimitedClients) -> Table {
             client.by.clone(),
             count(client.refused_10s),
             if rejects { humanize::count(client.refused_5m) } else { "-".to_owned() },
-            client.asked.map_or("-".to_owned(), |asked| humanize::rate(asked.round())),
-            allowed(client),
-            nodes(client),
+            client.asked.map_or("-".to_owned(), |rate| humanize::rate(rate.round())),
+            format_quota(client),
+            format_nodes(client),
         ]);
     }
     table
@@ -72,25 +72,25 @@ fn is_throttled(client: &LimitedClient) -> bool {
     ["upload", "download"].contains(&&*client.counts)
 }
 
-fn allowed(client: &LimitedClient) -> String {
+fn format_quota(client: &LimitedClient) -> String {
     let quota = match &*client.counts {
         "upload" | "download" => format!("{}/s", humanize::bytes(client.allowed as u64)),
         counts if counts.ends_with(" at once") => humanize::rate(client.allowed),
         _ => humanize::limit(&client.allowed_text, client.allowed),
     };
-    let together = if client.shared { ", shared" } else { "" };
+    let shared_suffix = if client.shared { ", shared" } else { "" };
     // A per-node limit gives the client a separate quota on each node.
-    let each = if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
-    format!("{quota}{together}{each}")
+    let per_node_suffix = if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
+    format!("{quota}{shared_suffix}{per_node_suffix}")
 }
 
 /// The nodes and their rejection counts, highest first.
-fn nodes(client: &LimitedClient) -> String {
+fn format_nodes(client: &LimitedClient) -> String {
     let mut nodes: Vec<_> = client.nodes.iter().collect();
     nodes.sort_by(|a, b| b.1.cmp(a.1));
-    let name = |(node, refused): &(&String, &u64)| match refused {
+    let name = |(node, rejections): &(&String, &u64)| match rejections {
         0 => (*node).clone(),
-        refused => format!("{node} {}", humanize::count(**refused)),
+        rejections => format!("{node} {}", humanize::count(**rejections)),
     };
     nodes.iter().map(name).collect::<Vec<_>>().join(", ")
 }
@@ -100,7 +100,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::admin::limited_clients::LimitRefusals;
+    use crate::admin::limited_clients::LimitRejections;
 
     #[test]
     fn renders_clients_and_notes_on_incomplete_results() {
@@ -118,7 +118,7 @@ mod tests {
             nodes: BTreeMap::from([("n1".into(), 400), ("n2".into(), 3000)]),
             ..LimitedClient::default()
         };
-        let slow = LimitedClient {
+        let throttled = LimitedClient {
             counts: "download".into(),
             client: "a\x1b[2J".into(),
             refused_10s: 0,
@@ -129,18 +129,18 @@ mod tests {
             ..client.clone()
         };
         let view = LimitedClients {
-            clients: vec![client, slow],
-            limits: vec![LimitRefusals {
+            clients: vec![client, throttled],
+            limits: vec![LimitRejections {
                 limit: "web".into(),
                 counts: "connections".into(),
                 unnamed_5m: 17,
-                ..LimitRefusals::default()
+                ..LimitRejections::default()
             }],
             left_out: 3,
             or_more: false,
             missing: BTreeMap::from([("n3".into(), "did not respond".into())]),
         };
-        let want = [
+        let expected = [
             "LIMIT  COUNTS       CLIENT       KEY      REJECTED/10S  REJECTED/5M  RATE/S  ALLOWED     NODES",
             "web    connections  203.0.113.7  address           120         3400      55  10 per day  n2 3000, n1 400",
             "web    download     a?[2J        address     throttled            -       -  1.0 MiB/s   n1",
@@ -149,8 +149,8 @@ mod tests {
             "missing: n3 did not respond",
             "",
         ];
-        assert_eq!(limited_clients(&view, None), want.join("\n"));
-        let nobody = limited_clients(&LimitedClients::default(), None);
-        assert!(nobody.starts_with("no client was rejected"), "{nobody}");
+        assert_eq!(render_limited_clients(&view, None), expected.join("\n"));
+        let empty_output = render_limited_clients(&LimitedClients::default(), None);
+        assert!(empty_output.starts_with("no client was rejected"), "{empty_output}");
     }
 }

@@ -1,8 +1,8 @@
 //! Rate limits.
 
 use super::layout::Width;
-use super::nodes::{CounterTable, missing_nodes, sum};
-use crate::admin::api_types::{FromNodes, Limit, Limits};
+use super::nodes::{CounterTable, render_missing_nodes, sum};
+use crate::admin::api_types::{NodeResponses, Limit, Limits};
 use crate::admin::humanize;
 
 const TABLE: CounterTable<Limit, 9> = CounterTable {
@@ -17,20 +17,20 @@ const TABLE: CounterTable<Limit, 9> = CounterTable {
         ">ELSEWHERE",
         ">KEYS",
     ],
-    empty: "no rate limits\n",
+    empty_text: "no rate limits\n",
     name: |limit| &limit.rule,
     cells,
     total_cells,
 };
 
 /// `tidegate limits`.
-pub fn limits(view: &Limits, width: Width) -> String {
-    TABLE.single_node(&view.node, &view.limits, width)
+pub fn render_limits(view: &Limits, width: Width) -> String {
+    TABLE.render_single_node(&view.node, &view.limits, width)
 }
 
 /// `tidegate limits --all-nodes`: one row per limit and node, and a total per limit.
-pub fn limits_of_all_nodes(all: &FromNodes<Limits>, width: Width) -> String {
-    TABLE.all_nodes(all, |view| &view.limits, width) + &missing_nodes(all)
+pub fn render_limits_all_nodes(responses: &NodeResponses<Limits>, width: Width) -> String {
+    TABLE.render_all_nodes(responses, |view| &view.limits, width) + &render_missing_nodes(responses)
 }
 
 fn cells(limit: &Limit) -> [String; 9] {
@@ -59,34 +59,34 @@ fn total_cells(limits: &[(&str, &Limit)]) -> [String; 9] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api_types::{NodeAnswer, NodeMissing};
+    use crate::admin::api_types::{NodeResponse, MissingNode};
     use crate::admin::fake::FakeNode;
 
     #[test]
     fn renders_limits() {
-        let want = "\
+        let expected = "\
 this node only (n1); use --all-nodes for the whole cluster
 RULE  COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS
 web   connections  cluster  token_bucket  300 per second    600      1100       100       2200    12
 ";
-        assert_eq!(limits(&FakeNode::busy().limits, None), want);
+        assert_eq!(render_limits(&FakeNode::sample().limits, None), expected);
     }
 
     #[test]
-    fn all_nodes_are_listed_with_a_total_and_the_missing_ones() {
-        let node = |node: &str| NodeAnswer { node: node.into(), answer: FakeNode::busy().limits };
-        let missing = vec![NodeMissing { node: "n3\x1b".into(), why: "has failed".into() }];
-        let mut all = FromNodes { nodes: vec![node("n1"), node("n2")], missing };
-        // As an older version reports it.
-        let older = &mut all.nodes[1].answer.limits[0];
+    fn renders_all_nodes_with_total_and_missing_nodes() {
+        let node = |node: &str| NodeResponse { node: node.into(), answer: FakeNode::sample().limits };
+        let missing = vec![MissingNode { node: "n3\x1b".into(), why: "has failed".into() }];
+        let mut responses = NodeResponses { nodes: vec![node("n1"), node("n2")], missing };
+        // An older version sends no `rate_text`.
+        let older = &mut responses.nodes[1].answer.limits[0];
         (older.rate, older.rate_text) = (10.0 / 86_400.0, String::new());
-        let want = "\
+        let expected = "\
 RULE  NODE     COUNTS       SCOPE    ALGORITHM     RATE            BURST  ADMITTED  REJECTED  ELSEWHERE  KEYS
 web   n1       connections  cluster  token_bucket  300 per second    600      1100       100       2200    12
 web   n2       connections  cluster  token_bucket  10 per day        600      1100       100       2200    12
 web   (total)  -            -        -             -                   -      2200       200          -     -
 missing: n3? has failed
 ";
-        assert_eq!(limits_of_all_nodes(&all, None), want);
+        assert_eq!(render_limits_all_nodes(&responses, None), expected);
     }
 }

@@ -3,47 +3,47 @@
 use std::collections::HashMap;
 
 use super::layout::{Table, Width, truncate};
-use crate::admin::api_types::FromNodes;
+use crate::admin::api_types::NodeResponses;
 
 /// The NODE cell of a row that sums the rows above it.
-pub(super) const TOTAL: &str = "(total)";
+pub(super) const TOTAL_LABEL: &str = "(total)";
 
 /// A table of counters per rule, with `N` columns after RULE and NODE.
 pub(super) struct CounterTable<Row, const N: usize> {
     pub(super) columns: [&'static str; N],
     /// The text that replaces a table without rows.
-    pub(super) empty: &'static str,
+    pub(super) empty_text: &'static str,
     /// The RULE cell.
     pub(super) name: fn(&Row) -> &str,
     pub(super) cells: fn(&Row) -> [String; N],
     /// The cells of the row that sums one rule over all nodes.
-    pub(super) total_cells: fn(&[Reported<'_, Row>]) -> [String; N],
+    pub(super) total_cells: fn(&[ReportedRow<'_, Row>]) -> [String; N],
 }
 
 impl<Row, const N: usize> CounterTable<Row, N> {
     /// Renders the rows of one node, below a line that names the node.
-    pub(super) fn single_node(&self, node: &str, rows: &[Row], width: Width) -> String {
-        let rows = rows.iter().map(|row| line(&[(self.name)(row)], (self.cells)(row)));
+    pub(super) fn render_single_node(&self, node: &str, rows: &[Row], width: Width) -> String {
+        let rows = rows.iter().map(|row| build_row(&[(self.name)(row)], (self.cells)(row)));
         single_node_label(node) + &self.render(&["RULE"], rows.collect(), width)
     }
 
     /// Renders one row per rule and node, and a total for each rule that several nodes report.
-    pub(super) fn all_nodes<View>(
+    pub(super) fn render_all_nodes<View>(
         &self,
-        all: &FromNodes<View>,
+        responses: &NodeResponses<View>,
         rows: fn(&View) -> &[Row],
         width: Width,
     ) -> String {
-        let groups = group_by_name(all, |view| {
+        let groups = group_by_name(responses, |view| {
             rows(view).iter().map(|row| ((self.name)(row).to_owned(), row))
         });
         let mut lines = Vec::new();
         for (name, group) in &groups {
             for &(node, row) in group {
-                lines.push(line(&[name.as_str(), node], (self.cells)(row)));
+                lines.push(build_row(&[name.as_str(), node], (self.cells)(row)));
             }
             if group.len() > 1 {
-                lines.push(line(&[name.as_str(), TOTAL], (self.total_cells)(group)));
+                lines.push(build_row(&[name.as_str(), TOTAL_LABEL], (self.total_cells)(group)));
             }
         }
         self.render(&["RULE", "NODE"], lines, width)
@@ -51,7 +51,7 @@ impl<Row, const N: usize> CounterTable<Row, N> {
 
     fn render(&self, keys: &[&'static str], rows: Vec<Vec<String>>, width: Width) -> String {
         if rows.is_empty() {
-            return self.empty.to_owned();
+            return self.empty_text.to_owned();
         }
         let mut table = Table::new(&[keys, &self.columns[..]].concat());
         table.rows = rows;
@@ -59,7 +59,7 @@ impl<Row, const N: usize> CounterTable<Row, N> {
     }
 }
 
-fn line<const N: usize>(keys: &[&str], cells: [String; N]) -> Vec<String> {
+fn build_row<const N: usize>(keys: &[&str], cells: [String; N]) -> Vec<String> {
     keys.iter().map(|key| (*key).to_owned()).chain(cells).collect()
 }
 
@@ -73,20 +73,20 @@ fn single_node_label(node: &str) -> String {
 }
 
 /// One line for each node whose counters are not included.
-pub(super) fn missing_nodes<T>(all: &FromNodes<T>) -> String {
-    let lines = all.missing.iter().map(|one| format!("missing: {} {}", one.node, one.why));
+pub(super) fn render_missing_nodes<T>(responses: &NodeResponses<T>) -> String {
+    let lines = responses.missing.iter().map(|missing| format!("missing: {} {}", missing.node, missing.why));
     lines.map(|line| truncate(&line, usize::MAX) + "\n").collect()
 }
 
 /// A row and the name of the node that reported it.
-pub(super) type Reported<'a, Row> = (&'a str, &'a Row);
+pub(super) type ReportedRow<'a, Row> = (&'a str, &'a Row);
 
 /// A name and the rows that have it.
-pub(super) type Group<'a, Row> = (String, Vec<Reported<'a, Row>>);
+pub(super) type Group<'a, Row> = (String, Vec<ReportedRow<'a, Row>>);
 
 /// Groups the named `rows` of every node by name, in order of first appearance.
 pub(super) fn group_by_name<'a, View, Row, Rows>(
-    all: &'a FromNodes<View>,
+    responses: &'a NodeResponses<View>,
     rows: impl Fn(&'a View) -> Rows,
 ) -> Vec<Group<'a, Row>>
 where
@@ -94,7 +94,7 @@ where
 {
     let mut groups: Vec<Group<'a, Row>> = Vec::new();
     let mut indexes = HashMap::new();
-    for node in &all.nodes {
+    for node in &responses.nodes {
         for (name, row) in rows(&node.answer) {
             let index = *indexes.entry(name.clone()).or_insert(groups.len());
             if index == groups.len() {

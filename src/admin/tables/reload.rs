@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use humantime::parse_rfc3339;
 
-use super::layout::{digest, truncate};
+use super::layout::{short_digest, truncate};
 use crate::admin::api_types::ConfigStatus;
 
 /// Maximum number of changed rules to list. The JSON output has all of them.
@@ -13,13 +13,13 @@ const MAX_CHANGES: usize = 20;
 const RECENT_CHANGE: Duration = Duration::from_secs(10);
 
 /// The output of a successful `tidegate reload`: the changes, and the keys that require a restart.
-pub fn reloaded(config: &ConfigStatus) -> String {
-    let mut text = format!("the configuration is valid and in use: {}\n", digest(&config.digest));
+pub fn render_reload_result(config: &ConfigStatus) -> String {
+    let mut text = format!("the configuration is valid and in use: {}\n", short_digest(&config.digest));
     // The file watcher may have applied the change before the command ran.
-    let changes = changes(config);
+    let changes = change_lines(config);
     if config.unchanged && !config.noticed {
         text += "nothing has changed\n";
-        for change in changes.iter().filter(|_| just_changed(config)) {
+        for change in changes.iter().filter(|_| changed_recently(config)) {
             let change = truncate(change, usize::MAX);
             text += &format!("already applied by a recent reload: {change}\n");
         }
@@ -44,14 +44,14 @@ pub fn reloaded(config: &ConfigStatus) -> String {
 }
 
 /// Whether another reload applied a change just before this one.
-fn just_changed(config: &ConfigStatus) -> bool {
-    let [loaded, read] = [&config.loaded_at, &config.read_at].map(|at| parse_rfc3339(at));
-    let between = loaded.ok().zip(read.ok()).and_then(|(at, read)| read.duration_since(at).ok());
-    between.is_some_and(|between| between < RECENT_CHANGE)
+fn changed_recently(config: &ConfigStatus) -> bool {
+    let [loaded, read] = [&config.loaded_at, &config.read_at].map(|timestamp| parse_rfc3339(timestamp));
+    let elapsed = loaded.ok().zip(read.ok()).and_then(|(loaded_at, read)| read.duration_since(loaded_at).ok());
+    elapsed.is_some_and(|elapsed| elapsed < RECENT_CHANGE)
 }
 
 /// The changes of the last reload: one line per rule, and one for all other keys.
-pub(super) fn changes(config: &ConfigStatus) -> Vec<String> {
+pub(super) fn change_lines(config: &ConfigStatus) -> Vec<String> {
     let rules = &config.changed_rules;
     let more = rules.len().checked_sub(MAX_CHANGES).filter(|more| *more > 0);
     let more = more.map(|more| format!("{more} more rules"));
@@ -66,13 +66,13 @@ mod tests {
     use crate::admin::api_types::RuleChange;
 
     #[test]
-    fn an_applied_change_is_never_reported_as_no_change() {
+    fn applied_change_is_not_reported_as_unchanged() {
         let mut config = ConfigStatus { ok: true, ..ConfigStatus::default() };
-        assert!(reloaded(&config).ends_with("\nthe changed configuration was applied\n"));
+        assert!(render_reload_result(&config).ends_with("\nthe changed configuration was applied\n"));
         // The file watcher was faster, and only a key that needs a restart has changed.
         (config.unchanged, config.noticed) = (true, true);
         config.waits_for_restart = vec!["workers".into()];
-        assert!(!reloaded(&config).contains("nothing"), "{}", reloaded(&config));
+        assert!(!render_reload_result(&config).contains("nothing"), "{}", render_reload_result(&config));
         config.changed_rules = vec![RuleChange {
             rule: "web".into(),
             change: "changed".into(),
@@ -80,7 +80,7 @@ mod tests {
             paths: vec!["routes[0].auth".into()],
         }];
         let lines = "\nlast change: rule web changed (routes)\n  routes[0].auth\n";
-        assert!(reloaded(&config).contains(lines), "{}", reloaded(&config));
+        assert!(render_reload_result(&config).contains(lines), "{}", render_reload_result(&config));
     }
 
     #[test]
@@ -93,11 +93,11 @@ mod tests {
             read_at: "2026-01-02T03:04:05.300Z".into(),
             ..ConfigStatus::default()
         };
-        let just = "already applied by a recent reload: drain_delay changed\n";
-        assert!(reloaded(&config).ends_with(&format!("nothing has changed\n{just}")));
+        let recent_line = "already applied by a recent reload: drain_delay changed\n";
+        assert!(render_reload_result(&config).ends_with(&format!("nothing has changed\n{recent_line}")));
         config.read_at = "2026-01-02T03:05:05.300Z".into();
-        assert!(reloaded(&config).ends_with("nothing has changed\n"));
+        assert!(render_reload_result(&config).ends_with("nothing has changed\n"));
         config.noticed = true;
-        assert!(reloaded(&config).ends_with("last change: drain_delay changed\n"));
+        assert!(render_reload_result(&config).ends_with("last change: drain_delay changed\n"));
     }
 }

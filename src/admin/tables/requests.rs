@@ -5,7 +5,7 @@ use crate::admin::api_types::Requests;
 use crate::admin::humanize;
 
 /// Renders requests, errors and latency. `names` are the headings of the leading columns.
-pub(super) fn requests<'a>(
+pub(super) fn render_requests<'a>(
     names: &[&'static str],
     lines: impl Iterator<Item = (Vec<String>, &'a Requests)>,
     width: Width,

@@ -1,33 +1,33 @@
 //! Rules, with the requests of their routes.
 
 use super::layout::Width;
-use super::nodes::{CounterTable, TOTAL, group_by_name, missing_nodes, sum};
-use super::requests::requests;
-use crate::admin::api_types::{FromNodes, Requests, Rule, Rules};
+use super::nodes::{CounterTable, TOTAL_LABEL, group_by_name, render_missing_nodes, sum};
+use super::requests::render_requests;
+use crate::admin::api_types::{NodeResponses, Requests, Rule, Rules};
 use crate::admin::humanize;
 
 const TABLE: CounterTable<Rule, 7> = CounterTable {
     columns: ["LISTEN", "~BALANCE", ">ACTIVE", ">CONNECTIONS", ">UPLOAD", ">DOWNLOAD", "BACKENDS"],
-    empty: "no rules\n",
+    empty_text: "no rules\n",
     name: |rule| &rule.name,
     cells,
     total_cells,
 };
 
 /// `tidegate rules`.
-pub fn rules(view: &Rules, width: Width) -> String {
-    let mut text = TABLE.single_node(&view.node, &view.rules, width);
+pub fn render_rules(view: &Rules, width: Width) -> String {
+    let mut text = TABLE.render_single_node(&view.node, &view.rules, width);
     if view.rules.iter().any(|rule| rule.requests.is_some()) {
-        let lines = routes(view).map(|(name, requests)| (vec![name], requests));
-        text += &format!("\n{}", requests(&["ROUTE"], lines, width));
+        let lines = named_routes(view).map(|(name, requests)| (vec![name], requests));
+        text += &format!("\n{}", render_requests(&["ROUTE"], lines, width));
     }
     text
 }
 
 /// `tidegate rules --all-nodes`: one row per rule or route and node, and a total for each.
-pub fn rules_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
-    let text = TABLE.all_nodes(all, |view| &view.rules, width);
-    text + &routes_of_all_nodes(all, width) + &missing_nodes(all)
+pub fn render_rules_all_nodes(responses: &NodeResponses<Rules>, width: Width) -> String {
+    let text = TABLE.render_all_nodes(responses, |view| &view.rules, width);
+    text + &render_routes_all_nodes(responses, width) + &render_missing_nodes(responses)
 }
 
 fn cells(rule: &Rule) -> [String; 7] {
@@ -56,7 +56,7 @@ fn total_cells(rules: &[(&str, &Rule)]) -> [String; 7] {
 }
 
 /// The full name and the requests of each route.
-fn routes(view: &Rules) -> impl Iterator<Item = (String, &Requests)> {
+fn named_routes(view: &Rules) -> impl Iterator<Item = (String, &Requests)> {
     view.rules.iter().flat_map(|rule| {
         rule.routes.iter().map(move |route| match &*route.name {
             "" => (rule.name.clone(), &route.requests),
@@ -66,9 +66,9 @@ fn routes(view: &Rules) -> impl Iterator<Item = (String, &Requests)> {
 }
 
 /// The table of routes after a blank line; empty without HTTP rules.
-fn routes_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
+fn render_routes_all_nodes(responses: &NodeResponses<Rules>, width: Width) -> String {
     let mut lines = Vec::new();
-    for (name, routes) in group_by_name(all, routes) {
+    for (name, routes) in group_by_name(responses, named_routes) {
         let names = |node: &str| vec![name.clone(), node.to_owned()];
         lines.extend(routes.iter().map(|(node, route)| (names(node), Requests::clone(route))));
         if routes.len() > 1 {
@@ -78,14 +78,14 @@ fn routes_of_all_nodes(all: &FromNodes<Rules>, width: Width) -> String {
                 errors: sum(&routes, |route| route.errors),
                 ..Requests::default()
             };
-            lines.push((names(TOTAL), total));
+            lines.push((names(TOTAL_LABEL), total));
         }
     }
     if lines.is_empty() {
         return String::new();
     }
     let lines = lines.iter().map(|(names, requests)| (names.clone(), requests));
-    format!("\n{}", requests(&["ROUTE", "NODE"], lines, width))
+    format!("\n{}", render_requests(&["ROUTE", "NODE"], lines, width))
 }
 
 #[cfg(test)]
@@ -93,22 +93,22 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::admin::api_types::{Latency, NodeAnswer, NodeMissing, Route};
+    use crate::admin::api_types::{Latency, NodeResponse, MissingNode, Route};
     use crate::admin::fake::FakeNode;
 
     #[test]
     fn renders_rules() {
-        let want = "\
+        let expected = "\
 this node only (n1); use --all-nodes for the whole cluster
 RULE  LISTEN                   BALANCE               ACTIVE  CONNECTIONS    UPLOAD  DOWNLOAD  BACKENDS
 web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
 ";
-        assert_eq!(rules(&FakeNode::busy().rules, None), want);
+        assert_eq!(render_rules(&FakeNode::sample().rules, None), expected);
     }
 
     #[test]
     fn renders_routes_below_http_rules() {
-        let mut view = FakeNode::busy().rules;
+        let mut view = FakeNode::sample().rules;
         let latency_ms = Latency { p50: Some(1.25), p99: None };
         let requests = Requests { requests: 1_200, errors: 3, latency_ms, ..Requests::default() };
         view.rules[0].requests = Some(requests.clone());
@@ -118,19 +118,19 @@ web   0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 M
             groups: BTreeMap::new(),
         };
         view.rules[0].routes = ["api", ""].map(route).into();
-        let shown = rules(&view, None);
-        let want = "\
+        let output = render_rules(&view, None);
+        let expected = "\
 ROUTE    REQUESTS  ERRORS     P50  P99
 web/api      1200       3  1.2 ms    -
 web          1200       3  1.2 ms    -
 ";
-        assert_eq!(shown.split_once("\n\n").unwrap().1, want);
+        assert_eq!(output.split_once("\n\n").unwrap().1, expected);
 
-        let node = |node: &str| NodeAnswer { node: node.into(), answer: view.clone() };
-        let missing = vec![NodeMissing { node: "n3".into(), why: "has failed".into() }];
-        let mut all = FromNodes { nodes: vec![node("n1"), node("n2")], missing };
-        all.nodes[1].answer.rules[0].routes.pop();
-        let want = "\
+        let node = |node: &str| NodeResponse { node: node.into(), answer: view.clone() };
+        let missing = vec![MissingNode { node: "n3".into(), why: "has failed".into() }];
+        let mut responses = NodeResponses { nodes: vec![node("n1"), node("n2")], missing };
+        responses.nodes[1].answer.rules[0].routes.pop();
+        let expected = "\
 RULE  NODE     LISTEN                   BALANCE               ACTIVE  CONNECTIONS    UPLOAD  DOWNLOAD  BACKENDS
 web   n1       0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
 web   n2       0.0.0.0:8080, [::]:8080  weighted_round_robin       7         1200  10.0 MiB   3.0 GiB  1/2
@@ -143,6 +143,6 @@ web/api  (total)      2400       6       -    -
 web      n1           1200       3  1.2 ms    -
 missing: n3 has failed
 ";
-        assert_eq!(rules_of_all_nodes(&all, None), want);
+        assert_eq!(render_rules_all_nodes(&responses, None), expected);
     }
 }

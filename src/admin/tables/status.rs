@@ -1,13 +1,13 @@
 //! The status of one node.
 
-use super::layout::{Lines, digest};
-use super::reload::changes;
-use crate::admin::api_types::{BackendOverride, Status, Unserved};
+use super::layout::{KeyValueLines, short_digest};
+use super::reload::change_lines;
+use crate::admin::api_types::{BackendOverride, Status, UnservedRule};
 use crate::admin::humanize;
 
 /// `tidegate status`: one value per line.
-pub fn status(view: &Status) -> String {
-    let mut lines = Lines::default();
+pub fn render_status(view: &Status) -> String {
+    let mut lines = KeyValueLines::default();
     lines.add("node", &view.node);
     lines.add("version", &view.version);
     lines.add("up", &humanize::seconds(view.uptime_s));
@@ -17,7 +17,7 @@ pub fn status(view: &Status) -> String {
     lines.add("connections", &humanize::count(view.connections));
     lines.add("workers", &view.workers.to_string());
     lines.add("pid", &view.pid.to_string());
-    let mut config = format!("{}, since {}", digest(&view.config.digest), view.config.loaded_at);
+    let mut config = format!("{}, since {}", short_digest(&view.config.digest), view.config.loaded_at);
     if view.config.unchanged && view.config.ok {
         config += &format!("; reloaded {} without changes", view.config.read_at);
     }
@@ -31,24 +31,24 @@ pub fn status(view: &Status) -> String {
         lines.add("", "rules are not replicated; copy the same rules to every node");
     }
     if !view.config.ok {
-        let what = match view.config.last_good {
+        let description = match view.config.last_good {
             Some(_) => "was rejected at startup, so the configuration above is in use:",
             None => "has errors, so the configuration above stays in use:",
         };
-        lines.add("config file", what);
-        for fault in view.config.error.as_deref().unwrap_or_default().lines() {
-            lines.add("", fault);
+        lines.add("config file", description);
+        for error in view.config.error.as_deref().unwrap_or_default().lines() {
+            lines.add("", error);
         }
     }
-    if let Some(fault) = &view.config.not_kept {
+    if let Some(error) = &view.config.not_kept {
         lines.add(
             "last good",
             &format!(
-                "NOT SAVED, so a restart cannot fall back to the running configuration: {fault}"
+                "NOT SAVED, so a restart cannot fall back to the running configuration: {error}"
             ),
         );
     }
-    for (index, change) in changes(&view.config).iter().enumerate() {
+    for (index, change) in change_lines(&view.config).iter().enumerate() {
         let name = if view.config.unchanged { "last change" } else { "last reload" };
         lines.add(if index == 0 { name } else { "" }, change);
     }
@@ -56,34 +56,34 @@ pub fn status(view: &Status) -> String {
         let keys = view.config.waits_for_restart.join(", ");
         lines.add("needs restart", &format!("to apply changes to {keys}"));
     }
-    for Unserved { rule, why } in &view.unserved {
+    for UnservedRule { rule, why } in &view.unserved {
         lines.add("NO BACKEND", &format!("available for {rule} ({why})"));
     }
-    if let Some(faults) = &view.certificates_fault {
+    if let Some(errors) = &view.certificates_fault {
         lines.add("files", "some failed to load, so their previous versions stay in use:");
-        for fault in faults.lines() {
-            lines.add("", fault);
+        for error in errors.lines() {
+            lines.add("", error);
         }
     }
-    for one in view.certificates.iter().filter(|one| one.trouble.is_some()) {
-        let trouble = one.trouble.as_deref().unwrap_or_default();
-        let text = format!("{} ({}) {trouble}", one.file, one.name);
-        lines.add(&one.kind.replace('_', " "), &text);
+    for certificate in view.certificates.iter().filter(|certificate| certificate.trouble.is_some()) {
+        let warning = certificate.trouble.as_deref().unwrap_or_default();
+        let text = format!("{} ({}) {warning}", certificate.file, certificate.name);
+        lines.add(&certificate.kind.replace('_', " "), &text);
     }
     if view.bans > 0 {
         lines.add("bans", &view.bans.to_string());
     }
-    for (index, act) in view.overlay.iter().enumerate() {
-        lines.add(if index == 0 { "overrides" } else { "" }, &overlay(act));
+    for (index, backend_override) in view.overlay.iter().enumerate() {
+        lines.add(if index == 0 { "overrides" } else { "" }, &describe_override(backend_override));
     }
     if let Some(age) = view.tickets.sealing_s {
         let shared =
             if view.tickets.shared { "shared over encrypted gossip" } else { "local to this node" };
-        let (known, age) = (view.tickets.secrets, humanize::seconds(age));
-        let noun = if known == 1 { "secret" } else { "secrets" };
+        let (secret_count, age) = (view.tickets.secrets, humanize::seconds(age));
+        let noun = if secret_count == 1 { "secret" } else { "secrets" };
         lines.add(
             "tickets",
-            &format!("{known} {noun}, {shared}; the current one has been in use for {age}"),
+            &format!("{secret_count} {noun}, {shared}; the current one has been in use for {age}"),
         );
     }
     match &view.gossip {
@@ -97,18 +97,18 @@ pub fn status(view: &Status) -> String {
             let authenticated = if gossip.authenticated { "yes" } else { "NO" };
             let advice = if gossip.advice.is_empty() { "" } else { ": " };
             lines.add("authenticated", &format!("{authenticated}{advice}{}", gossip.advice));
-            if let Some(fault) = &gossip.fault {
-                lines.add("join rejected", fault);
+            if let Some(error) = &gossip.fault {
+                lines.add("join rejected", error);
             }
             if let Some(alone) = gossip.alone.as_ref().filter(|_| gossip.fault.is_none()) {
                 lines.add("ALONE", alone);
             }
             if let Some(state) = &gossip.state {
-                let fault = state.error.as_ref().map(|error| format!(", NOT WRITTEN: {error}"));
-                lines.add("state", &format!("{}{}", state.dir, fault.unwrap_or_default()));
+                let write_error = state.error.as_ref().map(|error| format!(", NOT WRITTEN: {error}"));
+                lines.add("state", &format!("{}{}", state.dir, write_error.unwrap_or_default()));
             }
-            if let Some(fault) = &gossip.keys_fault {
-                lines.add("keys file", &format!("{fault}; the previous keys stay in use"));
+            if let Some(error) = &gossip.keys_fault {
+                lines.add("keys file", &format!("{error}; the previous keys stay in use"));
             }
             if let Some(cloned) = &gossip.cloned {
                 lines.add("CLONED", cloned);
@@ -119,9 +119,9 @@ pub fn status(view: &Status) -> String {
 }
 
 /// Describes a backend override in one line.
-fn overlay(change: &BackendOverride) -> String {
+fn describe_override(change: &BackendOverride) -> String {
     let weight = change.weight.map(|weight| format!(" {weight}")).unwrap_or_default();
-    let idle = change.idle.as_ref().map(|idle| format!("; has no effect: {idle}"));
+    let inactive_note = change.idle.as_ref().map(|inactive_note| format!("; has no effect: {inactive_note}"));
     format!(
         "{} {}: {}{weight} (by {}, {}){}",
         change.rule,
@@ -129,7 +129,7 @@ fn overlay(change: &BackendOverride) -> String {
         change.act,
         change.by,
         change.since,
-        idle.unwrap_or_default()
+        inactive_note.unwrap_or_default()
     )
 }
 
@@ -140,26 +140,26 @@ mod tests {
     use crate::admin::fake::FakeNode;
 
     #[test]
-    fn an_ineffective_override_shows_the_reason() {
-        let mut act = FakeNode::busy().status.overlay[0].clone();
-        (act.act, act.weight) = ("weight".into(), Some(3));
-        act.idle = Some("no rule of this name here".into());
-        let want = "web 10.0.0.8:8081: weight 3 (by n2, 2026-01-02T03:04:05Z); has no effect: no rule of this name here";
-        assert_eq!(overlay(&act), want);
+    fn ineffective_override_shows_reason() {
+        let mut backend_override = FakeNode::sample().status.overlay[0].clone();
+        (backend_override.act, backend_override.weight) = ("weight".into(), Some(3));
+        backend_override.idle = Some("no rule of this name here".into());
+        let expected = "web 10.0.0.8:8081: weight 3 (by n2, 2026-01-02T03:04:05Z); has no effect: no rule of this name here";
+        assert_eq!(describe_override(&backend_override), expected);
     }
 
     #[test]
     fn configuration_drift_names_the_peers() {
-        let mut view = FakeNode::busy().status;
-        assert!(!status(&view).contains("DRIFT"));
+        let mut view = FakeNode::sample().status;
+        assert!(!render_status(&view).contains("DRIFT"));
         view.config.differs_from = vec!["n2".into(), "n3".into()];
         let line = "\nCONFIG DRIFT   this node's configuration differs from n2, n3\n";
-        assert!(status(&view).contains(line), "{}", status(&view));
+        assert!(render_status(&view).contains(line), "{}", render_status(&view));
     }
 
     #[test]
     fn status_shows_problems() {
-        let mut view = FakeNode::busy().status;
+        let mut view = FakeNode::sample().status;
         view.ready = false;
         view.not_ready = vec!["draining".into()];
         view.config.ok = false;
@@ -168,7 +168,7 @@ mod tests {
         gossip.fault = Some("n7 holds the address".into());
         let error = Some("no space left".into());
         gossip.state = Some(StateStatus { dir: "/var/lib/tidegate".into(), error });
-        let want = "\
+        let expected = "\
 node           n1
 version        0.1.0
 up             1h2m
@@ -189,17 +189,17 @@ authenticated  NO: keep it on a private network
 join rejected  n7 holds the address
 state          /var/lib/tidegate, NOT WRITTEN: no space left
 ";
-        assert_eq!(status(&view), want);
+        assert_eq!(render_status(&view), expected);
         let gossip = view.gossip.as_mut().unwrap();
         (gossip.fault, gossip.alone) = (None, Some("nothing comes from 10.0.0.2:9090".into()));
         gossip.failed = 1;
-        assert!(status(&view).contains(", 2 alive, 1 FAILED: see `tidegate members`\n"));
-        assert!(status(&view).contains("\nALONE          nothing comes from 10.0.0.2:9090\n"));
+        assert!(render_status(&view).contains(", 2 alive, 1 FAILED: see `tidegate members`\n"));
+        assert!(render_status(&view).contains("\nALONE          nothing comes from 10.0.0.2:9090\n"));
     }
 
     #[test]
     fn status_shows_reload_changes_and_rules_without_backends() {
-        let mut view = FakeNode::busy().status;
+        let mut view = FakeNode::sample().status;
         let change = |rule: &str, change: &str, keys: &[&str]| RuleChange {
             rule: rule.into(),
             change: change.into(),
@@ -213,20 +213,20 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
         view.config.changed_keys = vec!["drain_delay".into()];
         view.config.waits_for_restart = vec!["workers".into(), "cluster.peers".into()];
         let why = "2 drained: clients are rejected".into();
-        view.unserved = vec![Unserved { rule: "web".into(), why }];
-        let want = "
+        view.unserved = vec![UnservedRule { rule: "web".into(), why }];
+        let expected = "
 last reload    rule api added
                rule web changed (backends, rate_limit)
                drain_delay changed
 needs restart  to apply changes to workers, cluster.peers
 NO BACKEND     available for web (2 drained: clients are rejected)
 ";
-        assert!(status(&view).contains(want), "{}", status(&view));
+        assert!(render_status(&view).contains(expected), "{}", render_status(&view));
         (view.config.unchanged, view.config.read_at) = (true, "2026-01-02T05:00:00Z".into());
-        let text = status(&view);
-        let read = "since 2026-01-02T03:04:05Z; reloaded 2026-01-02T05:00:00Z without changes\n";
+        let text = render_status(&view);
+        let reload_line = "since 2026-01-02T03:04:05Z; reloaded 2026-01-02T05:00:00Z without changes\n";
         assert!(
-            text.contains(read) && text.contains("\nlast change    rule api added\n"),
+            text.contains(reload_line) && text.contains("\nlast change    rule api added\n"),
             "{text}"
         );
     }

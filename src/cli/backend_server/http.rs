@@ -20,7 +20,7 @@ use super::{Stream, greeting};
 
 /// Upper limit for `/delay/TIME`.
 const MAX_DELAY: Duration = Duration::from_secs(60);
-/// The bytes of `/bytes/N`.
+/// Filler for the response to `/bytes/N`.
 static ZEROS: [u8; 64 * 1024] = [b'0'; 64 * 1024];
 
 /// Handles the requests of one backend.
@@ -45,7 +45,7 @@ impl HttpResponder {
     pub(super) async fn serve(self: Arc<Self>, stream: impl Stream) {
         let service = service_fn(|request| {
             let responder = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(responder.response(request).await) }
+            async move { Ok::<_, Infallible>(responder.handle_request(request).await) }
         });
         let mut builder = http1::Builder::new();
         // Never time out idle connections; the proxy in front decides when to close them.
@@ -53,54 +53,54 @@ impl HttpResponder {
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 
-    async fn response(&self, request: Request<Incoming>) -> Response<Reply> {
+    async fn handle_request(&self, request: Request<Incoming>) -> Response<ResponseBody> {
         let (request, mut body) = request.into_parts();
         // An unread body would prevent connection reuse.
         while let Some(Ok(_)) = body.frame().await {}
         let json = wants_json(&request.headers);
-        let named = || match json {
-            true => Reply::json(as_json(&self.name, &request)),
-            false => Reply::text(self.greeting.clone()),
+        let name_body = || match json {
+            true => ResponseBody::json(as_json(&self.name, &request)),
+            false => ResponseBody::text(self.greeting.clone()),
         };
         let path = request.uri.path();
         let mut parts = path.trim_start_matches('/').splitn(2, '/');
-        let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-        let number = second.and_then(|text| text.parse::<u64>().ok());
-        let time = second.and_then(delay);
-        let (status, body) = match (first, second, number, time) {
-            ("", None, ..) => (StatusCode::OK, named()),
+        let (endpoint, argument) = (parts.next().unwrap_or_default(), parts.next());
+        let number = argument.and_then(|text| text.parse::<u64>().ok());
+        let requested_delay = argument.and_then(parse_delay);
+        let (status, body) = match (endpoint, argument, number, requested_delay) {
+            ("", None, ..) => (StatusCode::OK, name_body()),
             ("healthz", None, ..) if self.failing.load(Ordering::Relaxed) => {
-                (StatusCode::SERVICE_UNAVAILABLE, Reply::text("failing\n"))
+                (StatusCode::SERVICE_UNAVAILABLE, ResponseBody::text("failing\n"))
             }
-            ("healthz", None, ..) => (StatusCode::OK, Reply::text("ok\n")),
+            ("healthz", None, ..) => (StatusCode::OK, ResponseBody::text("ok\n")),
             ("fail", None, ..) => {
-                let failed = self.failing.fetch_xor(true, Ordering::Relaxed);
-                let now = if failed { "healthy again\n" } else { "failing from now on\n" };
-                (StatusCode::OK, Reply::text(now))
+                let was_failing = self.failing.fetch_xor(true, Ordering::Relaxed);
+                let message = if was_failing { "healthy again\n" } else { "failing from now on\n" };
+                (StatusCode::OK, ResponseBody::text(message))
             }
-            ("bytes", _, Some(length), _) => (StatusCode::OK, Reply::zeros(length)),
-            ("delay", _, _, Some(time)) => {
-                tokio::time::sleep(time.min(MAX_DELAY)).await;
-                (StatusCode::OK, named())
+            ("bytes", _, Some(length), _) => (StatusCode::OK, ResponseBody::zeros(length)),
+            ("delay", _, _, Some(requested_delay)) => {
+                tokio::time::sleep(requested_delay.min(MAX_DELAY)).await;
+                (StatusCode::OK, name_body())
             }
             // A 1xx response is not final, so the client would wait forever.
             ("status", _, Some(code @ 200..=599), _) => {
-                (StatusCode::from_u16(code as u16).unwrap_or_default(), named())
+                (StatusCode::from_u16(code as u16).unwrap_or_default(), name_body())
             }
             ("healthz" | "fail" | "bytes" | "delay" | "status", ..) => {
-                let what = "try /healthz, /fail, /bytes/N, /delay/200ms, /status/200..599\n";
-                (StatusCode::NOT_FOUND, Reply::text(what))
+                let usage = "try /healthz, /fail, /bytes/N, /delay/200ms, /status/200..599\n";
+                (StatusCode::NOT_FOUND, ResponseBody::text(usage))
             }
-            _ if json => (StatusCode::OK, named()),
+            _ if json => (StatusCode::OK, name_body()),
             _ => {
-                let shown = [&self.greeting[..], as_text(&request).as_bytes()].concat();
-                (StatusCode::OK, Reply::text(shown))
+                let dump = [&self.greeting[..], as_text(&request).as_bytes()].concat();
+                (StatusCode::OK, ResponseBody::text(dump))
             }
         };
-        let kind = HeaderValue::from_static(body.kind);
+        let content_type = HeaderValue::from_static(body.content_type);
         let mut response = Response::new(body);
         *response.status_mut() = status;
-        response.headers_mut().insert(CONTENT_TYPE, kind);
+        response.headers_mut().insert(CONTENT_TYPE, content_type);
         response
             .headers_mut()
             .insert(HeaderName::from_static("x-backend"), self.name_header.clone());
@@ -109,36 +109,35 @@ impl HttpResponder {
 }
 
 /// Parses a duration such as `200ms`, or a bare number of milliseconds.
-fn delay(text: &str) -> Option<Duration> {
+fn parse_delay(text: &str) -> Option<Duration> {
     let ms = text.parse().map(Duration::from_millis);
     ms.ok().or_else(|| humantime::parse_duration(text).ok())
 }
 
 /// A response body: `text`, followed by `zeros` filler bytes that are streamed.
-struct Reply {
-    /// The media type.
-    kind: &'static str,
+struct ResponseBody {
+    content_type: &'static str,
     text: Bytes,
     zeros: u64,
 }
 
-impl Reply {
-    const TEXT: &str = "text/plain; charset=utf-8";
+impl ResponseBody {
+    const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 
     fn text(text: impl Into<Bytes>) -> Self {
-        Reply { kind: Reply::TEXT, text: text.into(), zeros: 0 }
+        ResponseBody { content_type: ResponseBody::TEXT_PLAIN, text: text.into(), zeros: 0 }
     }
 
     fn json(text: String) -> Self {
-        Reply { kind: "application/json", text: text.into(), zeros: 0 }
+        ResponseBody { content_type: "application/json", text: text.into(), zeros: 0 }
     }
 
     fn zeros(length: u64) -> Self {
-        Reply { kind: Reply::TEXT, text: Bytes::new(), zeros: length }
+        ResponseBody { content_type: ResponseBody::TEXT_PLAIN, text: Bytes::new(), zeros: length }
     }
 }
 
-impl Body for Reply {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 

@@ -15,9 +15,9 @@ use crate::base::text::printable;
 /// Maximum line length. Longer lines are split.
 const MAX_LINE_LENGTH: u64 = 64 * 1024;
 /// A connection that stays silent for this long is not a health check, so it is printed.
-const CHECK_TIME: Duration = Duration::from_millis(100);
+const HEALTH_CHECK_GRACE: Duration = Duration::from_millis(100);
 /// Maximum number of bytes printed per line.
-const PRINTED_BYTES: usize = 200;
+const MAX_PRINTED_BYTES: usize = 200;
 
 /// The client of a connection.
 pub(super) struct Peer {
@@ -33,8 +33,8 @@ impl Peer {
         Peer { address, proxy_source: None, identity: None }
     }
 
-    pub(super) fn rejected(&self, why: &str) -> String {
-        format!("{self} rejected: {why}")
+    pub(super) fn rejection_message(&self, reason: &str) -> String {
+        format!("{self} rejected: {reason}")
     }
 }
 
@@ -51,20 +51,20 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// Replies to each line with `Reply from upstream NAME: ` followed by the line.
+/// Replies to each line with `Reply reader upstream NAME: ` followed by the line.
 pub(super) async fn respond(stream: impl Stream, name: &str, peer: &Peer, print: &Printer) {
-    let (from, to) = tokio::io::split(stream);
-    let mut from = BufReader::new(from);
+    let (reader, writer) = tokio::io::split(stream);
+    let mut reader = BufReader::new(reader);
     // Health checks connect and close without sending anything: they are not printed.
-    match timeout(CHECK_TIME, from.fill_buf()).await {
+    match timeout(HEALTH_CHECK_GRACE, reader.fill_buf()).await {
         Ok(Ok([]) | Err(_)) => return,
         Ok(Ok(_)) | Err(_) => print(&format!("{peer} opened")),
     }
     let mut count: u64 = 0;
-    let print_line = |line: &[u8]| print(&format!("{peer} sent: {}", printable_start(line)));
-    let ended = reply_to_lines(from, to, name, &mut count, &print_line).await;
+    let print_line = |line: &[u8]| print(&format!("{peer} sent: {}", printable_prefix(line)));
+    let result = reply_to_lines(reader, writer, name, &mut count, &print_line).await;
     let lines = if count == 1 { "1 line".to_owned() } else { format!("{count} lines") };
-    match ended {
+    match result {
         Ok(()) => print(&format!("{peer} closed after {lines}")),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             print(&format!("{peer} disconnected after {lines} without a TLS close_notify"));
@@ -74,8 +74,8 @@ pub(super) async fn respond(stream: impl Stream, name: &str, peer: &Peer, print:
 }
 
 async fn reply_to_lines(
-    mut from: impl AsyncBufRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
+    mut reader: impl AsyncBufRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
     name: &str,
     count: &mut u64,
     print: &(dyn Fn(&[u8]) + Sync),
@@ -83,21 +83,21 @@ async fn reply_to_lines(
     let mut line = Vec::new();
     loop {
         line.clear();
-        if (&mut from).take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await? == 0 {
-            return to.shutdown().await;
+        if (&mut reader).take(MAX_LINE_LENGTH).read_until(b'\n', &mut line).await? == 0 {
+            return writer.shutdown().await;
         }
         let text = line.strip_suffix(b"\n").unwrap_or(&line);
         let text = text.strip_suffix(b"\r").unwrap_or(text);
         *count += 1;
         print(text);
         let reply = [format!("Reply from upstream {name}: ").as_bytes(), text, b"\n"].concat();
-        to.write_all(&reply).await?;
-        to.flush().await?;
+        writer.write_all(&reply).await?;
+        writer.flush().await?;
     }
 }
 
-fn printable_start(line: &[u8]) -> String {
-    let more = if line.len() > PRINTED_BYTES { " …" } else { "" };
-    let text = String::from_utf8_lossy(&line[..line.len().min(PRINTED_BYTES)]);
-    printable(&text, usize::MAX) + more
+fn printable_prefix(line: &[u8]) -> String {
+    let ellipsis = if line.len() > MAX_PRINTED_BYTES { " …" } else { "" };
+    let text = String::from_utf8_lossy(&line[..line.len().min(MAX_PRINTED_BYTES)]);
+    printable(&text, usize::MAX) + ellipsis
 }

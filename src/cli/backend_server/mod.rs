@@ -29,7 +29,7 @@ use crate::net::tls::{
 };
 
 /// Delay after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Time allowed for the PROXY header, and separately for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -82,7 +82,7 @@ pub enum TlsError {
 ///
 /// # Errors
 /// A file is unreadable or invalid.
-pub fn terminator(
+pub fn build_terminator(
     files: CertificateFiles,
     client_ca: Option<PathBuf>,
 ) -> Result<Terminator, TlsError> {
@@ -133,7 +133,7 @@ impl Backend {
                 accepted = listener.accept() => accepted,
             };
             let Ok((stream, address)) = accepted else {
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
             // Do not let Nagle's algorithm delay small responses.
@@ -152,9 +152,9 @@ impl Backend {
     ) {
         let mut peer = Peer::new(address);
         if self.proxy_protocol {
-            match with_handshake_timeout(header(&mut stream)).await {
+            match with_handshake_timeout(read_proxy_source(&mut stream)).await {
                 Ok(proxy_source) => peer.proxy_source = proxy_source,
-                Err(why) => return self.print_rejected(&peer, why.as_deref()),
+                Err(reason) => return self.print_rejected(&peer, reason.as_deref()),
             }
         }
         let Some(tls) = &self.tls else { return self.respond(stream, &peer, responder).await };
@@ -163,14 +163,14 @@ impl Backend {
                 peer.identity = identity.map(|identity| identity.name().to_owned());
                 self.respond(stream, &peer, responder).await;
             }
-            Err(why) => self.print_rejected(&peer, why.as_deref()),
+            Err(reason) => self.print_rejected(&peer, reason.as_deref()),
         }
     }
 
-    /// `why` is `None` if the peer simply closed the connection, as health checks do.
-    fn print_rejected(&self, peer: &Peer, why: Option<&str>) {
-        if let Some(why) = why {
-            (self.print)(&peer.rejected(why));
+    /// `reason` is `None` if the peer simply closed the connection, as health checks do.
+    fn print_rejected(&self, peer: &Peer, reason: Option<&str>) {
+        if let Some(reason) = reason {
+            (self.print)(&peer.rejection_message(reason));
         }
     }
 
@@ -184,12 +184,12 @@ impl Backend {
     }
 
     async fn echo(&self, stream: impl Stream, greet: bool) -> io::Result<()> {
-        let (mut from, mut to) = tokio::io::split(stream);
+        let (mut reader, mut writer) = tokio::io::split(stream);
         if greet {
-            to.write_all(greeting(&self.name).as_bytes()).await?;
+            writer.write_all(greeting(&self.name).as_bytes()).await?;
         }
-        tokio::io::copy(&mut from, &mut to).await?;
-        to.shutdown().await
+        tokio::io::copy(&mut reader, &mut writer).await?;
+        writer.shutdown().await
     }
 }
 
@@ -205,10 +205,10 @@ fn greeting(name: &str) -> String {
 /// Applies the handshake timeout. The error is the reason to print, or `None` if the peer closed
 /// the connection.
 async fn with_handshake_timeout<T, E: Into<RejectReason>>(
-    greeting: impl Future<Output = Result<T, E>>,
+    handshake: impl Future<Output = Result<T, E>>,
 ) -> Result<T, Option<String>> {
-    match timeout(HANDSHAKE_TIMEOUT, greeting).await {
-        Ok(done) => done.map_err(|error| error.into().0),
+    match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(result) => result.map_err(|error| error.into().0),
         Err(_) => Err(Some(format!("handshake timed out after {} s", HANDSHAKE_TIMEOUT.as_secs()))),
     }
 }
@@ -239,7 +239,7 @@ impl From<io::Error> for RejectReason {
 
 /// Reads the PROXY header and returns its source address. Reads one byte at a time, so that no
 /// payload is consumed.
-async fn header(stream: &mut TcpStream) -> Result<Option<SocketAddr>, RejectReason> {
+async fn read_proxy_source(stream: &mut TcpStream) -> Result<Option<SocketAddr>, RejectReason> {
     let mut bytes = Vec::new();
     loop {
         bytes.push(stream.read_u8().await?);

@@ -11,8 +11,8 @@ use serde_json::json;
 pub(super) fn wants_json(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     accepted.flat_map(|value| value.split(',')).any(|range| {
-        let kind = range.split(';').next().unwrap_or_default();
-        kind.trim().eq_ignore_ascii_case("application/json")
+        let media_type = range.split(';').next().unwrap_or_default();
+        media_type.trim().eq_ignore_ascii_case("application/json")
     })
 }
 
@@ -33,11 +33,11 @@ pub(super) fn as_json(backend: &str, request: &Parts) -> String {
         let value = String::from_utf8_lossy(value.as_bytes());
         headers.entry(name.as_str()).or_default().push(value);
     }
-    let shown = json!({
+    let dump = json!({
         "name": backend,
         "method": request.method.as_str(),
         "path": request.uri.to_string(),
         "headers": headers,
     });
-    format!("{shown}\n")
+    format!("{dump}\n")
 }

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use crate::base::Endpoint;
 use crate::cli::backend_server;
-use crate::cli::bench::listen::{Role, Server};
+use crate::cli::bench::server::{Role, Server};
 use crate::cli::bench::plan::{MAX_CONNECTIONS, MAX_SIZE};
-use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Work};
+use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Workload};
 use crate::config::{Url, parse_size};
 use crate::net::raise_descriptor_limit;
 use crate::net::tls::{Certificate, CertificateFiles, OriginatePlan, Roots, Terminator, Trust};
 use clap::{Args, Subcommand};
 
-use crate::cli::admin_api::{Format, JsonArgs, duration};
-use crate::cli::console::{CliError, block_on, failed, is_dumb, print, stop_signal};
+use crate::cli::admin_api::{Format, JsonArgs, parse_duration_arg};
+use crate::cli::console::{CliError, block_on, failed, is_dumb_terminal, print, shutdown_signal};
 
 /// The benchmark to run.
 #[derive(Clone, Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub(in crate::cli) enum BenchCommand {
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct HttpArgs {
     /// Request this URL, for example http://127.0.0.1:8080/
-    #[arg(value_parser = url)]
+    #[arg(value_parser = parse_url)]
     url: Url,
     #[command(flatten)]
     load: LoadArgs,
@@ -59,7 +59,7 @@ pub(in crate::cli) struct HttpArgs {
     #[arg(long, value_name = "TEXT", conflicts_with = "size")]
     body: Option<String>,
     /// Send a generated request body of this size
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bounded_size)]
     size: Option<usize>,
     /// Open a new connection for each request
     #[arg(long, conflicts_with = "http2")]
@@ -79,7 +79,7 @@ pub(in crate::cli) struct EchoArgs {
     #[arg(value_name = "HOST:PORT")]
     to: Endpoint,
     /// Set the message size
-    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = size)]
+    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = parse_bounded_size)]
     size: usize,
     /// Open a new connection for each message
     #[arg(long)]
@@ -114,7 +114,7 @@ pub(in crate::cli) struct BulkArgs {
     #[arg(value_name = "HOST:PORT", required_unless_present = "listen")]
     to: Option<Endpoint>,
     /// Set the size of each read or write
-    #[arg(long, value_name = "SIZE", default_value = "128KiB", value_parser = size)]
+    #[arg(long, value_name = "SIZE", default_value = "128KiB", value_parser = parse_bounded_size)]
     size: usize,
     /// Limit the total rate, in bytes per second [default: unlimited]
     #[arg(short, long, value_name = "SIZE", value_parser = parse_size)]
@@ -140,7 +140,7 @@ pub(in crate::cli) struct SinkArgs {
 pub(in crate::cli) struct ListenArgs {
     /// Listen on this address instead of connecting, and print a report when the last connection
     /// closes
-    #[arg(long, value_name = "ADDRESS", value_parser = crate::cli::test_tools::listen_address,
+    #[arg(long, value_name = "ADDRESS", value_parser = crate::cli::test_tools::parse_listen_address,
         conflicts_with_all = ["to", "rate", "connections", "duration", "warmup", "timeout", "tls", "ca",
             "insecure", "server_name", "resume"])]
     listen: Option<SocketAddr>,
@@ -152,10 +152,10 @@ pub(in crate::cli) struct ListenArgs {
 #[derive(Args, Clone, Debug)]
 pub(in crate::cli) struct LoadArgs {
     /// Set the number of concurrent connections [default: 50, or 1 for source and sink]
-    #[arg(short, long, value_name = "NUMBER", value_parser = connections)]
+    #[arg(short, long, value_name = "NUMBER", value_parser = parse_connections)]
     connections: Option<usize>,
     /// Measure for this long
-    #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = time)]
+    #[arg(short, long, value_name = "TIME", default_value = "10s", value_parser = parse_nonzero_time)]
     duration: Duration,
     /// Run for this long before measuring
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_time)]
@@ -164,7 +164,7 @@ pub(in crate::cli) struct LoadArgs {
     #[arg(short, long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: Option<u16>,
     /// Count an operation as failed if it takes longer than this
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_nonzero_time)]
     timeout: Duration,
     /// Print a table or one line of JSON
     #[arg(long, value_enum, default_value_t = Format::Table, default_value_if("json", "true", "json"))]
@@ -177,7 +177,7 @@ pub(in crate::cli) struct LoadArgs {
 pub(in crate::cli) struct RateArgs {
     /// Start this many operations per second in total, and measure latency from each scheduled
     /// start [default: as fast as the server responds]
-    #[arg(short, long, value_name = "NUMBER", value_parser = rate)]
+    #[arg(short, long, value_name = "NUMBER", value_parser = parse_rate)]
     rate: Option<f64>,
 }
 
@@ -212,31 +212,31 @@ pub(in crate::cli) struct TrustArgs {
     resume: bool,
 }
 
-fn url(text: &str) -> Result<Url, String> {
+fn parse_url(text: &str) -> Result<Url, String> {
     let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let has_scheme = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
     let text = &if has_scheme { text.to_owned() } else { format!("http://{text}") };
-    let header = |why| match text.contains('@') {
-        true => format!("{why}; to send credentials, use `--header 'Authorization: Basic …'`"),
-        false => why,
+    let add_credentials_hint = |reason| match text.contains('@') {
+        true => format!("{reason}; to send credentials, use `--header 'Authorization: Basic …'`"),
+        false => reason,
     };
-    text.parse().map_err(header)
+    text.parse().map_err(add_credentials_hint)
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
-    let time = duration(text)?;
+    let time = parse_duration_arg(text)?;
     match time <= Duration::from_secs(24 * 3600) {
         true => Ok(time),
         false => Err("must be at most 24h".to_owned()),
     }
 }
 
-fn time(text: &str) -> Result<Duration, String> {
+fn parse_nonzero_time(text: &str) -> Result<Duration, String> {
     let time = parse_time(text)?;
     if time.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(time) }
 }
 
-fn size(text: &str) -> Result<usize, String> {
+fn parse_bounded_size(text: &str) -> Result<usize, String> {
     match parse_size(text)? {
         0 => Err("must be at least 1".to_owned()),
         size if size > MAX_SIZE => Err(format!("must be at most {} MiB", MAX_SIZE >> 20)),
@@ -244,38 +244,38 @@ fn size(text: &str) -> Result<usize, String> {
     }
 }
 
-fn connections(text: &str) -> Result<usize, String> {
+fn parse_connections(text: &str) -> Result<usize, String> {
     let number = text.parse().ok().filter(|number| (1..=MAX_CONNECTIONS).contains(number));
     number.ok_or_else(|| format!("expected a number from 1 to {MAX_CONNECTIONS}"))
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+fn parse_rate(text: &str) -> Result<f64, String> {
     let rate = text.parse().ok().filter(|rate| (0.001..=1e8).contains(rate));
     rate.ok_or_else(|| "expected a number from 0.001 to 100000000".to_owned())
 }
 
 pub(in crate::cli) fn run(command: BenchCommand) -> Result<(), CliError> {
     match command {
-        BenchCommand::Http(args) => http(args),
-        BenchCommand::Echo(EchoArgs { to, size, no_keepalive, load, rate, tls }) => {
-            let work = Work::Echo { size, keep_alive: !no_keepalive };
-            measure(&load, to, tls.read()?, rate.rate, work)
+        BenchCommand::Http(args) => run_http(args),
+        BenchCommand::Echo(EchoArgs { to: target, size, no_keepalive, load, rate, tls }) => {
+            let workload = Workload::Echo { size, keep_alive: !no_keepalive };
+            run_and_report(&load, target, tls.load()?, rate.rate, workload)
         }
-        BenchCommand::Connect(ConnectArgs { to, reset, load, rate, tls }) => {
-            measure(&load, to, tls.read()?, rate.rate, Work::Connect { reset })
+        BenchCommand::Connect(ConnectArgs { to: target, reset, load, rate, tls }) => {
+            run_and_report(&load, target, tls.load()?, rate.rate, Workload::Connect { reset })
         }
         BenchCommand::Source(args) => {
-            let work = Work::Send { size: args.size };
-            bulk(args, work, Role::Source)
+            let workload = Workload::Send { size: args.size };
+            run_bulk(args, workload, Role::Source)
         }
-        BenchCommand::Sink(SinkArgs { bulk: args, answer }) => {
-            let work = Work::Receive { size: args.size };
-            bulk(args, work, if answer { Role::Answer } else { Role::Sink })
+        BenchCommand::Sink(SinkArgs { bulk: args, answer: echo }) => {
+            let workload = Workload::Receive { size: args.size };
+            run_bulk(args, workload, if echo { Role::Echo } else { Role::Sink })
         }
     }
 }
 
-fn http(args: HttpArgs) -> Result<(), CliError> {
+fn run_http(args: HttpArgs) -> Result<(), CliError> {
     let body = match (args.body, args.size) {
         (Some(text), _) => match text.strip_prefix('@') {
             Some(file) => read_body(file)?,
@@ -293,46 +293,46 @@ fn http(args: HttpArgs) -> Result<(), CliError> {
         ));
     }
     let tls = match args.url.tls {
-        true => Some(args.trust.read()?),
-        false if args.trust.is_given() => {
+        true => Some(args.trust.load()?),
+        false if args.trust.is_any_set() => {
             return Err(CliError::Usage("TLS options require an `https://` URL".to_owned()));
         }
         false => None,
     };
     let headers = args.headers.into_iter().collect();
-    let to = args.url.endpoint.clone();
+    let target = args.url.endpoint.clone();
     let request = Box::new(Request { method, url: args.url, headers, body: body.into() });
     let streams = args.http2.then_some(args.streams.into());
-    let work = Work::Http { request, keep_alive: !args.no_keepalive, streams };
-    measure(&args.load, to, tls, args.rate.rate, work)
+    let workload = Workload::Http { request, keep_alive: !args.no_keepalive, streams };
+    run_and_report(&args.load, target, tls, args.rate.rate, workload)
 }
 
 fn read_body(file: &str) -> Result<Vec<u8>, CliError> {
-    let fault =
-        |why: &dyn std::fmt::Display| CliError::Failed(format!("cannot read {file}: {why}"));
-    let body = std::fs::read(file).map_err(|error| fault(&error))?;
+    let read_error =
+        |reason: &dyn std::fmt::Display| CliError::Failed(format!("cannot read {file}: {reason}"));
+    let body = std::fs::read(file).map_err(|error| read_error(&error))?;
     if body.len() as u64 > MAX_SIZE {
-        return Err(fault(&format!("it is larger than {} MiB", MAX_SIZE >> 20)));
+        return Err(read_error(&format!("it is larger than {} MiB", MAX_SIZE >> 20)));
     }
     Ok(body)
 }
 
-fn bulk(args: BulkArgs, work: Work, role: Role) -> Result<(), CliError> {
+fn run_bulk(args: BulkArgs, workload: Workload, role: Role) -> Result<(), CliError> {
     if let Some(address) = args.listen.listen {
-        return listen(address, &args, role);
+        return run_server(address, &args, role);
     }
     // Clap requires either an address or `--listen`.
-    let to =
+    let target =
         args.to.ok_or_else(|| CliError::Usage("specify an address or `--listen`".to_owned()))?;
     let rate = args.rate.map(|rate| rate as f64 / args.size as f64);
-    measure(&args.load, to, args.tls.read()?, rate, work)
+    run_and_report(&args.load, target, args.tls.load()?, rate, workload)
 }
 
 impl TlsArgs {
-    fn read(self) -> Result<Option<BenchTls>, CliError> {
+    fn load(self) -> Result<Option<BenchTls>, CliError> {
         match self.tls {
-            true => self.trust.read().map(Some),
-            false if self.trust.is_given() => Err(CliError::Usage(
+            true => self.trust.load().map(Some),
+            false if self.trust.is_any_set() => Err(CliError::Usage(
                 "TLS options have no effect on a plaintext connection; add `--tls`".to_owned(),
             )),
             false => Ok(None),
@@ -341,12 +341,12 @@ impl TlsArgs {
 }
 
 impl TrustArgs {
-    fn is_given(&self) -> bool {
-        let named = self.ca.is_some() || self.server_name.is_some() || self.cert.is_some();
-        named || self.insecure || self.resume
+    fn is_any_set(&self) -> bool {
+        let has_value = self.ca.is_some() || self.server_name.is_some() || self.cert.is_some();
+        has_value || self.insecure || self.resume
     }
 
-    fn read(self) -> Result<BenchTls, CliError> {
+    fn load(self) -> Result<BenchTls, CliError> {
         let trust = match self.ca {
             Some(ca) => Trust::Roots(Arc::new(Roots::read(ca).map_err(failed)?)),
             None if self.insecure => Trust::Anybody,
@@ -364,29 +364,29 @@ impl TrustArgs {
     }
 }
 
-fn measure(
+fn run_and_report(
     load: &LoadArgs,
-    to: Endpoint,
+    target: Endpoint,
     tls: Option<BenchTls>,
     rate: Option<f64>,
-    work: Work,
+    workload: Workload,
 ) -> Result<(), CliError> {
-    let bulk = matches!(work, Work::Send { .. } | Work::Receive { .. });
-    let connections = load.connections.unwrap_or(if bulk { 1 } else { 50 });
+    let is_bulk = matches!(workload, Workload::Send { .. } | Workload::Receive { .. });
+    let connections = load.connections.unwrap_or(if is_bulk { 1 } else { 50 });
     let LoadArgs { duration, warmup, timeout, .. } = *load;
-    let threads = load.threads.map_or_else(|| cpus().min(connections), usize::from);
-    let plan = BenchPlan { to, tls, work, connections, threads, rate, warmup, duration, timeout };
+    let threads = load.threads.map_or_else(|| cpu_count().min(connections), usize::from);
+    let plan = BenchPlan { target, tls, workload, connections, threads, rate, warmup, duration, timeout };
     if let Some(error) = plan.validation_error(raise_descriptor_limit().map_err(failed)?) {
         return Err(CliError::Usage(error));
     }
     let report = block_on(async {
-        let stopped = stop_signal().map_err(failed)?;
-        let line = StatusLine::new();
-        let report = bench::run(&plan, stopped, &|progress| line.show(progress)).await;
-        line.clear();
+        let shutdown = shutdown_signal().map_err(failed)?;
+        let status_line = StatusLine::new();
+        let report = bench::run(&plan, shutdown, &|progress| status_line.show(progress)).await;
+        status_line.clear();
         report.map_err(failed)
     })??;
-    show(&report, load.format)?;
+    print_report(&report, load.format)?;
     match report.succeeded() {
         true => Ok(()),
         false if report.completed > 0 => {
@@ -396,10 +396,10 @@ fn measure(
     }
 }
 
-fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliError> {
-    let threads = args.load.threads.map_or_else(cpus, usize::from);
+fn run_server(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliError> {
+    let threads = args.load.threads.map_or_else(cpu_count, usize::from);
     let tls = match (args.tls.trust.cert.clone(), args.tls.trust.key.clone()) {
-        (Some(cert), Some(key)) => Some(terminator(cert, key)?),
+        (Some(cert), Some(key)) => Some(load_terminator(cert, key)?),
         _ => None,
     };
     raise_descriptor_limit().map_err(failed)?;
@@ -412,22 +412,22 @@ fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliErr
                 "cannot listen on {address}: {error}; choose another `--listen`"
             ))
         })?;
-        let end = Arc::new(bound);
-        let mut stopped = std::pin::pin!(stop_signal().map_err(failed)?);
-        print_stderr(&format!("listening on {}\n", end.address().map_err(failed)?));
-        let line = StatusLine::new();
+        let server = Arc::new(bound);
+        let mut shutdown = std::pin::pin!(shutdown_signal().map_err(failed)?);
+        print_stderr(&format!("listening on {}\n", server.address().map_err(failed)?));
+        let status_line = StatusLine::new();
         let mut transferred = false;
         loop {
             let mut interrupted = false;
             let stop = async {
-                (&mut stopped).await;
+                (&mut shutdown).await;
                 interrupted = true;
             };
-            let report = end.run(stop, &|progress| line.show(progress)).await;
-            line.clear();
+            let report = server.run(stop, &|progress| status_line.show(progress)).await;
+            status_line.clear();
             if let Some(report) = &report {
                 transferred |= report.sent_bytes + report.received_bytes > 0;
-                show(report, args.load.format)?;
+                print_report(report, args.load.format)?;
             }
             if interrupted || args.listen.once {
                 break;
@@ -440,16 +440,16 @@ fn listen(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliErr
     })
 }
 
-fn terminator(cert: PathBuf, key: PathBuf) -> Result<Terminator, CliError> {
+fn load_terminator(cert: PathBuf, key: PathBuf) -> Result<Terminator, CliError> {
     let files = CertificateFiles { cert, key, ocsp: None };
-    backend_server::terminator(files, None).map_err(failed)
+    backend_server::build_terminator(files, None).map_err(failed)
 }
 
-fn cpus() -> usize {
+fn cpu_count() -> usize {
     available_parallelism().map_or(1, usize::from)
 }
 
-fn show(report: &Report, format: Format) -> Result<(), CliError> {
+fn print_report(report: &Report, format: Format) -> Result<(), CliError> {
     match format {
         Format::Table => print(&report.to_string()),
         Format::Json => print(&(serde_json::to_string(report).map_err(failed)? + "\n")),
@@ -466,12 +466,12 @@ struct StatusLine(bool);
 
 impl StatusLine {
     fn new() -> StatusLine {
-        StatusLine(io::stderr().is_terminal() && !is_dumb())
+        StatusLine(io::stderr().is_terminal() && !is_dumb_terminal())
     }
 
-    fn show(&self, what: impl std::fmt::Display) {
+    fn show(&self, text: impl std::fmt::Display) {
         if self.0 {
-            print_stderr(&format!("\r{what}\x1b[K"));
+            print_stderr(&format!("\r{text}\x1b[K"));
         }
     }
 

@@ -35,32 +35,32 @@ impl Connector {
     /// # Errors
     /// The name does not resolve, or the TLS setup fails.
     pub(super) async fn new(
-        to: &Endpoint,
+        target: &Endpoint,
         tls: Option<&BenchTls>,
         protocols: &[&[u8]],
         reset: bool,
     ) -> Result<Connector, Failure> {
-        let address = match &to.host {
-            Host::Ip(ip) => SocketAddr::new(*ip, to.port),
+        let address = match &target.host {
+            Host::Ip(ip) => SocketAddr::new(*ip, target.port),
             Host::Name(name) => {
-                let unreached = |error: io::Error| Failure::connecting(&error);
-                let found = tokio::net::lookup_host((&**name, to.port)).await;
-                let found: Vec<SocketAddr> = found.map_err(unreached)?.collect();
-                match *found {
+                let connect_failure = |error: io::Error| Failure::from_connect_error(&error);
+                let addresses = tokio::net::lookup_host((&**name, target.port)).await;
+                let addresses: Vec<SocketAddr> = addresses.map_err(connect_failure)?.collect();
+                match *addresses {
                     [only] => only,
                     _ => {
-                        let first = TcpStream::connect(&*found).await.map_err(unreached)?;
-                        first.peer_addr().map_err(unreached)?
+                        let first = TcpStream::connect(&*addresses).await.map_err(connect_failure)?;
+                        first.peer_addr().map_err(connect_failure)?
                     }
                 }
             }
         };
         let tls = tls.map(|tls| {
-            let originator = Originator::new(&tls.plan, to).offering(protocols);
+            let originator = Originator::new(&tls.plan, target).offering(protocols);
             if tls.resume { originator } else { originator.without_resumption() }
         });
-        if let Some(fault) = tls.as_ref().and_then(Originator::fault) {
-            return Err(Failure::new(FailureKind::Tls, fault));
+        if let Some(error) = tls.as_ref().and_then(Originator::fault) {
+            return Err(Failure::new(FailureKind::Tls, error));
         }
         Ok(Connector { address, tls, options: TcpOptions::default(), reset })
     }
@@ -69,7 +69,7 @@ impl Connector {
     /// ALPN.
     pub(super) async fn open(&self) -> Result<(Box<dyn Stream>, Option<Vec<u8>>), Failure> {
         let stream = connect(self.address, &self.options).await;
-        let stream = stream.map_err(|error| Failure::connecting(&error))?;
+        let stream = stream.map_err(|error| Failure::from_connect_error(&error))?;
         if self.reset {
             // If this fails, connections close normally and ports run out sooner.
             let _ = SockRef::from(&stream).set_linger(Some(Duration::ZERO));

@@ -5,19 +5,19 @@ mod counted;
 mod echo;
 mod http1;
 mod http2;
-mod open;
+mod connect;
 
 pub(super) use bulk::{Download, Upload};
 pub(super) use echo::Echo;
 pub(super) use http1::Http1;
 pub(super) use http2::Http2;
-pub(super) use open::Open;
+pub(super) use connect::Connect;
 
 use super::failure::Failure;
 
 /// The result of a completed exchange.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Done {
+pub(super) struct ExchangeOutcome {
     /// Application bytes, excluding TLS overhead.
     pub(super) sent: u64,
     pub(super) received: u64,
@@ -40,5 +40,5 @@ pub(super) trait Exchange: Send + Sync + 'static {
     fn exchange(
         &self,
         connection: &mut Option<Self::Connection>,
-    ) -> impl Future<Output = Result<Done, Failure>> + Send;
+    ) -> impl Future<Output = Result<ExchangeOutcome, Failure>> + Send;
 }

@@ -68,18 +68,18 @@ pub struct Failure {
     /// The kind of failure.
     pub kind: FailureKind,
     /// A human-readable description.
-    pub what: String,
+    pub message: String,
 }
 
 impl Failure {
-    pub(super) fn new(kind: FailureKind, what: impl fmt::Display) -> Failure {
+    pub(super) fn new(kind: FailureKind, message: impl fmt::Display) -> Failure {
         // The text may include data from the peer.
-        let what = masked(&what.to_string());
-        Failure { kind, what }
+        let message = masked(&message.to_string());
+        Failure { kind, message }
     }
 
     /// Classifies an error from `connect`.
-    pub(super) fn connecting(error: &io::Error) -> Failure {
+    pub(super) fn from_connect_error(error: &io::Error) -> Failure {
         let kind = match error.kind() {
             io::ErrorKind::ConnectionRefused => FailureKind::Refused,
             _ if is_out_of_ports(error) => FailureKind::NoLocalPort,
@@ -107,8 +107,8 @@ impl From<io::Error> for Failure {
 }
 
 impl From<HandshakeFault> for Failure {
-    fn from(fault: HandshakeFault) -> Failure {
-        let hint = match fault {
+    fn from(error: HandshakeFault) -> Failure {
+        let hint = match error {
             HandshakeFault::Untrusted(_) => {
                 "; specify its CA with `--ca`, or skip verification with `--insecure`"
             }
@@ -117,7 +117,7 @@ impl From<HandshakeFault> for Failure {
             }
             _ => "",
         };
-        Failure::new(FailureKind::Tls, format!("{fault}{hint}"))
+        Failure::new(FailureKind::Tls, format!("{error}{hint}"))
     }
 }
 
@@ -157,6 +157,6 @@ mod tests {
     #[test]
     fn peer_text_cannot_control_the_terminal() {
         let failure = Failure::new(FailureKind::Broken, "a\x1b[2J\nb\u{202e}");
-        assert_eq!(failure.what, "a?[2J?b?");
+        assert_eq!(failure.message, "a?[2J?b?");
     }
 }

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::exchange::Exchange;
 use super::failure::{Failure, FailureKind};
-use super::pace::Pace;
+use super::pacer::Pacer;
 use super::schedule::Schedule;
 use super::stats::{Stats, Window};
 use super::timeout::Timeout;
@@ -37,9 +37,9 @@ pub(super) enum Phase {
 }
 
 /// The work assigned to one thread.
-pub(super) struct Load {
-    pub(super) thread: usize,
-    pub(super) threads: usize,
+pub(super) struct LoadThread {
+    pub(super) thread_index: usize,
+    pub(super) thread_count: usize,
     /// Exchanges per second across all threads.
     pub(super) rate: Option<f64>,
     pub(super) warmup: Duration,
@@ -49,84 +49,84 @@ pub(super) struct Load {
     pub(super) stats: Arc<Mutex<Stats>>,
     pub(super) phase: watch::Receiver<Phase>,
     /// Receives the number of opened connections, or the error if none could be opened.
-    pub(super) opened: mpsc::UnboundedSender<Result<usize, Failure>>,
+    pub(super) opened_tx: mpsc::UnboundedSender<Result<usize, Failure>>,
 }
 
-impl Load {
+impl LoadThread {
     /// Runs to completion, with `streams` concurrent exchanges per connection.
     ///
     /// # Errors
     /// The runtime or its timer cannot be created.
     pub(super) fn run<E: Exchange>(mut self, exchanges: Vec<E>, streams: usize) -> io::Result<()> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        let pace = runtime.block_on(self.exchange_all(exchanges, streams))?;
+        let pacer = runtime.block_on(self.run_lanes(exchanges, streams))?;
         let now = time::now();
         let mut stats = self.stats.lock();
-        if let Some(pace) = pace.and_then(Arc::into_inner) {
-            pace.missed(now).for_each(|due| stats.unsent(due, now));
+        if let Some(pacer) = pacer.and_then(Arc::into_inner) {
+            pacer.missed_starts(now).for_each(|scheduled_at| stats.record_unsent(scheduled_at, now));
         }
         Ok(())
     }
 
-    async fn exchange_all<E: Exchange>(
+    async fn run_lanes<E: Exchange>(
         &mut self,
         exchanges: Vec<E>,
         streams: usize,
-    ) -> io::Result<Option<Arc<Pace>>> {
+    ) -> io::Result<Option<Arc<Pacer>>> {
         let lanes: Vec<Arc<E>> = exchanges
             .into_iter()
             .map(Arc::new)
             .flat_map(|exchange| std::iter::repeat_n(exchange, streams))
             .collect();
-        let Some(connections) = self.open(&lanes).await else { return Ok(None) };
+        let Some(connections) = self.open_connections(&lanes).await else { return Ok(None) };
         let running = self.phase.wait_for(|phase| !matches!(phase, Phase::Opening)).await;
         let Ok(Phase::Running(start)) = running.map(|phase| *phase) else { return Ok(None) };
-        let (from, to) = (start + self.warmup, start + self.warmup + self.duration);
-        let planned = self.rate.is_some();
-        self.stats.lock().window = Some(Window { from, to, planned });
-        let pace = Arc::new(match self.rate {
-            None => Pace::ClosedLoop,
+        let (window_start, window_end) = (start + self.warmup, start + self.warmup + self.duration);
+        let open_loop = self.rate.is_some();
+        self.stats.lock().window = Some(Window { start: window_start, end: window_end, open_loop });
+        let pacer = Arc::new(match self.rate {
+            None => Pacer::ClosedLoop,
             Some(rate) => {
-                let schedule = Schedule::new(rate, self.thread, self.threads, to - start);
-                Pace::planned(start, schedule, PreciseTimer::new()?)
+                let schedule = Schedule::new(rate, self.thread_index, self.thread_count, window_end - start);
+                Pacer::scheduled(start, schedule, PreciseTimer::new()?)
             }
         });
         let mut tasks = JoinSet::new();
         for (exchange, connection) in lanes.into_iter().zip(connections) {
             let lane = Lane {
                 exchange,
-                pace: Arc::clone(&pace),
+                pacer: Arc::clone(&pacer),
                 stats: Arc::clone(&self.stats),
                 timeout: Timeout::new(self.timeout),
             };
             tasks.spawn(lane.run(connection));
         }
         // Let scheduled exchanges finish even if earlier ones delayed them.
-        let grace = if planned { self.timeout } else { Duration::ZERO };
+        let grace = if open_loop { self.timeout } else { Duration::ZERO };
         tokio::select! {
             biased;
             _ = self.phase.wait_for(|phase| matches!(phase, Phase::Stopped)) => {}
-            () = tokio::time::sleep_until((to + grace).into()) => {}
+            () = tokio::time::sleep_until((window_end + grace).into()) => {}
             () = async { while tasks.join_next().await.is_some() {} } => {}
         }
         // Aborted tasks record their in-flight exchange. Close the window first, because closing
         // thousands of connections takes time that must not count as latency.
         if let Some(window) = &mut self.stats.lock().window {
-            window.to = window.to.min(time::now());
+            window.end = window.end.min(time::now());
         }
         tasks.shutdown().await;
-        Ok(Some(pace))
+        Ok(Some(pacer))
     }
 
     /// Opens all connections in advance, so that connecting is not timed. Without reuse, opens one
     /// as a reachability check. Returns `None` if the run was stopped.
-    async fn open<E: Exchange>(&mut self, lanes: &[Arc<E>]) -> Option<Vec<Option<E::Connection>>> {
-        let limit = self.timeout;
-        let tried = if E::REUSES_CONNECTIONS { lanes.len() } else { 1 };
-        let opening = stream::iter(lanes.iter().take(tried).cloned())
+    async fn open_connections<E: Exchange>(&mut self, lanes: &[Arc<E>]) -> Option<Vec<Option<E::Connection>>> {
+        let timeout_duration = self.timeout;
+        let attempts = if E::REUSES_CONNECTIONS { lanes.len() } else { 1 };
+        let opening = stream::iter(lanes.iter().take(attempts).cloned())
             .map(|exchange| async move {
-                let connection = tokio::time::timeout(limit, exchange.open()).await;
-                connection.unwrap_or_else(|_| Err(timed_out(limit)))
+                let connection = tokio::time::timeout(timeout_duration, exchange.open()).await;
+                connection.unwrap_or_else(|_| Err(timed_out(timeout_duration)))
             })
             .buffered(MAX_CONCURRENT_CONNECTS)
             .collect::<Vec<_>>();
@@ -137,7 +137,7 @@ impl Load {
         let count = opened.iter().filter(|connection| connection.is_ok()).count();
         let failure = opened.iter().find_map(|connection| connection.as_ref().err().cloned());
         // Fails only if the run has already ended.
-        let _ = self.opened.send(match failure {
+        let _ = self.opened_tx.send(match failure {
             Some(failure) if count == 0 => Err(failure),
             _ if E::REUSES_CONNECTIONS => Ok(count),
             _ => Ok(lanes.len()),
@@ -148,14 +148,14 @@ impl Load {
     }
 }
 
-fn timed_out(limit: Duration) -> Failure {
-    Failure::new(FailureKind::Timeout, format!("timed out after {limit:?}"))
+fn timed_out(timeout_duration: Duration) -> Failure {
+    Failure::new(FailureKind::Timeout, format!("timed out after {timeout_duration:?}"))
 }
 
 /// Runs exchanges sequentially on one connection or HTTP/2 stream slot.
 struct Lane<E> {
     exchange: Arc<E>,
-    pace: Arc<Pace>,
+    pacer: Arc<Pacer>,
     stats: Arc<Mutex<Stats>>,
     timeout: Timeout,
 }
@@ -163,24 +163,24 @@ struct Lane<E> {
 impl<E: Exchange> Lane<E> {
     async fn run(mut self, mut connection: Option<E::Connection>) {
         let mut now = time::now();
-        while let Some(started) = self.pace.next(now).await {
-            let sent = if matches!(*self.pace, Pace::ClosedLoop) { now } else { time::now() };
-            let unanswered = InFlight { started, stats: Some(&self.stats) };
-            let done = self.timeout.within(sent, self.exchange.exchange(&mut connection)).await;
+        while let Some(started) = self.pacer.wait_for_next_start(now).await {
+            let sent_at = if matches!(*self.pacer, Pacer::ClosedLoop) { now } else { time::now() };
+            let in_flight = InFlight { started, stats: Some(&self.stats) };
+            let result = self.timeout.run(sent_at, self.exchange.exchange(&mut connection)).await;
             now = time::now();
-            unanswered.finish();
-            let failure = match done {
-                Some(Ok(done)) => {
-                    self.stats.lock().completed(started, now, &done);
+            in_flight.finish();
+            let failure = match result {
+                Some(Ok(outcome)) => {
+                    self.stats.lock().record_completed(started, now, &outcome);
                     continue;
                 }
                 Some(Err(failure)) => failure,
                 None => timed_out(self.timeout.limit()),
             };
             connection = None;
-            let pause = failure.kind.is_connect_failure();
-            self.stats.lock().failed(started, now, failure);
-            if pause {
+            let should_back_off = failure.kind.is_connect_failure();
+            self.stats.lock().record_failed(started, now, failure);
+            if should_back_off {
                 tokio::time::sleep(RECONNECT_DELAY).await;
                 now = time::now();
             }
@@ -203,7 +203,7 @@ impl InFlight<'_> {
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         if let Some(stats) = self.stats {
-            stats.lock().unanswered(self.started, time::now());
+            stats.lock().record_unfinished(self.started, time::now());
         }
     }
 }

@@ -1,21 +1,21 @@
 //! `tidegate bench`: measures throughput and latency.
 //!
 //! ```text
-//!   plan ─▶ Load, one per thread ─▶ Lane, one per connection ─▶ Exchange: HTTP, echo, connect, bulk
-//!             │                       └─ Pace: closed loop, or open loop on a Schedule
+//!   plan ─▶ LoadThread ─▶ Lane, one per connection ─▶ Exchange: HTTP, echo, connect, bulk
+//!             │             └─ Pacer: closed loop, or open loop on a Schedule
 //!             └─ Stats: counts and percentiles ── summed ─▶ Report ─▶ table or JSON
 //! ```
 //!
-//! Threads share no state, so that the load generator does not become the bottleneck. [`listen`]
+//! Threads share no state, so that the load generator does not become the bottleneck. [`server`]
 //! provides the server for the echo and bulk benchmarks.
 
 pub(super) mod command;
 mod connector;
 mod exchange;
 mod failure;
-pub mod listen;
+pub mod server;
 mod load;
-mod pace;
+mod pacer;
 pub mod plan;
 mod progress;
 mod report;
@@ -35,30 +35,30 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 pub use failure::{Failure, FailureKind};
-pub use plan::{BenchPlan, BenchTls, Work};
+pub use plan::{BenchPlan, BenchTls, Workload};
 pub use progress::Progress;
 pub use report::{Latency, Report};
 pub use request::Request;
 
 use self::connector::Connector;
-use self::exchange::{Download, Echo, Exchange, Http1, Http2, Open, Upload};
-use self::load::{Load, Phase};
-use self::report::Measured;
+use self::exchange::{Download, Echo, Exchange, Http1, Http2, Connect, Upload};
+use self::load::{LoadThread, Phase};
+use self::report::Measurement;
 use self::stats::Stats;
-use crate::admin::process::Process;
+use crate::admin::process::ProcessMetrics;
 use crate::base::{Endpoint, time};
 
 /// Interval between progress updates.
-const TICK: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error that prevents a report.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// No connection could be established.
-    #[error("cannot benchmark {to}: {}{}", .failure.what, hint(.failure.kind))]
+    #[error("cannot benchmark {target}: {}{}", .failure.message, failure_hint(.failure.kind))]
     Unreachable {
         /// The target.
-        to: Endpoint,
+        target: Endpoint,
         /// Why the first attempt failed.
         failure: Failure,
     },
@@ -73,7 +73,7 @@ pub enum BenchError {
     System(#[from] io::Error),
 }
 
-fn hint(kind: FailureKind) -> &'static str {
+fn failure_hint(kind: FailureKind) -> &'static str {
     match kind {
         FailureKind::Refused => "; is anything listening there?",
         FailureKind::NoResources => "; raise `ulimit -n`, or lower `--connections`",
@@ -81,83 +81,82 @@ fn hint(kind: FailureKind) -> &'static str {
     }
 }
 
-/// Runs the benchmark until it completes or `stopped` resolves. Calls `show` periodically with the
-/// progress.
+/// Runs the benchmark until it completes or `shutdown` resolves. Calls `on_progress` periodically.
 ///
 /// # Errors
 /// The run could not start.
 pub async fn run(
     plan: &BenchPlan,
-    stopped: impl Future<Output = ()>,
-    show: &dyn Fn(&Progress),
+    shutdown: impl Future<Output = ()>,
+    on_progress: &dyn Fn(&Progress),
 ) -> Result<Report, BenchError> {
-    let mut stopped = pin!(stopped);
+    let mut shutdown = pin!(shutdown);
     let threads = tokio::select! {
         biased;
-        () = &mut stopped => return Err(BenchError::Stopped),
-        threads = Threads::start(plan) => threads?,
+        () = &mut shutdown => return Err(BenchError::Stopped),
+        threads = LoadThreads::start(plan) => threads?,
     };
-    threads.run(plan, stopped, show).await
+    threads.run(plan, shutdown, on_progress).await
 }
 
 /// The threads of a run.
-struct Threads {
+struct LoadThreads {
     handles: Vec<JoinHandle<io::Result<()>>>,
     thread_stats: Vec<Arc<Mutex<Stats>>>,
     phase: watch::Sender<Phase>,
-    opened: mpsc::UnboundedReceiver<Result<usize, Failure>>,
+    opened_rx: mpsc::UnboundedReceiver<Result<usize, Failure>>,
 }
 
-impl Threads {
-    async fn start(plan: &BenchPlan) -> Result<Threads, BenchError> {
-        let protocols: &[&[u8]] = match &plan.work {
-            Work::Http { streams: Some(_), .. } => &[b"h2"],
-            Work::Http { streams: None, .. } => &[b"http/1.1"],
+impl LoadThreads {
+    async fn start(plan: &BenchPlan) -> Result<LoadThreads, BenchError> {
+        let protocols: &[&[u8]] = match &plan.workload {
+            Workload::Http { streams: Some(_), .. } => &[b"h2"],
+            Workload::Http { streams: None, .. } => &[b"http/1.1"],
             _ => &[],
         };
-        let reset = matches!(plan.work, Work::Connect { reset: true });
-        let connector = Connector::new(&plan.to, plan.tls.as_ref(), protocols, reset).await;
-        let unreachable = |failure| BenchError::Unreachable { to: plan.to.clone(), failure };
+        let reset = matches!(plan.workload, Workload::Connect { reset: true });
+        let connector = Connector::new(&plan.target, plan.tls.as_ref(), protocols, reset).await;
+        let unreachable = |failure| BenchError::Unreachable { target: plan.target.clone(), failure };
         let connector = Arc::new(connector.map_err(unreachable)?);
         let (phase, _) = watch::channel(Phase::Opening);
-        let (sender, opened) = mpsc::unbounded_channel();
-        let mut threads = Threads { handles: Vec::new(), thread_stats: Vec::new(), phase, opened };
+        let (opened_tx, opened_rx) = mpsc::unbounded_channel();
+        let mut threads = LoadThreads { handles: Vec::new(), thread_stats: Vec::new(), phase, opened_rx };
         let exact = plan.rate.is_some();
-        match &plan.work {
-            Work::Send { size } => {
-                let make = || Upload::new(Arc::clone(&connector), *size, exact);
-                threads.spawn(plan, &sender, make, 1)?;
+        match &plan.workload {
+            Workload::Send { size } => {
+                let new_exchange = || Upload::new(Arc::clone(&connector), *size, exact);
+                threads.spawn(plan, &opened_tx, new_exchange, 1)?;
             }
-            Work::Receive { size } => {
-                let make = || Download::new(Arc::clone(&connector), *size, exact);
-                threads.spawn(plan, &sender, make, 1)?;
+            Workload::Receive { size } => {
+                let new_exchange = || Download::new(Arc::clone(&connector), *size, exact);
+                threads.spawn(plan, &opened_tx, new_exchange, 1)?;
             }
-            Work::Connect { .. } => {
-                threads.spawn(plan, &sender, || Open(Arc::clone(&connector)), 1)?;
+            Workload::Connect { .. } => {
+                threads.spawn(plan, &opened_tx, || Connect(Arc::clone(&connector)), 1)?;
             }
-            Work::Echo { size, keep_alive } => {
-                let make = || Echo {
+            Workload::Echo { size, keep_alive } => {
+                let new_exchange = || Echo {
                     connector: Arc::clone(&connector),
                     size: *size,
                     keep_alive: *keep_alive,
                 };
-                threads.spawn(plan, &sender, make, 1)?;
+                threads.spawn(plan, &opened_tx, new_exchange, 1)?;
             }
-            Work::Http { request, keep_alive, streams: None } => {
-                let text: Arc<[u8]> = request.http1(*keep_alive).into();
-                let make = || Http1 {
+            Workload::Http { request, keep_alive, streams: None } => {
+                let encoded_request: Arc<[u8]> = request.encode_http1(*keep_alive).into();
+                let new_exchange = || Http1 {
                     connector: Arc::clone(&connector),
                     method: request.method.to_string(),
-                    text: Arc::clone(&text),
+                    encoded_request: Arc::clone(&encoded_request),
                     keep_alive: *keep_alive,
                 };
-                threads.spawn(plan, &sender, make, 1)?;
+                threads.spawn(plan, &opened_tx, new_exchange, 1)?;
             }
-            Work::Http { request, streams: Some(streams), .. } => {
-                let head = request.http2()?;
+            Workload::Http { request, streams: Some(streams), .. } => {
+                let head = request.to_http2()?;
                 let (body, tls) = (&request.body, plan.tls.is_some());
-                let make = || Http2::new(Arc::clone(&connector), head.clone(), body.clone(), tls);
-                threads.spawn(plan, &sender, make, *streams)?;
+                let new_exchange = || Http2::new(Arc::clone(&connector), head.clone(), body.clone(), tls);
+                threads.spawn(plan, &opened_tx, new_exchange, *streams)?;
             }
         }
         Ok(threads)
@@ -167,27 +166,27 @@ impl Threads {
     fn spawn<E: Exchange>(
         &mut self,
         plan: &BenchPlan,
-        opened: &mpsc::UnboundedSender<Result<usize, Failure>>,
-        make: impl Fn() -> E,
+        opened_tx: &mpsc::UnboundedSender<Result<usize, Failure>>,
+        new_exchange: impl Fn() -> E,
         streams: usize,
     ) -> io::Result<()> {
         for thread in 0..plan.threads {
             let stats = Arc::new(Mutex::new(Stats::new()));
             self.thread_stats.push(Arc::clone(&stats));
-            let load = Load {
-                thread,
-                threads: plan.threads,
+            let load = LoadThread {
+                thread_index: thread,
+                thread_count: plan.threads,
                 rate: plan.rate,
                 warmup: plan.warmup,
                 duration: plan.duration,
                 timeout: plan.timeout,
                 stats,
                 phase: self.phase.subscribe(),
-                opened: opened.clone(),
+                opened_tx: opened_tx.clone(),
             };
-            let more = usize::from(thread < plan.connections % plan.threads);
+            let extra = usize::from(thread < plan.connections % plan.threads);
             let exchanges: Vec<E> =
-                (0..plan.connections / plan.threads + more).map(|_| make()).collect();
+                (0..plan.connections / plan.threads + extra).map(|_| new_exchange()).collect();
             let builder = thread::Builder::new().name(format!("bench-{thread}"));
             self.handles.push(builder.spawn(move || load.run(exchanges, streams))?);
         }
@@ -197,49 +196,49 @@ impl Threads {
     async fn run(
         mut self,
         plan: &BenchPlan,
-        mut stopped: impl Future<Output = ()> + Unpin,
-        show: &dyn Fn(&Progress),
+        mut shutdown: impl Future<Output = ()> + Unpin,
+        on_progress: &dyn Fn(&Progress),
     ) -> Result<Report, BenchError> {
         let opened = tokio::select! {
             biased;
-            () = &mut stopped => Err(BenchError::Stopped),
-            opened = self.opened(plan) => opened,
+            () = &mut shutdown => Err(BenchError::Stopped),
+            opened = self.wait_for_connections(plan) => opened,
         };
         if let Err(error) = opened {
-            self.end()?;
+            self.stop_and_merge()?;
             return Err(error);
         }
-        let cpu = || Process::read().cpu_seconds;
-        let (cpu_before, start) = (cpu(), time::now());
+        let cpu_seconds = || ProcessMetrics::read().cpu_seconds;
+        let (cpu_before, start) = (cpu_seconds(), time::now());
         self.phase.send_replace(Phase::Running(start));
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
         while !self.handles.iter().all(JoinHandle::is_finished) {
             tokio::select! {
                 biased;
-                () = &mut stopped => break,
-                _ = tick.tick() => show(&self.progress(plan, start)),
+                () = &mut shutdown => break,
+                _ = tick.tick() => on_progress(&self.progress(plan, start)),
             }
         }
         let end = time::now();
-        let cpu = cpu().zip(cpu_before).map(|(after, before)| after - before);
-        let stats = self.end()?;
-        Ok(Measured { plan, stats, start, end, cpu }.report())
+        let cpu_used = cpu_seconds().zip(cpu_before).map(|(after, before)| after - before);
+        let stats = self.stop_and_merge()?;
+        Ok(Measurement { plan, stats, start, end, cpu_seconds: cpu_used }.into_report())
     }
 
     /// Waits until every thread has opened its connections.
-    async fn opened(&mut self, plan: &BenchPlan) -> Result<(), BenchError> {
+    async fn wait_for_connections(&mut self, plan: &BenchPlan) -> Result<(), BenchError> {
         let mut failure = None;
         let mut count = 0;
         for _ in 0..plan.threads {
-            match self.opened.recv().await {
+            match self.opened_rx.recv().await {
                 Some(Ok(opened)) => count += opened,
-                Some(Err(why)) => failure = Some(why),
+                Some(Err(error)) => failure = Some(error),
                 None => break,
             }
         }
         match failure {
             Some(failure) if count == 0 => {
-                Err(BenchError::Unreachable { to: plan.to.clone(), failure })
+                Err(BenchError::Unreachable { target: plan.target.clone(), failure })
             }
             _ => Ok(()),
         }
@@ -254,17 +253,17 @@ impl Threads {
     }
 
     /// Stops all threads and merges their statistics.
-    fn end(self) -> io::Result<Stats> {
+    fn stop_and_merge(self) -> io::Result<Stats> {
         self.phase.send_replace(Phase::Stopped);
-        let mut sum = Stats::new();
+        let mut total = Stats::new();
         for (handle, stats) in self.handles.into_iter().zip(&self.thread_stats) {
             match handle.join() {
-                Ok(done) => done?,
+                Ok(result) => result?,
                 Err(panic) => std::panic::resume_unwind(panic),
             }
-            sum.add(stats.lock().clone());
+            total.merge(stats.lock().clone());
         }
-        sum.settle();
-        Ok(sum)
+        total.count_stalled();
+        Ok(total)
     }
 }

@@ -17,11 +17,11 @@ const RESERVED_DESCRIPTORS: u64 = 64;
 #[derive(Clone, Debug)]
 pub struct BenchPlan {
     /// The target.
-    pub to: Endpoint,
+    pub target: Endpoint,
     /// TLS settings, or `None` for plaintext.
     pub tls: Option<BenchTls>,
     /// The operation to repeat.
-    pub work: Work,
+    pub workload: Workload,
     /// Number of concurrent connections.
     pub connections: usize,
     /// Number of load threads.
@@ -47,7 +47,7 @@ pub struct BenchTls {
 
 /// The operation that a run repeats.
 #[derive(Clone, Debug)]
-pub enum Work {
+pub enum Workload {
     /// Sends bulk data.
     Send {
         /// Bytes per write.
@@ -81,15 +81,15 @@ pub enum Work {
     },
 }
 
-impl Work {
+impl Workload {
     /// The name in the JSON report, which matches the subcommand.
     pub(super) fn label(&self) -> &'static str {
         match self {
-            Work::Send { .. } => "source",
-            Work::Receive { .. } => "sink",
-            Work::Connect { .. } => "connect",
-            Work::Echo { .. } => "echo",
-            Work::Http { .. } => "http",
+            Workload::Send { .. } => "source",
+            Workload::Receive { .. } => "sink",
+            Workload::Connect { .. } => "connect",
+            Workload::Echo { .. } => "echo",
+            Workload::Http { .. } => "http",
         }
     }
 
@@ -101,22 +101,22 @@ impl Work {
     /// The chunk size of a bulk transfer.
     pub(super) fn chunk_size(&self) -> Option<usize> {
         match self {
-            Work::Send { size } | Work::Receive { size } => Some(*size),
+            Workload::Send { size } | Workload::Receive { size } => Some(*size),
             _ => None,
         }
     }
 }
 
 impl BenchPlan {
-    /// Returns why the plan cannot run, given a limit of `files` file descriptors.
-    pub fn validation_error(&self, files: u64) -> Option<String> {
+    /// Returns the reason why the plan cannot run, or `None` if it is valid.
+    pub fn validation_error(&self, descriptor_limit: u64) -> Option<String> {
         let needed = self.connections as u64 + RESERVED_DESCRIPTORS;
-        if needed > files {
+        if needed > descriptor_limit {
             return Some(format!(
-                "{} connections need {needed} file descriptors, but the limit is {files}; \
+                "{} connections need {needed} file descriptors, but the limit is {descriptor_limit}; \
                  raise `ulimit -Hn` or use `--connections {}`",
                 self.connections,
-                files.saturating_sub(RESERVED_DESCRIPTORS)
+                descriptor_limit.saturating_sub(RESERVED_DESCRIPTORS)
             ));
         }
         if self.threads > self.connections {
@@ -142,11 +142,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn impossible_plan_is_rejected_with_a_fix() {
+    fn impossible_plan_is_rejected_with_a_hint() {
         let plan = BenchPlan {
-            to: "127.0.0.1:80".parse().unwrap(),
+            target: "127.0.0.1:80".parse().unwrap(),
             tls: None,
-            work: Work::Connect { reset: false },
+            workload: Workload::Connect { reset: false },
             connections: 1000,
             threads: 2,
             rate: Some(0.5),
@@ -155,12 +155,12 @@ mod tests {
             timeout: Duration::from_secs(1),
         };
         assert_eq!(plan.validation_error(1064), None);
-        let few = plan.validation_error(1024).unwrap();
-        assert!(few.ends_with("`--connections 960`"), "{few}");
-        let alone = BenchPlan { connections: 1, ..plan.clone() }.validation_error(1024).unwrap();
-        assert!(alone.ends_with("`--threads 1` or less"), "{alone}");
-        let short =
+        let descriptor_error = plan.validation_error(1024).unwrap();
+        assert!(descriptor_error.ends_with("`--connections 960`"), "{descriptor_error}");
+        let thread_error = BenchPlan { connections: 1, ..plan.clone() }.validation_error(1024).unwrap();
+        assert!(thread_error.ends_with("`--threads 1` or less"), "{thread_error}");
+        let duration_error =
             BenchPlan { duration: Duration::from_secs(1), ..plan }.validation_error(1064).unwrap();
-        assert!(short.ends_with("a longer `--duration`"), "{short}");
+        assert!(duration_error.ends_with("a longer `--duration`"), "{duration_error}");
     }
 }

@@ -8,7 +8,7 @@ use super::stats::Stats;
 use crate::admin::humanize;
 
 /// Width of the progress bar, in characters.
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 
 /// The progress of a run, displayed as one line.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,7 +26,7 @@ pub struct Progress {
 impl Progress {
     pub(super) fn new(plan: &BenchPlan, elapsed: Duration) -> Progress {
         let BenchPlan { warmup, duration, .. } = *plan;
-        let bulk = plan.work.is_bulk();
+        let bulk = plan.workload.is_bulk();
         Progress { elapsed, warmup, duration, bulk, completed: 0, bytes: 0, errors: 0 }
     }
 
@@ -39,16 +39,16 @@ impl Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = self.warmup + self.duration;
-        let part = (self.elapsed.as_secs_f64() / all.as_secs_f64()).min(1.0);
-        let full = (part * BAR as f64) as usize;
-        let (elapsed, all) = (self.elapsed.as_secs_f64(), all.as_secs_f64());
-        write!(f, "[{}{}] {elapsed:.1} of {all:.1} s", "#".repeat(full), "-".repeat(BAR - full))?;
-        let Some(counted) = self.elapsed.checked_sub(self.warmup).filter(|part| !part.is_zero())
+        let total = self.warmup + self.duration;
+        let fraction = (self.elapsed.as_secs_f64() / total.as_secs_f64()).min(1.0);
+        let filled = (fraction * BAR_WIDTH as f64) as usize;
+        let (elapsed, total) = (self.elapsed.as_secs_f64(), total.as_secs_f64());
+        write!(f, "[{}{}] {elapsed:.1} of {total:.1} s", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))?;
+        let Some(measured) = self.elapsed.checked_sub(self.warmup).filter(|time| !time.is_zero())
         else {
             return f.write_str(", warming up");
         };
-        let rate = |count: u64| (count as f64 / counted.as_secs_f64()) as u64;
+        let rate = |count: u64| (count as f64 / measured.as_secs_f64()) as u64;
         match self.bulk {
             true => write!(f, ", {}/s", humanize::bytes(rate(self.bytes)))?,
             false => write!(f, ", {}/s", humanize::count(rate(self.completed)))?,

@@ -86,21 +86,21 @@ pub struct Latency {
 
 impl Latency {
     /// Returns `None` if the histogram is empty.
-    fn of(nanoseconds: &Histogram<u64>) -> Option<Latency> {
+    fn from_histogram(nanoseconds: &Histogram<u64>) -> Option<Latency> {
         if nanoseconds.is_empty() {
             return None;
         }
         // Round to microseconds; finer digits are noise.
         let ms = |nanoseconds: f64| (nanoseconds / 1e3).round() / 1e3;
-        let at = |quantile| ms(nanoseconds.value_at_quantile(quantile) as f64);
+        let quantile_ms = |quantile| ms(nanoseconds.value_at_quantile(quantile) as f64);
         Some(Latency {
             min: ms(nanoseconds.min() as f64),
             mean: ms(nanoseconds.mean()),
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p99_9: at(0.999),
-            p99_99: at(0.9999),
+            p50: quantile_ms(0.5),
+            p90: quantile_ms(0.9),
+            p99: quantile_ms(0.99),
+            p99_9: quantile_ms(0.999),
+            p99_99: quantile_ms(0.9999),
             max: ms(nanoseconds.max() as f64),
         })
     }
@@ -116,7 +116,7 @@ impl Report {
     }
 
     /// Computes the rates over `duration`.
-    pub(super) fn over(mut self, duration: Duration) -> Report {
+    pub(super) fn with_rates_over(mut self, duration: Duration) -> Report {
         let seconds = duration.as_secs_f64();
         let rate = |count: u64| if seconds > 0.0 { count as f64 / seconds } else { 0.0 };
         self.duration_s = (seconds * 1e3).round() / 1e3;
@@ -128,39 +128,39 @@ impl Report {
 }
 
 /// The raw data for a report.
-pub(super) struct Measured<'a> {
+pub(super) struct Measurement<'a> {
     pub(super) plan: &'a BenchPlan,
     pub(super) stats: Stats,
     /// The start of the warmup.
     pub(super) start: Instant,
     pub(super) end: Instant,
     /// CPU seconds used during the run.
-    pub(super) cpu: Option<f64>,
+    pub(super) cpu_seconds: Option<f64>,
 }
 
-impl Measured<'_> {
-    pub(super) fn report(self) -> Report {
-        let Measured { plan, stats, start, end, cpu } = self;
-        let from = start + plan.warmup;
-        let to = end.min(from + plan.duration);
+impl Measurement<'_> {
+    pub(super) fn into_report(self) -> Report {
+        let Measurement { plan, stats, start, end, cpu_seconds } = self;
+        let window_start = start + plan.warmup;
+        let window_end = end.min(window_start + plan.duration);
         // The last responses always arrive after the window. Extend the period to include them only
         // if a backlog built up, so that the rate shows the actual capacity.
-        let to = match stats.last.filter(|_| stats.fell_behind()) {
-            Some(last) => last.max(to),
-            None => to,
+        let window_end = match stats.last_finished_at.filter(|_| stats.fell_behind()) {
+            Some(last) => last.max(window_end),
+            None => window_end,
         };
         let latency =
-            |histogram: &Histogram<u64>| Latency::of(histogram).filter(|_| !plan.work.is_bulk());
+            |histogram: &Histogram<u64>| Latency::from_histogram(histogram).filter(|_| !plan.workload.is_bulk());
         let total = (end - start).as_secs_f64();
         Report {
-            work: plan.work.label(),
-            address: plan.to.to_string(),
+            work: plan.workload.label(),
+            address: plan.target.to_string(),
             connections: plan.connections,
             threads: plan.threads,
             completed: stats.completed,
             sent_bytes: stats.sent,
             received_bytes: stats.received,
-            rate: plan.rate.map(|rate| rate * plan.work.chunk_size().unwrap_or(1) as f64),
+            rate: plan.rate.map(|rate| rate * plan.workload.chunk_size().unwrap_or(1) as f64),
             latency_ms: latency(&stats.latency),
             latency_non_2xx_ms: latency(&stats.latency_non_2xx),
             non_2xx: stats.latency_non_2xx.len(),
@@ -168,19 +168,19 @@ impl Measured<'_> {
             first_errors: stats
                 .errors
                 .iter()
-                .map(|(kind, (_, what))| (kind.label(), what.clone()))
+                .map(|(kind, (_, message))| (kind.label(), message.clone()))
                 .collect(),
             statuses: stats.statuses,
             unsent: stats.unsent,
             // An unpaced bulk transfer always has a chunk in flight.
-            unanswered: match plan.rate.is_none() && plan.work.is_bulk() {
+            unanswered: match plan.rate.is_none() && plan.workload.is_bulk() {
                 true => 0,
-                false => stats.unanswered,
+                false => stats.unfinished,
             },
-            own_cpus: cpu.filter(|_| total > 0.0).map(|cpu| (cpu / total * 1e2).round() / 1e2),
+            own_cpus: cpu_seconds.filter(|_| total > 0.0).map(|cpu_seconds| (cpu_seconds / total * 1e2).round() / 1e2),
             ..Report::default()
         }
-        .over(to.saturating_duration_since(from))
+        .with_rates_over(window_end.saturating_duration_since(window_start))
     }
 }
 
@@ -188,19 +188,19 @@ impl Measured<'_> {
 mod tests {
     use super::*;
     use crate::base::time;
-    use crate::cli::bench::exchange::Done;
-    use crate::cli::bench::plan::Work;
+    use crate::cli::bench::exchange::ExchangeOutcome;
+    use crate::cli::bench::plan::Workload;
     use crate::cli::bench::stats::Window;
 
     #[test]
     fn percentiles_match_the_recorded_values() {
         let mut histogram = Histogram::new_with_bounds(100, 3_600_000_000_000, 3).unwrap();
-        assert_eq!(Latency::of(&histogram), None);
+        assert_eq!(Latency::from_histogram(&histogram), None);
         for microseconds in 1..=100_000_u64 {
             histogram.record(microseconds * 1000).unwrap();
         }
-        let latency = Latency::of(&histogram).unwrap();
-        for (is, want) in [
+        let latency = Latency::from_histogram(&histogram).unwrap();
+        for (actual, expected) in [
             (latency.min, 0.001),
             (latency.mean, 50.0),
             (latency.p50, 50.0),
@@ -210,18 +210,18 @@ mod tests {
             (latency.p99_99, 99.99),
             (latency.max, 100.0),
         ] {
-            assert!((is - want).abs() <= want / 500.0 + 1e-3, "{is} for {want}: {latency:?}");
+            assert!((actual - expected).abs() <= expected / 500.0 + 1e-3, "{actual} for {expected}: {latency:?}");
         }
     }
 
-    /// Returns the rate and duration reported for a 2 s run at 100/s after a 0.5 s warmup. `done`
-    /// gives the completion time of each exchange.
-    fn carried(done: impl Fn(u32) -> Duration) -> (f64, f64) {
+    /// Returns the rate and duration reported for a 2 s run at 100/s after a 0.5 s warmup.
+    /// `completion_time` maps the index of an exchange to its completion time.
+    fn reported_rate(completion_time: impl Fn(u32) -> Duration) -> (f64, f64) {
         let ms = Duration::from_millis;
         let plan = BenchPlan {
-            to: "127.0.0.1:80".parse().unwrap(),
+            target: "127.0.0.1:80".parse().unwrap(),
             tls: None,
-            work: Work::Connect { reset: false },
+            workload: Workload::Connect { reset: false },
             connections: 1000,
             threads: 1,
             rate: Some(100.0),
@@ -230,18 +230,18 @@ mod tests {
             timeout: ms(10_000),
         };
         let start = time::now();
-        let (from, to) = (start + ms(500), start + ms(2500));
+        let (window_start, window_end) = (start + ms(500), start + ms(2500));
         let mut stats = Stats::new();
-        stats.window = Some(Window { from, to, planned: true });
-        for number in 0..250 {
-            let (started, now) = (start + ms(10) * number, start + done(number));
+        stats.window = Some(Window { start: window_start, end: window_end, open_loop: true });
+        for index in 0..250 {
+            let (started, now) = (start + ms(10) * index, start + completion_time(index));
             match now - start < ms(12_500) {
-                true => stats.completed(started, now, &Done { sent: 1, ..Done::default() }),
-                false => stats.unanswered(started, start + ms(12_500)),
+                true => stats.record_completed(started, now, &ExchangeOutcome { sent: 1, ..ExchangeOutcome::default() }),
+                false => stats.record_unfinished(started, start + ms(12_500)),
             }
         }
-        let end = stats.last.unwrap().max(to);
-        let report = Measured { plan: &plan, stats, start, end, cpu: None }.report();
+        let end = stats.last_finished_at.unwrap().max(window_end);
+        let report = Measurement { plan: &plan, stats, start, end, cpu_seconds: None }.into_report();
         (report.completed_per_second, report.duration_s)
     }
 
@@ -249,23 +249,23 @@ mod tests {
     fn latency_does_not_lower_the_reported_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());
         for latency in [0, 1, 9, 10, 11, 50, 300, 900] {
-            assert_eq!(carried(|number| ms(10 * number + latency)), (100.0, 2.0), "{latency}");
+            assert_eq!(reported_rate(|index| ms(10 * index + latency)), (100.0, 2.0), "{latency}");
         }
         // Latencies from 1 to 400 ms, then a last exchange that takes a second.
-        assert_eq!(carried(|number| ms(10 * number + 1 + number * 37 % 400)), (100.0, 2.0));
-        let last = |number| ms(10 * number + if number == 249 { 1000 } else { 1 });
-        assert_eq!(carried(last), (100.0, 2.0));
+        assert_eq!(reported_rate(|index| ms(10 * index + 1 + index * 37 % 400)), (100.0, 2.0));
+        let slow_last = |index| ms(10 * index + if index == 249 { 1000 } else { 1 });
+        assert_eq!(reported_rate(slow_last), (100.0, 2.0));
         // A stall in the middle, from which the server catches up.
-        assert_eq!(carried(|number| ms((10 * number + 1).max(1500))), (100.0, 2.0));
+        assert_eq!(reported_rate(|index| ms((10 * index + 1).max(1500))), (100.0, 2.0));
     }
 
     #[test]
     fn saturated_server_reports_its_actual_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());
-        for (each, carries) in [(15, 66.0), (20, 50.0), (40, 25.0), (100, 10.0)] {
-            let (rate, _) = carried(|number| ms(each * number + 5));
+        for (interval_ms, capacity) in [(15, 66.0), (20, 50.0), (40, 25.0), (100, 10.0)] {
+            let (rate, _) = reported_rate(|index| ms(interval_ms * index + 5));
             // The first exchanges in the window queue behind those of the warmup.
-            assert!((carries * 0.6..carries * 1.05).contains(&rate), "{rate} for {carries}");
+            assert!((capacity * 0.6..capacity * 1.05).contains(&rate), "{rate} for {capacity}");
         }
     }
 

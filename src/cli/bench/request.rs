@@ -49,7 +49,7 @@ impl Request {
     }
 
     /// Encodes the request for HTTP/1.1.
-    pub(super) fn http1(&self, keep_alive: bool) -> Vec<u8> {
+    pub(super) fn encode_http1(&self, keep_alive: bool) -> Vec<u8> {
         let mut text = format!("{} {} HTTP/1.1\r\n", self.method, self.url.target).into_bytes();
         field(&mut text, "Host", self.host());
         if !self.headers.contains_key(USER_AGENT) {
@@ -75,7 +75,7 @@ impl Request {
     ///
     /// # Errors
     /// The host is not a valid `:authority`.
-    pub(super) fn http2(&self) -> Result<http::Request<()>, http::Error> {
+    pub(super) fn to_http2(&self) -> Result<http::Request<()>, http::Error> {
         let uri = http::Uri::builder()
             .scheme(if self.url.tls { "https" } else { "http" })
             .authority(self.host())
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn http1_and_http2_requests_are_equivalent() {
         let request = request(Method::POST, &["host: b.example", "Accept: text/*"], "hello");
-        let text = String::from_utf8(request.http1(false)).unwrap();
+        let text = String::from_utf8(request.encode_http1(false)).unwrap();
         let agent = format!("User-Agent: {DEFAULT_USER_AGENT}");
         let lines = [
             "POST /x?y=z HTTP/1.1",
@@ -120,15 +120,15 @@ mod tests {
         ];
         assert_eq!(text, lines.join("\r\n"));
 
-        let by_two = request.http2().unwrap();
-        assert_eq!(by_two.uri(), "http://b.example/x?y=z");
-        let headers = by_two.headers();
+        let http2_request = request.to_http2().unwrap();
+        assert_eq!(http2_request.uri(), "http://b.example/x?y=z");
+        let headers = http2_request.headers();
         assert_eq!((headers.len(), &headers["accept"]), (3, &HeaderValue::from_static("text/*")));
     }
 
     #[test]
-    fn a_plain_get_has_no_body() {
-        let text = String::from_utf8(request(Method::GET, &[], "").http1(true)).unwrap();
+    fn plain_get_has_no_body() {
+        let text = String::from_utf8(request(Method::GET, &[], "").encode_http1(true)).unwrap();
         let head = "GET /x?y=z HTTP/1.1\r\nHost: a.example:8080\r\nUser-Agent: ";
         assert!(text.starts_with(head) && text.ends_with("\r\n\r\n"), "{text}");
         assert!(!text.contains("Content-Length"), "{text}");

@@ -12,15 +12,15 @@ pub(super) struct Schedule {
     /// Starts per second across all threads.
     rate: f64,
     /// Index of this thread's next start, counted across all threads.
-    next: u64,
-    threads: u64,
-    length: Duration,
+    next_index: u64,
+    thread_count: u64,
+    duration: Duration,
 }
 
 impl Schedule {
-    /// Schedules `rate` starts per second across `threads` for `length`. `thread` is zero-based.
-    pub(super) fn new(rate: f64, thread: usize, threads: usize, length: Duration) -> Schedule {
-        Schedule { rate, next: thread as u64, threads: threads as u64, length }
+    /// Schedules `rate` starts per second across all threads. `thread_index` is zero-based.
+    pub(super) fn new(rate: f64, thread_index: usize, thread_count: usize, duration: Duration) -> Schedule {
+        Schedule { rate, next_index: thread_index as u64, thread_count: thread_count as u64, duration }
     }
 }
 
@@ -29,12 +29,12 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let due = Duration::from_nanos((self.next as f64 * 1e9 / self.rate).round() as u64);
-        if due >= self.length {
+        let offset = Duration::from_nanos((self.next_index as f64 * 1e9 / self.rate).round() as u64);
+        if offset >= self.duration {
             return None;
         }
-        self.next += self.threads;
-        Some(due)
+        self.next_index += self.thread_count;
+        Some(offset)
     }
 }
 
@@ -45,16 +45,16 @@ mod tests {
     #[test]
     fn threads_share_the_schedule_evenly_and_completely() {
         let second = Duration::from_secs(1);
-        for (rate, threads) in [(1000.0, 1), (1000.0, 3), (7.0, 2), (0.5, 4), (123_457.0, 2)] {
+        for (rate, thread_count) in [(1000.0, 1), (1000.0, 3), (7.0, 2), (0.5, 4), (123_457.0, 2)] {
             let shares =
-                (0..threads).map(|thread| Schedule::new(rate, thread, threads, second * 4));
-            let mut all: Vec<Duration> = shares.flatten().collect();
-            all.sort();
-            assert_eq!(all.len(), (rate * 4.0) as usize, "{rate} by {threads}");
-            assert_eq!(all[0], Duration::ZERO);
-            for (number, due) in all.iter().enumerate() {
-                let planned = number as f64 / rate;
-                assert!((due.as_secs_f64() - planned).abs() < 1e-8, "{number} of {rate}");
+                (0..thread_count).map(|thread_index| Schedule::new(rate, thread_index, thread_count, second * 4));
+            let mut offsets: Vec<Duration> = shares.flatten().collect();
+            offsets.sort();
+            assert_eq!(offsets.len(), (rate * 4.0) as usize, "{rate} by {thread_count}");
+            assert_eq!(offsets[0], Duration::ZERO);
+            for (index, offset) in offsets.iter().enumerate() {
+                let expected = index as f64 / rate;
+                assert!((offset.as_secs_f64() - expected).abs() < 1e-8, "{index} of {rate}");
             }
         }
     }

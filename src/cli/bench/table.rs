@@ -15,32 +15,32 @@ type LatencyRow = (&'static str, fn(&Latency) -> f64);
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let many = |count: usize, what: &str| match count {
-            1 => format!("1 {what}"),
-            _ => format!("{count} {what}s"),
+        let pluralize = |count: usize, noun: &str| match count {
+            1 => format!("1 {noun}"),
+            _ => format!("{count} {noun}s"),
         };
         let Report { work, address, connections, threads, duration_s, .. } = self;
-        let (connections, threads) = (many(*connections, "connection"), many(*threads, "thread"));
+        let (connections, threads) = (pluralize(*connections, "connection"), pluralize(*threads, "thread"));
         writeln!(f, "{work} {address}: {connections}, {threads}, {duration_s:.1} s\n")?;
         let mut row = |name: &str, value: String, rate: String| {
             writeln!(f, "{}", format!("{name:<12}{value:>12}  {rate}").trim_end())
         };
         let per_second = |rate: f64| format!("{}/s", humanize::count(rate.round() as u64));
-        let what = match *work {
+        let unit = match *work {
             "http" => "responses",
             "echo" => "echoes",
             "connect" => "connections",
             _ => "",
         };
-        if !what.is_empty() {
-            row(what, humanize::count(self.completed), per_second(self.completed_per_second))?;
+        if !unit.is_empty() {
+            row(unit, humanize::count(self.completed), per_second(self.completed_per_second))?;
         }
         for (name, count, rate) in [
             ("sent", self.sent_bytes, self.sent_bytes_per_second),
             ("received", self.received_bytes, self.received_bytes_per_second),
         ] {
             if count > 0 {
-                let rate = format!("{}/s, {}", humanize::bytes(rate as u64), bits(rate));
+                let rate = format!("{}/s, {}", humanize::bytes(rate as u64), format_bit_rate(rate));
                 row(name, humanize::bytes(count), rate)?;
             }
         }
@@ -51,18 +51,18 @@ impl fmt::Display for Report {
             let first = self.first_errors.get(kind).map_or("", String::as_str);
             row("failed", humanize::count(*count), format!("{kind}: {first}"))?;
         }
-        for (name, count, why) in [
+        for (name, count, explanation) in [
             ("unfinished", self.unanswered - self.unsent, "still in flight when the run ended"),
             ("not sent", self.unsent, "no connection was available"),
         ] {
             if count > 0 {
-                row(name, humanize::count(count), why.to_owned())?;
+                row(name, humanize::count(count), explanation.to_owned())?;
             }
         }
         if let Some(cpus) = self.own_cpus {
             row("client CPU", format!("{:.0}%", cpus * 100.0), String::new())?;
         }
-        self.latencies(f)?;
+        self.write_latencies(f)?;
         for note in self.notes() {
             writeln!(f, "\n{note}")?;
         }
@@ -71,7 +71,7 @@ impl fmt::Display for Report {
 }
 
 impl Report {
-    fn latencies(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_latencies(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let columns: Vec<(&str, &Latency)> =
             [("latency, ms", &self.latency_ms), ("non-2xx, ms", &self.latency_non_2xx_ms)]
                 .into_iter()
@@ -95,8 +95,8 @@ impl Report {
             ("p99.99", |latency| latency.p99_99),
             ("max", |latency| latency.max),
         ];
-        for (name, of) in rows {
-            line(name, columns.iter().map(|(_, latency)| format!("{:.3}", of(latency))).collect())?;
+        for (name, value_of) in rows {
+            line(name, columns.iter().map(|(_, latency)| format!("{:.3}", value_of(latency))).collect())?;
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Report {
 }
 
 /// Formats a rate in bits per second.
-fn bits(bytes_per_second: f64) -> String {
+fn format_bit_rate(bytes_per_second: f64) -> String {
     match bytes_per_second * 8.0 {
         bits if bits < 1e6 => format!("{:.0} kbit/s", bits / 1e3),
         bits if bits < 1e9 => format!("{:.1} Mbit/s", bits / 1e6),

@@ -25,24 +25,24 @@ impl Timeout {
         self.limit
     }
 
-    /// Runs `work`, which started at `now`. Returns `None` if it times out.
-    pub(super) async fn within<T>(
+    /// Runs `future` with a deadline counted from `started_at`. Returns `None` if it times out.
+    pub(super) async fn run<T>(
         &mut self,
-        now: Instant,
-        work: impl Future<Output = T>,
+        started_at: Instant,
+        future: impl Future<Output = T>,
     ) -> Option<T> {
-        let mut work = pin!(work);
-        let over = now + self.limit;
+        let mut future = pin!(future);
+        let deadline = started_at + self.limit;
         poll_fn(|context| {
-            if let Poll::Ready(done) = work.as_mut().poll(context) {
-                return Poll::Ready(Some(done));
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
             }
             // The timer was set for an earlier exchange, so it can fire early but never late.
             while self.timer.as_mut().poll(context).is_ready() {
-                if time::now() >= over {
+                if time::now() >= deadline {
                     return Poll::Ready(None);
                 }
-                self.timer.as_mut().reset(over.into());
+                self.timer.as_mut().reset(deadline.into());
             }
             Poll::Pending
         })
@@ -60,11 +60,11 @@ mod tests {
         // Together, these exceed the timeout.
         for _ in 0..4 {
             let short = sleep(Duration::from_millis(15));
-            assert_eq!(timeout.within(time::now(), short).await, Some(()));
+            assert_eq!(timeout.run(time::now(), short).await, Some(()));
         }
         let started = time::now();
-        assert_eq!(timeout.within(started, std::future::pending::<()>()).await, None);
+        assert_eq!(timeout.run(started, std::future::pending::<()>()).await, None);
         assert!(time::now() - started >= Duration::from_millis(40));
-        assert_eq!(timeout.within(time::now(), async { 7 }).await, Some(7));
+        assert_eq!(timeout.run(time::now(), async { 7 }).await, Some(7));
     }
 }

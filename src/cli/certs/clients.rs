@@ -5,9 +5,9 @@ use std::{fs, io};
 
 use rcgen::{Issuer, KeyPair};
 
-use super::params::{FROM_YESTERDAY, ca_params, failed};
-use super::set::{CA_NAME_PREFIX, Set};
-use super::{CertsError, CertsOptions, make};
+use super::params::{NOT_BEFORE_DAY, ca_params, generate_error};
+use super::set::{CA_NAME_PREFIX, CertSet};
+use super::{CertsError, CertsOptions, generate};
 use crate::net::tls::{Certificate, CertificateFiles, MaterialError};
 
 /// Maximum length of a common name (X.520, `ub-common-name`).
@@ -15,7 +15,7 @@ const MAX_NAME_LENGTH: usize = 64;
 
 /// An error in issuing client certificates.
 #[derive(Debug, thiserror::Error)]
-pub enum AddError {
+pub enum AddClientsError {
     /// The client name is invalid.
     #[error(
         "`{}` is not a valid client name; use 1 to 64 characters without control characters \
@@ -52,56 +52,56 @@ pub enum AddError {
 ///
 /// # Errors
 /// A name is invalid, or a file already exists or cannot be read or written.
-pub fn add(options: &CertsOptions, clients: &[String]) -> Result<String, AddError> {
+pub fn add_clients(options: &CertsOptions, clients: &[String]) -> Result<String, AddClientsError> {
     let CertsOptions { dir, days, force, .. } = options;
     if let Some(name) = clients.iter().find(|name| !is_valid_name(name)) {
-        return Err(AddError::Name(name.clone()));
+        return Err(AddClientsError::Name(name.clone()));
     }
     let mut report = String::new();
     let mut force = *force;
     if !dir.join("ca.crt").exists() {
-        report = make(options)?;
+        report = generate(options)?;
         // The new set contains `client.a`, which `clients` may also list.
         force = true;
     }
-    let mut set = Set::of(dir, issuer(dir)?);
+    let mut set = CertSet::with_issuer(dir, load_issuer(dir)?);
     for name in clients {
-        set.client(name, FROM_YESTERDAY, i64::from(*days))?;
+        set.issue_client(name, NOT_BEFORE_DAY, i64::from(*days))?;
     }
     if let Some(path) = set.paths().find(|path| !force && path.exists()) {
-        return Err(AddError::Exists(path));
+        return Err(AddClientsError::Exists(path));
     }
     set.write_files()?;
     Ok(report + &set.report)
 }
 
 fn is_valid_name(name: &str) -> bool {
-    let taken = ["ca", "server", "revoked", "expired"].contains(&name);
+    let is_reserved = ["ca", "server", "revoked", "expired"].contains(&name);
     let length = name.chars().count();
     // Authorization ignores leading and trailing spaces.
-    let as_is = name.trim() == name && !name.chars().any(char::is_control);
-    !taken && as_is && (1..=MAX_NAME_LENGTH).contains(&length)
+    let is_clean = name.trim() == name && !name.chars().any(char::is_control);
+    !is_reserved && is_clean && (1..=MAX_NAME_LENGTH).contains(&length)
 }
 
 /// Loads the CA from `dir`.
-fn issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, AddError> {
+fn load_issuer(dir: &Path) -> Result<Issuer<'static, KeyPair>, AddClientsError> {
     let [cert, key] = ["ca.crt", "ca.key"].map(|name| dir.join(name));
     let files = CertificateFiles { cert: cert.clone(), key: key.clone(), ocsp: None };
-    let facts = Certificate::read(files)?.facts;
-    let own = facts.subject.starts_with(&format!("CN={CA_NAME_PREFIX}"));
-    let Some(name) = facts.identity.common_name.filter(|_| own) else {
-        return Err(AddError::ForeignCa(cert));
+    let info = Certificate::read(files)?.facts;
+    let is_generated = info.subject.starts_with(&format!("CN={CA_NAME_PREFIX}"));
+    let Some(name) = info.identity.common_name.filter(|_| is_generated) else {
+        return Err(AddClientsError::ForeignCa(cert));
     };
     let pem =
-        fs::read_to_string(&key).map_err(|error| AddError::Read { path: key.clone(), error })?;
-    let key = KeyPair::from_pem(&pem).map_err(|error| failed("the CA", error))?;
+        fs::read_to_string(&key).map_err(|error| AddClientsError::Read { path: key.clone(), error })?;
+    let key = KeyPair::from_pem(&pem).map_err(|error| generate_error("the CA", error))?;
     Ok(Issuer::new(ca_params(&name, 0)?, key))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::certs::file_name::stem;
+    use crate::cli::certs::file_name::encode_stem;
     use crate::cli::certs::tests::handshake;
 
     fn options(dir: &Path) -> CertsOptions {
@@ -127,52 +127,52 @@ mod tests {
             ["client.a", "ops team", "../../etc/x", "jörg", ".", "a%2Fb", "a/b", "WEB.example"];
         let (first, later) = clients.split_at(3);
         // The first call creates the CA, and the second reuses it.
-        let report = add(&options, &names(first)).unwrap() + &add(&options, &names(later)).unwrap();
+        let report = add_clients(&options, &names(first)).unwrap() + &add_clients(&options, &names(later)).unwrap();
         assert!(
             report.contains("certs/ops%20team.crt  ops%20team.key  client certificate\n"),
             "{report}"
         );
         for name in clients {
-            let stem = stem(name);
-            let [cert, key] = ["crt", "key"].map(|end| options.dir.join(format!("{stem}.{end}")));
+            let stem = encode_stem(name);
+            let [cert, key] = ["crt", "key"].map(|extension| options.dir.join(format!("{stem}.{extension}")));
             let identity = Certificate::read(CertificateFiles { cert, key, ocsp: None });
             let identity = identity.unwrap().facts.identity;
             assert_eq!(identity.name(), name);
             assert!(identity.names().count() >= 2, "{identity:?}");
             handshake(&options.dir, &options.dir, &stem, "localhost").unwrap();
         }
-        let existing = |dir: &Path| fs::read_dir(dir).unwrap().count();
+        let count_entries = |dir: &Path| fs::read_dir(dir).unwrap().count();
         // The other nine files belong to the CA, the CRL, the server and the two invalid clients.
-        assert_eq!((existing(dir.path()), existing(&options.dir)), (1, 2 * clients.len() + 9));
+        assert_eq!((count_entries(dir.path()), count_entries(&options.dir)), (1, 2 * clients.len() + 9));
     }
 
     #[test]
     fn existing_files_are_kept_and_invalid_names_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let options = options(dir.path());
-        let rejected = |options: &CertsOptions, name: &str| {
-            add(options, &names(&[name])).unwrap_err().to_string()
+        let error_for = |options: &CertsOptions, name: &str| {
+            add_clients(options, &names(&[name])).unwrap_err().to_string()
         };
         for name in ["", "ca", "server", "revoked", "a\nb", "a ", &"x".repeat(65)] {
-            let rejected = rejected(&options, name);
-            assert!(rejected.contains("is not a valid client name; use"), "{rejected}");
-            assert!(!options.dir.exists(), "something was written");
+            let error = error_for(&options, name);
+            assert!(error.contains("is not a valid client name; use"), "{error}");
+            assert!(!options.dir.exists(), "no files may be written");
         }
-        add(&options, &names(&["x"])).unwrap();
+        add_clients(&options, &names(&["x"])).unwrap();
         let read = |name: &str| fs::read(options.dir.join(name)).unwrap();
         let before = ["ca.key", "x.key", "client.a.key"].map(read);
-        assert!(rejected(&options, "x").contains("x.key already exists"));
+        assert!(error_for(&options, "x").contains("x.key already exists"));
         assert_eq!(["ca.key", "x.key", "client.a.key"].map(read), before);
         let forced = CertsOptions { force: true, ..options.clone() };
-        add(&forced, &names(&["x"])).unwrap();
+        add_clients(&forced, &names(&["x"])).unwrap();
         let after = ["ca.key", "x.key", "client.a.key"].map(read);
-        assert_eq!([0, 1, 2].map(|place| before[place] == after[place]), [true, false, true]);
+        assert_eq!([0, 1, 2].map(|index| before[index] == after[index]), [true, false, true]);
 
         // A foreign CA is rejected, because its issuer name could not be reproduced.
-        for end in ["crt", "key"] {
-            let [from, to] = ["x", "ca"].map(|stem| options.dir.join(format!("{stem}.{end}")));
+        for extension in ["crt", "key"] {
+            let [from, to] = ["x", "ca"].map(|stem| options.dir.join(format!("{stem}.{extension}")));
             fs::copy(from, to).unwrap();
         }
-        assert!(rejected(&options, "y").contains("was not generated by `tidegate certs`"));
+        assert!(error_for(&options, "y").contains("was not generated by `tidegate certs`"));
     }
 }

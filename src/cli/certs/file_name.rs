@@ -1,16 +1,16 @@
 //! Maps client names to file names. The encoding is reversible and cannot escape the directory.
 
 /// Returns the file stem for `client`, with unsafe characters percent-encoded.
-pub(crate) fn stem(client: &str) -> String {
+pub(crate) fn encode_stem(client: &str) -> String {
     let mut stem = String::with_capacity(client.len());
-    for (at, character) in client.char_indices() {
-        let plain = match character {
+    for (index, character) in client.char_indices() {
+        let is_safe = match character {
             // A leading dot would hide the file.
-            '.' => at > 0,
+            '.' => index > 0,
             '-' | '_' | '~' | '@' | '+' | '=' | ',' => true,
             _ => character.is_ascii_alphanumeric() || !character.is_ascii(),
         };
-        if plain {
+        if is_safe {
             stem.push(character);
         } else {
             stem += &format!("%{:02X}", u32::from(character));
@@ -20,7 +20,7 @@ pub(crate) fn stem(client: &str) -> String {
 }
 
 /// Decodes a file stem into the client name.
-pub(crate) fn client(stem: &str) -> String {
+pub(crate) fn decode_stem(stem: &str) -> String {
     let mut parts = stem.split('%');
     let mut client = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -51,16 +51,16 @@ mod tests {
     #[test]
     fn ordinary_names_are_not_encoded() {
         for name in ["client.a", "revoked", "jörg", "a@example.com", "web-01.example.com"] {
-            assert_eq!(stem(name), name);
+            assert_eq!(encode_stem(name), name);
         }
-        assert_eq!(stem("../team a/b"), "%2E.%2Fteam%20a%2Fb");
+        assert_eq!(encode_stem("../team a/b"), "%2E.%2Fteam%20a%2Fb");
     }
 
     proptest! {
         #[test]
         fn encoding_is_reversible_and_yields_one_path_component(name in "(\\PC|[./%\\\\ ]){1,12}") {
-            let stem = stem(&name);
-            prop_assert_eq!(client(&stem), name);
+            let stem = encode_stem(&name);
+            prop_assert_eq!(decode_stem(&stem), name);
             let file = format!("{stem}.crt");
             let parts: Vec<_> = Path::new(&file).components().collect();
             prop_assert!(matches!(parts[..], [Component::Normal(part)] if part == &*file));
@@ -68,7 +68,7 @@ mod tests {
 
         #[test]
         fn decoding_never_panics(stem in "\\PC{0,12}") {
-            client(&stem);
+            decode_stem(&stem);
         }
     }
 }

@@ -11,9 +11,9 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 
-use self::set::Set;
+use self::set::CertSet;
 
-pub use self::clients::{AddError, add};
+pub use self::clients::{AddClientsError, add_clients};
 
 /// Subdirectory for the set signed by an untrusted CA.
 const UNTRUSTED_DIR: &str = "wrong";
@@ -59,10 +59,10 @@ pub enum CertsError {
         error: io::Error,
     },
     /// A certificate cannot be generated.
-    #[error("cannot generate a certificate for {what}: {error}")]
-    Make {
+    #[error("cannot generate a certificate for {subject}: {error}")]
+    Generate {
         /// The certificate's subject.
-        what: String,
+        subject: String,
         /// The reason.
         error: rcgen::Error,
     },
@@ -77,11 +77,11 @@ pub enum CertsError {
 /// # Errors
 /// A file already exists or cannot be written, or a name is invalid. All certificates are generated
 /// before the first file is written.
-pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
+pub fn generate(options: &CertsOptions) -> Result<String, CertsError> {
     let CertsOptions { dir, wrong_ca, force, .. } = options;
-    let wrong = dir.join(UNTRUSTED_DIR);
+    let untrusted_dir = dir.join(UNTRUSTED_DIR);
     let mut report = String::new();
-    let mut sets = vec![Set::make(options, dir)?];
+    let mut sets = vec![CertSet::generate(options, dir)?];
     if *wrong_ca {
         let required = ["ca.crt", "server.crt", "server.key"];
         if !force && required.iter().all(|name| dir.join(name).exists()) {
@@ -90,9 +90,9 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
             report +=
                 &format!("{} already contains certificates, which were kept\n", dir.display());
         }
-        sets.push(Set::make(options, &wrong)?);
+        sets.push(CertSet::generate(options, &untrusted_dir)?);
     }
-    let existing = sets.iter().flat_map(Set::paths).find(|path| path.exists());
+    let existing = sets.iter().flat_map(CertSet::paths).find(|path| path.exists());
     if let Some(path) = existing.filter(|_| !force) {
         return Err(CertsError::Exists(path));
     }
@@ -102,15 +102,15 @@ pub fn make(options: &CertsOptions) -> Result<String, CertsError> {
     if *wrong_ca {
         report += &format!(
             "{} is an untrusted CA: use its certificates to test rejection\n",
-            wrong.join("ca.crt").display()
+            untrusted_dir.join("ca.crt").display()
         );
     }
-    let shown = dir.display();
-    let id = if options.clients > 0 { "--id client.a " } else { "" };
+    let dir_name = dir.display();
+    let id_flag = if options.clients > 0 { "--id client.a " } else { "" };
     Ok(report
         + &format!(
-            "use them in a rule: tls: {{ cert: {shown}/server.crt, key: {shown}/server.key, \
-             client_ca: {shown}/ca.crt, client_crl: {shown}/ca.crl }}\nthen test with: \
-             tidegate client --certs {shown} {id}--connect 127.0.0.1:8443\n"
+            "use them in a rule: tls: {{ cert: {dir_name}/server.crt, key: {dir_name}/server.key, \
+             client_ca: {dir_name}/ca.crt, client_crl: {dir_name}/ca.crl }}\nthen test with: \
+             tidegate client --certs {dir_name} {id_flag}--connect 127.0.0.1:8443\n"
         ))
 }

@@ -47,10 +47,10 @@ pub(super) fn handshake(
     name: &str,
 ) -> Result<(), String> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let list = CertificateRevocationListDer::from_pem_file(dir.join("ca.crl")).unwrap();
+    let crl = CertificateRevocationListDer::from_pem_file(dir.join("ca.crl")).unwrap();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots(dir)), provider.clone())
-            .with_crls([list])
+            .with_crls([crl])
             .build()
             .unwrap();
     let server = ServerConfig::builder_with_provider(provider.clone())
@@ -83,10 +83,10 @@ pub(super) fn handshake(
 }
 
 #[test]
-fn each_generated_client_is_accepted_or_rejected_as_described() {
+fn only_valid_client_certificates_pass_the_handshake() {
     let dir = tempfile::tempdir().unwrap();
     let options = CertsOptions { wrong_ca: true, ..options(dir.path()) };
-    let report = make(&options).unwrap();
+    let report = generate(&options).unwrap();
     let certs = &options.dir;
     assert!(report.contains("tidegate client --certs"), "{report}");
     for (client, name) in
@@ -94,42 +94,42 @@ fn each_generated_client_is_accepted_or_rejected_as_described() {
     {
         handshake(certs, certs, client, name).unwrap();
     }
-    let rejected = |client: &str| handshake(certs, certs, client, "localhost").unwrap_err();
-    assert!(rejected("revoked").contains("Revoked"), "{}", rejected("revoked"));
-    assert!(rejected("expired").contains("xpired"), "{}", rejected("expired"));
-    assert!(rejected("server").contains("extended key usage"), "{}", rejected("server"));
-    let other = handshake(certs, certs, "client.a", "example.org").unwrap_err();
-    assert!(other.starts_with("client: ") && other.contains("not valid for name"), "{other}");
+    let error_for = |client: &str| handshake(certs, certs, client, "localhost").unwrap_err();
+    assert!(error_for("revoked").contains("Revoked"), "{}", error_for("revoked"));
+    assert!(error_for("expired").contains("xpired"), "{}", error_for("expired"));
+    assert!(error_for("server").contains("extended key usage"), "{}", error_for("server"));
+    let name_error = handshake(certs, certs, "client.a", "example.org").unwrap_err();
+    assert!(name_error.starts_with("client: ") && name_error.contains("not valid for name"), "{name_error}");
 
-    let wrong = certs.join("wrong");
-    handshake(&wrong, &wrong, "client.a", "localhost").unwrap();
-    assert!(handshake(certs, &wrong, "client.a", "localhost").unwrap_err().starts_with("client: "));
-    fs::copy(certs.join("ca.crt"), wrong.join("ca.crt")).unwrap();
-    let imposter = handshake(certs, &wrong, "client.a", "localhost").unwrap_err();
-    assert!(imposter.starts_with("server: ") && imposter.contains("UnknownIssuer"), "{imposter}");
+    let untrusted_dir = certs.join("wrong");
+    handshake(&untrusted_dir, &untrusted_dir, "client.a", "localhost").unwrap();
+    assert!(handshake(certs, &untrusted_dir, "client.a", "localhost").unwrap_err().starts_with("client: "));
+    fs::copy(certs.join("ca.crt"), untrusted_dir.join("ca.crt")).unwrap();
+    let issuer_error = handshake(certs, &untrusted_dir, "client.a", "localhost").unwrap_err();
+    assert!(issuer_error.starts_with("server: ") && issuer_error.contains("UnknownIssuer"), "{issuer_error}");
 }
 
 #[test]
 fn clients_have_identities_and_keys_are_private() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
-    make(&options).unwrap();
+    generate(&options).unwrap();
     let files = |stem: &str| CertificateFiles {
         cert: options.dir.join(format!("{stem}.crt")),
         key: options.dir.join(format!("{stem}.key")),
         ocsp: None,
     };
-    let facts = Certificate::read(files("client.b")).unwrap().facts;
-    assert_eq!(facts.identity.common_name.as_deref(), Some("client.b"));
-    assert_eq!(facts.identity.uris, ["spiffe://tidegate/client.b"]);
-    assert_eq!(facts.identity.dns, ["client.b"]);
-    let left = (facts.not_after_ms - time::unix_ms()) / 3_600_000;
-    assert!((20 * 24 - 1..=20 * 24).contains(&left), "{left} hours");
+    let info = Certificate::read(files("client.b")).unwrap().facts;
+    assert_eq!(info.identity.common_name.as_deref(), Some("client.b"));
+    assert_eq!(info.identity.uris, ["spiffe://tidegate/client.b"]);
+    assert_eq!(info.identity.dns, ["client.b"]);
+    let hours_left = (info.not_after_ms - time::unix_ms()) / 3_600_000;
+    assert!((20 * 24 - 1..=20 * 24).contains(&hours_left), "{hours_left} hours");
     assert!(!options.dir.join("client.c.crt").exists());
     for entry in fs::read_dir(&options.dir).unwrap() {
         let path = entry.unwrap().path();
         let mode = path.metadata().unwrap().permissions().mode() & 0o777;
-        let private = path.extension().is_some_and(|ending| ending == "key");
+        let private = path.extension().is_some_and(|extension| extension == "key");
         assert_eq!(mode, if private { 0o600 } else { 0o644 }, "{}", path.display());
     }
 }
@@ -138,40 +138,40 @@ fn clients_have_identities_and_keys_are_private() {
 fn overwriting_requires_force() {
     let dir = tempfile::tempdir().unwrap();
     let options = options(dir.path());
-    make(&options).unwrap();
+    generate(&options).unwrap();
     let ca = || fs::read_to_string(options.dir.join("ca.crt")).unwrap();
     let before = ca();
-    let rejected = make(&options).unwrap_err().to_string();
-    assert!(rejected.contains("--force") && rejected.contains("ca.crt"), "{rejected}");
+    let error = generate(&options).unwrap_err().to_string();
+    assert!(error.contains("--force") && error.contains("ca.crt"), "{error}");
     assert_eq!(ca(), before);
     // Adding the untrusted set overwrites nothing.
-    let beside = CertsOptions { wrong_ca: true, ..options.clone() };
-    assert!(make(&beside).unwrap().contains("were kept"));
+    let with_untrusted_ca = CertsOptions { wrong_ca: true, ..options.clone() };
+    assert!(generate(&with_untrusted_ca).unwrap().contains("were kept"));
     assert_eq!(ca(), before);
-    assert!(make(&beside).is_err(), "now both are there");
+    assert!(generate(&with_untrusted_ca).is_err(), "both sets exist now");
     let forced = CertsOptions { force: true, ..options.clone() };
-    make(&forced).unwrap();
+    generate(&forced).unwrap();
     assert_ne!(ca(), before);
 }
 
 #[test]
-fn any_existing_file_blocks_generation_and_stale_files_are_reported() {
+fn existing_files_block_generation_and_stale_ones_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let options = CertsOptions { wrong_ca: true, ..options(dir.path()) };
     for name in ["ca.key", "server.key", "client.b.key", "ca.crl", "wrong/ca.key"] {
         let path = options.dir.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "mine").unwrap();
-        let rejected = make(&options).unwrap_err().to_string();
-        assert!(rejected.contains(&format!("{name} already exists")), "{rejected}");
+        let error = generate(&options).unwrap_err().to_string();
+        assert!(error.contains(&format!("{name} already exists")), "{error}");
         let existing = fs::read_dir(path.parent().unwrap()).unwrap();
         let files = existing.filter(|entry| entry.as_ref().unwrap().path().is_file());
         assert_eq!((fs::read_to_string(&path).unwrap().as_str(), files.count()), ("mine", 1));
         fs::remove_file(&path).unwrap();
     }
-    let report = make(&options).unwrap();
+    let report = generate(&options).unwrap();
     assert!(!report.contains("previous CA"), "{report}");
-    let report = make(&CertsOptions { force: true, clients: 0, ..options }).unwrap();
+    let report = generate(&CertsOptions { force: true, clients: 0, ..options }).unwrap();
     for name in ["client.a", "client.b"] {
         assert!(report.contains(&format!("{name}.crt  was signed by a previous CA")), "{report}");
     }
@@ -182,8 +182,8 @@ fn invalid_server_names_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     for name in ["bücher.example", "", "a b", "https://a.example", "a.example:8443", "*", "a.*"] {
         let options = CertsOptions { server_names: vec![name.to_owned()], ..options(dir.path()) };
-        let rejected = make(&options).unwrap_err().to_string();
-        assert!(rejected.contains(&format!("`{name}` is not a valid server name")), "{rejected}");
-        assert!(!options.dir.exists(), "something was written");
+        let error = generate(&options).unwrap_err().to_string();
+        assert!(error.contains(&format!("`{name}` is not a valid server name")), "{error}");
+        assert!(!options.dir.exists(), "no files may be written");
     }
 }

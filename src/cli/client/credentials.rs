@@ -17,7 +17,7 @@ pub struct Credentials {
     /// Overrides `ca.crt` in `dir`.
     pub ca: Option<PathBuf>,
     /// Overrides the certificate and key selected by `id`.
-    pub pair: Option<(PathBuf, PathBuf)>,
+    pub cert_and_key: Option<(PathBuf, PathBuf)>,
     /// The name for SNI and verification. Defaults to the target host.
     pub server_name: Option<String>,
 }
@@ -26,7 +26,7 @@ pub struct Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// The directory has no certificate for this client.
-    #[error("{} has no certificate for `{id}`; {}", .dir.display(), hint(.available))]
+    #[error("{} has no certificate for `{id}`; {}", .dir.display(), available_clients_hint(.available))]
     UnknownClient {
         /// The client.
         id: String,
@@ -55,7 +55,7 @@ impl Credentials {
     ///
     /// # Errors
     /// A file is missing or invalid.
-    pub fn read(self) -> Result<OriginatePlan, CredentialsError> {
+    pub fn load(self) -> Result<OriginatePlan, CredentialsError> {
         let ca = match self.ca {
             Some(ca) => ca,
             None => {
@@ -66,13 +66,13 @@ impl Credentials {
                 ca
             }
         };
-        let files = match (self.pair, self.id) {
+        let files = match (self.cert_and_key, self.id) {
             (Some(pair), _) => Some(pair),
             (None, None) => None,
             (None, Some(id)) => {
-                let file = |stem: &str, end| self.dir.join(format!("{stem}.{end}"));
+                let file = |stem: &str, extension| self.dir.join(format!("{stem}.{extension}"));
                 // The unencoded name covers files that another tool created.
-                let stems = [file_name::stem(&id), id.clone()];
+                let stems = [file_name::encode_stem(&id), id.clone()];
                 let Some(stem) = stems.iter().find(|stem| file(stem, "crt").exists()) else {
                     let available = clients_in(&self.dir);
                     return Err(CredentialsError::UnknownClient { id, dir: self.dir, available });
@@ -94,15 +94,15 @@ fn clients_in(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let name = |entry: fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
-        name.strip_suffix(".crt").map(file_name::client)
+        name.strip_suffix(".crt").map(file_name::decode_stem)
     };
-    let own = |name: &String| !["ca", "server"].contains(&name.as_str());
-    let mut names: Vec<_> = entries.filter_map(name).filter(own).collect();
+    let is_client = |name: &String| !["ca", "server"].contains(&name.as_str());
+    let mut names: Vec<_> = entries.filter_map(name).filter(is_client).collect();
     names.sort();
     names
 }
 
-fn hint(available: &[String]) -> String {
+fn available_clients_hint(available: &[String]) -> String {
     match available {
         [] => "create one with `tidegate certs`, or choose another directory with `--certs`"
             .to_owned(),

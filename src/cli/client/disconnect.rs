@@ -21,7 +21,7 @@ pub(super) enum Disconnect {
     /// The server closed the connection.
     Closed,
     /// An I/O error occurred, possibly wrapping a TLS alert from the server.
-    Broken(io::Error),
+    Io(io::Error),
 }
 
 impl From<io::Error> for Disconnect {
@@ -29,7 +29,7 @@ impl From<io::Error> for Disconnect {
         match error.kind() {
             // A node may close without sending close_notify.
             io::ErrorKind::UnexpectedEof => Disconnect::Closed,
-            _ => Disconnect::Broken(error),
+            _ => Disconnect::Io(error),
         }
     }
 }
@@ -37,20 +37,20 @@ impl From<io::Error> for Disconnect {
 impl Disconnect {
     /// Returns the text to print. `no_reply` is true if the connection never delivered a reply.
     pub(super) fn describe(&self, options: &ClientOptions, no_reply: bool) -> String {
-        let to = &options.connect;
+        let target = &options.target;
         match self {
             Disconnect::Connect(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 format!(
-                    "connection to {to} refused; check that the node is running and the port \
+                    "connection to {target} refused; check that the node is running and the port \
                      is correct"
                 )
             }
-            Disconnect::Connect(error) => format!("cannot connect to {to}: {error}"),
+            Disconnect::Connect(error) => format!("cannot connect to {target}: {error}"),
             Disconnect::ConnectTimeout => {
-                format!("connection to {to} timed out after {} s", CONNECT_TIMEOUT.as_secs())
+                format!("connection to {target} timed out after {} s", CONNECT_TIMEOUT.as_secs())
             }
             Disconnect::ReplyTimeout => format!("no reply within {} s", REPLY_TIMEOUT.as_secs()),
-            Disconnect::Tls(error) | Disconnect::Broken(error) => {
+            Disconnect::Tls(error) | Disconnect::Io(error) => {
                 if error.kind() == io::ErrorKind::UnexpectedEof {
                     return describe_rejection(options, "closed");
                 }
@@ -67,8 +67,8 @@ impl Disconnect {
     }
 }
 
-fn describe_rejection(options: &ClientOptions, how: &str) -> String {
-    let guess = match options.tls {
+fn describe_rejection(options: &ClientOptions, cause: &str) -> String {
+    let likely_causes = match options.tls {
         Some(_) => {
             "the client may be unauthorized or over a limit, or no backend is available; see \
              the node's log"
@@ -78,7 +78,7 @@ fn describe_rejection(options: &ClientOptions, how: &str) -> String {
              TLS (omit `--plain`)"
         }
     };
-    format!("rejected without a reply ({how}): {guess}")
+    format!("rejected without a reply ({cause}): {likely_causes}")
 }
 
 fn describe_tls(error: &Error, options: &ClientOptions) -> String {
@@ -94,16 +94,16 @@ fn describe_tls(error: &Error, options: &ClientOptions) -> String {
 
 fn describe_alert(alert: AlertDescription, options: &ClientOptions) -> String {
     use AlertDescription as Alert;
-    let client_certificate =
-        |why: &str| format!("the server rejected the client certificate: {why}");
+    let client_certificate_error =
+        |reason: &str| format!("the server rejected the client certificate: {reason}");
     match alert {
-        Alert::CertificateRevoked => client_certificate("revoked"),
-        Alert::CertificateExpired => client_certificate("expired or not yet valid"),
-        Alert::UnknownCA => client_certificate("issued by a CA that the server does not trust"),
+        Alert::CertificateRevoked => client_certificate_error("revoked"),
+        Alert::CertificateExpired => client_certificate_error("expired or not yet valid"),
+        Alert::UnknownCA => client_certificate_error("issued by a CA that the server does not trust"),
         // The issuer has the trusted CA's name but a different key.
-        Alert::BadCertificate | Alert::DecryptError => client_certificate("invalid signature"),
-        Alert::UnsupportedCertificate => client_certificate("not valid for client authentication"),
-        Alert::CertificateUnknown => client_certificate("no reason given"),
+        Alert::BadCertificate | Alert::DecryptError => client_certificate_error("invalid signature"),
+        Alert::UnsupportedCertificate => client_certificate_error("not valid for client authentication"),
+        Alert::CertificateUnknown => client_certificate_error("no reason given"),
         Alert::CertificateRequired => {
             "the server requires a client certificate; select one with `--id`".to_owned()
         }
@@ -125,27 +125,27 @@ fn describe_alert(alert: AlertDescription, options: &ClientOptions) -> String {
 fn describe_certificate(error: &CertificateError, options: &ClientOptions) -> String {
     use CertificateError as Bad;
     let name = server_name(options);
-    let server_certificate = |why: &str| format!("cannot verify the server certificate: {why}");
+    let server_certificate_error = |reason: &str| format!("cannot verify the server certificate: {reason}");
     match error {
         Bad::UnknownIssuer | Bad::BadSignature => {
             let file = match options.tls.as_ref().map(|tls| &tls.trust) {
                 Some(Trust::Roots(roots)) => roots.file.display().to_string(),
                 _ => "a trusted CA".to_owned(),
             };
-            server_certificate(&format!("not signed by {file}; specify its CA with `--ca`"))
+            server_certificate_error(&format!("not signed by {file}; specify its CA with `--ca`"))
         }
-        Bad::NotValidForName | Bad::NotValidForNameContext { .. } => server_certificate(&format!(
+        Bad::NotValidForName | Bad::NotValidForNameContext { .. } => server_certificate_error(&format!(
             "not valid for `{name}`; select one of its names with `--server-name`"
         )),
-        Bad::Expired | Bad::ExpiredContext { .. } => server_certificate("expired"),
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => server_certificate("not yet valid"),
-        error => server_certificate(&error.to_string()),
+        Bad::Expired | Bad::ExpiredContext { .. } => server_certificate_error("expired"),
+        Bad::NotValidYet | Bad::NotValidYetContext { .. } => server_certificate_error("not yet valid"),
+        error => server_certificate_error(&error.to_string()),
     }
 }
 
 fn server_name(options: &ClientOptions) -> String {
-    let named = options.tls.as_ref().and_then(|tls| tls.server_name.clone());
-    named.unwrap_or_else(|| match &options.connect.host {
+    let configured_name = options.tls.as_ref().and_then(|tls| tls.server_name.clone());
+    configured_name.unwrap_or_else(|| match &options.target.host {
         crate::base::Host::Ip(ip) => ip.to_string(),
         crate::base::Host::Name(name) => name.to_string(),
     })

@@ -34,13 +34,13 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Maximum length of a received line.
 const MAX_LINE_LENGTH: u64 = 64 * 1024;
 /// Prefix of the test backend's replies.
-const REPLY: &str = "Reply from upstream ";
+const REPLY_PREFIX: &str = "Reply from upstream ";
 
 /// The settings of a test client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The server: a rule, or a backend.
-    pub connect: Endpoint,
+    pub target: Endpoint,
     /// The client's name, in the lines that it sends and prints.
     pub name: String,
     /// TLS settings, or `None` for plaintext.
@@ -51,16 +51,16 @@ pub struct ClientOptions {
     pub interval: RangeInclusive<u64>,
 }
 
-/// Runs until all lines are sent or `stopped` resolves. Calls `print` with a line for each event.
+/// Runs until all lines are sent or `shutdown` resolves. Calls `print` with a line for each event.
 ///
 /// # Errors
 /// The TLS options are invalid.
 pub async fn run(
     options: &ClientOptions,
-    stopped: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()>,
     print: &(dyn Fn(&str) + Sync),
 ) -> Result<Summary, CredentialsError> {
-    let originator = options.tls.as_ref().map(|plan| Originator::new(plan, &options.connect));
+    let originator = options.tls.as_ref().map(|plan| Originator::new(plan, &options.target));
     if let Some(error) = originator.as_ref().and_then(Originator::fault) {
         return Err(CredentialsError::Setup(error.to_string()));
     }
@@ -68,15 +68,15 @@ pub async fn run(
         options,
         originator,
         print,
-        used: 0,
-        summary: Summary::begin(&options.name, time::now()),
+        attempts: 0,
+        summary: Summary::new(&options.name, time::now()),
     };
     tokio::select! {
         biased;
-        () = stopped => {}
+        () = shutdown => {}
         () = client.run_to_end() => {}
     }
-    client.summary.end(time::now());
+    client.summary.finish(time::now());
     Ok(client.summary)
 }
 
@@ -84,15 +84,15 @@ struct Client<'a> {
     options: &'a ClientOptions,
     originator: Option<Originator>,
     print: &'a (dyn Fn(&str) + Sync),
-    /// How many of `options.count` are used up.
-    used: u64,
+    /// Lines sent plus failed connections, counted against `options.count`.
+    attempts: u64,
     summary: Summary,
 }
 
 /// A connection, and a description of it to print.
 struct Connection {
     stream: BufReader<Box<dyn Stream>>,
-    state: String,
+    description: String,
 }
 
 /// A plaintext or TLS stream.
@@ -103,43 +103,43 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 impl Client<'_> {
     async fn run_to_end(&mut self) {
         loop {
-            let before = self.used;
+            let attempts_before = self.attempts;
             let replies = self.summary.replies();
             let Err(disconnect) = self.run_connection().await else { return };
-            if self.used == before {
-                self.used += 1;
+            if self.attempts == attempts_before {
+                self.attempts += 1;
             }
             let no_reply = self.summary.replies() == replies;
-            let why = disconnect.describe(self.options, no_reply);
-            self.summary.ended(&why, no_reply);
+            let reason = disconnect.describe(self.options, no_reply);
+            self.summary.record_disconnect(&reason, no_reply);
             if self.is_done() {
-                self.print(&why);
+                self.print(&reason);
                 return;
             }
-            self.print(&format!("{why}; reconnecting in {} ms", RECONNECT_DELAY.as_millis()));
+            self.print(&format!("{reason}; reconnecting in {} ms", RECONNECT_DELAY.as_millis()));
             tokio::time::sleep(RECONNECT_DELAY).await;
             self.summary.reconnects += 1;
         }
     }
 
     fn is_done(&self) -> bool {
-        self.options.count.is_some_and(|count| self.used >= count)
+        self.options.count.is_some_and(|count| self.attempts >= count)
     }
 
-    fn print(&self, what: &str) {
-        (self.print)(&format!("{}  {what}", self.options.name));
+    fn print(&self, message: &str) {
+        (self.print)(&format!("{}  {message}", self.options.name));
     }
 
     /// Runs one connection. Returns `Ok` once the last line has its reply.
     async fn run_connection(&mut self) -> Result<(), Disconnect> {
         let connecting = timeout(CONNECT_TIMEOUT, self.connect()).await;
-        let Connection { mut stream, state } =
+        let Connection { mut stream, description } =
             connecting.map_err(|_| Disconnect::ConnectTimeout)??;
         // In TLS 1.3 the server can still reject the client, so report the connection only after
         // the first reply.
-        let mut unprinted = Some(state);
+        let mut unprinted = Some(description);
         loop {
-            self.used += 1;
+            self.attempts += 1;
             self.summary.sent += 1;
             let number = self.summary.sent;
             let text = format!("hello {number} from {}", self.options.name);
@@ -147,36 +147,36 @@ impl Client<'_> {
             let reply = async {
                 stream.write_all(format!("{text}\n").as_bytes()).await?;
                 stream.flush().await?;
-                reply(&mut stream, &text, &|other| self.print(&format!("      {other}"))).await
+                read_reply(&mut stream, &text, &|other| self.print(&format!("      {other}"))).await
             };
             let reply = match timeout(REPLY_TIMEOUT, reply).await {
                 Ok(reply) => reply?,
                 Err(_) => return Err(Disconnect::ReplyTimeout),
             };
-            let took = time::now() - started;
-            if let Some(state) = unprinted.take() {
-                self.print(&state);
+            let latency = time::now() - started;
+            if let Some(description) = unprinted.take() {
+                self.print(&description);
             }
-            self.print(&format!("#{number}  {}  {}", summary::ms(took), masked(&reply)));
-            self.summary.replied(upstream(&reply, &text), took);
+            self.print(&format!("#{number}  {}  {}", summary::format_ms(latency), masked(&reply)));
+            self.summary.record_reply(upstream_name(&reply, &text), latency);
             if self.is_done() {
                 // A failed shutdown does not affect the result.
                 let _ = timeout(RECONNECT_DELAY, stream.shutdown()).await;
                 return Ok(());
             }
-            self.pause(&mut stream).await?;
+            self.wait_for_next_line(&mut stream).await?;
         }
     }
 
     /// Waits until the next line is due. Returns early if the connection closes.
-    async fn pause(&self, stream: &mut BufReader<Box<dyn Stream>>) -> Result<(), Disconnect> {
-        let length = Duration::from_millis(rand::random_range(self.options.interval.clone()));
-        let over = tokio::time::sleep(length);
-        tokio::pin!(over);
+    async fn wait_for_next_line(&self, stream: &mut BufReader<Box<dyn Stream>>) -> Result<(), Disconnect> {
+        let delay = Duration::from_millis(rand::random_range(self.options.interval.clone()));
+        let timer = tokio::time::sleep(delay);
+        tokio::pin!(timer);
         loop {
             tokio::select! {
-                () = &mut over => return Ok(()),
-                more = stream.fill_buf() => if more?.is_empty() { return Err(Disconnect::Closed) },
+                () = &mut timer => return Ok(()),
+                buffered = stream.fill_buf() => if buffered?.is_empty() { return Err(Disconnect::Closed) },
             }
             let line = timeout(REPLY_TIMEOUT, read_line(stream)).await;
             let line = line.map_err(|_| Disconnect::ReplyTimeout)??;
@@ -185,20 +185,20 @@ impl Client<'_> {
     }
 
     async fn connect(&self) -> Result<Connection, Disconnect> {
-        let to = &self.options.connect;
-        let stream = match &to.host {
-            Host::Ip(ip) => TcpStream::connect(SocketAddr::new(*ip, to.port)).await,
-            Host::Name(name) => TcpStream::connect((&**name, to.port)).await,
+        let target = &self.options.target;
+        let stream = match &target.host {
+            Host::Ip(ip) => TcpStream::connect(SocketAddr::new(*ip, target.port)).await,
+            Host::Name(name) => TcpStream::connect((&**name, target.port)).await,
         };
         let stream = stream.map_err(Disconnect::Connect)?;
         // Do not let Nagle's algorithm delay a line.
         let _ = stream.set_nodelay(true);
         let Some(originator) = &self.originator else {
-            let state = format!("connected to {to}, plaintext");
-            return Ok(Connection { stream: BufReader::new(Box::new(stream)), state });
+            let description = format!("connected to {target}, plaintext");
+            return Ok(Connection { stream: BufReader::new(Box::new(stream)), description });
         };
-        let begun = originator.begin(stream);
-        let handshake = begun.map_err(|error| Disconnect::Tls(io::Error::other(error)))?;
+        let started = originator.begin(stream);
+        let handshake = started.map_err(|error| Disconnect::Tls(io::Error::other(error)))?;
         let stream = handshake.await.map_err(Disconnect::Tls)?;
         let session = stream.get_ref().1;
         let version = match session.protocol_version() {
@@ -209,20 +209,20 @@ impl Client<'_> {
             Some(HandshakeKind::Resumed) => "session resumed",
             _ => "new session",
         };
-        let state = format!("connected to {to}, {version}, {kind}");
-        Ok(Connection { stream: BufReader::new(Box::new(stream)), state })
+        let description = format!("connected to {target}, {version}, {kind}");
+        Ok(Connection { stream: BufReader::new(Box::new(stream)), description })
     }
 }
 
 /// Reads until a line names an upstream or echoes `text`, and prints any other lines.
-async fn reply(
+async fn read_reply(
     stream: &mut BufReader<Box<dyn Stream>>,
     text: &str,
     print: &(dyn Fn(&str) + Sync),
 ) -> Result<String, Disconnect> {
     loop {
         let line = read_line(stream).await?;
-        if line.starts_with(REPLY) || line.ends_with(text) {
+        if line.starts_with(REPLY_PREFIX) || line.ends_with(text) {
             return Ok(line);
         }
         print(&masked(&line));
@@ -238,7 +238,7 @@ async fn read_line(stream: &mut BufReader<Box<dyn Stream>>) -> Result<String, Di
 }
 
 /// Extracts the upstream's name from a reply.
-fn upstream<'a>(reply: &'a str, text: &str) -> Option<&'a str> {
-    let name = reply.strip_prefix(REPLY)?;
+fn upstream_name<'a>(reply: &'a str, text: &str) -> Option<&'a str> {
+    let name = reply.strip_prefix(REPLY_PREFIX)?;
     Some(name.strip_suffix(text).map_or(name, |name| name.trim_end_matches([':', ' '])))
 }

@@ -17,12 +17,12 @@ pub struct Summary {
     /// Replies by upstream.
     upstreams: BTreeMap<String, u64>,
     /// Connections that ended without a reply, by reason.
-    refusals: BTreeMap<String, u64>,
+    rejections: BTreeMap<String, u64>,
     latencies: Vec<Duration>,
 }
 
 impl Summary {
-    pub(super) fn begin(name: &str, now: Instant) -> Self {
+    pub(super) fn new(name: &str, now: Instant) -> Self {
         Summary {
             name: name.to_owned(),
             started: now,
@@ -30,24 +30,24 @@ impl Summary {
             sent: 0,
             reconnects: 0,
             upstreams: BTreeMap::new(),
-            refusals: BTreeMap::new(),
+            rejections: BTreeMap::new(),
             latencies: Vec::new(),
         }
     }
 
-    pub(super) fn replied(&mut self, upstream: Option<&str>, took: Duration) {
+    pub(super) fn record_reply(&mut self, upstream: Option<&str>, latency: Duration) {
         let upstream = upstream.unwrap_or("(unnamed backend)");
         *self.upstreams.entry(upstream.to_owned()).or_default() += 1;
-        self.latencies.push(took);
+        self.latencies.push(latency);
     }
 
-    pub(super) fn ended(&mut self, why: &str, no_reply: bool) {
+    pub(super) fn record_disconnect(&mut self, reason: &str, no_reply: bool) {
         if no_reply {
-            *self.refusals.entry(why.to_owned()).or_default() += 1;
+            *self.rejections.entry(reason.to_owned()).or_default() += 1;
         }
     }
 
-    pub(super) fn end(&mut self, now: Instant) {
+    pub(super) fn finish(&mut self, now: Instant) {
         self.duration = now.saturating_duration_since(self.started);
     }
 
@@ -62,14 +62,14 @@ impl Summary {
     }
 
     /// Connections that ended without a reply, by reason.
-    pub fn refusals(&self) -> &BTreeMap<String, u64> {
-        &self.refusals
+    pub fn rejections(&self) -> &BTreeMap<String, u64> {
+        &self.rejections
     }
 }
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let refusals: u64 = self.refusals.values().sum();
+        let rejections: u64 = self.rejections.values().sum();
         let Summary { name, sent, reconnects, .. } = self;
         let seconds = self.duration.as_secs_f64();
         writeln!(f, "{name}: {seconds:.1} s")?;
@@ -78,22 +78,22 @@ impl fmt::Display for Summary {
         for (upstream, count) in &self.upstreams {
             writeln!(f, "    {count} from {upstream}")?;
         }
-        writeln!(f, "  rejected    {refusals}")?;
-        for (why, count) in &self.refusals {
-            writeln!(f, "    {count} × {why}")?;
+        writeln!(f, "  rejected    {rejections}")?;
+        for (reason, count) in &self.rejections {
+            writeln!(f, "    {count} × {reason}")?;
         }
         writeln!(f, "  reconnects  {reconnects}")?;
         let mut latencies = self.latencies.clone();
         latencies.sort();
         if let (Some(min), Some(max)) = (latencies.first(), latencies.last()) {
             let median = latencies[latencies.len() / 2];
-            let [min, median, max] = [*min, median, *max].map(ms);
+            let [min, median, max] = [*min, median, *max].map(format_ms);
             writeln!(f, "  latency     min {min}, median {median}, max {max}")?;
         }
         Ok(())
     }
 }
 
-pub(super) fn ms(took: Duration) -> String {
-    format!("{:.1} ms", took.as_secs_f64() * 1000.0)
+pub(super) fn format_ms(latency: Duration) -> String {
+    format!("{:.1} ms", latency.as_secs_f64() * 1000.0)
 }

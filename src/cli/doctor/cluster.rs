@@ -1,13 +1,13 @@
 //! Checks of the cluster, from the queried node's point of view.
 
-use super::{CheckResult, Facts, Finding, Running, shell_quote};
-use crate::admin::api_types::{AbsentLink, PeerLink};
+use super::{CheckResult, Facts, Finding, NodeViews, shell_quote};
+use crate::admin::api_types::{AbsentPeerLink, PeerLink};
 use crate::admin::humanize;
 
 /// Maximum clock skew. Beyond it, logs and ban times are hard to compare.
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
-pub(super) fn gossip(facts: &Facts) -> CheckResult {
+pub(super) fn check_gossip(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let Some(gossip) = &status.gossip else { return Ok(Vec::new()) };
     // A node that cannot join is alone as a consequence, so report only the cause.
@@ -27,9 +27,9 @@ pub(super) fn gossip(facts: &Facts) -> CheckResult {
             "the previous keys stay in use until the node restarts",
         ),
     ];
-    let finding = |(why, what, effect): (Option<&String>, &str, &str)| {
+    let finding = |(cause, problem, effect): (Option<&String>, &str, &str)| {
         Some(Finding {
-            measured: format!("{what}: {}", why?),
+            measured: format!("{problem}: {}", cause?),
             needed: "working gossip with all peers".to_owned(),
             why: effect.to_owned(),
             command: "tidegate status".to_owned(),
@@ -39,26 +39,26 @@ pub(super) fn gossip(facts: &Facts) -> CheckResult {
     Ok(problems.into_iter().filter_map(finding).collect())
 }
 
-pub(super) fn members(facts: &Facts) -> CheckResult {
+pub(super) fn check_members(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let members = &node.members.members;
     let absent = node.peers.as_ref().map_or(&[][..], |links| &links.absent);
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for member in members.iter().filter(|member| member.state == "failed") {
-        let who = format!("{} at {} has failed", member.name, member.address);
+        let summary = format!("{} at {} has failed", member.name, member.address);
         let link = absent.iter().find(|link| link.failed && link.address == member.address);
-        found.push(diagnose_absent_peer(&who, &member.address, link, node));
+        findings.push(diagnose_absent_peer(&summary, &member.address, link, node));
     }
     // A seed hostname may resolve to more addresses than there are nodes. Report an address only if
     // it shows signs of life or this node has no peers.
     let alone = node.status.gossip.as_ref().is_some_and(|gossip| gossip.alone.is_some());
     let non_members = absent.iter().filter(|link| !link.failed);
-    for link in non_members.filter(|link| alone || recently_heard(link) || link.fault.is_none()) {
-        let who = format!("{} is listed in `cluster.peers` but is not a member", link.address);
-        found.push(diagnose_absent_peer(&who, &link.address, Some(link), node));
+    for link in non_members.filter(|link| alone || has_recent_datagrams(link) || link.fault.is_none()) {
+        let summary = format!("{} is listed in `cluster.peers` but is not a member", link.address);
+        findings.push(diagnose_absent_peer(&summary, &link.address, Some(link), node));
     }
     for member in members.iter().filter(|member| member.duplicate_name && !member.own) {
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!(
                 "{} uses the name {}, which another node also uses",
                 member.address, member.name
@@ -69,10 +69,10 @@ pub(super) fn members(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    Ok(found)
+    Ok(findings)
 }
 
-pub(super) fn config_drift(facts: &Facts) -> CheckResult {
+pub(super) fn check_config_drift(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let peers: Vec<_> = node.members.drifting_peers().map(|peer| peer.name.clone()).collect();
     if peers.is_empty() {
@@ -90,26 +90,26 @@ pub(super) fn config_drift(facts: &Facts) -> CheckResult {
 }
 
 /// Whether datagrams arrived recently. A partitioned node tries to rejoin at least every 10 s.
-fn recently_heard(link: &AbsentLink) -> bool {
-    link.heard_s.is_some_and(|since| since < 15.0)
+fn has_recent_datagrams(link: &AbsentPeerLink) -> bool {
+    link.heard_s.is_some_and(|age_s| age_s < 15.0)
 }
 
 /// Diagnoses a peer that is not an active member. `link` has the probe results, which older nodes
 /// do not report.
 fn diagnose_absent_peer(
-    who: &str,
+    summary: &str,
     address: &str,
-    link: Option<&AbsentLink>,
-    node: &Running,
+    link: Option<&AbsentPeerLink>,
+    node: &NodeViews,
 ) -> Finding {
-    let own = node.status.gossip.as_ref().map_or("", |gossip| &gossip.address);
-    let (own, peer) = (split(own), split(address));
+    let local = node.status.gossip.as_ref().map_or("", |gossip| &gossip.address);
+    let (local, peer) = (split_host_port(local), split_host_port(address));
     let on_peer = |command: &str| format!("ssh {} {command}", shell_quote(peer.0));
-    let firewall = "the peer is running, so a firewall is the likely cause. This command allows the UDP \
+    let firewall_hint = "the peer is running, so a firewall is the likely cause. This command allows the UDP \
          traffic";
-    let status = on_peer("systemctl status tidegate");
-    let share = match link {
-        Some(AbsentLink { failed: false, .. }) => {
+    let status_command = on_peer("systemctl status tidegate");
+    let impact = match link {
+        Some(AbsentPeerLink { failed: false, .. }) => {
             "this node does not share limits, bans or health status with it"
         }
         _ => {
@@ -120,64 +120,64 @@ fn diagnose_absent_peer(
         None => {
             let why = "If it is running, run `tidegate doctor` there to find out which direction is \
                  blocked";
-            (String::new(), "", format!("{share}. {why}"), status)
+            (String::new(), "", format!("{impact}. {why}"), status_command)
         }
-        Some(AbsentLink { rejected: Some(rejected), .. }) if link.is_some_and(recently_heard) => (
+        Some(AbsentPeerLink { rejected: Some(rejected), .. }) if link.is_some_and(has_recent_datagrams) => (
             format!(": {rejected}"),
             "the same keys and label on all nodes",
             "the peer is running, but each node drops the other's messages".to_owned(),
             on_peer("tidegate status"),
         ),
-        Some(AbsentLink { hangs: true, .. }) => (
+        Some(AbsentPeerLink { hangs: true, .. }) => (
             ": its host accepts TCP connections, but the node does not respond".to_owned(),
             "",
-            format!("its process is hung: {share}"),
+            format!("its process is hung: {impact}"),
             on_peer("systemctl restart tidegate"),
         ),
-        Some(link) if recently_heard(link) => {
-            let stream = match &link.fault {
+        Some(link) if has_recent_datagrams(link) => {
+            let tcp_status = match &link.fault {
                 None => "TCP connections to it succeed".to_owned(),
-                Some(fault) => format!("TCP connections to it fail ({fault})"),
+                Some(error) => format!("TCP connections to it fail ({error})"),
             };
             (
                 format!(
-                    ": its UDP datagrams arrive here and {stream}, but it receives no \
+                    ": its UDP datagrams arrive here and {tcp_status}, but it receives no \
                      datagrams from this node"
                 ),
                 "UDP to the peer",
-                firewall.to_owned(),
-                on_peer(&allow_command("udp", own.0, peer.1)),
+                firewall_hint.to_owned(),
+                on_peer(&allow_command("udp", local.0, peer.1)),
             )
         }
         // A node does not reply to datagrams that it cannot decrypt.
-        Some(AbsentLink { fault: None, failed: false, .. }) => (
+        Some(AbsentPeerLink { fault: None, failed: false, .. }) => (
             ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
             "the same keys and label on both nodes, and UDP from the peer",
             format!(
                 "the peer is running. Its log shows whether `cluster.keys_file` or \
                  `cluster.label` differs. If both match, allow UDP through the firewall with: \
                  {}",
-                allow_command("udp", peer.0, own.1)
+                allow_command("udp", peer.0, local.1)
             ),
             on_peer("journalctl -u tidegate -n 50"),
         ),
-        Some(AbsentLink { fault: None, .. }) => (
+        Some(AbsentPeerLink { fault: None, .. }) => (
             ": TCP connections to it succeed, but no UDP datagrams arrive from it".to_owned(),
             "UDP from the peer",
-            firewall.to_owned(),
-            allow_command("udp", peer.0, own.1),
+            firewall_hint.to_owned(),
+            allow_command("udp", peer.0, local.1),
         ),
-        Some(AbsentLink { refused: true, .. }) => (
+        Some(AbsentPeerLink { refused: true, .. }) => (
             ": its host is reachable, but no node is listening".to_owned(),
             "",
-            format!("the node has stopped or was never started: {share}"),
-            status,
+            format!("the node has stopped or was never started: {impact}"),
+            status_command,
         ),
-        Some(AbsentLink { fault: Some(fault), .. }) => (
-            format!(": no UDP datagrams arrive from it, and TCP connections to it fail ({fault})"),
+        Some(AbsentPeerLink { fault: Some(error), .. }) => (
+            format!(": no UDP datagrams arrive from it, and TCP connections to it fail ({error})"),
             "",
-            format!("its host is down or unreachable from this one: {share}"),
-            status,
+            format!("its host is down or unreachable from this one: {impact}"),
+            status_command,
         ),
     };
     let needed = if needed.is_empty() {
@@ -186,7 +186,7 @@ fn diagnose_absent_peer(
         needed
     };
     Finding {
-        measured: format!("{who}{measured}"),
+        measured: format!("{summary}{measured}"),
         needed: needed.to_owned(),
         why,
         command,
@@ -195,37 +195,37 @@ fn diagnose_absent_peer(
 }
 
 /// Builds the command that allows `protocol` through the local firewall.
-fn allow_command(protocol: &str, from: &str, port: &str) -> String {
+fn allow_command(protocol: &str, source: &str, port: &str) -> String {
     format!(
         "iptables -I INPUT -p {protocol} -s {} --dport {} -j ACCEPT",
-        shell_quote(from),
+        shell_quote(source),
         shell_quote(port)
     )
 }
 
 /// Host and port of an address.
-fn split(address: &str) -> (&str, &str) {
+fn split_host_port(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     (host.trim_matches(['[', ']']), port)
 }
 
 /// Checks UDP and TCP connectivity to and from each peer.
-pub(super) fn peers(facts: &Facts) -> CheckResult {
+pub(super) fn check_peers(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let Some(gossip) = &node.status.gossip else { return Ok(Vec::new()) };
-    let links = links(node)?;
+    let links = peer_links(node)?;
     // Peers are probed in rotation, so the expected silence grows with the cluster size.
     let max_silence = 30.0 + 4.0 * links.len() as f64;
-    let silent = |since: Option<f64>| since.is_none_or(|since| since > max_silence);
-    let mut found = Vec::new();
+    let is_silent = |age_s: Option<f64>| age_s.is_none_or(|age_s| age_s > max_silence);
+    let mut findings = Vec::new();
     for link in links {
-        let (own, peer) = (split(&gossip.address), split(&link.address));
+        let (local, peer) = (split_host_port(&gossip.address), split_host_port(&link.address));
         let member = node.members.members.iter().find(|member| member.name == link.node);
-        let known = node.status.uptime_s > max_silence
-            && member.is_none_or(|one| one.since_s > max_silence);
+        let is_established = node.status.uptime_s > max_silence
+            && member.is_none_or(|member| member.since_s > max_silence);
         let on_peer = |command: String| format!("ssh {} {command}", shell_quote(peer.0));
-        let mut add = |measured: String, needed: &str, command: String| {
-            found.push(Finding {
+        let mut add_finding = |measured: String, needed: &str, command: String| {
+            findings.push(Finding {
                 measured: format!("{measured} ({} at {})", link.node, link.address),
                 needed: needed.to_owned(),
                 why: "a firewall is the likely cause. One-way traffic makes nodes suspect each \
@@ -237,64 +237,64 @@ pub(super) fn peers(facts: &Facts) -> CheckResult {
             });
         };
         // Prefer the result of the active probe. Older nodes report only the last contact.
-        let cut = |came: Option<bool>, since| came.map_or(known && silent(since), |came| !came);
-        if cut(link.reached_back, link.heard_s) {
-            let what = "no UDP datagrams arrive from the peer".to_owned();
-            add(what, "UDP from the peer", allow_command("udp", peer.0, own.1));
+        let is_blocked = |arrived: Option<bool>, age_s| arrived.map_or(is_established && is_silent(age_s), |arrived| !arrived);
+        if is_blocked(link.reached_back, link.heard_s) {
+            let problem = "no UDP datagrams arrive from the peer".to_owned();
+            add_finding(problem, "UDP from the peer", allow_command("udp", peer.0, local.1));
         }
-        if (link.asked || link.reached.is_some()) && cut(link.reached, link.hears_s) {
-            let what = "no UDP datagrams from this node reach the peer".to_owned();
-            add(what, "UDP to the peer", on_peer(allow_command("udp", own.0, peer.1)));
+        if (link.asked || link.reached.is_some()) && is_blocked(link.reached, link.hears_s) {
+            let problem = "no UDP datagrams from this node reach the peer".to_owned();
+            add_finding(problem, "UDP to the peer", on_peer(allow_command("udp", local.0, peer.1)));
         }
-        if let Some(fault) = &link.fault {
-            add(
-                format!("no TCP connection to the peer: {fault}"),
+        if let Some(error) = &link.fault {
+            add_finding(
+                format!("no TCP connection to the peer: {error}"),
                 "TCP to the peer",
-                on_peer(allow_command("tcp", own.0, peer.1)),
+                on_peer(allow_command("tcp", local.0, peer.1)),
             );
         }
-        if let Some(fault) = &link.fault_back {
-            add(
-                format!("no TCP connection from the peer: {fault}"),
+        if let Some(error) = &link.fault_back {
+            add_finding(
+                format!("no TCP connection from the peer: {error}"),
                 "TCP from the peer",
-                allow_command("tcp", peer.0, own.1),
+                allow_command("tcp", peer.0, local.1),
             );
         }
     }
-    let unasked = links.iter().find_map(|link| Some((&link.node, link.unasked.as_ref()?)));
-    match unasked.filter(|_| found.is_empty()) {
-        Some((peer, why)) => Err(format!("{peer} {why}")),
-        None => Ok(found),
+    let unqueried = links.iter().find_map(|link| Some((&link.node, link.unasked.as_ref()?)));
+    match unqueried.filter(|_| findings.is_empty()) {
+        Some((peer, reason)) => Err(format!("{peer} {reason}")),
+        None => Ok(findings),
     }
 }
 
-fn links(node: &Running) -> Result<&[PeerLink], String> {
+fn peer_links(node: &NodeViews) -> Result<&[PeerLink], String> {
     let links = node.peers.as_ref().map(|links| &*links.peers);
     links.ok_or_else(|| {
         "the node does not report peer connectivity and may run an older version".to_owned()
     })
 }
 
-pub(super) fn peer_clocks(facts: &Facts) -> CheckResult {
+pub(super) fn check_peer_clocks(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     if node.status.gossip.is_none() {
         return Ok(Vec::new());
     }
     let finding = |link: &PeerLink| {
-        let ahead = link.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() > MAX_CLOCK_SKEW_MS)?;
-        let side = if ahead > 0 { "ahead of" } else { "behind" };
+        let skew_ms = link.clock_ahead_ms.filter(|skew_ms| skew_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS)?;
+        let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
         // If the local clock is synchronized, the peer's clock is the wrong one.
         let command = match facts.clock_synchronised {
             Some(true) => {
-                format!("ssh {} timedatectl set-ntp true", shell_quote(split(&link.address).0))
+                format!("ssh {} timedatectl set-ntp true", shell_quote(split_host_port(&link.address).0))
             }
             _ => "timedatectl set-ntp true".to_owned(),
         };
         Some(Finding {
             measured: format!(
-                "the clock of {} is {} ms {side} this node's",
+                "the clock of {} is {} ms {direction} this node's",
                 link.node,
-                ahead.unsigned_abs()
+                skew_ms.unsigned_abs()
             ),
             needed: format!("{MAX_CLOCK_SKEW_MS} ms or less"),
             why: "conflicting overrides are resolved by timestamp, and logs from different \
@@ -304,5 +304,5 @@ pub(super) fn peer_clocks(facts: &Facts) -> CheckResult {
             ..Finding::default()
         })
     };
-    Ok(links(node)?.iter().filter_map(finding).collect())
+    Ok(peer_links(node)?.iter().filter_map(finding).collect())
 }

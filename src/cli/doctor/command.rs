@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::admin::{Client, ClientError};
-use crate::cli::doctor::{self, Facts, Running};
+use crate::cli::doctor::{self, Facts, NodeViews};
 use clap::Args;
 
-use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, client};
+use crate::cli::admin_api::{Format, JsonArgs, NodeArgs, admin_client};
 use crate::cli::console::{CliError, block_on, failed, print};
 
 /// Configuration files to try, in order, if `--config` is absent.
@@ -31,22 +31,22 @@ pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let default_path =
         || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);
     let file = args.config.clone().or_else(default_path);
-    let client = client(&args.node)?;
+    let client = admin_client(&args.node)?;
     let node = block_on(fetch_views(&client))?.map_err(|error| error.to_string());
     let report = doctor::run_checks(&Facts::gather(file.as_deref(), node));
     print(&match args.format {
-        Format::Table => report.text(),
+        Format::Table => report.to_text(),
         Format::Json => serde_json::to_string_pretty(&report).map_err(failed)? + "\n",
     })?;
     Ok(if report.ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Fetches the admin API views that the checks need.
-async fn fetch_views(client: &Client) -> Result<Running, ClientError> {
-    Ok(Running {
-        status: client.view("/api/v1/status").await?.1,
-        members: client.view("/api/v1/members").await?.1,
-        backends: client.view("/api/v1/backends").await?.1,
-        peers: client.view("/api/v1/peers").await.ok().map(|(_, peers)| peers),
+async fn fetch_views(client: &Client) -> Result<NodeViews, ClientError> {
+    Ok(NodeViews {
+        status: client.get_json("/api/v1/status").await?.1,
+        members: client.get_json("/api/v1/members").await?.1,
+        backends: client.get_json("/api/v1/backends").await?.1,
+        peers: client.get_json("/api/v1/peers").await.ok().map(|(_, peers)| peers),
     })
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// Kernel settings and resource usage.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Host {
+pub struct HostInfo {
     /// Maximum length of a listener's accept queue.
     pub somaxconn: Option<u64>,
     /// `tcp_syncookies`: 0 is off.
@@ -30,27 +30,27 @@ pub struct Host {
     /// Available and total memory, in bytes.
     pub memory: Option<(u64, u64)>,
     /// Network interfaces that are up, excluding loopback, with their MTU.
-    pub links: Vec<(String, u64)>,
+    pub interfaces: Vec<(String, u64)>,
     /// TCP connections by remote address.
-    pub connections: BTreeMap<SocketAddr, Connections>,
+    pub connections: BTreeMap<SocketAddr, ConnectionCounts>,
     /// Datagrams dropped because the receive buffer was full, by local port.
-    pub lost_datagrams: BTreeMap<u16, u64>,
+    pub dropped_datagrams: BTreeMap<u16, u64>,
 }
 
 /// Connections to one address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Connections {
+pub struct ConnectionCounts {
     /// All connections that occupy a port.
-    pub all: u64,
+    pub total: u64,
     /// The subset in TIME_WAIT.
     pub time_wait: u64,
 }
 
 /// The node's process, or this process if no node runs on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Process {
+pub struct ProcessInfo {
     /// The node's PID, or `None` if no node runs on this host.
-    pub node: Option<u32>,
+    pub node_pid: Option<u32>,
     /// Number of open file descriptors.
     pub open_files: Option<u64>,
     /// The file descriptor limit. Without a node this is the hard limit, which a node adopts at
@@ -68,157 +68,157 @@ pub struct Process {
 
 /// A root directory with `proc` and `sys` in it.
 #[derive(Clone, Copy, Debug)]
-pub struct Root<'a>(pub &'a Path);
+pub struct SystemRoot<'a>(pub &'a Path);
 
-impl Root<'_> {
-    fn text(&self, path: &str) -> Option<String> {
+impl SystemRoot<'_> {
+    fn read_text(&self, path: &str) -> Option<String> {
         fs::read_to_string(self.0.join(path)).ok()
     }
 
-    fn number(&self, path: &str) -> Option<u64> {
-        self.text(path)?.trim().parse().ok()
+    fn read_number(&self, path: &str) -> Option<u64> {
+        self.read_text(path)?.trim().parse().ok()
     }
 
-    /// Whether PID `id` is a tidegate process. The PID reported by a remote or containerized node
+    /// Whether `pid` is a tidegate process. The PID reported by a remote or containerized node
     /// refers to a different process here.
-    pub fn runs_node(&self, id: u32) -> bool {
-        self.text(&format!("proc/{id}/comm")).is_some_and(|name| name.trim() == "tidegate")
+    pub fn is_tidegate_process(&self, pid: u32) -> bool {
+        self.read_text(&format!("proc/{pid}/comm")).is_some_and(|name| name.trim() == "tidegate")
     }
 
-    /// Reads the host's state, and the sockets in the network namespace of process `node`.
-    pub fn host(&self, node: Option<u32>) -> Host {
-        let of = |name: &str| self.number(&format!("proc/sys/net/{name}"));
-        let process = node.map_or("self".to_owned(), |id| id.to_string());
-        let net =
-            |table: &str| self.text(&format!("proc/{process}/net/{table}")).unwrap_or_default();
-        let range = self.text("proc/sys/net/ipv4/ip_local_port_range");
-        let reserved = self.text("proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
-        let memory = self.text("proc/meminfo").unwrap_or_default();
+    /// Reads the host's state, and the sockets in the network namespace of process `node_pid`.
+    pub fn read_host(&self, node_pid: Option<u32>) -> HostInfo {
+        let sysctl = |name: &str| self.read_number(&format!("proc/sys/net/{name}"));
+        let proc_name = node_pid.map_or("self".to_owned(), |id| id.to_string());
+        let read_net_table =
+            |table: &str| self.read_text(&format!("proc/{proc_name}/net/{table}")).unwrap_or_default();
+        let range = self.read_text("proc/sys/net/ipv4/ip_local_port_range");
+        let reserved = self.read_text("proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
+        let memory = self.read_text("proc/meminfo").unwrap_or_default();
         let mut connections = BTreeMap::new();
         let mut listening = BTreeSet::new();
-        let mut lost_datagrams = BTreeMap::new();
+        let mut dropped_datagrams = BTreeMap::new();
         for table in ["tcp", "tcp6"] {
-            count_connections(&net(table), &mut connections, &mut listening);
+            count_connections(&read_net_table(table), &mut connections, &mut listening);
         }
         for table in ["udp", "udp6"] {
-            count_lost(&net(table), &mut lost_datagrams);
+            count_drops(&read_net_table(table), &mut dropped_datagrams);
         }
-        Host {
-            somaxconn: of("core/somaxconn"),
-            syn_cookies: of("ipv4/tcp_syncookies"),
-            local_ports: range.as_deref().and_then(pair),
+        HostInfo {
+            somaxconn: sysctl("core/somaxconn"),
+            syn_cookies: sysctl("ipv4/tcp_syncookies"),
+            local_ports: range.as_deref().and_then(parse_pair),
             reserved_ports: reserved.trim().to_owned(),
             listening,
-            tcp_tw_reuse: of("ipv4/tcp_tw_reuse"),
-            conntrack: of("netfilter/nf_conntrack_count").zip(of("netfilter/nf_conntrack_max")),
-            receive_buffer: of("core/rmem_max"),
-            max_files: self.number("proc/sys/fs/nr_open"),
-            memory: kib(&memory, "MemAvailable:").zip(kib(&memory, "MemTotal:")),
-            links: self.links(),
+            tcp_tw_reuse: sysctl("ipv4/tcp_tw_reuse"),
+            conntrack: sysctl("netfilter/nf_conntrack_count").zip(sysctl("netfilter/nf_conntrack_max")),
+            receive_buffer: sysctl("core/rmem_max"),
+            max_files: self.read_number("proc/sys/fs/nr_open"),
+            memory: parse_kib_field(&memory, "MemAvailable:").zip(parse_kib_field(&memory, "MemTotal:")),
+            interfaces: self.interfaces(),
             connections,
-            lost_datagrams,
+            dropped_datagrams,
         }
     }
 
-    fn links(&self) -> Vec<(String, u64)> {
+    fn interfaces(&self) -> Vec<(String, u64)> {
         let entries = fs::read_dir(self.0.join("sys/class/net")).into_iter().flatten().flatten();
-        let mut links: Vec<_> = entries
+        let mut interfaces: Vec<_> = entries
             .filter_map(|entry| {
                 let name = entry.file_name().into_string().ok()?;
-                let state = self.text(&format!("sys/class/net/{name}/operstate"))?;
+                let state = self.read_text(&format!("sys/class/net/{name}/operstate"))?;
                 let up = state.trim() == "up" && name != "lo";
-                up.then_some(self.number(&format!("sys/class/net/{name}/mtu"))?)
+                up.then_some(self.read_number(&format!("sys/class/net/{name}/mtu"))?)
                     .map(|mtu| (name, mtu))
             })
             .collect();
-        links.sort();
-        links
+        interfaces.sort();
+        interfaces
     }
 
-    /// Reads the state of process `node`, or of this process.
-    pub fn process(&self, node: Option<u32>) -> Process {
-        let id = node.map_or("self".to_owned(), |id| id.to_string());
-        let read = |name: &str| self.text(&format!("proc/{id}/{name}")).unwrap_or_default();
+    /// Reads the state of process `node_pid`, or of this process.
+    pub fn read_process(&self, node_pid: Option<u32>) -> ProcessInfo {
+        let proc_name = node_pid.map_or("self".to_owned(), |proc_name| proc_name.to_string());
+        let read = |name: &str| self.read_text(&format!("proc/{proc_name}/{name}")).unwrap_or_default();
         let limits = read("limits");
         let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-        let files = files.map(|limits| limits.split_whitespace().take(2).map(limit).collect());
+        let files = files.map(|limits| limits.split_whitespace().take(2).map(parse_limit).collect());
         let files: Vec<u64> = files.unwrap_or_default();
-        let open = fs::read_dir(self.0.join(format!("proc/{id}/fd")));
-        let groups = read("cgroup");
-        Process {
-            node,
+        let open = fs::read_dir(self.0.join(format!("proc/{proc_name}/fd")));
+        let cgroups = read("cgroup");
+        ProcessInfo {
+            node_pid,
             open_files: open.ok().map(|entries| entries.count() as u64),
-            max_files: files.get(usize::from(node.is_none())).copied(),
-            swapped: kib(&read("status"), "VmSwap:"),
-            cgroup: cgroup(&groups, "memory").map(|(_, path)| path.to_owned()),
-            memory: self.group_memory(&groups),
-            throttled: self.group_throttled(&groups),
+            max_files: files.get(usize::from(node_pid.is_none())).copied(),
+            swapped: parse_kib_field(&read("status"), "VmSwap:"),
+            cgroup: find_cgroup(&cgroups, "memory").map(|(_, path)| path.to_owned()),
+            memory: self.cgroup_memory(&cgroups),
+            throttled: self.cgroup_throttling(&cgroups),
         }
     }
 
     /// Reads a cgroup file. In a container the cgroup path may be the host's, while the container's
     /// own files are at the root of the hierarchy.
-    fn group_text(&self, groups: &str, controller: &str, name: &str) -> Option<String> {
-        let (folder, path) = cgroup(groups, controller)?;
-        let top = PathBuf::from("sys/fs/cgroup").join(folder);
-        let within = top.join(path.trim_start_matches('/')).join(name);
+    fn read_cgroup_file(&self, cgroups: &str, controller: &str, name: &str) -> Option<String> {
+        let (directory, path) = find_cgroup(cgroups, controller)?;
+        let hierarchy_root = PathBuf::from("sys/fs/cgroup").join(directory);
+        let cgroup_file = hierarchy_root.join(path.trim_start_matches('/')).join(name);
         let read = |path: PathBuf| fs::read_to_string(self.0.join(path)).ok();
-        read(within).or_else(|| read(top.join(name)))
+        read(cgroup_file).or_else(|| read(hierarchy_root.join(name)))
     }
 
-    fn group_memory(&self, groups: &str) -> Option<(u64, u64)> {
-        let first = |names: [&str; 2]| {
-            let text = names.iter().find_map(|name| self.group_text(groups, "memory", name))?;
-            Some(limit(text.trim()))
+    fn cgroup_memory(&self, cgroups: &str) -> Option<(u64, u64)> {
+        let read_first = |names: [&str; 2]| {
+            let text = names.iter().find_map(|name| self.read_cgroup_file(cgroups, "memory", name))?;
+            Some(parse_limit(text.trim()))
         };
-        let used = first(["memory.current", "memory.usage_in_bytes"])?;
-        let max = first(["memory.max", "memory.limit_in_bytes"])?;
+        let used = read_first(["memory.current", "memory.usage_in_bytes"])?;
+        let max = read_first(["memory.max", "memory.limit_in_bytes"])?;
         // Exclude inactive page cache. Log writes fill the cgroup with it, and the kernel reclaims
         // it before it kills anything.
-        let stat = self.group_text(groups, "memory", "memory.stat").unwrap_or_default();
-        let of = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+        let stat = self.read_cgroup_file(cgroups, "memory", "memory.stat").unwrap_or_default();
+        let stat_value = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
         // In cgroup v1, use the total, which includes child cgroups as the usage does.
-        let cached = of("total_inactive_file ").or_else(|| of("inactive_file ")).unwrap_or(0);
+        let cached = stat_value("total_inactive_file ").or_else(|| stat_value("inactive_file ")).unwrap_or(0);
         // cgroup v1 reports a huge number when there is no limit.
         (max < 1 << 60).then_some((used.saturating_sub(cached), max))
     }
 
-    fn group_throttled(&self, groups: &str) -> Option<(u64, u64)> {
-        let text = self.group_text(groups, "cpu", "cpu.stat")?;
-        let of = |name: &str| {
+    fn cgroup_throttling(&self, cgroups: &str) -> Option<(u64, u64)> {
+        let text = self.read_cgroup_file(cgroups, "cpu", "cpu.stat")?;
+        let stat_value = |name: &str| {
             let value = |line: &str| line.strip_prefix(name)?.trim().parse().ok();
             text.lines().find_map(value)
         };
-        let quota =
-            self.group_text(groups, "cpu", "cpu.max").is_some_and(|max| !max.starts_with("max"))
+        let has_quota =
+            self.read_cgroup_file(cgroups, "cpu", "cpu.max").is_some_and(|max| !max.starts_with("max"))
                 || self
-                    .group_text(groups, "cpu", "cpu.cfs_quota_us")
+                    .read_cgroup_file(cgroups, "cpu", "cpu.cfs_quota_us")
                     .is_some_and(|quota| !quota.starts_with('-'));
-        of("nr_periods ").zip(of("nr_throttled ")).filter(|_| quota)
+        stat_value("nr_periods ").zip(stat_value("nr_throttled ")).filter(|_| has_quota)
     }
 }
 
 /// Finds `controller` in the text of `/proc/*/cgroup`. Returns its directory under `/sys/fs/cgroup`
 /// and the cgroup path.
-fn cgroup<'a>(groups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
-    let lines = || groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+fn find_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
+    let lines = || cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     // cgroup v1 lists controllers, and v2 has a single line without any.
-    let named = |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
-    lines().find(named).or_else(|| lines().find(|(names, _)| names.is_empty()))
+    let has_controller = |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
+    lines().find(has_controller).or_else(|| lines().find(|(names, _)| names.is_empty()))
 }
 
 /// Parses a limit, and maps `unlimited` and `max` to `u64::MAX`.
-fn limit(word: &str) -> u64 {
+fn parse_limit(word: &str) -> u64 {
     word.parse().unwrap_or(u64::MAX)
 }
 
-fn pair(text: &str) -> Option<(u64, u64)> {
+fn parse_pair(text: &str) -> Option<(u64, u64)> {
     let mut words = text.split_whitespace().map(|word| word.parse().ok());
     words.next()?.zip(words.next()?)
 }
 
 /// The value of a line `NAME  12 kB`, in bytes.
-fn kib(text: &str, name: &str) -> Option<u64> {
+fn parse_kib_field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kib| kib * 1024)
 }
@@ -226,47 +226,48 @@ fn kib(text: &str, name: &str) -> Option<u64> {
 /// Counts the connections in `/proc/net/tcp` by remote address, and collects the listening ports.
 fn count_connections(
     table: &str,
-    counts: &mut BTreeMap<SocketAddr, Connections>,
+    counts: &mut BTreeMap<SocketAddr, ConnectionCounts>,
     listening: &mut BTreeSet<u16>,
 ) {
     for line in table.lines().skip(1) {
         let mut words = line.split_whitespace().skip(1);
-        let mut next = || words.next().and_then(address);
-        let (Some(own), Some(other), Some(state)) = (next(), next(), words.next()) else {
+        let mut next = || words.next().and_then(parse_proc_address);
+        let (Some(local), Some(remote), Some(state)) = (next(), next(), words.next()) else {
             continue;
         };
+        // State 0A is LISTEN, and 06 is TIME_WAIT.
         if state == "0A" {
-            listening.insert(own.port());
-        } else if other.port() != 0 {
-            let count: &mut Connections = counts.entry(other).or_default();
-            count.all += 1;
+            listening.insert(local.port());
+        } else if remote.port() != 0 {
+            let count: &mut ConnectionCounts = counts.entry(remote).or_default();
+            count.total += 1;
             count.time_wait += u64::from(state == "06");
         }
     }
 }
 
 /// Adds the last column of `/proc/net/udp` by local port.
-fn count_lost(table: &str, counts: &mut BTreeMap<u16, u64>) {
+fn count_drops(table: &str, counts: &mut BTreeMap<u16, u64>) {
     for line in table.lines().skip(1) {
         let mut words = line.split_whitespace();
-        let at = words.nth(1).and_then(address);
-        if let Some((at, lost)) = at.zip(words.last().and_then(|word| word.parse::<u64>().ok())) {
-            *counts.entry(at.port()).or_default() += lost;
+        let local = words.nth(1).and_then(parse_proc_address);
+        if let Some((local, drops)) = local.zip(words.last().and_then(|word| word.parse::<u64>().ok())) {
+            *counts.entry(local.port()).or_default() += drops;
         }
     }
 }
 
 /// Parses an address from `/proc/net`, which consists of native-endian 32-bit words in hex.
-fn address(text: &str) -> Option<SocketAddr> {
+fn parse_proc_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let word = |at: usize| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let word = |offset: usize| u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok().map(u32::to_ne_bytes);
     let ip: IpAddr = match ip.len() {
         8 => Ipv4Addr::from(word(0)?).into(),
         32 => {
             let mut octets = [0; 16];
-            for (at, part) in octets.chunks_mut(4).enumerate() {
-                part.copy_from_slice(&word(at * 8)?);
+            for (index, part) in octets.chunks_mut(4).enumerate() {
+                part.copy_from_slice(&word(index * 8)?);
             }
             Ipv6Addr::from(octets).to_canonical()
         }
@@ -280,7 +281,7 @@ mod tests {
     use super::*;
 
     /// A root directory with these files.
-    fn root(files: &[(&str, &str)]) -> tempfile::TempDir {
+    fn fake_root(files: &[(&str, &str)]) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = dir.path().join(name);
@@ -304,7 +305,7 @@ mod tests {
         let udp = "   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode ref pointer drops
    12: 00000000:2382 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 19 2 0 17
 ";
-        let dir = root(&[
+        let dir = fake_root(&[
             ("proc/sys/net/core/somaxconn", "128\n"),
             ("proc/sys/net/core/rmem_max", "212992\n"),
             ("proc/sys/net/ipv4/ip_local_port_range", "32768\t60999\n"),
@@ -321,9 +322,9 @@ mod tests {
             ("sys/class/net/eth1/operstate", "down\n"),
             ("sys/class/net/eth1/mtu", "68\n"),
         ]);
-        let host = Root(dir.path()).host(Some(7));
+        let host = SystemRoot(dir.path()).read_host(Some(7));
         let backend = "10.0.1.1:8081".parse().unwrap();
-        let expected = Host {
+        let expected = HostInfo {
             somaxconn: Some(128),
             local_ports: Some((32768, 60999)),
             reserved_ports: "9000-9010".to_owned(),
@@ -331,10 +332,10 @@ mod tests {
             conntrack: Some((7, 100)),
             receive_buffer: Some(212_992),
             memory: Some((512 << 10, 1 << 20)),
-            links: vec![("eth0".to_owned(), 1500)],
-            connections: BTreeMap::from([(backend, Connections { all: 3, time_wait: 2 })]),
-            lost_datagrams: BTreeMap::from([(9090, 17)]),
-            ..Host::default()
+            interfaces: vec![("eth0".to_owned(), 1500)],
+            connections: BTreeMap::from([(backend, ConnectionCounts { total: 3, time_wait: 2 })]),
+            dropped_datagrams: BTreeMap::from([(9090, 17)]),
+            ..HostInfo::default()
         };
         assert_eq!(host, expected);
     }
@@ -351,7 +352,7 @@ Max open files            1024                 524288               files
             ("proc/7/fd/1", ""),
             ("proc/7/status", "VmRSS:\t 9 kB\nVmSwap:\t    2048 kB\n"),
         ];
-        let second = [
+        let cgroup_v2 = [
             ("proc/7/cgroup", "0::/system.slice/tidegate.service\n"),
             ("sys/fs/cgroup/system.slice/tidegate.service/memory.current", "990\n"),
             (
@@ -366,7 +367,7 @@ Max open files            1024                 524288               files
             ),
         ];
         // As in a container, where the cgroup path is the host's.
-        let first = [
+        let cgroup_v1 = [
             ("proc/7/cgroup", "5:cpu,cpuacct:/docker/ab\n4:memory:/docker/ab\n0::/\n"),
             ("sys/fs/cgroup/memory/memory.usage_in_bytes", "990\n"),
             (
@@ -377,13 +378,13 @@ Max open files            1024                 524288               files
             ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", "50000\n"),
             ("sys/fs/cgroup/cpu,cpuacct/cpu.stat", "nr_periods 100\nnr_throttled 30\n"),
         ];
-        for (files, group) in [(&second, "/system.slice/tidegate.service"), (&first, "/docker/ab")]
+        for (files, group) in [(&cgroup_v2, "/system.slice/tidegate.service"), (&cgroup_v1, "/docker/ab")]
         {
-            let dir = root(&[&shared[..], &files[..]].concat());
-            let root = Root(dir.path());
-            assert!(root.runs_node(7) && !root.runs_node(8));
-            let expected = Process {
-                node: Some(7),
+            let dir = fake_root(&[&shared[..], &files[..]].concat());
+            let root = SystemRoot(dir.path());
+            assert!(root.is_tidegate_process(7) && !root.is_tidegate_process(8));
+            let expected = ProcessInfo {
+                node_pid: Some(7),
                 open_files: Some(2),
                 max_files: Some(1024),
                 swapped: Some(2 << 20),
@@ -391,7 +392,7 @@ Max open files            1024                 524288               files
                 memory: Some((900, 1000)),
                 throttled: Some((100, 30)),
             };
-            assert_eq!(root.process(Some(7)), expected);
+            assert_eq!(root.read_process(Some(7)), expected);
         }
         let unlimited = [
             ("proc/7/cgroup", "0::/a\n"),
@@ -400,15 +401,15 @@ Max open files            1024                 524288               files
             ("sys/fs/cgroup/a/cpu.max", "max 100000\n"),
             ("sys/fs/cgroup/a/cpu.stat", "nr_periods 0\nnr_throttled 0\n"),
         ];
-        let dir = root(&unlimited);
-        let process = Root(dir.path()).process(Some(7));
+        let dir = fake_root(&unlimited);
+        let process = SystemRoot(dir.path()).read_process(Some(7));
         assert_eq!((process.memory, process.throttled), (None, None));
     }
 
     #[test]
     fn real_host_and_process_can_be_read() {
-        let root = Root(Path::new("/"));
-        assert!(root.host(None).memory.unwrap().1 > 1 << 20);
-        assert!(root.process(None).max_files.unwrap() > 0);
+        let root = SystemRoot(Path::new("/"));
+        assert!(root.read_host(None).memory.unwrap().1 > 1 << 20);
+        assert!(root.read_process(None).max_files.unwrap() > 0);
     }
 }

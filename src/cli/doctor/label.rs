@@ -23,7 +23,7 @@ pub(super) fn check(facts: &Facts) -> CheckResult {
 
 /// Returns the label if gossip is plaintext. The running node takes precedence over the file.
 fn plaintext_label(facts: &Facts) -> Option<&str> {
-    let from_file = || facts.configured()?.plaintext_label.as_deref();
+    let from_file = || facts.config()?.plaintext_label.as_deref();
     let Ok(node) = &facts.node else { return from_file() };
     let gossip = node.status.gossip.as_ref().filter(|gossip| !gossip.authenticated)?;
     gossip.label.as_deref().or_else(from_file)

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //! /proc, /sys ─────── host ─┐
-//! the file ───── configured ┼─ Facts ── CHECKS, pure functions ── Report
+//! the file ─── config_facts ┼─ Facts ── CHECKS, pure functions ── Report
 //! a running node, its peers ┘
 //! ```
 
 mod cluster;
 pub(super) mod command;
-mod configured;
+mod config_facts;
 pub mod host;
 mod label;
 mod network;
@@ -23,27 +23,27 @@ use serde::Serialize;
 use crate::admin::api_types::{Backends, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
-pub use configured::{Configured, Disk, FileState};
-use host::{Host, Process, Root};
+pub use config_facts::{ConfigFacts, Disk, ConfigFileState};
+use host::{HostInfo, ProcessInfo, SystemRoot};
 
 /// The input to all checks.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// The state of this host.
-    pub host: Host,
+    pub host: HostInfo,
     /// The node's process, or this process if the node runs elsewhere.
-    pub process: Process,
+    pub process: ProcessInfo,
     /// Whether the clock is synchronized, or `None` if unknown.
     pub clock_synchronised: Option<bool>,
     /// The configuration file.
-    pub file: FileState,
+    pub file: ConfigFileState,
     /// The running node's views, or the error from querying it.
-    pub node: Result<Running, String>,
+    pub node: Result<NodeViews, String>,
 }
 
 /// The admin API views of a running node.
 #[derive(Clone, Debug, Default)]
-pub struct Running {
+pub struct NodeViews {
     /// `GET /api/v1/status`.
     pub status: Status,
     /// `GET /api/v1/members`.
@@ -57,31 +57,31 @@ pub struct Running {
 impl Facts {
     /// Inspects this host and the configuration at `file`, and combines them with the views in
     /// `node`.
-    pub fn gather(file: Option<&Path>, node: Result<Running, String>) -> Facts {
-        let root = Root(Path::new("/"));
-        let id = node.as_ref().ok().map(|node| node.status.pid).filter(|id| root.runs_node(*id));
+    pub fn gather(file: Option<&Path>, node: Result<NodeViews, String>) -> Facts {
+        let root = SystemRoot(Path::new("/"));
+        let pid = node.as_ref().ok().map(|node| node.status.pid).filter(|pid| root.is_tidegate_process(*pid));
         Facts {
-            host: root.host(id),
-            process: root.process(id),
+            host: root.read_host(pid),
+            process: root.read_process(pid),
             clock_synchronised: clock_is_synchronised().ok(),
-            file: file.map_or(FileState::Missing, FileState::load),
+            file: file.map_or(ConfigFileState::Missing, ConfigFileState::load),
             node,
         }
     }
 
     /// The settings from the configuration file, if it is valid.
-    fn configured(&self) -> Option<&Configured> {
+    fn config(&self) -> Option<&ConfigFacts> {
         match &self.file {
-            FileState::Valid(configured) => Some(configured),
+            ConfigFileState::Valid(config) => Some(config),
             _ => None,
         }
     }
 
     /// Whether clustering is enabled, according to the running node or else the file.
-    fn in_cluster(&self) -> bool {
+    fn is_clustered(&self) -> bool {
         match &self.node {
             Ok(node) => node.status.gossip.is_some(),
-            Err(_) => self.configured().is_some_and(|file| file.gossip_port.is_some()),
+            Err(_) => self.config().is_some_and(|file| file.gossip_port.is_some()),
         }
     }
 }
@@ -108,27 +108,27 @@ type Check = (&'static str, fn(&Facts) -> CheckResult);
 
 /// All checks, with their stable names.
 const CHECKS: &[Check] = &[
-    ("configuration", running::configuration),
-    ("ready", running::ready),
-    ("certificates", running::certificates),
-    ("open_files", resources::open_files),
-    ("memory", resources::memory),
-    ("swap", resources::swap),
-    ("processor", resources::processor),
-    ("disk", resources::disk),
-    ("clock", resources::clock),
-    ("backlog", network::backlog),
-    ("syn_cookies", network::syn_cookies),
-    ("ports", network::ports),
-    ("connection_tracking", network::connection_tracking),
-    ("mtu", network::mtu),
-    ("gossip_buffer", network::gossip_buffer),
-    ("gossip", cluster::gossip),
+    ("configuration", running::check_configuration),
+    ("ready", running::check_readiness),
+    ("certificates", running::check_certificates),
+    ("open_files", resources::check_open_files),
+    ("memory", resources::check_memory),
+    ("swap", resources::check_swap),
+    ("processor", resources::check_cpu_throttling),
+    ("disk", resources::check_disk),
+    ("clock", resources::check_clock),
+    ("backlog", network::check_backlog),
+    ("syn_cookies", network::check_syn_cookies),
+    ("ports", network::check_ports),
+    ("connection_tracking", network::check_connection_tracking),
+    ("mtu", network::check_mtu),
+    ("gossip_buffer", network::check_gossip_buffer),
+    ("gossip", cluster::check_gossip),
     ("cluster_label", label::check),
-    ("members", cluster::members),
-    ("config_drift", cluster::config_drift),
-    ("peers", cluster::peers),
-    ("peer_clocks", cluster::peer_clocks),
+    ("members", cluster::check_members),
+    ("config_drift", cluster::check_config_drift),
+    ("peers", cluster::check_peers),
+    ("peer_clocks", cluster::check_peer_clocks),
 ];
 
 /// The results of all checks.
@@ -138,17 +138,17 @@ pub struct Report {
     pub ok: bool,
     /// The running node's name.
     pub node: Option<String>,
-    /// In the order of the checks.
+    /// The findings, in the order of the checks.
     pub findings: Vec<Finding>,
     /// Checks that passed.
     pub fine: Vec<&'static str>,
     /// Checks that could not run.
-    pub skipped: Vec<Skipped>,
+    pub skipped: Vec<SkippedCheck>,
 }
 
 /// A check that could not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Skipped {
+pub struct SkippedCheck {
     /// The name of the check.
     pub check: &'static str,
     /// The reason.
@@ -162,11 +162,11 @@ pub fn run_checks(facts: &Facts) -> Report {
         Report { ok: true, node, findings: Vec::new(), fine: Vec::new(), skipped: Vec::new() };
     for (check, run) in CHECKS {
         match run(facts) {
-            Ok(found) if found.is_empty() => report.fine.push(check),
-            Ok(found) => {
-                report.findings.extend(found.into_iter().map(|one| Finding { check, ..one }));
+            Ok(findings) if findings.is_empty() => report.fine.push(check),
+            Ok(findings) => {
+                report.findings.extend(findings.into_iter().map(|finding| Finding { check, ..finding }));
             }
-            Err(why) => report.skipped.push(Skipped { check, why }),
+            Err(why) => report.skipped.push(SkippedCheck { check, why }),
         }
     }
     report.ok = report.findings.is_empty();
@@ -175,20 +175,20 @@ pub fn run_checks(facts: &Facts) -> Report {
 
 impl Report {
     /// Formats each finding, followed by the passed and skipped checks.
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text = String::new();
         for Finding { check, measured, needed, why, command } in &self.findings {
             let check = check.replace('_', " ");
             let _ =
                 writeln!(text, "{check}: {measured}; expected: {needed}\n  {why}\n  $ {command}\n");
         }
-        let names = |all: &[&str]| all.join(", ").replace('_', " ");
+        let names = |checks: &[&str]| checks.join(", ").replace('_', " ");
         if !self.fine.is_empty() {
             let _ = writeln!(text, "passed: {}", names(&self.fine));
         }
         // Group by reason, because an unreachable node causes several checks to be skipped.
         let mut reasons: Vec<(&str, Vec<&str>)> = Vec::new();
-        for Skipped { check, why } in &self.skipped {
+        for SkippedCheck { check, why } in &self.skipped {
             match reasons.iter_mut().find(|(reason, _)| reason == why) {
                 Some((_, checks)) => checks.push(check),
                 None => reasons.push((why, vec![check])),
@@ -197,24 +197,24 @@ impl Report {
         for (why, checks) in reasons {
             let _ = writeln!(text, "skipped: {} ({why})", names(&checks));
         }
-        let found = match self.findings.len() {
+        let summary = match self.findings.len() {
             0 if !self.skipped.is_empty() => {
                 "no problems found, but some checks were skipped".to_owned()
             }
             0 => "no problems found".to_owned(),
             1 => "1 problem found".to_owned(),
-            many => format!("{many} problems found"),
+            count => format!("{count} problems found"),
         };
         // Node and file names may contain terminal controls.
-        masked_lines(&(text + &found + "\n"))
+        masked_lines(&(text + &summary + "\n"))
     }
 }
 
 /// Quotes `word` for a shell. Operators copy the suggested commands, and names come from files and
 /// other nodes.
 fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
+    if !word.is_empty() && word.chars().all(is_safe) {
         return word.to_owned();
     }
     let clean = word.replace(steers, "");

@@ -4,40 +4,40 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use super::{CheckResult, Facts, Finding, shell_quote};
-use crate::cluster::RECEIVE_BUFFER;
+use crate::cluster::RECEIVE_BUFFER_SIZE;
 use crate::cluster::wire::MAX_DATAGRAM;
 
 /// The default of `tcp.backlog`.
-const BACKLOG: u64 = 4096;
+const DEFAULT_BACKLOG: u64 = 4096;
 /// A smaller range runs out quickly, because each closed connection may hold its port for a minute.
-const MIN_PORTS: u64 = 16_384;
+const MIN_EPHEMERAL_PORTS: u64 = 16_384;
 /// The widest ephemeral range that excludes the well-known ports.
 const WIDEST_RANGE: (u64, u64) = (1024, 65_535);
 /// Size of the IPv6 and UDP headers of a gossip datagram.
-const HEADERS: u64 = 48;
+const DATAGRAM_HEADER_SIZE: u64 = 48;
 
-fn sysctl(name: &str, value: impl std::fmt::Display) -> String {
+fn sysctl_command(name: &str, value: impl std::fmt::Display) -> String {
     format!("sysctl -w {name}={value}")
 }
 
-pub(super) fn backlog(facts: &Facts) -> CheckResult {
+pub(super) fn check_backlog(facts: &Facts) -> CheckResult {
     let max = facts.host.somaxconn.ok_or("not available in /proc")?;
-    let wanted = facts.configured().map_or(BACKLOG, |file| file.backlog);
-    if max >= wanted {
+    let required = facts.config().map_or(DEFAULT_BACKLOG, |file| file.backlog);
+    if max >= required {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
         measured: format!("somaxconn is {max}"),
-        needed: format!("at least {wanted} (`tcp.backlog`)"),
+        needed: format!("at least {required} (`tcp.backlog`)"),
         why: "connections that overflow the accept queue are delayed by a second or more. \
              Restart the node after changing the setting"
             .to_owned(),
-        command: sysctl("net.core.somaxconn", wanted),
+        command: sysctl_command("net.core.somaxconn", required),
         ..Finding::default()
     }])
 }
 
-pub(super) fn syn_cookies(facts: &Facts) -> CheckResult {
+pub(super) fn check_syn_cookies(facts: &Facts) -> CheckResult {
     if facts.host.syn_cookies.ok_or("not available in /proc")? > 0 {
         return Ok(Vec::new());
     }
@@ -45,49 +45,49 @@ pub(super) fn syn_cookies(facts: &Facts) -> CheckResult {
         measured: "off".to_owned(),
         needed: "on".to_owned(),
         why: "without SYN cookies, a SYN flood can block all clients".to_owned(),
-        command: sysctl("net.ipv4.tcp_syncookies", 1),
+        command: sysctl_command("net.ipv4.tcp_syncookies", 1),
         ..Finding::default()
     }])
 }
 
 /// Checks the size and usage of the ephemeral port range.
-pub(super) fn ports(facts: &Facts) -> CheckResult {
+pub(super) fn check_ports(facts: &Facts) -> CheckResult {
     let (first, last) = facts.host.local_ports.ok_or("not available in /proc")?;
-    let ports = (last + 1).saturating_sub(first);
-    let widen = || widen(facts);
-    let mut found: Vec<Finding> = unreserved(facts, first, last).into_iter().collect();
-    if ports < MIN_PORTS {
-        found.push(Finding {
-            measured: format!("only {ports} ephemeral ports per backend ({first} to {last})"),
-            needed: format!("{MIN_PORTS} or more"),
+    let port_count = (last + 1).saturating_sub(first);
+    let widen_command = || widen_range_command(facts);
+    let mut findings: Vec<Finding> = find_unreserved_ports(facts, first, last).into_iter().collect();
+    if port_count < MIN_EPHEMERAL_PORTS {
+        findings.push(Finding {
+            measured: format!("only {port_count} ephemeral ports per backend ({first} to {last})"),
+            needed: format!("{MIN_EPHEMERAL_PORTS} or more"),
             why: "when the ports run out, clients are rejected with `no_local_port`".to_owned(),
-            command: widen(),
+            command: widen_command(),
             ..Finding::default()
         });
     }
     let mut backends: BTreeSet<SocketAddr> =
-        facts.configured().map(|file| file.backends.iter().copied().collect()).unwrap_or_default();
+        facts.config().map(|file| file.backends.iter().copied().collect()).unwrap_or_default();
     if let Ok(node) = &facts.node {
         backends.extend(
-            node.backends.backends.iter().filter_map(|one| one.address.parse::<SocketAddr>().ok()),
+            node.backends.backends.iter().filter_map(|backend| backend.address.parse::<SocketAddr>().ok()),
         );
     }
     for backend in backends {
-        let taken = facts.host.connections.get(&backend).copied().unwrap_or_default();
-        if taken.all * 5 < ports * 4 {
+        let in_use = facts.host.connections.get(&backend).copied().unwrap_or_default();
+        if in_use.total * 5 < port_count * 4 {
             continue;
         }
         let command = if (first, last) != WIDEST_RANGE {
-            widen()
+            widen_command()
         } else if facts.host.tcp_tw_reuse != Some(1) {
-            sysctl("net.ipv4.tcp_tw_reuse", 1)
+            sysctl_command("net.ipv4.tcp_tw_reuse", 1)
         } else {
             "tidegate backend add --help".to_owned()
         };
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!(
-                "{} of {ports} ephemeral ports in use toward {backend}, {} of them in TIME_WAIT",
-                taken.all, taken.time_wait
+                "{} of {port_count} ephemeral ports in use toward {backend}, {} of them in TIME_WAIT",
+                in_use.total, in_use.time_wait
             ),
             needed: "less than 80%".to_owned(),
             why: "when the ports run out, clients are rejected with `no_local_port`. Adding \
@@ -97,68 +97,68 @@ pub(super) fn ports(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    Ok(found)
+    Ok(findings)
 }
 
 /// Finds listener ports that the kernel could assign to an outgoing connection first.
-fn unreserved(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
+fn find_unreserved_ports(facts: &Facts, first: u64, last: u64) -> Option<Finding> {
     let reserved = &facts.host.reserved_ports;
     let is_reserved = |port: u16| {
         reserved.split(',').any(|part| {
-            let (from, to) = part.split_once('-').unwrap_or((part, part));
-            let ends = from.trim().parse::<u16>().ok().zip(to.trim().parse().ok());
-            ends.is_some_and(|(from, to)| (from..=to).contains(&port))
+            let (low, high) = part.split_once('-').unwrap_or((part, part));
+            let bounds = low.trim().parse::<u16>().ok().zip(high.trim().parse().ok());
+            bounds.is_some_and(|(low, high)| (low..=high).contains(&port))
         })
     };
-    let ports = facts.configured()?.ports.iter().copied();
-    let open =
+    let ports = facts.config()?.ports.iter().copied();
+    let at_risk =
         ports.filter(|port| (first..=last).contains(&u64::from(*port)) && !is_reserved(*port));
-    let open: Vec<String> = open.map(|port| port.to_string()).collect();
-    if open.is_empty() {
+    let at_risk: Vec<String> = at_risk.map(|port| port.to_string()).collect();
+    if at_risk.is_empty() {
         return None;
     }
     // The sysctl replaces the whole list, so repeat the existing reservations.
-    let known = Some(reserved.clone()).filter(|known| !known.is_empty());
-    let all: Vec<String> = known.into_iter().chain(open.iter().cloned()).collect();
+    let existing = Some(reserved.clone()).filter(|existing| !existing.is_empty());
+    let reservations: Vec<String> = existing.into_iter().chain(at_risk.iter().cloned()).collect();
     Some(Finding {
         measured: format!(
             "listener ports {} are in the ephemeral range ({first} to {last})",
-            open.join(", ")
+            at_risk.join(", ")
         ),
         needed: "ports that are reserved or outside that range".to_owned(),
         why: "the node cannot start while an outgoing connection uses one of these ports"
             .to_owned(),
-        command: sysctl("net.ipv4.ip_local_reserved_ports", shell_quote(&all.join(","))),
+        command: sysctl_command("net.ipv4.ip_local_reserved_ports", shell_quote(&reservations.join(","))),
         ..Finding::default()
     })
 }
 
 /// Builds the command that widens the ephemeral range. It reserves listener ports first, because a
 /// port in use by a connection cannot be bound.
-fn widen(facts: &Facts) -> String {
-    let range = sysctl(
+fn widen_range_command(facts: &Facts) -> String {
+    let range = sysctl_command(
         "net.ipv4.ip_local_port_range",
         shell_quote(&format!("{} {}", WIDEST_RANGE.0, WIDEST_RANGE.1)),
     );
-    let configured = facts.configured().map(|file| &file.ports);
-    let now = facts.host.local_ports.map_or(0..=0, |(first, last)| first..=last);
+    let configured = facts.config().map(|file| &file.ports);
+    let current_range = facts.host.local_ports.map_or(0..=0, |(first, last)| first..=last);
     // Other programs' listeners inside the current range are no worse off.
-    let others = facts.host.listening.iter().filter(|port| !now.contains(&u64::from(**port)));
+    let others = facts.host.listening.iter().filter(|port| !current_range.contains(&u64::from(**port)));
     let ports: BTreeSet<u16> = configured.into_iter().flatten().chain(others).copied().collect();
     let ports = ports.into_iter().filter(|port| u64::from(*port) >= WIDEST_RANGE.0);
     let reserved = Some(facts.host.reserved_ports.clone()).filter(|text| !text.is_empty());
     // The sysctl accepts duplicates and replaces the whole list.
-    let all: Vec<_> = reserved.into_iter().chain(ports.map(|port| port.to_string())).collect();
-    match all.is_empty() {
+    let reservations: Vec<_> = reserved.into_iter().chain(ports.map(|port| port.to_string())).collect();
+    match reservations.is_empty() {
         true => range,
         false => {
-            let all = shell_quote(&all.join(","));
-            format!("{} && {range}", sysctl("net.ipv4.ip_local_reserved_ports", all))
+            let reservations = shell_quote(&reservations.join(","));
+            format!("{} && {range}", sysctl_command("net.ipv4.ip_local_reserved_ports", reservations))
         }
     }
 }
 
-pub(super) fn connection_tracking(facts: &Facts) -> CheckResult {
+pub(super) fn check_connection_tracking(facts: &Facts) -> CheckResult {
     // Connection tracking is not loaded.
     let Some((used, max)) = facts.host.conntrack else { return Ok(Vec::new()) };
     if used * 5 < max * 4 {
@@ -170,17 +170,17 @@ pub(super) fn connection_tracking(facts: &Facts) -> CheckResult {
         why: "when the table is full, the kernel drops packets, so connections time out and \
              backends appear to be down"
             .to_owned(),
-        command: sysctl("net.netfilter.nf_conntrack_max", (max * 2).max(262_144)),
+        command: sysctl_command("net.netfilter.nf_conntrack_max", (max * 2).max(262_144)),
         ..Finding::default()
     }])
 }
 
-pub(super) fn mtu(facts: &Facts) -> CheckResult {
-    let needed = MAX_DATAGRAM as u64 + HEADERS;
-    if !facts.in_cluster() {
+pub(super) fn check_mtu(facts: &Facts) -> CheckResult {
+    let needed = MAX_DATAGRAM as u64 + DATAGRAM_HEADER_SIZE;
+    if !facts.is_clustered() {
         return Ok(Vec::new());
     }
-    let small = facts.host.links.iter().filter(|(_, mtu)| *mtu < needed);
+    let undersized = facts.host.interfaces.iter().filter(|(_, mtu)| *mtu < needed);
     let finding = |(name, mtu): &(String, u64)| Finding {
         measured: format!("{mtu} bytes on {name}"),
         needed: format!("{needed} or more"),
@@ -190,28 +190,28 @@ pub(super) fn mtu(facts: &Facts) -> CheckResult {
         command: format!("ip link set dev {} mtu 1500", shell_quote(name)),
         ..Finding::default()
     };
-    Ok(small.map(finding).collect())
+    Ok(undersized.map(finding).collect())
 }
 
-pub(super) fn gossip_buffer(facts: &Facts) -> CheckResult {
-    if !facts.in_cluster() {
+pub(super) fn check_gossip_buffer(facts: &Facts) -> CheckResult {
+    if !facts.is_clustered() {
         return Ok(Vec::new());
     }
-    let wanted = RECEIVE_BUFFER as u64;
+    let required = RECEIVE_BUFFER_SIZE as u64;
     let max = facts.host.receive_buffer.ok_or("not available in /proc")?;
-    if max >= wanted {
+    if max >= required {
         return Ok(Vec::new());
     }
-    let port = facts.configured().and_then(|file| file.gossip_port);
-    let lost = port.and_then(|port| facts.host.lost_datagrams.get(&port)).filter(|lost| **lost > 0);
-    let lost = lost.map(|lost| format!(", and {lost} datagrams were dropped")).unwrap_or_default();
+    let port = facts.config().and_then(|file| file.gossip_port);
+    let drops = port.and_then(|port| facts.host.dropped_datagrams.get(&port)).filter(|drops| **drops > 0);
+    let drops = drops.map(|drops| format!(", and {drops} datagrams were dropped")).unwrap_or_default();
     Ok(vec![Finding {
-        measured: format!("rmem_max is {max} bytes{lost}"),
-        needed: format!("{wanted} or more"),
+        measured: format!("rmem_max is {max} bytes{drops}"),
+        needed: format!("{required} or more"),
         why: "gossip bursts are dropped, which makes cluster-wide limits less accurate. \
              Restart the node after changing the setting"
             .to_owned(),
-        command: sysctl("net.core.rmem_max", wanted),
+        command: sysctl_command("net.core.rmem_max", required),
         ..Finding::default()
     }])
 }

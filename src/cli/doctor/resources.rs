@@ -5,36 +5,36 @@ use crate::admin::humanize;
 use crate::net::connections_for;
 
 /// Minimum recommended file descriptor limit, enough for about 8,000 connections.
-const MIN_FILES: u64 = 16_384;
+const MIN_FILE_LIMIT: u64 = 16_384;
 /// The file descriptor limit in the systemd unit.
 const UNIT_FILE_LIMIT: u64 = 1 << 20;
 /// Minimum free share of memory or disk space.
 const MIN_FREE_PERCENT: u64 = 5;
 /// A disk with this much free space passes regardless of the percentage.
-const ENOUGH_DISK: u64 = 10 << 30;
+const SUFFICIENT_FREE_DISK: u64 = 10 << 30;
 /// A small amount of swapping is normal.
-const MAX_SWAPPED: u64 = 16 << 20;
+const MAX_SWAPPED_BYTES: u64 = 16 << 20;
 /// Maximum share of scheduling periods in which the process may be throttled.
 const MAX_THROTTLED_PERCENT: u64 = 5;
 
-pub(super) fn open_files(facts: &Facts) -> CheckResult {
+pub(super) fn check_open_files(facts: &Facts) -> CheckResult {
     let process = &facts.process;
     let max = process.max_files.ok_or("not available in /proc")?;
     let open = process.open_files.unwrap_or(0);
-    let nearly_full = process.node.is_some() && open > max / 5 * 4;
-    if max >= MIN_FILES && !nearly_full {
+    let nearly_full = process.node_pid.is_some() && open > max / 5 * 4;
+    if max >= MIN_FILE_LIMIT && !nearly_full {
         return Ok(Vec::new());
     }
     let system_max = facts.host.max_files.unwrap_or(UNIT_FILE_LIMIT);
-    let wanted = UNIT_FILE_LIMIT.min(system_max).max(MIN_FILES);
-    let command = match process.node {
-        Some(id) => format!("prlimit --pid {id} --nofile={wanted}:{wanted}"),
-        None => format!("ulimit -n {wanted}"),
+    let recommended = UNIT_FILE_LIMIT.min(system_max).max(MIN_FILE_LIMIT);
+    let command = match process.node_pid {
+        Some(pid) => format!("prlimit --pid {pid} --nofile={recommended}:{recommended}"),
+        None => format!("ulimit -n {recommended}"),
     };
-    let used = process.node.map(|_| format!(", with {open} in use")).unwrap_or_default();
+    let used = process.node_pid.map(|_| format!(", with {open} in use")).unwrap_or_default();
     Ok(vec![Finding {
         measured: format!("the file descriptor limit is {max}{used}"),
-        needed: format!("{} or more", MIN_FILES.max(open * 2)),
+        needed: format!("{} or more", MIN_FILE_LIMIT.max(open * 2)),
         why: format!(
             "each connection uses two descriptors, so connections beyond {} must wait. To \
              make the change permanent, set `LimitNOFILE` in the systemd unit",
@@ -45,12 +45,12 @@ pub(super) fn open_files(facts: &Facts) -> CheckResult {
     }])
 }
 
-pub(super) fn memory(facts: &Facts) -> CheckResult {
-    let mut found = Vec::new();
-    let (free, all) = facts.host.memory.ok_or("not available in /proc")?;
-    if free < all / 100 * MIN_FREE_PERCENT {
-        found.push(Finding {
-            measured: format!("{} of {} free", humanize::bytes(free), humanize::bytes(all)),
+pub(super) fn check_memory(facts: &Facts) -> CheckResult {
+    let mut findings = Vec::new();
+    let (free, total) = facts.host.memory.ok_or("not available in /proc")?;
+    if free < total / 100 * MIN_FREE_PERCENT {
+        findings.push(Finding {
+            measured: format!("{} of {} free", humanize::bytes(free), humanize::bytes(total)),
             needed: format!("{MIN_FREE_PERCENT}% or more"),
             why: "when memory runs out, the kernel drops packets and kills processes. This \
                  command lists the largest processes"
@@ -60,21 +60,21 @@ pub(super) fn memory(facts: &Facts) -> CheckResult {
         });
     }
     if let Some((used, max)) = facts.process.memory.filter(|(used, max)| *used > max / 10 * 9) {
-        let group = facts.process.cgroup.as_deref().unwrap_or_default();
-        found.push(Finding {
+        let cgroup = facts.process.cgroup.as_deref().unwrap_or_default();
+        findings.push(Finding {
             measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(max)),
             needed: "less than 90%".to_owned(),
-            why: format!("the kernel kills the process when it reaches the limit (cgroup {group})"),
-            command: cgroup_command(group, Limit::Memory(max.saturating_mul(2))),
+            why: format!("the kernel kills the process when it reaches the limit (cgroup {cgroup})"),
+            command: cgroup_command(cgroup, CgroupChange::Memory(max.saturating_mul(2))),
             ..Finding::default()
         });
     }
-    Ok(found)
+    Ok(findings)
 }
 
-pub(super) fn swap(facts: &Facts) -> CheckResult {
+pub(super) fn check_swap(facts: &Facts) -> CheckResult {
     let swapped = facts.process.swapped.ok_or("not available in /proc")?;
-    if swapped <= MAX_SWAPPED || facts.process.node.is_none() {
+    if swapped <= MAX_SWAPPED_BYTES || facts.process.node_pid.is_none() {
         return Ok(Vec::new());
     }
     Ok(vec![Finding {
@@ -88,12 +88,12 @@ pub(super) fn swap(facts: &Facts) -> CheckResult {
     }])
 }
 
-pub(super) fn processor(facts: &Facts) -> CheckResult {
+pub(super) fn check_cpu_throttling(facts: &Facts) -> CheckResult {
     let Some((periods, throttled_periods)) = facts.process.throttled else { return Ok(Vec::new()) };
     if throttled_periods * 100 <= periods * MAX_THROTTLED_PERCENT {
         return Ok(Vec::new());
     }
-    let group = facts.process.cgroup.as_deref().unwrap_or_default();
+    let cgroup = facts.process.cgroup.as_deref().unwrap_or_default();
     Ok(vec![Finding {
         measured: format!(
             "CPU throttled in {}% of scheduling periods",
@@ -102,52 +102,52 @@ pub(super) fn processor(facts: &Facts) -> CheckResult {
         needed: format!("{MAX_THROTTLED_PERCENT}% or less"),
         why: format!(
             "when the CPU quota is exhausted, connections and gossip stall until the next \
-             period (cgroup {group})"
+             period (cgroup {cgroup})"
         ),
-        command: cgroup_command(group, Limit::Processor),
+        command: cgroup_command(cgroup, CgroupChange::CpuQuota),
         ..Finding::default()
     }])
 }
 
-enum Limit {
+enum CgroupChange {
     /// Set the memory limit, in bytes.
     Memory(u64),
     /// Remove the CPU quota.
-    Processor,
+    CpuQuota,
 }
 
 /// Builds the Docker or systemd command that changes a cgroup's limit.
-fn cgroup_command(group: &str, limit: Limit) -> String {
-    let last = group.rsplit('/').next().unwrap_or_default();
-    let container = last.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
-    let container = container.or(group.contains("/docker/").then_some(last));
-    match (container, limit) {
-        (Some(id), Limit::Memory(bytes)) => {
+fn cgroup_command(cgroup: &str, change: CgroupChange) -> String {
+    let cgroup_name = cgroup.rsplit('/').next().unwrap_or_default();
+    let container = cgroup_name.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
+    let container = container.or(cgroup.contains("/docker/").then_some(cgroup_name));
+    match (container, change) {
+        (Some(id), CgroupChange::Memory(bytes)) => {
             format!("docker update --memory {bytes} --memory-swap {bytes} {}", shell_quote(id))
         }
-        (Some(id), Limit::Processor) => format!("docker update --cpu-quota=-1 {}", shell_quote(id)),
-        (None, limit) => {
-            let unit = if last.contains('.') { last } else { "tidegate.service" };
-            let property = match limit {
-                Limit::Memory(bytes) => format!("MemoryMax={bytes}"),
-                Limit::Processor => "CPUQuota=".to_owned(),
+        (Some(id), CgroupChange::CpuQuota) => format!("docker update --cpu-quota=-1 {}", shell_quote(id)),
+        (None, change) => {
+            let unit = if cgroup_name.contains('.') { cgroup_name } else { "tidegate.service" };
+            let property = match change {
+                CgroupChange::Memory(bytes) => format!("MemoryMax={bytes}"),
+                CgroupChange::CpuQuota => "CPUQuota=".to_owned(),
             };
             format!("systemctl set-property {} {property}", shell_quote(unit))
         }
     }
 }
 
-pub(super) fn disk(facts: &Facts) -> CheckResult {
-    let mut found = Vec::new();
-    let disks = facts.configured().map_or(&[][..], |file| &file.disks);
+pub(super) fn check_disk(facts: &Facts) -> CheckResult {
+    let mut findings = Vec::new();
+    let disks = facts.config().map_or(&[][..], |file| &file.disks);
     for disk in disks {
-        let ((free, all), path) = (disk.space, disk.path.display().to_string());
-        if free >= ENOUGH_DISK || free >= all / 100 * MIN_FREE_PERCENT {
+        let ((free, total), path) = (disk.space, disk.path.display().to_string());
+        if free >= SUFFICIENT_FREE_DISK || free >= total / 100 * MIN_FREE_PERCENT {
             continue;
         }
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!("{} free under {path} ({})", humanize::bytes(free), disk.key),
-            needed: format!("at least {MIN_FREE_PERCENT}% of {}", humanize::bytes(all)),
+            needed: format!("at least {MIN_FREE_PERCENT}% of {}", humanize::bytes(total)),
             why: "when the disk is full, access log lines are lost and the node cannot save \
                  its state. This command lists the largest directories"
                 .to_owned(),
@@ -158,7 +158,7 @@ pub(super) fn disk(facts: &Facts) -> CheckResult {
     let state =
         facts.node.as_ref().ok().and_then(|node| node.status.gossip.as_ref()?.state.as_ref());
     if let Some((state, error)) = state.and_then(|state| Some((state, state.error.as_ref()?))) {
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!("cannot write the cluster state in {}: {error}", state.dir),
             needed: "a directory that the node can write to".to_owned(),
             why: "bans, drains and the node's cluster identity will be lost on restart".to_owned(),
@@ -166,9 +166,9 @@ pub(super) fn disk(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    let not_kept = facts.node.as_ref().ok().and_then(|node| node.status.config.not_kept.as_ref());
-    if let Some(error) = not_kept {
-        found.push(Finding {
+    let save_error = facts.node.as_ref().ok().and_then(|node| node.status.config.not_kept.as_ref());
+    if let Some(error) = save_error {
+        findings.push(Finding {
             measured: format!("cannot save the last good configuration: {error}"),
             needed: "free space and write permission in the `--last-good` directory".to_owned(),
             why: "if the configuration is invalid at the next start, the node runs an older \
@@ -178,24 +178,24 @@ pub(super) fn disk(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    Ok(found)
+    Ok(findings)
 }
 
 /// Suggests a command for an unwritable state directory, based on the OS error.
 fn state_dir_command(error: &str, dir: &str) -> String {
     let dir = shell_quote(dir);
-    let is =
+    let is_any_errno =
         |codes: [i32; 2]| codes.iter().any(|code| error.contains(&format!("os error {code})")));
-    if is([libc::EACCES, libc::EPERM]) {
+    if is_any_errno([libc::EACCES, libc::EPERM]) {
         format!("chown -R tidegate {dir}")
-    } else if is([libc::ENOSPC, libc::EDQUOT]) {
+    } else if is_any_errno([libc::ENOSPC, libc::EDQUOT]) {
         format!("df -h {dir}")
     } else {
         format!("findmnt -T {dir}; ls -ld {dir}")
     }
 }
 
-pub(super) fn clock(facts: &Facts) -> CheckResult {
+pub(super) fn check_clock(facts: &Facts) -> CheckResult {
     if facts.clock_synchronised.ok_or("the kernel does not report the clock status")? {
         return Ok(Vec::new());
     }

@@ -1,16 +1,16 @@
 //! Checks of the configuration, readiness and certificates, using the node's status or else the
 //! file.
 
-use super::{CheckResult, Facts, FileState, Finding, shell_quote};
+use super::{CheckResult, Facts, ConfigFileState, Finding, shell_quote};
 use crate::base::text::first_fault;
 
-pub(super) fn configuration(facts: &Facts) -> CheckResult {
-    let mut found = Vec::new();
+pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
+    let mut findings = Vec::new();
     let needed = "a valid configuration".to_owned();
-    if let FileState::Invalid(file, errors) = &facts.file {
-        let s = if *errors == 1 { "" } else { "s" };
-        found.push(Finding {
-            measured: format!("{file} has {errors} error{s}"),
+    if let ConfigFileState::Invalid(file, errors) = &facts.file {
+        let plural = if *errors == 1 { "" } else { "s" };
+        findings.push(Finding {
+            measured: format!("{file} has {errors} error{plural}"),
             needed,
             why: "a node cannot start with this file, and a running node keeps its previous \
                  configuration"
@@ -22,7 +22,7 @@ pub(super) fn configuration(facts: &Facts) -> CheckResult {
         && !node.status.config.ok
     {
         let error = node.status.config.error.as_deref().unwrap_or_default();
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!("rejected: {}", first_fault(error, "the command below lists them")),
             needed,
             why: "the node is still running its previous configuration".to_owned(),
@@ -31,18 +31,18 @@ pub(super) fn configuration(facts: &Facts) -> CheckResult {
         });
     }
     match &facts.file {
-        FileState::Missing if found.is_empty() && facts.node.is_err() => {
+        ConfigFileState::Missing if findings.is_empty() && facts.node.is_err() => {
             Err("no configuration file found; specify one with `--config`".to_owned())
         }
-        _ => Ok(found),
+        _ => Ok(findings),
     }
 }
 
-pub(super) fn ready(facts: &Facts) -> CheckResult {
+pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     if !status.ready {
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!("the node is not ready: {}", status.not_ready.join("; ")),
             needed: "a node that is ready".to_owned(),
             why: "load balancers that check readiness send it no traffic".to_owned(),
@@ -51,7 +51,7 @@ pub(super) fn ready(facts: &Facts) -> CheckResult {
         });
     }
     for unserved in &status.unserved {
-        found.push(Finding {
+        findings.push(Finding {
             measured: format!("{} has no available backend, {}", unserved.rule, unserved.why),
             needed: "at least one available backend".to_owned(),
             why: "its clients are rejected. This command shows each backend's last health \
@@ -61,26 +61,26 @@ pub(super) fn ready(facts: &Facts) -> CheckResult {
             ..Finding::default()
         });
     }
-    Ok(found)
+    Ok(findings)
 }
 
-pub(super) fn certificates(facts: &Facts) -> CheckResult {
-    let finding = |file: &str, trouble: &str, remedy: &str| Finding {
-        measured: format!("{file} {trouble}"),
+pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
+    let finding = |file: &str, problem: &str, hint: &str| Finding {
+        measured: format!("{file} {problem}"),
         needed: "at least two weeks of validity".to_owned(),
         why: format!(
-            "TLS handshakes fail after it expires: {remedy}. This command shows its issuer"
+            "TLS handshakes fail after it expires: {hint}. This command shows its issuer"
         ),
         command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
         ..Finding::default()
     };
     if let Ok(node) = &facts.node {
-        let dated = node.status.certificates.iter().filter_map(|one| {
-            let trouble = one.trouble.as_ref()?;
-            Some(finding(&one.file, trouble, "replace the file with a renewed one"))
+        let expiring = node.status.certificates.iter().filter_map(|certificate| {
+            let problem = certificate.trouble.as_ref()?;
+            Some(finding(&certificate.file, problem, "replace the file with a renewed one"))
         });
-        let errors = node.status.certificates_fault.iter().map(|fault| Finding {
-            measured: first_fault(fault, "the command below lists them"),
+        let errors = node.status.certificates_fault.iter().map(|error| Finding {
+            measured: first_fault(error, "the command below lists them"),
             needed: "a valid certificate and key".to_owned(),
             why: "the node keeps using the previous files, but cannot restart with the current \
                  ones"
@@ -88,13 +88,13 @@ pub(super) fn certificates(facts: &Facts) -> CheckResult {
             command: "tidegate status".to_owned(),
             ..Finding::default()
         });
-        return Ok(errors.chain(dated).collect());
+        return Ok(errors.chain(expiring).collect());
     }
-    match facts.configured() {
+    match facts.config() {
         Some(file) => Ok(file
             .expiring
             .iter()
-            .map(|(path, trouble, remedy)| finding(&path.display().to_string(), trouble, remedy))
+            .map(|(path, problem, hint)| finding(&path.display().to_string(), problem, hint))
             .collect()),
         None => Err("no valid configuration".to_owned()),
     }

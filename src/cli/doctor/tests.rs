@@ -1,21 +1,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use super::host::Connections;
+use super::host::ConnectionCounts;
 use super::*;
 use crate::admin::api_types::{
-    AbsentLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks, StateStatus,
-    Unserved,
+    AbsentPeerLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks, StateStatus,
+    UnservedRule,
 };
 
 const GIB: u64 = 1 << 30;
 /// Error messages as the OS reports them.
-const PERMISSION: &str = "Permission denied (os error 13)";
-const FULL: &str = "No space left on device (os error 28)";
+const PERMISSION_DENIED: &str = "Permission denied (os error 13)";
+const DISK_FULL: &str = "No space left on device (os error 28)";
 
 /// A host, configuration and cluster node without any problems.
-fn healthy() -> Facts {
-    let host = Host {
+fn healthy_facts() -> Facts {
+    let host = HostInfo {
         somaxconn: Some(4096),
         syn_cookies: Some(1),
         local_ports: Some((32_768, 60_999)),
@@ -26,12 +26,12 @@ fn healthy() -> Facts {
         receive_buffer: Some(1 << 20),
         max_files: Some(1 << 20),
         memory: Some((3 * GIB, 4 * GIB)),
-        links: vec![("eth0".to_owned(), 1500)],
+        interfaces: vec![("eth0".to_owned(), 1500)],
         connections: BTreeMap::new(),
-        lost_datagrams: BTreeMap::new(),
+        dropped_datagrams: BTreeMap::new(),
     };
-    let process = Process {
-        node: Some(7),
+    let process = ProcessInfo {
+        node_pid: Some(7),
         open_files: Some(100),
         max_files: Some(524_288),
         swapped: Some(0),
@@ -41,13 +41,13 @@ fn healthy() -> Facts {
     };
     let disk =
         Disk { key: "cluster.state_dir", path: "/var/lib/tidegate".into(), space: (GIB, 8 * GIB) };
-    let file = Configured {
+    let file = ConfigFacts {
         backlog: 4096,
         backends: vec!["10.0.1.1:8081".parse().unwrap()],
         gossip_port: Some(9090),
         ports: BTreeSet::from([443, 8082, 9090, 9900]),
         disks: vec![disk],
-        ..Configured::default()
+        ..ConfigFacts::default()
     };
     let mut status = Status { node: "lb1".to_owned(), ready: true, ..Status::default() };
     status.config.ok = true;
@@ -65,8 +65,8 @@ fn healthy() -> Facts {
     };
     let peers = Some(PeerLinks { peers: vec![link], absent: Vec::new() });
     let members = Members { own: "lb1".to_owned(), members: vec![member("lb1"), member("lb2")] };
-    let node = Running { status, members, peers, ..Running::default() };
-    let (clock_synchronised, file) = (Some(true), FileState::Valid(file));
+    let node = NodeViews { status, members, peers, ..NodeViews::default() };
+    let (clock_synchronised, file) = (Some(true), ConfigFileState::Valid(file));
     Facts { host, process, clock_synchronised, file, node: Ok(node) }
 }
 
@@ -87,44 +87,44 @@ fn member(name: &str) -> Member {
     }
 }
 
-fn node(facts: &mut Facts) -> &mut Running {
+fn node_mut(facts: &mut Facts) -> &mut NodeViews {
     facts.node.as_mut().unwrap()
 }
 
-fn link(facts: &mut Facts) -> &mut PeerLink {
-    &mut node(facts).peers.as_mut().unwrap().peers[0]
+fn link_mut(facts: &mut Facts) -> &mut PeerLink {
+    &mut node_mut(facts).peers.as_mut().unwrap().peers[0]
 }
 
-fn file(facts: &mut Facts) -> &mut Configured {
+fn config_mut(facts: &mut Facts) -> &mut ConfigFacts {
     match &mut facts.file {
-        FileState::Valid(file) => file,
+        ConfigFileState::Valid(file) => file,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_healthy_node_passes_every_check() {
-    let report = run_checks(&healthy());
+fn healthy_node_passes_every_check() {
+    let report = run_checks(&healthy_facts());
     assert!(report.findings.is_empty() && report.skipped.is_empty(), "{report:?}");
     assert!(report.ok && report.node.as_deref() == Some("lb1"));
-    assert!(report.text().ends_with("no problems found\n"));
+    assert!(report.to_text().ends_with("no problems found\n"));
 }
 
 #[test]
-fn a_plaintext_cluster_with_the_default_label_is_reported() {
+fn plaintext_cluster_with_default_label_is_reported() {
     let is_reported = |facts: &Facts| {
         run_checks(facts).findings.iter().any(|finding| finding.check == "cluster_label")
     };
     for (label, authenticated, expected) in
         [("default", false, true), ("default", true, false), ("prod", false, false)]
     {
-        let mut facts = healthy();
-        let gossip = node(&mut facts).status.gossip.as_mut().unwrap();
+        let mut facts = healthy_facts();
+        let gossip = node_mut(&mut facts).status.gossip.as_mut().unwrap();
         (gossip.label, gossip.authenticated) = (Some(label.to_owned()), authenticated);
         assert_eq!(is_reported(&facts), expected, "running node, {label}");
 
         facts.node = Err("no node is running".to_owned());
-        file(&mut facts).plaintext_label = (!authenticated).then(|| label.to_owned());
+        config_mut(&mut facts).plaintext_label = (!authenticated).then(|| label.to_owned());
         assert_eq!(is_reported(&facts), expected, "file, {label}");
     }
 }
@@ -164,7 +164,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "docker update --memory 200 --memory-swap 200 ab12",
         ),
         (
-            |f| node(f).status.gossip.as_mut().unwrap().label = Some("default".to_owned()),
+            |f| node_mut(f).status.gossip.as_mut().unwrap().label = Some("default".to_owned()),
             "cluster_label",
             "tidegate keys generate --file cluster.keys",
         ),
@@ -175,14 +175,14 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "systemctl set-property tidegate.service CPUQuota=",
         ),
         (
-            |f| file(f).disks[0].space = (GIB / 10, 8 * GIB),
+            |f| config_mut(f).disks[0].space = (GIB / 10, 8 * GIB),
             "disk",
             "du -xh /var/lib/tidegate | sort -h | tail",
         ),
         (
             |f| {
-                let (dir, error) = ("/var/lib/tide gate".to_owned(), Some(PERMISSION.to_owned()));
-                let gossip = node(f).status.gossip.as_mut().unwrap();
+                let (dir, error) = ("/var/lib/tide gate".to_owned(), Some(PERMISSION_DENIED.to_owned()));
+                let gossip = node_mut(f).status.gossip.as_mut().unwrap();
                 gossip.state = Some(StateStatus { dir, error });
             },
             "disk",
@@ -190,17 +190,17 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         ),
         (
             |f| {
-                let (dir, error) = ("/var/lib/tidegate".to_owned(), Some(FULL.to_owned()));
-                let gossip = node(f).status.gossip.as_mut().unwrap();
+                let (dir, error) = ("/var/lib/tidegate".to_owned(), Some(DISK_FULL.to_owned()));
+                let gossip = node_mut(f).status.gossip.as_mut().unwrap();
                 gossip.state = Some(StateStatus { dir, error });
             },
             "disk",
             "df -h /var/lib/tidegate",
         ),
-        (|f| node(f).status.config.not_kept = Some(FULL.to_owned()), "disk", "df -h"),
+        (|f| node_mut(f).status.config.not_kept = Some(DISK_FULL.to_owned()), "disk", "df -h"),
         (|f| f.clock_synchronised = Some(false), "clock", "timedatectl set-ntp true"),
         (|f| f.host.somaxconn = Some(128), "backlog", "sysctl -w net.core.somaxconn=4096"),
-        (|f| file(f).backlog = 8192, "backlog", "sysctl -w net.core.somaxconn=8192"),
+        (|f| config_mut(f).backlog = 8192, "backlog", "sysctl -w net.core.somaxconn=8192"),
         (|f| f.host.syn_cookies = Some(0), "syn_cookies", "sysctl -w net.ipv4.tcp_syncookies=1"),
         (
             |f| f.host.local_ports = Some((50_000, 60_000)),
@@ -230,7 +230,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         (
             |f| {
                 f.host.reserved_ports = "7000-7010,50000".to_owned();
-                file(f).ports.extend([32_767, 40_000, 50_000]);
+                config_mut(f).ports.extend([32_767, 40_000, 50_000]);
             },
             "ports",
             "sysctl -w net.ipv4.ip_local_reserved_ports=7000-7010,50000,40000",
@@ -240,72 +240,72 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "connection_tracking",
             "sysctl -w net.netfilter.nf_conntrack_max=524288",
         ),
-        (|f| f.host.links[0].1 = 1200, "mtu", "ip link set dev eth0 mtu 1500"),
+        (|f| f.host.interfaces[0].1 = 1200, "mtu", "ip link set dev eth0 mtu 1500"),
         (
             |f| f.host.receive_buffer = Some(212_992),
             "gossip_buffer",
             "sysctl -w net.core.rmem_max=1048576",
         ),
         (
-            |f| f.file = FileState::Invalid("a.yaml".to_owned(), 3),
+            |f| f.file = ConfigFileState::Invalid("a.yaml".to_owned(), 3),
             "configuration",
             "tidegate check a.yaml",
         ),
-        (|f| node(f).status.config.ok = false, "configuration", "tidegate reload"),
-        (|f| node(f).status.ready = false, "ready", "tidegate status"),
-        (|f| node(f).status.unserved = vec![Unserved::default()], "ready", "tidegate backends"),
+        (|f| node_mut(f).status.config.ok = false, "configuration", "tidegate reload"),
+        (|f| node_mut(f).status.ready = false, "ready", "tidegate status"),
+        (|f| node_mut(f).status.unserved = vec![UnservedRule::default()], "ready", "tidegate backends"),
         (
             |f| {
                 let trouble = Some("expires on 2026-12-24, in 1 days".to_owned());
-                let one = CertificateStatus {
+                let certificate = CertificateStatus {
                     file: "a.crt".to_owned(),
                     trouble,
                     ..CertificateStatus::default()
                 };
-                node(f).status.certificates = vec![one];
+                node_mut(f).status.certificates = vec![certificate];
             },
             "certificates",
             "openssl x509 -noout -issuer -subject -enddate -in a.crt",
         ),
         (
-            |f| node(f).status.certificates_fault = Some("a.key is gone".to_owned()),
+            |f| node_mut(f).status.certificates_fault = Some("a.key is gone".to_owned()),
             "certificates",
             "tidegate status",
         ),
         (
-            |f| node(f).status.gossip.as_mut().unwrap().alone = Some("silence".to_owned()),
+            |f| node_mut(f).status.gossip.as_mut().unwrap().alone = Some("silence".to_owned()),
             "gossip",
             "tidegate status",
         ),
         (
-            |f| node(f).members.members[1].state = "failed".to_owned(),
+            |f| node_mut(f).members.members[1].state = "failed".to_owned(),
             "members",
             "ssh 10.0.0.2 systemctl status tidegate",
         ),
         (
-            |f| link(f).heard_s = None,
+            |f| link_mut(f).heard_s = None,
             "peers",
             "iptables -I INPUT -p udp -s 10.0.0.2 --dport 9090 -j ACCEPT",
         ),
         (
-            |f| link(f).hears_s = Some(60.0),
+            |f| link_mut(f).hears_s = Some(60.0),
             "peers",
             "ssh 10.0.0.2 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT",
         ),
         (
-            |f| link(f).reached_back = Some(false),
+            |f| link_mut(f).reached_back = Some(false),
             "peers",
             "iptables -I INPUT -p udp -s 10.0.0.2 --dport 9090 -j ACCEPT",
         ),
         (
-            |f| link(f).reached = Some(false),
+            |f| link_mut(f).reached = Some(false),
             "peers",
             "ssh 10.0.0.2 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT",
         ),
         // The peer has declared this node failed and rejects its calls.
         (
             |f| {
-                let link = link(f);
+                let link = link_mut(f);
                 (link.asked, link.hears_s, link.reached) = (false, None, Some(false));
                 link.unasked = Some("cannot be asked: the other end closed it".to_owned());
             },
@@ -314,7 +314,7 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         ),
         (
             |f| {
-                let link = link(f);
+                let link = link_mut(f);
                 (link.asked, link.hears_s) = (false, None);
                 link.fault = Some("did not answer within 2 s".to_owned());
             },
@@ -322,73 +322,74 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
             "ssh 10.0.0.2 iptables -I INPUT -p tcp -s 10.0.0.1 --dport 9090 -j ACCEPT",
         ),
         (
-            |f| link(f).fault_back = Some("did not answer within 1.2s".to_owned()),
+            |f| link_mut(f).fault_back = Some("did not answer within 1.2s".to_owned()),
             "peers",
             "iptables -I INPUT -p tcp -s 10.0.0.2 --dport 9090 -j ACCEPT",
         ),
         (
-            |f| link(f).clock_ahead_ms = Some(-90_000),
+            |f| link_mut(f).clock_ahead_ms = Some(-90_000),
             "peer_clocks",
             "ssh 10.0.0.2 timedatectl set-ntp true",
         ),
-        (|f| node(f).members.members[1].duplicate_name = true, "members", "tidegate members"),
+        (|f| node_mut(f).members.members[1].duplicate_name = true, "members", "tidegate members"),
         (
-            |f| node(f).members.members[1].config_digest = "ab12".to_owned(),
+            |f| node_mut(f).members.members[1].config_digest = "ab12".to_owned(),
             "config_drift",
             "tidegate config show --changed",
         ),
     ];
-    for (at, (change, check, command)) in cases.iter().enumerate() {
-        let mut facts = healthy();
+    for (index, (change, check, command)) in cases.iter().enumerate() {
+        let mut facts = healthy_facts();
         change(&mut facts);
         let report = run_checks(&facts);
-        let found: Vec<_> = report.findings.iter().map(|one| (one.check, &*one.command)).collect();
-        assert_eq!(found, [(*check, *command)], "case {at}");
-        assert!(!report.ok && report.text().contains(&format!("\n  $ {command}\n")));
+        let found: Vec<_> = report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
+        assert_eq!(found, [(*check, *command)], "case {index}");
+        assert!(!report.ok && report.to_text().contains(&format!("\n  $ {command}\n")));
         let finding = &report.findings[0];
-        let words = [&finding.measured, &finding.needed, &finding.why];
-        assert!(words.iter().all(|text| !text.is_empty()), "{finding:?}");
+        let texts = [&finding.measured, &finding.needed, &finding.why];
+        assert!(texts.iter().all(|text| !text.is_empty()), "{finding:?}");
     }
-    let found: std::collections::BTreeSet<_> = cases.iter().map(|(_, check, _)| *check).collect();
-    let missing: Vec<_> = CHECKS.iter().filter(|(check, _)| !found.contains(check)).collect();
+    let covered: std::collections::BTreeSet<_> = cases.iter().map(|(_, check, _)| *check).collect();
+    let missing: Vec<_> = CHECKS.iter().filter(|(check, _)| !covered.contains(check)).collect();
     assert!(missing.is_empty(), "checks without a test case: {missing:?}");
 }
 
-fn use_ports(facts: &mut Facts, all: u64) {
+/// Adds a backend with `count` connections, half of them in TIME_WAIT.
+fn use_ports(facts: &mut Facts, count: u64) {
     let backend = "10.0.1.9:8081";
-    let taken = Connections { all, time_wait: all / 2 };
-    facts.host.connections.insert(backend.parse().unwrap(), taken);
-    let rule = serde_json::json!({
+    let in_use = ConnectionCounts { total: count, time_wait: count / 2 };
+    facts.host.connections.insert(backend.parse().unwrap(), in_use);
+    let json = serde_json::json!({
         "rule": "web", "address": backend, "name": "app:8081", "state": "up", "weight": 1, "backup": false,
         "active": 0, "connections": 0, "connect_failures": 0, "last_check": "", "votes": {}
     });
-    let backend: Backend = serde_json::from_value(rule).unwrap();
-    node(facts).backends.backends.push(backend);
+    let backend: Backend = serde_json::from_value(json).unwrap();
+    node_mut(facts).backends.backends.push(backend);
 }
 
 #[test]
-fn absent_peer_is_diagnosed_by_which_traffic_gets_through() {
-    let dead = "ssh 10.0.0.3 systemctl status tidegate";
-    let here = "iptables -I INPUT -p udp -s 10.0.0.3 --dport 9090 -j ACCEPT";
-    let there = "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
-    let keys = "ssh 10.0.0.3 tidegate status";
-    let log = "ssh 10.0.0.3 journalctl -u tidegate -n 50";
-    let hung = "ssh 10.0.0.3 systemctl restart tidegate";
-    let (refused, silent) = (Some("Connection refused"), Some("no answer within 1.2s"));
-    for (heard_s, fault, rejected, says, command) in [
-        (Some(1.0), None, None, "it receives no datagrams from this node", there),
-        (Some(1.0), silent, None, "TCP connections to it fail (no answer within 1.2s)", there),
-        (Some(1.0), None, Some("sealed by another key"), "sealed by another key", keys),
-        (None, None, None, "no UDP datagrams arrive from it", here),
-        (Some(60.0), None, None, "no UDP datagrams arrive from it", here),
-        (None, None, None, "the node does not respond", hung),
-        (None, refused, None, "its host is reachable, but no node is listening", dead),
-        (None, silent, None, "TCP connections to it fail (no answer within 1.2s)", dead),
+fn absent_peer_is_diagnosed_from_probe_results() {
+    let status_command = "ssh 10.0.0.3 systemctl status tidegate";
+    let local_firewall_command = "iptables -I INPUT -p udp -s 10.0.0.3 --dport 9090 -j ACCEPT";
+    let peer_firewall_command = "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
+    let keys_command = "ssh 10.0.0.3 tidegate status";
+    let log_command = "ssh 10.0.0.3 journalctl -u tidegate -n 50";
+    let restart_command = "ssh 10.0.0.3 systemctl restart tidegate";
+    let (refused, timed_out) = (Some("Connection refused"), Some("no answer within 1.2s"));
+    for (heard_s, fault, rejected, expected_text, command) in [
+        (Some(1.0), None, None, "it receives no datagrams from this node", peer_firewall_command),
+        (Some(1.0), timed_out, None, "TCP connections to it fail (no answer within 1.2s)", peer_firewall_command),
+        (Some(1.0), None, Some("sealed by another key"), "sealed by another key", keys_command),
+        (None, None, None, "no UDP datagrams arrive from it", local_firewall_command),
+        (Some(60.0), None, None, "no UDP datagrams arrive from it", local_firewall_command),
+        (None, None, None, "the node does not respond", restart_command),
+        (None, refused, None, "its host is reachable, but no node is listening", status_command),
+        (None, timed_out, None, "TCP connections to it fail (no answer within 1.2s)", status_command),
     ] {
         for failed in [true, false] {
-            let mut facts = healthy();
+            let mut facts = healthy_facts();
             let address = "10.0.0.3:9090".to_owned();
-            let link = AbsentLink {
+            let link = AbsentPeerLink {
                 node: "lb3".to_owned(),
                 address: address.clone(),
                 failed,
@@ -396,28 +397,28 @@ fn absent_peer_is_diagnosed_by_which_traffic_gets_through() {
                 fault: fault.map(str::to_owned),
                 rejected: rejected.map(str::to_owned),
                 refused: fault == refused,
-                hangs: command == hung,
+                hangs: command == restart_command,
             };
-            node(&mut facts).peers.as_mut().unwrap().absent = vec![link];
+            node_mut(&mut facts).peers.as_mut().unwrap().absent = vec![link];
             if failed {
                 let state = "failed".to_owned();
                 let lb3 = Member { address, state, ..member("lb3") };
-                node(&mut facts).members.members.push(lb3);
+                node_mut(&mut facts).members.members.push(lb3);
             }
             let report = run_checks(&facts);
             // A hostname in `cluster.peers` may resolve to addresses without a node.
-            if !failed && command == dead {
+            if !failed && command == status_command {
                 assert!(report.ok, "{:?}", report.findings);
-                let gossip = node(&mut facts).status.gossip.as_mut().unwrap();
+                let gossip = node_mut(&mut facts).status.gossip.as_mut().unwrap();
                 gossip.alone = Some("nothing comes".to_owned());
-                assert!(run_checks(&facts).findings.iter().any(|one| one.command == dead));
+                assert!(run_checks(&facts).findings.iter().any(|finding| finding.command == status_command));
                 continue;
             }
             let [finding] = &*report.findings else { panic!("{:?}", report.findings) };
             // A peer that was never a member may have different keys.
-            let command = if !failed && command == here { log } else { command };
+            let command = if !failed && command == local_firewall_command { log_command } else { command };
             assert_eq!((finding.check, &*finding.command), ("members", command));
-            assert!(finding.measured.contains(says), "{}", finding.measured);
+            assert!(finding.measured.contains(expected_text), "{}", finding.measured);
             assert!(!finding.needed.is_empty() && !finding.why.is_empty());
         }
     }
@@ -425,25 +426,25 @@ fn absent_peer_is_diagnosed_by_which_traffic_gets_through() {
 
 #[test]
 fn host_and_file_are_checked_without_a_node() {
-    let mut facts = healthy();
+    let mut facts = healthy_facts();
     facts.node = Err("no node answers".to_owned());
-    facts.process = Process { max_files: Some(1024), ..Process::default() };
-    file(&mut facts).expiring =
+    facts.process = ProcessInfo { max_files: Some(1024), ..ProcessInfo::default() };
+    config_mut(&mut facts).expiring =
         vec![(PathBuf::from("a b.crt"), "expires on …".to_owned(), "renew it")];
     let report = run_checks(&facts);
-    let found: Vec<_> = report.findings.iter().map(|one| (one.check, &*one.command)).collect();
-    let dates = "openssl x509 -noout -issuer -subject -enddate -in 'a b.crt'";
-    assert_eq!(found, [("certificates", dates), ("open_files", "ulimit -n 1048576")]);
-    let skipped: Vec<_> = report.skipped.iter().map(|one| one.check).collect();
+    let found: Vec<_> = report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
+    let openssl_command = "openssl x509 -noout -issuer -subject -enddate -in 'a b.crt'";
+    assert_eq!(found, [("certificates", openssl_command), ("open_files", "ulimit -n 1048576")]);
+    let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
     assert!(skipped.contains(&"ready") && skipped.contains(&"members"), "{skipped:?}");
-    let text = report.text();
+    let text = report.to_text();
     let skipped =
         "skipped: ready, gossip, members, config drift, peers, peer clocks (no node answers)\n";
     assert!(text.contains(skipped), "{text}");
     // The summary must not claim that an unreachable node is healthy.
-    (facts.process, file(&mut facts).expiring) = (healthy().process, Vec::new());
+    (facts.process, config_mut(&mut facts).expiring) = (healthy_facts().process, Vec::new());
     assert!(
-        run_checks(&facts).text().ends_with("\nno problems found, but some checks were skipped\n")
+        run_checks(&facts).to_text().ends_with("\nno problems found, but some checks were skipped\n")
     );
 }
 
@@ -452,29 +453,29 @@ fn untrusted_names_are_quoted_and_masked() {
     assert_eq!(shell_quote("/etc/tidegate/lb.yaml"), "/etc/tidegate/lb.yaml");
     assert_eq!(shell_quote("a'; reboot\u{202e}\n"), r"'a'\''; reboot'");
     assert_eq!(shell_quote(""), "''");
-    let mut facts = healthy();
-    let member = &mut node(&mut facts).members.members[1];
+    let mut facts = healthy_facts();
+    let member = &mut node_mut(&mut facts).members.members[1];
     (member.name, member.state) = ("\u{1b}[2Jlb\u{202e}2".to_owned(), "failed".to_owned());
-    assert!(run_checks(&facts).text().contains("members: ?[2Jlb?2 at"));
+    assert!(run_checks(&facts).to_text().contains("members: ?[2Jlb?2 at"));
 }
 
 #[test]
 fn peer_that_cannot_be_queried_is_skipped() {
-    let mut facts = healthy();
-    let why = "runs an older version, which does not answer this".to_owned();
-    let link = link(&mut facts);
-    (link.asked, link.hears_s, link.unasked) = (false, None, Some(why));
+    let mut facts = healthy_facts();
+    let reason = "runs an older version, which does not answer this".to_owned();
+    let link = link_mut(&mut facts);
+    (link.asked, link.hears_s, link.unasked) = (false, None, Some(reason));
     let report = run_checks(&facts);
-    assert!(report.ok && report.text().contains("skipped: peers (lb2 runs an older"));
+    assert!(report.ok && report.to_text().contains("skipped: peers (lb2 runs an older"));
     // A peer that has just joined is not expected to have sent anything.
-    facts = healthy();
-    self::link(&mut facts).heard_s = None;
-    node(&mut facts).members.members[1].since_s = 1.0;
+    facts = healthy_facts();
+    self::link_mut(&mut facts).heard_s = None;
+    node_mut(&mut facts).members.members[1].since_s = 1.0;
     assert!(run_checks(&facts).ok);
     // The active probe takes precedence over the last contact.
-    self::link(&mut facts).reached_back = Some(false);
+    self::link_mut(&mut facts).reached_back = Some(false);
     assert!(!run_checks(&facts).ok);
-    node(&mut facts).members.members[1].since_s = 3600.0;
-    self::link(&mut facts).reached_back = Some(true);
+    node_mut(&mut facts).members.members[1].since_s = 3600.0;
+    self::link_mut(&mut facts).reached_back = Some(true);
     assert!(run_checks(&facts).ok);
 }

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::cli::console::{CliError, block_on, failed, print, print_note};
 
 /// Default gossip port.
-const GOSSIP_PORT: u16 = 9090;
+const DEFAULT_GOSSIP_PORT: u16 = 9090;
 /// Time allowed for connecting to each `--join` member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -26,7 +26,7 @@ pub(in crate::cli) struct InitArgs {
     #[arg(value_name = "FILE", default_value = "lb.yaml")]
     file: PathBuf,
     /// Accept clients on this address
-    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8080", value_parser = listen_address)]
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8080", value_parser = parse_listen_address)]
     listen: SocketAddr,
     /// Proxy to this backend. May be repeated. Without a backend, the node serves a placeholder
     /// response
@@ -41,7 +41,7 @@ pub(in crate::cli) struct InitArgs {
     cluster: bool,
     /// Join the cluster through this member (default port 9090). May be repeated. Rules are not
     /// copied
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = member)]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_member)]
     join: Vec<Endpoint>,
     /// Set the node's name in the cluster [default: the hostname and gossip port, such as lb1:9090]
     #[arg(long, value_name = "NAME")]
@@ -56,27 +56,27 @@ pub(in crate::cli) struct InitArgs {
 }
 
 /// Parses an address and port. A bare port means all IPv4 addresses.
-fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     let port = text.strip_prefix(':').unwrap_or(text);
-    let all = |port| SocketAddr::from(([0, 0, 0, 0], port));
-    text.parse().or_else(|_| port.parse().map(all)).map_err(
+    let wildcard = |port| SocketAddr::from(([0, 0, 0, 0], port));
+    text.parse().or_else(|_| port.parse().map(wildcard)).map_err(
         |_| "expected a port, or an address and port such as `0.0.0.0:8080` or `[::1]:8080`",
     )
 }
 
-fn member(text: &str) -> Result<Endpoint, String> {
+fn parse_member(text: &str) -> Result<Endpoint, String> {
     if let Ok(ip) = text.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(ip, GOSSIP_PORT).into());
+        return Ok(SocketAddr::new(ip, DEFAULT_GOSSIP_PORT).into());
     }
     if let Some((_, rest)) = text.split_once("://") {
         let host = rest.split(['/', ':', '?']).next().unwrap_or_default();
         return Err(format!("expected a hostname or IP address, not a URL; use `{host}`"));
     }
-    let read = match text.parse() {
-        Err(EndpointError::NoPort(_)) => format!("{text}:{GOSSIP_PORT}").parse(),
+    let parsed = match text.parse() {
+        Err(EndpointError::NoPort(_)) => format!("{text}:{DEFAULT_GOSSIP_PORT}").parse(),
         other => other,
     };
-    read.map_err(|error: EndpointError| error.to_string())
+    parsed.map_err(|error: EndpointError| error.to_string())
 }
 
 pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
@@ -94,7 +94,7 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
         InitOptions { file, listen, backends, http, cluster, join, node_name, keys, force };
     if options.file == Path::new(STANDARD_INPUT) {
         // The output is valid input for `run -c -`.
-        let (text, warnings) = init::text(&options).map_err(failed)?;
+        let (text, warnings) = init::render_for_stdout(&options).map_err(failed)?;
         warnings.iter().for_each(|warning| print_note(format_args!("{warning}")));
         print(&text)?;
     } else {
@@ -105,14 +105,14 @@ pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
 
 /// Warns about unreachable members, because a node would retry a mistyped address forever.
 async fn warn_unreachable(members: &[Endpoint]) {
-    let found = join_all(members.iter().map(async |member| {
+    let probes = join_all(members.iter().map(async |member| {
         timeout(CONNECT_TIMEOUT, probe(member))
             .await
             .unwrap_or_else(|_| Err("timed out".to_owned()))
     }));
-    for (member, found) in members.iter().zip(found.await) {
-        if let Err(why) = found {
-            print_note(format_args!("warning: cluster member {member} is unreachable: {why}"));
+    for (member, result) in members.iter().zip(probes.await) {
+        if let Err(error) = result {
+            print_note(format_args!("warning: cluster member {member} is unreachable: {error}"));
         }
     }
 }
@@ -126,14 +126,14 @@ async fn probe(member: &Endpoint) -> Result<(), String> {
             resolver.resolve(host).await.map_err(|error| error.to_string())?.addresses
         }
     };
-    let mut why = "the name resolves to no address".to_owned();
+    let mut last_error = "the name resolves to no address".to_owned();
     for address in addresses {
         match TcpStream::connect((address, member.port)).await {
             Ok(_) => return Ok(()),
-            Err(error) => why = format!("cannot connect ({error})"),
+            Err(error) => last_error = format!("cannot connect ({error})"),
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
 #[cfg(test)]
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn short_address_forms_get_defaults() {
-        for (text, is) in [
+        for (text, expected) in [
             ("10.0.0.1", "10.0.0.1:9090"),
             ("10.0.0.1:9191", "10.0.0.1:9191"),
             ("fd00::1", "[fd00::1]:9090"),
@@ -150,15 +150,15 @@ mod tests {
             ("lb1.internal", "lb1.internal:9090"),
             ("lb1", "lb1:9090"),
         ] {
-            assert_eq!(member(text).unwrap().to_string(), is);
+            assert_eq!(parse_member(text).unwrap().to_string(), expected);
         }
-        for wrong in ["", "a b", "10.0.0", "lb1:x", "http://lb1"] {
-            assert!(member(wrong).is_err(), "{wrong}");
+        for invalid in ["", "a b", "10.0.0", "lb1:x", "http://lb1"] {
+            assert!(parse_member(invalid).is_err(), "{invalid}");
         }
-        for (text, is) in [("8080", "0.0.0.0:8080"), (":80", "0.0.0.0:80"), ("[::]:80", "[::]:80")]
+        for (text, expected) in [("8080", "0.0.0.0:8080"), (":80", "0.0.0.0:80"), ("[::]:80", "[::]:80")]
         {
-            assert_eq!(listen_address(text).unwrap().to_string(), is);
+            assert_eq!(parse_listen_address(text).unwrap().to_string(), expected);
         }
-        assert!(listen_address("here").is_err());
+        assert!(parse_listen_address("here").is_err());
     }
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::user::{User, user_named};
+use super::user::{User, find_user};
 use crate::base::Endpoint;
 use crate::base::file::may_be_replaced;
 use crate::base::whole_file::{Access, replace};
@@ -20,14 +20,14 @@ use crate::config;
 
 /// The configuration directory, state directory and user of the packaged service.
 const PACKAGE_DIR: &str = "/etc/tidegate";
-const PACKAGE_STATE: &str = "/var/lib/tidegate";
+const PACKAGE_STATE_DIR: &str = "/var/lib/tidegate";
 const PACKAGE_USER: &str = "tidegate";
 /// Name of the key file, in the configuration's directory.
-const KEYS: &str = "cluster.keys";
+const KEYS_FILE_NAME: &str = "cluster.keys";
 /// Maximum number of backups per file.
 const MAX_BACKUPS: u32 = 1000;
 
-/// What to write.
+/// The options of `tidegate init`.
 #[derive(Clone, Debug)]
 pub struct InitOptions {
     /// The output file.
@@ -65,18 +65,18 @@ pub enum InitError {
     #[error("directory {dir} does not exist; create it with `mkdir -p {dir}`", dir = .0.display())]
     NoDirectory(PathBuf),
     /// The key file is missing or invalid.
-    #[error("{0}; {remedy}", remedy = .0.remedy())]
-    Keys(#[from] keys_file::FileError),
+    #[error("{0}; {remedy}", remedy = .0.hint())]
+    Keys(#[from] keys_file::KeyFileError),
     /// A peer has a public address, and there are no keys.
     #[error(
         "{0} is a public address, and gossip is unencrypted without keys; copy the cluster's \
          key file to this host and pass it with `--keys FILE` (create it once for all nodes \
          with `tidegate keys generate`), or join through a private address"
     )]
-    Public(IpAddr),
+    PublicPeer(IpAddr),
     /// The generated configuration is invalid.
     #[error("these options produce an invalid configuration:\n{0}")]
-    Faults(config::Faults),
+    InvalidConfig(config::Faults),
 }
 
 /// Settings that depend on where the file is written.
@@ -85,15 +85,15 @@ struct Location {
     /// The state directory, if one is known to exist.
     state_dir: Option<&'static str>,
     /// The user that must own the key file, or `None` for the current user.
-    reader: Option<User>,
+    key_owner: Option<User>,
 }
 
 impl Location {
     /// Uses the packaged service's settings if `file` is in its directory.
-    fn of(file: &Path) -> Location {
+    fn for_file(file: &Path) -> Location {
         let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         match path.parent() == Some(Path::new(PACKAGE_DIR)) {
-            true => Location { state_dir: Some(PACKAGE_STATE), reader: user_named(PACKAGE_USER) },
+            true => Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: find_user(PACKAGE_USER) },
             false => Location::default(),
         }
     }
@@ -104,7 +104,7 @@ impl Location {
 /// # Errors
 /// The options are invalid, or a file cannot be written.
 pub fn init(options: &InitOptions) -> Result<String, InitError> {
-    write(options, &Location::of(&options.file))
+    write_config(options, &Location::for_file(&options.file))
 }
 
 /// Returns the configuration for the working directory and its warnings, without writing or copying
@@ -112,26 +112,26 @@ pub fn init(options: &InitOptions) -> Result<String, InitError> {
 ///
 /// # Errors
 /// The options produce an invalid configuration.
-pub fn text(options: &InitOptions) -> Result<(String, Vec<String>), InitError> {
-    let (text, _, warnings) = checked(options, &Location::default(), Path::new("."))?;
+pub fn render_for_stdout(options: &InitOptions) -> Result<(String, Vec<String>), InitError> {
+    let (text, _, warnings) = render_validated(options, &Location::default(), Path::new("."))?;
     Ok((text, warnings))
 }
 
 /// Renders and validates the configuration, with the key file at its current path. Returns the
 /// text, that path and the warnings.
-fn checked(
+fn render_validated(
     options: &InitOptions,
     location: &Location,
     dir: &Path,
 ) -> Result<(String, Option<PathBuf>, Vec<String>), InitError> {
-    let keys = if options.cluster { keys(options, dir)? } else { None };
+    let keys = if options.cluster { find_keys_file(options, dir)? } else { None };
     if let (None, Some(public)) = (&keys, options.join.iter().find_map(public_address)) {
-        return Err(InitError::Public(public));
+        return Err(InitError::PublicPeer(public));
     }
     let name = options.file.display().to_string();
     let text = text::render(options, location.state_dir, keys.as_deref());
-    let loaded = config::parse(&text, &name, dir).map_err(InitError::Faults)?;
-    let warnings = loaded.warnings.iter().map(|one| format!("warning: {}", one.in_file(&name)));
+    let loaded = config::parse(&text, &name, dir).map_err(InitError::InvalidConfig)?;
+    let warnings = loaded.warnings.iter().map(|warning| format!("warning: {}", warning.in_file(&name)));
     let rules_note = (!options.join.is_empty()).then(|| rules_note(options));
     Ok((text, keys, warnings.chain(rules_note).collect()))
 }
@@ -148,7 +148,7 @@ fn rules_note(options: &InitOptions) -> String {
     )
 }
 
-fn write(options: &InitOptions, location: &Location) -> Result<String, InitError> {
+fn write_config(options: &InitOptions, location: &Location) -> Result<String, InitError> {
     let file = &options.file;
     let dir = Some(config::dir_of(file)).filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
@@ -169,12 +169,12 @@ fn write(options: &InitOptions, location: &Location) -> Result<String, InitError
     }
 
     // Validate before the key file is copied.
-    let (_, keys, mut output) = checked(options, location, dir)?;
+    let (_, keys, mut output) = render_validated(options, location, dir)?;
     let name = file.display().to_string();
     if let Some(keys) = &keys {
         output.extend(copy_keys(keys, dir, location)?);
     }
-    let text = text::render(options, location.state_dir, keys.as_ref().map(|_| Path::new(KEYS)));
+    let text = text::render(options, location.state_dir, keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)));
     let backup = if exists { Some(back_up(file)?) } else { None };
     let write_error = |error| InitError::Write(file.clone(), error);
     replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(write_error)?;
@@ -188,53 +188,53 @@ fn write(options: &InitOptions, location: &Location) -> Result<String, InitError
 }
 
 /// Finds the key file: `--keys`, or else `cluster.keys` in `dir`.
-fn keys(options: &InitOptions, dir: &Path) -> Result<Option<PathBuf>, InitError> {
-    let default_path = dir.join(KEYS);
-    let now = match &options.keys {
-        Some(named) => named.clone(),
+fn find_keys_file(options: &InitOptions, dir: &Path) -> Result<Option<PathBuf>, InitError> {
+    let default_path = dir.join(KEYS_FILE_NAME);
+    let source = match &options.keys {
+        Some(path) => path.clone(),
         None if default_path.exists() => default_path,
         None => return Ok(None),
     };
-    keys_file::read(&now)?;
-    Ok(Some(std::path::absolute(&now).unwrap_or(now)))
+    keys_file::read(&source)?;
+    Ok(Some(std::path::absolute(&source).unwrap_or(source)))
 }
 
 /// Copies the key file into `dir`, readable only by the node's user.
-fn copy_keys(now: &Path, dir: &Path, location: &Location) -> Result<Option<String>, InitError> {
-    let to = dir.join(KEYS);
-    let write_error = |error| InitError::Write(to.clone(), error);
-    let owner = location.reader.as_ref().map(|user| (user.id, user.group));
-    let same = fs::canonicalize(now).ok() == fs::canonicalize(&to).ok();
-    if same {
+fn copy_keys(source: &Path, dir: &Path, location: &Location) -> Result<Option<String>, InitError> {
+    let destination = dir.join(KEYS_FILE_NAME);
+    let write_error = |error| InitError::Write(destination.clone(), error);
+    let owner = location.key_owner.as_ref().map(|user| (user.uid, user.gid));
+    let is_same_file = fs::canonicalize(source).ok() == fs::canonicalize(&destination).ok();
+    if is_same_file {
         // The service user may not be able to read a file that root created.
         if let Some((user, group)) = owner {
-            chown(&to, Some(user), Some(group)).map_err(write_error)?;
+            chown(&destination, Some(user), Some(group)).map_err(write_error)?;
         }
         return Ok(None);
     }
-    let ring = fs::read(now).map_err(write_error)?;
-    let backup = if to.exists() { Some(back_up(&to)?) } else { None };
-    replace(&to, &ring, Access { owner, ..Access::PRIVATE }).map_err(write_error)?;
+    let contents = fs::read(source).map_err(write_error)?;
+    let backup = if destination.exists() { Some(back_up(&destination)?) } else { None };
+    replace(&destination, &contents, Access { owner, ..Access::PRIVATE }).map_err(write_error)?;
     let backup = backup.map(|backup| format!("; saved the previous keys as {}", backup.display()));
-    Ok(Some(format!("copied the keys to {}{}", to.display(), backup.unwrap_or_default())))
+    Ok(Some(format!("copied the keys to {}{}", destination.display(), backup.unwrap_or_default())))
 }
 
 fn public_address(peer: &Endpoint) -> Option<IpAddr> {
-    peer.literal().map(|at| at.ip()).filter(|ip| is_public(*ip))
+    peer.literal().map(|address| address.ip()).filter(|ip| is_public(*ip))
 }
 
 /// Hard-links `path` to an unused backup name and returns that name.
 fn back_up(path: &Path) -> Result<PathBuf, InitError> {
-    let mut tried = (1..=MAX_BACKUPS).map(|number| {
+    let mut attempts = (1..=MAX_BACKUPS).map(|number| {
         let mut name = path.as_os_str().to_owned();
         name.push(if number == 1 { ".old".to_owned() } else { format!(".old{number}") });
         let backup = PathBuf::from(name);
         fs::hard_link(path, &backup).map(|()| backup)
     });
-    let taken = |error: &io::Error| error.kind() == io::ErrorKind::AlreadyExists;
-    let free = tried.find(|backup| !backup.as_ref().is_err_and(taken));
-    let full = || Err(io::Error::other("too many backups already exist; delete some"));
-    free.unwrap_or_else(full).map_err(|error| InitError::Write(path.to_owned(), error))
+    let is_name_taken = |error: &io::Error| error.kind() == io::ErrorKind::AlreadyExists;
+    let outcome = attempts.find(|backup| !backup.as_ref().is_err_and(is_name_taken));
+    let too_many_backups = || Err(io::Error::other("too many backups already exist; delete some"));
+    outcome.unwrap_or_else(too_many_backups).map_err(|error| InitError::Write(path.to_owned(), error))
 }
 
 #[cfg(test)]

@@ -17,20 +17,20 @@ fn options(dir: &Path) -> InitOptions {
     }
 }
 
-fn endpoints(all: &[&str]) -> Vec<Endpoint> {
-    all.iter().map(|one| one.parse().unwrap()).collect()
+fn endpoints(addresses: &[&str]) -> Vec<Endpoint> {
+    addresses.iter().map(|address| address.parse().unwrap()).collect()
 }
 
 /// Every combination of the options that affect the file's structure.
-fn all_kinds(dir: &Path) -> Vec<InitOptions> {
-    let mut kinds = Vec::new();
+fn option_combinations(dir: &Path) -> Vec<InitOptions> {
+    let mut combinations = Vec::new();
     let all_backends: [&[&str]; 2] = [&[], &["10.0.1.1:80", "app.internal:80", "[fd00::1]:80"]];
     let all_joins: [Option<&[&str]>; 4] =
         [None, Some(&[]), Some(&["10.0.0.1:9090"]), Some(&["[fd00::1]:9090"])];
     for backends in all_backends {
         for http in [false, true] {
             for join in all_joins {
-                kinds.push(InitOptions {
+                combinations.push(InitOptions {
                     backends: endpoints(backends),
                     http,
                     cluster: join.is_some(),
@@ -41,13 +41,13 @@ fn all_kinds(dir: &Path) -> Vec<InitOptions> {
             }
         }
     }
-    kinds
+    combinations
 }
 
 #[test]
 fn every_generated_file_and_commented_setting_is_valid() {
     let dir = tempfile::tempdir().unwrap();
-    for options in all_kinds(dir.path()) {
+    for options in option_combinations(dir.path()) {
         let output = init(&options).unwrap();
         assert!(output.starts_with(&format!("wrote {}\n", options.file.display())), "{output}");
         let joins = !options.join.is_empty();
@@ -65,18 +65,18 @@ fn every_generated_file_and_commented_setting_is_valid() {
 
         // Uncomment the settings one at a time, because some are alternatives to each other.
         let text = fs::read_to_string(&options.file).unwrap();
-        let hint = |line: &&str| {
-            let words = line.trim_start().strip_prefix("# ");
-            words
-                .and_then(|words| words.split_once(": "))
+        let is_commented_setting = |line: &&str| {
+            let comment = line.trim_start().strip_prefix("# ");
+            comment
+                .and_then(|comment| comment.split_once(": "))
                 .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
         };
-        let hints: Vec<&str> = text.lines().filter(hint).collect();
-        assert!(hints.len() >= 4, "{text}");
-        for hint in hints.iter().filter(|hint| !hint.contains("keys_file")) {
-            let used = text.replace(hint, &hint.replacen("# ", "", 1));
-            if let Err(faults) = config::parse(&used, "used", dir.path()) {
-                panic!("{faults}\n{used}");
+        let settings: Vec<&str> = text.lines().filter(is_commented_setting).collect();
+        assert!(settings.len() >= 4, "{text}");
+        for setting in settings.iter().filter(|setting| !setting.contains("keys_file")) {
+            let uncommented = text.replace(setting, &setting.replacen("# ", "", 1));
+            if let Err(errors) = config::parse(&uncommented, "used", dir.path()) {
+                panic!("{errors}\n{uncommented}");
             }
         }
     }
@@ -94,22 +94,22 @@ fn overwriting_requires_force_and_keeps_a_backup() {
     assert!(init(&force).unwrap().contains("lb.yaml.old2\n"));
     assert_eq!(fs::read_to_string(dir.path().join("lb.yaml.old")).unwrap(), "mine");
     assert!(fs::read_to_string(dir.path().join("lb.yaml.old2")).unwrap().contains("rules:"));
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3, "something is left over");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3, "a temporary file was left behind");
 
-    let nowhere = InitOptions { file: dir.path().join("none/lb.yaml"), ..options.clone() };
-    assert!(init(&nowhere).unwrap_err().to_string().contains("`mkdir -p "));
+    let missing_dir = InitOptions { file: dir.path().join("none/lb.yaml"), ..options.clone() };
+    assert!(init(&missing_dir).unwrap_err().to_string().contains("`mkdir -p "));
     let directory = InitOptions { file: dir.path().to_owned(), ..force };
     assert!(init(&directory).unwrap_err().to_string().contains("it is a directory"));
     // Special files such as sockets and devices must never be replaced.
     let socket = InitOptions { file: dir.path().join("socket"), ..directory };
     let _listener = std::os::unix::net::UnixListener::bind(&socket.file).unwrap();
-    let refused = init(&socket).unwrap_err().to_string();
+    let error = init(&socket).unwrap_err().to_string();
     assert!(
-        refused
+        error
             .ends_with("it is a socket, not a regular file; use `-` to write to standard output"),
-        "{refused}"
+        "{error}"
     );
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "something is left over");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "a temporary file was left behind");
 }
 
 #[test]
@@ -118,16 +118,16 @@ fn errors_explain_the_cause_and_write_nothing() {
     let cluster = InitOptions { cluster: true, ..options(dir.path()) };
     let public = InitOptions { join: endpoints(&["203.0.113.7:9090"]), ..cluster.clone() };
     let missing = InitOptions { keys: Some("/nowhere/cluster.keys".into()), ..cluster.clone() };
-    let taken = InitOptions { listen: ([0, 0, 0, 0], 9900).into(), ..cluster.clone() };
+    let port_conflict = InitOptions { listen: ([0, 0, 0, 0], 9900).into(), ..cluster.clone() };
     let unnamed = InitOptions { node_name: Some(String::new()), ..cluster };
-    for (options, why) in [
+    for (options, expected) in [
         (public, "203.0.113.7 is a public address"),
         (missing, "specify a file created by `tidegate keys generate`"),
-        (taken, "9900"),
+        (port_conflict, "9900"),
         (unnamed, "cluster.node_name"),
     ] {
-        let refused = init(&options).unwrap_err().to_string();
-        assert!(refused.contains(why), "{refused}");
+        let error = init(&options).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
@@ -135,42 +135,42 @@ fn errors_explain_the_cause_and_write_nothing() {
 #[test]
 fn keys_are_copied_and_readable_by_the_service_user() {
     let dir = tempfile::tempdir().unwrap();
-    let elsewhere = tempfile::tempdir().unwrap();
-    let given = elsewhere.path().join("copied.keys");
-    keys::generate(&given).unwrap();
-    let owner = fs::metadata(&given).unwrap();
+    let other_dir = tempfile::tempdir().unwrap();
+    let source_keys = other_dir.path().join("copied.keys");
+    keys::generate(&source_keys).unwrap();
+    let owner = fs::metadata(&source_keys).unwrap();
     // A chown to the current owner needs no privileges.
-    let reader = User { id: owner.uid(), group: owner.gid(), groups: Vec::new() };
-    let location = Location { state_dir: Some(PACKAGE_STATE), reader: Some(reader) };
+    let reader = User { uid: owner.uid(), gid: owner.gid(), groups: Vec::new() };
+    let location = Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: Some(reader) };
     let first = InitOptions {
         cluster: true,
         join: endpoints(&["203.0.113.7:9090"]),
         node_name: Some("a ${HOME} \"b\"".to_owned()),
-        keys: Some(given.clone()),
+        keys: Some(source_keys.clone()),
         ..options(dir.path())
     };
-    let output = write(&first, &location).unwrap();
+    let output = write_config(&first, &location).unwrap();
     assert!(
         output.contains("copied the keys to") && output.contains("systemctl restart"),
         "{output}"
     );
     let mode = |name: &str| fs::metadata(dir.path().join(name)).unwrap().mode() & 0o777;
-    assert_eq!((mode("lb.yaml"), mode(KEYS)), (0o644, 0o600));
+    assert_eq!((mode("lb.yaml"), mode(KEYS_FILE_NAME)), (0o644, 0o600));
     let cluster = config::load(&first.file).unwrap().plan.cluster.unwrap();
-    assert_eq!(cluster.state_dir.as_deref(), Some(Path::new(PACKAGE_STATE)));
+    assert_eq!(cluster.state_dir.as_deref(), Some(Path::new(PACKAGE_STATE_DIR)));
     assert_eq!(cluster.node_name.to_string(), "a ${HOME} \"b\"");
-    let ring = keys_file::read(&given).unwrap();
-    assert_eq!(*cluster.keys.unwrap().ring, ring);
+    let ring = keys_file::read(&source_keys).unwrap();
+    assert_eq!(*cluster.keys.unwrap().keyring, ring);
 
     // An existing key file is used without `--keys`.
     let again = InitOptions { keys: None, force: true, ..first };
-    assert!(!write(&again, &location).unwrap().contains("copied the keys"));
+    assert!(!write_config(&again, &location).unwrap().contains("copied the keys"));
     assert!(config::load(&again.file).unwrap().plan.cluster.unwrap().keys.is_some());
 }
 
 #[test]
 fn package_directory_uses_the_package_state_dir() {
-    assert_eq!(Location::of(Path::new("/etc/tidegate/lb.yaml")).state_dir, Some(PACKAGE_STATE));
-    assert_eq!(Location::of(Path::new("/etc/lb.yaml")).state_dir, None);
-    assert_eq!(Location::of(Path::new("lb.yaml")).state_dir, None);
+    assert_eq!(Location::for_file(Path::new("/etc/tidegate/lb.yaml")).state_dir, Some(PACKAGE_STATE_DIR));
+    assert_eq!(Location::for_file(Path::new("/etc/lb.yaml")).state_dir, None);
+    assert_eq!(Location::for_file(Path::new("lb.yaml")).state_dir, None);
 }

@@ -35,7 +35,7 @@ const HTTP_EXAMPLES: &str = "    # health_check: { type: http, path: /healthz, i
     # compression: {}
 ";
 
-const NO_CLUSTER: &str = "
+const NO_CLUSTER_NOTE: &str = "
 # To share rate limits, health status and bans between nodes, run `tidegate init --cluster` on the
 # first node and `tidegate init --join ADDRESS` on each of the others.
 ";
@@ -49,7 +49,7 @@ pub(super) fn render(
     let note = if options.join.is_empty() { "" } else { RULES_NOT_COPIED };
     let mut text = format!(
         "{HEADER}\n{note}rules:\n  - name: web\n    listen: {}\n",
-        quoted(&options.listen.to_string())
+        yaml_quote(&options.listen.to_string())
     );
     if options.backends.is_empty() {
         text += PLACEHOLDER_ROUTE;
@@ -59,7 +59,7 @@ pub(super) fn render(
         }
         text += "    backends:\n";
         for backend in &options.backends {
-            let _ = writeln!(text, "      - {}", quoted(&backend.to_string()));
+            let _ = writeln!(text, "      - {}", yaml_quote(&backend.to_string()));
         }
     }
     let is_http = options.http || options.backends.is_empty();
@@ -67,7 +67,7 @@ pub(super) fn render(
     if options.cluster {
         add_cluster(&mut text, options, state_dir, keys);
     } else {
-        text += NO_CLUSTER;
+        text += NO_CLUSTER_NOTE;
     }
     text
 }
@@ -78,13 +78,13 @@ fn add_cluster(
     state_dir: Option<&str>,
     keys: Option<&Path>,
 ) {
-    let ipv6 = |peer: &crate::base::Endpoint| peer.literal().is_some_and(|at| at.is_ipv6());
-    let bind = if options.join.iter().any(ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
+    let is_ipv6 = |peer: &crate::base::Endpoint| peer.literal().is_some_and(|address| address.is_ipv6());
+    let bind = if options.join.iter().any(is_ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
     let _ = write!(
         text,
         "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
     );
-    let peers: Vec<String> = options.join.iter().map(|peer| quoted(&peer.to_string())).collect();
+    let peers: Vec<String> = options.join.iter().map(|peer| yaml_quote(&peer.to_string())).collect();
     let comment = match peers.is_empty() {
         true => "   # empty on the first node; add the other nodes once they exist",
         false => "   # list several members, so that the node can join while one is down",
@@ -94,19 +94,19 @@ fn add_cluster(
         *text += "  # advertise_addr: \"10.0.0.1:9090\"      # defaults to the address of the default route, or the host's only address\n";
     }
     match &options.node_name {
-        Some(name) => _ = writeln!(text, "  node_name: {}", quoted(name)),
+        Some(name) => _ = writeln!(text, "  node_name: {}", yaml_quote(name)),
         None => {
             *text += "  # node_name: lb1                       # defaults to the hostname and gossip port\n"
         }
     }
     match state_dir {
-        Some(dir) => _ = writeln!(text, "  state_dir: {}", quoted(dir)),
+        Some(dir) => _ = writeln!(text, "  state_dir: {}", yaml_quote(dir)),
         None => {
             *text += "  # state_dir: ./state                   # persists bans, drains and the node identity across restarts\n"
         }
     }
     match keys {
-        Some(keys) => _ = writeln!(text, "  keys_file: {}", quoted(&keys.to_string_lossy())),
+        Some(keys) => _ = writeln!(text, "  keys_file: {}", yaml_quote(&keys.to_string_lossy())),
         None => {
             *text += "  # Gossip is unencrypted. To encrypt it, run `tidegate keys generate` and copy the file to every node.\n  \
                       # keys_file: cluster.keys\n";
@@ -115,6 +115,6 @@ fn add_cluster(
 }
 
 /// Quotes `text` as a YAML string, and escapes `${` so that it is not expanded as a variable.
-fn quoted(text: &str) -> String {
+fn yaml_quote(text: &str) -> String {
     serde_json::Value::from(text.replace("${", "$${")).to_string()
 }

@@ -12,45 +12,45 @@ use crate::cli::console::{CliError, failed, print};
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum KeysCommand {
     /// Create a key file with one key. Never overwrites an existing file
-    Generate(KeysFile),
+    Generate(KeysFileArgs),
     /// List the keys with their IDs and fingerprints
-    List(KeysFile),
+    List(KeysFileArgs),
     /// Add a key for decryption only (step 1 of a rotation)
     Install {
         #[command(flatten)]
-        at: KeysFile,
+        at: KeysFileArgs,
         /// Import the keys from this file instead of generating a new key
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
     },
     /// Make a key the primary encryption key (step 2 of a rotation)
-    Use(KeysChange),
+    Use(KeyChangeArgs),
     /// Remove a key other than the primary key (step 3 of a rotation)
-    Remove(KeysChange),
+    Remove(KeyChangeArgs),
 }
 
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct KeysFile {
+pub(in crate::cli) struct KeysFileArgs {
     /// Use this key file, which should match `cluster.keys_file`
     #[arg(long, value_name = "FILE", default_value = "cluster.keys")]
     file: PathBuf,
 }
 
 #[derive(Args, Clone, Debug)]
-pub(in crate::cli) struct KeysChange {
+pub(in crate::cli) struct KeyChangeArgs {
     /// Select the key by its ID, from 1 to 255
     key: KeyId,
     #[command(flatten)]
-    at: KeysFile,
+    at: KeysFileArgs,
 }
 
 pub(in crate::cli) fn run(command: KeysCommand) -> Result<(), CliError> {
-    let done = match command {
-        KeysCommand::Generate(at) => keys::generate(&at.file),
-        KeysCommand::List(at) => keys::list(&at.file),
-        KeysCommand::Install { at, from } => keys::install(&at.file, from.as_deref()),
-        KeysCommand::Use(change) => keys::put_first(&change.at.file, change.key),
+    let result = match command {
+        KeysCommand::Generate(args) => keys::generate(&args.file),
+        KeysCommand::List(args) => keys::list(&args.file),
+        KeysCommand::Install { at: args, from } => keys::install(&args.file, from.as_deref()),
+        KeysCommand::Use(change) => keys::make_primary(&change.at.file, change.key),
         KeysCommand::Remove(change) => keys::remove(&change.at.file, change.key),
     };
-    print(&done.map_err(failed)?)
+    print(&result.map_err(failed)?)
 }

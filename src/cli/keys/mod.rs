@@ -9,27 +9,27 @@ use std::path::Path;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
-use crate::cluster::transport::keyring::file::{self, FileError};
-use crate::cluster::transport::keyring::{Key, KeyId, Keyring, RingError};
+use crate::cluster::transport::keyring::file::{self, KeyFileError};
+use crate::cluster::transport::keyring::{Key, KeyId, Keyring, KeyringError};
 
 /// Why a key file was not read or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     /// The file cannot be read or written.
     #[error("{error}{hint}", error = .0, hint = hint(.0))]
-    File(#[from] FileError),
+    File(#[from] KeyFileError),
     /// The change is not valid for these keys.
     #[error("{0}")]
-    Ring(#[from] RingError),
+    Keyring(#[from] KeyringError),
     /// The system's random number generator failed.
     #[error("cannot get random bytes from the system: {0}")]
     Random(rand::rngs::SysError),
 }
 
 /// Suggests a fix if the file does not exist.
-fn hint(error: &FileError) -> &'static str {
+fn hint(error: &KeyFileError) -> &'static str {
     match error {
-        FileError::Read(_, error) if error.kind() == io::ErrorKind::NotFound => {
+        KeyFileError::Read(_, error) if error.kind() == io::ErrorKind::NotFound => {
             "; create a key file with `tidegate keys generate`, or select another with `--file`"
         }
         _ => "",
@@ -41,13 +41,13 @@ fn hint(error: &FileError) -> &'static str {
 /// # Errors
 /// The file already exists or cannot be written.
 pub fn generate(path: &Path) -> Result<String, KeysError> {
-    let ring = Keyring::new(random()?, Key::new(KeyId::MIN, random()?));
-    file::create(path, &ring)?;
+    let keyring = Keyring::new(random_bytes()?, Key::new(KeyId::MIN, random_bytes()?));
+    file::create(path, &keyring)?;
     let shown_path = path.display();
     let mut text = format!(
         "created {shown_path} with primary key 1 ({})\ncopy it to every node, set \
          `cluster.keys_file` to its path, and keep it secret\n",
-        ring.first().fingerprint()
+        keyring.primary().fingerprint()
     );
     if std::fs::metadata(path).is_ok_and(|file| file.uid() == 0) {
         text += &format!(
@@ -63,13 +63,13 @@ pub fn generate(path: &Path) -> Result<String, KeysError> {
 /// # Errors
 /// The file cannot be read.
 pub fn list(path: &Path) -> Result<String, KeysError> {
-    let ring = file::read_typed(path)?;
+    let keyring = file::read_cli_path(path)?;
     let mut text = "KEY  FINGERPRINT  USE\n".to_owned();
-    for key in ring.keys() {
-        let what = if key.id == ring.first().id { "encrypt and decrypt" } else { "decrypt only" };
-        text += &format!("{:3}  {}     {what}\n", key.id, key.fingerprint());
+    for key in keyring.keys() {
+        let usage = if key.id == keyring.primary().id { "encrypt and decrypt" } else { "decrypt only" };
+        text += &format!("{:3}  {}     {usage}\n", key.id, key.fingerprint());
     }
-    if file::open_to_others(path) {
+    if file::is_accessible_to_others(path) {
         text += &format!(
             "warning: other users can read the file; run `chmod 600 {}`\n",
             path.display()
@@ -78,26 +78,26 @@ pub fn list(path: &Path) -> Result<String, KeysError> {
     Ok(text)
 }
 
-/// Rotation step 1: adds a new key, or the keys in `from`, for decryption only.
+/// Rotation step 1: adds a new key, or the keys in `source`, for decryption only.
 ///
 /// # Errors
 /// A file cannot be read or written, or the keyring is full.
-pub fn install(path: &Path, from: Option<&Path>) -> Result<String, KeysError> {
-    let mut ring = file::read(path)?;
-    let added = match from {
-        Some(from) => ring.install_all(&file::read_typed(from)?)?,
+pub fn install(path: &Path, source: Option<&Path>) -> Result<String, KeysError> {
+    let mut keyring = file::read(path)?;
+    let added = match source {
+        Some(source) => keyring.install_all(&file::read_cli_path(source)?)?,
         None => {
-            let id = ring.free_id().ok_or(RingError::Full)?;
-            ring.install(Key::new(id, random()?))?;
+            let id = keyring.next_free_id().ok_or(KeyringError::Full)?;
+            keyring.install(Key::new(id, random_bytes()?))?;
             vec![id]
         }
     };
     if added.is_empty() {
         return Ok(format!("{} already contains all of these keys\n", path.display()));
     }
-    file::replace(path, &ring)?;
+    file::replace(path, &keyring)?;
     let mut text = String::new();
-    for key in ring.keys().filter(|key| added.contains(&key.id)) {
+    for key in keyring.keys().filter(|key| added.contains(&key.id)) {
         text += &format!("installed key {} ({}) for decryption only\n", key.id, key.fingerprint());
     }
     let next = added.last().copied().unwrap_or(KeyId::MIN);
@@ -112,14 +112,14 @@ pub fn install(path: &Path, from: Option<&Path>) -> Result<String, KeysError> {
 ///
 /// # Errors
 /// The file cannot be read or written, or has no such key.
-pub fn put_first(path: &Path, id: KeyId) -> Result<String, KeysError> {
-    let mut ring = file::read(path)?;
-    let previous = ring.first().id;
+pub fn make_primary(path: &Path, id: KeyId) -> Result<String, KeysError> {
+    let mut keyring = file::read(path)?;
+    let previous = keyring.primary().id;
     if previous == id {
         return Ok(format!("key {id} is already the primary key\n"));
     }
-    ring.put_first(id)?;
-    file::replace(path, &ring)?;
+    keyring.set_primary(id)?;
+    file::replace(path, &keyring)?;
     Ok(format!(
         "key {id} is now the primary key, and key {previous} only decrypts\nonce every node \
          uses key {id}, run `tidegate keys remove {previous}`\n"
@@ -131,13 +131,13 @@ pub fn put_first(path: &Path, id: KeyId) -> Result<String, KeysError> {
 /// # Errors
 /// The file cannot be read or written, or the key is unknown or primary.
 pub fn remove(path: &Path, id: KeyId) -> Result<String, KeysError> {
-    let mut ring = file::read(path)?;
-    ring.remove(id)?;
-    file::replace(path, &ring)?;
+    let mut keyring = file::read(path)?;
+    keyring.remove(id)?;
+    file::replace(path, &keyring)?;
     Ok(format!("removed key {id}\n"))
 }
 
-fn random<const N: usize>() -> Result<[u8; N], KeysError> {
+fn random_bytes<const N: usize>() -> Result<[u8; N], KeysError> {
     let mut bytes = [0; N];
     SysRng.try_fill_bytes(&mut bytes).map_err(KeysError::Random)?;
     Ok(bytes)

@@ -5,43 +5,43 @@ use clap::{Arg, Command, CommandFactory as _};
 use super::EXTRA_SECTIONS;
 use crate::cli::Cli;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
-const REGENERATE: &str = "UPDATE_DOCS=1 cargo test --lib cli_reference";
+const PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/cli.md");
+const REGENERATE_COMMAND: &str = "UPDATE_DOCS=1 cargo test --lib cli_reference";
 /// An option that at least this many commands share is described once, under "Common options".
-const MIN_COMMON: usize = 12;
-const OPTIONS_TABLE: &str = "| Option | Description |\n| --- | --- |\n";
+const COMMON_OPTION_THRESHOLD: usize = 12;
+const OPTIONS_TABLE_HEADER: &str = "| Option | Description |\n| --- | --- |\n";
 
 #[test]
 fn cli_reference_is_current() {
-    let generated = page();
+    let generated = render_page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(PAGE, &generated).unwrap();
+        std::fs::write(PAGE_PATH, &generated).unwrap();
     }
-    let current = std::fs::read_to_string(PAGE).unwrap();
-    assert!(current == generated, "docs/cli.md is stale; run `{REGENERATE}`");
+    let current = std::fs::read_to_string(PAGE_PATH).unwrap();
+    assert!(current == generated, "docs/cli.md is stale; run `{REGENERATE_COMMAND}`");
 }
 
 #[test]
 fn nested_commands_are_listed_and_hidden_ones_are_not() {
-    let page = page();
+    let page = render_page();
     assert!(page.contains("\n### tidegate backend add\n") && page.contains("`--last-good <"));
     assert!(!page.contains("man-pages"));
 }
 
 #[test]
-fn help_text_is_not_read_as_markup() {
-    assert_eq!(sentence("a <b> *c* `<d>|`\ne"), r"a \<b> \*c\* `<d>|` e.");
-    assert_eq!(sentence("A [env: B] [default: c]"), "A. Environment: B. Default: c.");
+fn help_text_is_escaped_for_markdown() {
+    assert_eq!(markdown_sentence("a <b> *c* `<d>|`\ne"), r"a \<b> \*c\* `<d>|` e.");
+    assert_eq!(markdown_sentence("A [env: B] [default: c]"), "A. Environment: B. Default: c.");
 }
 
-fn page() -> String {
+fn render_page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
     let commands = flatten(&root);
-    let rows: Vec<String> = commands.iter().flat_map(|one| arguments(one)).map(row).collect();
+    let rows: Vec<String> = commands.iter().flat_map(|command| visible_arguments(command)).map(render_row).collect();
     let mut common: Vec<&String> = Vec::new();
     for row in &rows {
-        if !common.contains(&row) && rows.iter().filter(|other| *other == row).count() >= MIN_COMMON
+        if !common.contains(&row) && rows.iter().filter(|other| *other == row).count() >= COMMON_OPTION_THRESHOLD
         {
             common.push(row);
         }
@@ -50,55 +50,55 @@ fn page() -> String {
     let mut page = format!(
         "# Command line\n\n\
          This page lists every command and option. `tidegate COMMAND --help` prints the same text.\n\n\
-         <!-- Generated from the help texts in src/cli. To update it, run: {REGENERATE} -->\n\n\
+         <!-- Generated from the help texts in src/cli. To update it, run: {REGENERATE_COMMAND} -->\n\n\
          | Command | Description |\n| --- | --- |\n"
     );
-    for command in subcommands(&root) {
-        let about = sentence(&command.get_about().map(ToString::to_string).unwrap_or_default());
+    for command in visible_subcommands(&root) {
+        let about = markdown_sentence(&command.get_about().map(ToString::to_string).unwrap_or_default());
         let summary = about.split_inclusive(". ").next().unwrap_or_default().trim_end();
         page += &format!("| [`{0}`](#tidegate-{0}) | {summary} |\n", command.get_name());
     }
     page +=
         "\n## Common options\n\nEach command below lists which of these options it accepts.\n\n";
-    page += OPTIONS_TABLE;
+    page += OPTIONS_TABLE_HEADER;
     page.extend(common.iter().map(|row| row.as_str()));
     for command in commands {
-        page += &section(command, &common);
+        page += &render_section(command, &common);
     }
     for (title, entries) in EXTRA_SECTIONS {
         let title = format!("{}{}", &title[..1], title[1..].to_lowercase());
         page += &format!("\n## {title}\n\n");
-        page.extend(entries.iter().map(|(name, text)| format!("- `{name}`: {}\n", sentence(text))));
+        page.extend(entries.iter().map(|(name, text)| format!("- `{name}`: {}\n", markdown_sentence(text))));
     }
     page
 }
 
-fn section(command: &Command, common: &[&String]) -> String {
+fn render_section(command: &Command, common: &[&String]) -> String {
     let name = command.get_bin_name().unwrap_or(command.get_name());
     let level = if name.split(' ').count() > 2 { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about());
-    let about = sentence(&about.map(ToString::to_string).unwrap_or_default());
+    let about = markdown_sentence(&about.map(ToString::to_string).unwrap_or_default());
     let usage = command.clone().render_usage().to_string();
     let usage: Vec<_> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
     let mut text = format!("\n{level} {name}\n\n{about}\n\n```text\n{}\n```\n", usage.join("\n"));
     let (shared, specific): (Vec<_>, Vec<_>) =
-        arguments(command).partition(|argument| common.contains(&&row(argument)));
+        visible_arguments(command).partition(|argument| common.contains(&&render_row(argument)));
     if !specific.is_empty() {
-        text += &format!("\n{OPTIONS_TABLE}");
-        text.extend(specific.into_iter().map(row));
+        text += &format!("\n{OPTIONS_TABLE_HEADER}");
+        text.extend(specific.into_iter().map(render_row));
     }
     if !shared.is_empty() {
         let names = shared.iter().filter_map(|option| option.get_long());
         let names: Vec<_> = names.map(|name| format!("`--{name}`")).collect();
         text += &format!("\n[Common options](#common-options): {}.\n", names.join(", "));
     }
-    if let Some(more) = command.get_after_long_help().or(command.get_after_help()) {
-        text += &format!("\n```text\n{}\n```\n", more.to_string().trim_end());
+    if let Some(after_help) = command.get_after_long_help().or(command.get_after_help()) {
+        text += &format!("\n```text\n{}\n```\n", after_help.to_string().trim_end());
     }
     text
 }
 
-fn row(argument: &Arg) -> String {
+fn render_row(argument: &Arg) -> String {
     let shorts = argument.get_short_and_visible_aliases().unwrap_or_default();
     let aliases = argument.get_visible_aliases().unwrap_or_default();
     let mut names: Vec<_> = shorts.iter().map(|short| format!("`-{short}`")).collect();
@@ -106,7 +106,7 @@ fn row(argument: &Arg) -> String {
     names.push(format!("`{argument}`"));
 
     let help = argument.get_long_help().or(argument.get_help());
-    let mut parts: Vec<_> = help.iter().map(|help| sentence(&help.to_string())).collect();
+    let mut parts: Vec<_> = help.iter().map(|help| markdown_sentence(&help.to_string())).collect();
     if argument.get_action().takes_values() {
         let values = argument.get_possible_values();
         let values = values.iter().filter(|value| !value.is_hide_set()).map(|value| {
@@ -129,7 +129,7 @@ fn row(argument: &Arg) -> String {
 }
 
 /// Turns help text into one line of Markdown that ends with a period.
-fn sentence(help: &str) -> String {
+fn markdown_sentence(help: &str) -> String {
     let mut help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     // Notes in clap's style, such as `[default: 50]`, become sentences.
     for (note, label) in [(" [default: ", "Default"), (" [env: ", "Environment")] {
@@ -153,14 +153,14 @@ fn sentence(help: &str) -> String {
 
 /// `command` and all commands below it, depth first.
 fn flatten(command: &Command) -> Vec<&Command> {
-    [command].into_iter().chain(subcommands(command).flat_map(flatten)).collect()
+    [command].into_iter().chain(visible_subcommands(command).flat_map(flatten)).collect()
 }
 
-fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|inner| !inner.is_hide_set())
+fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set())
 }
 
-fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+fn visible_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
     command
         .get_arguments()
         .filter(|argument| !argument.is_hide_set() && argument.get_id() != "help")

@@ -24,7 +24,7 @@ pub(super) enum Action {
     },
     Ban {
         client: String,
-        length: Option<String>,
+        duration: Option<String>,
         cut: bool,
     },
     Unban {
@@ -38,13 +38,13 @@ pub(super) enum Action {
 pub(super) struct Prompt {
     pub(super) text: String,
     /// The input so far, or `None` for a yes/no prompt.
-    pub(super) typed: Option<String>,
+    pub(super) input: Option<String>,
     pub(super) action: Action,
 }
 
 impl Prompt {
     pub(super) fn yes_or_no(text: String, action: Action) -> Prompt {
-        Prompt { text, typed: None, action }
+        Prompt { text, input: None, action }
     }
 
     pub(super) fn weight((rule, route): (&str, &str), backend: &str, weight: u32) -> Prompt {
@@ -56,7 +56,7 @@ impl Prompt {
         let [rule, route, backend] = [rule, route, backend].map(str::to_owned);
         let action =
             Action::SetWeight { rule, route, backend, weight: String::new(), force: false };
-        Prompt { text, typed: Some(weight.to_string()), action }
+        Prompt { text, input: Some(weight.to_string()), action }
     }
 
     /// Prompts for a ban, prefilled with `client` if the selected row has one.
@@ -65,14 +65,13 @@ impl Prompt {
             text: "Ban a client on every node. Enter ADDRESS [DURATION] [cut]. Without a \
                  duration the ban is permanent, and `cut` also closes open connections."
                 .to_owned(),
-            typed: Some(client.map_or_else(String::new, |client| format!("{client} 10m"))),
-            action: Action::Ban { client: String::new(), length: None, cut: false },
+            input: Some(client.map_or_else(String::new, |client| format!("{client} 10m"))),
+            action: Action::Ban { client: String::new(), duration: None, cut: false },
         }
     }
 
-    /// Builds the second confirmation for an action that would leave the pools in `last_of` without
-    /// a backend.
-    pub(super) fn confirm_last_backend(action: Action, last_of: &[String]) -> Option<Prompt> {
+    /// Builds the second confirmation for an action that would leave `pools` without a backend.
+    pub(super) fn confirm_last_backend(action: Action, pools: &[String]) -> Option<Prompt> {
         let (backend, action) = match action {
             Action::Drain { backend, cut, .. } => {
                 (backend.clone(), Action::Drain { backend, cut, force: true })
@@ -85,14 +84,14 @@ impl Prompt {
         let text = format!(
             "{backend} is the last available backend of {}: without it, clients will be \
              rejected. Continue?",
-            last_of.join(", ")
+            pools.join(", ")
         );
         Some(Prompt::yes_or_no(text, action))
     }
 
     /// The key hints shown below the prompt.
-    pub(super) fn keys(&self) -> &'static str {
-        match (&self.typed, &self.action) {
+    pub(super) fn key_hints(&self) -> &'static str {
+        match (&self.input, &self.action) {
             (Some(_), _) => "Enter: confirm   Esc: cancel",
             (None, Action::Drain { .. }) => {
                 "y: yes   c: yes, and close its open connections   any other key: no"
@@ -103,17 +102,17 @@ impl Prompt {
 
     /// Completes the action with the typed input. Returns `None` if the input is empty.
     pub(super) fn complete(self) -> Option<Action> {
-        let typed = self.typed.unwrap_or_default();
-        let mut words = typed.split_whitespace().map(str::to_owned);
+        let input = self.input.unwrap_or_default();
+        let mut words = input.split_whitespace().map(str::to_owned);
         let first = words.next()?;
         match self.action {
             Action::SetWeight { rule, route, backend, force, .. } => {
                 Some(Action::SetWeight { rule, route, backend, weight: first, force })
             }
             Action::Ban { .. } => {
-                let (cut, length): (Vec<_>, Vec<_>) = words.partition(|word| word == "cut");
-                let length = (!length.is_empty()).then(|| length.concat());
-                Some(Action::Ban { client: first, length, cut: !cut.is_empty() })
+                let (cut, duration): (Vec<_>, Vec<_>) = words.partition(|word| word == "cut");
+                let duration = (!duration.is_empty()).then(|| duration.concat());
+                Some(Action::Ban { client: first, duration, cut: !cut.is_empty() })
             }
             action => Some(action),
         }
@@ -136,8 +135,8 @@ impl Action {
                 });
                 (CommandKind::SetWeight, body)
             }
-            Action::Ban { client, length, cut } => {
-                (CommandKind::Ban, json!({ "client": client, "for": length, "cut": cut }))
+            Action::Ban { client, duration, cut } => {
+                (CommandKind::Ban, json!({ "client": client, "for": duration, "cut": cut }))
             }
             Action::Unban { client } => (CommandKind::Unban, json!({ "client": client })),
             Action::Reload => return None,
@@ -149,30 +148,30 @@ impl Action {
 mod tests {
     use super::*;
 
-    fn typed(prompt: Prompt, text: &str) -> Option<String> {
-        let action = Prompt { typed: Some(text.to_owned()), ..prompt }.complete()?;
+    fn submit(prompt: Prompt, text: &str) -> Option<String> {
+        let action = Prompt { input: Some(text.to_owned()), ..prompt }.complete()?;
         let (kind, body) = action.command().unwrap();
         // Parse the body as the node does.
-        Some(match kind.read(body.to_string().as_bytes()) {
+        Some(match kind.parse_command(body.to_string().as_bytes()) {
             Ok(command) => format!("{command:?}"),
-            Err(error) => error.text().into_owned(),
+            Err(error) => error.message().into_owned(),
         })
     }
 
     #[test]
     fn typed_input_becomes_a_valid_admin_command() {
-        let ban = |text| typed(Prompt::ban(None), text);
+        let ban = |text| submit(Prompt::ban(None), text);
         assert_eq!(ban("  "), None);
-        let integer = ban("203.0.113.7").unwrap();
-        assert!(integer.contains("203.0.113.7/32, length: None, cut: false"), "{integer}");
-        let short = ban("203.0.113.0/24 10m cut").unwrap();
-        assert!(short.contains("length: Some(600s), cut: true"), "{short}");
+        let permanent = ban("203.0.113.7").unwrap();
+        assert!(permanent.contains("203.0.113.7/32, length: None, cut: false"), "{permanent}");
+        let temporary = ban("203.0.113.0/24 10m cut").unwrap();
+        assert!(temporary.contains("length: Some(600s), cut: true"), "{temporary}");
         assert!(ban("somebody").unwrap().contains("neither an address"));
 
-        let weight = |text| typed(Prompt::weight(("web", "api"), "10.0.0.7:80", 1), text).unwrap();
-        let three = weight("3");
-        assert!(three.contains("weight: 3, keep_last: true"), "{three}");
-        assert!(three.contains(r#"rule: Some("web"), route: Some("api")"#), "{three}");
+        let weight = |text| submit(Prompt::weight(("web", "api"), "10.0.0.7:80", 1), text).unwrap();
+        let command = weight("3");
+        assert!(command.contains("weight: 3, keep_last: true"), "{command}");
+        assert!(command.contains(r#"rule: Some("web"), route: Some("api")"#), "{command}");
         assert!(weight("much").contains("invalid request body"));
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn hints(view: View) -> Vec<(&'static str, &'static str)> {
 }
 
 /// Applies `key` to the state, and returns any effect for the UI loop.
-pub(super) fn press(state: &mut State, key: KeyEvent) -> Option<Effect> {
+pub(super) fn handle_key(state: &mut State, key: KeyEvent) -> Option<Effect> {
     if key.modifiers.contains(KeyModifiers::CONTROL) {
         return match key.code {
             KeyCode::Char('c') => Some(Effect::Quit),
@@ -65,13 +65,13 @@ pub(super) fn press(state: &mut State, key: KeyEvent) -> Option<Effect> {
             edit_filter(state, key.code);
             None
         }
-        Mode::Browse => command(state, key.code),
+        Mode::Browse => handle_browse_key(state, key.code),
         Mode::Help | Mode::Details | Mode::Notice(_) => None,
     }
 }
 
 fn handle_prompt_key(state: &mut State, mut prompt: Prompt, key: KeyCode) -> Option<Effect> {
-    let action = match (&mut prompt.typed, key) {
+    let action = match (&mut prompt.input, key) {
         (None, KeyCode::Char('y' | 'Y')) => Some(prompt.action),
         (None, KeyCode::Char('c')) => match prompt.action {
             Action::Drain { backend, force, .. } => {
@@ -80,13 +80,13 @@ fn handle_prompt_key(state: &mut State, mut prompt: Prompt, key: KeyCode) -> Opt
             _ => None,
         },
         (Some(_), KeyCode::Enter) => prompt.complete(),
-        (Some(typed), KeyCode::Char(c)) => {
-            typed.push(c);
+        (Some(input), KeyCode::Char(c)) => {
+            input.push(c);
             state.mode = Mode::Confirm(prompt);
             return None;
         }
-        (Some(typed), KeyCode::Backspace) => {
-            typed.pop();
+        (Some(input), KeyCode::Backspace) => {
+            input.pop();
             state.mode = Mode::Confirm(prompt);
             return None;
         }
@@ -114,13 +114,13 @@ fn edit_filter(state: &mut State, key: KeyCode) {
     state.rebuild_table();
 }
 
-fn command(state: &mut State, key: KeyCode) -> Option<Effect> {
+fn handle_browse_key(state: &mut State, key: KeyCode) -> Option<Effect> {
     state.message.clear();
     match key {
         KeyCode::Char('q') | KeyCode::F(10) => return Some(Effect::Quit),
         KeyCode::Char('h' | '?') | KeyCode::F(1) => state.mode = Mode::Help,
         KeyCode::Char('/' | '\\') | KeyCode::F(3 | 4) => state.mode = Mode::Filter,
-        KeyCode::Enter if state.row().is_some() => state.mode = Mode::Details,
+        KeyCode::Enter if state.selected_row().is_some() => state.mode = Mode::Details,
         KeyCode::Char(' ') => {
             state.paused = !state.paused;
             state.rebuild_table();
@@ -129,9 +129,9 @@ fn command(state: &mut State, key: KeyCode) -> Option<Effect> {
             state.filter.clear();
             state.rebuild_table();
         }
-        KeyCode::Tab | KeyCode::Right => state.show(state.view.offset(1)),
-        KeyCode::BackTab | KeyCode::Left => state.show(state.view.offset(-1)),
-        KeyCode::Char(digit @ '1'..='8') => state.show(View::ALL[digit as usize - '1' as usize]),
+        KeyCode::Tab | KeyCode::Right => state.switch_view(state.view.offset(1)),
+        KeyCode::BackTab | KeyCode::Left => state.switch_view(state.view.offset(-1)),
+        KeyCode::Char(digit @ '1'..='8') => state.switch_view(View::ALL[digit as usize - '1' as usize]),
         KeyCode::Char('>') | KeyCode::F(6) => cycle_sort_column(state, 1),
         KeyCode::Char('<') => cycle_sort_column(state, -1),
         KeyCode::Char('I') => {
@@ -140,8 +140,8 @@ fn command(state: &mut State, key: KeyCode) -> Option<Effect> {
         }
         KeyCode::Down | KeyCode::Char('j') => state.select(state.selected + 1),
         KeyCode::Up | KeyCode::Char('k') => state.select(state.selected.saturating_sub(1)),
-        KeyCode::PageDown => state.select(state.selected + state.page),
-        KeyCode::PageUp => state.select(state.selected.saturating_sub(state.page)),
+        KeyCode::PageDown => state.select(state.selected + state.page_size),
+        KeyCode::PageUp => state.select(state.selected.saturating_sub(state.page_size)),
         KeyCode::Home | KeyCode::Char('g') => state.select(0),
         KeyCode::End | KeyCode::Char('G') => state.select(usize::MAX),
         KeyCode::F(9) => open_prompt(state, 'd'),
@@ -155,19 +155,19 @@ fn command(state: &mut State, key: KeyCode) -> Option<Effect> {
 
 /// Moves the sort column by `steps`. The cycle includes the view's default order.
 fn cycle_sort_column(state: &mut State, steps: isize) {
-    let columns = state.table.head.len() as isize;
-    let at = state.sort().map_or(0, |sort| sort.column as isize + 1) + steps;
-    let column = at.rem_euclid(columns + 1) as usize;
+    let columns = state.table.columns.len() as isize;
+    let position = state.sort().map_or(0, |sort| sort.column as isize + 1) + steps;
+    let column = position.rem_euclid(columns + 1) as usize;
     state.sort_by(column.checked_sub(1).map(|column| Sort { column, reversed: false }));
 }
 
 /// Opens the confirmation prompt for the action bound to `key`.
 fn open_prompt(state: &mut State, key: char) {
-    if let Some(why) = &state.overview.read_only {
-        state.mode = Mode::Notice(why.clone());
+    if let Some(reason) = &state.overview.read_only {
+        state.mode = Mode::Notice(reason.clone());
         return;
     }
-    let subject = state.row().map(|row| row.subject.clone()).unwrap_or_default();
+    let subject = state.selected_row().map(|row| row.subject.clone()).unwrap_or_default();
     let prompt = match (key, subject) {
         ('R', _) => Prompt::yes_or_no(
             format!(
@@ -223,8 +223,8 @@ fn rule_and_route<'a>(rules: &[RuleRow], name: &'a str) -> (&'a str, &'a str) {
 /// them.
 fn affected_pools(backends: &[BackendRow], address: &str) -> String {
     const MAX_LISTED: usize = 5;
-    let uses_address = |of: &&BackendRow| of.address == address || of.name == address;
-    let mut rules: Vec<&str> = backends.iter().filter(uses_address).map(|of| &*of.rule).collect();
+    let uses_address = |backend: &&BackendRow| backend.address == address || backend.name == address;
+    let mut rules: Vec<&str> = backends.iter().filter(uses_address).map(|backend| &*backend.rule).collect();
     // A backend with several addresses has one row per address.
     rules.dedup();
     match &rules[..] {
@@ -232,8 +232,8 @@ fn affected_pools(backends: &[BackendRow], address: &str) -> String {
         [first @ .., last] if (1..MAX_LISTED).contains(&first.len()) => {
             format!("{} and {last}", first.join(", "))
         }
-        [one] => (*one).to_owned(),
-        all => format!("{} rules and routes: {}, …", all.len(), all[..MAX_LISTED - 1].join(", ")),
+        [only] => (*only).to_owned(),
+        names => format!("{} rules and routes: {}, …", names.len(), names[..MAX_LISTED - 1].join(", ")),
     }
 }
 
@@ -255,15 +255,15 @@ mod tests {
         }
     }
 
-    fn state() -> State {
+    fn backends_view_state() -> State {
         let backends = vec![backend("10.0.0.10:80", "up"), backend("10.0.0.8:80", "up")];
         let mut state = State::new(Overview { backends, ..Overview::default() });
-        keys(&mut state, "2");
+        press_keys(&mut state, "2");
         state
     }
 
-    fn keys(state: &mut State, keys: &str) -> Option<Effect> {
-        keys.chars().filter_map(|key| press(state, KeyCode::Char(key).into())).last()
+    fn press_keys(state: &mut State, press_keys: &str) -> Option<Effect> {
+        press_keys.chars().filter_map(|key| handle_key(state, KeyCode::Char(key).into())).last()
     }
 
     fn drain(cut: bool, force: bool) -> Action {
@@ -272,76 +272,76 @@ mod tests {
 
     #[test]
     fn drain_needs_confirmation_and_the_last_backend_needs_two() {
-        let mut state = state();
-        assert_eq!(keys(&mut state, "jdn"), None);
+        let mut state = backends_view_state();
+        assert_eq!(press_keys(&mut state, "jdn"), None);
         assert_eq!(state.message, "nothing was changed");
-        assert_eq!(keys(&mut state, "dc"), Some(Effect::Action(drain(true, false))));
-        assert_eq!(keys(&mut state, "dy"), Some(Effect::Action(drain(false, false))));
+        assert_eq!(press_keys(&mut state, "dc"), Some(Effect::Action(drain(true, false))));
+        assert_eq!(press_keys(&mut state, "dy"), Some(Effect::Action(drain(false, false))));
         let target = "localhost:1".parse().unwrap();
-        let refused = ClientError::LastUsable(target, vec!["web".into()]);
-        state.done(Err(refused), drain(false, false));
-        assert_eq!(keys(&mut state, "y"), Some(Effect::Action(drain(false, true))));
+        let error = ClientError::LastUsableBackend(target, vec!["web".into()]);
+        state.show_action_result(Err(error), drain(false, false));
+        assert_eq!(press_keys(&mut state, "y"), Some(Effect::Action(drain(false, true))));
     }
 
     #[test]
     fn confirmation_applies_to_the_prompted_backend_after_rows_move() {
-        let mut state = state();
-        keys(&mut state, "d");
+        let mut state = backends_view_state();
+        press_keys(&mut state, "d");
         let backends = vec![backend("10.0.0.99:80", "down"), backend("10.0.0.8:80", "up")];
         state.update(Ok(Box::new(Overview { backends, ..Overview::default() })));
-        let asked = Action::Drain { backend: "10.0.0.8:80".into(), cut: false, force: false };
-        assert_eq!(keys(&mut state, "y"), Some(Effect::Action(asked)));
+        let expected = Action::Drain { backend: "10.0.0.8:80".into(), cut: false, force: false };
+        assert_eq!(press_keys(&mut state, "y"), Some(Effect::Action(expected)));
     }
 
     #[test]
     fn drain_prompt_lists_every_affected_rule() {
-        let of = |rule: &str| BackendRow { rule: rule.into(), ..backend("10.0.0.10:80", "up") };
+        let in_rule = |rule: &str| BackendRow { rule: rule.into(), ..backend("10.0.0.10:80", "up") };
         let other = BackendRow { rule: "none".into(), ..backend("10.0.0.8:80", "up") };
-        let mut all = vec![of("web"), of("web"), other];
-        let listed = |all: &[BackendRow]| affected_pools(all, "10.0.0.10:80");
-        assert_eq!(listed(&all), "web");
-        let by_name = BackendRow { name: "app:80".into(), ..of("api") };
-        all.extend([by_name, of("site")]);
-        assert_eq!(listed(&all), "web, api and site");
-        all.extend(["a", "b", "c"].map(of));
-        assert_eq!(listed(&all), "6 rules and routes: web, api, site, a, …");
+        let mut rows = vec![in_rule("web"), in_rule("web"), other];
+        let listed = |rows: &[BackendRow]| affected_pools(rows, "10.0.0.10:80");
+        assert_eq!(listed(&rows), "web");
+        let by_name = BackendRow { name: "app:80".into(), ..in_rule("api") };
+        rows.extend([by_name, in_rule("site")]);
+        assert_eq!(listed(&rows), "web, api and site");
+        rows.extend(["a", "b", "c"].map(in_rule));
+        assert_eq!(listed(&rows), "6 rules and routes: web, api, site, a, …");
 
-        let mut state = state();
-        keys(&mut state, "d");
+        let mut state = backends_view_state();
+        press_keys(&mut state, "d");
         let Mode::Confirm(prompt) = &state.mode else { panic!("{:?}", state.mode) };
         assert!(prompt.text.contains("on every node, in web? Open"), "{}", prompt.text);
     }
 
     #[test]
     fn rejected_action_replaces_the_progress_message_with_the_error() {
-        let mut state = state();
-        keys(&mut state, "Ry");
+        let mut state = backends_view_state();
+        press_keys(&mut state, "Ry");
         assert_eq!(state.message, "…");
         let target = "localhost:1".parse().unwrap();
-        state.done(Err(ClientError::Refused(target, "no file".into())), Action::Reload);
+        state.show_action_result(Err(ClientError::Rejected(target, "no file".into())), Action::Reload);
         assert!(
             state.message.is_empty()
-                && matches!(&state.mode, Mode::Notice(why) if why.contains("no file"))
+                && matches!(&state.mode, Mode::Notice(reason) if reason.contains("no file"))
         );
     }
 
     #[test]
     fn weight_prompt_does_not_treat_input_as_commands() {
-        let mut state = state();
-        press(&mut state, KeyCode::F(8).into());
-        press(&mut state, KeyCode::Backspace.into());
-        assert_eq!(keys(&mut state, "1q"), None);
-        press(&mut state, KeyCode::Backspace.into());
+        let mut state = backends_view_state();
+        handle_key(&mut state, KeyCode::F(8).into());
+        handle_key(&mut state, KeyCode::Backspace.into());
+        assert_eq!(press_keys(&mut state, "1q"), None);
+        handle_key(&mut state, KeyCode::Backspace.into());
         let (rule, route, backend) = ("web".to_owned(), String::new(), "10.0.0.8:80".to_owned());
         let action = Action::SetWeight { rule, route, backend, weight: "1".into(), force: false };
-        assert_eq!(press(&mut state, KeyCode::Enter.into()), Some(Effect::Action(action)));
+        assert_eq!(handle_key(&mut state, KeyCode::Enter.into()), Some(Effect::Action(action)));
     }
 
     #[test]
     fn weight_change_on_a_rule_excludes_its_routes() {
-        let mut state = state();
-        keys(&mut state, "w");
-        let Some(Effect::Action(action)) = press(&mut state, KeyCode::Enter.into()) else {
+        let mut state = backends_view_state();
+        press_keys(&mut state, "w");
+        let Some(Effect::Action(action)) = handle_key(&mut state, KeyCode::Enter.into()) else {
             panic!("{:?}", state.mode)
         };
         let (_, body) = action.command().unwrap();
@@ -353,47 +353,47 @@ mod tests {
 
     #[test]
     fn filter_captures_all_keys_and_clamps_the_selection() {
-        let mut state = state();
-        keys(&mut state, "G/.8:");
+        let mut state = backends_view_state();
+        press_keys(&mut state, "G/.8:");
         assert_eq!((state.table.rows.len(), state.selected), (1, 0));
-        press(&mut state, KeyCode::Enter.into());
-        assert_eq!(keys(&mut state, "q"), Some(Effect::Quit));
-        press(&mut state, KeyCode::Esc.into());
+        handle_key(&mut state, KeyCode::Enter.into());
+        assert_eq!(press_keys(&mut state, "q"), Some(Effect::Quit));
+        handle_key(&mut state, KeyCode::Esc.into());
         assert_eq!(state.table.rows.len(), 2);
     }
 
     #[test]
     fn selection_follows_its_row_when_the_order_changes() {
-        let mut state = state();
-        keys(&mut state, "j");
+        let mut state = backends_view_state();
+        press_keys(&mut state, "j");
         let backends = vec![
             backend("10.0.0.10:80", "up"),
             backend("10.0.0.8:80", "up"),
             backend("10.0.0.99:80", "down"),
         ];
         state.update(Ok(Box::new(Overview { backends, ..Overview::default() })));
-        assert_eq!((state.selected, &*state.row().unwrap().cells[1].text), (2, "10.0.0.10:80"));
+        assert_eq!((state.selected, &*state.selected_row().unwrap().cells[1].text), (2, "10.0.0.10:80"));
     }
 
     #[test]
     fn sort_keys_cycle_through_the_columns() {
-        let mut state = state();
+        let mut state = backends_view_state();
         let first = |state: &State| state.table.rows[0].cells[1].text.clone();
         assert_eq!(first(&state), "10.0.0.8:80");
-        keys(&mut state, ">>I");
+        press_keys(&mut state, ">>I");
         assert_eq!(first(&state), "10.0.0.10:80");
-        keys(&mut state, "<<");
+        press_keys(&mut state, "<<");
         assert_eq!((state.sort(), &*first(&state)), (None, "10.0.0.8:80"));
-        keys(&mut state, "<");
-        assert_eq!(state.sort().map(|sort| sort.column), Some(state.table.head.len() - 1));
+        press_keys(&mut state, "<");
+        assert_eq!(state.sort().map(|sort| sort.column), Some(state.table.columns.len() - 1));
     }
 
     #[test]
     fn read_only_admin_api_disables_actions() {
-        let mut state = state();
+        let mut state = backends_view_state();
         state.overview.read_only = Some("set admin.tls".into());
-        assert_eq!(keys(&mut state, "d"), None);
+        assert_eq!(press_keys(&mut state, "d"), None);
         assert_eq!(state.mode, Mode::Notice("set admin.tls".into()));
-        assert_eq!(keys(&mut state, "y"), None);
+        assert_eq!(press_keys(&mut state, "y"), None);
     }
 }

@@ -1,23 +1,23 @@
 //! Colors and markers for severity levels.
 
-use crate::admin::overview::verdict::Level;
+use crate::admin::overview::summary::Severity;
 use ratatui::style::{Color, Style};
 
 use super::state::State;
 
 /// The style for `level`. Color only supplements the markers, and `NO_COLOR` disables it.
-pub(super) fn color(state: &State, level: Level) -> Style {
+pub(super) fn level_style(state: &State, level: Severity) -> Style {
     match level {
-        Level::Warn if state.colored => Style::new().fg(Color::Yellow),
-        Level::Bad if state.colored => Style::new().fg(Color::Red),
+        Severity::Warn if state.colored => Style::new().fg(Color::Yellow),
+        Severity::Bad if state.colored => Style::new().fg(Color::Red),
         _ => Style::new(),
     }
 }
 
-pub(super) fn mark(level: Level) -> &'static str {
+pub(super) fn level_marker(level: Severity) -> &'static str {
     match level {
-        Level::Good => "",
-        Level::Warn => "!",
-        Level::Bad => "!!",
+        Severity::Good => "",
+        Severity::Warn => "!",
+        Severity::Bad => "!!",
     }
 }

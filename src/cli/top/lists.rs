@@ -3,21 +3,21 @@
 use crate::admin::api_types::{Ban, Event};
 use crate::admin::humanize::{self, count, seconds};
 use crate::admin::limited_clients::LimitedClient;
-use crate::admin::overview::verdict::{LONG_WAIT_S, Level};
+use crate::admin::overview::summary::{LONG_WAIT_S, Severity};
 use crate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
 
 use super::rows::Align::{Number, Text};
-use super::rows::{Cell, Row, Sort, Subject, Table, decimal, integer, part, sorted, time};
+use super::rows::{Cell, Row, Sort, Subject, Table, decimal_cell, integer_cell, ratio_cell, sorted, duration_cell};
 use super::view::View;
 
 /// The rows of `view`.
-pub(super) fn table(
+pub(super) fn build_table(
     overview: &Overview,
     events: &[Event],
     view: View,
     sort: Option<Sort>,
 ) -> Table {
-    let (head, rows): (&[_], Vec<Row>) = match view {
+    let (columns, rows): (&[_], Vec<Row>) = match view {
         View::Rules => (
             &[
                 ("RULE", Text),
@@ -30,7 +30,7 @@ pub(super) fn table(
                 ("IN Mbit/s", Number),
                 ("OUT Mbit/s", Number),
             ],
-            overview.rules.iter().map(rule).collect(),
+            overview.rules.iter().map(rule_row).collect(),
         ),
         View::Backends => (
             &[
@@ -44,7 +44,7 @@ pub(super) fn table(
                 ("WEIGHT", Number),
                 ("LAST CHECK", Text),
             ],
-            overview.backends.iter().map(backend).collect(),
+            overview.backends.iter().map(backend_row).collect(),
         ),
         View::Limits => (
             &[
@@ -54,7 +54,7 @@ pub(super) fn table(
                 ("ADMITTED/s", Number),
                 ("REJECTED/s", Number),
             ],
-            overview.limits.iter().map(limit).collect(),
+            overview.limits.iter().map(limit_row).collect(),
         ),
         View::Clients => (
             &[
@@ -65,7 +65,7 @@ pub(super) fn table(
                 ("COUNTS", Text),
                 ("NODES", Text),
             ],
-            overview.clients.iter().map(client).collect(),
+            overview.clients.iter().map(client_row).collect(),
         ),
         View::Nodes => (
             &[
@@ -79,163 +79,163 @@ pub(super) fn table(
                 ("VERSION", Text),
                 ("REASON", Text),
             ],
-            overview.nodes.iter().map(node).collect(),
+            overview.nodes.iter().map(node_row).collect(),
         ),
         View::Events => (
             &[("TIME (UTC)", Text), ("EVENT", Text), ("SEEN BY", Text)],
-            events.iter().map(event).collect(),
+            events.iter().map(event_row).collect(),
         ),
         View::Bans => (
             &[("CLIENT", Text), ("LEFT", Number), ("BY", Text), ("SINCE", Text)],
-            overview.bans.iter().map(ban).collect(),
+            overview.bans.iter().map(ban_row).collect(),
         ),
         View::Certificates => (
             &[("NAME", Text), ("LEFT", Number), ("KIND", Text), ("FILE", Text)],
-            overview.certificates.iter().map(certificate).collect(),
+            overview.certificates.iter().map(certificate_row).collect(),
         ),
     };
-    Table { head, rows: sorted(rows, view, sort) }
+    Table { columns, rows: sorted(rows, view, sort) }
 }
 
-fn rule(rule: &RuleRow) -> Row {
-    let name = match rule.route.as_deref() {
-        None => rule.rule.clone(),
+fn rule_row(rule_row: &RuleRow) -> Row {
+    let name = match rule_row.route.as_deref() {
+        None => rule_row.rule.clone(),
         Some("") => "  (own backends)".to_owned(),
         Some(route) => format!("  {route}"),
     };
-    let mbit = |bytes: f64| decimal(bytes * 8.0 / 1e6);
-    let level = match rule {
-        RuleRow { backends_up: 0, backends_total: 1.., .. } => Level::Bad,
+    let mbit = |bytes: f64| decimal_cell(bytes * 8.0 / 1e6);
+    let level = match rule_row {
+        RuleRow { backends_up: 0, backends_total: 1.., .. } => Severity::Bad,
         RuleRow { errors, longest_wait_s, .. }
             if *errors > 0.0 || *longest_wait_s >= LONG_WAIT_S =>
         {
-            Level::Warn
+            Severity::Warn
         }
-        _ if rule.backends_up < rule.backends_total => Level::Warn,
-        _ => Level::Good,
+        _ if rule_row.backends_up < rule_row.backends_total => Severity::Warn,
+        _ => Severity::Good,
     };
-    let of_route = rule.route.is_some();
+    let is_route = rule_row.route.is_some();
     Row {
         cells: vec![
             name.into(),
-            decimal(rule.rate),
-            decimal(rule.errors),
-            decimal(rule.p50),
-            decimal(rule.p99),
-            open(rule),
-            if of_route { Cell::default() } else { part(rule.backends_up, rule.backends_total) },
-            mbit(rule.up),
-            mbit(rule.down),
+            decimal_cell(rule_row.rate),
+            decimal_cell(rule_row.errors),
+            decimal_cell(rule_row.p50),
+            decimal_cell(rule_row.p99),
+            open_connections_cell(rule_row),
+            if is_route { Cell::default() } else { ratio_cell(rule_row.backends_up, rule_row.backends_total) },
+            mbit(rule_row.up),
+            mbit(rule_row.down),
         ],
         level,
-        below: of_route,
-        subject: Subject::Nothing,
+        is_child: is_route,
+        subject: Subject::None,
     }
 }
 
 /// Formats open connections and their limit as `87/100`, or with a queue as `100/100, 12 queued
 /// 3s`.
-fn open(rule: &RuleRow) -> Cell {
-    let mut open = integer(rule.active);
+fn open_connections_cell(rule: &RuleRow) -> Cell {
+    let mut cell = integer_cell(rule.active);
     if rule.active.is_none() {
-        open.text.clear();
+        cell.text.clear();
     }
     if let Some(limit) = rule.limit {
-        open.text += &format!("/{}", count(limit));
+        cell.text += &format!("/{}", count(limit));
     }
     if rule.waiting > 0 {
-        let comma = if open.text.is_empty() { "" } else { ", " };
-        open.text += &format!("{comma}{} queued", count(rule.waiting));
+        let comma = if cell.text.is_empty() { "" } else { ", " };
+        cell.text += &format!("{comma}{} queued", count(rule.waiting));
         if rule.longest_wait_s >= LONG_WAIT_S {
-            open.text += &format!(" {}", seconds(rule.longest_wait_s));
+            cell.text += &format!(" {}", seconds(rule.longest_wait_s));
         }
     }
-    open
+    cell
 }
 
-fn backend(backend: &BackendRow) -> Row {
-    let up = backend.votes.values().filter(|vote| *vote == "up").count();
+fn backend_row(backend_row: &BackendRow) -> Row {
+    let up_votes = backend_row.votes.values().filter(|vote| *vote == "up").count();
     Row {
         cells: vec![
-            (&backend.rule).into(),
-            (&backend.address).into(),
-            (&backend.state).into(),
-            time(backend.since_s),
-            part(up, backend.votes.len()),
-            decimal(backend.latency_ms),
-            integer(backend.active),
-            integer(u64::from(backend.weight)),
-            backend.why.as_ref().unwrap_or(&backend.check).into(),
+            (&backend_row.rule).into(),
+            (&backend_row.address).into(),
+            (&backend_row.state).into(),
+            duration_cell(backend_row.since_s),
+            ratio_cell(up_votes, backend_row.votes.len()),
+            decimal_cell(backend_row.latency_ms),
+            integer_cell(backend_row.active),
+            integer_cell(u64::from(backend_row.weight)),
+            backend_row.why.as_ref().unwrap_or(&backend_row.check).into(),
         ],
-        level: match backend.state.as_str() {
-            "up" => Level::Good,
-            "drain" => Level::Warn,
-            _ => Level::Bad,
+        level: match backend_row.state.as_str() {
+            "up" => Severity::Good,
+            "drain" => Severity::Warn,
+            _ => Severity::Bad,
         },
-        below: false,
+        is_child: false,
         subject: Subject::Backend {
-            rule: backend.rule.clone(),
-            address: backend.address.clone(),
-            name: backend.name.clone(),
-            weight: backend.weight,
+            rule: backend_row.rule.clone(),
+            address: backend_row.address.clone(),
+            name: backend_row.name.clone(),
+            weight: backend_row.weight,
         },
     }
 }
 
-fn limit(limit: &LimitRow) -> Row {
+fn limit_row(limit_row: &LimitRow) -> Row {
     let counts =
-        if limit.per_node { format!("{}, per node", limit.counts) } else { limit.counts.clone() };
-    let allowed = humanize::limit(&limit.allowed_text, limit.allowed);
+        if limit_row.per_node { format!("{}, per node", limit_row.counts) } else { limit_row.counts.clone() };
+    let allowed = humanize::limit(&limit_row.allowed_text, limit_row.allowed);
     Row {
         cells: vec![
-            (&limit.rule).into(),
+            (&limit_row.rule).into(),
             counts.into(),
-            Cell { value: Some(limit.allowed), ..Cell::from(allowed) },
-            decimal(limit.admitted),
-            decimal(limit.refused),
+            Cell { value: Some(limit_row.allowed), ..Cell::from(allowed) },
+            decimal_cell(limit_row.admitted),
+            decimal_cell(limit_row.refused),
         ],
-        level: if limit.refused > 0.0 { Level::Warn } else { Level::Good },
+        level: if limit_row.refused > 0.0 { Severity::Warn } else { Severity::Good },
         ..Row::default()
     }
 }
 
-fn client(client: &LimitedClient) -> Row {
-    let nodes: Vec<&str> = client.nodes.keys().map(String::as_str).collect();
-    let address = client.by == "address";
+fn client_row(client_row: &LimitedClient) -> Row {
+    let nodes: Vec<&str> = client_row.nodes.keys().map(String::as_str).collect();
+    let is_address = client_row.by == "address";
     Row {
         cells: vec![
-            (&client.client).into(),
-            (&client.limit).into(),
-            integer(client.refused_5m),
-            time(client.last_s),
-            (&client.counts).into(),
+            (&client_row.client).into(),
+            (&client_row.limit).into(),
+            integer_cell(client_row.refused_5m),
+            duration_cell(client_row.last_s),
+            (&client_row.counts).into(),
             nodes.join(", ").into(),
         ],
-        subject: if address { Subject::Client(client.client.clone()) } else { Subject::Nothing },
+        subject: if is_address { Subject::Client(client_row.client.clone()) } else { Subject::None },
         ..Row::default()
     }
 }
 
-fn node(node: &NodeRow) -> Row {
-    let state = if node.ready || node.state != "alive" { node.state.as_str() } else { "not ready" };
-    let config: String = node.config.chars().take(8).collect();
+fn node_row(node_row: &NodeRow) -> Row {
+    let state = if node_row.ready || node_row.state != "alive" { node_row.state.as_str() } else { "not ready" };
+    let config: String = node_row.config.chars().take(8).collect();
     Row {
         cells: vec![
-            (&node.name).into(),
+            (&node_row.name).into(),
             state.to_owned().into(),
-            time(node.since_s),
-            decimal(node.round_trip_ms),
-            integer(node.connections),
-            if node.drift { format!("{config} differs from most common") } else { config }.into(),
-            (&node.address).into(),
-            (&node.version).into(),
-            node.why.clone().unwrap_or_default().into(),
+            duration_cell(node_row.since_s),
+            decimal_cell(node_row.round_trip_ms),
+            integer_cell(node_row.connections),
+            if node_row.drift { format!("{config} differs from most common") } else { config }.into(),
+            (&node_row.address).into(),
+            (&node_row.version).into(),
+            node_row.why.clone().unwrap_or_default().into(),
         ],
-        level: match node.state.as_str() {
-            "failed" | "suspect" => Level::Bad,
-            "left" => Level::Good,
-            "alive" if node.ready && !node.drift => Level::Good,
-            _ => Level::Warn,
+        level: match node_row.state.as_str() {
+            "failed" | "suspect" => Severity::Bad,
+            "left" => Severity::Good,
+            "alive" if node_row.ready && !node_row.drift => Severity::Good,
+            _ => Severity::Warn,
         },
         ..Row::default()
     }
@@ -243,61 +243,61 @@ fn node(node: &NodeRow) -> Row {
 
 /// Formats the time in UTC as `12-23 03:04:05`. It includes the date, because the latest event may
 /// be a day old.
-pub(super) fn when(event: &Event) -> String {
+pub(super) fn format_event_time(event: &Event) -> String {
     event.time.get(5..19).unwrap_or(&event.time).replace('T', " ")
 }
 
-fn event(event: &Event) -> Row {
+fn event_row(event_row: &Event) -> Row {
     Row {
-        cells: vec![when(event).into(), (&event.text).into(), event.seen_by.join(", ").into()],
-        level: event_level(&event.kind),
+        cells: vec![format_event_time(event_row).into(), (&event_row.text).into(), event_row.seen_by.join(", ").into()],
+        level: event_level(&event_row.kind),
         ..Row::default()
     }
 }
 
 /// Events are warnings at most, because the problem may have been resolved since.
-pub(super) fn event_level(kind: &str) -> Level {
+pub(super) fn event_level(kind: &str) -> Severity {
     match kind {
         "node_failed"
         | "backend_down"
         | "backend_ejected"
         | "circuit_opened"
         | "config_refused"
-        | "certificate_expiring" => Level::Warn,
-        _ => Level::Good,
+        | "certificate_expiring" => Severity::Warn,
+        _ => Severity::Good,
     }
 }
 
-fn ban(ban: &Ban) -> Row {
-    let left = ban.left_s.map_or_else(|| "permanent".to_owned(), seconds);
-    let value = ban.left_s.or(Some(f64::INFINITY));
+fn ban_row(ban_row: &Ban) -> Row {
+    let remaining = ban_row.left_s.map_or_else(|| "permanent".to_owned(), seconds);
+    let value = ban_row.left_s.or(Some(f64::INFINITY));
     Row {
         cells: vec![
-            (&ban.client).into(),
-            Cell { text: left, value },
-            (&ban.by).into(),
-            (&ban.since).into(),
+            (&ban_row.client).into(),
+            Cell { text: remaining, value },
+            (&ban_row.by).into(),
+            (&ban_row.since).into(),
         ],
-        subject: Subject::Ban(ban.client.clone()),
+        subject: Subject::Ban(ban_row.client.clone()),
         ..Row::default()
     }
 }
 
-fn certificate(certificate: &CertificateRow) -> Row {
-    let status = &certificate.status;
-    let left =
-        if certificate.left_s > 0.0 { seconds(certificate.left_s) } else { "expired".to_owned() };
+fn certificate_row(certificate_row: &CertificateRow) -> Row {
+    let status = &certificate_row.status;
+    let remaining =
+        if certificate_row.left_s > 0.0 { seconds(certificate_row.left_s) } else { "expired".to_owned() };
     Row {
         cells: vec![
             (&status.name).into(),
-            Cell { text: left, value: Some(certificate.left_s) },
+            Cell { text: remaining, value: Some(certificate_row.left_s) },
             status.kind.replace('_', " ").into(),
             (&status.file).into(),
         ],
         level: match &status.trouble {
-            None => Level::Good,
-            Some(_) if certificate.left_s > 0.0 => Level::Warn,
-            Some(_) => Level::Bad,
+            None => Severity::Good,
+            Some(_) if certificate_row.left_s > 0.0 => Severity::Warn,
+            Some(_) => Severity::Bad,
         },
         ..Row::default()
     }
@@ -313,11 +313,11 @@ mod tests {
 
     #[test]
     fn nodes_sort_naturally_with_failed_nodes_first() {
-        let node = |name: &str, state: &str, open| NodeRow {
+        let node = |name: &str, state: &str, connections| NodeRow {
             name: name.into(),
             state: state.into(),
             ready: true,
-            connections: open,
+            connections: connections,
             ..NodeRow::default()
         };
         let nodes = vec![
@@ -327,32 +327,32 @@ mod tests {
             node("lb-1", "alive", Some(6)),
         ];
         let overview = Overview { nodes, ..Overview::default() };
-        let sorted = |sort| table(&overview, &[], View::Nodes, sort);
+        let sorted = |sort| build_table(&overview, &[], View::Nodes, sort);
         assert_eq!(first_cells(&sorted(None)), ["lb-3", "lb-1", "lb-2", "lb-10"]);
-        let open = Sort { column: 4, reversed: false };
-        assert_eq!(first_cells(&sorted(Some(open))), ["lb-2", "lb-1", "lb-10", "lb-3"]);
-        let back = Sort { reversed: true, ..open };
-        assert_eq!(first_cells(&sorted(Some(back))), ["lb-3", "lb-10", "lb-1", "lb-2"]);
+        let by_open = Sort { column: 4, reversed: false };
+        assert_eq!(first_cells(&sorted(Some(by_open))), ["lb-2", "lb-1", "lb-10", "lb-3"]);
+        let reversed = Sort { reversed: true, ..by_open };
+        assert_eq!(first_cells(&sorted(Some(reversed))), ["lb-3", "lb-10", "lb-1", "lb-2"]);
     }
 
     #[test]
     fn open_column_shows_the_queue_when_it_is_not_empty() {
         let full = RuleRow { active: Some(99), ..RuleRow::default() };
-        let text = |row: &RuleRow| rule(row).cells[5].text.clone();
+        let text = |row: &RuleRow| rule_row(row).cells[5].text.clone();
         assert_eq!(text(&full), "99");
         let mut full = RuleRow { limit: Some(100), ..full };
         assert_eq!(text(&full), "99/100");
         (full.waiting, full.longest_wait_s) = (12, 3.0);
-        assert_eq!((text(&full), rule(&full).level), ("99/100, 12 queued 3s".into(), Level::Warn));
+        assert_eq!((text(&full), rule_row(&full).level), ("99/100, 12 queued 3s".into(), Severity::Warn));
         let route = RuleRow { route: Some("api".into()), waiting: 1, ..RuleRow::default() };
         assert_eq!(text(&route), "1 queued");
     }
 
     #[test]
-    fn a_limit_is_shown_as_written_and_sorted_by_its_rate() {
+    fn limit_shows_configured_text_and_sorts_by_rate() {
         let row =
             LimitRow { allowed: 1.0, allowed_text: "60 per minute".into(), ..LimitRow::default() };
-        let cell = limit(&row).cells.swap_remove(2);
+        let cell = limit_row(&row).cells.swap_remove(2);
         assert_eq!((&*cell.text, cell.value), ("60 per minute", Some(1.0)));
     }
 
@@ -371,9 +371,9 @@ mod tests {
             row("a", None, 9.0),
         ];
         let overview = Overview { rules, ..Overview::default() };
-        let sorted = |sort| table(&overview, &[], View::Rules, sort);
+        let sorted = |sort| build_table(&overview, &[], View::Rules, sort);
         assert_eq!(first_cells(&sorted(None)), ["a", "b", "  x", "  y"]);
-        let least = Sort { column: 1, reversed: true };
-        assert_eq!(first_cells(&sorted(Some(least))), ["b", "  x", "  y", "a"]);
+        let by_rate_ascending = Sort { column: 1, reversed: true };
+        assert_eq!(first_cells(&sorted(Some(by_rate_ascending))), ["b", "  x", "  y", "a"]);
     }
 }

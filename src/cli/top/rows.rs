@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::admin::humanize::{count, natural_order, seconds};
-use crate::admin::overview::verdict::Level;
+use crate::admin::overview::summary::Severity;
 use crate::base::text::printable;
 
 use super::view::View;
@@ -15,7 +15,7 @@ const MAX_CHARS: usize = 500;
 #[derive(Default)]
 pub(super) struct Table {
     /// Column headings and their alignment.
-    pub(super) head: &'static [(&'static str, Align)],
+    pub(super) columns: &'static [(&'static str, Align)],
     pub(super) rows: Vec<Row>,
 }
 
@@ -28,9 +28,9 @@ pub(super) enum Align {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Row {
     pub(super) cells: Vec<Cell>,
-    pub(super) level: Level,
+    pub(super) level: Severity,
     /// Keeps this row below the previous one when sorting, as for a route of a rule.
-    pub(super) below: bool,
+    pub(super) is_child: bool,
     pub(super) subject: Subject,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Row {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Subject {
     #[default]
-    Nothing,
+    None,
     Backend {
         rule: String,
         address: String,
@@ -70,12 +70,12 @@ pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row>
     let mut groups: Vec<Vec<Row>> = Vec::new();
     for row in rows {
         match groups.last_mut() {
-            Some(group) if row.below => group.push(row),
+            Some(group) if row.is_child => group.push(row),
             _ => groups.push(vec![row]),
         }
     }
     // The other views keep their natural order, such as newest first or next to expire.
-    let named = matches!(view, View::Rules | View::Backends | View::Limits | View::Nodes);
+    let sorts_by_name = matches!(view, View::Rules | View::Backends | View::Limits | View::Nodes);
     groups.sort_by(|a, b| match sort {
         Some(Sort { column, reversed }) => {
             let order = a[0].cells[column].cmp(&b[0].cells[column]);
@@ -84,11 +84,11 @@ pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row>
         None if view == View::Events => Ordering::Equal,
         None => {
             let worst = |group: &[Row]| group.iter().map(|row| row.level).max();
-            let names = || {
+            let name_order = || {
                 let cells = a[0].cells.iter().zip(&b[0].cells).take(2);
                 cells.map(|(a, b)| natural_order(&a.text, &b.text)).find(|order| order.is_ne())
             };
-            let by_name = || names().filter(|_| named).unwrap_or(Ordering::Equal);
+            let by_name = || name_order().filter(|_| sorts_by_name).unwrap_or(Ordering::Equal);
             worst(b).cmp(&worst(a)).then_with(by_name)
         }
     });
@@ -100,9 +100,9 @@ impl Cell {
     fn cmp(&self, other: &Cell) -> Ordering {
         match (self.value, other.value) {
             (None, None) => natural_order(&self.text, &other.text),
-            (one, other) => {
-                let known = |value: Option<f64>| value.unwrap_or(f64::NEG_INFINITY);
-                known(other).total_cmp(&known(one))
+            (own_value, other) => {
+                let sort_key = |value: Option<f64>| value.unwrap_or(f64::NEG_INFINITY);
+                sort_key(other).total_cmp(&sort_key(own_value))
             }
         }
     }
@@ -115,14 +115,14 @@ impl<T: AsRef<str>> From<T> for Cell {
     }
 }
 
-/// A numeric cell formatted by `shown`, or a dash if the value is unknown.
-fn number(value: Option<f64>, shown: impl Fn(f64) -> String) -> Cell {
-    Cell { text: value.map_or_else(|| "-".to_owned(), shown), value }
+/// A numeric cell formatted by `format`, or a dash if the value is unknown.
+fn number_cell(value: Option<f64>, format: impl Fn(f64) -> String) -> Cell {
+    Cell { text: value.map_or_else(|| "-".to_owned(), format), value }
 }
 
 /// Shows two decimals below 10, one below 100, and none above that.
-pub(super) fn decimal(value: impl Into<Option<f64>>) -> Cell {
-    number(value.into(), |value| match value {
+pub(super) fn decimal_cell(value: impl Into<Option<f64>>) -> Cell {
+    number_cell(value.into(), |value| match value {
         0.0 => "0".to_owned(),
         value if value < 10.0 => format!("{value:.2}"),
         value if value < 100.0 => format!("{value:.1}"),
@@ -130,15 +130,15 @@ pub(super) fn decimal(value: impl Into<Option<f64>>) -> Cell {
     })
 }
 
-pub(super) fn integer(value: impl Into<Option<u64>>) -> Cell {
-    number(value.into().map(|value| value as f64), |value| count(value as u64))
+pub(super) fn integer_cell(value: impl Into<Option<u64>>) -> Cell {
+    number_cell(value.into().map(|value| value as f64), |value| count(value as u64))
 }
 
-pub(super) fn time(value: impl Into<Option<f64>>) -> Cell {
-    number(value.into(), seconds)
+pub(super) fn duration_cell(value: impl Into<Option<f64>>) -> Cell {
+    number_cell(value.into(), seconds)
 }
 
-/// Shows `up/all`, and sorts by the number that are not up.
-pub(super) fn part(up: usize, all: usize) -> Cell {
-    Cell { text: format!("{up}/{all}"), value: Some(all as f64 - up as f64) }
+/// Shows `up/total`, and sorts by the number that are not up.
+pub(super) fn ratio_cell(up: usize, total: usize) -> Cell {
+    Cell { text: format!("{up}/{total}"), value: Some(total as f64 - up as f64) }
 }

@@ -2,7 +2,7 @@
 //! hints.
 
 use crate::admin::humanize::seconds;
-use crate::admin::overview::verdict::Level;
+use crate::admin::overview::summary::Severity;
 use crate::base::text::printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -12,8 +12,8 @@ use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
 
 use super::columns;
 use super::keys::{HELP, hints};
-use super::levels::{color, mark};
-use super::lists::{event_level, when};
+use super::levels::{level_style, level_marker};
+use super::lists::{event_level, format_event_time};
 use super::state::{Mode, State};
 use super::view::View;
 
@@ -25,53 +25,53 @@ const MAX_PROBLEMS: usize = 5;
 const MIN_HEIGHT_FOR_EVENTS: u16 = 20;
 
 pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
-    let all = frame.area();
-    let verdict = verdict(state, all);
-    let events = if all.height < MIN_HEIGHT_FOR_EVENTS || state.view == View::Events {
+    let screen = frame.area();
+    let summary = health_summary(state, screen);
+    let events_height = if screen.height < MIN_HEIGHT_FOR_EVENTS || state.view == View::Events {
         0
     } else {
-        all.height / 5
+        screen.height / 5
     };
-    let [top, tabs, list, latest, bottom] = Layout::vertical([
-        Constraint::Length(verdict.height() as u16),
+    let [summary_area, tabs_area, table_area, events_area, footer_area] = Layout::vertical([
+        Constraint::Length(summary.height() as u16),
         Constraint::Length(1),
         Constraint::Min(3),
-        Constraint::Length(events),
+        Constraint::Length(events_height),
         Constraint::Length(1),
     ])
-    .areas(all);
+    .areas(screen);
     // The header takes one row.
-    state.scroll(usize::from(list.height.saturating_sub(1)));
-    frame.render_widget(verdict, top);
-    frame.render_widget(views(state, tabs.width), tabs);
-    columns::draw(frame, state, list);
-    frame.render_widget(latest_events(state, latest.height), latest);
-    frame.render_widget(footer(state, bottom.width), bottom);
+    state.scroll(usize::from(table_area.height.saturating_sub(1)));
+    frame.render_widget(summary, summary_area);
+    frame.render_widget(tab_bar(state, tabs_area.width), tabs_area);
+    columns::draw(frame, state, table_area);
+    frame.render_widget(latest_events(state, events_area.height), events_area);
+    frame.render_widget(footer(state, footer_area.width), footer_area);
     match &state.mode {
         Mode::Confirm(prompt) => {
-            let typed = prompt.typed.as_ref().map(|typed| format!("\n\n> {typed}▏"));
-            let typed = typed.unwrap_or_default();
-            popup(frame, &format!("{}{typed}\n\n{}", prompt.text, prompt.keys()));
+            let input = prompt.input.as_ref().map(|input| format!("\n\n> {input}▏"));
+            let input = input.unwrap_or_default();
+            draw_popup(frame, &format!("{}{input}\n\n{}", prompt.text, prompt.key_hints()));
         }
-        Mode::Help => popup(frame, HELP),
-        Mode::Details => popup(frame, &details(state)),
-        Mode::Notice(text) => popup(frame, text),
+        Mode::Help => draw_popup(frame, HELP),
+        Mode::Details => draw_popup(frame, &details(state)),
+        Mode::Notice(text) => draw_popup(frame, text),
         Mode::Browse | Mode::Filter => {}
     }
 }
 
-fn verdict(state: &State, area: Rect) -> Text<'static> {
+fn health_summary(state: &State, area: Rect) -> Text<'static> {
     let overview = &state.overview;
     let verdict = &overview.verdict;
     let width = usize::from(area.width);
     let (text, level) = match &state.poll_error {
         // The last summary may no longer be true.
-        Some(why) => (format!("{}: showing stale data: {why}", overview.node), Level::Bad),
+        Some(error) => (format!("{}: showing stale data: {error}", overview.node), Severity::Bad),
         None => (verdict.text.clone(), verdict.level),
     };
-    let style = color(state, level).bold();
-    let text = format!("{} {text}", mark(level));
-    let mut lines: Vec<Line<'_>> = wrapped(&printable(text.trim_start(), MAX_CHARS), width)
+    let style = level_style(state, level).bold();
+    let text = format!("{} {text}", level_marker(level));
+    let mut lines: Vec<Line<'_>> = wrap_words(&printable(text.trim_start(), MAX_CHARS), width)
         .into_iter()
         .map(|line| Line::styled(line, style))
         .collect();
@@ -85,9 +85,9 @@ fn verdict(state: &State, area: Rect) -> Text<'static> {
     if verdict.problems.len() > 1 && state.poll_error.is_none() {
         lines.extend(verdict.problems.iter().take(max_problems).map(|problem| {
             let since = problem.since_s.map(|since| format!("  for {}", seconds(since)).dim());
-            let text = format!("{:<3}{}", mark(problem.level), printable(&problem.text, MAX_CHARS));
+            let text = format!("{:<3}{}", level_marker(problem.level), printable(&problem.text, MAX_CHARS));
             Line::from_iter(
-                [Some(Span::styled(text, color(state, problem.level))), since]
+                [Some(Span::styled(text, level_style(state, problem.level))), since]
                     .into_iter()
                     .flatten(),
             )
@@ -99,7 +99,7 @@ fn verdict(state: &State, area: Rect) -> Text<'static> {
 }
 
 /// Wraps `text` to `width` at word boundaries.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
+fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split(' ') {
         let line = lines.last().map_or("", |line| line);
@@ -118,7 +118,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 
 /// Draws the tab bar with each view's number, name and row count. A narrow screen drops the counts
 /// of inactive tabs first, then their names.
-fn views(state: &State, width: u16) -> Line<'static> {
+fn tab_bar(state: &State, width: u16) -> Line<'static> {
     let overview = &state.overview;
     let count = |view| match view {
         View::Rules => overview.rules.iter().filter(|rule| rule.route.is_none()).count(),
@@ -131,11 +131,11 @@ fn views(state: &State, width: u16) -> Line<'static> {
         View::Certificates => overview.certificates.len(),
     };
     let line = |names: bool, counts: bool| {
-        let tab = |(at, view): (usize, &View)| match *view == state.view {
-            true => format!(" {} {} {} ", at + 1, view.name(), count(*view)).reversed(),
-            false if counts => format!(" {} {} {} ", at + 1, view.name(), count(*view)).into(),
-            false if names => format!(" {} {}", at + 1, view.name()).into(),
-            false => format!(" {} ", at + 1).into(),
+        let tab = |(index, view): (usize, &View)| match *view == state.view {
+            true => format!(" {} {} {} ", index + 1, view.name(), count(*view)).reversed(),
+            false if counts => format!(" {} {} {} ", index + 1, view.name(), count(*view)).into(),
+            false if names => format!(" {} {}", index + 1, view.name()).into(),
+            false => format!(" {} ", index + 1).into(),
         };
         Line::from_iter(View::ALL.iter().enumerate().map(tab))
     };
@@ -146,13 +146,13 @@ fn views(state: &State, width: u16) -> Line<'static> {
 
 fn latest_events(state: &State, height: u16) -> Text<'static> {
     let line = |event: &crate::admin::api_types::Event| {
-        let text = format!("{}  {}", when(event), printable(&event.text, MAX_CHARS));
-        Line::styled(text, color(state, event_level(&event.kind)))
+        let text = format!("{}  {}", format_event_time(event), printable(&event.text, MAX_CHARS));
+        Line::styled(text, level_style(state, event_level(&event.kind)))
     };
     let rows = usize::from(height.saturating_sub(1));
-    let head = Line::from("EVENTS (UTC)").bold();
+    let heading = Line::from("EVENTS (UTC)").bold();
     let lines = state.events.iter().take(rows).map(line);
-    Text::from_iter(std::iter::once(head).chain(lines))
+    Text::from_iter(std::iter::once(heading).chain(lines))
 }
 
 fn footer(state: &State, width: u16) -> Line<'static> {
@@ -169,12 +169,12 @@ fn footer(state: &State, width: u16) -> Line<'static> {
     if !state.filter.is_empty() {
         line.push_span(format!("filter: {}  ", printable(&state.filter, MAX_CHARS)).bold());
     }
-    for (key, what) in hints(state.view) {
-        if line.width() + key.len() + what.len() + 1 > usize::from(width) {
+    for (key, label) in hints(state.view) {
+        if line.width() + key.len() + label.len() + 1 > usize::from(width) {
             break;
         }
         line.push_span(key.bold());
-        line.push_span(what.reversed());
+        line.push_span(label.reversed());
         line.push_span(" ");
     }
     line
@@ -182,25 +182,25 @@ fn footer(state: &State, width: u16) -> Line<'static> {
 
 /// Formats the selected row with one untruncated column per line.
 fn details(state: &State) -> String {
-    let Some(row) = state.row() else { return String::new() };
-    let cells = state.table.head.iter().zip(&row.cells);
+    let Some(row) = state.selected_row() else { return String::new() };
+    let cells = state.table.columns.iter().zip(&row.cells);
     cells.map(|((name, _), cell)| format!("{name:<11} {}\n", cell.text.trim_start())).collect()
 }
 
-fn popup(frame: &mut Frame<'_>, text: &str) {
+fn draw_popup(frame: &mut Frame<'_>, text: &str) {
     let area = frame.area();
     let lines: Vec<String> =
         text.trim_end().lines().map(|line| printable(line, MAX_CHARS)).collect();
     let widest = lines.iter().map(|line| Span::raw(line).width()).max().unwrap_or(0) as u16;
     let width = widest.saturating_add(4).min(area.width).min(90);
-    let inside = width.saturating_sub(4).max(1);
-    let rows: usize = lines.iter().map(|line| wrapped(line, inside.into()).len()).sum();
+    let inner_width = width.saturating_sub(4).max(1);
+    let rows: usize = lines.iter().map(|line| wrap_words(line, inner_width.into()).len()).sum();
     let height = (rows as u16).saturating_add(2).min(area.height);
-    let at = Rect::new((area.width - width) / 2, (area.height - height) / 2, width, height);
-    frame.render_widget(Clear, at);
+    let popup_area = Rect::new((area.width - width) / 2, (area.height - height) / 2, width, height);
+    frame.render_widget(Clear, popup_area);
     let block = Block::bordered().padding(ratatui::widgets::Padding::horizontal(1));
     let text = Paragraph::new(lines.join("\n")).wrap(Wrap { trim: false });
-    frame.render_widget(text.block(block), at);
+    frame.render_widget(text.block(block), popup_area);
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::admin::client::ClientError;
 use crate::admin::overview::Overview;
 
 use super::actions::{Action, Prompt};
-use super::lists::table;
+use super::lists::build_table;
 use super::rows::{Row, Sort, Table};
 use super::view::View;
 
@@ -46,9 +46,10 @@ pub(super) struct State {
     pub(super) paused: bool,
     /// False if `NO_COLOR` is set (no-color.org).
     pub(super) colored: bool,
-    /// The number of visible rows. `first` is the index of the top one.
-    pub(super) page: usize,
-    pub(super) first: usize,
+    /// The number of visible rows.
+    pub(super) page_size: usize,
+    /// The index of the top visible row.
+    pub(super) scroll_offset: usize,
     /// The sort order of each view.
     sorts: [Option<Sort>; View::ALL.len()],
 }
@@ -67,8 +68,8 @@ impl State {
             message: String::new(),
             paused: false,
             colored: true,
-            page: 10,
-            first: 0,
+            page_size: 10,
+            scroll_offset: 0,
             sorts: [None; View::ALL.len()],
         };
         state.rebuild_table();
@@ -77,8 +78,8 @@ impl State {
 
     /// Rebuilds the table. The selection follows its row.
     pub(super) fn rebuild_table(&mut self) {
-        let selected = self.row().map(name);
-        let mut table = table(&self.overview, &self.events, self.view, self.sort());
+        let selected = self.selected_row().map(row_key);
+        let mut table = build_table(&self.overview, &self.events, self.view, self.sort());
         let words: Vec<String> = self.filter.split_whitespace().map(str::to_lowercase).collect();
         if !words.is_empty() {
             table.rows.retain(|row| {
@@ -89,16 +90,16 @@ impl State {
         }
         // A selection in the first row stays there, because new problems appear at the top.
         if self.selected > 0
-            && let Some(at) = table.rows.iter().position(|row| Some(name(row)) == selected)
+            && let Some(index) = table.rows.iter().position(|row| Some(row_key(row)) == selected)
         {
-            self.selected = at;
+            self.selected = index;
         }
         self.table = table;
         self.select(self.selected);
     }
 
     /// The selected row.
-    pub(super) fn row(&self) -> Option<&Row> {
+    pub(super) fn selected_row(&self) -> Option<&Row> {
         self.table.rows.get(self.selected)
     }
 
@@ -106,14 +107,14 @@ impl State {
         self.selected = row.min(self.table.rows.len().saturating_sub(1));
     }
 
-    /// Scrolls so that the selected row is among the `page` visible rows.
-    pub(super) fn scroll(&mut self, page: usize) {
-        self.page = page.max(1);
-        let min_first = (self.selected + 1).saturating_sub(self.page);
-        self.first = self.first.clamp(min_first, self.selected);
+    /// Scrolls so that the selected row is among the `page_size` visible rows.
+    pub(super) fn scroll(&mut self, page_size: usize) {
+        self.page_size = page_size.max(1);
+        let min_offset = (self.selected + 1).saturating_sub(self.page_size);
+        self.scroll_offset = self.scroll_offset.clamp(min_offset, self.selected);
     }
 
-    pub(super) fn show(&mut self, view: View) {
+    pub(super) fn switch_view(&mut self, view: View) {
         (self.view, self.selected) = (view, 0);
         self.rebuild_table();
     }
@@ -137,14 +138,14 @@ impl State {
                     self.rebuild_table();
                 }
             }
-            Err(why) => self.poll_error = Some(why),
+            Err(error) => self.poll_error = Some(error),
         }
     }
 
     /// Adds events, which must be in chronological order.
     pub(super) fn add_events(&mut self, events: Vec<Event>) {
         for event in events {
-            self.events.retain(|known| known.id != event.id);
+            self.events.retain(|existing| existing.id != event.id);
             self.events.insert(0, event);
         }
         self.events.truncate(MAX_EVENTS);
@@ -154,17 +155,17 @@ impl State {
     }
 
     /// Shows the result of an action.
-    pub(super) fn done(&mut self, done: Result<String, ClientError>, action: Action) {
+    pub(super) fn show_action_result(&mut self, show_action_result: Result<String, ClientError>, action: Action) {
         // Clear the progress indicator.
         self.message.clear();
-        let text = match done {
-            Ok(done) if !done.trim_end().contains('\n') => {
-                self.message = done.trim_end().to_owned();
+        let text = match show_action_result {
+            Ok(output) if !output.trim_end().contains('\n') => {
+                self.message = output.trim_end().to_owned();
                 return;
             }
-            Ok(done) => done,
-            Err(ClientError::LastUsable(_, last_of)) => {
-                if let Some(prompt) = Prompt::confirm_last_backend(action, &last_of) {
+            Ok(output) => output,
+            Err(ClientError::LastUsableBackend(_, pools)) => {
+                if let Some(prompt) = Prompt::confirm_last_backend(action, &pools) {
                     self.mode = Mode::Confirm(prompt);
                 }
                 return;
@@ -180,7 +181,7 @@ impl State {
 }
 
 /// The key that identifies a row across refreshes.
-fn name(row: &Row) -> [String; 2] {
-    let cell = |at: usize| row.cells.get(at).map(|cell| cell.text.clone()).unwrap_or_default();
+fn row_key(row: &Row) -> [String; 2] {
+    let cell = |index: usize| row.cells.get(index).map(|cell| cell.text.clone()).unwrap_or_default();
     [cell(0), cell(1)]
 }

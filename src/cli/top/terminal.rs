@@ -19,23 +19,23 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 /// A signal that the UI loop must handle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Signal {
-    End,
+    Terminate,
     /// The process was resumed after a stop, and the shell may have changed the terminal.
     Resumed,
 }
 
 /// Calls `send` for each signal until it returns false.
 pub(super) fn watch_signals(send: impl Fn(Signal) -> bool) -> io::Result<()> {
-    let watched = block_on(async {
+    let result = block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut hang_up = signal(SignalKind::hangup())?;
         let mut resume = signal(SignalKind::from_raw(libc::SIGCONT))?;
         loop {
             let signal = tokio::select! {
-                _ = terminate.recv() => Signal::End,
-                _ = interrupt.recv() => Signal::End,
-                _ = hang_up.recv() => Signal::End,
+                _ = terminate.recv() => Signal::Terminate,
+                _ = interrupt.recv() => Signal::Terminate,
+                _ = hang_up.recv() => Signal::Terminate,
                 _ = resume.recv() => Signal::Resumed,
             };
             if !send(signal) {
@@ -43,7 +43,7 @@ pub(super) fn watch_signals(send: impl Fn(Signal) -> bool) -> io::Result<()> {
             }
         }
     });
-    watched.unwrap_or(Ok(()))
+    result.unwrap_or(Ok(()))
 }
 
 /// Restores the terminal and stops the process until the shell resumes it. Without job control, the

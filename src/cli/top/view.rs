@@ -41,7 +41,7 @@ impl View {
 
     /// The view `steps` positions away, wrapping around.
     pub(super) fn offset(self, steps: isize) -> View {
-        let at = self as isize + steps;
-        View::ALL[at.rem_euclid(View::ALL.len() as isize) as usize]
+        let index = self as isize + steps;
+        View::ALL[index.rem_euclid(View::ALL.len() as isize) as usize]
     }
 }

@@ -13,15 +13,15 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::usage_saver::UsageSaver;
-use super::{Agent, AgentCommand, LOG, MAX_HANDOVER};
+use super::{Agent, AgentCommand, LOG, HANDOVER_TIMEOUT};
 use crate::base::time;
-use crate::cluster::advertise::towards;
-use crate::cluster::calls::PeerAnswer;
-use crate::cluster::interfaces::source_towards;
+use crate::cluster::advertise::source_address_for_peers;
+use crate::cluster::calls::PeerResponse;
+use crate::cluster::interfaces::route_source_address;
 use crate::cluster::limits::owner_client::QueuedRequest;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
-use crate::cluster::seeds::{LONGEST_RESOLVE, RESOLVE_TIMEOUT, Seeds, resolve};
+use crate::cluster::seeds::{SLOW_RESOLVE_TIMEOUT, RESOLVE_TIMEOUT, Seeds, resolve_seeds};
 use crate::cluster::status::PublishedVotes;
 use crate::cluster::transport::keyring::Keyring;
 use crate::cluster::transport::push_pull::StreamId;
@@ -30,13 +30,13 @@ use crate::cluster::wire::MAX_DATAGRAM;
 use crate::traffic::{OwnerReply, OwnerRequest};
 
 /// A leaving node abandons its handover after this long without progress.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDOVER_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of datagrams or requests read before other events are handled.
-const BATCH: usize = 64;
+const MAX_BATCH_SIZE: usize = 64;
 /// Interval at which metrics are published.
 const METRICS_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum tolerated difference between the machine's clock and the system clock, in milliseconds.
-const MAX_CLOCK_DIFFERENCE: u64 = 1000;
+const MAX_CLOCK_DRIFT_MS: u64 = 1000;
 
 /// The state of one run of the agent, which is discarded when the agent restarts.
 pub(super) struct AgentLoop<'a> {
@@ -47,34 +47,34 @@ pub(super) struct AgentLoop<'a> {
     seeds_sender: Sender<Seeds>,
     seeds: Receiver<Seeds>,
     /// Carries this node's responses to queries from peers.
-    answer_sender: Sender<NodeAnswer>,
-    answers: Receiver<NodeAnswer>,
-    open_calls: HashMap<CallId, oneshot::Sender<Vec<PeerAnswer>>>,
-    last_call: u64,
+    response_sender: Sender<LocalQueryResponse>,
+    responses: Receiver<LocalQueryResponse>,
+    pending_calls: HashMap<CallId, oneshot::Sender<Vec<PeerResponse>>>,
+    last_call_id: u64,
     resolving: bool,
-    guessed: bool,
-    digest: Arc<String>,
-    ring: Option<Arc<Keyring>>,
-    open_requests: HashMap<RequestId, QueuedRequest>,
+    address_guessed: bool,
+    config_digest: Arc<String>,
+    keyring: Option<Arc<Keyring>>,
+    pending_requests: HashMap<RequestId, QueuedRequest>,
     usage_saver: Option<UsageSaver<'a>>,
-    last_request: u64,
+    last_request_id: u64,
     /// While this node is leaving: when it started, and where to report completion.
     leaving: Option<(Instant, oneshot::Sender<()>)>,
-    metrics_due: Instant,
+    next_metrics_at: Instant,
 }
 
 /// The response, if any, to the query on a stream.
-type NodeAnswer = (StreamId, Option<Vec<u8>>);
+type LocalQueryResponse = (StreamId, Option<Vec<u8>>);
 
 /// An event that woke the loop.
-enum Action {
+enum LoopEvent {
     Tick,
     Urgent,
     Readable,
     Command(Option<AgentCommand>),
     Request(QueuedRequest),
     Seeds(Seeds),
-    Answer(StreamId, Option<Vec<u8>>),
+    QueryResponse(StreamId, Option<Vec<u8>>),
     Stream(StreamId, SocketEvent),
 }
 
@@ -83,10 +83,10 @@ impl<'a> AgentLoop<'a> {
     pub(super) fn open(
         agent: &'a Agent,
         machine: GossipMachine,
-        guessed: bool,
+        address_guessed: bool,
     ) -> io::Result<Self> {
         let (seeds_sender, seeds) = channel(1);
-        let (answer_sender, answers) = channel(1);
+        let (response_sender, responses) = channel(1);
         Ok(AgentLoop {
             agent,
             socket: UdpSocket::from_std(agent.socket.try_clone()?)?,
@@ -94,31 +94,31 @@ impl<'a> AgentLoop<'a> {
             streams: Streams::open(agent.listener.try_clone()?)?,
             seeds_sender,
             seeds,
-            answer_sender,
-            answers,
-            open_calls: HashMap::new(),
-            last_call: 0,
+            response_sender,
+            responses,
+            pending_calls: HashMap::new(),
+            last_call_id: 0,
             resolving: false,
-            guessed,
-            digest: agent.deps.config_digest.load_full(),
-            ring: agent.status.ring.lock().clone(),
-            open_requests: HashMap::new(),
+            address_guessed,
+            config_digest: agent.deps.config_digest.load_full(),
+            keyring: agent.status.keyring.lock().clone(),
+            pending_requests: HashMap::new(),
             usage_saver: agent
                 .usage_store
                 .as_ref()
                 .map(|store| UsageSaver::new(store, &*agent.deps.usage, time::now())),
-            last_request: 0,
+            last_request_id: 0,
             leaving: None,
-            metrics_due: time::now(),
+            next_metrics_at: time::now(),
         })
     }
 
     /// Publishes the first status, which lists at least this node.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn publish_initial_status(&mut self) {
         self.machine.handle(time::now(), Input::Tick);
         self.agent.members.publish(self.machine.members());
         self.apply_outputs();
-        self.publish();
+        self.publish_status();
     }
 
     /// Runs until the command channel closes.
@@ -129,54 +129,54 @@ impl<'a> AgentLoop<'a> {
     ) {
         loop {
             self.apply_outputs();
-            self.publish();
-            self.leave();
-            let mut timeout = self.machine.poll_timeout();
+            self.publish_status();
+            self.poll_leave();
+            let mut deadline = self.machine.poll_timeout();
             if let Some(saver) = &mut self.usage_saver {
                 saver.poll(time::now(), &self.machine);
-                timeout = timeout.min(saver.due());
+                deadline = deadline.min(saver.next_deadline());
             }
             let action = tokio::select! {
-                command = commands.recv() => Action::Command(command),
-                _ = self.socket.readable() => Action::Readable,
-                Some(seeds) = self.seeds.recv() => Action::Seeds(seeds),
-                Some((stream, answer)) = self.answers.recv() => Action::Answer(stream, answer),
-                Some(first) = requests.recv() => Action::Request(first),
-                (stream, event) = self.streams.next() => Action::Stream(stream, event),
-                () = self.agent.urgent.notified() => Action::Urgent,
-                () = sleep_until(timeout.into()) => Action::Tick,
+                command = commands.recv() => LoopEvent::Command(command),
+                _ = self.socket.readable() => LoopEvent::Readable,
+                Some(seeds) = self.seeds.recv() => LoopEvent::Seeds(seeds),
+                Some((stream, response)) = self.responses.recv() => LoopEvent::QueryResponse(stream, response),
+                Some(first) = requests.recv() => LoopEvent::Request(first),
+                (stream, event) = self.streams.next() => LoopEvent::Stream(stream, event),
+                () = self.agent.urgent.notified() => LoopEvent::Urgent,
+                () = sleep_until(deadline.into()) => LoopEvent::Tick,
             };
             match action {
-                Action::Tick => self.machine.handle(time::now(), Input::Tick),
-                Action::Urgent => self.machine.handle(time::now(), Input::Urgent),
-                Action::Readable => self.receive(),
-                Action::Seeds(seeds) => self.take_seeds(seeds),
-                Action::Answer(stream, answer) => {
-                    let answer = answer.as_deref();
-                    self.machine.handle(time::now(), Input::Answer { stream, answer });
+                LoopEvent::Tick => self.machine.handle(time::now(), Input::Tick),
+                LoopEvent::Urgent => self.machine.handle(time::now(), Input::Urgent),
+                LoopEvent::Readable => self.receive_datagrams(),
+                LoopEvent::Seeds(seeds) => self.handle_seeds(seeds),
+                LoopEvent::QueryResponse(stream, response) => {
+                    let response = response.as_deref();
+                    self.machine.handle(time::now(), Input::QueryResponse { stream, response });
                 }
-                Action::Request(first) => self.take_requests(first, requests),
-                Action::Stream(stream, event) => self.take_stream_event(stream, event),
-                Action::Command(None) => return,
-                Action::Command(Some(AgentCommand::Leaving)) => {
+                LoopEvent::Request(first) => self.handle_requests(first, requests),
+                LoopEvent::Stream(stream, event) => self.handle_stream_event(stream, event),
+                LoopEvent::Command(None) => return,
+                LoopEvent::Command(Some(AgentCommand::Leaving)) => {
                     self.machine.handle(time::now(), Input::Leaving);
                 }
-                Action::Command(Some(AgentCommand::Call { to, question, answers })) => {
-                    self.last_call += 1;
-                    let call = CallId(self.last_call);
-                    self.open_calls.insert(call, answers);
-                    let input = Input::Call { call, to: to.as_ref(), question: &question };
+                LoopEvent::Command(Some(AgentCommand::Call { to, query, responses })) => {
+                    self.last_call_id += 1;
+                    let call = CallId(self.last_call_id);
+                    self.pending_calls.insert(call, responses);
+                    let input = Input::Call { call, to: to.as_ref(), query: &query };
                     self.machine.handle(time::now(), input);
                 }
-                Action::Command(Some(AgentCommand::Ping(to))) => {
+                LoopEvent::Command(Some(AgentCommand::Ping(to))) => {
                     self.machine.handle(time::now(), Input::Ping(to));
                 }
-                Action::Command(Some(AgentCommand::Forget(node, done))) => {
+                LoopEvent::Command(Some(AgentCommand::Forget(node, done))) => {
                     self.machine.handle(time::now(), Input::Forget(node));
                     self.apply_outputs();
                     let _ = done.send(());
                 }
-                Action::Command(Some(AgentCommand::Leave(sender))) => {
+                LoopEvent::Command(Some(AgentCommand::Leave(sender))) => {
                     let now = time::now();
                     self.machine.handle(now, Input::Leaving);
                     self.leaving = Some((now, sender));
@@ -186,14 +186,14 @@ impl<'a> AgentLoop<'a> {
     }
 
     /// Completes a pending leave once the rate limit handover has finished, stalled or timed out.
-    fn leave(&mut self) {
+    fn poll_leave(&mut self) {
         let now = time::now();
-        let ready = |(since, _): &mut (Instant, _)| {
+        let is_ready = |(since, _): &mut (Instant, _)| {
             let progress = self.machine.limit_sync().last_handover_progress();
-            let stuck = now >= progress.unwrap_or(*since).max(*since) + LEAVE_TIMEOUT;
-            self.machine.limits_synced() || stuck || now >= *since + MAX_HANDOVER
+            let stalled = now >= progress.unwrap_or(*since).max(*since) + HANDOVER_STALL_TIMEOUT;
+            self.machine.limits_synced() || stalled || now >= *since + HANDOVER_TIMEOUT
         };
-        if let Some((_, sender)) = self.leaving.take_if(ready) {
+        if let Some((_, sender)) = self.leaving.take_if(is_ready) {
             self.machine.handle(now, Input::Leave);
             self.apply_outputs();
             match self.usage_saver.take() {
@@ -203,10 +203,10 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    fn receive(&mut self) {
+    fn receive_datagrams(&mut self) {
         // The extra byte makes oversized datagrams detectable.
         let mut buffer = [0; MAX_DATAGRAM + 1];
-        for _ in 0..BATCH {
+        for _ in 0..MAX_BATCH_SIZE {
             match self.socket.try_recv_from(&mut buffer) {
                 Ok((length, from)) => {
                     let from = SocketAddr::new(from.ip().to_canonical(), from.port());
@@ -219,76 +219,77 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    fn take_stream_event(&mut self, stream: StreamId, event: SocketEvent) {
+    fn handle_stream_event(&mut self, stream: StreamId, event: SocketEvent) {
         let event = match &event {
             SocketEvent::Rejected => StreamEvent::Rejected,
             SocketEvent::Connected => StreamEvent::Connected,
             SocketEvent::Bytes(bytes) => StreamEvent::Bytes(bytes),
-            SocketEvent::Closed(why) => StreamEvent::Closed(why),
+            SocketEvent::Closed(reason) => StreamEvent::Closed(reason),
             SocketEvent::Accepted(from) => StreamEvent::Accepted { from: *from },
         };
         self.machine.handle(time::now(), Input::Stream { stream, event });
     }
 
-    fn take_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
-        let more = std::iter::from_fn(|| requests.try_recv().ok());
-        for (request, sender) in std::iter::once(first).chain(more).take(BATCH) {
-            self.last_request += 1;
-            let id = RequestId(self.last_request);
-            self.open_requests.insert(id, (request, sender));
+    fn handle_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
+        let queued = std::iter::from_fn(|| requests.try_recv().ok());
+        for (request, sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE) {
+            self.last_request_id += 1;
+            let id = RequestId(self.last_request_id);
+            self.pending_requests.insert(id, (request, sender));
             self.machine.handle(time::now(), Input::Request { id, request });
         }
     }
 
-    fn take_seeds(&mut self, Seeds { addresses: seeds, failed, late }: Seeds) {
-        self.resolving = late;
-        let port = self.agent.bound.port();
-        if self.guessed
-            && let Some(ip) = towards(seeds.iter().copied(), port, source_towards)
+    fn handle_seeds(&mut self, Seeds { addresses: seeds, errors, timed_out }: Seeds) {
+        self.resolving = timed_out;
+        let port = self.agent.bound_address.port();
+        if self.address_guessed
+            && let Some(ip) = source_address_for_peers(seeds.iter().copied(), port, route_source_address)
         {
-            self.guessed = ip.is_loopback();
+            self.address_guessed = ip.is_loopback();
             let address = SocketAddr::new(ip, port);
             self.machine.handle(time::now(), Input::Address(address));
         }
-        self.machine.handle(time::now(), Input::Unresolved(failed));
+        self.machine.handle(time::now(), Input::UnresolvedSeeds(errors));
         self.machine.handle(time::now(), Input::Seeds(seeds));
     }
 
+    /// Passes configuration and key changes to the machine, then carries out all of its outputs.
     fn apply_outputs(&mut self) {
-        let digest = self.agent.deps.config_digest.load();
-        if !Arc::ptr_eq(&digest, &self.digest) {
-            self.digest = Arc::clone(&digest);
-            self.machine.handle(time::now(), Input::Digest(digest.to_string()));
+        let config_digest = self.agent.deps.config_digest.load();
+        if !Arc::ptr_eq(&config_digest, &self.config_digest) {
+            self.config_digest = Arc::clone(&config_digest);
+            self.machine.handle(time::now(), Input::ConfigDigest(config_digest.to_string()));
         }
-        let ring = self.agent.status.ring.lock().clone();
-        if let Some(ring) =
-            ring.filter(|ring| self.ring.as_ref().is_none_or(|old| !Arc::ptr_eq(ring, old)))
+        let keyring = self.agent.status.keyring.lock().clone();
+        if let Some(keyring) =
+            keyring.filter(|keyring| self.keyring.as_ref().is_none_or(|old| !Arc::ptr_eq(keyring, old)))
         {
-            self.ring = Some(Arc::clone(&ring));
-            self.machine.handle(time::now(), Input::Keys(ring));
+            self.keyring = Some(Arc::clone(&keyring));
+            self.machine.handle(time::now(), Input::Keys(keyring));
         }
-        let (mut members, mut votes, mut persist) = (false, false, false);
+        let (mut members_changed, mut votes_changed, mut persist) = (false, false, false);
         while let Some(output) = self.machine.poll_output() {
             match output {
-                Output::Send { to, bytes } => self.send(to, &bytes),
+                Output::Send { to, bytes } => self.send_datagram(to, &bytes),
                 Output::Connect { stream, to } => self.streams.connect(stream, to),
                 Output::Write { stream, bytes } => self.streams.write(stream, bytes),
                 Output::Close { stream, graceful } => self.streams.close(stream, graceful),
-                Output::Resolve => self.resolve(),
-                Output::Members => members = true,
-                Output::Votes => votes = true,
+                Output::ResolveSeeds => self.start_resolving_seeds(),
+                Output::MembersChanged => members_changed = true,
+                Output::VotesChanged => votes_changed = true,
                 Output::Reply { id, reply } => {
-                    let Some((request, sender)) = self.open_requests.remove(&id) else { continue };
+                    let Some((request, sender)) = self.pending_requests.remove(&id) else { continue };
                     if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
                         (sender.send(reply), request)
                     {
                         self.machine.release_token(time::now(), report);
                     }
                 }
-                Output::Question { stream, question } => self.ask_node(stream, question),
-                Output::Answers { call, answers } => {
-                    if let Some(sender) = self.open_calls.remove(&call) {
-                        let _ = sender.send(answers);
+                Output::Query { stream, query } => self.forward_query(stream, query),
+                Output::CallResults { call, results } => {
+                    if let Some(sender) = self.pending_calls.remove(&call) {
+                        let _ = sender.send(results);
                     }
                 }
                 Output::Persist => persist = true,
@@ -297,35 +298,35 @@ impl<'a> AgentLoop<'a> {
         if persist {
             self.persist();
         }
-        if members {
+        if members_changed {
             *self.agent.status.address.lock() = self.machine.identity().address;
             self.agent.members.publish(self.machine.members());
         }
-        if members || votes {
+        if members_changed || votes_changed {
             self.agent.votes.publish(PublishedVotes {
-                checking: self.machine.checking_nodes().into(),
+                checking_nodes: self.machine.checking_nodes().into(),
                 votes: self.machine.votes(),
             });
         }
     }
 
     /// Passes a peer's query to the node without blocking gossip.
-    fn ask_node(&self, stream: StreamId, question: Vec<u8>) {
-        let answer = self.agent.deps.questions.ask(question);
-        let answers = self.answer_sender.clone();
+    fn forward_query(&self, stream: StreamId, query: Vec<u8>) {
+        let response = self.agent.deps.queries.try_send(query);
+        let sender = self.response_sender.clone();
         tokio::spawn(async move {
-            let answer = match answer {
-                Some(answer) => answer.await.ok(),
+            let response = match response {
+                Some(response) => response.await.ok(),
                 None => None,
             };
-            let _ = answers.send((stream, answer)).await;
+            let _ = sender.send((stream, response)).await;
         });
     }
 
     /// Drops the datagram if it cannot be sent immediately, since gossip tolerates loss.
-    fn send(&self, to: SocketAddr, bytes: &[u8]) {
+    fn send_datagram(&self, to: SocketAddr, bytes: &[u8]) {
         let to = match to {
-            SocketAddr::V4(v4) if self.agent.bound.is_ipv6() => {
+            SocketAddr::V4(v4) if self.agent.bound_address.is_ipv6() => {
                 SocketAddr::new(v4.ip().to_ipv6_mapped().into(), v4.port())
             }
             to => to,
@@ -344,48 +345,50 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    fn resolve(&mut self) {
+    /// Resolves the seeds in the background, unless a lookup is running. If a name times out, a
+    /// second lookup with a longer timeout follows.
+    fn start_resolving_seeds(&mut self) {
         if std::mem::replace(&mut self.resolving, true) {
             return;
         }
         let resolver = self.agent.deps.resolver.clone();
         let peers = self.agent.plan.peers.clone();
-        let seeds = self.seeds_sender.clone();
+        let sender = self.seeds_sender.clone();
         tokio::spawn(async move {
-            let resolved = resolve(&resolver, &peers, RESOLVE_TIMEOUT).await;
-            let late = resolved.late;
-            let _ = seeds.send(resolved).await;
-            if late {
-                let resolved = resolve(&resolver, &peers, LONGEST_RESOLVE).await;
-                let _ = seeds.send(Seeds { late: false, ..resolved }).await;
+            let resolved = resolve_seeds(&resolver, &peers, RESOLVE_TIMEOUT).await;
+            let timed_out = resolved.timed_out;
+            let _ = sender.send(resolved).await;
+            if timed_out {
+                let resolved = resolve_seeds(&resolver, &peers, SLOW_RESOLVE_TIMEOUT).await;
+                let _ = sender.send(Seeds { timed_out: false, ..resolved }).await;
             }
         });
     }
 
-    fn publish(&mut self) {
+    fn publish_status(&mut self) {
         let status = &self.agent.status;
         let now = time::now();
-        status.ran.store(status.age_ms(), Ordering::Relaxed);
+        status.last_run_ms.store(status.uptime_ms(), Ordering::Relaxed);
         self.agent.clock.record_run(self.machine.request_timeout());
         *status.startup_sync.lock() = match self.machine.startup_sync() {
             StartupSync::Complete if !self.machine.limit_sync().is_ready() => StartupSync::Fetching,
             progress => progress,
         };
-        if now < self.metrics_due {
+        if now < self.next_metrics_at {
             return;
         }
-        self.metrics_due = now + METRICS_INTERVAL;
-        let clock = time::unix_ms();
-        if clock.abs_diff(self.machine.unix_ms(now)) > MAX_CLOCK_DIFFERENCE {
-            self.machine.handle(now, Input::Clock(clock));
+        self.next_metrics_at = now + METRICS_INTERVAL;
+        let system_ms = time::unix_ms();
+        if system_ms.abs_diff(self.machine.unix_ms(now)) > MAX_CLOCK_DRIFT_MS {
+            self.machine.handle(now, Input::Clock(system_ms));
         }
-        status.answered.store(self.machine.answered(), Ordering::Relaxed);
-        status.impaired.store(self.machine.impaired(), Ordering::Relaxed);
-        *status.fault.lock() = self.machine.fault().map(str::to_owned);
-        *status.duplicate_id.lock() = self.machine.duplicate_id();
-        *status.alone.lock() = self.machine.alone();
+        status.peer_responded.store(self.machine.has_peer_responded(), Ordering::Relaxed);
+        status.impaired.store(self.machine.is_impaired(), Ordering::Relaxed);
+        *status.join_error.lock() = self.machine.join_error().map(str::to_owned);
+        *status.duplicate_id_error.lock() = self.machine.duplicate_id_error();
+        *status.isolation_reason.lock() = self.machine.isolation_reason();
         *status.contacts.lock() = self.machine.contacts();
-        *status.absent.lock() = self.machine.absent();
+        *status.absent_peers.lock() = self.machine.absent_peers();
         *status.metrics.lock() = self.machine.metrics();
     }
 }

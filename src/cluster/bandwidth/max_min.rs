@@ -15,33 +15,35 @@ use crate::traffic::{BandwidthDemand, CapKey};
 /// Interval between a node's reports.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A node loses its share after this long without a report.
-const GONE: Duration = Duration::from_millis(500);
+const HOLDER_TIMEOUT: Duration = Duration::from_millis(500);
 /// For this long after a key's first report, a new owner caps each share at an equal share, because
 /// other nodes may not have reported yet.
-const BEGIN: Duration = Duration::from_millis(250);
+const WARMUP_PERIOD: Duration = Duration::from_millis(250);
 /// Headroom factor applied to the throughput of a node that does not need more.
-const GROWTH: f64 = 1.3;
-/// The minimum share is `1 / LEAST` of an equal share.
-const LEAST: u64 = 8;
+const HEADROOM_FACTOR: f64 = 1.3;
+/// The minimum share is `1 / MIN_SHARE_DIVISOR` of an equal share.
+const MIN_SHARE_DIVISOR: u64 = 8;
 /// Maximum number of keys under max-min allocation. Beyond it, nodes keep their equal shares.
-const MOST: usize = 1 << 17;
+const MAX_KEYS: usize = 1 << 17;
 
 /// The allocations of all keys for which this node assigns shares.
 #[derive(Debug, Default)]
-pub(super) struct MaxMinShares(HashMap<CapKey, Split>);
+pub(super) struct MaxMinShares(HashMap<CapKey, KeyAllocation>);
 
 #[derive(Debug)]
-struct Split {
-    began: Instant,
-    parts: Vec<HolderPart>,
+struct KeyAllocation {
+    started_at: Instant,
+    holders: Vec<HolderShare>,
 }
 
 #[derive(Debug)]
-struct HolderPart {
+struct HolderShare {
     holder: Actor,
-    moved: u64,
-    hungry: bool,
-    sent: u64,
+    /// Reported throughput in bytes per second.
+    throughput: u64,
+    wants_more: bool,
+    /// The share last assigned to the holder, in bytes per second.
+    share: u64,
     reported_at: Instant,
 }
 
@@ -55,44 +57,44 @@ impl MaxMinShares {
         demand: &BandwidthDemand,
         nodes: usize,
     ) -> Option<u64> {
-        if self.0.len() >= MOST && !self.0.contains_key(&demand.key) {
+        if self.0.len() >= MAX_KEYS && !self.0.contains_key(&demand.key) {
             return None;
         }
         let nodes = nodes.max(1) as u64;
-        let even = demand.rate.div_ceil(nodes);
-        let fresh = || Split { began: now, parts: Vec::new() };
-        let split = self.0.entry(demand.key).or_insert_with(fresh);
-        split.parts.retain(|part| now.saturating_duration_since(part.reported_at) < GONE);
-        if split.parts.is_empty() {
-            split.began = now;
+        let equal_share = demand.rate.div_ceil(nodes);
+        let new_allocation = || KeyAllocation { started_at: now, holders: Vec::new() };
+        let allocation = self.0.entry(demand.key).or_insert_with(new_allocation);
+        allocation.holders.retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
+        if allocation.holders.is_empty() {
+            allocation.started_at = now;
         }
-        let at = match split.parts.iter().position(|part| part.holder == holder) {
-            Some(at) => at,
+        let index = match allocation.holders.iter().position(|entry| entry.holder == holder) {
+            Some(index) => index,
             None => {
-                let (moved, hungry, sent) = (0, false, 0);
-                split.parts.push(HolderPart { holder, moved, hungry, sent, reported_at: now });
-                split.parts.len() - 1
+                let (throughput, wants_more, initial_share) = (0, false, 0);
+                allocation.holders.push(HolderShare { holder, throughput, wants_more, share: initial_share, reported_at: now });
+                allocation.holders.len() - 1
             }
         };
-        let part = &mut split.parts[at];
-        (part.moved, part.hungry, part.reported_at) = (demand.moved, demand.hungry, now);
-        let fair = split.fair(at, demand.rate);
-        let others = split.parts.iter().enumerate().filter(|(i, _)| *i != at).map(|(_, p)| p.sent);
+        let entry = &mut allocation.holders[index];
+        (entry.throughput, entry.wants_more, entry.reported_at) = (demand.moved, demand.hungry, now);
+        let fair_share = allocation.fair_share(index, demand.rate);
+        let assigned_to_others = allocation.holders.iter().enumerate().filter(|(i, _)| *i != index).map(|(_, p)| p.share);
         // Saturate, because peers may report any rate.
-        let others = others.fold(0, u64::saturating_add);
-        let begins = nodes > 1 && now.saturating_duration_since(split.began) < BEGIN;
-        let most = if begins { even } else { demand.rate };
-        let share = fair.min(demand.rate.saturating_sub(others)).min(most);
-        let share = share.max(even / LEAST).max(1);
-        split.parts[at].sent = share;
+        let assigned_to_others = assigned_to_others.fold(0, u64::saturating_add);
+        let warming_up = nodes > 1 && now.saturating_duration_since(allocation.started_at) < WARMUP_PERIOD;
+        let max_share = if warming_up { equal_share } else { demand.rate };
+        let share = fair_share.min(demand.rate.saturating_sub(assigned_to_others)).min(max_share);
+        let share = share.max(equal_share / MIN_SHARE_DIVISOR).max(1);
+        allocation.holders[index].share = share;
         Some(share)
     }
 
     /// Removes keys that have no recent reports.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, split| {
-            split.parts.retain(|part| now.saturating_duration_since(part.reported_at) < GONE);
-            !split.parts.is_empty()
+        self.0.retain(|_, allocation| {
+            allocation.holders.retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
+            !allocation.holders.is_empty()
         });
     }
 
@@ -102,27 +104,27 @@ impl MaxMinShares {
     }
 }
 
-impl Split {
-    /// Returns the share of the holder at index `wanted`, by water-filling until every demand is
+impl KeyAllocation {
+    /// Returns the share of the holder at `holder_index`, by water-filling until every demand is
     /// met or the rate is exhausted. Any remainder is divided equally.
-    fn fair(&self, wanted: usize, rate: u64) -> u64 {
-        let want = |part: &HolderPart| match part.hungry {
+    fn fair_share(&self, holder_index: usize, rate: u64) -> u64 {
+        let demand_of = |entry: &HolderShare| match entry.wants_more {
             true => f64::INFINITY,
-            false => part.moved as f64 * GROWTH,
+            false => entry.throughput as f64 * HEADROOM_FACTOR,
         };
-        let mut wants: Vec<f64> = self.parts.iter().map(want).collect();
-        let own = wants[wanted];
-        wants.sort_by(f64::total_cmp);
-        let (mut left, mut many) = (rate as f64, wants.len() as f64);
-        for want in wants {
-            let even = left / many;
-            if want > even {
-                return own.min(even) as u64;
+        let mut demands: Vec<f64> = self.holders.iter().map(demand_of).collect();
+        let holder_demand = demands[holder_index];
+        demands.sort_by(f64::total_cmp);
+        let (mut remaining_rate, mut remaining_holders) = (rate as f64, demands.len() as f64);
+        for demand in demands {
+            let equal_share = remaining_rate / remaining_holders;
+            if demand > equal_share {
+                return holder_demand.min(equal_share) as u64;
             }
-            left -= want;
-            many -= 1.0;
+            remaining_rate -= demand;
+            remaining_holders -= 1.0;
         }
-        (own + left / self.parts.len() as f64) as u64
+        (holder_demand + remaining_rate / self.holders.len() as f64) as u64
     }
 }
 
@@ -138,62 +140,63 @@ mod tests {
         Actor { node: NodeId(id), boot: BootId::new(1) }
     }
 
-    /// Runs rounds of reports with one `(moved, hungry)` pair per node. Returns the final shares.
+    /// Runs rounds of reports with one `(throughput, wants_more)` pair per node. Returns the final
+    /// shares.
     fn rounds(rounds: u32, demands: &[(u64, bool)]) -> Vec<u64> {
-        let (mut splits, began) = (MaxMinShares::default(), time::now());
-        let mut parts = vec![0; demands.len()];
+        let (mut allocator, started_at) = (MaxMinShares::default(), time::now());
+        let mut shares = vec![0; demands.len()];
         for round in 0..rounds {
-            for (id, &(moved, hungry)) in demands.iter().enumerate() {
-                let demand = BandwidthDemand { key: KEY, rate: RATE, moved, hungry };
-                let now = began + REPORT_INTERVAL * round;
-                parts[id] = splits.report(now, node(id as u64), &demand, 4).unwrap();
+            for (id, &(throughput, wants_more)) in demands.iter().enumerate() {
+                let demand = BandwidthDemand { key: KEY, rate: RATE, moved: throughput, hungry: wants_more };
+                let now = started_at + REPORT_INTERVAL * round;
+                shares[id] = allocator.report(now, node(id as u64), &demand, 4).unwrap();
             }
-            let least = RATE / 4 / LEAST * demands.len() as u64;
-            assert!(parts.iter().sum::<u64>() <= RATE + least, "{parts:?}");
+            let min_shares = RATE / 4 / MIN_SHARE_DIVISOR * demands.len() as u64;
+            assert!(shares.iter().sum::<u64>() <= RATE + min_shares, "{shares:?}");
         }
-        parts
+        shares
     }
 
     #[test]
-    fn one_node_that_wants_all_gets_all() {
+    fn single_saturated_node_gets_full_rate() {
         assert_eq!(rounds(4, &[(5, true)]), [RATE]);
     }
 
     #[test]
-    fn a_node_that_wants_little_gets_it_and_the_hungry_share_the_rest_evenly() {
-        let parts = rounds(10, &[(100_000, false), (300_000, true), (1, true)]);
-        assert_eq!(parts, [130_000, 435_000, 435_000]);
-        let parts = rounds(10, &[(100_000, false), (200_000, false)]);
-        assert_eq!(parts, [435_000, 565_000]);
+    fn low_demand_is_met_and_remainder_is_split_equally() {
+        let shares = rounds(10, &[(100_000, false), (300_000, true), (1, true)]);
+        assert_eq!(shares, [130_000, 435_000, 435_000]);
+        let shares = rounds(10, &[(100_000, false), (200_000, false)]);
+        assert_eq!(shares, [435_000, 565_000]);
     }
 
     #[test]
-    fn a_newcomer_takes_no_part_of_another_node_before_that_one_got_less() {
-        let (mut splits, began) = (MaxMinShares::default(), time::now());
+    fn new_holder_waits_until_existing_share_is_reduced() {
+        let (mut allocator, started_at) = (MaxMinShares::default(), time::now());
         let demand = BandwidthDemand { key: KEY, rate: RATE, moved: RATE, hungry: true };
-        let mut sent = |id, ms| {
-            splits.report(began + Duration::from_millis(ms), node(id), &demand, 4).unwrap()
+        let mut report_at = |id, ms| {
+            allocator.report(started_at + Duration::from_millis(ms), node(id), &demand, 4).unwrap()
         };
-        (0..5).for_each(|round| assert!(sent(1, round * 100) <= RATE));
-        assert_eq!(sent(1, 500), RATE);
-        assert_eq!(sent(2, 510), RATE / 4 / LEAST);
-        assert_eq!(sent(1, 600), RATE / 2);
-        assert_eq!(sent(2, 610), RATE / 2);
+        (0..5).for_each(|round| assert!(report_at(1, round * 100) <= RATE));
+        assert_eq!(report_at(1, 500), RATE);
+        assert_eq!(report_at(2, 510), RATE / 4 / MIN_SHARE_DIVISOR);
+        assert_eq!(report_at(1, 600), RATE / 2);
+        assert_eq!(report_at(2, 610), RATE / 2);
         // A node that stops reporting releases its share.
-        (7..12).for_each(|round| assert!(sent(2, round * 100) <= RATE));
-        assert_eq!(sent(2, 1200), RATE);
+        (7..12).for_each(|round| assert!(report_at(2, round * 100) <= RATE));
+        assert_eq!(report_at(2, 1200), RATE);
     }
 
     #[test]
-    fn keys_without_reports_are_forgotten_and_a_flood_of_keys_is_bounded() {
-        let (mut splits, now) = (MaxMinShares::default(), time::now());
-        for key in 0..MOST as u64 + 10 {
+    fn key_count_is_bounded_and_idle_keys_expire() {
+        let (mut allocator, now) = (MaxMinShares::default(), time::now());
+        for key in 0..MAX_KEYS as u64 + 10 {
             let key = CapKey { key: KeyHash(key), ..KEY };
             let demand = BandwidthDemand { key, rate: RATE, moved: 1, hungry: true };
-            splits.report(now, node(1), &demand, 2);
+            allocator.report(now, node(1), &demand, 2);
         }
-        assert_eq!(splits.len(), MOST);
-        splits.expire(now + GONE);
-        assert_eq!(splits.len(), 0);
+        assert_eq!(allocator.len(), MAX_KEYS);
+        allocator.expire(now + HOLDER_TIMEOUT);
+        assert_eq!(allocator.len(), 0);
     }
 }

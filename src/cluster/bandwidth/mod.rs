@@ -72,7 +72,7 @@ impl Protocol for BandwidthProtocol {
 
 impl BandwidthProtocol {
     /// Returns the number of keys for which this node assigns shares.
-    pub(super) fn owned_keys(&self) -> usize {
+    pub(super) fn owned_key_count(&self) -> usize {
         self.shares.len()
     }
 
@@ -89,10 +89,10 @@ impl BandwidthProtocol {
             let Some(owners) = cx.ownership.owners_of(demand.key) else { continue };
             // The backup needs the reports only if it may have to take over.
             let backup =
-                owners.backup.filter(|_| cx.ownership.unresponsive.doubted(owners.primary));
-            for to in std::iter::once(owners.primary).chain(backup) {
-                if to != local {
-                    cx.ownership.batch(to).push_demand(demand);
+                owners.backup.filter(|_| cx.ownership.unresponsive.is_suspect(owners.primary));
+            for owner in std::iter::once(owners.primary).chain(backup) {
+                if owner != local {
+                    cx.ownership.batch(owner).push_demand(demand);
                 } else if let Some(share) = self.assign_share(cx, local, &demand) {
                     self.pacers.set_share(cx.now, demand.key, share);
                 }
@@ -119,8 +119,8 @@ impl BandwidthProtocol {
 
     fn receive_report(&mut self, cx: &mut Context<'_>, from: Actor, report: &BandwidthReport) {
         let (limit, mut rows) = (report.limit, Vec::new());
-        for &(key, rate, moved, hungry) in report.rows.iter().filter(|(_, rate, ..)| *rate > 0) {
-            let demand = BandwidthDemand { key: cap_key(limit, key), rate, moved, hungry };
+        for &(key, rate, throughput, wants_more) in report.rows.iter().filter(|(_, rate, ..)| *rate > 0) {
+            let demand = BandwidthDemand { key: cap_key(limit, key), rate, moved: throughput, hungry: wants_more };
             rows.extend(self.assign_share(cx, from, &demand).map(|share| (key, share)));
         }
         if !rows.is_empty() {

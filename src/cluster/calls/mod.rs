@@ -2,8 +2,8 @@
 //! both as opaque bytes and carries them over push/pull streams (see [`super::machine`]).
 //!
 //! ```text
-//!   Cluster::call_peers ─▶ agent ─▶ machine ══ stream ══▶ machine ─▶ agent ─▶ PeerQuestion ─▶ node
-//!                     ◀───── PeerAnswer, of each peer ◀═════════════════════ PeerQuestion::answer
+//!   Cluster::call_peers ─▶ agent ─▶ machine ══ stream ══▶ machine ─▶ agent ─▶ PeerRequest ─▶ node
+//!                     ◀───── one PeerResponse per peer ◀═════════════════════ PeerRequest::reply
 //! ```
 
 pub(super) mod pending;
@@ -14,119 +14,119 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::base::NodeName;
 
-pub use super::wire::records::MOST_QUESTION;
+pub use super::wire::records::MAX_QUERY_SIZE;
 
 /// Maximum size of one node's response in bytes.
-pub const MOST_ANSWER: usize = 1 << 20;
+pub const MAX_RESPONSE_SIZE: usize = 1 << 20;
 /// How long to wait for a peer's response.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers that one call queries.
-pub const MOST_ASKED: usize = 128;
+pub const MAX_QUERIED_PEERS: usize = 128;
 /// Maximum concurrent outgoing calls. Further calls are queued.
-pub(super) const MOST_CALLS: usize = 4;
+pub(super) const MAX_CONCURRENT_CALLS: usize = 4;
 /// Maximum queued incoming requests. Further requests are rejected.
-const MOST_WAITING: usize = 16;
+const MAX_QUEUED_REQUESTS: usize = 16;
 
 /// The error text for a stream that the peer closed.
-pub(super) const CLOSED: &str = "connection closed by peer";
+pub(super) const CLOSED_BY_PEER: &str = "connection closed by peer";
 
 /// One peer's result for a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAnswer {
+pub struct PeerResponse {
     /// The peer.
     pub node: NodeName,
     /// The peer's response, or the reason why there is none.
-    pub answer: Result<Vec<u8>, NoAnswer>,
+    pub result: Result<Vec<u8>, CallError>,
 }
 
 /// Why a peer did not respond. The message is worded to follow the peer's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoAnswer {
+pub enum CallError {
     /// The peer is overloaded or shutting down.
     #[error("is too busy to respond")]
     Busy,
-    /// The response is larger than [`MOST_ANSWER`].
-    #[error("has a response larger than the {} MiB limit", MOST_ANSWER >> 20)]
+    /// The response is larger than [`MAX_RESPONSE_SIZE`].
+    #[error("has a response larger than the {} MiB limit", MAX_RESPONSE_SIZE >> 20)]
     TooLarge,
     /// The peer's version does not support calls, or does not support this request.
     #[error("runs an older version that does not support this query")]
-    Older,
+    Unsupported,
     /// No response arrived in time.
-    #[error("did not respond within {} s", ANSWER_TIMEOUT.as_secs())]
+    #[error("did not respond within {} s", RESPONSE_TIMEOUT.as_secs())]
     TimedOut,
     /// The peer was not queried, because the call reached its maximum number of peers.
-    #[error("was not queried: a query is limited to {} nodes", MOST_ASKED)]
-    NotAsked,
+    #[error("was not queried: a query is limited to {} nodes", MAX_QUERIED_PEERS)]
+    NotQueried,
     /// The call failed in transit.
     #[error("cannot be queried: {0}")]
     Failed(String),
 }
 
-impl NoAnswer {
+impl CallError {
     /// Whether the peer was reached and closed the stream, as it does when it does not consider the
     /// caller a member.
-    pub fn turned_away(&self) -> bool {
-        matches!(self, NoAnswer::Failed(why) if why == CLOSED)
+    pub fn is_closed_by_peer(&self) -> bool {
+        matches!(self, CallError::Failed(message) if message == CLOSED_BY_PEER)
     }
 
     /// Returns the wire error code, or `None` for an error that a peer cannot send.
-    pub(super) fn number(&self) -> Option<u8> {
+    pub(super) fn code(&self) -> Option<u8> {
         match self {
-            NoAnswer::Busy => Some(1),
-            NoAnswer::TooLarge => Some(2),
+            CallError::Busy => Some(1),
+            CallError::TooLarge => Some(2),
             _ => None,
         }
     }
 
     /// Decodes a non-zero wire error code.
-    pub(super) fn of_number(number: u8) -> NoAnswer {
-        match number {
-            1 => NoAnswer::Busy,
-            2 => NoAnswer::TooLarge,
-            other => NoAnswer::Failed(format!("the peer rejected the query with code {other}")),
+    pub(super) fn from_code(code: u8) -> CallError {
+        match code {
+            1 => CallError::Busy,
+            2 => CallError::TooLarge,
+            other => CallError::Failed(format!("the peer rejected the query with code {other}")),
         }
     }
 }
 
 /// A request from a peer. Dropping it without a response rejects it.
 #[derive(Debug)]
-pub struct PeerQuestion {
+pub struct PeerRequest {
     /// The request body.
-    pub question: Vec<u8>,
-    reply: oneshot::Sender<Vec<u8>>,
+    pub body: Vec<u8>,
+    reply_tx: oneshot::Sender<Vec<u8>>,
 }
 
-impl PeerQuestion {
-    pub(super) fn new(question: Vec<u8>) -> (PeerQuestion, oneshot::Receiver<Vec<u8>>) {
-        let (reply, answer) = oneshot::channel();
-        (PeerQuestion { question, reply }, answer)
+impl PeerRequest {
+    pub(super) fn new(body: Vec<u8>) -> (PeerRequest, oneshot::Receiver<Vec<u8>>) {
+        let (reply_tx, reply_rx) = oneshot::channel();
+        (PeerRequest { body, reply_tx }, reply_rx)
     }
 
     /// Sends the response, which is discarded if the caller is no longer waiting.
-    pub fn answer(self, answer: Vec<u8>) {
-        let _ = self.reply.send(answer);
+    pub fn reply(self, reply: Vec<u8>) {
+        let _ = self.reply_tx.send(reply);
     }
 }
 
 /// The channel through which the agent delivers peers' requests to the node.
 #[derive(Clone, Debug)]
-pub struct QuestionSender(mpsc::Sender<PeerQuestion>);
+pub struct PeerRequestSender(mpsc::Sender<PeerRequest>);
 
-impl QuestionSender {
+impl PeerRequestSender {
     /// Returns the sender, and the receiver for the task that handles the requests.
-    pub fn open() -> (QuestionSender, mpsc::Receiver<PeerQuestion>) {
-        let (sender, questions) = mpsc::channel(MOST_WAITING);
-        (QuestionSender(sender), questions)
+    pub fn channel() -> (PeerRequestSender, mpsc::Receiver<PeerRequest>) {
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        (PeerRequestSender(sender), receiver)
     }
 
     /// Returns a closed sender, for a node that handles no requests.
-    pub fn closed() -> QuestionSender {
-        QuestionSender::open().0
+    pub fn closed() -> PeerRequestSender {
+        PeerRequestSender::channel().0
     }
 
     /// Queues a request. Returns `None` if the queue is full or closed.
-    pub(super) fn ask(&self, question: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
-        let (question, answer) = PeerQuestion::new(question);
-        self.0.try_send(question).ok().map(|()| answer)
+    pub(super) fn try_send(&self, body: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
+        let (request, reply_rx) = PeerRequest::new(body);
+        self.0.try_send(request).ok().map(|()| reply_rx)
     }
 }

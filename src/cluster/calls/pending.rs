@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{MOST_ANSWER, NoAnswer, PeerAnswer};
+use super::{MAX_RESPONSE_SIZE, CallError, PeerResponse};
 use crate::base::{Actor, NodeName};
 use crate::cluster::membership::roster::Roster;
 use crate::cluster::wire::Reason;
-use crate::cluster::wire::records::AnswerPart;
+use crate::cluster::wire::records::ResponsePart;
 
 /// Identifies a call. The agent never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -16,7 +16,7 @@ pub struct CallId(pub u64);
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct PendingCalls {
     /// The responses so far, and the number of peers that were queried.
-    calls: HashMap<CallId, (Vec<PeerAnswer>, usize)>,
+    calls: HashMap<CallId, (Vec<PeerResponse>, usize)>,
     /// Peers that run a version without calls. They are not queried again.
     unsupported: HashSet<Actor>,
 }
@@ -29,14 +29,14 @@ pub(in crate::cluster) struct PeerCall {
     pub(in crate::cluster) name: NodeName,
     pub(in crate::cluster) query: Vec<u8>,
     /// The response so far. It stays `None` if the peer's version does not support calls.
-    pub(in crate::cluster) response: Option<Result<Vec<u8>, NoAnswer>>,
+    pub(in crate::cluster) response: Option<Result<Vec<u8>, CallError>>,
 }
 
 impl PendingCalls {
-    /// Registers a call that expects a result from each of `peers` peers.
-    pub(in crate::cluster) fn start(&mut self, id: CallId, peers: usize, members: &Roster) {
+    /// Registers a call that expects a result from each of `peer_count` peers.
+    pub(in crate::cluster) fn start(&mut self, id: CallId, peer_count: usize, members: &Roster) {
         self.unsupported.retain(|actor| members.row(*actor).is_some());
-        self.calls.insert(id, (Vec::new(), peers));
+        self.calls.insert(id, (Vec::new(), peer_count));
     }
 
     pub(in crate::cluster) fn is_unsupported(&self, peer: Actor) -> bool {
@@ -44,18 +44,18 @@ impl PendingCalls {
     }
 
     /// Records one peer's result: `failure` if there is one, and otherwise its response.
-    pub(in crate::cluster) fn record(&mut self, call: PeerCall, failure: Option<NoAnswer>) {
-        let answer = failure.map(Err).or(call.response).unwrap_or_else(|| {
+    pub(in crate::cluster) fn record(&mut self, call: PeerCall, failure: Option<CallError>) {
+        let result = failure.map(Err).or(call.response).unwrap_or_else(|| {
             self.unsupported.insert(call.peer);
-            Err(NoAnswer::Older)
+            Err(CallError::Unsupported)
         });
         if let Some((results, _)) = self.calls.get_mut(&call.id) {
-            results.push(PeerAnswer { node: call.name, answer });
+            results.push(PeerResponse { node: call.name, result });
         }
     }
 
     /// Removes the call if every peer has a result, and returns the results sorted by node name.
-    pub(in crate::cluster) fn take_complete(&mut self, id: CallId) -> Option<Vec<PeerAnswer>> {
+    pub(in crate::cluster) fn take_complete(&mut self, id: CallId) -> Option<Vec<PeerResponse>> {
         self.calls.get(&id).filter(|(results, expected)| results.len() == *expected)?;
         let (mut results, _) = self.calls.remove(&id)?;
         results.sort_by(|a, b| a.node.cmp(&b.node));
@@ -65,12 +65,12 @@ impl PendingCalls {
 
 impl PeerCall {
     /// Appends a chunk to the response.
-    pub(in crate::cluster) fn receive(&mut self, part: &AnswerPart) -> Result<(), Reason> {
-        if part.refusal != 0 {
-            self.response = Some(Err(NoAnswer::of_number(part.refusal)));
+    pub(in crate::cluster) fn receive(&mut self, chunk: &ResponsePart) -> Result<(), Reason> {
+        if chunk.error_code != 0 {
+            self.response = Some(Err(CallError::from_code(chunk.error_code)));
         } else if let Ok(response) = self.response.get_or_insert_with(|| Ok(Vec::new())) {
-            response.extend_from_slice(&part.piece);
-            if response.len() > MOST_ANSWER {
+            response.extend_from_slice(&chunk.payload);
+            if response.len() > MAX_RESPONSE_SIZE {
                 return Err(Reason::TooLong);
             }
         }

@@ -1,9 +1,9 @@
 //! Shares circuit breaker state between nodes.
 //!
 //! Nothing is sent while no backend fails. A node whose requests to a backend fail reports that to
-//! all peers. Every node that uses the backend then reports its own view of it (a `Stance`), until a
-//! probe has succeeded and all nodes know. A change is sent immediately, twice more in case of
-//! loss, and then periodically.
+//! all peers. Every node that uses the backend then reports its own view of it, until a probe has
+//! succeeded and all nodes know. A change is sent immediately, twice more in case of loss, and then
+//! periodically.
 
 mod exchange;
 
@@ -39,7 +39,7 @@ impl Protocol for CircuitProtocol {
         self.receiver.receive(cx.now, from.actor, circuits, is_known);
         for row in &circuits.rows {
             if let Some(circuit) = self.table.find(row.backend) {
-                circuit.set_peers(self.receiver.stances(row.backend));
+                circuit.set_peers(self.receiver.states(row.backend));
             }
         }
         Received::Handled
@@ -57,20 +57,20 @@ impl Protocol for CircuitProtocol {
         let muted = cx.local.impaired || cx.local.degraded;
         let mut local = Vec::new();
         for (backend, circuit) in self.table.all() {
-            let remote = self.receiver.stances(backend);
-            let stance = circuit.with(|circuit| circuit.stance(cx.now));
-            let changed = stance.failed.or(stance.cured).is_some();
-            if !muted && (changed || stance.uses && !remote.is_empty()) {
-                local.push((backend, stance));
+            let remote = self.receiver.states(backend);
+            let state = circuit.with(|circuit| circuit.stance(cx.now));
+            let changed = state.failed.or(state.cured).is_some();
+            if !muted && (changed || state.uses && !remote.is_empty()) {
+                local.push((backend, state));
             }
             circuit.set_peers(remote);
         }
-        if cx.local.left {
+        if cx.local.has_left {
             return;
         }
         let peers = cx.peers();
-        for record in self.sender.round(cx.now, local, peers.len()) {
-            cx.outbox.send(Kind::Health, &peers, record.bytes());
+        for record in self.sender.next_round(cx.now, local, peers.len()) {
+            cx.outbox.send(Kind::Health, &peers, record.to_bytes());
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::cluster::state::DirError;
-use crate::net::port_in_use;
+use crate::cluster::state::DirLockedError;
+use crate::net::port_in_use_hint;
 
 /// Why a cluster node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum ClusterError {
     #[error(
         "cannot listen for push/pull at {address} (TCP): {error}{}; change `cluster.sync_addr`, \
          which defaults to `cluster.bind_addr`",
-        port_in_use(.error, .address).map(|holder| format!("; {holder}")).unwrap_or_default()
+        port_in_use_hint(.error, .address).map(|holder| format!("; {holder}")).unwrap_or_default()
     )]
     BindSync {
         /// The bind address.
@@ -41,7 +41,7 @@ pub enum ClusterError {
          `cluster.keys_file` to encrypt gossip (`tidegate keys generate` creates the \
          file), use a private address, or set `cluster.insecure: true`"
     )]
-    Public {
+    PublicAddress {
         /// `bind_addr`, `sync_addr`, `advertise_addr` or `peers`.
         field: &'static str,
         /// The address.
@@ -49,10 +49,10 @@ pub enum ClusterError {
     },
     /// An advertised address that no peer can send to.
     #[error("`cluster.advertise_addr`: {0} is not an address that peers can send to")]
-    Advertise(SocketAddr),
+    InvalidAdvertiseAddress(SocketAddr),
     /// The state directory is in use by another node.
     #[error(transparent)]
-    State(#[from] DirError),
+    State(#[from] DirLockedError),
     /// A thread cannot be started.
     #[error("cannot start the gossip thread: {0}")]
     Thread(io::Error),

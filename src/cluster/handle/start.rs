@@ -12,13 +12,13 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::{Cluster, ClusterError};
 use crate::base::{NodeId, publish_and_view, time};
-use crate::cluster::agent::{Agent, AgentCommand, random, run};
-use crate::cluster::calls::MOST_CALLS;
+use crate::cluster::agent::{Agent, AgentCommand, random_u64, run};
+use crate::cluster::calls::MAX_CONCURRENT_CALLS;
 use crate::cluster::deps::ClusterDeps;
 use crate::cluster::limits::owner_client::RequestQueue;
 use crate::cluster::limits::usage_store::UsageStore;
 use crate::cluster::overrides::Overrides;
-use crate::cluster::plan::{ClusterPlan, SyncAt};
+use crate::cluster::plan::{ClusterPlan, SyncAddress};
 use crate::cluster::state::{State, StateDir, StateWriter};
 use crate::cluster::status::{AgentStatus, PublishedVotes};
 use crate::cluster::transport::public_ip::is_public;
@@ -36,48 +36,48 @@ impl Cluster {
     /// # Errors
     /// The socket cannot be bound, or a public address is used although gossip is plaintext.
     pub fn start(plan: ClusterPlan, deps: ClusterDeps) -> Result<Cluster, ClusterError> {
-        check(&plan)?;
+        validate_plan(&plan)?;
         let bind_error = |error| ClusterError::Bind { address: plan.bind, error };
-        let (socket, udp_registration) = deps.sockets.udp(plan.bind).map_err(bind_error)?;
+        let (socket, udp_registration) = deps.sockets.bind_udp(plan.bind).map_err(bind_error)?;
         let bound = socket.local_addr().map_err(bind_error)?;
 
-        let (listener, sync_bound, tcp_registration) = listen(&deps.sockets, &plan, bound)?;
-        let sync = SyncAt::new(sync_bound, bound);
+        let (listener, sync_bound, tcp_registration) = bind_sync_listener(&deps.sockets, &plan, bound)?;
+        let sync = SyncAddress::new(sync_bound, bound);
 
         let (node, state, state_writer) = load_state(&plan, &deps.overrides)?;
         let start_store = |dir| UsageStore::start(dir, Arc::clone(&deps.usage));
         let usage_store =
             plan.state_dir.as_deref().map(start_store).transpose().map_err(ClusterError::Thread)?;
 
-        let began = time::now();
+        let started_at = time::now();
         let (members_publisher, members) = publish_and_view(Vec::new());
-        let no_votes = PublishedVotes { checking: Arc::new([]), votes: HashMap::new() };
+        let no_votes = PublishedVotes { checking_nodes: Arc::new([]), votes: HashMap::new() };
         let (votes_publisher, votes) = publish_and_view(no_votes);
         let status = Arc::new(AgentStatus {
             members,
             votes,
             metrics: Mutex::default(),
-            fault: Mutex::default(),
-            duplicate_id: Mutex::default(),
-            alone: Mutex::default(),
+            join_error: Mutex::default(),
+            duplicate_id_error: Mutex::default(),
+            isolation_reason: Mutex::default(),
             contacts: Mutex::default(),
-            absent: Mutex::default(),
-            ring: Mutex::new(plan.keys.as_ref().map(|keys| Arc::clone(&keys.ring))),
+            absent_peers: Mutex::default(),
+            keyring: Mutex::new(plan.keys.as_ref().map(|keys| Arc::clone(&keys.keyring))),
             address: Mutex::new(bound),
-            answered: AtomicBool::new(plan.peers.is_empty()),
+            peer_responded: AtomicBool::new(plan.peers.is_empty()),
             startup_sync: Mutex::default(),
             impaired: AtomicBool::new(false),
             restarts: AtomicU64::new(0),
             state_writer: state_writer.as_ref().map(StateWriter::status),
-            ran: AtomicU64::new(0),
-            began,
+            last_run_ms: AtomicU64::new(0),
+            started_at,
         });
         let (commands, command_receiver): (_, Receiver<AgentCommand>) = channel(16);
         let (requests, request_receiver, clock) = RequestQueue::open();
         let (ready, started) = mpsc::sync_channel(1);
-        let all_below = plan.probe_all_below;
-        let (insecure, sealed) = (plan.insecure, plan.keys.is_some());
-        let until = plan.plaintext_until.filter(|_| sealed);
+        let probe_all_below = plan.probe_all_below;
+        let (insecure, encrypted) = (plan.insecure, plan.keys.is_some());
+        let plaintext_until = plan.plaintext_until.filter(|_| encrypted);
         let urgent = Arc::new(Notify::new());
         let wake = Arc::clone(&urgent);
         deps.usage.on_urgent(Box::new(move || wake.notify_one()));
@@ -89,9 +89,9 @@ impl Cluster {
             plan,
             deps,
             socket,
-            bound,
+            bound_address: bound,
             listener,
-            sync,
+            sync_address: sync,
             status: Arc::clone(&status),
             members: members_publisher,
             votes: votes_publisher,
@@ -112,14 +112,14 @@ impl Cluster {
             .map_err(ClusterError::Thread)?;
         let (commands, thread) = (Some(commands), Some(thread));
         let requests = Arc::new(requests);
-        let calls = Semaphore::new(MOST_CALLS);
-        let mut cluster = Cluster { status, requests, clock, all_below, commands, calls, thread };
+        let call_slots = Semaphore::new(MAX_CONCURRENT_CALLS);
+        let mut cluster = Cluster { status, requests, clock, probe_all_below, commands, call_slots, thread };
         match started.recv() {
             Ok(Ok(address)) => {
-                if !insecure && !sealed && is_public(address.ip()) {
-                    return Err(ClusterError::Public { field: "advertise_addr", address });
+                if !insecure && !encrypted && is_public(address.ip()) {
+                    return Err(ClusterError::PublicAddress { field: "advertise_addr", address });
                 }
-                log_security(address, bound.ip().is_loopback(), sealed, until);
+                log_security(address, bound.ip().is_loopback(), encrypted, plaintext_until);
                 Ok(cluster)
             }
             Ok(Err(error)) => Err(ClusterError::Thread(error)),
@@ -134,7 +134,7 @@ impl Cluster {
 }
 
 /// Binds the push/pull listener, by default to the same address and port as gossip.
-fn listen(
+fn bind_sync_listener(
     sockets: &SocketRegistry,
     plan: &ClusterPlan,
     gossip: SocketAddr,
@@ -144,16 +144,16 @@ fn listen(
         if !has_address(address) {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let (listener, registration) = sockets.tcp_freebind(address)?;
+        let (listener, registration) = sockets.bind_tcp_freebind(address)?;
         let bound = listener.local_addr()?;
         Ok((listener, bound, registration))
     };
     // The kernel chose the UDP port, and the same TCP port may be in use.
-    if plan.sync == plan.bind && plan.bind.port() == 0 {
-        let beside = bind(gossip).or_else(|_: io::Error| bind(plan.sync));
-        return beside.map_err(|error| ClusterError::BindSync { address: gossip, error });
+    if plan.sync_bind == plan.bind && plan.bind.port() == 0 {
+        let listener = bind(gossip).or_else(|_: io::Error| bind(plan.sync_bind));
+        return listener.map_err(|error| ClusterError::BindSync { address: gossip, error });
     }
-    bind(plan.sync).map_err(|error| ClusterError::BindSync { address: plan.sync, error })
+    bind(plan.sync_bind).map_err(|error| ClusterError::BindSync { address: plan.sync_bind, error })
 }
 
 /// Returns this node's ID, its saved state and the state writer.
@@ -161,8 +161,8 @@ fn load_state(
     plan: &ClusterPlan,
     overrides: &Arc<Overrides>,
 ) -> Result<(NodeId, State, Option<StateWriter>), ClusterError> {
-    let fresh = || -> Result<NodeId, ClusterError> {
-        Ok(NodeId((random().map_err(ClusterError::Thread)? | 1).rotate_left(17)))
+    let new_node_id = || -> Result<NodeId, ClusterError> {
+        Ok(NodeId((random_u64().map_err(ClusterError::Thread)? | 1).rotate_left(17)))
     };
     let Some(path) = &plan.state_dir else {
         tracing::info!(
@@ -171,7 +171,7 @@ fn load_state(
              finds the cluster only through its seeds, and bans and other overrides are \
              lost if all nodes are down at the same time"
         );
-        return Ok((fresh()?, State::default(), None));
+        return Ok((new_node_id()?, State::default(), None));
     };
     let dir = StateDir::open(path)?;
     let (node, state) = match dir.read() {
@@ -179,7 +179,7 @@ fn load_state(
             overrides.merge(time::now(), &saved.overrides);
             (saved.node, saved.state)
         }
-        None => (fresh()?, State::default()),
+        None => (new_node_id()?, State::default()),
     };
     tracing::info!(
         target: LOG,
@@ -191,17 +191,17 @@ fn load_state(
 }
 
 /// Logs whether gossip can be forged, and how to prevent that.
-fn log_security(address: SocketAddr, local: bool, sealed: bool, until: Option<u64>) {
-    let until = until.filter(|until| *until > time::unix_ms());
-    match (sealed, until) {
+fn log_security(address: SocketAddr, loopback_only: bool, encrypted: bool, plaintext_until: Option<u64>) {
+    let plaintext_until = plaintext_until.filter(|plaintext_until| *plaintext_until > time::unix_ms());
+    match (encrypted, plaintext_until) {
         (true, None) => tracing::info!(target: LOG, %address, "gossip is encrypted"),
-        (true, Some(until)) => tracing::warn!(
+        (true, Some(plaintext_until)) => tracing::warn!(
             target: LOG,
-            %address, until = %time::rfc3339(until),
+            %address, until = %time::rfc3339(plaintext_until),
             "gossip is encrypted, but plaintext is also accepted until the deadline: anyone \
              who can reach this address can join"
         ),
-        (false, _) if local => tracing::info!(
+        (false, _) if loopback_only => tracing::info!(
             target: LOG,
             %address,
             "gossip is not authenticated, but only local processes can reach it"
@@ -218,24 +218,24 @@ fn log_security(address: SocketAddr, local: bool, sealed: bool, until: Option<u6
 
 /// Rejects a wildcard advertised address, and plaintext gossip on public networks unless
 /// `cluster.insecure` is set.
-fn check(plan: &ClusterPlan) -> Result<(), ClusterError> {
+fn validate_plan(plan: &ClusterPlan) -> Result<(), ClusterError> {
     if let Some(address) = plan.advertise
         && address.ip().is_unspecified()
     {
-        return Err(ClusterError::Advertise(address));
+        return Err(ClusterError::InvalidAdvertiseAddress(address));
     }
     if plan.insecure || plan.keys.is_some() {
         return Ok(());
     }
-    let own = [
+    let local_addresses = [
         ("bind_addr", Some(plan.bind)),
-        ("sync_addr", Some(plan.sync)),
+        ("sync_addr", Some(plan.sync_bind)),
         ("advertise_addr", plan.advertise),
     ];
     let peers = plan.peers.iter().map(|peer| ("peers", peer.literal()));
-    let public = own.into_iter().chain(peers).find_map(|(field, address)| {
+    let error = local_addresses.into_iter().chain(peers).find_map(|(field, address)| {
         let address = address.filter(|address| is_public(address.ip()))?;
-        Some(ClusterError::Public { field, address })
+        Some(ClusterError::PublicAddress { field, address })
     });
-    public.map_or(Ok(()), Err)
+    error.map_or(Ok(()), Err)
 }

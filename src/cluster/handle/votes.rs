@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::SILENT_MS;
+use super::MAX_AGENT_STALL_MS;
 use crate::base::BackendKey;
 use crate::cluster::status::AgentStatus;
 use crate::health::{CheckSharing, Vote, VoteSource};
@@ -10,30 +10,30 @@ use crate::health::{CheckSharing, Vote, VoteSource};
 /// The peers' votes, as the agent last published them.
 pub(super) struct PeerVotes {
     pub(super) status: Arc<AgentStatus>,
-    pub(super) all_below: usize,
+    pub(super) probe_all_below: usize,
 }
 
 impl PeerVotes {
-    fn silent(&self) -> bool {
-        self.status.silent_ms() > SILENT_MS
+    fn is_agent_stalled(&self) -> bool {
+        self.status.ms_since_last_run() > MAX_AGENT_STALL_MS
     }
 }
 
 impl VoteSource for PeerVotes {
     fn votes(&self, backend: &BackendKey) -> Vec<Vote> {
-        if self.silent() {
+        if self.is_agent_stalled() {
             return Vec::new();
         }
         self.status.votes.load().votes.get(&backend.id()).cloned().unwrap_or_default()
     }
 
     fn check_sharing(&self) -> CheckSharing {
-        if self.silent() {
+        if self.is_agent_stalled() {
             return CheckSharing::alone();
         }
-        let nodes = Arc::clone(&self.status.votes.load().checking);
+        let nodes = Arc::clone(&self.status.votes.load().checking_nodes);
         match nodes.first() {
-            Some(&own) => CheckSharing { own, nodes, all_below: self.all_below },
+            Some(&local) => CheckSharing { own: local, nodes, all_below: self.probe_all_below },
             None => CheckSharing::alone(),
         }
     }

@@ -25,10 +25,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_kept_to_within_four_per_mille() {
+    fn rounding_error_is_below_0_4_percent() {
         for number in [0.0, 1.0, -1.0, 0.001, 123.456, 99_999.0, 1e38, -1e12] {
-            let kept = Bf16::new(number).get();
-            assert!((kept - number).abs() <= number.abs() * 0.004, "{number} became {kept}");
+            let rounded = Bf16::new(number).get();
+            assert!((rounded - number).abs() <= number.abs() * 0.004, "{number} became {rounded}");
         }
         assert_eq!(Bf16::new(f64::NAN).get(), 0.0);
         assert_eq!(Bf16::new(f64::INFINITY).get(), 0.0);

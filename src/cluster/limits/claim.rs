@@ -28,9 +28,9 @@ const MAX_RETRY: Duration = Duration::from_millis(10);
 /// The nodes that a claim deals with at the moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Targets {
-    /// The node that grants tokens, unless that is a legacy node.
-    pub(super) authority: Option<Actor>,
-    /// The authority is standing in for the key's owner.
+    /// The node that grants tokens, or `None` if that is a legacy node.
+    pub(super) grantor: Option<Actor>,
+    /// The grantor is standing in for the key's owner.
     pub(super) failover: bool,
     /// The key's owner and backup, if they are responsive.
     pub(super) owners: [Option<Actor>; 2],
@@ -48,7 +48,7 @@ pub(super) struct Claim {
     held: VecDeque<Instant>,
     /// Admissions since the claim was created.
     admitted: u64,
-    /// The admissions that both owners have, or that the authority will forward to them.
+    /// The admissions that both owners have, or that the grantor will forward to them.
     replicated: u64,
     replicas: Vec<Replica>,
     /// Tokens are not requested again before this time.
@@ -57,7 +57,7 @@ pub(super) struct Claim {
     report_at: Option<Instant>,
 }
 
-/// What one node knows about the claim.
+/// One owner's or grantor's view of the claim.
 #[derive(Debug)]
 struct Replica {
     node: Actor,
@@ -90,7 +90,7 @@ impl Claim {
     }
 
     /// Adds a request. `report` is the key's current usage on this node.
-    pub(super) fn wait(&mut self, now: Instant, id: RequestId, report: UsageReport) {
+    pub(super) fn enqueue_request(&mut self, now: Instant, id: RequestId, report: UsageReport) {
         // While tokens are held, the total may include an admission whose outcome is still queued.
         if self.held.is_empty() && self.replicated == self.admitted {
             self.report = report;
@@ -100,17 +100,17 @@ impl Claim {
     }
 
     /// Continues under the limit's new ID, which has other owners.
-    pub(super) fn rename(&mut self, limit: LimitId) {
+    pub(super) fn set_limit_id(&mut self, limit: LimitId) {
         self.report.limit = limit;
         self.replicas.clear();
     }
 
     /// Records that a token was passed to a request.
-    pub(super) fn hold(&mut self, now: Instant) {
+    pub(super) fn hold_token(&mut self, now: Instant) {
         self.held.push_back(now);
     }
 
-    /// Records how a request ended. The owners are told at `report_at`.
+    /// Records how a request ended. The outcome is reported to the owners at `report_at`.
     pub(super) fn record_outcome(&mut self, outcome: TokenOutcome, report_at: Instant) {
         if outcome.token != TokenUse::Unreserved {
             self.held.pop_front();
@@ -150,20 +150,20 @@ impl Claim {
         let overdue = self.waiting.front().is_some_and(|(_, since)| now >= *since + FORCE_AFTER);
         let mut rows = Vec::new();
         for replica in &mut self.replicas {
-            let is_authority = Some(replica.node) == targets.authority;
-            let wanted = if is_authority && now >= self.retry_at { self.waiting.len() } else { 0 };
-            let held = if is_authority || replica.reserved > 0 { self.held.len() } else { 0 };
+            let is_grantor = Some(replica.node) == targets.grantor;
+            let wanted = if is_grantor && now >= self.retry_at { self.waiting.len() } else { 0 };
+            let held = if is_grantor || replica.reserved > 0 { self.held.len() } else { 0 };
             let row = ClaimRow {
                 key: self.report.key.0.to_be_bytes(),
                 total: self.report.total as u32,
-                fresh: (self.admitted - replica.admitted) as u32,
+                unacked: (self.admitted - replica.admitted) as u32,
                 cached,
                 held: held as u32,
                 wanted: wanted as u32,
                 force: targets.failover || overdue,
-                forward: is_authority && targets.owner_missing && self.replicated < self.admitted,
+                forward: is_grantor && targets.owner_missing && self.replicated < self.admitted,
             };
-            let outdated = row.fresh > 0
+            let outdated = row.unacked > 0
                 || row.forward
                 || row.held != replica.reserved
                 || (row.held > 0 && now >= replica.updated_at + RENEW_INTERVAL);
@@ -188,7 +188,7 @@ impl Claim {
         }
     }
 
-    /// Records that a request failed. `node` may have reserved everything that the row asked for.
+    /// Records that a request failed. `node` may have reserved every token that the row requested.
     pub(super) fn record_failure(&mut self, node: Actor, seq: u32) {
         if let Some((replica, InFlight { row, .. })) = take_in_flight(&mut self.replicas, node, seq)
         {
@@ -220,7 +220,7 @@ impl Claim {
         for position in 1..=decided {
             let Some((id, _)) = self.waiting.pop_front() else { break };
             if position <= granted {
-                self.hold(now);
+                self.hold_token(now);
                 replies.push((id, OwnerReply::Granted { level: level - f64::from(position) }));
             } else {
                 replies.push((id, OwnerReply::Refused { level }));
@@ -233,18 +233,18 @@ impl Claim {
         replies
     }
 
-    /// When the claim needs attention if nothing else happens. `None` means that it is finished.
-    pub(super) fn due(&self, now: Instant) -> Option<Instant> {
+    /// Returns when the claim must next be processed, or `None` if it is finished.
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let unfinished = |replica: &Replica| {
             replica.in_flight.is_some() || replica.reserved > 0 || replica.admitted < self.admitted
         };
         let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.waiting.is_empty());
-        let open = !self.waiting.is_empty()
+        let is_open = !self.waiting.is_empty()
             || !self.held.is_empty()
             || self.report_at.is_some()
             || self.replicas.iter().any(unfinished);
         let timers = retry_at.into_iter().chain(self.report_at);
-        open.then(|| timers.fold(now + RENEW_INTERVAL, Instant::min))
+        is_open.then(|| timers.fold(now + RENEW_INTERVAL, Instant::min))
     }
 
     /// Keeps a replica for each target, and for each other node that still has a reservation.
@@ -254,7 +254,7 @@ impl Claim {
         targets: &Targets,
         is_responsive: impl Fn(Actor) -> bool,
     ) {
-        let nodes = || targets.owners.into_iter().chain([targets.authority]).flatten();
+        let nodes = || targets.owners.into_iter().chain([targets.grantor]).flatten();
         self.replicas.retain(|replica| {
             let engaged = replica.reserved > 0 || replica.in_flight.is_some();
             is_responsive(replica.node) && (engaged || nodes().any(|node| node == replica.node))
@@ -274,6 +274,7 @@ impl Claim {
     }
 }
 
+/// Takes the in-flight row of `node`, if request `seq` carried it.
 fn take_in_flight(
     replicas: &mut [Replica],
     node: Actor,

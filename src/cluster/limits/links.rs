@@ -13,19 +13,19 @@ use crate::cluster::wire::usage::{Body, Relay, Request, Response, UsageMessage};
 /// Minimum silence before a peer is unresponsive. It allows about 15 attempts on two routes.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(150);
 /// Timeout for a peer that has never responded, whose round-trip time is therefore unknown.
-const FIRST_TIMEOUT: Duration = Duration::from_millis(250);
+const INITIAL_TIMEOUT: Duration = Duration::from_millis(250);
 const MIN_RETRANSMIT: Duration = Duration::from_millis(10);
 /// Retransmission interval for an unresponsive peer.
 const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// A relay becomes the preferred route if no direct response has arrived for this long. The direct
 /// route is then tried again at the same interval.
-const DIRECT_RETRY: Duration = Duration::from_millis(100);
-/// Requests that are retransmitted to a silent peer. The others wait until it responds.
+const DIRECT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum requests retransmitted to a silent peer. The others wait until it responds.
 const MAX_BLIND_RETRANSMITS: usize = 3;
 
 /// Whether a peer implements the usage protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Support {
+pub(super) enum ProtocolSupport {
     /// It has sent a usage message.
     Current,
     /// It sends other gossip, but ignores usage requests.
@@ -36,13 +36,13 @@ pub(super) enum Support {
 
 /// A request that this node sent.
 #[derive(Debug)]
-pub(super) struct Sent {
+pub(super) struct SentRequest {
     pub(super) to: Actor,
     pub(super) seq: u32,
     pub(super) request: Request,
 }
 
-/// The origin of a received request, and what its response must repeat.
+/// The origin of a received request, and the fields that its response must echo.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Requester {
     pub(super) actor: Actor,
@@ -53,16 +53,16 @@ pub(super) struct Requester {
 
 /// A received message that the caller must handle.
 #[derive(Debug)]
-pub(super) enum Received {
+pub(super) enum Incoming {
     Request(Requester, Request),
-    Response(Sent, Response),
+    Response(SentRequest, Response),
 }
 
 /// The links to all running peers.
 #[derive(Debug)]
 pub(super) struct Links {
-    own: Actor,
-    started: Instant,
+    local: Actor,
+    started_at: Instant,
     epoch: u32,
     last_seq: u32,
     /// Rotates through the candidates for relaying.
@@ -74,36 +74,38 @@ pub(super) struct Links {
 
 #[derive(Debug, Default)]
 struct Link {
-    current: bool,
+    /// The peer has sent a usage message.
+    supports_usage: bool,
     /// Any datagram has arrived directly from the peer.
-    gossips: bool,
+    has_gossiped: bool,
     unresponsive: bool,
     epoch: u32,
-    pending: BTreeMap<u32, Pending>,
-    /// Since when a response has been outstanding.
+    pending: BTreeMap<u32, PendingRequest>,
+    /// Start of the current wait for a response.
     waiting_since: Option<Instant>,
     last_response: Option<Instant>,
     last_direct_response: Option<Instant>,
     last_direct_attempt: Option<Instant>,
+    /// The relay through which the peer is reached, if the direct route does not work.
     via: Option<Actor>,
     rtt: Option<Duration>,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingRequest {
     request: Request,
     last_sent: Instant,
 }
 
 impl Links {
-    pub(super) fn new(own: Actor, now: Instant) -> Self {
+    pub(super) fn new(local: Actor, now: Instant) -> Self {
         let (peers, outbox) = (BTreeMap::new(), Vec::new());
-        Links { own, started: now, epoch: 0, last_seq: 0, next_relay: 0, peers, outbox }
+        Links { local, started_at: now, epoch: 0, last_seq: 0, next_relay: 0, peers, outbox }
     }
 
     /// Sets the running peers, and whether each has sent any datagram directly. Returns the pending
     /// requests to peers that are gone.
-    pub(super) fn set_peers(&mut self, peers: &BTreeMap<Actor, bool>) -> Vec<Sent> {
+    pub(super) fn set_peers(&mut self, peers: &BTreeMap<Actor, bool>) -> Vec<SentRequest> {
         let mut failed = Vec::new();
         self.peers.retain(|peer, link| {
             if !peers.contains_key(peer) {
@@ -112,8 +114,8 @@ impl Links {
             link.via = link.via.filter(|via| peers.contains_key(via));
             peers.contains_key(peer)
         });
-        for (peer, gossips) in peers {
-            self.peers.entry(*peer).or_default().gossips = *gossips;
+        for (peer, has_gossiped) in peers {
+            self.peers.entry(*peer).or_default().has_gossiped = *has_gossiped;
         }
         failed
     }
@@ -122,8 +124,8 @@ impl Links {
         self.peers.keys().copied()
     }
 
-    pub(super) fn support(&self, peer: Actor) -> Support {
-        self.peers.get(&peer).map_or(Support::Unknown, Link::support)
+    pub(super) fn support(&self, peer: Actor) -> ProtocolSupport {
+        self.peers.get(&peer).map_or(ProtocolSupport::Unknown, Link::support)
     }
 
     /// Whether requests to `peer` can be expected to succeed. A legacy peer is never responsive.
@@ -133,7 +135,7 @@ impl Links {
 
     /// How long `peer` may be silent before it is unresponsive.
     pub(super) fn timeout(&self, peer: Actor) -> Duration {
-        self.peers.get(&peer).map_or(FIRST_TIMEOUT, Link::timeout)
+        self.peers.get(&peer).map_or(INITIAL_TIMEOUT, Link::timeout)
     }
 
     /// The highest smoothed round-trip time, or zero if none is known.
@@ -152,7 +154,7 @@ impl Links {
         let seq = self.next_seq();
         let Some(link) = self.peers.get_mut(&to) else { return seq };
         link.waiting_since.get_or_insert(now);
-        link.pending.insert(seq, Pending { request, last_sent: now });
+        link.pending.insert(seq, PendingRequest { request, last_sent: now });
         let via = link.via;
         let try_direct = via.is_some() && !is_recent(link.last_direct_attempt, now);
         self.transmit(now, to, seq, via);
@@ -165,7 +167,7 @@ impl Links {
     /// Sends a response on the route by which its request arrived.
     pub(super) fn respond(&mut self, to: Requester, response: Response) {
         let Requester { actor, seq, sent_at, via } = to;
-        self.push(actor, via, (seq, sent_at), Body::Response(response));
+        self.queue_message(actor, via, (seq, sent_at), Body::Response(response));
     }
 
     /// Handles a message from the peer `sender`. Relayed, stale and duplicate messages yield
@@ -175,10 +177,10 @@ impl Links {
         now: Instant,
         sender: Actor,
         message: UsageMessage,
-    ) -> Option<Received> {
+    ) -> Option<Incoming> {
         let (actor, via) = match message.relay {
             None => (sender, None),
-            Some(Relay { from, to }) if to == self.own => (from, Some(sender)),
+            Some(Relay { from, to }) if to == self.local => (from, Some(sender)),
             Some(Relay { from, to }) => {
                 // Only the first hop relays, so a message cannot loop.
                 if from == sender && self.peers.contains_key(&to) {
@@ -188,7 +190,7 @@ impl Links {
             }
         };
         if let Some(link) = self.peers.get_mut(&actor) {
-            link.current = true;
+            link.supports_usage = true;
             link.epoch = link.epoch.max(message.epoch);
         }
         let requester = Requester { actor, seq: message.seq, sent_at: message.sent_at, via };
@@ -197,44 +199,44 @@ impl Links {
                 self.respond(requester, Response::Stale);
                 None
             }
-            Body::Request(request) => Some(Received::Request(requester, request)),
+            Body::Request(request) => Some(Incoming::Request(requester, request)),
             Body::Response(response) => self.receive_response(now, requester, response),
         }
     }
 
     /// Retransmits overdue requests. Returns the requests to peers that have timed out.
-    pub(super) fn poll(&mut self, now: Instant) -> Vec<Sent> {
+    pub(super) fn poll(&mut self, now: Instant) -> Vec<SentRequest> {
         let (mut failed, mut overdue) = (Vec::new(), Vec::new());
         for (peer, link) in &mut self.peers {
             if link.deadline().is_some_and(|deadline| now >= deadline) {
                 link.unresponsive = true;
                 failed.extend(link.take_pending(*peer));
             }
-            let due = link.retransmissions().filter(|(_, at)| now >= *at);
-            overdue.extend(due.map(|(seq, _)| (*peer, seq, link.via)));
+            let expired = link.retransmissions().filter(|(_, at)| now >= *at);
+            overdue.extend(expired.map(|(seq, _)| (*peer, seq, link.via)));
         }
         for (peer, seq, via) in overdue {
             self.transmit(now, peer, seq, None);
             // Try the known relay once in two attempts, because it may be the one that has failed.
-            let known = via.filter(|_| self.next_relay.is_multiple_of(2));
+            let known_relay = via.filter(|_| self.next_relay.is_multiple_of(2));
             let relay = self.pick_relay(peer);
-            if let Some(relay) = known.or(relay) {
+            if let Some(relay) = known_relay.or(relay) {
                 self.transmit(now, peer, seq, Some(relay));
             }
         }
         failed
     }
 
-    /// When [`Links::poll`] has work to do.
-    pub(super) fn due(&self) -> Option<Instant> {
-        let times =
+    /// Returns when [`Links::poll`] next has work to do.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let link_deadline =
             |link: &Link| link.retransmissions().map(|(_, at)| at).chain(link.deadline()).min();
-        self.peers.values().filter_map(times).min()
+        self.peers.values().filter_map(link_deadline).min()
     }
 
     /// Starts a new epoch after this node stalled. Requests that waited in its socket become stale.
     /// Returns this node's pending requests, which are outdated as well.
-    pub(super) fn resume(&mut self) -> Vec<Sent> {
+    pub(super) fn resume(&mut self) -> Vec<SentRequest> {
         self.epoch += 1;
         self.outbox.clear();
         self.peers.iter_mut().flat_map(|(peer, link)| link.take_pending(*peer)).collect()
@@ -254,7 +256,7 @@ impl Links {
         now: Instant,
         from: Requester,
         response: Response,
-    ) -> Option<Received> {
+    ) -> Option<Incoming> {
         let Requester { actor, seq, sent_at, via } = from;
         let rtt = Duration::from_micros(self.timestamp(now).wrapping_sub(sent_at).into());
         let link = self.peers.get_mut(&actor)?;
@@ -270,10 +272,10 @@ impl Links {
             // The peer is back, and its new epoch is known.
             self.transmit(now, actor, seq, via);
         }
-        let Pending { request, .. } = pending?;
+        let PendingRequest { request, .. } = pending?;
         let link = self.peers.get_mut(&actor)?;
         link.rtt = Some(link.rtt.map_or(rtt, |smoothed| (smoothed * 7 + rtt) / 8));
-        Some(Received::Response(Sent { to: actor, seq, request }, response))
+        Some(Incoming::Response(SentRequest { to: actor, seq, request }, response))
     }
 
     fn transmit(&mut self, now: Instant, to: Actor, seq: u32, via: Option<Actor>) {
@@ -284,19 +286,19 @@ impl Links {
             link.last_direct_attempt = Some(now);
         }
         let body = Body::Request(pending.request.clone());
-        self.push(to, via, (seq, self.timestamp(now)), body);
+        self.queue_message(to, via, (seq, self.timestamp(now)), body);
     }
 
-    fn push(&mut self, to: Actor, via: Option<Actor>, (seq, sent_at): (u32, u32), body: Body) {
+    fn queue_message(&mut self, to: Actor, via: Option<Actor>, (seq, sent_at): (u32, u32), body: Body) {
         let link = self.peers.get(&to);
         let message = UsageMessage {
-            relay: via.map(|_| Relay { from: self.own, to }),
+            relay: via.map(|_| Relay { from: self.local, to }),
             seq,
             sent_at,
             epoch: self.epoch,
             peer_epoch: link.map_or(0, |link| link.epoch),
-            view: 0,
-            backlog: false,
+            owners_digest: 0,
+            has_backlog: false,
             bypassed: link.is_some_and(|link| link.unresponsive),
             body,
         };
@@ -310,22 +312,23 @@ impl Links {
         candidates.get(self.next_relay / 2 % candidates.len().max(1)).copied()
     }
 
+    /// Returns the microseconds since startup, wrapping. Responses echo it to measure round trips.
     fn timestamp(&self, now: Instant) -> u32 {
-        now.saturating_duration_since(self.started).as_micros() as u32
+        now.saturating_duration_since(self.started_at).as_micros() as u32
     }
 }
 
 impl Link {
-    fn support(&self) -> Support {
-        match (self.current, self.unresponsive && self.gossips) {
-            (true, _) => Support::Current,
-            (false, true) => Support::Legacy,
-            (false, false) => Support::Unknown,
+    fn support(&self) -> ProtocolSupport {
+        match (self.supports_usage, self.unresponsive && self.has_gossiped) {
+            (true, _) => ProtocolSupport::Current,
+            (false, true) => ProtocolSupport::Legacy,
+            (false, false) => ProtocolSupport::Unknown,
         }
     }
 
     fn timeout(&self) -> Duration {
-        self.rtt.map_or(FIRST_TIMEOUT, |rtt| MIN_TIMEOUT.max(8 * rtt))
+        self.rtt.map_or(INITIAL_TIMEOUT, |rtt| MIN_TIMEOUT.max(8 * rtt))
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -336,7 +339,7 @@ impl Link {
     fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
         let interval = match self.support() {
             // A legacy peer gets one attempt, in case it was classified wrongly.
-            Support::Legacy => self.timeout(),
+            ProtocolSupport::Legacy => self.timeout(),
             _ if self.unresponsive => PROBE_INTERVAL,
             _ => MIN_RETRANSMIT.max(self.rtt.map_or(2 * MIN_RETRANSMIT, |rtt| 2 * rtt)),
         };
@@ -346,13 +349,13 @@ impl Link {
         eligible.map(move |(_, (seq, pending))| (*seq, pending.last_sent + interval))
     }
 
-    fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = Sent> + use<> {
+    fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = SentRequest> + use<> {
         self.waiting_since = None;
         let pending = std::mem::take(&mut self.pending).into_iter();
-        pending.map(move |(seq, Pending { request, .. })| Sent { to, seq, request })
+        pending.map(move |(seq, PendingRequest { request, .. })| SentRequest { to, seq, request })
     }
 }
 
 fn is_recent(at: Option<Instant>, now: Instant) -> bool {
-    at.is_some_and(|at| now.saturating_duration_since(at) < DIRECT_RETRY)
+    at.is_some_and(|at| now.saturating_duration_since(at) < DIRECT_RETRY_INTERVAL)
 }

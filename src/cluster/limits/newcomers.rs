@@ -7,52 +7,52 @@ use std::time::{Duration, Instant};
 use crate::base::Actor;
 
 /// How long a member counts as new.
-const NEW: Duration = Duration::from_secs(1);
+const NEWCOMER_PERIOD: Duration = Duration::from_secs(1);
 
 /// The members that share limits, and when each one joined.
 #[derive(Debug)]
 pub struct Newcomers {
-    own: Actor,
+    local: Actor,
     arrivals: BTreeMap<Actor, Arrival>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
     /// When the member first appeared, or `None` if it was already established then.
-    new_at: Option<Instant>,
+    joined_at: Option<Instant>,
     /// The member's start time in Unix milliseconds, by its own clock.
     generation: u64,
 }
 
 impl Newcomers {
-    /// Creates the tracker for the node `own`, with no members.
-    pub fn new(own: Actor) -> Self {
-        Newcomers { own, arrivals: BTreeMap::new() }
+    /// Creates the tracker for the node `local`, with no members.
+    pub fn new(local: Actor) -> Self {
+        Newcomers { local, arrivals: BTreeMap::new() }
     }
 
     /// Sets the members that share limits, including this node, with their generations.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)]) {
-        let own = members.iter().find(|(actor, _)| *actor == self.own);
-        let own_start = own.map_or(0, |(_, generation)| *generation);
+        let local_member = members.iter().find(|(actor, _)| *actor == self.local);
+        let local_start = local_member.map_or(0, |(_, generation)| *generation);
         let has_peers = self.arrivals.len() > 1;
         let known = std::mem::take(&mut self.arrivals);
         let arrival = |&(actor, generation): &(Actor, u64)| {
-            let known = known.get(&actor).filter(|_| has_peers || actor != self.own);
+            let known = known.get(&actor).filter(|_| has_peers || actor != self.local);
             // A joining node sees every member for the first time. It treats a member as new only
             // if that member started at about the same time or later.
-            let started = generation.saturating_add(NEW.as_millis() as u64);
-            let new = has_peers || started > own_start;
-            let new_at = known.map_or(new.then_some(now), |known| known.new_at);
-            (actor, Arrival { new_at, generation })
+            let new_until = generation.saturating_add(NEWCOMER_PERIOD.as_millis() as u64);
+            let is_new = has_peers || new_until > local_start;
+            let joined_at = known.map_or(is_new.then_some(now), |known| known.joined_at);
+            (actor, Arrival { joined_at, generation })
         };
         self.arrivals = members.iter().map(arrival).collect();
     }
 
     /// Whether `backup` responds instead of `primary` because `primary` is new. If both are new,
     /// the one that started first responds, so nodes with the same members agree.
-    pub fn defers(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
+    pub fn defers_to_backup(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
         let is_new = |arrival: &Arrival| {
-            arrival.new_at.is_some_and(|at| now.saturating_duration_since(at) < NEW)
+            arrival.joined_at.is_some_and(|at| now.saturating_duration_since(at) < NEWCOMER_PERIOD)
         };
         match (self.arrivals.get(&primary), self.arrivals.get(&backup)) {
             (Some(primary), Some(backup)) if is_new(primary) => {
@@ -73,36 +73,36 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_joins_a_cluster_answers_for_no_key_for_a_moment() {
+    fn joining_node_briefly_defers_to_backups() {
         let now = time::now();
         let [old, older, new] = [member(1, 50_000), member(2, 10_000), member(3, 90_000)];
-        let mut there = Newcomers::new(old.0);
-        there.set_members(now, &[old]);
-        there.set_members(now, &[old, older]);
-        let later = now + 2 * NEW;
-        there.set_members(later, &[old, older, new]);
-        let mut come = Newcomers::new(new.0);
-        come.set_members(later, &[new]);
-        come.set_members(later, &[new, old, older]);
-        for view in [&there, &come] {
-            assert!(view.defers(later, new.0, old.0) && view.defers(later, new.0, older.0));
-            assert!(!view.defers(later, old.0, new.0) && !view.defers(later, old.0, older.0));
-            assert!(!view.defers(later + NEW, new.0, old.0), "it has its records by then");
+        let mut existing_view = Newcomers::new(old.0);
+        existing_view.set_members(now, &[old]);
+        existing_view.set_members(now, &[old, older]);
+        let later = now + 2 * NEWCOMER_PERIOD;
+        existing_view.set_members(later, &[old, older, new]);
+        let mut newcomer_view = Newcomers::new(new.0);
+        newcomer_view.set_members(later, &[new]);
+        newcomer_view.set_members(later, &[new, old, older]);
+        for view in [&existing_view, &newcomer_view] {
+            assert!(view.defers_to_backup(later, new.0, old.0) && view.defers_to_backup(later, new.0, older.0));
+            assert!(!view.defers_to_backup(later, old.0, new.0) && !view.defers_to_backup(later, old.0, older.0));
+            assert!(!view.defers_to_backup(later + NEWCOMER_PERIOD, new.0, old.0), "the handover has finished by then");
         }
     }
 
     #[test]
-    fn nodes_that_start_together_agree_which_of_them_answers() {
+    fn nodes_started_together_agree_on_responder() {
         let now = time::now();
         let members = [member(1, 10_003), member(2, 10_001), member(3, 10_002)];
-        for own in members {
-            let mut view = Newcomers::new(own.0);
-            view.set_members(now, &[own]);
+        for local in members {
+            let mut view = Newcomers::new(local.0);
+            view.set_members(now, &[local]);
             view.set_members(now, &members);
             for (primary, backup) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)] {
                 let [primary, backup] = [members[primary], members[backup]];
-                let earlier = backup.1 < primary.1;
-                assert_eq!(view.defers(now, primary.0, backup.0), earlier, "{own:?}");
+                let backup_is_older = backup.1 < primary.1;
+                assert_eq!(view.defers_to_backup(now, primary.0, backup.0), backup_is_older, "{local:?}");
             }
         }
     }

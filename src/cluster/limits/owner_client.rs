@@ -13,12 +13,12 @@ use crate::base::time;
 use crate::traffic::{OwnerClient, OwnerFuture, OwnerReply, OwnerRequest};
 
 /// Maximum number of requests queued for the agent.
-const MOST_WAITING: usize = 16_384;
+const MAX_QUEUED_REQUESTS: usize = 16_384;
 /// Added to the state machine's usual wait before a worker checks whether the agent has stalled.
-const GRACE: Duration = Duration::from_millis(10);
+const GRACE_PERIOD: Duration = Duration::from_millis(10);
 /// The agent counts as stalled if it has not run for this long. Shorter delays on a busy host must
 /// not cause a limit to be exceeded.
-const GONE: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.
 pub(in crate::cluster) type QueuedRequest = (OwnerRequest, oneshot::Sender<OwnerReply>);
@@ -29,52 +29,52 @@ pub(in crate::cluster) struct RequestQueue {
     clock: Arc<AgentClock>,
 }
 
-/// Shared by both sides: when the agent last ran, and how long a request waits.
+/// Shared by the workers and the agent to detect that the agent has stalled.
 #[derive(Debug)]
 pub(in crate::cluster) struct AgentClock {
-    began: Instant,
-    /// Milliseconds after `began` at which the agent last ran.
-    ran: AtomicU64,
+    started_at: Instant,
+    /// Milliseconds after `started_at` at which the agent last ran.
+    last_run_ms: AtomicU64,
     /// How long a request may wait when all nodes are healthy, in microseconds.
-    patience: AtomicU64,
+    expected_wait_us: AtomicU64,
     /// Requests dropped because the channel was full.
-    crowded: AtomicU64,
+    queue_full_failures: AtomicU64,
     /// Requests that failed because the agent stalled or restarted.
-    stuck: AtomicU64,
+    stall_failures: AtomicU64,
 }
 
 impl RequestQueue {
     pub(in crate::cluster) fn open() -> (RequestQueue, Receiver<QueuedRequest>, Arc<AgentClock>) {
-        let (requests, receiver) = channel(MOST_WAITING);
+        let (requests, receiver) = channel(MAX_QUEUED_REQUESTS);
         let clock = Arc::new(AgentClock {
-            began: time::now(),
-            ran: AtomicU64::new(0),
-            patience: AtomicU64::new(0),
-            crowded: AtomicU64::new(0),
-            stuck: AtomicU64::new(0),
+            started_at: time::now(),
+            last_run_ms: AtomicU64::new(0),
+            expected_wait_us: AtomicU64::new(0),
+            queue_full_failures: AtomicU64::new(0),
+            stall_failures: AtomicU64::new(0),
         });
         (RequestQueue { requests, clock: Arc::clone(&clock) }, receiver, clock)
     }
 }
 
 impl OwnerClient for RequestQueue {
-    fn ask(&self, ask: OwnerRequest) -> OwnerFuture<'_> {
-        let (answer, mut answered) = oneshot::channel();
-        if self.requests.try_send((ask, answer)).is_err() {
-            self.clock.crowded.fetch_add(1, Ordering::Relaxed);
+    fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
+        let (reply_tx, mut reply_rx) = oneshot::channel();
+        if self.requests.try_send((request, reply_tx)).is_err() {
+            self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
         }
-        let patience = Duration::from_micros(self.clock.patience.load(Ordering::Relaxed));
+        let expected_wait = Duration::from_micros(self.clock.expected_wait_us.load(Ordering::Relaxed));
         Box::pin(async move {
-            let mut seemed_gone = false;
+            let mut seemed_stalled = false;
             loop {
-                match timeout(patience + GRACE, &mut answered).await {
-                    Ok(Ok(answer)) => return answer,
+                match timeout(expected_wait + GRACE_PERIOD, &mut reply_rx).await {
+                    Ok(Ok(reply)) => return reply,
                     // The agent is restarting.
-                    Ok(Err(_)) => return self.clock.fail(),
-                    Err(_) if seemed_gone && self.clock.is_gone() => return self.clock.fail(),
+                    Ok(Err(_)) => return self.clock.record_stall_failure(),
+                    Err(_) if seemed_stalled && self.clock.is_stalled() => return self.clock.record_stall_failure(),
                     // After the whole process was frozen, a worker can wake up before the agent.
-                    Err(_) => seemed_gone = self.clock.is_gone(),
+                    Err(_) => seemed_stalled = self.clock.is_stalled(),
                 }
             }
         })
@@ -82,27 +82,27 @@ impl OwnerClient for RequestQueue {
 }
 
 impl AgentClock {
-    fn fail(&self) -> OwnerReply {
-        self.stuck.fetch_add(1, Ordering::Relaxed);
+    fn record_stall_failure(&self) -> OwnerReply {
+        self.stall_failures.fetch_add(1, Ordering::Relaxed);
         OwnerReply::Nobody
     }
 
-    fn is_gone(&self) -> bool {
-        let age = time::now().saturating_duration_since(self.began);
-        age.saturating_sub(Duration::from_millis(self.ran.load(Ordering::Relaxed))) >= GONE
+    fn is_stalled(&self) -> bool {
+        let uptime = time::now().saturating_duration_since(self.started_at);
+        uptime.saturating_sub(Duration::from_millis(self.last_run_ms.load(Ordering::Relaxed))) >= STALL_TIMEOUT
     }
 
     /// Records that the agent is running, and the usual wait for a request.
-    pub(in crate::cluster) fn record_run(&self, patience: Duration) {
-        let age = time::now().saturating_duration_since(self.began);
-        self.ran.store(age.as_millis() as u64, Ordering::Relaxed);
-        self.patience.store(patience.as_micros() as u64, Ordering::Relaxed);
+    pub(in crate::cluster) fn record_run(&self, expected_wait: Duration) {
+        let uptime = time::now().saturating_duration_since(self.started_at);
+        self.last_run_ms.store(uptime.as_millis() as u64, Ordering::Relaxed);
+        self.expected_wait_us.store(expected_wait.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Returns the number of requests that failed due to a full channel, and due to a stalled
     /// agent.
     pub(in crate::cluster) fn failures(&self) -> (u64, u64) {
-        (self.crowded.load(Ordering::Relaxed), self.stuck.load(Ordering::Relaxed))
+        (self.queue_full_failures.load(Ordering::Relaxed), self.stall_failures.load(Ordering::Relaxed))
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
     use crate::base::{KeyHash, LimitId};
     use crate::traffic::UsageReport;
 
-    const ASK: OwnerRequest = OwnerRequest::Permits { limit: LimitId(1), key: KeyHash(2), cap: 3 };
+    const PERMITS: OwnerRequest = OwnerRequest::Permits { limit: LimitId(1), key: KeyHash(2), cap: 3 };
     const TOKEN: OwnerRequest = OwnerRequest::Token(UsageReport {
         limit: LimitId(1),
         key: KeyHash(2),
@@ -125,59 +125,59 @@ mod tests {
     });
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_comes_back_to_its_worker() {
+    async fn reply_reaches_requesting_worker() {
         let (queue, mut requests, clock) = RequestQueue::open();
         clock.record_run(Duration::from_millis(20));
-        let (got, ()) = tokio::join!(queue.ask(ASK), async {
-            let (ask, answer) = requests.recv().await.unwrap();
-            assert_eq!(ask, ASK);
-            answer.send(OwnerReply::Granted { level: 3.0 }).unwrap();
+        let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
+            let (request, reply_tx) = requests.recv().await.unwrap();
+            assert_eq!(request, PERMITS);
+            reply_tx.send(OwnerReply::Granted { level: 3.0 }).unwrap();
         });
-        assert_eq!(got, OwnerReply::Granted { level: 3.0 });
+        assert_eq!(reply, OwnerReply::Granted { level: 3.0 });
         assert_eq!(clock.failures(), (0, 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_waits_for_an_agent_that_is_late() {
-        for request in [ASK, TOKEN] {
+    async fn request_waits_for_slow_agent() {
+        for request in [PERMITS, TOKEN] {
             let (queue, mut requests, clock) = RequestQueue::open();
             clock.record_run(Duration::from_millis(20));
-            let (got, ()) = tokio::join!(queue.ask(request), async {
-                let (_, answer) = requests.recv().await.unwrap();
+            let (reply, ()) = tokio::join!(queue.ask(request), async {
+                let (_, reply_tx) = requests.recv().await.unwrap();
                 sleep(Duration::from_millis(200)).await;
-                answer.send(OwnerReply::Granted { level: 0.0 }).unwrap();
+                reply_tx.send(OwnerReply::Granted { level: 0.0 }).unwrap();
             });
-            assert_eq!((got, clock.failures()), (OwnerReply::Granted { level: 0.0 }, (0, 0)));
+            assert_eq!((reply, clock.failures()), (OwnerReply::Granted { level: 0.0 }, (0, 0)));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_an_agent_there_is_no_owner() {
-        let (mut queue, _asked, clock) = RequestQueue::open();
+    async fn request_fails_when_agent_is_stalled() {
+        let (mut queue, _receiver, clock) = RequestQueue::open();
         drop(clock);
         let clock = Arc::get_mut(&mut queue.clock).unwrap();
-        clock.began = clock.began.checked_sub(GONE).unwrap();
-        assert_eq!(queue.ask(ASK).await, OwnerReply::Nobody);
+        clock.started_at = clock.started_at.checked_sub(STALL_TIMEOUT).unwrap();
+        assert_eq!(queue.ask(PERMITS).await, OwnerReply::Nobody);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_agent_that_drops_a_request_ends_it_at_once() {
+    async fn dropped_request_fails_immediately() {
         let (queue, mut requests, clock) = RequestQueue::open();
         clock.record_run(Duration::from_secs(9));
-        let began = tokio::time::Instant::now();
-        let (got, ()) = tokio::join!(queue.ask(ASK), async {
+        let started_at = tokio::time::Instant::now();
+        let (reply, ()) = tokio::join!(queue.ask(PERMITS), async {
             drop(requests.recv().await);
         });
-        assert_eq!((got, began.elapsed()), (OwnerReply::Nobody, Duration::ZERO));
+        assert_eq!((reply, started_at.elapsed()), (OwnerReply::Nobody, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn beyond_a_full_channel_there_is_no_owner() {
-        let (queue, _asked, clock) = RequestQueue::open();
-        let waiting: Vec<_> = (0..MOST_WAITING).map(|_| queue.ask(ASK)).collect();
-        let began = tokio::time::Instant::now();
-        assert_eq!(queue.ask(ASK).await, OwnerReply::Nobody);
-        assert_eq!(began.elapsed(), Duration::ZERO);
+    async fn request_fails_immediately_when_channel_is_full() {
+        let (queue, _receiver, clock) = RequestQueue::open();
+        let waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS).map(|_| queue.ask(PERMITS)).collect();
+        let started_at = tokio::time::Instant::now();
+        assert_eq!(queue.ask(PERMITS).await, OwnerReply::Nobody);
+        assert_eq!(started_at.elapsed(), Duration::ZERO);
         assert_eq!(clock.failures(), (1, 0));
         drop(waiting);
     }

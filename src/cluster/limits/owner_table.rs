@@ -2,10 +2,12 @@
 //! up. Its memory grows with the number of keys, up to a bound.
 //!
 //! ```text
-//!   report of an actor ─▶ row (its counter) ─ news ─▶ the key's level ─▶ reporters that need it
+//!   report ─▶ reporter's row (counter) ─ new tokens ─▶ the key's level ─▶ reporters that need it
 //!
-//!   head  │ key 8 │ used 8 │ first row 4 │ new since 4 │ low sent 4 │ excess 2 │ changed 1 │   32 B per key
-//!   row   │ total 4 │ share 4 │ next 4 │ sent level 4 │ reported at 4 │ actor 2 │ rate 2 │ sent at 2 │   28 B per actor
+//!   entry (32 B per key)     key 8, used 8, first row 4, adopting since 4, low warned at 4,
+//!                            excess 2, changed 1
+//!   row (28 B per reporter)  total 4, share 4, next 4, sent level 4, reported at 4, reporter 2,
+//!                            rate 2, sent at 2
 //! ```
 //!
 //! A key and its rows are kept while its bucket is not full or a node reports it, because a
@@ -21,7 +23,7 @@
 mod admissions;
 mod copies;
 mod messages;
-mod room;
+mod storage;
 mod rows;
 mod table_time;
 #[cfg(test)]
@@ -30,9 +32,9 @@ mod tests;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use self::messages::PAUSE;
-use self::rows::{NONE, Row, Rows};
-use self::table_time::since;
+use self::messages::MIN_LEVEL_INTERVAL;
+use self::rows::{END_OF_LIST, Row, RowPool};
+use self::table_time::elapsed_since;
 use crate::base::KeyHash;
 use crate::cluster::limits::bf16::Bf16;
 use crate::crdt::{Counter, CounterReport};
@@ -40,18 +42,18 @@ use crate::traffic::limiter::meter::{BucketState, Meter};
 use crate::traffic::limiter::ticks::ticks_of;
 
 pub use self::copies::KeyCopy;
-pub use self::messages::{LevelMessage, LowLevel};
+pub use self::messages::{LevelMessage, LowLevelCheck};
 pub use self::table_time::TableTime;
 
 /// A reporter is treated as new after this much silence or two report intervals, whichever is
 /// longer.
-const SILENCE: Duration = Duration::from_secs(1);
+const MIN_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a bucket refills within this time, counting a token twice has no lasting effect.
-const LASTING: Duration = Duration::from_secs(10);
+const FAST_REFILL_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of granted but unused tokens that are refunded for a reporter.
-const MOST_UNUSED: u32 = 100;
+const MAX_REFUNDED_TOKENS: u32 = 100;
 /// Time constant of the moving average of a reporter's rate, in seconds.
-const AVERAGED: f64 = 0.5;
+const RATE_TIME_CONSTANT_SECS: f64 = 0.5;
 
 /// A handle to a key in the table. The key may have been evicted since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -63,20 +65,20 @@ pub struct Reporter(pub u16);
 
 impl Reporter {
     /// Maximum number of reporters.
-    pub const MOST: usize = 1 << 15;
+    pub const MAX_COUNT: usize = 1 << 15;
 }
 
 /// One key.
 #[derive(Clone, Copy, Debug)]
-struct Head {
+struct KeyEntry {
     /// The key hash, or 0 for an unused entry.
     key: u64,
     used: BucketState,
-    first: u32,
+    first_row: u32,
     /// When the key was inserted, or 0 once its adoption period has ended.
-    new_since: u32,
+    adopting_since: u32,
     /// When all members were last warned that the key runs low; 0 for long ago.
-    low_sent: u32,
+    low_warned_at: u32,
     /// During adoption, how far the lowest reported level is below the table's own level.
     excess: Bf16,
     /// The key has been reported since the last [`OwnerTable::take_changed`].
@@ -86,87 +88,87 @@ struct Head {
 /// Owner table of one limit.
 #[derive(Debug)]
 pub struct OwnerTable {
-    secret: u64,
-    heads: Vec<Head>,
-    /// The position of each key in `heads`.
+    hash_seed: u64,
+    entries: Vec<KeyEntry>,
+    /// The position of each key in `entries`.
     index: HashMap<u64, u32>,
-    /// Unused positions in `heads`.
-    free: Vec<u32>,
+    /// Unused positions in `entries`.
+    free_slots: Vec<u32>,
     max_keys: usize,
-    rows: Rows,
+    rows: RowPool,
     changed: Vec<KeySlot>,
-    sweep_at: usize,
-    silence: Duration,
-    /// For how long the level of a new key is adopted from its reporters.
-    adopting: Duration,
+    sweep_cursor: usize,
+    silence_timeout: Duration,
+    /// How long the level of a new key is adopted from its reporters.
+    adoption_period: Duration,
     /// Cumulative count of reports that the table had no room for.
     pub untracked: u64,
 }
 
 impl OwnerTable {
-    /// Creates a table for up to `keys` keys. `secret` is a hash seed private to this node, and
+    /// Creates a table for up to `max_keys` keys. `hash_seed` is private to this node, and
     /// `interval` is the maximum time between reports of a changing key.
-    pub fn new(keys: usize, secret: u64, interval: Duration) -> Self {
+    pub fn new(max_keys: usize, hash_seed: u64, interval: Duration) -> Self {
         OwnerTable {
-            secret,
-            heads: Vec::new(),
+            hash_seed,
+            entries: Vec::new(),
             index: HashMap::new(),
-            free: Vec::new(),
-            max_keys: keys.max(1),
-            rows: Rows::new(),
+            free_slots: Vec::new(),
+            max_keys: max_keys.max(1),
+            rows: RowPool::new(),
             changed: Vec::new(),
-            sweep_at: 0,
-            silence: SILENCE.max(2 * interval),
-            adopting: 2 * interval,
+            sweep_cursor: 0,
+            silence_timeout: MIN_SILENCE_TIMEOUT.max(2 * interval),
+            adoption_period: 2 * interval,
             untracked: 0,
         }
     }
 
-    /// Converts all buckets from the meter `before` to `meter`, preserving their usage.
-    pub fn rewrite(&mut self, now: TableTime, before: &Meter, meter: &Meter) {
-        for head in self.heads.iter_mut().filter(|head| head.key != 0) {
-            head.used = meter.rewrite(before, head.used, now.ticks);
+    /// Converts all buckets from `old_meter` to `meter`, preserving their usage.
+    pub fn convert_meter(&mut self, now: TableTime, old_meter: &Meter, meter: &Meter) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.key != 0) {
+            entry.used = meter.rewrite(old_meter, entry.used, now.ticks);
         }
     }
 
-    /// Merges a report into the key's level. `wants` subscribes the reporter to level updates.
+    /// Merges a report into the key's level. With `subscribes`, the reporter gets level updates.
     /// Returns `None` if there is no room for the key.
-    pub fn fold(
+    pub fn apply_report(
         &mut self,
         now: TableTime,
         meter: &Meter,
-        (key, reporter, wants): (KeyHash, Reporter, bool),
+        (key, reporter, subscribes): (KeyHash, Reporter, bool),
         report: CounterReport,
-        held: Option<f32>,
+        reporter_level: Option<f32>,
     ) -> Option<KeySlot> {
-        let Some(at) =
+        let Some(index) =
             self.find_or_insert(now, meter, key, f64::from(report.tenure.min(report.recent)))
         else {
             self.untracked += 1;
             return None;
         };
-        self.subtract_refill(now, meter, at);
-        let first = self.heads[at].first;
-        let gone = self.rows.find(first, reporter).map(|row| since(row.reported_at, now.stamp()));
+        self.subtract_refill(now, meter, index);
+        let first_row = self.entries[index].first_row;
+        let elapsed = self.rows.find(first_row, reporter).map(|row| elapsed_since(row.reported_at, now.stamp()));
         // A reporter's count of recent usage decays more slowly than the bucket refills, so cap it
         // at the tokens that its bucket is missing.
-        let held = held.filter(|held| held.is_finite());
-        let missing = held.map(|held| (meter.burst() - f64::from(held)).round() as u32);
+        let reporter_level = reporter_level.filter(|reporter_level| reporter_level.is_finite());
+        let missing = reporter_level.map(|reporter_level| (meter.burst() - f64::from(reporter_level)).round() as u32);
         let recent = report.recent.min(missing.unwrap_or(u32::MAX));
-        let (news, known) =
-            self.merge(now, meter, at, (reporter, wants), CounterReport { recent, ..report });
-        let old = match gone {
-            Some(gone) if known => self.take_old(now, meter, at, (news, report.recent), gone),
+        let (new_tokens, was_active) =
+            self.merge_row(now, meter, index, (reporter, subscribes), CounterReport { recent, ..report });
+        let backdated = match elapsed {
+            Some(elapsed) if was_active => self.backdate_old_tokens(now, meter, index, (new_tokens, report.recent), elapsed),
             _ => 0,
         };
-        self.add_share(at, reporter, news - old);
-        let head = &mut self.heads[at];
-        head.used = meter.debit(head.used, now.ticks, f64::from(news - old));
-        if !std::mem::replace(&mut head.changed, true) {
-            self.changed.push(KeySlot(head.key));
+        self.add_share(index, reporter, new_tokens - backdated);
+        let entry = &mut self.entries[index];
+        entry.used = meter.debit(entry.used, now.ticks, f64::from(new_tokens - backdated));
+        if !std::mem::replace(&mut entry.changed, true) {
+            self.changed.push(KeySlot(entry.key));
         }
-        self.adopt(now, meter, at, (news, known), held);
-        Some(KeySlot(self.heads[at].key))
+        self.track_lowest_level(now, meter, index, (new_tokens, was_active), reporter_level);
+        Some(KeySlot(self.entries[index].key))
     }
 
     /// Merges a legacy node's report, then grants it one token if there is one beyond `reserved`.
@@ -177,33 +179,33 @@ impl OwnerTable {
         meter: &Meter,
         (key, reporter): (KeyHash, Reporter),
         report: CounterReport,
-        held: Option<f32>,
+        reporter_level: Option<f32>,
         reserved: u32,
     ) -> Option<(bool, f64)> {
-        let slot = self.fold(now, meter, (key, reporter, true), report, held)?;
-        let at = self.find(slot)?;
-        let granted = self.level(now, meter, at) - f64::from(reserved) >= 1.0;
+        let slot = self.apply_report(now, meter, (key, reporter, true), report, reporter_level)?;
+        let index = self.find(slot)?;
+        let granted = self.level(now, meter, index) - f64::from(reserved) >= 1.0;
         if granted {
-            let head = &mut self.heads[at];
-            head.used = meter.debit(head.used, now.ticks, 1.0);
+            let entry = &mut self.entries[index];
+            entry.used = meter.debit(entry.used, now.ticks, 1.0);
             // Advance the total now, so that the token is not counted again when it is reported.
-            if let Some(row) = self.rows.find_mut(head.first, reporter) {
-                row.counter.grow();
+            if let Some(row) = self.rows.find_mut(entry.first_row, reporter) {
+                row.counter.increment();
                 row.share += 1.0;
             }
         }
-        Some((granted, self.level(now, meter, at)))
+        Some((granted, self.level(now, meter, index)))
     }
 
     /// The tokens left for `key`, or `None` if the table does not have it.
     pub fn level_of(&self, now: TableTime, meter: &Meter, key: KeyHash) -> Option<f64> {
-        let at = self.find(KeySlot::of(key))?;
-        Some(self.level(now, meter, at))
+        let index = self.find(KeySlot::from_key(key))?;
+        Some(self.level(now, meter, index))
     }
 
     /// The number of keys and the number of rows.
-    pub fn held(&self) -> (usize, usize) {
-        (self.index.len(), self.rows.held())
+    pub fn counts(&self) -> (usize, usize) {
+        (self.index.len(), self.rows.count())
     }
 
     /// Whether any row belongs to `reporter`.
@@ -212,126 +214,126 @@ impl OwnerTable {
     }
 
     /// Current memory usage in bytes.
-    pub fn bytes(&self) -> usize {
-        let index = self.index.capacity() * (size_of::<(u64, u32)>() + 1);
-        self.heads.capacity() * size_of::<Head>() + index + self.rows.bytes()
+    pub fn memory_usage(&self) -> usize {
+        let index_bytes = self.index.capacity() * (size_of::<(u64, u32)>() + 1);
+        self.entries.capacity() * size_of::<KeyEntry>() + index_bytes + self.rows.memory_usage()
     }
 
     /// Merges a report into its row. Returns the newly reported tokens, and whether the reporter
     /// was known and recently active.
-    fn merge(
+    fn merge_row(
         &mut self,
         now: TableTime,
         meter: &Meter,
-        at: usize,
-        (reporter, wants): (Reporter, bool),
+        index: usize,
+        (reporter, subscribes): (Reporter, bool),
         report: CounterReport,
     ) -> (u32, bool) {
-        let first = self.heads[at].first;
-        if let Some(row) = self.rows.find_mut(first, reporter) {
-            let gone = since(row.reported_at, now.stamp());
-            let silent = gone > self.silence;
+        let first_row = self.entries[index].first_row;
+        if let Some(row) = self.rows.find_mut(first_row, reporter) {
+            let elapsed = elapsed_since(row.reported_at, now.stamp());
+            let silent = elapsed > self.silence_timeout;
             // Refund granted tokens that are still unused after the silence. A reporter with zero
             // tenure has forgotten the key, so its total justifies no refund.
             let unused = row.counter.total().wrapping_sub(report.total);
-            if silent && report.tenure > 0 && (1..=MOST_UNUSED).contains(&unused) {
-                let (counter, _) = Counter::first(report);
+            if silent && report.tenure > 0 && (1..=MAX_REFUNDED_TOKENS).contains(&unused) {
+                let (counter, _) = Counter::from_first_report(report);
                 (row.counter, row.reported_at) = (counter, now.stamp());
-                row.set_wants(wants);
-                let level = self.level(now, meter, at) + f64::from(unused);
-                self.heads[at].used = meter.at_level(level, now.ticks);
+                row.set_subscribed(subscribes);
+                let level = self.level(now, meter, index) + f64::from(unused);
+                self.entries[index].used = meter.at_level(level, now.ticks);
                 return (0, false);
             }
-            let news = row.counter.merge(report, silent);
-            let rate = row.rate.get() * decay(gone) + f64::from(news) / AVERAGED;
+            let new_tokens = row.counter.merge(report, silent);
+            let rate = row.rate.get() * decay_factor(elapsed) + f64::from(new_tokens) / RATE_TIME_CONSTANT_SECS;
             (row.rate, row.reported_at) = (Bf16::new(rate), now.stamp());
-            row.set_wants(wants);
-            return (news, !silent);
+            row.set_subscribed(subscribes);
+            return (new_tokens, !silent);
         }
-        let (counter, news) = Counter::first(report);
+        let (counter, new_tokens) = Counter::from_first_report(report);
         let mut row = Row::new(reporter, counter, now.stamp());
-        row.set_wants(wants);
-        row.rate = Bf16::new(f64::from(news) / AVERAGED);
-        row.sent_at = (now.ms as u16).wrapping_sub(PAUSE.as_millis() as u16);
-        self.add_row(now, at, row);
-        (news, false)
+        row.set_subscribed(subscribes);
+        row.rate = Bf16::new(f64::from(new_tokens) / RATE_TIME_CONSTANT_SECS);
+        row.sent_at = (now.ms as u16).wrapping_sub(MIN_LEVEL_INTERVAL.as_millis() as u16);
+        self.add_row(now, index, row);
+        (new_tokens, false)
     }
 
-    /// Backdates the non-recent part of `news` to the previous report, and returns its size. Those
-    /// tokens were refilled during the silence, but the level does not include that refill if the
-    /// bucket appeared full.
-    fn take_old(
+    /// Backdates the non-recent part of `new_tokens` to the previous report, and returns its size.
+    /// Those tokens were refilled during the silence, but the level does not include that refill if
+    /// the bucket appeared full.
+    fn backdate_old_tokens(
         &mut self,
         now: TableTime,
         meter: &Meter,
-        at: usize,
-        (news, recent): (u32, u32),
-        gone: Duration,
+        index: usize,
+        (new_tokens, recent): (u32, u32),
+        elapsed: Duration,
     ) -> u32 {
-        let old = news.saturating_sub(recent);
-        if old == 0 || !meter.refills() || self.level(now, meter, at) < meter.burst() / 2.0 {
+        let backdated = new_tokens.saturating_sub(recent);
+        if backdated == 0 || !meter.refills() || self.level(now, meter, index) < meter.burst() / 2.0 {
             return 0;
         }
-        let then = now.ticks.saturating_sub(ticks_of(gone));
-        let used = &mut self.heads[at].used;
-        *used = meter.debit(*used, then, f64::from(old)).max(*used);
-        old
+        let previous_report_ticks = now.ticks.saturating_sub(ticks_of(elapsed));
+        let used = &mut self.entries[index].used;
+        *used = meter.debit(*used, previous_report_ticks, f64::from(backdated)).max(*used);
+        backdated
     }
 
     /// During a key's adoption period, tracks the lowest level on any reporter.
-    fn adopt(
+    fn track_lowest_level(
         &mut self,
         now: TableTime,
         meter: &Meter,
-        at: usize,
-        (news, known): (u32, bool),
-        held: Option<f32>,
+        index: usize,
+        (new_tokens, was_active): (u32, bool),
+        reporter_level: Option<f32>,
     ) {
-        let head = &mut self.heads[at];
-        if head.new_since == 0 {
+        let entry = &mut self.entries[index];
+        if entry.adopting_since == 0 {
             return;
         }
-        let mut excess = head.excess.get();
-        let lasting = head.used > meter.full(now.ticks.saturating_add(ticks_of(LASTING)));
-        if !known || lasting {
+        let mut excess = entry.excess.get();
+        let refills_slowly = entry.used > meter.full(now.ticks.saturating_add(ticks_of(FAST_REFILL_TIME)));
+        if !was_active || refills_slowly {
             // A reporter's level already excludes its own usage. A known reporter's usage may also
             // be included in another's level, and counting it twice would persist until a slow
             // bucket refills.
-            excess = (excess - f64::from(news)).max(0.0);
+            excess = (excess - f64::from(new_tokens)).max(0.0);
         }
-        if let Some(held) = held {
-            let own = meter.level(head.used, now.ticks);
-            excess = excess.max(own - f64::from(held));
+        if let Some(reporter_level) = reporter_level {
+            let table_level = meter.level(entry.used, now.ticks);
+            excess = excess.max(table_level - f64::from(reporter_level));
         }
-        head.excess = Bf16::new(excess);
+        entry.excess = Bf16::new(excess);
     }
 
     /// Makes the lower of the two estimates permanent once the adoption period has elapsed.
-    fn end_adoption(&mut self, now: TableTime, meter: &Meter, at: usize) {
-        let head = &mut self.heads[at];
-        if head.new_since != 0 && since(head.new_since, now.stamp()) >= self.adopting {
-            let excess = std::mem::take(&mut head.excess).get();
-            head.used = meter.debit(head.used, now.ticks, excess);
-            head.new_since = 0;
+    fn end_adoption(&mut self, now: TableTime, meter: &Meter, index: usize) {
+        let entry = &mut self.entries[index];
+        if entry.adopting_since != 0 && elapsed_since(entry.adopting_since, now.stamp()) >= self.adoption_period {
+            let excess = std::mem::take(&mut entry.excess).get();
+            entry.used = meter.debit(entry.used, now.ticks, excess);
+            entry.adopting_since = 0;
         }
     }
 
-    fn level(&self, now: TableTime, meter: &Meter, at: usize) -> f64 {
-        let head = &self.heads[at];
-        let excess = if head.new_since == 0 { 0.0 } else { head.excess.get() };
-        meter.level(head.used, now.ticks) - excess
+    fn level(&self, now: TableTime, meter: &Meter, index: usize) -> f64 {
+        let entry = &self.entries[index];
+        let excess = if entry.adopting_since == 0 { 0.0 } else { entry.excess.get() };
+        meter.level(entry.used, now.ticks) - excess
     }
 }
 
-impl Default for Head {
+impl Default for KeyEntry {
     fn default() -> Self {
         let (used, excess) = (BucketState::default(), Bf16::default());
-        Head { key: 0, used, first: NONE, new_since: 0, low_sent: 0, excess, changed: false }
+        KeyEntry { key: 0, used, first_row: END_OF_LIST, adopting_since: 0, low_warned_at: 0, excess, changed: false }
     }
 }
 
 impl KeySlot {
-    fn of(key: KeyHash) -> KeySlot {
+    fn from_key(key: KeyHash) -> KeySlot {
         // 0 marks an unused entry.
         KeySlot(key.0.max(1))
     }
@@ -344,7 +346,7 @@ fn grow_within<T>(items: &mut Vec<T>, max: usize) {
     }
 }
 
-/// The decay factor of a rate after the time `gone`.
-fn decay(gone: Duration) -> f64 {
-    (-gone.as_secs_f64() / AVERAGED).exp()
+/// Returns the factor by which a moving-average rate decays over `elapsed`.
+fn decay_factor(elapsed: Duration) -> f64 {
+    (-elapsed.as_secs_f64() / RATE_TIME_CONSTANT_SECS).exp()
 }

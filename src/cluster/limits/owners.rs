@@ -48,15 +48,15 @@ impl Owners {
         members.fold(u64::from(self.placement.is_empty()), u64::wrapping_add) as u32
     }
 
-    /// The member with the highest rank for `key` among those that are `usable`.
+    /// Returns the usable member with the highest rank for `key`.
     pub fn first_usable(
         &self,
         limit: LimitId,
         key: KeyHash,
-        usable: impl Fn(Actor) -> bool,
+        is_usable: impl Fn(Actor) -> bool,
     ) -> Option<Actor> {
         self.scores(limit, key)
-            .filter(|(_, member)| usable(*member))
+            .filter(|(_, member)| is_usable(*member))
             .max()
             .map(|(_, member)| member)
     }
@@ -69,7 +69,7 @@ impl Owners {
     }
 
     /// The owners of `key`; `None` without members. Linear in the number of members.
-    pub fn of(&self, limit: LimitId, key: KeyHash) -> Option<KeyOwners> {
+    pub fn for_key(&self, limit: LimitId, key: KeyHash) -> Option<KeyOwners> {
         let mut best: Option<(u64, Actor)> = None;
         let mut second: Option<(u64, Actor)> = None;
         for scored in self.scores(limit, key).map(Some) {
@@ -115,17 +115,17 @@ mod tests {
 
     const LIMIT: LimitId = LimitId(7);
 
-    fn members(ids: impl IntoIterator<Item = u64>) -> Owners {
+    fn owners_with_ids(ids: impl IntoIterator<Item = u64>) -> Owners {
         Owners::new(ids.into_iter().map(|id| Actor { node: NodeId(id), boot: BootId::new(1) }))
     }
 
     #[test]
-    fn keys_are_shared_evenly_and_primary_and_backup_differ() {
-        let owners = members(1..=10);
+    fn keys_are_spread_evenly_with_distinct_primary_and_backup() {
+        let owners = owners_with_ids(1..=10);
         let mut primaries = [0; 11];
         let mut backups = [0; 11];
         for key in 0..20_000 {
-            let KeyOwners { primary, backup } = owners.of(LIMIT, KeyHash(key)).unwrap();
+            let KeyOwners { primary, backup } = owners.for_key(LIMIT, KeyHash(key)).unwrap();
             let backup = backup.unwrap();
             assert_ne!(primary, backup);
             primaries[primary.node.0 as usize] += 1;
@@ -137,25 +137,25 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_goes_is_followed_by_its_backup_and_no_other_key_moves() {
-        let (before, after) = (members(1..=10), members((1..=10).filter(|id| *id != 4)));
+    fn backup_replaces_removed_primary_and_other_keys_stay() {
+        let (before, after) = (owners_with_ids(1..=10), owners_with_ids((1..=10).filter(|id| *id != 4)));
         for key in (0..5_000).map(KeyHash) {
-            let (old, new) = (before.of(LIMIT, key).unwrap(), after.of(LIMIT, key).unwrap());
-            let heir = if old.primary.node == NodeId(4) { old.backup } else { Some(old.primary) };
-            assert_eq!(Some(new.primary), heir);
+            let (old, new) = (before.for_key(LIMIT, key).unwrap(), after.for_key(LIMIT, key).unwrap());
+            let expected_primary = if old.primary.node == NodeId(4) { old.backup } else { Some(old.primary) };
+            assert_eq!(Some(new.primary), expected_primary);
         }
     }
 
     #[test]
-    fn the_order_of_members_does_not_matter() {
-        let (one, other) = (members(1..=9), members((1..=9).rev()));
-        assert!((0..1000).map(KeyHash).all(|key| one.of(LIMIT, key) == other.of(LIMIT, key)));
+    fn member_order_does_not_affect_owners() {
+        let (forward, reversed) = (owners_with_ids(1..=9), owners_with_ids((1..=9).rev()));
+        assert!((0..1000).map(KeyHash).all(|key| forward.for_key(LIMIT, key) == reversed.for_key(LIMIT, key)));
     }
 
     #[test]
-    fn a_node_that_is_alone_owns_all_keys_and_without_members_there_is_no_owner() {
-        let alone = members([3]).of(LIMIT, KeyHash(1)).unwrap();
+    fn single_node_owns_all_keys_and_empty_cluster_has_no_owner() {
+        let alone = owners_with_ids([3]).for_key(LIMIT, KeyHash(1)).unwrap();
         assert_eq!((alone.primary.node, alone.backup), (NodeId(3), None));
-        assert_eq!(Owners::default().of(LIMIT, KeyHash(1)), None);
+        assert_eq!(Owners::default().for_key(LIMIT, KeyHash(1)), None);
     }
 }

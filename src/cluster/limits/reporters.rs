@@ -7,7 +7,7 @@ use super::owner_table::Reporter;
 use crate::base::Actor;
 
 /// A number is reused once its actor has been silent this long and no row refers to it.
-const KEPT: Duration = Duration::from_secs(60);
+const IDLE_RETENTION: Duration = Duration::from_secs(60);
 
 /// Actors and their numbers.
 #[derive(Debug, Default)]
@@ -19,14 +19,14 @@ pub struct Reporters {
 
 impl Reporters {
     /// Returns the number of `actor` and marks it active, or `None` if no numbers are left.
-    pub fn number(&mut self, now: Instant, actor: Actor) -> Option<Reporter> {
+    pub fn get_or_assign(&mut self, now: Instant, actor: Actor) -> Option<Reporter> {
         if let Some((number, last_report)) = self.numbers.get_mut(&actor) {
             *last_report = now;
             return Some(*number);
         }
         let number = match self.free.pop() {
             Some(number) => number,
-            None if self.actors.len() < Reporter::MOST => {
+            None if self.actors.len() < Reporter::MAX_COUNT => {
                 self.actors.push(None);
                 Reporter(self.actors.len() as u16 - 1)
             }
@@ -43,15 +43,15 @@ impl Reporters {
     }
 
     /// Frees the numbers of long-silent actors, unless they are still `in_use`.
-    pub fn forget_silent(&mut self, now: Instant, in_use: impl Fn(Reporter) -> bool) {
+    pub fn release_idle(&mut self, now: Instant, in_use: impl Fn(Reporter) -> bool) {
         let (actors, free) = (&mut self.actors, &mut self.free);
         self.numbers.retain(|_, (number, last_report)| {
-            let kept = now.saturating_duration_since(*last_report) <= KEPT || in_use(*number);
-            if !kept {
+            let keep = now.saturating_duration_since(*last_report) <= IDLE_RETENTION || in_use(*number);
+            if !keep {
                 actors[usize::from(number.0)] = None;
                 free.push(*number);
             }
-            kept
+            keep
         });
     }
 }
@@ -66,27 +66,27 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_kept_while_its_actor_reports_or_a_row_names_it() {
+    fn number_is_kept_while_active_or_referenced_by_row() {
         let start = time::now();
         let mut reporters = Reporters::default();
-        let first = reporters.number(start, actor(1)).unwrap();
-        let second = reporters.number(start, actor(2)).unwrap();
+        let first = reporters.get_or_assign(start, actor(1)).unwrap();
+        let second = reporters.get_or_assign(start, actor(2)).unwrap();
         assert_ne!(first, second);
-        let later = start + KEPT;
-        assert_eq!(reporters.number(later, actor(1)), Some(first));
-        reporters.forget_silent(later + Duration::from_millis(1), |number| number == second);
+        let later = start + IDLE_RETENTION;
+        assert_eq!(reporters.get_or_assign(later, actor(1)), Some(first));
+        reporters.release_idle(later + Duration::from_millis(1), |number| number == second);
         assert_eq!(reporters.actor(second), Some(actor(2)));
-        reporters.forget_silent(later + Duration::from_millis(1), |_| false);
+        reporters.release_idle(later + Duration::from_millis(1), |_| false);
         assert_eq!((reporters.actor(first), reporters.actor(second)), (Some(actor(1)), None));
-        assert_eq!(reporters.number(later, actor(3)), Some(second));
+        assert_eq!(reporters.get_or_assign(later, actor(3)), Some(second));
     }
 
     #[test]
     fn numbers_are_bounded() {
         let (start, mut reporters) = (time::now(), Reporters::default());
-        for node in 0..Reporter::MOST as u64 {
-            assert!(reporters.number(start, actor(node)).is_some());
+        for node in 0..Reporter::MAX_COUNT as u64 {
+            assert!(reporters.get_or_assign(start, actor(node)).is_some());
         }
-        assert_eq!(reporters.number(start, actor(u64::MAX)), None);
+        assert_eq!(reporters.get_or_assign(start, actor(u64::MAX)), None);
     }
 }

@@ -10,7 +10,7 @@ use super::LimitedKey;
 use crate::base::Actor;
 
 /// How long a node's last claim is remembered, so that a delayed duplicate reserves nothing.
-const REMEMBER_FOR: Duration = Duration::from_secs(1);
+const FINISHED_RETENTION: Duration = Duration::from_secs(1);
 
 /// One node's last claim on one key.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Reservation {
     pub(super) tokens: u32,
     /// The part of `tokens` that this claim added.
     pub(super) granted: u32,
-    pub(super) at: Instant,
+    pub(super) renewed_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -41,13 +41,13 @@ impl Reservations {
         self.active.get(&key)?.get(&holder)
     }
 
-    /// If this claim or a later one has been handled, returns the tokens granted to this one.
-    pub(super) fn duplicate(&self, key: LimitedKey, holder: Actor, seq: u32) -> Option<u32> {
-        let (last, granted) = match self.get(key, holder) {
+    /// If claim `seq` or a later claim has been handled, returns the tokens granted to `seq`.
+    pub(super) fn granted_if_duplicate(&self, key: LimitedKey, holder: Actor, seq: u32) -> Option<u32> {
+        let (last_seq, granted) = match self.get(key, holder) {
             Some(reservation) => (reservation.seq, reservation.granted),
             None => (*self.finished.get(&(key, holder))?, 0),
         };
-        match seq.wrapping_sub(last).cast_signed() {
+        match seq.wrapping_sub(last_seq).cast_signed() {
             0 => Some(granted),
             ..0 => Some(0),
             1.. => None,
@@ -67,7 +67,7 @@ impl Reservations {
             }
         }
         self.finished.insert((key, holder), reservation.seq);
-        self.expiry.push_back((reservation.at + REMEMBER_FOR, (key, holder), reservation.seq));
+        self.expiry.push_back((reservation.renewed_at + FINISHED_RETENTION, (key, holder), reservation.seq));
     }
 
     /// Tokens of `key` that are reserved for nodes other than `except`.
@@ -86,13 +86,13 @@ impl Reservations {
     /// Restarts the age of all reservations. Their holders could not renew them while this node
     /// stalled.
     pub(super) fn renew_all(&mut self, now: Instant) {
-        let all = self.active.values_mut().flat_map(BTreeMap::values_mut);
-        all.for_each(|reservation| reservation.at = now);
+        let reservations = self.active.values_mut().flat_map(BTreeMap::values_mut);
+        reservations.for_each(|reservation| reservation.renewed_at = now);
     }
 
     /// Forgets finished claims that are too old to be duplicated.
     pub(super) fn forget_finished(&mut self, now: Instant) {
-        while let Some((_, id, seq)) = self.expiry.pop_front_if(|(until, ..)| *until <= now) {
+        while let Some((_, id, seq)) = self.expiry.pop_front_if(|(expires_at, ..)| *expires_at <= now) {
             if self.finished.get(&id) == Some(&seq) {
                 self.finished.remove(&id);
             }
@@ -108,22 +108,22 @@ mod tests {
     const KEY: LimitedKey = (LimitId(1), KeyHash(2));
 
     #[test]
-    fn a_claim_that_arrives_after_its_release_reserves_nothing() {
+    fn claim_arriving_after_release_reserves_nothing() {
         let (now, holder) = (time::now(), Actor { node: NodeId(1), boot: BootId::new(1) });
         let mut reservations = Reservations::default();
-        let claim = Reservation { seq: u32::MAX, total: 0, tokens: 2, granted: 2, at: now };
+        let claim = Reservation { seq: u32::MAX, total: 0, tokens: 2, granted: 2, renewed_at: now };
         reservations.set(KEY, holder, claim);
-        assert_eq!(reservations.duplicate(KEY, holder, u32::MAX), Some(2));
-        assert_eq!(reservations.duplicate(KEY, holder, 0), None, "sequence numbers wrap");
+        assert_eq!(reservations.granted_if_duplicate(KEY, holder, u32::MAX), Some(2));
+        assert_eq!(reservations.granted_if_duplicate(KEY, holder, 0), None, "sequence numbers wrap");
         assert_eq!(
             (reservations.reserved(KEY, None), reservations.reserved(KEY, Some(holder))),
             (2, 0)
         );
 
         reservations.set(KEY, holder, Reservation { seq: 0, tokens: 0, granted: 0, ..claim });
-        assert_eq!(reservations.duplicate(KEY, holder, u32::MAX), Some(0));
+        assert_eq!(reservations.granted_if_duplicate(KEY, holder, u32::MAX), Some(0));
         assert_eq!(reservations.reserved(KEY, None), 0);
-        reservations.forget_finished(now + REMEMBER_FOR);
+        reservations.forget_finished(now + FINISHED_RETENTION);
         assert!(reservations.finished.is_empty() && reservations.active.is_empty());
     }
 }

@@ -4,9 +4,9 @@
 //!
 //! ```text
 //!   usage ─drain─▶ report ─┬─▶ the owner's table ─ level ─▶ back to the reporter
-//!                          │         ├─ to reporters whose view is wrong by now
-//!                          │         └─ runs low: to all members, so that the quiet ones report
-//!                          └─▶ the backup's table, without an answer
+//!                          │         ├─ level ─▶ other reporters whose view is outdated
+//!                          │         └─ low-level warning ─▶ all members, so that they report
+//!                          └─▶ the backup's table (no response)
 //! ```
 //!
 //! The diagram shows optimistic limits. Exact limits reserve tokens instead (`claims`, `grants`).
@@ -52,7 +52,7 @@ use super::requests::RequestId;
 use super::reservations::Reservations;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::wire::limits::{
-    Levels as LevelRows, LowKeyRow, LowKeys, MOST_LOW_KEYS, MOST_REPORTS, ReportRow, Reports,
+    Levels as LevelRows, LowKeyRow, LowKeys, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS, ReportRow, Reports,
 };
 use crate::crdt::CounterReport;
 use crate::traffic::cluster_api::LimitCatalog;
@@ -61,17 +61,17 @@ use crate::traffic::limiter::ticks::ticks;
 use crate::traffic::{LevelSink, LevelUpdate, UsageReport, UsageSource};
 
 /// Every changed key is reported at least this often (T in `docs/internals/limits.md`).
-pub const INTERVAL: Duration = Duration::from_millis(200);
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between polls for urgent reports while there is traffic.
-pub const BUSY: Duration = Duration::from_millis(5);
+pub const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// After this long without traffic, usage is polled only once per interval, or when it is urgent.
-const QUIET_AFTER: Duration = Duration::from_secs(1);
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A poll that is this late indicates that this node stalled.
-const STALL: Duration = Duration::from_millis(50);
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// Maximum number of reports taken from the limiter in one poll.
-const MOST_DRAINED: usize = 8192;
+const MAX_REPORTS_PER_POLL: usize = 8192;
 /// Bytes sent per report: one row to the owner and one to the backup.
-const REPORTED: usize = 56;
+const BYTES_PER_REPORT: usize = 56;
 
 /// Counters since start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -91,10 +91,10 @@ pub struct LimitSyncCounts {
 /// Exchange of reports and levels with the other nodes.
 #[derive(Debug)]
 pub struct LimitSync {
-    own: Actor,
-    began: Instant,
+    local: Actor,
+    started_at: Instant,
     unix_ms: u64,
-    secret: u64,
+    hash_seed: u64,
     interval: Duration,
     owners: Owners,
     newcomers: Newcomers,
@@ -116,15 +116,15 @@ pub struct LimitSync {
     paced_until: Instant,
     /// The largest send budget seen, in bytes. Handover uses only the upper half of it.
     full_budget: usize,
-    changes: u64,
+    change_count: u64,
     reporters: Reporters,
-    links: BTreeMap<Actor, OwnerLink>,
+    owner_links: BTreeMap<Actor, OwnerLink>,
     seq: u32,
     /// Keys with an outdated reporter whose next level is delayed, because it just received one.
     delayed: BTreeSet<(LimitId, KeySlot)>,
     /// Low keys that kept falling after all members were warned.
     falling: BTreeSet<(LimitId, KeySlot)>,
-    out: Outbox,
+    outbox: Outbox,
     /// Queued requests and replies by peer, which are batched under load.
     queued: BTreeMap<Actor, PeerQueue>,
     last_poll: Instant,
@@ -132,31 +132,31 @@ pub struct LimitSync {
     next_interval: Instant,
     last_traffic: Option<Instant>,
     /// The last poll could not report all usage.
-    behind: bool,
+    has_backlog: bool,
     drained: Vec<UsageReport>,
     /// Counters since start.
     pub totals: LimitSyncCounts,
 }
 
 impl LimitSync {
-    /// Creates the state for the node `own`, without peers. `unix_ms` is the current wall-clock
-    /// time, `secret` is a hash seed private to this node, and `interval` is the maximum time
-    /// between reports of a changing key.
-    pub fn new(own: Actor, now: Instant, unix_ms: u64, secret: u64, interval: Duration) -> Self {
+    /// Creates the state for the node `local`, without peers. `unix_ms` is the current wall-clock
+    /// time, `hash_seed` is private to this node, and `interval` is the maximum time between
+    /// reports of a changing key.
+    pub fn new(local: Actor, now: Instant, unix_ms: u64, hash_seed: u64, interval: Duration) -> Self {
         LimitSync {
-            own,
-            began: now,
+            local,
+            started_at: now,
             unix_ms,
-            secret,
+            hash_seed,
             interval,
-            owners: Owners::new([own]),
-            newcomers: Newcomers::new(own),
+            owners: Owners::new([local]),
+            newcomers: Newcomers::new(local),
             handover: Handover::default(),
             tables: BTreeMap::new(),
             foreign: ForeignLimits::default(),
             catalog: None,
             placed_for_legacy: None,
-            peers: Links::new(own, now),
+            peers: Links::new(local, now),
             claims: Claims::default(),
             legacy_requests: BTreeMap::new(),
             reservations: Reservations::default(),
@@ -164,39 +164,39 @@ impl LimitSync {
             last_run: now,
             paced_until: now,
             full_budget: 0,
-            changes: 0,
+            change_count: 0,
             reporters: Reporters::default(),
-            links: BTreeMap::new(),
+            owner_links: BTreeMap::new(),
             seq: 0,
             delayed: BTreeSet::new(),
             falling: BTreeSet::new(),
-            out: Outbox::default(),
+            outbox: Outbox::default(),
             queued: BTreeMap::new(),
             last_poll: now,
             next_poll: now,
             next_interval: now,
             last_traffic: None,
-            behind: false,
+            has_backlog: false,
             drained: Vec::new(),
             totals: LimitSyncCounts::default(),
         }
     }
 
-    /// When to poll next.
-    pub fn due(&self) -> Instant {
+    /// Returns when to poll next.
+    pub fn next_deadline(&self) -> Instant {
         let queued = self.queued.values().filter(|queued| !queued.records.is_empty());
         let legacy = self.legacy_requests.values().next().map(|request| request.deadline);
-        let others = queued.map(|queued| queued.next).chain(legacy).chain(self.exchange_due());
-        others.fold(self.next_poll, Instant::min)
+        let deadlines = queued.map(|queued| queued.next_send).chain(legacy).chain(self.next_exchange_deadline());
+        deadlines.fold(self.next_poll, Instant::min)
     }
 
     /// Schedules the next poll as early as the minimum poll interval allows.
     pub fn poll_soon(&mut self, now: Instant) {
-        self.next_poll = self.next_poll.min(now.max(self.last_poll + BUSY));
+        self.next_poll = self.next_poll.min(now.max(self.last_poll + BUSY_POLL_INTERVAL));
     }
 
-    /// Sets the members that share the limits, with their generations; this node included, unless
-    /// it leaves.
+    /// Sets the members that share the limits, with their generations. The list includes this node
+    /// unless it is leaving.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)], levels: &dyn LevelSink) {
         let owners = self.owners.with_members(members.iter().map(|(actor, _)| *actor));
         if owners == self.owners {
@@ -204,39 +204,39 @@ impl LimitSync {
         }
         self.newcomers.set_members(now, members);
         self.change_owners(now, owners);
-        let there: BTreeSet<Actor> = self.owners.members().iter().copied().collect();
-        self.links.retain(|peer, _| there.contains(peer));
-        self.queued.retain(|peer, _| there.contains(peer));
+        let current_members: BTreeSet<Actor> = self.owners.members().iter().copied().collect();
+        self.owner_links.retain(|peer, _| current_members.contains(peer));
+        self.queued.retain(|peer, _| current_members.contains(peer));
         if !self.has_peers() {
-            self.tables.keys().for_each(|limit| self.apply_own_levels(now, *limit, levels));
+            self.tables.keys().for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
         }
     }
 
     fn change_owners(&mut self, now: Instant, owners: Owners) {
         let former = std::mem::replace(&mut self.owners, owners);
-        self.handover.begin(former, self.tables.keys().copied());
-        self.catch_up.expect_all(now);
-        self.send_all_now(now);
+        self.handover.start_scan(former, self.tables.keys().copied());
+        self.catch_up.mark_all_out_of_sync(now);
+        self.schedule_full_report(now);
     }
 
     /// Whether all usage has been reported and the owner tables handed over, so this node may
     /// leave.
     pub fn has_sent_all(&self) -> bool {
         !self.has_peers()
-            || !self.behind
+            || !self.has_backlog
                 && self.handover.is_done()
                 && self.claims.is_empty()
                 && self.peers_agree()
     }
 
     /// Schedules an immediate poll that reports all outstanding usage.
-    pub fn send_all_now(&mut self, now: Instant) {
+    pub fn schedule_full_report(&mut self, now: Instant) {
         (self.next_poll, self.next_interval) = (self.next_poll.min(now), now);
     }
 
     /// Whether other nodes share the limits.
     fn has_peers(&self) -> bool {
-        self.owners.members().iter().any(|member| *member != self.own)
+        self.owners.members().iter().any(|member| *member != self.local)
     }
 
     /// The owners of keys.
@@ -244,59 +244,59 @@ impl LimitSync {
         &self.owners
     }
 
-    /// Polls this node's usage if a poll is due, and queues about `bytes` of new reports at most
-    /// for [`LimitSync::payloads`]. Returns whether more reports are waiting.
+    /// Polls this node's usage if a poll is due, and queues up to about `budget_bytes` of reports
+    /// for [`LimitSync::take_payloads`]. Returns whether more reports are waiting.
     pub fn poll(
         &mut self,
         now: Instant,
         usage: &dyn UsageSource,
         levels: &dyn LevelSink,
-        bytes: usize,
+        budget_bytes: usize,
     ) -> bool {
         if now < self.next_poll {
             return false;
         }
-        let late = now.saturating_duration_since(self.next_poll);
-        if late > STALL {
-            self.links.values_mut().for_each(|link| link.discount_stall(late));
+        let lateness = now.saturating_duration_since(self.next_poll);
+        if lateness > STALL_THRESHOLD {
+            self.owner_links.values_mut().for_each(|link| link.discount_stall(lateness));
         }
         self.last_poll = now;
-        self.full_budget = self.full_budget.max(bytes);
+        self.full_budget = self.full_budget.max(budget_bytes);
         self.detect_stall(now);
         self.expire_reservations(now, levels);
-        self.forget_fetches(now);
-        let all = now >= self.next_interval;
-        let mut more = false;
-        if bytes > 0 {
+        self.expire_fetches(now);
+        let interval_elapsed = now >= self.next_interval;
+        let mut has_more = false;
+        if budget_bytes > 0 {
             let mut drained = std::mem::take(&mut self.drained);
-            let most = (bytes / REPORTED).clamp(1, MOST_DRAINED);
-            usage.drain(now, all, most, &mut drained);
-            more = drained.len() == most;
+            let max_reports = (budget_bytes / BYTES_PER_REPORT).clamp(1, MAX_REPORTS_PER_POLL);
+            usage.drain(now, interval_elapsed, max_reports, &mut drained);
+            has_more = drained.len() == max_reports;
             for report in drained.drain(..) {
                 self.last_traffic = Some(now);
-                self.route(now, report, levels);
+                self.route_report(now, report, levels);
             }
             self.drained = drained;
-            if !more {
+            if !has_more {
                 // Handover leaves half of the send budget, so that reports never have to wait.
-                self.hand_over(now, levels, bytes.saturating_sub(self.full_budget / 2) / 2);
+                self.hand_over(now, levels, budget_bytes.saturating_sub(self.full_budget / 2) / 2);
             }
         }
-        self.behind = more || bytes == 0;
-        self.check_links(now, usage, levels);
-        self.correct_delayed(now, levels);
-        if all {
+        self.has_backlog = has_more || budget_bytes == 0;
+        self.check_link_timeouts(now, usage, levels);
+        self.send_delayed_levels(now, levels);
+        if interval_elapsed {
             // Reports that exceeded the budget are sent at the next poll.
-            self.next_interval = now + if more { BUSY } else { self.interval };
-            self.correct_all(now, levels);
+            self.next_interval = now + if has_more { BUSY_POLL_INTERVAL } else { self.interval };
+            self.send_periodic_levels(now, levels);
             self.sweep(now, levels);
         }
-        let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < QUIET_AFTER)
-            || self.links.values().any(OwnerLink::waiting)
+        let busy = self.last_traffic.is_some_and(|at| now.duration_since(at) < IDLE_AFTER)
+            || self.owner_links.values().any(OwnerLink::is_waiting)
             || !self.handover.is_done()
             || self.reservations.iter().next().is_some();
-        self.next_poll = now + if busy { BUSY } else { self.interval };
-        more
+        self.next_poll = now + if busy { BUSY_POLL_INTERVAL } else { self.interval };
+        has_more
     }
 
     /// Handles a peer's reports.
@@ -307,18 +307,18 @@ impl LimitSync {
         reports: &Reports,
         levels: &dyn LevelSink,
     ) {
-        let limit = self.resolve(reports.limit);
-        let Some(meter) = self.limit_table(now, limit, Some(reports.counts), levels) else {
+        let limit = self.resolve_limit_id(reports.limit);
+        let Some(meter) = self.ensure_table(now, limit, Some(reports.algorithm), levels) else {
             return;
         };
         // This node sends levels to busy peers, so it must poll frequently too.
         self.last_traffic = Some(now);
-        let source = ReportSource { actor: from, seq: reports.seq, wants: reports.seq != 0 };
-        for row in reports.rows.iter().take(MOST_REPORTS) {
+        let source = ReportSource { actor: from, seq: reports.seq, wants_response: reports.seq != 0 };
+        for row in reports.rows.iter().take(MAX_REPORT_ROWS) {
             let counter =
                 CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
             let key = KeyHash(u64::from_be_bytes(row.key));
-            self.fold(now, limit, &meter, &source, (key, counter, row.level), levels);
+            self.apply_report(now, limit, &meter, &source, (key, counter, row.level), levels);
         }
         self.poll_soon(now);
     }
@@ -331,19 +331,19 @@ impl LimitSync {
         message: &LevelRows,
         levels: &dyn LevelSink,
     ) {
-        let limit = self.resolve(message.limit);
+        let limit = self.resolve_limit_id(message.limit);
         let keys: Vec<KeyHash> =
             message.rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();
         if message.seq != 0
-            && let Some(link) = self.links.get_mut(&from)
+            && let Some(link) = self.owner_links.get_mut(&from)
         {
-            link.record_answer(now, message.seq);
+            link.record_response(now, message.seq);
             link.drop_superseded(limit, &keys, message.seq);
         }
         for (key, row) in keys.into_iter().zip(&message.rows) {
-            // Accept levels only from the key's current authority. Another node's level may be
+            // Accept levels only from the key's current responder. Another node's level may be
             // stale or incomplete.
-            if self.authority(now, limit, key) == Some(from) {
+            if self.responder(now, limit, key) == Some(from) {
                 let level = LevelUpdate { level: row.level, acked: row.acked, remote: row.remote };
                 levels.apply_level(now, limit, key, level);
             }
@@ -358,10 +358,10 @@ impl LimitSync {
         low_keys: &LowKeys,
         levels: &dyn LevelSink,
     ) {
-        let limit = self.resolve(low_keys.limit);
-        for LowKeyRow { key, level } in low_keys.rows.iter().take(MOST_LOW_KEYS).copied() {
+        let limit = self.resolve_limit_id(low_keys.limit);
+        for LowKeyRow { key, level } in low_keys.rows.iter().take(MAX_LOW_KEY_ROWS).copied() {
             let key = KeyHash(u64::from_be_bytes(key));
-            if self.authority(now, limit, key) == Some(from) {
+            if self.responder(now, limit, key) == Some(from) {
                 levels.apply_low_level(now, limit, key, level);
                 self.last_traffic = Some(now);
             }
@@ -370,16 +370,16 @@ impl LimitSync {
     }
 
     /// The number of keys that this node owns or backs up, and the number of their rows.
-    pub fn rows(&self) -> (usize, usize) {
+    pub fn key_and_row_counts(&self) -> (usize, usize) {
         self.tables
             .values()
-            .map(|table| table.keys.held())
-            .fold((0, 0), |sum, held| (sum.0 + held.0, sum.1 + held.1))
+            .map(|table| table.keys.counts())
+            .fold((0, 0), |sum, table_counts| (sum.0 + table_counts.0, sum.1 + table_counts.1))
     }
 
     /// Memory used by all owner tables, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.tables.values().map(|table| table.keys.bytes()).sum()
+    pub fn memory_usage(&self) -> usize {
+        self.tables.values().map(|table| table.keys.memory_usage()).sum()
     }
 
     /// Reports that the owner tables had no room for, cumulative.
@@ -394,87 +394,88 @@ impl LimitSync {
 
     /// The highest smoothed round-trip time to a peer, or zero if none is known.
     pub fn rtt(&self) -> Duration {
-        self.links.values().map(OwnerLink::rtt).fold(self.peers.slowest_rtt(), Duration::max)
+        self.owner_links.values().map(OwnerLink::rtt).fold(self.peers.slowest_rtt(), Duration::max)
     }
 
     /// The node that currently responds to reports of a key: its primary, or its backup while the
     /// primary is silent or new.
-    pub fn authority(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<Actor> {
-        let KeyOwners { primary, backup } = self.owners.of(limit, key)?;
+    pub fn responder(&self, now: Instant, limit: LimitId, key: KeyHash) -> Option<Actor> {
+        let KeyOwners { primary, backup } = self.owners.for_key(limit, key)?;
         match backup {
-            Some(backup) if self.stands_in(now, primary, backup) => Some(backup),
+            Some(backup) if self.backup_stands_in(now, primary, backup) => Some(backup),
             _ => Some(primary),
         }
     }
 
     /// Whether `backup` responds instead of `primary`, because the primary is silent or has not
     /// received its keys yet.
-    fn stands_in(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
-        let new = self.newcomers.defers(now, primary, backup);
-        self.given_up(now, primary) || (new && !self.given_up(now, backup))
+    fn backup_stands_in(&self, now: Instant, primary: Actor, backup: Actor) -> bool {
+        let primary_is_new = self.newcomers.defers_to_backup(now, primary, backup);
+        self.is_failed_over(now, primary) || (primary_is_new && !self.is_failed_over(now, backup))
     }
 
-    fn given_up(&self, now: Instant, peer: Actor) -> bool {
-        self.links.get(&peer).is_some_and(|link| link.given_up(now))
+    fn is_failed_over(&self, now: Instant, peer: Actor) -> bool {
+        self.owner_links.get(&peer).is_some_and(|link| link.is_failed_over(now))
     }
 
     fn table_time(&self, now: Instant) -> TableTime {
-        TableTime::new(ticks(self.began, now))
+        TableTime::new(ticks(self.started_at, now))
     }
 
     /// Delivers a report to the owner and the backup of its key.
-    fn route(&mut self, now: Instant, report: UsageReport, levels: &dyn LevelSink) {
+    fn route_report(&mut self, now: Instant, report: UsageReport, levels: &dyn LevelSink) {
         let UsageReport { limit, key, .. } = report;
-        let Some(KeyOwners { primary, backup }) = self.owners.of(limit, key) else { return };
+        let Some(KeyOwners { primary, backup }) = self.owners.for_key(limit, key) else { return };
         // After a failover the owner still gets all reports, because it may be serving other nodes.
-        let (asked, other) = match backup {
-            Some(backup) if self.stands_in(now, primary, backup) => (backup, Some(primary)),
+        let (responder, other_owner) = match backup {
+            Some(backup) if self.backup_stands_in(now, primary, backup) => (backup, Some(primary)),
             backup => (primary, backup),
         };
-        self.deliver(now, asked, &report, true, levels);
-        if let Some(other) = other {
-            self.deliver(now, other, &report, false, levels);
+        self.deliver_report(now, responder, &report, true, levels);
+        if let Some(other_owner) = other_owner {
+            self.deliver_report(now, other_owner, &report, false, levels);
         }
     }
 
-    fn deliver(
+    fn deliver_report(
         &mut self,
         now: Instant,
         to: Actor,
         report: &UsageReport,
-        wants: bool,
+        wants_response: bool,
         levels: &dyn LevelSink,
     ) {
         let UsageReport { limit, key, total, tenure, recent, level } = *report;
-        if to == self.own {
-            let Some(meter) = self.limit_table(now, limit, None, levels) else { return };
-            let source = ReportSource { actor: to, seq: 0, wants };
+        if to == self.local {
+            let Some(meter) = self.ensure_table(now, limit, None, levels) else { return };
+            let source = ReportSource { actor: to, seq: 0, wants_response };
             let counter = CounterReport { total: total as u32, tenure, recent };
-            self.fold(now, limit, &meter, &source, (key, counter, level), levels);
+            self.apply_report(now, limit, &meter, &source, (key, counter, level), levels);
             return;
         }
-        if let Entry::Vacant(counts) = self.out.counts.entry(limit) {
-            let Some(spec) = levels.limit_spec(limit, self.began) else { return };
-            counts.insert(spec.algorithm.into());
+        if let Entry::Vacant(vacant) = self.outbox.algorithms.entry(limit) {
+            let Some(spec) = levels.limit_spec(limit, self.started_at) else { return };
+            vacant.insert(spec.algorithm.into());
         }
         let row = ReportRow::from(*report);
-        self.out.reports.entry((to, limit, wants)).or_default().push(row);
+        self.outbox.reports.entry((to, limit, wants_response)).or_default().push(row);
     }
 
-    fn check_links(&mut self, now: Instant, usage: &dyn UsageSource, levels: &dyn LevelSink) {
-        let mut again = BTreeSet::new();
-        for link in self.links.values_mut().filter(|link| link.waiting()) {
+    /// Estimates remote usage, resends reports and counts failovers for owners that are silent.
+    fn check_link_timeouts(&mut self, now: Instant, usage: &dyn UsageSource, levels: &dyn LevelSink) {
+        let mut to_resend = BTreeSet::new();
+        for link in self.owner_links.values_mut().filter(|link| link.is_waiting()) {
             let actions = link.check_timeouts(now);
-            for (limit, key, during) in actions.assume {
-                levels.apply_owner_silence(now, limit, key, during);
+            for (limit, key, elapsed) in actions.estimate {
+                levels.apply_owner_silence(now, limit, key, elapsed);
             }
-            again.extend(actions.resend);
-            self.totals.failovers += u64::from(actions.gave_up);
+            to_resend.extend(actions.resend);
+            self.totals.failovers += u64::from(actions.failed_over);
         }
-        for (limit, key) in again {
+        for (limit, key) in to_resend {
             if let Some(report) = usage.report(now, limit, key) {
                 self.totals.resent += 1;
-                self.route(now, report, levels);
+                self.route_report(now, report, levels);
             }
         }
     }

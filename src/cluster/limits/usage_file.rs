@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use crate::base::id::stable_hash;
 use crate::cluster::wire::encoding::{decode, encode};
-use crate::cluster::wire::limits::Counts;
+use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::{LimitInfo, UsageRecords, UsageRow};
 use crate::traffic::cluster_api::SavedBuckets;
 
 const MAGIC: &[u8] = b"tidegate usage 1\n";
 /// Rows in a block of local buckets. This keeps a block below the decoder's memory limit.
-const LOCAL_ROWS: usize = 128;
+const LOCAL_ROWS_PER_BLOCK: usize = 128;
 
 /// The table that a block belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +64,8 @@ impl UsageFile {
     pub fn push_local(&mut self, unix_ms: u64, saved: &SavedBuckets) {
         let window_left = saved.window_left.as_millis() as u64;
         let counts = saved.algorithm.into();
-        let limit = LimitInfo { id: saved.limit.0, counts, max_keys: 0, window_left };
-        for chunk in saved.used.chunks(LOCAL_ROWS) {
+        let limit = LimitInfo { id: saved.limit.0, algorithm: counts, max_keys: 0, window_left_ms: window_left };
+        for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
             let rows = chunk.iter().map(|(key, used)| UsageRow {
                 key: key.0.to_be_bytes(),
                 used: *used,
@@ -113,22 +113,23 @@ pub fn read(
         let Some(table) = known else { continue };
         // If the clock went backward, no time has passed.
         let elapsed = Duration::from_millis(unix_ms.saturating_sub(u64::from_be_bytes(*saved_ms)));
-        if let Some(records) = age(decode(body).map_err(|_| Corrupt)?, elapsed) {
+        if let Some(records) = age_records(decode(body).map_err(|_| Corrupt)?, elapsed) {
             restore(table, records);
         }
     }
     Ok(())
 }
 
-fn age(mut records: UsageRecords, elapsed: Duration) -> Option<UsageRecords> {
-    match records.limit.counts {
-        Counts::Bucket { rate, .. } => {
+/// Subtracts the refill during `elapsed`. Returns `None` if the records' window has ended.
+fn age_records(mut records: UsageRecords, elapsed: Duration) -> Option<UsageRecords> {
+    match records.limit.algorithm {
+        WireAlgorithm::Bucket { rate, .. } => {
             let refill = (rate * elapsed.as_secs_f64()) as f32;
             records.rows.iter_mut().for_each(|row| row.used -= refill);
         }
-        Counts::Window { .. } => {
-            let left = records.limit.window_left.saturating_sub(elapsed.as_millis() as u64);
-            records.limit.window_left = Some(left).filter(|left| *left > 0)?;
+        WireAlgorithm::Window { .. } => {
+            let remaining_ms = records.limit.window_left_ms.saturating_sub(elapsed.as_millis() as u64);
+            records.limit.window_left_ms = Some(remaining_ms).filter(|remaining_ms| *remaining_ms > 0)?;
         }
     }
     records.rows.retain(|row| row.used > 0.0);
@@ -147,9 +148,9 @@ mod tests {
 
     /// A file in which one key has used 10 tokens of a bucket and 10 of a window that ends in a
     /// minute.
-    fn file() -> Vec<u8> {
+    fn sample_file() -> Vec<u8> {
         let bucket = Algorithm::TokenBucket(Quota { rate: 0.1, burst: 100.0 });
-        let window = Counts::Window { limit: 100, length: 3_600_000 }.algorithm().unwrap();
+        let window = WireAlgorithm::Window { limit: 100, window_ms: 3_600_000 }.to_algorithm().unwrap();
         let mut file = UsageFile::default();
         for (algorithm, seconds_left) in [(bucket, 0), (window, 60)] {
             let (window_left, used) = (Duration::from_secs(seconds_left), vec![(KeyHash(7), 10.0)]);
@@ -170,15 +171,15 @@ mod tests {
 
     #[test]
     fn downtime_refills_buckets_and_ends_windows() {
-        assert_eq!(usage_at(&file(), SAVED_MS + 50_000), Ok(vec![5.0, 10.0]));
-        assert_eq!(usage_at(&file(), SAVED_MS + 60_000), Ok(vec![4.0]));
-        assert_eq!(usage_at(&file(), SAVED_MS + 200_000), Ok(vec![]));
-        assert_eq!(usage_at(&file(), 0), Ok(vec![10.0, 10.0]));
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 50_000), Ok(vec![5.0, 10.0]));
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 60_000), Ok(vec![4.0]));
+        assert_eq!(usage_at(&sample_file(), SAVED_MS + 200_000), Ok(vec![]));
+        assert_eq!(usage_at(&sample_file(), 0), Ok(vec![10.0, 10.0]));
     }
 
     #[test]
     fn every_truncation_and_bit_flip_is_detected() {
-        let file = file();
+        let file = sample_file();
         for index in 0..file.len() {
             assert_eq!(usage_at(&file[..index], SAVED_MS), Err(UsageFileError::Corrupt));
             let mut flipped = file.clone();
@@ -189,10 +190,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damage_under_a_valid_checksum_yields_only_positive_usage(
+        fn corruption_with_valid_checksum_yields_only_positive_usage(
             edits in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         ) {
-            let mut content = file();
+            let mut content = sample_file();
             content.truncate(content.len() - 8);
             for (index, byte) in edits {
                 *index.get_mut(&mut content[MAGIC.len()..]) = byte;

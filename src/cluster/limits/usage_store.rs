@@ -14,10 +14,10 @@ use crate::base::whole_file::{self, Access};
 use crate::base::{file, time};
 use crate::traffic::UsageSource;
 
-const FILE: &str = "usage.bin";
-const TEMPORARY: &str = "usage.bin.new";
+const FILE_NAME: &str = "usage.bin";
+const TEMP_FILE_NAME: &str = "usage.bin.new";
 /// A larger file is ignored. It would hold about 50 million keys.
-const MAX_SIZE: u64 = 2 << 30;
+const MAX_FILE_SIZE: u64 = 2 << 30;
 
 /// The owner tables to write, and an optional completion channel.
 type Job = (UsageFile, Option<oneshot::Sender<()>>);
@@ -26,7 +26,7 @@ type Job = (UsageFile, Option<oneshot::Sender<()>>);
 pub(in crate::cluster) struct UsageStore {
     path: PathBuf,
     jobs: SyncSender<Job>,
-    unfinished: Arc<AtomicUsize>,
+    pending_jobs: Arc<AtomicUsize>,
     failing: Arc<AtomicBool>,
 }
 
@@ -35,24 +35,24 @@ impl UsageStore {
     pub(in crate::cluster) fn start(dir: &Path, usage: Arc<dyn UsageSource>) -> io::Result<Self> {
         // There is room for the final save behind a periodic one.
         let (jobs, queue) = sync_channel::<Job>(2);
-        let unfinished = Arc::new(AtomicUsize::new(0));
+        let pending_jobs = Arc::new(AtomicUsize::new(0));
         let failing = Arc::new(AtomicBool::new(false));
         let store = UsageStore {
-            path: dir.join(FILE),
+            path: dir.join(FILE_NAME),
             jobs,
-            unfinished: Arc::clone(&unfinished),
+            pending_jobs: Arc::clone(&pending_jobs),
             failing: Arc::clone(&failing),
         };
-        let (path, temporary) = (dir.join(FILE), dir.join(TEMPORARY));
+        let (path, temp_path) = (dir.join(FILE_NAME), dir.join(TEMP_FILE_NAME));
         std::thread::Builder::new().name("usage writer".to_owned()).spawn(move || {
             for (mut file, done) in queue {
                 let unix_ms = time::unix_ms();
                 usage.save_buckets(time::now(), &mut |saved| file.push_local(unix_ms, &saved));
-                let written =
-                    whole_file::replace_by(&temporary, &path, &file.finish(), Access::PRIVATE);
+                let result =
+                    whole_file::replace_by(&temp_path, &path, &file.finish(), Access::PRIVATE);
                 let path = path.display();
-                let was_failing = failing.swap(written.is_err(), Ordering::Relaxed);
-                match &written {
+                let was_failing = failing.swap(result.is_err(), Ordering::Relaxed);
+                match &result {
                     Err(error) if !was_failing => tracing::warn!(
                         %path, %error,
                         "cannot save rate limit usage; quotas will reset if all nodes stop"
@@ -60,7 +60,7 @@ impl UsageStore {
                     Ok(()) if was_failing => tracing::info!(%path, "saving rate limit usage again"),
                     _ => {}
                 }
-                unfinished.fetch_sub(1, Ordering::Relaxed);
+                pending_jobs.fetch_sub(1, Ordering::Relaxed);
                 done.map(|done| done.send(()));
             }
         })?;
@@ -86,7 +86,7 @@ impl UsageStore {
 
     /// Whether a file is still being written.
     pub(in crate::cluster) fn is_busy(&self) -> bool {
-        self.unfinished.load(Ordering::Relaxed) > 0
+        self.pending_jobs.load(Ordering::Relaxed) > 0
     }
 
     /// Whether the last write failed.
@@ -97,15 +97,15 @@ impl UsageStore {
     /// Writes `file` in the background. `done` is notified afterward, or dropped if the writer is
     /// stuck.
     pub(in crate::cluster) fn save(&self, file: UsageFile, done: Option<oneshot::Sender<()>>) {
-        self.unfinished.fetch_add(1, Ordering::Relaxed);
+        self.pending_jobs.fetch_add(1, Ordering::Relaxed);
         if self.jobs.try_send((file, done)).is_err() {
-            self.unfinished.fetch_sub(1, Ordering::Relaxed);
+            self.pending_jobs.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     fn read(&self) -> io::Result<Vec<u8>> {
         let mut file = file::open(&self.path)?;
-        if file.metadata()?.len() > MAX_SIZE {
+        if file.metadata()?.len() > MAX_FILE_SIZE {
             return Err(io::Error::other("the file is larger than 2 GiB"));
         }
         let mut bytes = Vec::new();

@@ -8,24 +8,24 @@ use crate::balance::{BackendLoad, LoadEntry};
 use crate::base::{Actor, RuleName};
 use crate::cluster::wire::records::{LoadRows, Record};
 
-/// Minimum interval between rounds. Each peer beyond [`NEAR`] adds 10%, so that a node's traffic
-/// barely grows with the cluster.
-const ROUND: Duration = Duration::from_millis(150);
-const NEAR: u32 = 10;
-/// A change of at most `1 / COARSE` of the count is deferred.
-const COARSE: u32 = 32;
+/// Minimum interval between rounds. Each peer beyond [`SMALL_CLUSTER_PEERS`] adds 10%, so that a
+/// node's traffic barely grows with the cluster.
+const ROUND_INTERVAL: Duration = Duration::from_millis(150);
+const SMALL_CLUSTER_PEERS: u32 = 10;
+/// A change of at most `1 / SMALL_CHANGE_DIVISOR` of the count is deferred.
+const SMALL_CHANGE_DIVISOR: u32 = 32;
 /// How long a small change is deferred.
-const SETTLED: Duration = Duration::from_secs(1);
+const SMALL_CHANGE_DELAY: Duration = Duration::from_secs(1);
 /// Interval for resending all non-zero counts: a minimum, and an amount per peer.
-const REFRESH: Duration = Duration::from_secs(10);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_PER_PEER: Duration = Duration::from_secs(1);
 /// Delays after a peer joins at which all counts are sent. The peer may learn of this node later
 /// than this node learns of the peer, and drops its datagrams until then.
-const NEW_PEER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
+const NEW_PEER_RESEND_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
 /// Longest interval that a peer may announce.
-const LONGEST: Duration = Duration::from_secs(3600);
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Rows in one datagram: 9 bytes for the backend, at most 5 for the count.
-const ROWS_PER_PART: usize = 80;
+const ROWS_PER_DATAGRAM: usize = 80;
 
 /// Tracks the local counts to send to peers.
 #[derive(Debug)]
@@ -33,9 +33,9 @@ pub(super) struct LoadSender {
     seq: u64,
     sent: HashMap<u64, (u32, Instant)>,
     /// Backends sent in the last round.
-    repeat: Vec<u64>,
-    next: Instant,
-    refresh: Instant,
+    resend: Vec<u64>,
+    next_round_at: Instant,
+    next_refresh_at: Instant,
     /// Additional times at which all counts are sent.
     extra_refreshes: Vec<Instant>,
 }
@@ -46,61 +46,61 @@ impl LoadSender {
         LoadSender {
             seq: 0,
             sent: HashMap::new(),
-            repeat: Vec::new(),
-            next: now,
-            refresh: now,
+            resend: Vec::new(),
+            next_round_at: now,
+            next_refresh_at: now,
             extra_refreshes: vec![],
         }
     }
 
     /// Whether a round is due.
-    pub(super) fn due(&self, now: Instant) -> bool {
-        now >= self.next
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        now >= self.next_round_at
     }
 
-    /// Builds the next round for `peers` peers from the local counts `own`, keyed by backend ID.
-    /// Returns one record per datagram, and marks the returned counts as sent.
-    pub(super) fn round(&mut self, now: Instant, own: &[(u64, u32)], peers: usize) -> Vec<Record> {
-        let peers = peers as u32;
-        self.next = now + ROUND.max(ROUND / NEAR * peers);
-        let interval = REFRESH.max(REFRESH_PER_PEER * peers);
-        let extra = self.extra_refreshes.extract_if(.., |at| *at <= now).count() > 0;
-        let all = extra || now >= self.refresh;
-        if all {
-            self.refresh = now + interval;
+    /// Builds the next round from `local_counts`, which are keyed by backend ID. Returns one record
+    /// per datagram, and marks the returned counts as sent.
+    pub(super) fn next_round(&mut self, now: Instant, local_counts: &[(u64, u32)], peer_count: usize) -> Vec<Record> {
+        let peer_count = peer_count as u32;
+        self.next_round_at = now + ROUND_INTERVAL.max(ROUND_INTERVAL / SMALL_CLUSTER_PEERS * peer_count);
+        let interval = MIN_REFRESH_INTERVAL.max(REFRESH_PER_PEER * peer_count);
+        let extra_refresh_due = self.extra_refreshes.extract_if(.., |at| *at <= now).count() > 0;
+        let send_all = extra_refresh_due || now >= self.next_refresh_at;
+        if send_all {
+            self.next_refresh_at = now + interval;
         }
-        let repeat: HashSet<u64> = self.repeat.drain(..).collect();
+        let resend: HashSet<u64> = self.resend.drain(..).collect();
         let mut rows = Vec::new();
-        for &(backend, count) in own {
-            let (before, at) = self.sent.get(&backend).copied().unwrap_or((0, now));
-            let change = u64::from(count.abs_diff(before));
-            let large = change * u64::from(COARSE) > u64::from(count.max(before));
-            let changed = change > 0 && (large || now >= at + SETTLED);
+        for &(backend, count) in local_counts {
+            let (last_count, sent_at) = self.sent.get(&backend).copied().unwrap_or((0, now));
+            let change = u64::from(count.abs_diff(last_count));
+            let is_large = change * u64::from(SMALL_CHANGE_DIVISOR) > u64::from(count.max(last_count));
+            let changed = change > 0 && (is_large || now >= sent_at + SMALL_CHANGE_DELAY);
             if changed {
                 self.sent.insert(backend, (count, now));
-                self.repeat.push(backend);
+                self.resend.push(backend);
             }
-            if changed || repeat.contains(&backend) || all && count > 0 {
+            if changed || resend.contains(&backend) || send_all && count > 0 {
                 rows.push((backend, count));
             }
         }
         // Report zero connections for removed backends.
-        let held: HashSet<u64> = own.iter().map(|(backend, _)| *backend).collect();
-        let gone = self.sent.extract_if(|backend, _| !held.contains(backend));
-        rows.extend(gone.filter(|(_, (count, _))| *count > 0).map(|(backend, _)| (backend, 0)));
+        let current_backends: HashSet<u64> = local_counts.iter().map(|(backend, _)| *backend).collect();
+        let removed = self.sent.extract_if(|backend, _| !current_backends.contains(backend));
+        rows.extend(removed.filter(|(_, (count, _))| *count > 0).map(|(backend, _)| (backend, 0)));
         if rows.is_empty() {
             return Vec::new();
         }
         self.seq += 1;
         let (seq, interval) = (self.seq, interval.as_millis() as u32);
-        let part =
-            |rows: &[(u64, u32)]| Record::Load(LoadRows { seq, interval, rows: rows.to_vec() });
-        rows.chunks(ROWS_PER_PART).map(part).collect()
+        let to_record =
+            |rows: &[(u64, u32)]| Record::Load(LoadRows { seq, interval_ms: interval, rows: rows.to_vec() });
+        rows.chunks(ROWS_PER_DATAGRAM).map(to_record).collect()
     }
 
     /// Schedules all counts for the next round and some later rounds, for a newly joined peer.
     pub(super) fn resend_soon(&mut self, now: Instant) {
-        self.extra_refreshes = NEW_PEER.map(|after| now + after).to_vec();
+        self.extra_refreshes = NEW_PEER_RESEND_DELAYS.map(|delay| now + delay).to_vec();
     }
 }
 
@@ -125,7 +125,7 @@ struct PeerLoad {
     seq: u64,
     count: u32,
     /// Each row ages separately, because the update to 0 may be lost while other datagrams arrive.
-    received: Instant,
+    received_at: Instant,
 }
 
 /// The peers' connections to one backend.
@@ -150,40 +150,40 @@ impl LoadReceiver {
     /// periodically, all nodes would pick the same backend between updates. Rows for unknown
     /// backends are dropped, which bounds memory use.
     pub(super) fn receive(&mut self, now: Instant, actor: Actor, load: &LoadRows) {
-        let interval = Duration::from_millis(load.interval.into()).clamp(REFRESH, LONGEST);
-        let new = || Peer { interval, rows: HashMap::new() };
-        let peer = self.peers.entry(actor).or_insert_with(new);
+        let interval = Duration::from_millis(load.interval_ms.into()).clamp(MIN_REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
+        let new_peer = || Peer { interval, rows: HashMap::new() };
+        let peer = self.peers.entry(actor).or_insert_with(new_peer);
         peer.interval = interval;
         for &(backend, count) in &load.rows {
-            let Some(view) = self.backends.get_mut(&backend) else { continue };
-            let latest = PeerLoad { seq: load.seq, count, received: now };
+            let Some(remote_load) = self.backends.get_mut(&backend) else { continue };
+            let latest = PeerLoad { seq: load.seq, count, received_at: now };
             let row =
-                peer.rows.entry(backend).or_insert(PeerLoad { seq: 0, count: 0, received: now });
+                peer.rows.entry(backend).or_insert(PeerLoad { seq: 0, count: 0, received_at: now });
             if latest.seq > row.seq {
-                view.sum = view.sum.saturating_sub(row.count.into()) + u64::from(count);
+                remote_load.sum = remote_load.sum.saturating_sub(row.count.into()) + u64::from(count);
                 *row = latest;
-                view.publish();
+                remote_load.publish();
             }
         }
     }
 
-    /// Recomputes the sums for the current local backends `own`. Removes the peers that `keep`
-    /// rejects, and rows that have not been refreshed for three intervals. After two intervals a
-    /// row counts half, because its connections may or may not still be open.
+    /// Recomputes the sums for `local_backends`. Removes the peers that `keep` rejects, and rows
+    /// that have not been refreshed for three intervals. After two intervals a row counts half,
+    /// because its connections may or may not still be open.
     pub(super) fn refresh(
         &mut self,
         now: Instant,
-        own: &[LoadEntry],
+        local_backends: &[LoadEntry],
         keep: impl Fn(Actor) -> bool,
     ) {
-        let mut sums: HashMap<u64, u64> = own.iter().map(|b| (b.key.id(), 0)).collect();
+        let mut sums: HashMap<u64, u64> = local_backends.iter().map(|b| (b.key.id(), 0)).collect();
         self.peers.retain(|actor, peer| {
             let interval = peer.interval;
             peer.rows.retain(|backend, row| {
                 let Some(sum) = sums.get_mut(backend) else { return false };
-                let fresh = keep(*actor) && now < row.received + 3 * interval;
+                let fresh = keep(*actor) && now < row.received_at + 3 * interval;
                 if fresh {
-                    let stale = now >= row.received + 2 * interval;
+                    let stale = now >= row.received_at + 2 * interval;
                     *sum += u64::from(if stale { row.count / 2 } else { row.count });
                 }
                 fresh
@@ -192,21 +192,21 @@ impl LoadReceiver {
         });
         // Compute the share per rule, because each rule has its own clients.
         let mut rules: HashMap<&RuleName, (u64, u64)> = HashMap::new();
-        for backend in own {
-            let (ours, theirs) = rules.entry(&backend.key.rule).or_default();
-            *ours += u64::from(backend.own);
-            *theirs += sums[&backend.key.id()];
+        for backend in local_backends {
+            let (local_total, remote_total) = rules.entry(&backend.key.rule).or_default();
+            *local_total += u64::from(backend.own);
+            *remote_total += sums[&backend.key.id()];
         }
         self.backends.clear();
-        for backend in own {
-            let (ours, theirs) = rules[&backend.key.rule];
+        for backend in local_backends {
+            let (local_total, remote_total) = rules[&backend.key.rule];
             // Include the connection that is about to be assigned.
-            let share = (ours + 1) as f64 / (ours + theirs + 1) as f64;
+            let share = (local_total + 1) as f64 / (local_total + remote_total + 1) as f64;
             let id = backend.key.id();
             let loads = backend.loads.iter().map(Arc::downgrade).collect();
-            let view = RemoteLoad { sum: sums[&id], share, loads };
-            view.publish();
-            self.backends.insert(id, view);
+            let remote_load = RemoteLoad { sum: sums[&id], share, loads };
+            remote_load.publish();
+            self.backends.insert(id, remote_load);
         }
     }
 
@@ -227,73 +227,73 @@ mod tests {
     }
 
     fn rows(records: &[Record]) -> Vec<(u64, u32)> {
-        let of = |record: &Record| match record {
+        let record_rows = |record: &Record| match record {
             Record::Load(load) => load.rows.clone(),
             other => panic!("{other:?}"),
         };
-        records.iter().flat_map(of).collect()
+        records.iter().flat_map(record_rows).collect()
     }
 
     /// Returns the counts sent in each round when one backend has the given counts.
-    fn sent(counts: &[u32]) -> Vec<Vec<u32>> {
+    fn counts_sent_per_round(counts: &[u32]) -> Vec<Vec<u32>> {
         let mut now = time::now();
         let mut sender = LoadSender::new(now);
-        let round = |count: &u32| {
-            now += ROUND;
-            let records = sender.round(now, &[(7, *count)], 2);
+        let run_round = |count: &u32| {
+            now += ROUND_INTERVAL;
+            let records = sender.next_round(now, &[(7, *count)], 2);
             rows(&records).into_iter().map(|(_, count)| count).collect()
         };
-        counts.iter().map(round).collect()
+        counts.iter().map(run_round).collect()
     }
 
     #[test]
-    fn a_change_is_sent_twice_and_what_stays_is_not_sent() {
-        let nothing: Vec<u32> = Vec::new();
-        assert_eq!(sent(&[0, 0, 0]), [nothing.clone(), nothing.clone(), nothing.clone()]);
-        let two = |count| vec![count];
-        let quiet = || nothing.clone();
+    fn changed_count_is_sent_twice_and_unchanged_count_is_not() {
+        let empty: Vec<u32> = Vec::new();
+        assert_eq!(counts_sent_per_round(&[0, 0, 0]), [empty.clone(), empty.clone(), empty.clone()]);
+        let sends = |count| vec![count];
+        let sends_nothing = || empty.clone();
         assert_eq!(
-            sent(&[0, 4, 4, 4, 0, 0, 0]),
-            [quiet(), two(4), two(4), quiet(), two(0), two(0), quiet()]
+            counts_sent_per_round(&[0, 4, 4, 4, 0, 0, 0]),
+            [sends_nothing(), sends(4), sends(4), sends_nothing(), sends(0), sends(0), sends_nothing()]
         );
     }
 
     #[test]
-    fn a_small_change_of_a_large_count_waits_a_second() {
+    fn small_change_of_large_count_is_deferred() {
         let mut counts = vec![1000; 2];
         counts.extend([1010; 12]);
-        let sent = sent(&counts);
+        let sent = counts_sent_per_round(&counts);
         assert_eq!(sent[..2], [[1000], [1000]]);
         let first = sent.iter().position(|round| round.contains(&1010)).unwrap();
-        let waited = ROUND * first as u32;
-        assert!((SETTLED..SETTLED + ROUND).contains(&waited), "since round 0: {waited:?}");
+        let waited = ROUND_INTERVAL * first as u32;
+        assert!((SMALL_CHANGE_DELAY..SMALL_CHANGE_DELAY + ROUND_INTERVAL).contains(&waited), "since round 0: {waited:?}");
     }
 
     #[test]
-    fn counts_are_sent_again_and_those_of_backends_that_are_gone_as_0() {
+    fn counts_are_refreshed_and_removed_backends_report_zero() {
         let start = time::now();
         let mut sender = LoadSender::new(start);
-        sender.round(start, &[(1, 5), (2, 0)], 2);
-        sender.round(start + ROUND, &[(1, 5), (2, 0)], 2);
-        assert_eq!(rows(&sender.round(start + REFRESH, &[(1, 5), (2, 0)], 2)), [(1, 5)]);
-        assert_eq!(rows(&sender.round(start + REFRESH + ROUND, &[(2, 0)], 2)), [(1, 0)]);
-        assert_eq!(rows(&sender.round(start + 9 * REFRESH, &[(2, 0)], 2)), []);
+        sender.next_round(start, &[(1, 5), (2, 0)], 2);
+        sender.next_round(start + ROUND_INTERVAL, &[(1, 5), (2, 0)], 2);
+        assert_eq!(rows(&sender.next_round(start + MIN_REFRESH_INTERVAL, &[(1, 5), (2, 0)], 2)), [(1, 5)]);
+        assert_eq!(rows(&sender.next_round(start + MIN_REFRESH_INTERVAL + ROUND_INTERVAL, &[(2, 0)], 2)), [(1, 0)]);
+        assert_eq!(rows(&sender.next_round(start + 9 * MIN_REFRESH_INTERVAL, &[(2, 0)], 2)), []);
     }
 
     #[test]
-    fn many_rows_are_parted_and_each_part_fits_a_datagram() {
+    fn many_rows_are_split_to_fit_datagrams() {
         let now = time::now();
-        let own: Vec<(u64, u32)> = (0..500).map(|n| (u64::MAX - n, u32::MAX)).collect();
-        let records = LoadSender::new(now).round(now, &own, 2);
+        let local_counts: Vec<(u64, u32)> = (0..500).map(|n| (u64::MAX - n, u32::MAX)).collect();
+        let records = LoadSender::new(now).next_round(now, &local_counts, 2);
         assert_eq!(rows(&records).len(), 500);
         assert!(
-            records.iter().all(|record| record.bytes().len() <= crate::cluster::wire::MAX_PAYLOAD)
+            records.iter().all(|record| record.to_bytes().len() <= crate::cluster::wire::MAX_PAYLOAD)
         );
     }
 
     fn load(seq: u64, rows: &[(u16, u32)]) -> LoadRows {
         let rows = rows.iter().map(|(port, count)| (key("web", *port).id(), *count)).collect();
-        LoadRows { seq, interval: 10_000, rows }
+        LoadRows { seq, interval_ms: 10_000, rows }
     }
 
     fn key(rule: &str, port: u16) -> BackendKey {
@@ -301,7 +301,7 @@ mod tests {
     }
 
     /// A node with one backend, which has received nothing yet.
-    fn one() -> (LoadReceiver, LoadTable, Arc<BackendLoad>, Instant) {
+    fn receiver_with_one_backend() -> (LoadReceiver, LoadTable, Arc<BackendLoad>, Instant) {
         let (mut receiver, table, now) =
             (LoadReceiver::default(), LoadTable::default(), time::now());
         let backend = table.add(&key("web", 1));
@@ -309,18 +309,18 @@ mod tests {
         (receiver, table, backend, now)
     }
 
-    fn rows_of(receiver: &LoadReceiver) -> usize {
+    fn row_count(receiver: &LoadReceiver) -> usize {
         receiver.peers.values().map(|peer| peer.rows.len()).sum()
     }
 
     #[test]
-    fn rows_that_come_late_or_twice_change_nothing_and_unknown_backends_are_not_kept() {
-        let (mut receiver, table, backend, now) = one();
+    fn ignores_stale_rows_duplicates_and_unknown_backends() {
+        let (mut receiver, table, backend, now) = receiver_with_one_backend();
         for (seq, count) in [(2, 5), (1, 9), (2, 9)] {
             receiver.receive(now, actor(1), &load(seq, &[(1, count), (2, 1)]));
         }
         receiver.receive(now, actor(2), &load(1, &[(1, 3)]));
-        assert_eq!((backend.elsewhere(), rows_of(&receiver)), (8, 2), "at once");
+        assert_eq!((backend.elsewhere(), row_count(&receiver)), (8, 2), "applied immediately");
         receiver.receive(now, actor(1), &load(3, &[(1, 0)]));
         assert_eq!(backend.elsewhere(), 3);
         receiver.refresh(now, &table.entries(), |_| true);
@@ -328,33 +328,33 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_row_counts_half_and_then_no_more_and_a_dead_peers_nothing() {
-        let (mut receiver, table, backend, now) = one();
-        let two = table.add(&key("web", 2));
+    fn unrefreshed_row_counts_half_then_expires() {
+        let (mut receiver, table, backend, now) = receiver_with_one_backend();
+        let second_backend = table.add(&key("web", 2));
         receiver.refresh(now, &table.entries(), |_| true);
         receiver.receive(now, actor(1), &load(1, &[(1, 10), (2, 7)]));
-        let seen = |at, receiver: &mut LoadReceiver| {
+        let remote_counts_at = |at, receiver: &mut LoadReceiver| {
             receiver.refresh(at, &table.entries(), |_| true);
-            (backend.elsewhere(), two.elsewhere())
+            (backend.elsewhere(), second_backend.elsewhere())
         };
-        assert_eq!(seen(now + REFRESH, &mut receiver), (10, 7));
-        assert_eq!(seen(now + 2 * REFRESH, &mut receiver), (5, 3));
+        assert_eq!(remote_counts_at(now + MIN_REFRESH_INTERVAL, &mut receiver), (10, 7));
+        assert_eq!(remote_counts_at(now + 2 * MIN_REFRESH_INTERVAL, &mut receiver), (5, 3));
         // One row is refreshed. The other is not, because its update to 0 was lost.
-        receiver.receive(now + 2 * REFRESH, actor(1), &load(2, &[(2, 7)]));
-        assert_eq!(seen(now + 2 * REFRESH, &mut receiver), (5, 7));
-        assert_eq!(seen(now + 3 * REFRESH, &mut receiver), (0, 7));
-        receiver.refresh(now + 3 * REFRESH, &table.entries(), |_| false);
-        assert_eq!((two.elsewhere(), rows_of(&receiver)), (0, 0));
+        receiver.receive(now + 2 * MIN_REFRESH_INTERVAL, actor(1), &load(2, &[(2, 7)]));
+        assert_eq!(remote_counts_at(now + 2 * MIN_REFRESH_INTERVAL, &mut receiver), (5, 7));
+        assert_eq!(remote_counts_at(now + 3 * MIN_REFRESH_INTERVAL, &mut receiver), (0, 7));
+        receiver.refresh(now + 3 * MIN_REFRESH_INTERVAL, &table.entries(), |_| false);
+        assert_eq!((second_backend.elsewhere(), row_count(&receiver)), (0, 0));
     }
 
     #[test]
-    fn a_nodes_share_of_a_rule_decides_how_much_of_the_peers_load_counts() {
+    fn remote_load_is_weighted_by_local_share_of_rule() {
         let (mut receiver, table, now) =
             (LoadReceiver::default(), LoadTable::default(), time::now());
         let (a, b, other) =
             (table.add(&key("web", 1)), table.add(&key("web", 2)), table.add(&key("api", 1)));
-        for (backend, own) in [(&a, 9), (&b, 10), (&other, 1)] {
-            backend.own.store(own, std::sync::atomic::Ordering::Relaxed);
+        for (backend, connections) in [(&a, 9), (&b, 10), (&other, 1)] {
+            backend.own.store(connections, std::sync::atomic::Ordering::Relaxed);
         }
         receiver.refresh(now, &table.entries(), |_| true);
         receiver.receive(now, actor(1), &load(1, &[(1, 60)]));
@@ -366,8 +366,8 @@ mod tests {
     }
 
     #[test]
-    fn backends_that_were_read_are_not_held() {
-        let (receiver, table, backend, _) = one();
+    fn receiver_does_not_keep_backends_alive() {
+        let (receiver, table, backend, _) = receiver_with_one_backend();
         drop(backend);
         assert!(table.entries().is_empty());
         drop(receiver);

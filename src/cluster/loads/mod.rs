@@ -38,7 +38,7 @@ impl Protocol for LoadProtocol {
             sender: LoadSender::new(now),
             receiver: LoadReceiver::default(),
             next_sample: now,
-            rng: StdRng::seed_from_u64(setup.seed),
+            rng: StdRng::seed_from_u64(setup.rng_seed),
         }
     }
 
@@ -71,7 +71,7 @@ impl LoadProtocol {
         let backends = self.table.entries();
         // A leaving member still counts, because its connections close gradually.
         self.receiver.refresh(cx.now, &backends, |actor| cx.members.is_active(actor));
-        if cx.local.left || !self.sender.due(cx.now) {
+        if cx.local.has_left || !self.sender.is_due(cx.now) {
             return;
         }
         let peers = cx.peers();
@@ -80,8 +80,8 @@ impl LoadProtocol {
         }
         let counts: Vec<(u64, u32)> =
             backends.iter().map(|backend| (backend.key.id(), backend.own)).collect();
-        for record in self.sender.round(cx.now, &counts, peers.len()) {
-            cx.outbox.send_admitted(Kind::Load, &peers, record.bytes());
+        for record in self.sender.next_round(cx.now, &counts, peers.len()) {
+            cx.outbox.send_admitted(Kind::Load, &peers, record.to_bytes());
         }
     }
 }

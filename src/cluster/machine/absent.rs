@@ -14,62 +14,62 @@ use crate::cluster::wire::Reason;
 /// An expected peer that is not currently a member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AbsentPeer {
-    /// Its name, or its address if the name is unknown.
+    /// The peer's name, or its address if the name is unknown.
     pub name: NodeName,
-    /// Its gossip address.
+    /// The peer's gossip address.
     pub address: SocketAddr,
-    /// Its push/pull address, or its gossip address if that is unknown.
-    pub sync: SocketAddr,
-    /// Whether it was a member, and failed.
+    /// The peer's push/pull address, or its gossip address if that is unknown.
+    pub sync_address: SocketAddr,
+    /// Whether the peer was a member, and failed.
     pub failed: bool,
-    /// When a datagram last arrived from it while it was absent.
-    pub heard: Option<Instant>,
+    /// When a datagram last arrived from the peer while it was absent.
+    pub last_received: Option<Instant>,
     /// Explains why that datagram was dropped, if the keys or labels differ.
-    pub rejected: Option<String>,
+    pub rejection: Option<String>,
 }
 
 /// The arrival time and drop reason of each absent peer's last datagram, by address.
 #[derive(Debug, Default)]
-pub(super) struct Absent(BTreeMap<SocketAddr, Option<(Instant, Option<Reason>)>>);
+pub(super) struct AbsentPeers(BTreeMap<SocketAddr, Option<(Instant, Option<Reason>)>>);
 
-impl Absent {
-    /// Records a datagram from `from`. `rejected` is set if the keys or labels differ.
-    pub(super) fn record(&mut self, now: Instant, from: SocketAddr, rejected: Option<Reason>) {
+impl AbsentPeers {
+    /// Records a datagram from `from`. `reject_reason` is set if the keys or labels differ.
+    pub(super) fn record(&mut self, now: Instant, from: SocketAddr, reject_reason: Option<Reason>) {
         if let Some(last) = self.0.get_mut(&from) {
-            *last = Some((now, rejected));
+            *last = Some((now, reject_reason));
         }
     }
 
-    fn last(&self, address: SocketAddr) -> Option<(Instant, Option<Reason>)> {
+    fn last_datagram(&self, address: SocketAddr) -> Option<(Instant, Option<Reason>)> {
         self.0.get(&address).copied().flatten()
     }
 }
 
 impl GossipMachine {
     /// Updates the set of absent peers.
-    pub(super) fn update_absent(&mut self) {
-        let absent = self.absent().into_iter().map(|peer| peer.address);
-        self.absent = Absent(absent.map(|at| (at, self.absent.last(at))).collect());
+    pub(super) fn update_absent_peers(&mut self) {
+        let addresses = self.absent_peers().into_iter().map(|peer| peer.address);
+        self.absent_peers = AbsentPeers(addresses.map(|address| (address, self.absent_peers.last_datagram(address))).collect());
     }
 
     /// Returns failed peers and configured peers that are not members, excluding addresses that
     /// this node may not contact.
-    pub fn absent(&self) -> Vec<AbsentPeer> {
-        let peer = |name: NodeName, address, sync, failed| {
-            let last = self.absent.last(address);
-            let rejected =
-                last.and_then(|(_, reason)| Some(self.explain_rejected(address, reason?)));
-            AbsentPeer { name, address, sync, failed, heard: last.map(|(at, _)| at), rejected }
+    pub fn absent_peers(&self) -> Vec<AbsentPeer> {
+        let absent_peer = |name: NodeName, address, sync_address, failed| {
+            let last = self.absent_peers.last_datagram(address);
+            let rejection =
+                last.and_then(|(_, reason)| Some(self.explain_rejection(address, reason?)));
+            AbsentPeer { name, address, sync_address, failed, last_received: last.map(|(at, _)| at), rejection }
         };
         let failed = self.roster.rows().filter(|row| row.state == MemberState::Failed).map(|row| {
             let address = row.identity.address;
-            let sync = row.meta.as_ref().and_then(|meta| meta.sync).unwrap_or(address);
-            peer(row.name(), address, sync, true)
+            let sync_address = row.meta.as_ref().and_then(|meta| meta.sync).unwrap_or(address);
+            absent_peer(row.name(), address, sync_address, true)
         });
-        let known = |seed| self.roster.rows().any(|row| row.identity.address == seed);
-        let seeds = self.isolation.seeds().iter().copied().filter(|seed| !known(*seed));
-        let named = |seed: SocketAddr| NodeName::from(seed.to_string().as_str());
-        let all = failed.chain(seeds.map(|seed| peer(named(seed), seed, seed, false)));
-        all.filter(|peer| self.may_open_to(peer.sync)).collect()
+        let is_listed = |seed| self.roster.rows().any(|row| row.identity.address == seed);
+        let seeds = self.isolation.seeds().iter().copied().filter(|seed| !is_listed(*seed));
+        let name_from_address = |seed: SocketAddr| NodeName::from(seed.to_string().as_str());
+        let all = failed.chain(seeds.map(|seed| absent_peer(name_from_address(seed), seed, seed, false)));
+        all.filter(|peer| self.may_connect_to(peer.sync_address)).collect()
     }
 }

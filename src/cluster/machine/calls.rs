@@ -1,14 +1,14 @@
 //! Calls to peers. A call is a push/pull stream that ends after its second turn:
 //!
 //! ```text
-//!   caller                                   called
-//!     │── digest of its state, question ───────▶│   first turn
-//!     │◀──────── digest, pieces of the answer ──│   second
+//!   initiator                                responder
+//!     │── digest of its state, query ──────────▶│   first turn
+//!     │◀──────── digest, parts of the response ─│   second
 //! ```
 //!
 //! A node whose version does not support calls skips the query and responds as in a normal
 //! push/pull, which the caller detects. The machine does not respond to queries itself: it emits
-//! [`Output::Question`] and continues, and the response arrives later as an input.
+//! [`Output::Query`] and continues, and the response arrives later as an input.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -17,16 +17,16 @@ use super::push_pull::StreamState;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, NodeId, NodeName};
 use crate::cluster::calls::pending::{CallId, PeerCall};
-use crate::cluster::calls::{ANSWER_TIMEOUT, MOST_ANSWER, MOST_ASKED, NoAnswer};
+use crate::cluster::calls::{RESPONSE_TIMEOUT, MAX_RESPONSE_SIZE, MAX_QUERIED_PEERS, CallError};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::transport::push_pull::StreamId;
 use crate::cluster::wire::Kind;
-use crate::cluster::wire::records::{AnswerPart, MOST_PIECE, Question, Record};
+use crate::cluster::wire::records::{ResponsePart, MAX_RESPONSE_PART_SIZE, Query, Record};
 
 /// Maximum number of pending queries from peers, in total and per peer.
-const MOST_ANSWERING: usize = 32;
-const MOST_OF_ONE: usize = 4;
+const MAX_PENDING_QUERIES: usize = 32;
+const MAX_PENDING_QUERIES_PER_PEER: usize = 4;
 
 impl GossipMachine {
     /// Queries all active peers, or only `to`.
@@ -35,29 +35,29 @@ impl GossipMachine {
         now: Instant,
         call: CallId,
         to: Option<&NodeName>,
-        question: &[u8],
+        query: &[u8],
     ) {
-        let rows = self.roster.rows().filter(|row| row.state.active());
+        let rows = self.roster.rows().filter(|row| row.state.is_active());
         let peers = rows.map(|row| {
-            let at = row.meta.as_ref().and_then(|meta| meta.sync);
-            (row.identity.actor, row.name(), at)
+            let address = row.meta.as_ref().and_then(|meta| meta.sync);
+            (row.identity.actor, row.name(), address)
         });
         let peers: Vec<_> = peers.filter(|(_, name, _)| to.is_none_or(|to| to == name)).collect();
         self.calls.start(call, peers.len(), &self.roster);
-        for (number, (peer, name, at)) in peers.into_iter().enumerate() {
-            let refused = |why: &str| Err(NoAnswer::Failed(why.to_owned()));
-            let at = match at {
-                _ if number >= MOST_ASKED => Err(NoAnswer::NotAsked),
-                _ if self.calls.is_unsupported(peer) => Err(NoAnswer::Older),
-                None => refused("its push/pull address is not known yet"),
-                Some(at) if !self.may_open_to(at) => {
-                    refused("its address is public, and gossip is plaintext")
+        for (index, (peer, name, address)) in peers.into_iter().enumerate() {
+            let failure = |reason: &str| Err(CallError::Failed(reason.to_owned()));
+            let address = match address {
+                _ if index >= MAX_QUERIED_PEERS => Err(CallError::NotQueried),
+                _ if self.calls.is_unsupported(peer) => Err(CallError::Unsupported),
+                None => failure("its push/pull address is not known yet"),
+                Some(address) if !self.may_connect_to(address) => {
+                    failure("its address is public, and gossip is plaintext")
                 }
-                Some(at) => Ok(at),
+                Some(address) => Ok(address),
             };
-            let call = PeerCall { id: call, peer, name, query: question.to_vec(), response: None };
-            match at {
-                Ok(at) => self.open_call(now, at, call),
+            let call = PeerCall { id: call, peer, name, query: query.to_vec(), response: None };
+            match address {
+                Ok(address) => self.open_call(now, address, call),
                 Err(error) => self.calls.record(call, Some(error)),
             }
         }
@@ -66,93 +66,93 @@ impl GossipMachine {
 
     /// Sends all active peers, or only `to`, a datagram that every version replies to.
     pub(super) fn ping_peers(&mut self, now: Instant, to: Option<NodeId>) {
-        let ask = Record::PullMeta.bytes();
+        let request = Record::PullMeta.to_bytes();
         for peer in self.peers() {
             if to.is_none_or(|to| to == peer.actor.node) {
-                self.send(now, Kind::Meta, peer, &ask, Priority::Membership);
+                self.send(now, Kind::Meta, peer, &request, Priority::Membership);
             }
         }
     }
 
     /// Whether a stream to this address may be opened.
-    pub(super) fn may_open_to(&self, at: SocketAddr) -> bool {
-        self.sessions.is_some() || self.setup.public || !is_public(at.ip())
+    pub(super) fn may_connect_to(&self, address: SocketAddr) -> bool {
+        self.sessions.is_some() || self.setup.allow_public || !is_public(address.ip())
     }
 
     /// Builds the first turn of a call.
-    pub(super) fn question_turn(&self, call: &PeerCall) -> Vec<Vec<u8>> {
+    pub(super) fn query_turn(&self, call: &PeerCall) -> Vec<Vec<u8>> {
         // A node without call support expects a digest, and compares state as usual.
         let digest = Record::StateDigest(self.state_digest());
-        let question = Record::Question(Question { question: call.query.clone() });
-        vec![digest.bytes(), question.bytes()]
+        let query = Record::Query(Query { payload: call.query.clone() });
+        vec![digest.to_bytes(), query.to_bytes()]
     }
 
     /// Passes a peer's complete query to the node. If too many queries are pending, responds with
     /// "busy" instead and returns false.
-    pub(super) fn hand_out(
+    pub(super) fn dispatch_query(
         &mut self,
         now: Instant,
         stream: StreamId,
         state: &mut StreamState,
-        question: Vec<u8>,
+        query: Vec<u8>,
     ) -> bool {
-        let asked =
-            |peer: Option<Actor>| self.push_pulls.answering().filter(|of| *of == peer).count();
-        let busy = self.push_pulls.answering().count() >= MOST_ANSWERING
-            || asked(state.session.peer) >= MOST_OF_ONE;
+        let pending_from =
+            |peer: Option<Actor>| self.push_pulls.pending_queries().filter(|sender| *sender == peer).count();
+        let busy = self.push_pulls.pending_queries().count() >= MAX_PENDING_QUERIES
+            || pending_from(state.session.peer) >= MAX_PENDING_QUERIES_PER_PEER;
         if busy {
-            self.send_answer(stream, state, Err(NoAnswer::Busy));
+            self.send_response(stream, state, Err(CallError::Busy));
             return false;
         }
-        state.answering = true;
-        state.session.ends = now + ANSWER_TIMEOUT;
-        self.outputs.push_back(Output::Question { stream, question });
+        state.response_pending = true;
+        state.session.deadline = now + RESPONSE_TIMEOUT;
+        self.outputs.push_back(Output::Query { stream, query });
         true
     }
 
     /// Sends the node's response to a peer's query. `None` is sent as "busy".
-    pub(super) fn answer_peer(&mut self, now: Instant, stream: StreamId, answer: Option<&[u8]>) {
+    pub(super) fn respond_to_query(&mut self, now: Instant, stream: StreamId, response: Option<&[u8]>) {
         // The stream may have closed in the meantime.
-        let Some(mut state) = self.push_pulls.take(stream, |state| state.answering) else { return };
-        let answer = match answer {
-            Some(answer) if answer.len() > MOST_ANSWER => Err(NoAnswer::TooLarge),
-            answer => answer.ok_or(NoAnswer::Busy),
+        let Some(mut state) = self.push_pulls.take_if(stream, |state| state.response_pending) else { return };
+        let response = match response {
+            Some(response) if response.len() > MAX_RESPONSE_SIZE => Err(CallError::TooLarge),
+            response => response.ok_or(CallError::Busy),
         };
-        self.send_answer(stream, &mut state, answer);
-        self.done(now, stream, state);
+        self.send_response(stream, &mut state, response);
+        self.complete_stream(now, stream, state);
     }
 
-    fn send_answer(
+    fn send_response(
         &mut self,
         stream: StreamId,
         state: &mut StreamState,
-        answer: Result<&[u8], NoAnswer>,
+        response: Result<&[u8], CallError>,
     ) {
-        let part = |refusal, piece: &[u8]| {
-            Record::AnswerPart(AnswerPart { refusal, piece: piece.to_vec() }).bytes()
+        let part = |error_code, chunk: &[u8]| {
+            Record::ResponsePart(ResponsePart { error_code, payload: chunk.to_vec() }).to_bytes()
         };
-        let mut turn = vec![Record::StateDigest(self.state_digest()).bytes()];
-        match answer {
+        let mut turn = vec![Record::StateDigest(self.state_digest()).to_bytes()];
+        match response {
             Ok([]) => turn.push(part(0, &[])),
-            Ok(answer) => turn.extend(answer.chunks(MOST_PIECE).map(|piece| part(0, piece))),
-            Err(why) => turn.push(part(why.number().unwrap_or(u8::MAX), &[])),
+            Ok(response) => turn.extend(response.chunks(MAX_RESPONSE_PART_SIZE).map(|chunk| part(0, chunk))),
+            Err(error) => turn.push(part(error.code().unwrap_or(u8::MAX), &[])),
         }
-        let (bytes, frames) = state.session.turn(&turn);
+        let (bytes, frames) = state.session.encode_turn(&turn);
         // Not charged to `traffic_cap`, so that operator queries never delay rate limit traffic.
-        self.traffic.sent_frames(frames, bytes.len());
+        self.traffic.record_sent_frames(frames, bytes.len());
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 
     /// Records the result of a call whose stream has ended.
-    pub(super) fn end_call(&mut self, call: PeerCall, failure: Option<NoAnswer>) {
+    pub(super) fn end_call(&mut self, call: PeerCall, failure: Option<CallError>) {
         let id = call.id;
         self.calls.record(call, failure);
         self.finish_call_if_complete(id);
     }
 
     fn finish_call_if_complete(&mut self, call: CallId) {
-        if let Some(answers) = self.calls.take_complete(call) {
-            self.outputs.push_back(Output::Answers { call, answers });
+        if let Some(results) = self.calls.take_complete(call) {
+            self.outputs.push_back(Output::CallResults { call, results });
         }
     }
 }

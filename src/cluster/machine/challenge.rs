@@ -17,41 +17,41 @@ use std::time::{Duration, Instant};
 use super::GossipMachine;
 use crate::base::Actor;
 use crate::cluster::transport::budget::Priority;
-use crate::cluster::transport::peer_sessions::{OpenedDatagram, SenderStatus};
+use crate::cluster::transport::peer_sessions::{DecryptedDatagram, SenderStatus};
 use crate::cluster::transport::pending_sends::SendQueued;
-use crate::cluster::wire::records::{Record, SessionChallenge, records};
-use crate::cluster::wire::{Head, Kind, Reason};
+use crate::cluster::wire::records::{Record, SessionChallenge, decode_records};
+use crate::cluster::wire::{DatagramHeader, Kind, Reason};
 
 /// Minimum interval between challenges to an unknown boot that keeps sending.
-const CHALLENGE: Duration = Duration::from_millis(100);
+const MIN_CHALLENGE_INTERVAL: Duration = Duration::from_millis(100);
 /// A boot that becomes known within this time of a join is sent the join again, now addressed to
 /// it.
-const JOINING: Duration = Duration::from_secs(3);
+const JOIN_RESEND_WINDOW: Duration = Duration::from_secs(3);
 /// Maximum number of members challenged in each 100 ms maintenance pass.
-const MET_AT_ONCE: usize = 20;
+const MAX_CHALLENGES_PER_PASS: usize = 20;
 /// The member with the lower ID challenges first. The other waits this long before it does.
-const OTHER_BEGINS: Duration = Duration::from_secs(1);
+const HIGHER_ID_CHALLENGE_DELAY: Duration = Duration::from_secs(1);
 /// Interval between sweeps of expired sessions.
-const TIDY: Duration = Duration::from_secs(10);
+const SESSION_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 impl GossipMachine {
     /// Handles an encrypted datagram.
-    pub(super) fn receive_sealed(
+    pub(super) fn receive_encrypted(
         &mut self,
         now: Instant,
         from: SocketAddr,
-        head: &Head,
+        header: &DatagramHeader,
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
         let sessions = self.sessions.as_mut().ok_or(Reason::UnknownKey)?;
-        if head.sender == self.setup.actor {
-            return Err(Reason::Own);
+        if header.sender == self.setup.actor {
+            return Err(Reason::FromSelf);
         }
-        if sessions.needs_new_key(head) && !self.receive_budget.admit_trial(now) {
+        if sessions.needs_key_derivation(header) && !self.receive_budget.admit_key_derivation(now) {
             return Err(Reason::RateLimited);
         }
-        let opened = sessions.open(now, from, head, bytes)?;
-        let OpenedDatagram { kind, sender, status, anyone, payload } = opened;
+        let decrypted = sessions.decrypt(now, from, header, bytes)?;
+        let DecryptedDatagram { kind, sender, status, unaddressed, payload } = decrypted;
         let unknown_boot = matches!(status, SenderStatus::Unknown | SenderStatus::Failed);
         // A datagram that passes a challenge is accepted even if its sender is over budget.
         if !self.receive_budget.admit(now, sender, !unknown_boot)
@@ -59,7 +59,7 @@ impl GossipMachine {
         {
             return Err(Reason::RateLimited);
         }
-        if anyone && kind != Kind::Join {
+        if unaddressed && kind != Kind::Join {
             return Err(Reason::Unaddressed);
         }
         if unknown_boot {
@@ -68,16 +68,16 @@ impl GossipMachine {
                 .map(|()| kind);
         }
         if status == SenderStatus::Confirmed {
-            self.session_confirmed(now, sender);
+            self.on_session_confirmed(now, sender);
         }
         let challenged = kind == Kind::Hello && self.receive_hello(now, sender, &payload)?;
-        let sent_some =
-            status == SenderStatus::Accepted && self.session_accepted(now, sender, from);
-        if challenged && !sent_some {
-            self.answer_challenge(now, sender, from, None);
+        let sent_any =
+            status == SenderStatus::Accepted && self.on_session_accepted(now, sender, from);
+        if challenged && !sent_any {
+            self.respond_to_challenge(now, sender, from, None);
         }
         if kind != Kind::Hello {
-            self.receive_content(now, from, sender, kind, anyone, &payload)?;
+            self.receive_payload(now, from, sender, kind, unaddressed, &payload)?;
         }
         Ok(kind)
     }
@@ -93,23 +93,23 @@ impl GossipMachine {
         kind: Kind,
         payload: &[u8],
     ) -> Result<(), Reason> {
-        let unknown =
+        let drop_reason =
             if status == SenderStatus::Failed { Reason::BadNonce } else { Reason::UnknownBoot };
         if kind == Kind::Hello {
-            let challenges = records(payload).map_err(|_| Reason::Undecodable)?;
-            let nonce = challenges.into_iter().find_map(|record| self.challenge_of_ours(&record));
+            let challenges = decode_records(payload).map_err(|_| Reason::Undecodable)?;
+            let nonce = challenges.into_iter().find_map(|record| self.nonce_if_challenged(&record));
             if let Some(nonce) = nonce {
-                self.answer_challenge(now, sender, from, Some(nonce));
+                self.respond_to_challenge(now, sender, from, Some(nonce));
                 return Ok(());
             }
         }
         let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
-        let last = sessions.challenged(sender);
-        if last.is_none_or(|at| now.saturating_duration_since(at) >= CHALLENGE) {
+        let last_challenged = sessions.last_challenged(sender);
+        if last_challenged.is_none_or(|at| now.saturating_duration_since(at) >= MIN_CHALLENGE_INTERVAL) {
             self.challenge_boot(now, sender, from);
         }
         // Every join starts this way, so it is not an error.
-        if kind == Kind::Join && status == SenderStatus::Unknown { Ok(()) } else { Err(unknown) }
+        if kind == Kind::Join && status == SenderStatus::Unknown { Ok(()) } else { Err(drop_reason) }
     }
 
     /// Handles a known boot's hello, and returns whether it challenges this node.
@@ -119,22 +119,23 @@ impl GossipMachine {
         sender: Actor,
         payload: &[u8],
     ) -> Result<bool, Reason> {
-        let all = records(payload).map_err(|_| Reason::Undecodable)?;
-        let nonce = all.iter().find_map(|record| self.challenge_of_ours(record));
+        let hello_records = decode_records(payload).map_err(|_| Reason::Undecodable)?;
+        let nonce = hello_records.iter().find_map(|record| self.nonce_if_challenged(record));
         if let (Some(nonce), Some(sessions)) = (nonce, &mut self.sessions) {
-            sessions.owe_answer(sender, nonce);
+            sessions.set_nonce_to_echo(sender, nonce);
         }
-        for record in all {
-            if let Record::DuplicateId(cloned) = record {
-                self.receive_duplicate_id(now, cloned);
+        for record in hello_records {
+            if let Record::DuplicateId(duplicate) = record {
+                self.receive_duplicate_id(now, duplicate);
             }
         }
         Ok(nonce.is_some())
     }
 
-    fn challenge_of_ours(&self, record: &Record) -> Option<u64> {
+    /// Returns the nonce if `record` is a challenge to this boot.
+    fn nonce_if_challenged(&self, record: &Record) -> Option<u64> {
         match record {
-            Record::SessionChallenge(hello) if hello.of == self.setup.actor.boot => {
+            Record::SessionChallenge(hello) if hello.boot == self.setup.actor.boot => {
                 Some(hello.nonce)
             }
             _ => None,
@@ -145,55 +146,55 @@ impl GossipMachine {
     pub(super) fn challenge_boot(&mut self, now: Instant, actor: Actor, address: SocketAddr) {
         let Some(sessions) = &mut self.sessions else { return };
         let nonce = sessions.challenge(now, actor, &mut self.rng);
-        let hello = Record::SessionChallenge(SessionChallenge { nonce, of: actor.boot }).bytes();
-        let sealed = sessions.seal(Kind::Hello, Some(actor), &hello);
-        self.queue_datagram(now, Kind::Hello, address, sealed, Priority::Membership);
+        let hello = Record::SessionChallenge(SessionChallenge { nonce, boot: actor.boot }).to_bytes();
+        let datagram = sessions.encrypt(Kind::Hello, Some(actor), &hello);
+        self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
     }
 
-    /// Responds to a challenge. For an unknown boot, echoes `answer` and adds a new challenge.
-    fn answer_challenge(
+    /// Responds to a challenge. For an unknown boot, echoes `echo_nonce` and adds a new challenge.
+    fn respond_to_challenge(
         &mut self,
         now: Instant,
         to: Actor,
         address: SocketAddr,
-        answer: Option<u64>,
+        echo_nonce: Option<u64>,
     ) {
         let Some(sessions) = &mut self.sessions else { return };
-        let sealed = match answer {
-            None => sessions.seal(Kind::Hello, Some(to), &[]),
-            Some(answer) => {
+        let datagram = match echo_nonce {
+            None => sessions.encrypt(Kind::Hello, Some(to), &[]),
+            Some(echo_nonce) => {
                 let nonce = sessions.challenge(now, to, &mut self.rng);
                 let hello =
-                    Record::SessionChallenge(SessionChallenge { nonce, of: to.boot }).bytes();
-                sessions.seal_answering(Kind::Hello, Some(to), Some(answer), &hello)
+                    Record::SessionChallenge(SessionChallenge { nonce, boot: to.boot }).to_bytes();
+                sessions.encrypt_with_echo(Kind::Hello, Some(to), Some(echo_nonce), &hello)
             }
         };
-        self.queue_datagram(now, Kind::Hello, address, sealed, Priority::Membership);
+        self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
     }
 
     /// Sends the queued payloads to a boot that passed its first challenge. Returns whether
     /// anything was sent.
-    fn session_accepted(&mut self, now: Instant, actor: Actor, from: SocketAddr) -> bool {
+    fn on_session_accepted(&mut self, now: Instant, actor: Actor, from: SocketAddr) -> bool {
         self.check_duplicates(now, actor);
         let released = self.pending_sends.release(actor);
-        let mut sent_some = released.is_some();
+        let mut sent_any = released.is_some();
         if let Some((address, payloads)) = released {
             for (kind, payload) in payloads {
                 self.send_to(now, kind, Some(actor), address, &payload, Priority::Membership);
             }
         }
         // The join went to a seed's address before its boot was known, so resend it to the boot.
-        let member = self.roster.is_active(actor);
-        let joining = |at: Instant| now.saturating_duration_since(at) < JOINING;
-        if !member && !self.left && self.joining.is_some_and(joining) {
+        let is_member = self.roster.is_active(actor);
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < JOIN_RESEND_WINDOW;
+        if !is_member && !self.has_left && self.last_join_at.is_some_and(is_recent) {
             self.send_join(now, Some(actor), from, 0);
-            sent_some = true;
+            sent_any = true;
         }
-        sent_some
+        sent_any
     }
 
     /// Queues a payload for an unknown boot, and challenges that boot.
-    pub(super) fn send_when_known(
+    pub(super) fn send_after_challenge(
         &mut self,
         now: Instant,
         kind: Kind,
@@ -212,35 +213,35 @@ impl GossipMachine {
     /// Challenges a batch of members that have no session yet, so that sessions exist before urgent
     /// traffic needs them. Only one node of each pair starts.
     fn challenge_members(&mut self, now: Instant) {
-        let (Some(sessions), false) = (&self.sessions, self.left) else { return };
-        let own = self.setup.actor;
-        let since = |then: Instant| now.saturating_duration_since(then);
-        let unknown = self.roster.rows().filter(|row| {
+        let (Some(sessions), false) = (&self.sessions, self.has_left) else { return };
+        let local = self.setup.actor;
+        let elapsed = |then: Instant| now.saturating_duration_since(then);
+        let without_session = self.roster.rows().filter(|row| {
             let actor = row.identity.actor;
-            let turn = own < actor || since(row.since) >= OTHER_BEGINS;
-            let challenged = sessions.challenged(actor).is_some_and(|at| since(at) < OTHER_BEGINS);
-            row.state.active() && turn && !challenged && !sessions.knows(actor)
+            let may_initiate = local < actor || elapsed(row.since) >= HIGHER_ID_CHALLENGE_DELAY;
+            let challenged = sessions.last_challenged(actor).is_some_and(|at| elapsed(at) < HIGHER_ID_CHALLENGE_DELAY);
+            row.state.is_active() && may_initiate && !challenged && !sessions.has_session(actor)
         });
-        let unknown: Vec<_> = unknown
+        let without_session: Vec<_> = without_session
             .map(|row| (row.identity.actor, row.identity.address))
-            .take(MET_AT_ONCE)
+            .take(MAX_CHALLENGES_PER_PASS)
             .collect();
-        for (actor, address) in unknown {
+        for (actor, address) in without_session {
             self.challenge_boot(now, actor, address);
         }
     }
 
     /// Repeats challenges that are due, and expires sessions.
     pub(super) fn maintain_sessions(&mut self, now: Instant) {
-        for (actor, address) in self.pending_sends.due(now) {
+        for (actor, address) in self.pending_sends.poll_challenges(now) {
             self.challenge_boot(now, actor, address);
         }
         self.challenge_members(now);
         self.probe_duplicates(now);
         if let Some(sessions) = &mut self.sessions
-            && now.saturating_duration_since(self.tidied) >= TIDY
+            && now.saturating_duration_since(self.last_session_sweep) >= SESSION_SWEEP_INTERVAL
         {
-            self.tidied = now;
+            self.last_session_sweep = now;
             sessions.expire(now);
         }
     }

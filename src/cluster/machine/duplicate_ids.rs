@@ -21,25 +21,25 @@ use crate::cluster::wire::records::{DuplicateId, Record};
 const LOG: &str = "tidegate::cluster::machine::clones";
 
 /// Interval between challenges to a boot that may be dead.
-const CHALLENGE_AGAIN: Duration = Duration::from_millis(400);
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(400);
 /// Number of unanswered challenges before a boot is considered dead.
-const CHALLENGES: u32 = 8;
+const MAX_CHALLENGES: u32 = 8;
 /// Duplicates are challenged again this often, so that one that was stopped is no longer reported.
-const PROBE_AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A duplicate expires unless it is confirmed again within this time.
-const STANDS: Duration = Duration::from_secs(30);
+const DUPLICATE_TTL: Duration = Duration::from_secs(30);
 /// Datagrams from a previous boot may arrive this long after a restart.
-const IN_FLIGHT: Duration = Duration::from_secs(2);
+const RESTART_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Minimum interval between log messages about duplicates.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of tracked duplicates, and of pending probes.
-const MOST: usize = 64;
+const MAX_DUPLICATES: usize = 64;
 
 /// Nodes that have two running boots.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateIds {
     probes: Vec<Probe>,
-    found: BTreeMap<NodeId, Found>,
+    duplicates: BTreeMap<NodeId, Duplicate>,
 }
 
 /// Tracks challenges to a boot that may be dead, because `other` runs with the same node ID.
@@ -48,52 +48,52 @@ struct Probe {
     boot: Actor,
     other: Actor,
     challenges: u32,
-    next: Instant,
+    next_challenge: Instant,
 }
 
 /// Two running boots of one node.
 #[derive(Debug)]
-struct Found {
+struct Duplicate {
     pair: DuplicateId,
-    confirmed: Instant,
-    probe_again: Instant,
+    confirmed_at: Instant,
+    next_recheck: Instant,
 }
 
 impl DuplicateIds {
     /// Number of nodes known to have two running boots.
     pub(super) fn len(&self) -> usize {
-        self.found.len()
+        self.duplicates.len()
     }
 }
 
 impl GossipMachine {
     /// If another process runs with this node's ID, returns a description and the fix.
-    pub fn duplicate_id(&self) -> Option<String> {
-        let own = self.setup.actor;
-        let DuplicateId { one, other } = self.duplicate_ids.found.get(&own.node)?.pair;
-        let other = if one == own { other } else { one };
+    pub fn duplicate_id_error(&self) -> Option<String> {
+        let local = self.setup.actor;
+        let DuplicateId { first, second: other } = self.duplicate_ids.duplicates.get(&local.node)?.pair;
+        let other = if first == local { other } else { first };
         let address = self.sessions.as_ref().and_then(|sessions| sessions.address(other));
         let address = address.or_else(|| Some(self.roster.row(other)?.identity.address));
-        let at = address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
+        let location = address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
         Some(format!(
-            "another process{at} (boot {}) is using this node's ID, {}: its \
+            "another process{location} (boot {}) is using this node's ID, {}: its \
              `cluster.state_dir` is a copy of this node's, or the same directory; restart \
              one of the two with an empty directory",
-            other.boot, own.node
+            other.boot, local.node
         ))
     }
 
-    /// A boot passed its first challenge: probes the boots of its node that were known before.
-    pub(super) fn check_duplicates(&mut self, now: Instant, new: Actor) {
-        let own = self.setup.actor;
-        if new.node == own.node {
-            self.report_duplicate(now, DuplicateId { one: own, other: new });
+    /// Probes the previously known boots of a node after `new_boot` passed its first challenge.
+    pub(super) fn check_duplicates(&mut self, now: Instant, new_boot: Actor) {
+        let local = self.setup.actor;
+        if new_boot.node == local.node {
+            self.report_duplicate(now, DuplicateId { first: local, second: new_boot });
         }
         let Some(sessions) = &self.sessions else { return };
-        let known = sessions.of_node(new.node).into_iter().map(|(boot, _)| boot);
-        let others: Vec<Actor> = known.filter(|boot| *boot != new).collect();
+        let known = sessions.boots_of_node(new_boot.node).into_iter().map(|(boot, _)| boot);
+        let others: Vec<Actor> = known.filter(|boot| *boot != new_boot).collect();
         for boot in others {
-            self.probe(now, boot, new);
+            self.start_probe(now, boot, new_boot);
         }
     }
 
@@ -102,50 +102,50 @@ impl GossipMachine {
         if self.sessions.is_some() {
             return;
         }
-        let (own, settled) = (self.setup.actor, self.began + IN_FLIGHT);
+        let (local, grace_end) = (self.setup.actor, self.started_at + RESTART_GRACE_PERIOD);
         let duplicate = self.roster.rows().find(|row| {
-            row.identity.actor.node == own.node
-                && row.state.active()
-                && row.last_contact.is_some_and(|contact| contact > settled)
+            row.identity.actor.node == local.node
+                && row.state.is_active()
+                && row.last_contact.is_some_and(|contact| contact > grace_end)
         });
         if let Some(other) = duplicate.map(|row| row.identity.actor) {
-            self.record_duplicate(now, DuplicateId { one: own, other });
+            self.record_duplicate(now, DuplicateId { first: local, second: other });
         }
     }
 
-    fn probe(&mut self, now: Instant, boot: Actor, other: Actor) {
+    fn start_probe(&mut self, now: Instant, boot: Actor, other: Actor) {
         let probes = &mut self.duplicate_ids.probes;
-        if probes.len() < MOST && !probes.iter().any(|probe| probe.boot == boot) {
-            probes.push(Probe { boot, other, challenges: 0, next: now });
+        if probes.len() < MAX_DUPLICATES && !probes.iter().any(|probe| probe.boot == boot) {
+            probes.push(Probe { boot, other, challenges: 0, next_challenge: now });
         }
     }
 
-    /// A known boot passed another challenge.
-    pub(super) fn session_confirmed(&mut self, now: Instant, boot: Actor) {
+    /// Reports a duplicate if `boot`, which just passed another challenge, was being probed.
+    pub(super) fn on_session_confirmed(&mut self, now: Instant, boot: Actor) {
         let probes = &mut self.duplicate_ids.probes;
-        let Some(at) = probes.iter().position(|probe| probe.boot == boot) else { return };
+        let Some(index) = probes.iter().position(|probe| probe.boot == boot) else { return };
         // It was challenged only after the other boot had passed, so both are running.
-        let Probe { boot, other, .. } = probes.swap_remove(at);
+        let Probe { boot, other, .. } = probes.swap_remove(index);
         if other == self.setup.actor
-            || self.sessions.as_ref().is_some_and(|sessions| sessions.knows(other))
+            || self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(other))
         {
-            self.report_duplicate(now, DuplicateId { one: other, other: boot });
+            self.report_duplicate(now, DuplicateId { first: other, second: boot });
         }
     }
 
     /// Handles a peer's report of two boots of this node.
     pub(super) fn receive_duplicate_id(&mut self, now: Instant, pair: DuplicateId) {
-        let own = self.setup.actor;
-        let ours = pair.one.node == own.node && pair.other.node == own.node;
-        if ours && pair.one != pair.other && (pair.one == own || pair.other == own) {
+        let local = self.setup.actor;
+        let has_local_id = pair.first.node == local.node && pair.second.node == local.node;
+        if has_local_id && pair.first != pair.second && (pair.first == local || pair.second == local) {
             self.record_duplicate(now, pair);
         }
     }
 
     fn report_duplicate(&mut self, now: Instant, pair: DuplicateId) {
         self.record_duplicate(now, pair);
-        let record = Record::DuplicateId(pair).bytes();
-        for boot in [pair.one, pair.other] {
+        let record = Record::DuplicateId(pair).to_bytes();
+        for boot in [pair.first, pair.second] {
             let address = self.sessions.as_ref().and_then(|sessions| sessions.address(boot));
             if let Some(address) = address {
                 self.send_to(now, Kind::Hello, Some(boot), address, &record, Priority::Membership);
@@ -154,61 +154,61 @@ impl GossipMachine {
     }
 
     fn record_duplicate(&mut self, now: Instant, pair: DuplicateId) {
-        let node = pair.one.node;
-        if self.duplicate_ids.len() >= MOST && !self.duplicate_ids.found.contains_key(&node) {
+        let node = pair.first.node;
+        if self.duplicate_ids.len() >= MAX_DUPLICATES && !self.duplicate_ids.duplicates.contains_key(&node) {
             return;
         }
-        let probe_again = now + PROBE_AGAIN;
-        self.duplicate_ids.found.insert(node, Found { pair, confirmed: now, probe_again });
+        let next_recheck = now + RECHECK_INTERVAL;
+        self.duplicate_ids.duplicates.insert(node, Duplicate { pair, confirmed_at: now, next_recheck });
         if node == self.setup.actor.node {
-            if self.may_log(now, "cloned", LOG_EVERY) {
-                tracing::error!(target: LOG, "{}", self.duplicate_id().unwrap_or_default());
+            if self.should_log(now, "cloned", LOG_INTERVAL) {
+                tracing::error!(target: LOG, "{}", self.duplicate_id_error().unwrap_or_default());
             }
-        } else if self.may_log(now, "clones", LOG_EVERY) {
-            let (one, other) = (pair.one.boot, pair.other.boot);
-            tracing::error!(target: LOG, %node, %one, %other, "two processes share a node ID because a `cluster.state_dir` was copied; \
+        } else if self.should_log(now, "clones", LOG_INTERVAL) {
+            let (first, other) = (pair.first.boot, pair.second.boot);
+            tracing::error!(target: LOG, %node, one = %first, %other, "two processes share a node ID because a `cluster.state_dir` was copied; \
                  restart one of them with an empty directory");
         }
     }
 
     /// Challenges boots that may be dead, and rechecks known duplicates.
     pub(super) fn probe_duplicates(&mut self, now: Instant) {
-        let mut due = Vec::new();
+        let mut to_challenge = Vec::new();
         let mut dead = Vec::new();
         self.duplicate_ids.probes.retain_mut(|probe| {
-            if probe.next > now {
+            if probe.next_challenge > now {
                 return true;
             }
-            if probe.challenges == CHALLENGES {
+            if probe.challenges == MAX_CHALLENGES {
                 dead.push(probe.boot);
                 return false;
             }
             probe.challenges += 1;
-            probe.next = now + CHALLENGE_AGAIN;
-            due.push(probe.boot);
+            probe.next_challenge = now + CHALLENGE_INTERVAL;
+            to_challenge.push(probe.boot);
             true
         });
-        for boot in due {
+        for boot in to_challenge {
             let address = self.sessions.as_ref().and_then(|sessions| sessions.address(boot));
             if let Some(address) = address {
                 self.challenge_boot(now, boot, address);
             }
         }
         for boot in dead {
-            self.sessions.iter_mut().for_each(|sessions| sessions.forget(boot));
+            self.sessions.iter_mut().for_each(|sessions| sessions.remove(boot));
         }
-        let mut again = Vec::new();
-        self.duplicate_ids.found.retain(|_, found| {
-            if found.probe_again <= now {
-                found.probe_again = now + PROBE_AGAIN;
-                again.push(found.pair);
+        let mut to_recheck = Vec::new();
+        self.duplicate_ids.duplicates.retain(|_, duplicate| {
+            if duplicate.next_recheck <= now {
+                duplicate.next_recheck = now + RECHECK_INTERVAL;
+                to_recheck.push(duplicate.pair);
             }
-            now.saturating_duration_since(found.confirmed) < STANDS
+            now.saturating_duration_since(duplicate.confirmed_at) < DUPLICATE_TTL
         });
-        for DuplicateId { one, other } in again {
-            for (boot, other) in [(one, other), (other, one)] {
-                if self.sessions.as_ref().is_some_and(|sessions| sessions.knows(boot)) {
-                    self.probe(now, boot, other);
+        for DuplicateId { first, second: other } in to_recheck {
+            for (boot, other) in [(first, other), (other, first)] {
+                if self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(boot)) {
+                    self.start_probe(now, boot, other);
                 }
             }
         }

@@ -7,27 +7,27 @@ use super::GossipMachine;
 use crate::base::Actor;
 use crate::base::events::EventKind;
 use crate::cluster::membership::identity::Identity;
-use crate::cluster::membership::roster::{Event, MemberState};
+use crate::cluster::membership::roster::{MemberChange, MemberState};
 
 /// How long a join event waits for the member's name before using its address instead.
-const NAMED_WITHIN: Duration = Duration::from_secs(3);
+const NAME_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member whose arrival has not been reported yet.
 pub(super) struct Arrival {
     identity: Identity,
-    back: bool,
+    rejoined: bool,
     since: Instant,
 }
 
 impl GossipMachine {
     /// Reports a change in a member's state.
-    pub(super) fn tell_member(&mut self, now: Instant, event: &Event) {
-        let Event { identity, name, state, back, new } = event;
-        let (kind, what) = match state {
+    pub(super) fn emit_member_event(&mut self, now: Instant, event: &MemberChange) {
+        let MemberChange { identity, name, state, rejoined, is_new } = event;
+        let (kind, description) = match state {
             MemberState::Alive => {
-                let later = identity.generation > self.driver.identity().generation;
-                if *back || *new && later {
-                    self.unnamed.push(Arrival { identity: *identity, back: *back, since: now });
+                let started_later = identity.generation > self.driver.identity().generation;
+                if *rejoined || *is_new && started_later {
+                    self.pending_arrivals.push(Arrival { identity: *identity, rejoined: *rejoined, since: now });
                 }
                 return;
             }
@@ -36,35 +36,35 @@ impl GossipMachine {
             MemberState::Failed => (EventKind::NodeFailed, "stopped responding"),
             MemberState::Left => (EventKind::NodeLeft, "has left the cluster"),
         };
-        self.deps.events.tell(kind, name, format_args!("{name} ({}) {what}", identity.address));
+        self.deps.events.tell(kind, name, format_args!("{name} ({}) {description}", identity.address));
     }
 
     /// Records that a member is about to leave, and returns whether that is new. Peers report it
     /// because the member may exit before anyone reads its own events.
     pub(super) fn record_leaving(&mut self, actor: Actor) -> bool {
-        self.driver.hearsay.record_leaving(actor);
-        let news = self.roster.receive_leaving(actor);
-        if let Some(row) = self.roster.row(actor).filter(|_| news) {
+        self.driver.death_reports.record_leaving(actor);
+        let is_new = self.roster.receive_leaving(actor);
+        if let Some(row) = self.roster.row(actor).filter(|_| is_new) {
             let name = row.name();
             let text = format!("{name} ({}) is shutting down", row.identity.address);
             self.deps.events.tell(EventKind::NodeStopping, &name, text);
         }
-        news
+        is_new
     }
 
     /// Reports new members as soon as their names are known.
-    pub(super) fn tell_arrivals(&mut self, now: Instant) {
+    pub(super) fn emit_join_events(&mut self, now: Instant) {
         let roster = &self.roster;
         let events = &self.deps.events;
-        self.unnamed.retain(|Arrival { identity, back, since }| {
-            let row = roster.row(identity.actor).filter(|row| row.state.active());
+        self.pending_arrivals.retain(|Arrival { identity, rejoined, since }| {
+            let row = roster.row(identity.actor).filter(|row| row.state.is_active());
             let Some(row) = row else { return false };
-            if row.meta.is_none() && now.saturating_duration_since(*since) < NAMED_WITHIN {
+            if row.meta.is_none() && now.saturating_duration_since(*since) < NAME_WAIT_TIMEOUT {
                 return true;
             }
-            let what = if *back { "has rejoined the cluster" } else { "has joined the cluster" };
+            let description = if *rejoined { "has rejoined the cluster" } else { "has joined the cluster" };
             let name = row.name();
-            let text = format!("{name} ({}) {what}", identity.address);
+            let text = format!("{name} ({}) {description}", identity.address);
             events.tell(EventKind::NodeJoined, &name, text);
             false
         });

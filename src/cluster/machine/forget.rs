@@ -4,13 +4,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::member_sync::sum_of;
+use super::member_sync::digest_term;
 use super::{GossipMachine, Output};
 use crate::base::NodeId;
 use crate::cluster::membership::tombstones::Tombstones;
 
-/// Push/pulls with every peer after a member is forgotten. Periodic ones cover any that fail.
-const ANNOUNCEMENTS: u8 = 2;
+/// Rounds of push/pulls with every peer after a member is forgotten. Periodic push/pulls cover any
+/// that fail.
+const ANNOUNCEMENT_ROUNDS: u8 = 2;
 /// Peers accept one push/pull per second from a node.
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_millis(1500);
 
@@ -32,30 +33,30 @@ impl Forgotten {
 
     /// Returns a sum over the tombstones that does not depend on their order.
     pub(super) fn digest(&self) -> u64 {
-        let sums = self.tombstones.iter().map(|tombstone| tombstone.identity);
-        sums.map(|identity| sum_of(identity.actor, identity.generation)).fold(0, u64::wrapping_add)
+        let identities = self.tombstones.iter().map(|tombstone| tombstone.identity);
+        identities.map(|identity| digest_term(identity.actor, identity.generation)).fold(0, u64::wrapping_add)
     }
 }
 
 impl GossipMachine {
     /// Forgets `node` on all nodes, unless it is alive or suspect.
     pub(super) fn forget(&mut self, now: Instant, node: NodeId) {
-        let gone = self.roster.rows().filter(|row| !row.state.active());
-        for member in gone.filter(|row| row.identity.actor.node == node) {
+        let inactive = self.roster.rows().filter(|row| !row.state.is_active());
+        for member in inactive.filter(|row| row.identity.actor.node == node) {
             self.forgotten.tombstones.add(now, member);
-            self.forgotten.announcements_left = ANNOUNCEMENTS;
+            self.forgotten.announcements_left = ANNOUNCEMENT_ROUNDS;
         }
-        self.show_gone();
+        self.on_inactive_changed();
         self.refresh_roster(now);
     }
 
     /// Removes forgotten members from everything that expects them back, and drops the tombstones of
     /// members that have rejoined.
     pub(super) fn apply_tombstones(&mut self, now: Instant) {
-        let (own, roster) = (self.driver.identity(), &self.roster);
+        let (local, roster) = (self.driver.identity(), &self.roster);
         let tombstones = &mut self.forgotten.tombstones;
         let mut changed = tombstones.prune(now, |tombstone| {
-            tombstone.is_replaced_by(own) || roster.rows().any(|row| tombstone.is_refuted_by(row))
+            tombstone.is_replaced_by(local) || roster.rows().any(|row| tombstone.is_refuted_by(row))
         });
         changed |= self.roster.remove_forgotten(|row| {
             tombstones.iter().any(|tombstone| tombstone.covers(row.identity))
@@ -65,14 +66,14 @@ impl GossipMachine {
         let is_listed = |address| self.roster.rows().any(|row| row.identity.address == address);
         let addresses: Vec<_> = addresses.filter(|address| !is_listed(*address)).collect();
         for address in addresses {
-            self.rejoin.found(address);
+            self.rejoin.remove_peer(address);
             self.forget_address(address);
             changed |= self.isolation.remove_seed(address);
         }
         if changed {
-            self.persist_soon();
-            self.update_absent();
-            self.outputs.push_back(Output::Members);
+            self.mark_state_changed();
+            self.update_absent_peers();
+            self.outputs.push_back(Output::MembersChanged);
         }
     }
 
@@ -82,7 +83,7 @@ impl GossipMachine {
             && self.forgotten.tombstones.iter().next().is_some()
             && self.isolation.seeds().is_empty()
             && self.isolation.unresolved.is_empty();
-        self.setup.seeds && !all_forgotten
+        self.setup.has_seeds && !all_forgotten
     }
 
     /// Starts a push/pull with every peer if an announcement is due.
@@ -90,15 +91,15 @@ impl GossipMachine {
         let forgotten = &mut self.forgotten;
         if forgotten.announcements_left == 0
             || forgotten.last_announcement.is_some_and(|at| now < at + ANNOUNCEMENT_INTERVAL)
-            || self.left
+            || self.has_left
         {
             return;
         }
         forgotten.announcements_left -= 1;
         forgotten.last_announcement = Some(now);
-        let peers = self.roster.rows().filter(|row| row.state.active());
+        let peers = self.roster.rows().filter(|row| row.state.is_active());
         let peers = peers.filter_map(|row| Some((row.identity.actor, row.meta.as_ref()?.sync?)));
-        let peers: Vec<_> = peers.filter(|(_, address)| self.may_open_to(*address)).collect();
+        let peers: Vec<_> = peers.filter(|(_, address)| self.may_connect_to(*address)).collect();
         for (peer, address) in peers {
             self.open_stream(now, peer, address);
         }

@@ -14,14 +14,14 @@ use crate::cluster::wire::Reason;
 
 /// Time without peers before a node counts as isolated. Nodes that start together find each other
 /// within it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum interval between log messages. The time since isolation began quadruples from one
 /// message to the next until this limit applies.
-const RAREST: Duration = Duration::from_secs(3600);
+const MAX_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 /// Rejected datagrams further apart than this do not count as a persistent sender.
-const FRESH: Duration = Duration::from_secs(5);
+const REJECTED_SENDER_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of peers listed in a log message.
-const NAMED: usize = 5;
+const MAX_LOGGED_PEERS: usize = 5;
 
 /// A sender whose datagrams are rejected.
 #[derive(Clone, Copy, Debug)]
@@ -29,29 +29,29 @@ struct RejectedSender {
     from: SocketAddr,
     reason: Reason,
     since: Instant,
-    last: Instant,
+    last_seen: Instant,
 }
 
-/// What is known about a node's isolation.
+/// The state used to detect and explain a node's isolation.
 #[derive(Debug)]
 pub(super) struct Isolation {
     since: Option<Instant>,
-    wait: Duration,
+    next_log_delay: Duration,
     /// Addresses of the configured peers, excluding this node.
     seeds: Vec<SocketAddr>,
     /// Error messages for configured peers that did not resolve.
     pub(super) unresolved: Vec<String>,
-    rejected: Option<RejectedSender>,
+    rejected_sender: Option<RejectedSender>,
 }
 
 impl Isolation {
     pub(super) fn new(now: Instant) -> Self {
         Isolation {
             since: Some(now),
-            wait: PATIENCE,
+            next_log_delay: ISOLATION_TIMEOUT,
             seeds: Vec::new(),
             unresolved: Vec::new(),
-            rejected: None,
+            rejected_sender: None,
         }
     }
 
@@ -59,7 +59,7 @@ impl Isolation {
     pub(super) fn update(&mut self, now: Instant, alone: bool) {
         if alone != self.since.is_some() {
             self.since = alone.then_some(now);
-            self.wait = PATIENCE;
+            self.next_log_delay = ISOLATION_TIMEOUT;
         }
     }
 
@@ -76,86 +76,86 @@ impl Isolation {
     }
 
     /// Returns the recently rejected sender, if any.
-    fn rejected(&self, now: Instant) -> Option<RejectedSender> {
-        let lasts = |sender: &RejectedSender| now.saturating_duration_since(sender.last) < FRESH;
-        self.rejected.filter(lasts)
+    fn recent_rejected_sender(&self, now: Instant) -> Option<RejectedSender> {
+        let is_recent = |sender: &RejectedSender| now.saturating_duration_since(sender.last_seen) < REJECTED_SENDER_TTL;
+        self.rejected_sender.filter(is_recent)
     }
 }
 
 /// Whether a drop for `reason` may explain why a node is isolated. The other reasons apply to
 /// members, are transient, or indicate traffic that is not gossip.
-pub(super) fn may_isolate(reason: Reason) -> bool {
-    matches!(reason, Reason::UnknownKey | Reason::BadSeal | Reason::BadLabel | Reason::Plaintext)
+pub(super) fn may_cause_isolation(reason: Reason) -> bool {
+    matches!(reason, Reason::UnknownKey | Reason::AuthFailed | Reason::BadLabel | Reason::Plaintext)
 }
 
 impl GossipMachine {
     /// Whether this node has known of peers for a while, and none of them is active.
     pub(super) fn is_isolated(&self, now: Instant) -> bool {
-        let long = |since| now.saturating_duration_since(since) >= PATIENCE;
-        let peers = !self.isolation.seeds.is_empty()
+        let timed_out = |since| now.saturating_duration_since(since) >= ISOLATION_TIMEOUT;
+        let expects_peers = !self.isolation.seeds.is_empty()
             || !self.isolation.unresolved.is_empty()
-            || self.rejoin.misses_any(now);
-        peers && !self.left && self.isolation.since.is_some_and(long)
+            || self.rejoin.has_recently_lost_peer(now);
+        expects_peers && !self.has_left && self.isolation.since.is_some_and(timed_out)
     }
 
     /// Returns the likely reason why this node receives nothing from its peers, or `None` if it is
     /// not isolated.
-    pub fn alone(&self) -> Option<String> {
-        let now = self.handled;
-        self.is_isolated(now).then(|| match (&self.fault, self.isolation.rejected(now)) {
-            (Some((_, fault)), _) => fault.clone(),
-            (None, Some(sender)) => self.explain_rejected(sender.from, sender.reason),
+    pub fn isolation_reason(&self) -> Option<String> {
+        let now = self.last_input_at;
+        self.is_isolated(now).then(|| match (&self.join_error, self.isolation.recent_rejected_sender(now)) {
+            (Some((_, error)), _) => error.clone(),
+            (None, Some(sender)) => self.explain_rejection(sender.from, sender.reason),
             (None, None) => self.explain_silence(),
         })
     }
 
     pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr]) {
-        let own = self.driver.identity().address;
+        let local = self.driver.identity().address;
         // This node's host name may resolve to a loopback address on which it listens.
-        let own_address = |seed: &SocketAddr| {
-            *seed == own
-                || seed.ip().is_loopback() && !own.ip().is_loopback() && seed.port() == own.port()
+        let is_local_address = |seed: &SocketAddr| {
+            *seed == local
+                || seed.ip().is_loopback() && !local.ip().is_loopback() && seed.port() == local.port()
         };
         let is_expected =
-            |seed: &SocketAddr| !own_address(seed) && !self.forgotten.has_address(*seed);
+            |seed: &SocketAddr| !is_local_address(seed) && !self.forgotten.has_address(*seed);
         self.isolation.seeds = seeds.iter().copied().filter(is_expected).collect();
         self.forgotten.seeds_resolved = true;
-        self.update_absent();
+        self.update_absent_peers();
     }
 
     /// Records the sender of a datagram that was dropped for a reason that may isolate this node.
     pub(super) fn record_rejected(&mut self, now: Instant, from: SocketAddr, reason: Reason) {
-        let known = self.isolation.rejected(now);
-        if known.is_some_and(|sender| sender.from != from) {
+        let previous = self.isolation.recent_rejected_sender(now);
+        if previous.is_some_and(|sender| sender.from != from) {
             return;
         }
-        let since = known.map_or(now, |sender| sender.since);
-        self.isolation.rejected = Some(RejectedSender { from, reason, since, last: now });
+        let since = previous.map_or(now, |sender| sender.since);
+        self.isolation.rejected_sender = Some(RejectedSender { from, reason, since, last_seen: now });
     }
 
     /// Logs isolation or a persistently rejected sender, with rate limiting.
     pub(super) fn log_isolation(&mut self, now: Instant) {
-        let waited = |since| now.saturating_duration_since(since) >= self.isolation.wait;
-        if self.isolation.since.is_some_and(waited) {
-            self.isolation.wait = (self.isolation.wait * 4).min(self.isolation.wait + RAREST);
+        let is_log_due = |since| now.saturating_duration_since(since) >= self.isolation.next_log_delay;
+        if self.isolation.since.is_some_and(is_log_due) {
+            self.isolation.next_log_delay = (self.isolation.next_log_delay * 4).min(self.isolation.next_log_delay + MAX_LOG_INTERVAL);
             // A rejected join is logged separately.
-            if let Some(why) = self.alone().filter(|_| self.fault.is_none()) {
-                tracing::warn!("this node receives nothing from its peers: {why}");
+            if let Some(message) = self.isolation_reason().filter(|_| self.join_error.is_none()) {
+                tracing::warn!("this node receives nothing from its peers: {message}");
             }
             return;
         }
-        let Some(sender) = self.isolation.rejected(now) else { return };
-        let lasts = now.saturating_duration_since(sender.since) >= PATIENCE;
-        if lasts && self.isolation.since.is_none() && self.may_log(now, "unheard", RAREST) {
+        let Some(sender) = self.isolation.recent_rejected_sender(now) else { return };
+        let is_persistent = now.saturating_duration_since(sender.since) >= ISOLATION_TIMEOUT;
+        if is_persistent && self.isolation.since.is_none() && self.should_log(now, "unheard", MAX_LOG_INTERVAL) {
             tracing::warn!(
                 "dropping all datagrams from a sender: {}",
-                self.explain_rejected(sender.from, sender.reason)
+                self.explain_rejection(sender.from, sender.reason)
             );
         }
     }
 
     /// Explains to an operator why datagrams from `from` are dropped for `reason`.
-    pub(super) fn explain_rejected(&self, from: SocketAddr, reason: Reason) -> String {
+    pub(super) fn explain_rejection(&self, from: SocketAddr, reason: Reason) -> String {
         match reason {
             Reason::UnknownKey if self.sessions.is_none() => {
                 format!("gossip from {from} is encrypted, but this node has no `cluster.keys_file`")
@@ -182,29 +182,29 @@ impl GossipMachine {
     }
 
     fn explain_silence(&self) -> String {
-        let mut why = self.isolation.unresolved.join("; ");
+        let mut message = self.isolation.unresolved.join("; ");
         let seeds = &self.isolation.seeds;
-        if seeds.is_empty() && !why.is_empty() {
-            return why;
+        if seeds.is_empty() && !message.is_empty() {
+            return message;
         }
-        if !why.is_empty() {
-            why.push_str("; ");
+        if !message.is_empty() {
+            message.push_str("; ");
         }
-        let named: Vec<String> = seeds.iter().take(NAMED).map(ToString::to_string).collect();
-        let others = if seeds.len() > NAMED { ", …" } else { "" };
-        let from = if named.is_empty() {
+        let listed: Vec<String> = seeds.iter().take(MAX_LOGGED_PEERS).map(ToString::to_string).collect();
+        let ellipsis = if seeds.len() > MAX_LOGGED_PEERS { ", …" } else { "" };
+        let from = if listed.is_empty() {
             "previously known peers".to_owned()
         } else {
-            named.join(", ") + others
+            listed.join(", ") + ellipsis
         };
         // Writing to a String cannot fail.
         let _ = write!(
-            why,
+            message,
             "no gossip received from {from}; check that the peers are running with the same \
              `cluster.keys_file` and `cluster.label`, and that the firewall allows UDP to \
              port {}",
             self.driver.identity().address.port()
         );
-        why
+        message
     }
 }

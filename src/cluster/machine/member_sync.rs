@@ -21,23 +21,23 @@ pub(super) const TIMING: Timing = Timing {
 };
 
 /// Maximum encoded size of a member: IDs, IPv6 address, generation, incarnation and state.
-const MEMBER: usize = 52;
+const MAX_MEMBER_SIZE: usize = 52;
 
 /// Returns the term for `actor` and `number` in an order-independent sum over all actors.
-pub(super) fn sum_of(actor: Actor, number: u64) -> u64 {
+pub(super) fn digest_term(actor: Actor, number: u64) -> u64 {
     let salt = actor.node.0 ^ actor.boot.bits().rotate_left(32);
     stable_hash(salt, &number.to_be_bytes())
 }
 
 impl GossipMachine {
     /// Sends a digest of the local view to a random peer, if one is due.
-    pub(super) fn compare_views(&mut self, now: Instant) {
-        if self.left {
+    pub(super) fn send_view_digest(&mut self, now: Instant) {
+        if self.has_left {
             return;
         }
         let peers = || self.roster.active_peers();
         if let Some(peer) = self.member_sync.next_peer(now, &mut self.rng, peers) {
-            let digest = Record::ViewDigest(self.view_digest(false)).bytes();
+            let digest = Record::ViewDigest(self.view_digest(false)).to_bytes();
             self.send(now, Kind::View, peer, &digest, Priority::Views);
         }
     }
@@ -46,31 +46,31 @@ impl GossipMachine {
     pub(super) fn notify_suspects(&mut self, now: Instant) {
         for suspect in self.driver.take_suspects() {
             let to = *suspect.id();
-            let part = Record::ViewPart(ViewPart { members: vec![suspect] }).bytes();
+            let part = Record::ViewPart(ViewPart { members: vec![suspect] }).to_bytes();
             self.send(now, Kind::View, to, &part, Priority::Membership);
         }
     }
 
-    pub(super) fn view_digest(&self, answer: bool) -> ViewDigest {
+    pub(super) fn view_digest(&self, is_reply: bool) -> ViewDigest {
         let view = self.driver.view();
         let hash = view.iter().fold(0, |hash: u64, member| {
             let Identity { actor, generation, .. } = member.id();
-            hash.wrapping_add(sum_of(*actor, *generation))
+            hash.wrapping_add(digest_term(*actor, *generation))
         });
-        ViewDigest { count: view.len() as u32, hash, answer }
+        ViewDigest { count: view.len() as u32, hash, is_reply }
     }
 
     /// Returns the local view, as one record per datagram.
     pub(super) fn view_parts(&self) -> Vec<Vec<u8>> {
         let view = self.driver.view();
-        let part = |members: &[_]| Record::ViewPart(ViewPart { members: members.to_vec() }).bytes();
-        view.chunks((MAX_PAYLOAD - 8) / MEMBER).map(part).collect()
+        let part = |members: &[_]| Record::ViewPart(ViewPart { members: members.to_vec() }).to_bytes();
+        view.chunks((MAX_PAYLOAD - 8) / MAX_MEMBER_SIZE).map(part).collect()
     }
 
     /// Handles the digest of a peer's view.
     pub(super) fn receive_view_digest(&mut self, now: Instant, peer: Identity, digest: ViewDigest) {
-        let own = self.view_digest(true);
-        if (own.count, own.hash) == (digest.count, digest.hash) || self.left {
+        let local_digest = self.view_digest(true);
+        if (local_digest.count, local_digest.hash) == (digest.count, digest.hash) || self.has_left {
             return;
         }
         self.member_sync.speed_up(now);
@@ -80,24 +80,24 @@ impl GossipMachine {
         for part in self.view_parts() {
             self.send(now, Kind::View, peer, &part, Priority::Views);
         }
-        if !digest.answer {
-            let answer = Record::ViewDigest(own).bytes();
-            self.send(now, Kind::View, peer, &answer, Priority::Views);
+        if !digest.is_reply {
+            let reply = Record::ViewDigest(local_digest).to_bytes();
+            self.send(now, Kind::View, peer, &reply, Priority::Views);
         }
     }
 
     /// Merges the members that a peer sees.
     pub(super) fn receive_view(&mut self, now: Instant, peer: Identity, part: ViewPart) {
-        let own = self.driver.identity().address;
-        let suspected = |member: &foca::Member<Identity>| {
-            member.id().address == own && member.state() == foca::State::Suspect
+        let local_address = self.driver.identity().address;
+        let suspects_local = |member: &foca::Member<Identity>| {
+            member.id().address == local_address && member.state() == foca::State::Suspect
         };
-        let suspected = part.members.iter().any(suspected);
-        let latest = self.latest_from(now, peer);
-        self.driver.merge_members(now, latest, part.members);
+        let is_suspected = part.members.iter().any(suspects_local);
+        let max_unix_ms = self.max_unix_ms_for_peer(now, peer);
+        self.driver.merge_members(now, max_unix_ms, part.members);
         // Gossip carries the refutation to only some members, so send it directly to the peer that
         // suspects this node.
-        if suspected && !self.left {
+        if is_suspected && !self.has_left {
             self.driver.announce_to(now, peer);
         }
     }

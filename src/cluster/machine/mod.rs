@@ -8,7 +8,7 @@ mod clock;
 mod duplicate_ids;
 mod events;
 mod forget;
-mod gone;
+mod inactive;
 mod isolation;
 mod join;
 mod member_sync;
@@ -51,10 +51,10 @@ use crate::traffic::ClusterSize;
 
 /// Minimum interval between challenges to an unknown boot while both plaintext and encrypted gossip
 /// are in use.
-const TRY_SEALED: Duration = Duration::from_secs(1);
+const UPGRADE_CHALLENGE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub use super::calls::pending::CallId;
-pub use super::io::{Input, MachineDeps, Output, Setup, StreamEvent, WayTo};
+pub use super::io::{Input, MachineDeps, Output, Setup, StreamEvent, RouteLookup};
 pub use absent::AbsentPeer;
 pub use startup::StartupSync;
 
@@ -62,10 +62,10 @@ pub use startup::StartupSync;
 pub struct GossipMachine {
     setup: Setup,
     deps: MachineDeps,
-    began: Instant,
+    started_at: Instant,
     clock: clock::Clock,
     /// Time of the last input.
-    handled: Instant,
+    last_input_at: Instant,
     secret: u64,
     rng: StdRng,
     plain_codec: PlainCodec,
@@ -74,8 +74,8 @@ pub struct GossipMachine {
     pending_sends: PendingSends,
     duplicate_ids: duplicate_ids::DuplicateIds,
     /// When this node last sent a join to an address whose boot it does not know.
-    joining: Option<Instant>,
-    tidied: Instant,
+    last_join_at: Option<Instant>,
+    last_session_sweep: Instant,
     /// Whether plaintext is sent and accepted, either during a migration or for lack of keys.
     plaintext: bool,
     driver: Driver,
@@ -95,103 +95,103 @@ pub struct GossipMachine {
     persisted: persisted::PersistedState,
     push_pulls: push_pull::PushPulls,
     calls: PendingCalls,
-    unnamed: Vec<events::Arrival>,
+    pending_arrivals: Vec<events::Arrival>,
     meta_seq: u64,
     next_maintenance: Instant,
     /// Whether foca may have changes that the roster lacks.
     roster_stale: bool,
     /// Whether a peer has ever responded.
-    answered: bool,
+    peer_responded: bool,
     /// Whether any valid datagram has arrived.
     peer_reachable: bool,
     leaving: bool,
-    left: bool,
+    has_left: bool,
     cluster_size: ClusterSize,
     /// Why the cluster rejects this node, and when that error expires.
-    fault: Option<(Instant, String)>,
+    join_error: Option<(Instant, String)>,
     isolation: isolation::Isolation,
-    absent: absent::Absent,
+    absent_peers: absent::AbsentPeers,
     forgotten: forget::Forgotten,
     /// Until when another node's claim on this node's address is reported.
-    claimed_until: Option<Instant>,
+    address_claimed_until: Option<Instant>,
     /// When each kind of repeated log line was last written.
-    logged: HashMap<&'static str, Instant>,
+    last_logged: HashMap<&'static str, Instant>,
 }
 
 impl GossipMachine {
     /// Creates a machine without peers, which contacts its seeds at the first [`Input::Tick`].
     pub fn new(setup: Setup, deps: MachineDeps, now: Instant) -> Self {
-        let mut rng = StdRng::seed_from_u64(setup.seed);
+        let mut rng = StdRng::seed_from_u64(setup.rng_seed);
         let identity = Identity {
             actor: setup.actor,
             address: setup.address,
-            generation: persisted::first_generation(setup.unix_ms, &setup.state),
+            generation: persisted::initial_generation(setup.unix_ms, &setup.state),
         };
         let secret = rng.next_u64();
         let driver = Driver::new(identity, setup.profile, StdRng::seed_from_u64(rng.next_u64()));
-        deps.levels.set_cluster_size(now, cluster_size(1, 0, usize::from(setup.seeds)));
+        deps.levels.set_cluster_size(now, compute_cluster_size(1, 0, usize::from(setup.has_seeds)));
         let mut machine = GossipMachine {
             plain_codec: PlainCodec::new(&setup.label, setup.actor),
             sessions: setup
                 .keys
                 .clone()
-                .map(|ring| PeerSessions::new(setup.actor, &setup.label, ring)),
+                .map(|keyring| PeerSessions::new(setup.actor, &setup.label, keyring)),
             pending_sends: PendingSends::default(),
             duplicate_ids: duplicate_ids::DuplicateIds::default(),
-            joining: None,
-            tidied: now,
+            last_join_at: None,
+            last_session_sweep: now,
             plaintext: setup.keys.is_none() || setup.unix_ms < setup.plaintext_until,
             send_budget: SendBudget::new(setup.traffic_cap, now),
             protocols: protocols::Protocols::new(&setup, &deps, now),
             protocol_deadline: None,
             ownership: Ownership::new(now, setup.actor),
             deps,
-            began: now,
+            started_at: now,
             clock: clock::Clock::new(now, setup.unix_ms),
-            handled: now,
+            last_input_at: now,
             secret,
             rng,
             driver,
             roster: Roster::default(),
             rejoin: RejoinSchedule::new(now),
-            limit_sync: LimitSync::new(setup.actor, now, setup.unix_ms, secret, setup.interval),
+            limit_sync: LimitSync::new(setup.actor, now, setup.unix_ms, secret, setup.report_interval),
             requests: PendingRequests::default(),
             receive_budget: ReceiveBudget::new(now),
             traffic: DatagramCounts::default(),
-            outputs: VecDeque::from([Output::Members]),
+            outputs: VecDeque::from([Output::MembersChanged]),
             member_sync: AntiEntropy::new(member_sync::TIMING, now),
             persisted: persisted::PersistedState::new(setup.state.clone()),
             push_pulls: push_pull::PushPulls::new(now),
             calls: PendingCalls::default(),
-            unnamed: Vec::new(),
+            pending_arrivals: Vec::new(),
             meta_seq: 1,
             next_maintenance: now,
             roster_stale: true,
-            answered: false,
+            peer_responded: false,
             peer_reachable: false,
             leaving: false,
-            left: false,
+            has_left: false,
             cluster_size: ClusterSize::ALONE,
-            fault: None,
+            join_error: None,
             isolation: isolation::Isolation::new(now),
-            absent: absent::Absent::default(),
+            absent_peers: absent::AbsentPeers::default(),
             forgotten: forget::Forgotten::default(),
-            claimed_until: None,
-            logged: HashMap::new(),
+            address_claimed_until: None,
+            last_logged: HashMap::new(),
             setup,
         };
-        machine.recall_peers(now);
-        machine.recall_gone(now);
+        machine.restore_peers(now);
+        machine.restore_inactive(now);
         machine
     }
 
     /// Handles an input. Afterwards poll the outputs, then the timeout.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
-        self.handled = now;
+        self.last_input_at = now;
         if self.ownership.detect_pause(now) {
             self.notify_protocols(now, MemberEvent::Resumed);
         }
-        self.driver.run(now);
+        self.driver.run_timers(now);
         match input {
             Input::Tick => {}
             Input::Urgent => {
@@ -201,51 +201,51 @@ impl GossipMachine {
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
                 self.peer_reachable |= received.is_ok();
-                let rejected = received.err().filter(|reason| isolation::may_isolate(*reason));
-                self.absent.record(now, from, rejected);
+                let reject_reason = received.err().filter(|reason| isolation::may_cause_isolation(*reason));
+                self.absent_peers.record(now, from, reject_reason);
                 if let Err(reason) = received {
-                    self.traffic.drop(reason);
+                    self.traffic.record_dropped(reason);
                 }
-                if let Some(reason) = rejected {
+                if let Some(reason) = reject_reason {
                     self.record_rejected(now, from, reason);
                 }
             }
-            Input::Request { id, request } => self.open_request(now, id, request),
+            Input::Request { id, request } => self.start_request(now, id, request),
             Input::Seeds(addresses) => {
                 self.set_seeds(&addresses);
                 self.request_join(now, &addresses);
             }
-            Input::Unresolved(names) => self.isolation.unresolved = names,
+            Input::UnresolvedSeeds(errors) => self.isolation.unresolved = errors,
             Input::Clock(unix_ms) => self.set_clock(now, unix_ms),
-            Input::Digest(digest) => {
-                if self.setup.digest != digest {
-                    self.setup.digest = digest;
+            Input::ConfigDigest(digest) => {
+                if self.setup.config_digest != digest {
+                    self.setup.config_digest = digest;
                     self.announce_meta(now);
                 }
             }
-            Input::Keys(ring) => {
+            Input::Keys(keyring) => {
                 if let Some(sessions) = &mut self.sessions {
-                    sessions.rekey(ring);
+                    sessions.rekey(keyring);
                     self.announce_meta(now);
                 }
             }
             Input::Address(address) => {
-                self.take_address(now, address);
+                self.change_address(now, address);
             }
             Input::Stream { stream, event } => self.receive_stream_event(now, stream, event),
-            Input::Call { call, to, question } => self.call_peers(now, call, to, question),
+            Input::Call { call, to, query } => self.call_peers(now, call, to, query),
             Input::Ping(to) => self.ping_peers(now, to),
-            Input::Answer { stream, answer } => self.answer_peer(now, stream, answer),
+            Input::QueryResponse { stream, response } => self.respond_to_query(now, stream, response),
             Input::Forget(node) => self.forget(now, node),
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
                 self.announce_leaving(now);
                 // Send everything first, because peers ignore a node that has left.
-                self.limit_sync.send_all_now(now);
+                self.limit_sync.schedule_full_report(now);
                 self.report_usage(now);
                 self.send_counters(now);
                 self.driver.leave(now);
-                self.left = true;
+                self.has_left = true;
             }
         }
         self.tick(now);
@@ -254,43 +254,43 @@ impl GossipMachine {
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            self.send_counters(self.handled);
+            self.send_counters(self.last_input_at);
         }
         self.outputs.pop_front()
     }
 
     /// The latest time for the next [`Input::Tick`].
     pub fn poll_timeout(&self) -> Instant {
-        let soonest = self.next_maintenance.min(self.limit_sync.due()).min(self.rejoin.due());
-        let others = self.driver.due().into_iter().chain(self.requests.due());
-        let others = others.chain(self.protocol_deadline).chain([self.push_pulls.due()]);
-        others.fold(soonest, Instant::min)
+        let earliest = self.next_maintenance.min(self.limit_sync.next_deadline()).min(self.rejoin.next_deadline());
+        let others = self.driver.next_deadline().into_iter().chain(self.requests.next_deadline());
+        let others = others.chain(self.protocol_deadline).chain([self.push_pulls.next_deadline()]);
+        others.fold(earliest, Instant::min)
     }
 
     /// All known members, this node first.
     pub fn members(&self) -> Vec<MemberView> {
-        let own = MemberView {
+        let local = MemberView {
             name: self.setup.name.clone(),
-            address: self.driver.identity().gossip(),
-            state: if self.left { MemberState::Left } else { MemberState::Alive },
-            own: true,
-            config_digest: self.setup.digest.clone(),
+            address: self.driver.identity().gossip_addr(),
+            state: if self.has_left { MemberState::Left } else { MemberState::Alive },
+            is_local: true,
+            config_digest: self.setup.config_digest.clone(),
             node_id: self.setup.actor.node,
             boot_id: self.setup.actor.boot,
             version: self.setup.version.clone(),
             keys: self.key_ids(),
-            since: self.began,
+            since: self.started_at,
         };
-        self.roster.views(self.handled, own, self.setup.profile.death_is_known())
+        self.roster.views(self.last_input_at, local, self.setup.profile.failure_detection_time())
     }
 
     /// Returns the connectivity to each active peer.
     pub fn contacts(&self) -> Vec<Contact> {
-        let active = self.roster.rows().filter(|row| row.state.active());
+        let active = self.roster.rows().filter(|row| row.state.is_active());
         let contact = |row: &MemberRecord| Contact {
             node: row.identity.actor.node,
-            heard: row.last_contact,
-            round_trip: row.round_trips.usual(),
+            last_received: row.last_contact,
+            round_trip: row.round_trips.median(),
         };
         active.map(contact).collect()
     }
@@ -301,12 +301,12 @@ impl GossipMachine {
     }
 
     /// Whether a peer has responded and overrides have been synchronized, or there are no seeds.
-    pub fn answered(&self) -> bool {
-        (self.answered && self.protocols.overrides.has_synced()) || !self.setup.seeds
+    pub fn has_peer_responded(&self) -> bool {
+        (self.peer_responded && self.protocols.overrides.has_synced()) || !self.setup.has_seeds
     }
 
     /// Whether this node is unhealthy rather than its backends.
-    pub fn impaired(&self) -> bool {
+    pub fn is_impaired(&self) -> bool {
         self.protocols.verdicts.is_impaired()
     }
 
@@ -317,12 +317,12 @@ impl GossipMachine {
     }
 
     /// Explains why the cluster currently rejects this node.
-    pub fn fault(&self) -> Option<&str> {
-        self.fault.as_ref().map(|(_, fault)| fault.as_str())
+    pub fn join_error(&self) -> Option<&str> {
+        self.join_error.as_ref().map(|(_, error)| error.as_str())
     }
 
     /// Active members, this node included.
-    pub fn alive(&self) -> usize {
+    pub fn alive_count(&self) -> usize {
         self.cluster_size.alive
     }
 
@@ -333,15 +333,15 @@ impl GossipMachine {
 
     /// How long a request waits for its reply when all nodes are healthy.
     pub fn request_timeout(&self) -> Duration {
-        self.requests.usual_patience()
+        self.requests.expected_wait()
     }
 
     /// Number of pending timers, updates and payloads.
     pub fn backlog(&self) -> usize {
-        self.driver.timers() + self.driver.backlog() + self.pending_sends.len()
+        self.driver.timer_count() + self.driver.backlog() + self.pending_sends.len()
     }
 
-    /// Counts of what was sent and received.
+    /// Returns the counts of sent, received and dropped datagrams.
     pub fn traffic(&self) -> &DatagramCounts {
         &self.traffic
     }
@@ -359,60 +359,60 @@ impl GossipMachine {
     /// Counters and gauges.
     pub fn metrics(&self) -> ClusterMetrics {
         let [sent, received] = self.traffic.labelled();
-        let active = self.roster.rows().filter(|row| row.state.active());
-        let round_trips = active.filter_map(|row| row.round_trips.usual());
+        let active = self.roster.rows().filter(|row| row.state.is_active());
+        let round_trips = active.filter_map(|row| row.round_trips.median());
         let drifted = self.roster.rows().filter(|row| {
             let digest = row.meta.as_ref().map(|meta| &meta.digest);
-            row.state.active() && digest.is_some_and(|digest| *digest != self.setup.digest)
+            row.state.is_active() && digest.is_some_and(|digest| *digest != self.setup.config_digest)
         });
         ClusterMetrics {
             sent,
             received,
-            dropped: self.traffic.dropped.all(),
+            dropped: self.traffic.dropped.labelled(),
             authenticated: !self.plaintext,
-            keys: self.key_ids(),
-            boots: self.sessions.as_ref().map_or(0, PeerSessions::len) as u64,
+            key_ids: self.key_ids(),
+            peer_sessions: self.sessions.as_ref().map_or(0, PeerSessions::len) as u64,
             duplicate_ids: self.duplicate_ids.len() as u64,
-            owned_rows: self.limit_sync.rows().1 as u64,
-            owned_keys: self.limit_sync.rows().0 as u64,
+            owned_rows: self.limit_sync.key_and_row_counts().1 as u64,
+            owned_keys: self.limit_sync.key_and_row_counts().0 as u64,
             owner_untracked: self.limit_sync.untracked(),
             owner_failovers: self.limit_sync.totals.failovers,
             reports: self.limit_sync.totals.reported,
             reports_resent: self.limit_sync.totals.resent,
             owner_rtt: self.limit_sync.rtt(),
             probe_rtt: round_trips.max().unwrap_or_default(),
-            drifted: drifted.count() as u64,
-            health_score: self.driver.health.points().into(),
+            drifted_members: drifted.count() as u64,
+            health_score: self.driver.health.score().into(),
             throttled: self.send_budget.throttled,
             backlog: self.driver.backlog() as u64,
             alive: self.cluster_size.alive as u64,
-            alone: self.is_isolated(self.handled),
-            duplicates: self.roster.duplicates.len() as u64 + u64::from(self.claimed_lately()),
+            isolated: self.is_isolated(self.last_input_at),
+            duplicates: self.roster.duplicates.len() as u64 + u64::from(self.has_recent_address_claim()),
             restarts: 0,
-            silent_ms: 0,
+            agent_idle_ms: 0,
             permits: PermitMetrics {
-                split: self.protocols.bandwidth.owned_keys() as u64,
+                bandwidth_keys: self.protocols.bandwidth.owned_key_count() as u64,
                 ..self.protocols.permits.metrics()
             },
             requests: self.requests.counts,
-            requests_crowded: 0,
-            requests_stuck: 0,
+            requests_queue_full: 0,
+            requests_stalled: 0,
             overrides: self.deps.overrides.digest().count.into(),
-            overrides_refused: self.deps.overrides.with_store(|store| store.refused()),
+            overrides_rejected: self.deps.overrides.with_store(|store| store.rejected()),
             state_writes: (0, 0),
-            push_pulls: self.push_pulls.counted,
+            push_pulls: self.push_pulls.metrics,
         }
     }
 
-    fn meta(&self) -> Meta {
+    fn local_meta(&self) -> Meta {
         Meta {
             actor: self.setup.actor,
             seq: self.meta_seq,
             name: self.setup.name.0.to_string(),
-            digest: self.setup.digest.clone(),
+            digest: self.setup.config_digest.clone(),
             version: self.setup.version.clone(),
             keys: self.key_ids(),
-            sync: self.setup.sync.map(|sync| sync.beside(self.driver.identity().address)),
+            sync: self.setup.sync_address.map(|sync| sync.resolve(self.driver.identity().address)),
         }
     }
 
@@ -423,16 +423,16 @@ impl GossipMachine {
     /// Broadcasts this node's changed metadata.
     fn announce_meta(&mut self, now: Instant) {
         self.meta_seq += 1;
-        let item = Record::Meta(self.meta()).bytes();
+        let item = Record::Meta(self.local_meta()).to_bytes();
         self.driver.broadcast(&item);
         self.driver.gossip(now);
-        self.outputs.push_back(Output::Members);
+        self.outputs.push_back(Output::MembersChanged);
     }
 
     fn announce_leaving(&mut self, now: Instant) {
         let leaving = Record::Leaving(Leaving { actor: self.setup.actor });
         if !std::mem::replace(&mut self.leaving, true) {
-            self.driver.broadcast(&leaving.bytes());
+            self.driver.broadcast(&leaving.to_bytes());
             self.driver.gossip(now);
             self.update_key_owners(now);
             // The handover must start now, or the node could exit before the next roster refresh.
@@ -440,7 +440,7 @@ impl GossipMachine {
             self.roster_stale = true;
         }
         for to in self.peers() {
-            self.send(now, Kind::Meta, to, &leaving.bytes(), Priority::Membership);
+            self.send(now, Kind::Meta, to, &leaving.to_bytes(), Priority::Membership);
         }
     }
 
@@ -472,11 +472,11 @@ impl GossipMachine {
         payload: &[u8],
         priority: Priority,
     ) -> bool {
-        let known = |to| self.sessions.as_ref().is_some_and(|sessions| sessions.knows(to));
-        let unknown = to.filter(|to| !known(*to));
+        let has_session = |to| self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(to));
+        let unknown = to.filter(|to| !has_session(*to));
         if self.plaintext && (to.is_none() || unknown.is_some()) {
-            let may = self.setup.public || !is_public(address.ip());
-            if may {
+            let allowed = self.setup.allow_public || !is_public(address.ip());
+            if allowed {
                 let bytes = self.plain_codec.encode(kind, to.map(|to| to.node), payload);
                 if !self.queue_datagram(now, kind, address, Some(bytes), priority) {
                     return false;
@@ -484,20 +484,20 @@ impl GossipMachine {
             }
             // The peer may have received keys by now, which a challenge detects.
             if let (Some(unknown), Some(sessions)) = (unknown, &self.sessions) {
-                let challenged = sessions.challenged(unknown);
-                if challenged.is_none_or(|at| now.saturating_duration_since(at) >= TRY_SEALED) {
+                let challenged = sessions.last_challenged(unknown);
+                if challenged.is_none_or(|at| now.saturating_duration_since(at) >= UPGRADE_CHALLENGE_INTERVAL) {
                     self.challenge_boot(now, unknown, address);
                 }
-                return may;
+                return allowed;
             }
         }
         if let Some(unknown) = unknown.filter(|_| self.sessions.is_some()) {
-            return self.send_when_known(now, kind, unknown, address, payload);
+            return self.send_after_challenge(now, kind, unknown, address, payload);
         }
         match &mut self.sessions {
             Some(sessions) => {
-                let sealed = sessions.seal(kind, to, payload);
-                self.queue_datagram(now, kind, address, sealed, priority)
+                let datagram = sessions.encrypt(kind, to, payload);
+                self.queue_datagram(now, kind, address, datagram, priority)
             }
             None => true,
         }
@@ -513,28 +513,28 @@ impl GossipMachine {
         priority: Priority,
     ) -> bool {
         let Some(bytes) = bytes else { return false };
-        if !self.send_budget.take(now, bytes.len(), priority) {
+        if !self.send_budget.try_consume(now, bytes.len(), priority) {
             return false;
         }
-        self.traffic.sent(kind, bytes.len());
+        self.traffic.record_sent(kind, bytes.len());
         self.outputs.push_back(Output::Send { to, bytes });
         true
     }
 
-    /// Whether a log line of the kind `what` is due again.
-    fn may_log(&mut self, now: Instant, what: &'static str, every: Duration) -> bool {
-        let last = self.logged.get(what);
-        let may = last.is_none_or(|last| now.saturating_duration_since(*last) >= every);
-        if may {
-            self.logged.insert(what, now);
+    /// Whether a repeated log message about `topic` is due again. If so, it counts as written.
+    fn should_log(&mut self, now: Instant, topic: &'static str, interval: Duration) -> bool {
+        let last = self.last_logged.get(topic);
+        let is_due = last.is_none_or(|last| now.saturating_duration_since(*last) >= interval);
+        if is_due {
+            self.last_logged.insert(topic, now);
         }
-        may
+        is_due
     }
 }
 
 /// Computes the cluster size from the `alive` and `failed` members. A node without peers also
 /// counts the peers that it remembers.
-fn cluster_size(alive: usize, failed: usize, remembered: usize) -> ClusterSize {
+fn compute_cluster_size(alive: usize, failed: usize, remembered: usize) -> ClusterSize {
     let known = alive + failed;
     ClusterSize { alive, known: if alive > 1 { known } else { known.max(1 + remembered) } }
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use super::{GossipMachine, Output};
 use crate::base::Actor;
-use crate::cluster::membership::identity::{generation, max_generation};
-use crate::cluster::membership::roster::{Event, MemberState};
+use crate::cluster::membership::identity::{next_generation, max_generation};
+use crate::cluster::membership::roster::{MemberChange, MemberState};
 use crate::cluster::state::State;
 
 /// The state, and whether it changed since the last [`Output::Persist`].
@@ -25,9 +25,9 @@ impl PersistedState {
 /// Returns the initial generation. It exceeds the saved one, so that peers do not ignore this node
 /// after its clock is set back. A saved generation beyond what peers accept came from a wrong clock
 /// and is discarded, because it would lock this node out until that date.
-pub(super) fn first_generation(unix_ms: u64, state: &State) -> u64 {
-    let believed = state.generation <= max_generation(unix_ms);
-    generation(unix_ms, if believed { state.generation } else { 0 })
+pub(super) fn initial_generation(unix_ms: u64, state: &State) -> u64 {
+    let is_plausible = state.generation <= max_generation(unix_ms);
+    next_generation(unix_ms, if is_plausible { state.generation } else { 0 })
 }
 
 impl GossipMachine {
@@ -35,22 +35,22 @@ impl GossipMachine {
     pub fn state(&self, now: Instant) -> State {
         let unix_ms = self.unix_ms(now);
         let mut state = self.persisted.state.clone();
-        for row in self.roster.rows().filter(|row| row.shares()) {
+        for row in self.roster.rows().filter(|row| row.is_participant()) {
             state.peers.insert(row.identity.address, unix_ms);
         }
-        state.gone = self.saved_gone(now);
+        state.departed = self.inactive_to_save(now);
         state.prune(unix_ms);
         state
     }
 
     /// Schedules contact with the peers of the previous run, besides the seeds.
-    pub(super) fn recall_peers(&mut self, now: Instant) {
+    pub(super) fn restore_peers(&mut self, now: Instant) {
         for address in self.setup.state.peers.keys().filter(|peer| **peer != self.setup.address) {
-            self.rejoin.lost(now, *address);
+            self.rejoin.record_lost(now, *address);
         }
     }
 
-    pub(super) fn remember_peer(&mut self, now: Instant, event: &Event) {
+    pub(super) fn remember_peer(&mut self, now: Instant, event: &MemberChange) {
         let (address, unix_ms) = (event.identity.address, self.unix_ms(now));
         let peers = &mut self.persisted.state.peers;
         self.persisted.changed |= match event.state {
@@ -60,16 +60,16 @@ impl GossipMachine {
             MemberState::Suspect | MemberState::Failed => false,
         };
         // Failed and departed members are persisted too.
-        self.persisted.changed |= event.back || !event.state.active();
+        self.persisted.changed |= event.rejoined || !event.state.is_active();
     }
 
     /// Marks the state as changed, so that it is written.
-    pub(super) fn persist_soon(&mut self) {
+    pub(super) fn mark_state_changed(&mut self) {
         self.persisted.changed = true;
     }
 
     /// Number of previously seen peers that have not left.
-    pub(super) fn remembered(&self) -> usize {
+    pub(super) fn saved_peer_count(&self) -> usize {
         self.persisted.state.peers.len()
     }
 
@@ -111,12 +111,12 @@ mod tests {
     const DAY: u64 = 24 * 3600 * 1000;
 
     #[test]
-    fn a_start_exceeds_the_last_generation_unless_peers_would_not_accept_it() {
-        let begin = |unix_ms, generation| {
-            first_generation(unix_ms, &State { generation, ..State::default() })
+    fn initial_generation_exceeds_saved_unless_too_far_ahead() {
+        let initial = |unix_ms, generation| {
+            initial_generation(unix_ms, &State { generation, ..State::default() })
         };
-        assert_eq!(begin(9 * DAY, 0), 9 * DAY);
-        assert_eq!(begin(9 * DAY, 10 * DAY), 10 * DAY + 1);
-        assert_eq!(begin(9 * DAY, 10 * DAY + 1), 9 * DAY);
+        assert_eq!(initial(9 * DAY, 0), 9 * DAY);
+        assert_eq!(initial(9 * DAY, 10 * DAY), 10 * DAY + 1);
+        assert_eq!(initial(9 * DAY, 10 * DAY + 1), 9 * DAY);
     }
 }

@@ -68,19 +68,19 @@ impl GossipMachine {
     }
 
     pub(super) fn notify_protocols(&mut self, now: Instant, event: MemberEvent<'_>) {
-        self.each_protocol(now, |protocol, cx| protocol.on_member_event(cx, event));
+        self.for_each_protocol(now, |protocol, cx| protocol.on_member_event(cx, event));
     }
 
     /// Polls every protocol, then sends the messages that they batched for key owners.
     pub(super) fn poll_protocols(&mut self, now: Instant) {
         let mut earliest = None;
-        self.each_protocol(now, |protocol, cx| {
+        self.for_each_protocol(now, |protocol, cx| {
             earliest = protocol.poll(cx).into_iter().chain(earliest).min();
         });
         self.protocol_deadline = earliest;
         // A batch that exceeds the traffic budget is dropped, and retried like any lost datagram.
         for (to, batch) in self.ownership.take_batches() {
-            let Ok(peer) = self.peer(to) else { continue };
+            let Ok(peer) = self.active_peer(to) else { continue };
             for payload in batch.into_payloads() {
                 self.send(now, Kind::Permits, peer, &payload, Priority::Views);
             }
@@ -89,11 +89,11 @@ impl GossipMachine {
 
     /// Starts a worker's request for permits.
     pub(super) fn request_permits(&mut self, now: Instant, id: RequestId, key: CapKey, cap: u32) {
-        self.with_protocols(now, |protocols, cx| protocols.permits.request(cx, id, key, cap));
+        self.with_protocols(now, |protocols, cx| protocols.permits.request_permit(cx, id, key, cap));
     }
 
     /// Calls `call` for each protocol. Each one sees the budget that the previous ones left.
-    pub(super) fn each_protocol(
+    pub(super) fn for_each_protocol(
         &mut self,
         now: Instant,
         mut call: impl FnMut(&mut dyn Protocol, &mut Context<'_>),
@@ -138,10 +138,10 @@ impl GossipMachine {
     pub(super) fn local_node(&self) -> LocalNode {
         LocalNode {
             actor: self.setup.actor,
-            left: self.left,
+            has_left: self.has_left,
             plaintext: self.plaintext,
-            degraded: self.driver.health.muted(),
-            impaired: self.impaired(),
+            degraded: self.driver.health.is_degraded(),
+            impaired: self.is_impaired(),
             cluster_size: self.cluster_size.alive,
         }
     }

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
-use super::member_sync::sum_of;
+use super::member_sync::digest_term;
 use super::{GossipMachine, Output, StreamEvent};
 use crate::base::{Actor, NodeId};
 use crate::cluster::calls::pending::PeerCall;
-use crate::cluster::calls::{ANSWER_TIMEOUT, NoAnswer};
+use crate::cluster::calls::{RESPONSE_TIMEOUT, CallError};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::metrics::PushPullMetrics;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::transport::push_pull::{PushPullSession, StreamId};
 use crate::cluster::wire::records::{
-    GoneDigest, Meta, Question, Record, StateDigest, ViewPart, records,
+    InactiveDigest, Meta, Query, Record, StateDigest, ViewPart, decode_records,
 };
-use crate::cluster::wire::stream::{FRAME, HELLO, StreamHello};
+use crate::cluster::wire::stream::{FRAME_OVERHEAD, HELLO_LEN, StreamHello};
 use crate::cluster::wire::{Kind, PLAINTEXT, Reason};
 
 /// Log target of this file, kept from 0.1.0.
@@ -30,21 +30,21 @@ const LOG: &str = "tidegate::cluster::machine::sync";
 
 /// Base interval between push/pulls. It is multiplied by log2 of the cluster size, because an
 /// exchange has a cost even when nothing has changed.
-const PERIOD: Duration = Duration::from_secs(30);
+const BASE_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay before the first push/pull, which gives the first peer time to send its push/pull address.
-const FIRST: Duration = Duration::from_millis(50);
+const INITIAL_DELAY: Duration = Duration::from_millis(50);
 /// Initial retry delay after a failed push/pull. It doubles with each failure.
-const AGAIN: Duration = Duration::from_millis(200);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Minimum interval between incoming push/pulls from the same node.
-const BETWEEN: Duration = Duration::from_secs(1);
+const MIN_INCOMING_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent incoming streams from authenticated peers.
-const MOST_AUTHENTIC: usize = 8;
+const MAX_AUTHENTICATED_STREAMS: usize = 8;
 /// Maximum number of unauthenticated incoming streams. Beyond it, the oldest is closed.
-const MOST_UNAUTHENTIC: usize = 256;
+const MAX_UNAUTHENTICATED_STREAMS: usize = 256;
 /// Minimum interval between log messages about failed push/pulls.
-const LOG_EVERY: Duration = Duration::from_secs(600);
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// One stream, and what the peer sent of its state.
+/// The state of one stream, including the digests that the peer sent.
 #[derive(Debug)]
 pub(super) struct StreamState {
     pub(super) session: PushPullSession,
@@ -54,9 +54,9 @@ pub(super) struct StreamState {
     /// The outgoing call that this stream carries, if any.
     call: Option<PeerCall>,
     /// The peer's query, if any.
-    question: Option<Vec<u8>>,
+    query: Option<Vec<u8>>,
     /// Whether this node is preparing a response to the query.
-    pub(super) answering: bool,
+    pub(super) response_pending: bool,
 }
 
 impl StreamState {
@@ -66,8 +66,8 @@ impl StreamState {
             address,
             digests: Vec::new(),
             call: None,
-            question: None,
-            answering: false,
+            query: None,
+            response_pending: false,
         }
     }
 
@@ -78,71 +78,71 @@ impl StreamState {
         })
     }
 
-    pub(super) fn gone_digest(&self) -> Option<GoneDigest> {
+    pub(super) fn inactive_digest(&self) -> Option<InactiveDigest> {
         self.digests.iter().find_map(|record| match record {
-            Record::GoneDigest(digest) => Some(*digest),
+            Record::InactiveDigest(digest) => Some(*digest),
             _ => None,
         })
     }
 
     /// Whether the handshake is complete and frames are encrypted.
-    fn sealed(&self) -> bool {
-        self.session.established() && self.session.hello().key != PLAINTEXT
+    fn is_encrypted(&self) -> bool {
+        self.session.is_established() && self.session.local_hello().key_id != PLAINTEXT
     }
 }
 
-/// All streams.
+/// All open streams, and the push/pull schedule.
 #[derive(Debug)]
 pub(super) struct PushPulls {
     streams: BTreeMap<StreamId, StreamState>,
     /// Number of the last stream that this node opened.
-    opened: u64,
-    due: Instant,
-    wait: Duration,
+    last_outgoing_id: u64,
+    next_sync_at: Instant,
+    retry_delay: Duration,
     /// When each node last opened a push/pull.
-    last_by_node: HashMap<NodeId, Instant>,
-    pub(super) counted: PushPullMetrics,
+    last_incoming_by_node: HashMap<NodeId, Instant>,
+    pub(super) metrics: PushPullMetrics,
 }
 
 impl PushPulls {
     pub(super) fn new(now: Instant) -> Self {
-        let (streams, last_by_node) = (BTreeMap::new(), HashMap::new());
-        let counted = PushPullMetrics::default();
-        PushPulls { streams, opened: 0, due: now + PERIOD, wait: AGAIN, last_by_node, counted }
+        let (streams, last_incoming_by_node) = (BTreeMap::new(), HashMap::new());
+        let metrics = PushPullMetrics::default();
+        PushPulls { streams, last_outgoing_id: 0, next_sync_at: now + BASE_INTERVAL, retry_delay: INITIAL_RETRY_DELAY, last_incoming_by_node, metrics }
     }
 
     /// Schedules a push/pull soon, because this node has peers again and they may have newer state.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        self.due = now + FIRST;
-        self.wait = AGAIN;
+    pub(super) fn schedule_soon(&mut self, now: Instant) {
+        self.next_sync_at = now + INITIAL_DELAY;
+        self.retry_delay = INITIAL_RETRY_DELAY;
     }
 
-    pub(super) fn due(&self) -> Instant {
-        self.streams.values().map(|state| state.session.ends).fold(self.due, Instant::min)
+    pub(super) fn next_deadline(&self) -> Instant {
+        self.streams.values().map(|state| state.session.deadline).fold(self.next_sync_at, Instant::min)
     }
 
     /// Returns the peers whose queries are pending.
-    pub(super) fn answering(&self) -> impl Iterator<Item = Option<Actor>> {
-        self.streams.values().filter(|state| state.answering).map(|state| state.session.peer)
+    pub(super) fn pending_queries(&self) -> impl Iterator<Item = Option<Actor>> {
+        self.streams.values().filter(|state| state.response_pending).map(|state| state.session.peer)
     }
 
-    /// Removes and returns a stream if it exists and `wanted` accepts it.
-    pub(super) fn take(
+    /// Removes and returns a stream if it exists and `predicate` accepts it.
+    pub(super) fn take_if(
         &mut self,
         stream: StreamId,
-        wanted: impl Fn(&StreamState) -> bool,
+        predicate: impl Fn(&StreamState) -> bool,
     ) -> Option<StreamState> {
-        self.streams.get(&stream).filter(|state| wanted(state))?;
+        self.streams.get(&stream).filter(|state| predicate(state))?;
         self.streams.remove(&stream)
     }
 
     /// Returns the authenticated or the unauthenticated incoming streams. Streams with pending
     /// queries are excluded, because they have separate limits.
-    fn incoming(&self, authentic: bool) -> impl Iterator<Item = (StreamId, &PushPullSession)> {
-        let others = self.streams.iter().filter(|(_, stream)| !stream.answering);
+    fn incoming(&self, authenticated: bool) -> impl Iterator<Item = (StreamId, &PushPullSession)> {
+        let others = self.streams.iter().filter(|(_, stream)| !stream.response_pending);
         let sessions = others.map(|(id, stream)| (*id, &stream.session));
         sessions.filter(move |(id, session)| {
-            matches!(id, StreamId::In(_)) && session.authentic == authentic
+            matches!(id, StreamId::In(_)) && session.authenticated == authenticated
         })
     }
 }
@@ -157,32 +157,32 @@ impl GossipMachine {
         match event {
             StreamEvent::Accepted { from } => self.accept_stream(now, stream, from),
             StreamEvent::Rejected => {
-                self.traffic.drop(Reason::RateLimited);
-                self.push_pulls.counted.unanswered += 1;
+                self.traffic.record_dropped(Reason::RateLimited);
+                self.push_pulls.metrics.incoming_failed += 1;
             }
             StreamEvent::Connected => {
                 if let Some(state) = self.push_pulls.streams.get(&stream) {
-                    let hello = state.session.hello().bytes();
-                    self.write(now, stream, hello, 1);
+                    let hello = state.session.local_hello().encode();
+                    self.write_stream(now, stream, hello, 1);
                 }
             }
             StreamEvent::Bytes(bytes) => {
                 // Bytes may still have been in flight when the stream closed.
                 let Some(mut state) = self.push_pulls.streams.remove(&stream) else { return };
-                match self.advance(now, stream, &mut state, bytes) {
+                match self.process_stream_bytes(now, stream, &mut state, bytes) {
                     Ok(false) => {
                         self.push_pulls.streams.insert(stream, state);
                     }
-                    Ok(true) => self.done(now, stream, state),
+                    Ok(true) => self.complete_stream(now, stream, state),
                     Err(reason) => {
-                        self.traffic.drop(reason);
-                        self.failed(now, stream, state, reason.label());
+                        self.traffic.record_dropped(reason);
+                        self.fail_stream(now, stream, state, reason.label());
                     }
                 }
             }
-            StreamEvent::Closed(why) => {
+            StreamEvent::Closed(reason) => {
                 if let Some(state) = self.push_pulls.streams.remove(&stream) {
-                    self.failed(now, stream, state, why);
+                    self.fail_stream(now, stream, state, reason);
                 }
             }
         }
@@ -190,84 +190,84 @@ impl GossipMachine {
 
     /// Closes streams that timed out, and starts a push/pull if one is due.
     pub(super) fn run_push_pull(&mut self, now: Instant) {
-        let late = |(_, state): &(&StreamId, &StreamState)| state.session.ends <= now;
+        let is_expired = |(_, state): &(&StreamId, &StreamState)| state.session.deadline <= now;
         while let Some(stream) =
-            self.push_pulls.streams.iter().find(late).map(|(stream, _)| *stream)
+            self.push_pulls.streams.iter().find(is_expired).map(|(stream, _)| *stream)
         {
-            self.give_up(now, stream, "timed out");
+            self.abort_stream(now, stream, "timed out");
         }
-        if now < self.push_pulls.due {
+        if now < self.push_pulls.next_sync_at {
             return;
         }
-        let nodes = (self.driver.active() + 1) as f64;
-        let period = PERIOD.mul_f64(nodes.log2().max(1.0));
-        self.push_pulls.due = now + period.mul_f64(self.rng.random_range(0.9..1.1));
+        let nodes = (self.driver.active_count() + 1) as f64;
+        let period = BASE_INTERVAL.mul_f64(nodes.log2().max(1.0));
+        self.push_pulls.next_sync_at = now + period.mul_f64(self.rng.random_range(0.9..1.1));
         let busy = self
             .push_pulls
             .streams
             .iter()
             .any(|(stream, state)| matches!(stream, StreamId::Out(_)) && state.call.is_none());
-        if self.left || busy || self.driver.active() == 0 {
+        if self.has_left || busy || self.driver.active_count() == 0 {
             return;
         }
-        let reachable = self.roster.rows().filter(|row| row.state.active()).filter_map(|row| {
-            let at = row.meta.as_ref()?.sync?;
-            self.may_open_to(at).then_some((row.identity.actor, at))
+        let reachable = self.roster.rows().filter(|row| row.state.is_active()).filter_map(|row| {
+            let address = row.meta.as_ref()?.sync?;
+            self.may_connect_to(address).then_some((row.identity.actor, address))
         });
         let reachable: Vec<_> = reachable.collect();
         match reachable.choose(&mut self.rng) {
-            Some(&(peer, at)) => {
-                self.open_stream(now, peer, at);
+            Some(&(peer, address)) => {
+                self.open_stream(now, peer, address);
             }
-            None => self.retry_soon(now),
+            None => self.schedule_retry(now),
         }
     }
 
     /// Opens a stream for a call to a peer.
-    pub(super) fn open_call(&mut self, now: Instant, at: SocketAddr, call: PeerCall) {
-        let state = self.open_stream(now, call.peer, at);
+    pub(super) fn open_call(&mut self, now: Instant, address: SocketAddr, call: PeerCall) {
+        let state = self.open_stream(now, call.peer, address);
         state.call = Some(call);
-        state.session.ends = now + ANSWER_TIMEOUT;
+        state.session.deadline = now + RESPONSE_TIMEOUT;
     }
 
     pub(super) fn open_stream(
         &mut self,
         now: Instant,
         peer: Actor,
-        at: SocketAddr,
+        address: SocketAddr,
     ) -> &mut StreamState {
-        let sealed =
-            self.sessions.as_ref().filter(|sessions| !self.plaintext || sessions.knows(peer));
-        let key = sealed.map_or(PLAINTEXT, |sessions| sessions.first_key().get());
-        self.push_pulls.opened += 1;
-        let stream = StreamId::Out(self.push_pulls.opened);
+        let encrypted_sessions =
+            self.sessions.as_ref().filter(|sessions| !self.plaintext || sessions.has_session(peer));
+        let key = encrypted_sessions.map_or(PLAINTEXT, |sessions| sessions.primary_key_id().get());
+        self.push_pulls.last_outgoing_id += 1;
+        let stream = StreamId::Out(self.push_pulls.last_outgoing_id);
         let session = PushPullSession::new(self.new_hello(key), Some(peer), now);
-        self.outputs.push_back(Output::Connect { stream, to: at });
+        self.outputs.push_back(Output::Connect { stream, to: address });
         let streams = &mut self.push_pulls.streams;
-        streams.entry(stream).or_insert_with(|| StreamState::new(session, at))
+        streams.entry(stream).or_insert_with(|| StreamState::new(session, address))
     }
 
     fn new_hello(&mut self, key: u8) -> StreamHello {
         let mut nonce = [0; 16];
         self.rng.fill_bytes(&mut nonce);
-        StreamHello { key, actor: self.setup.actor, nonce }
+        StreamHello { key_id: key, actor: self.setup.actor, nonce }
     }
 
     fn accept_stream(&mut self, now: Instant, stream: StreamId, from: SocketAddr) {
-        if self.push_pulls.incoming(false).count() >= MOST_UNAUTHENTIC {
-            let oldest = self.push_pulls.incoming(false).min_by_key(|(_, session)| session.ends);
+        if self.push_pulls.incoming(false).count() >= MAX_UNAUTHENTICATED_STREAMS {
+            let oldest = self.push_pulls.incoming(false).min_by_key(|(_, session)| session.deadline);
             if let Some(oldest) = oldest.map(|(stream, _)| stream) {
-                self.traffic.drop(Reason::RateLimited);
-                self.give_up(now, oldest, "too many incoming connections");
+                self.traffic.record_dropped(Reason::RateLimited);
+                self.abort_stream(now, oldest, "too many incoming connections");
             }
         }
-        // This hello is a placeholder, because the real one depends on the caller's.
+        // This hello is a placeholder, because the real one depends on the initiator's.
         let session = PushPullSession::new(self.new_hello(PLAINTEXT), None, now);
         self.push_pulls.streams.insert(stream, StreamState::new(session, from));
     }
 
     /// Processes bytes from a stream, and returns whether the push/pull is complete.
-    fn advance(
+    fn process_stream_bytes(
         &mut self,
         now: Instant,
         stream: StreamId,
@@ -275,37 +275,37 @@ impl GossipMachine {
         bytes: &[u8],
     ) -> Result<bool, Reason> {
         state.session.receive(bytes)?;
-        if !state.session.established() {
-            let Some(theirs) = state.session.read_hello()? else { return Ok(false) };
-            self.complete_handshake(now, stream, state, &theirs)?;
+        if !state.session.is_established() {
+            let Some(remote_hello) = state.session.read_hello()? else { return Ok(false) };
+            self.complete_handshake(now, stream, state, &remote_hello)?;
         }
         loop {
-            let known = state.session.authentic;
+            let was_authenticated = state.session.authenticated;
             let Some(frame) = state.session.next_frame()? else { return Ok(false) };
             let actor = state.session.peer.ok_or(Reason::UnknownSender)?;
             let length = frame.records.len();
-            let records = records(&frame.records).map_err(|_| Reason::Undecodable)?;
+            let records = decode_records(&frame.records).map_err(|_| Reason::Undecodable)?;
             // Queries have separate limits and carry no state to merge.
-            let asks =
-                !frame.more && records.iter().any(|record| matches!(record, Record::Question(_)));
-            if !known && !asks && matches!(stream, StreamId::In(_)) {
-                self.admit_caller(now, actor)?;
+            let is_query =
+                !frame.more && records.iter().any(|record| matches!(record, Record::Query(_)));
+            if !was_authenticated && !is_query && matches!(stream, StreamId::In(_)) {
+                self.admit_initiator(now, actor)?;
             }
-            let peer = self.peer(actor)?;
-            self.traffic.received(Kind::PushPull, FRAME + length);
+            let peer = self.active_peer(actor)?;
+            self.traffic.record_received(Kind::PushPull, FRAME_OVERHEAD + length);
             self.receive_turn(now, peer, state, records)?;
             if frame.more {
                 continue;
             }
             match (stream, state.session.turns) {
                 (StreamId::In(_), 1) => {
-                    if let Some(question) = state.question.take() {
-                        if self.hand_out(now, stream, state, question) {
+                    if let Some(query) = state.query.take() {
+                        if self.dispatch_query(now, stream, state, query) {
                             continue;
                         }
                         return Ok(true);
                     }
-                    let mut turn = self.first_turn(now, state.sealed());
+                    let mut turn = self.digest_turn(now, state.is_encrypted());
                     turn.extend(self.differing_records(now, state)?);
                     self.send_turn(now, stream, state, &turn);
                 }
@@ -325,91 +325,91 @@ impl GossipMachine {
         }
     }
 
-    /// Derives the keys from both hellos, then sends the local hello (as the called node) or the
-    /// first turn (as the caller).
+    /// Derives the keys from both hellos, then sends the local hello (as the responder) or the
+    /// first turn (as the initiator).
     fn complete_handshake(
         &mut self,
         now: Instant,
         stream: StreamId,
         state: &mut StreamState,
-        theirs: &StreamHello,
+        remote_hello: &StreamHello,
     ) -> Result<(), Reason> {
-        self.traffic.received(Kind::PushPull, HELLO);
+        self.traffic.record_received(Kind::PushPull, HELLO_LEN);
         // A non-member must join first, which verifies its address.
-        self.peer(theirs.actor)?;
-        let called = matches!(stream, StreamId::In(_));
-        let ours = if called { self.new_hello(theirs.key) } else { state.session.hello() };
-        if ours.key != theirs.key {
+        self.active_peer(remote_hello.actor)?;
+        let is_responder = matches!(stream, StreamId::In(_));
+        let local_hello = if is_responder { self.new_hello(remote_hello.key_id) } else { state.session.local_hello() };
+        if local_hello.key_id != remote_hello.key_id {
             return Err(Reason::UnknownKey);
         }
-        if theirs.key == PLAINTEXT {
-            let sealed =
-                self.sessions.as_ref().is_some_and(|sessions| sessions.knows(theirs.actor));
-            if !self.plaintext || sealed {
+        if remote_hello.key_id == PLAINTEXT {
+            let has_session =
+                self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(remote_hello.actor));
+            if !self.plaintext || has_session {
                 return Err(Reason::Plaintext);
             }
-            if !self.setup.public && is_public(state.address.ip()) {
+            if !self.setup.allow_public && is_public(state.address.ip()) {
                 return Err(Reason::PublicAddress);
             }
-            state.session.establish(None, &self.setup.label, ours, theirs, called);
+            state.session.establish(None, &self.setup.label, local_hello, remote_hello, is_responder);
         } else {
             let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
-            let root = sessions.root(theirs.key).ok_or(Reason::UnknownKey)?;
-            state.session.establish(Some(root), &self.setup.label, ours, theirs, called);
+            let root = sessions.root(remote_hello.key_id).ok_or(Reason::UnknownKey)?;
+            state.session.establish(Some(root), &self.setup.label, local_hello, remote_hello, is_responder);
         }
-        if called {
-            self.write(now, stream, ours.bytes(), 1);
+        if is_responder {
+            self.write_stream(now, stream, local_hello.encode(), 1);
         } else {
             let opening = match &state.call {
-                Some(call) => self.question_turn(call),
-                None => self.first_turn(now, state.sealed()),
+                Some(call) => self.query_turn(call),
+                None => self.digest_turn(now, state.is_encrypted()),
             };
             self.send_turn(now, stream, state, &opening);
         }
         Ok(())
     }
 
-    /// Admits an authenticated caller, subject to the rate and concurrency limits.
-    fn admit_caller(&mut self, now: Instant, caller: Actor) -> Result<(), Reason> {
-        let since = |then: &Instant| now.saturating_duration_since(*then);
+    /// Admits an authenticated initiator, subject to the rate and concurrency limits.
+    fn admit_initiator(&mut self, now: Instant, initiator: Actor) -> Result<(), Reason> {
+        let elapsed = |then: &Instant| now.saturating_duration_since(*then);
         let push_pulls = &mut self.push_pulls;
-        let again =
-            push_pulls.last_by_node.get(&caller.node).is_some_and(|last| since(last) < BETWEEN);
-        if again || push_pulls.incoming(true).count() >= MOST_AUTHENTIC {
+        let too_soon =
+            push_pulls.last_incoming_by_node.get(&initiator.node).is_some_and(|last| elapsed(last) < MIN_INCOMING_INTERVAL);
+        if too_soon || push_pulls.incoming(true).count() >= MAX_AUTHENTICATED_STREAMS {
             return Err(Reason::RateLimited);
         }
-        push_pulls.last_by_node.retain(|_, last| since(last) < BETWEEN);
-        push_pulls.last_by_node.insert(caller.node, now);
+        push_pulls.last_incoming_by_node.retain(|_, last| elapsed(last) < MIN_INCOMING_INTERVAL);
+        push_pulls.last_incoming_by_node.insert(initiator.node, now);
         Ok(())
     }
 
     /// Returns the digests of the local state.
-    fn first_turn(&mut self, now: Instant, sealed: bool) -> Vec<Vec<u8>> {
+    fn digest_turn(&mut self, now: Instant, encrypted: bool) -> Vec<Vec<u8>> {
         let mut digests = vec![
             Record::StateDigest(self.state_digest()),
-            Record::GoneDigest(self.gone_digest(now)),
+            Record::InactiveDigest(self.inactive_digest(now)),
         ];
-        self.each_protocol(now, |protocol, cx| digests.extend(protocol.state_digest(cx)));
-        digests.iter().filter(|digest| sealed || !digest.is_secret()).map(Record::bytes).collect()
+        self.for_each_protocol(now, |protocol, cx| digests.extend(protocol.state_digest(cx)));
+        digests.iter().filter(|digest| encrypted || !digest.is_secret()).map(Record::to_bytes).collect()
     }
 
     pub(super) fn state_digest(&self) -> StateDigest {
-        let metas = self
-            .metas()
+        let meta_hash = self
+            .active_metadata()
             .iter()
-            .fold(0, |sum: u64, meta| sum.wrapping_add(sum_of(meta.actor, meta.seq)));
+            .fold(0, |sum: u64, meta| sum.wrapping_add(digest_term(meta.actor, meta.seq)));
         StateDigest {
             view: self.view_digest(false),
-            metas,
+            meta_hash,
             overrides: self.protocols.overrides.digest(),
         }
     }
 
     /// Returns the metadata of all active members, this node first.
-    fn metas(&self) -> Vec<Meta> {
-        let active = self.roster.rows().filter(|row| row.state.active());
+    fn active_metadata(&self) -> Vec<Meta> {
+        let active = self.roster.rows().filter(|row| row.state.is_active());
         let peers = active.filter_map(|row| row.meta.clone());
-        std::iter::once(self.meta()).chain(peers).collect()
+        std::iter::once(self.local_meta()).chain(peers).collect()
     }
 
     /// Returns the records that the peer lacks, judging by its digests.
@@ -419,17 +419,17 @@ impl GossipMachine {
         state: &StreamState,
     ) -> Result<Vec<Vec<u8>>, Reason> {
         // A turn without a digest is not valid.
-        let theirs = state.state_digest().ok_or(Reason::Undecodable)?;
-        let own = self.state_digest();
+        let remote = state.state_digest().ok_or(Reason::Undecodable)?;
+        let local = self.state_digest();
         let mut records = Vec::new();
-        if (own.view.count, own.view.hash) != (theirs.view.count, theirs.view.hash) {
+        if (local.view.count, local.view.hash) != (remote.view.count, remote.view.hash) {
             records.extend(self.view_parts());
         }
-        if own.metas != theirs.metas {
-            records.extend(self.metas().into_iter().map(|meta| Record::Meta(meta).bytes()));
+        if local.meta_hash != remote.meta_hash {
+            records.extend(self.active_metadata().into_iter().map(|meta| Record::Meta(meta).to_bytes()));
         }
-        records.extend(self.differing_gone(now, state.gone_digest()));
-        self.each_protocol(now, |protocol, cx| {
+        records.extend(self.inactive_diff(now, state.inactive_digest()));
+        self.for_each_protocol(now, |protocol, cx| {
             records.extend(protocol.state_diff(cx, &state.digests))
         });
         Ok(records)
@@ -443,21 +443,21 @@ impl GossipMachine {
         state: &mut StreamState,
         records: Vec<Record>,
     ) -> Result<(), Reason> {
-        let (mut members, mut gone, mut updates) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut members, mut inactive, mut updates) = (Vec::new(), Vec::new(), Vec::new());
         for record in records {
             match record {
-                Record::Question(Question { question }) => state.question = Some(question),
-                Record::AnswerPart(part) => {
+                Record::Query(Query { payload: query }) => state.query = Some(query),
+                Record::ResponsePart(part) => {
                     state.call.as_mut().ok_or(Reason::Undecodable)?.receive(&part)?;
                 }
-                Record::Gone(member) => gone.push(member),
+                Record::InactiveMember(member) => inactive.push(member),
                 Record::ViewPart(part) => members.extend(part.members),
                 Record::Meta(meta) => {
                     if meta.actor != self.setup.actor && self.roster.receive_meta(meta) {
-                        self.outputs.push_back(Output::Members);
+                        self.outputs.push_back(Output::MembersChanged);
                     }
                 }
-                record if record.is_secret() && !state.sealed() => return Err(Reason::Plaintext),
+                record if record.is_secret() && !state.is_encrypted() => return Err(Reason::Plaintext),
                 record if record.is_state_digest() => {
                     state.digests.retain(|old| discriminant(old) != discriminant(&record));
                     state.digests.push(record);
@@ -471,8 +471,8 @@ impl GossipMachine {
         if !members.is_empty() {
             self.receive_view(now, peer, ViewPart { members });
         }
-        self.take_gone(now, gone, false);
-        self.each_protocol(now, |protocol, cx| protocol.merge_state(cx, peer, &updates));
+        self.merge_inactive(now, inactive, false);
+        self.for_each_protocol(now, |protocol, cx| protocol.merge_state(cx, peer, &updates));
         Ok(())
     }
 
@@ -483,72 +483,72 @@ impl GossipMachine {
         state: &mut StreamState,
         turn: &[Vec<u8>],
     ) {
-        let (bytes, frames) = state.session.turn(turn);
-        self.write(now, stream, bytes, frames);
+        let (bytes, frames) = state.session.encode_turn(turn);
+        self.write_stream(now, stream, bytes, frames);
     }
 
-    fn write(&mut self, now: Instant, stream: StreamId, bytes: Vec<u8>, frames: usize) {
-        // Never held back; but it uses up budget, so that less urgent gossip waits.
-        self.send_budget.take(now, bytes.len(), Priority::Membership);
-        self.traffic.sent_frames(frames, bytes.len());
+    fn write_stream(&mut self, now: Instant, stream: StreamId, bytes: Vec<u8>, frames: usize) {
+        // Stream writes are never throttled, but they consume budget, so less urgent gossip waits.
+        self.send_budget.try_consume(now, bytes.len(), Priority::Membership);
+        self.traffic.record_sent_frames(frames, bytes.len());
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 
-    pub(super) fn done(&mut self, now: Instant, stream: StreamId, state: StreamState) {
+    pub(super) fn complete_stream(&mut self, now: Instant, stream: StreamId, state: StreamState) {
         self.outputs.push_back(Output::Close { stream, graceful: true });
         if let Some(call) = state.call {
             return self.end_call(call, None);
         }
-        if state.answering {
+        if state.response_pending {
             return;
         }
         match stream {
-            StreamId::In(_) => self.push_pulls.counted.answered += 1,
+            StreamId::In(_) => self.push_pulls.metrics.incoming_completed += 1,
             StreamId::Out(_) => {
-                self.push_pulls.counted.called += 1;
-                self.push_pulls.wait = AGAIN;
+                self.push_pulls.metrics.outgoing_completed += 1;
+                self.push_pulls.retry_delay = INITIAL_RETRY_DELAY;
                 if let Some(digest) = state.state_digest() {
-                    self.protocols.overrides.compare(digest.overrides);
+                    self.protocols.overrides.compare_digest(digest.overrides);
                 }
                 tracing::debug!(target: LOG, at = %state.address, "push/pull completed");
             }
         }
-        self.confirm_gone(now, &state);
+        self.reconcile_restored(now, &state);
         // Apply any merged members to the roster immediately.
         self.roster_stale = true;
         self.next_maintenance = now;
     }
 
-    fn give_up(&mut self, now: Instant, stream: StreamId, why: &str) {
+    fn abort_stream(&mut self, now: Instant, stream: StreamId, reason: &str) {
         if let Some(state) = self.push_pulls.streams.remove(&stream) {
-            self.failed(now, stream, state, why);
+            self.fail_stream(now, stream, state, reason);
         }
     }
 
-    fn failed(&mut self, now: Instant, stream: StreamId, state: StreamState, why: &str) {
+    fn fail_stream(&mut self, now: Instant, stream: StreamId, state: StreamState, reason: &str) {
         self.outputs.push_back(Output::Close { stream, graceful: false });
         if let Some(call) = state.call {
-            let late = state.session.ends <= now;
-            let why = if late { NoAnswer::TimedOut } else { NoAnswer::Failed(why.to_owned()) };
-            return self.end_call(call, Some(why));
+            let timed_out = state.session.deadline <= now;
+            let error = if timed_out { CallError::TimedOut } else { CallError::Failed(reason.to_owned()) };
+            return self.end_call(call, Some(error));
         }
-        if state.answering {
+        if state.response_pending {
             return;
         }
         match stream {
             StreamId::In(_) => {
-                self.push_pulls.counted.unanswered += 1;
-                tracing::debug!(target: LOG, from = %state.address, why, "incoming push/pull failed");
+                self.push_pulls.metrics.incoming_failed += 1;
+                tracing::debug!(target: LOG, from = %state.address, why = reason, "incoming push/pull failed");
             }
             StreamId::Out(_) => {
-                self.push_pulls.counted.failed += 1;
-                self.retry_soon(now);
+                self.push_pulls.metrics.outgoing_failed += 1;
+                self.schedule_retry(now);
                 // One failure is normal: the peer may have died just now.
-                let often = self.push_pulls.wait > 8 * AGAIN;
-                if often && self.may_log(now, "sync", LOG_EVERY) {
+                let keeps_failing = self.push_pulls.retry_delay > 8 * INITIAL_RETRY_DELAY;
+                if keeps_failing && self.should_log(now, "sync", LOG_INTERVAL) {
                     tracing::warn!(
                         target: LOG,
-                        at = %state.address, why,
+                        at = %state.address, why = reason,
                         "push/pull keeps failing; allow TCP connections to each peer's `cluster.sync_addr`"
                     );
                 }
@@ -556,8 +556,8 @@ impl GossipMachine {
         }
     }
 
-    fn retry_soon(&mut self, now: Instant) {
-        self.push_pulls.due = self.push_pulls.due.min(now + self.push_pulls.wait);
-        self.push_pulls.wait = (self.push_pulls.wait * 2).min(PERIOD);
+    fn schedule_retry(&mut self, now: Instant) {
+        self.push_pulls.next_sync_at = self.push_pulls.next_sync_at.min(now + self.push_pulls.retry_delay);
+        self.push_pulls.retry_delay = (self.push_pulls.retry_delay * 2).min(BASE_INTERVAL);
     }
 }

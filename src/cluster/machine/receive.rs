@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use super::{GossipMachine, Output};
 use crate::base::Actor;
-use crate::cluster::MOST_MEMBERS;
+use crate::cluster::MAX_MEMBERS;
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
-use crate::cluster::wire::records::{Record, records};
-use crate::cluster::wire::{Head, Kind, PLAINTEXT, PlainDatagram, Reason};
+use crate::cluster::wire::records::{Record, decode_records};
+use crate::cluster::wire::{DatagramHeader, Kind, PLAINTEXT, PlainDatagram, Reason};
 
 impl GossipMachine {
     /// Handles a datagram, or returns the reason for dropping it.
@@ -22,69 +22,69 @@ impl GossipMachine {
         from: SocketAddr,
         bytes: &[u8],
     ) -> Result<(), Reason> {
-        let head = Head::read(bytes)?;
-        let kind = if head.key == PLAINTEXT {
-            self.receive_plain(now, from, &head, bytes)?
+        let header = DatagramHeader::decode(bytes)?;
+        let kind = if header.key_id == PLAINTEXT {
+            self.receive_plaintext(now, from, &header, bytes)?
         } else {
-            self.receive_sealed(now, from, &head, bytes)?
+            self.receive_encrypted(now, from, &header, bytes)?
         };
-        self.traffic.received(kind, bytes.len());
+        self.traffic.record_received(kind, bytes.len());
         Ok(())
     }
 
-    fn receive_plain(
+    fn receive_plaintext(
         &mut self,
         now: Instant,
         from: SocketAddr,
-        head: &Head,
+        header: &DatagramHeader,
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
         // Once a boot has proved that it has a key, plaintext from it is rejected.
-        let sealed = self.sessions.as_ref().is_some_and(|sessions| sessions.knows(head.sender));
-        if !self.plaintext || sealed {
+        let has_session = self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(header.sender));
+        if !self.plaintext || has_session {
             return Err(Reason::Plaintext);
         }
-        if !self.setup.public && is_public(from.ip()) {
+        if !self.setup.allow_public && is_public(from.ip()) {
             return Err(Reason::PublicAddress);
         }
-        let PlainDatagram { kind, sender, anyone, payload, .. } = self.plain_codec.decode(bytes)?;
+        let PlainDatagram { kind, sender, unaddressed, payload, .. } = self.plain_codec.decode(bytes)?;
         // Anyone could have read or forged a secret sent in plaintext.
         if kind == Kind::Tickets {
             return Err(Reason::Plaintext);
         }
-        let member = self.roster.is_active(sender);
-        if !self.receive_budget.admit(now, sender, member) {
+        let is_member = self.roster.is_active(sender);
+        if !self.receive_budget.admit(now, sender, is_member) {
             return Err(Reason::RateLimited);
         }
-        self.receive_content(now, from, sender, kind, anyone, payload)?;
+        self.receive_payload(now, from, sender, kind, unaddressed, payload)?;
         Ok(kind)
     }
 
     /// Handles the payload of a datagram that passed all checks of its sender.
-    pub(super) fn receive_content(
+    pub(super) fn receive_payload(
         &mut self,
         now: Instant,
         from: SocketAddr,
         sender: Actor,
         kind: Kind,
-        anyone: bool,
+        unaddressed: bool,
         payload: &[u8],
     ) -> Result<(), Reason> {
         self.ownership.unresponsive.record_contact(sender);
         self.roster.record_contact(now, sender);
-        self.check_member(now, from, sender)?;
+        self.check_loopback_member(now, from, sender)?;
         if kind == Kind::Swim {
             return self.receive_swim(now, sender, payload);
         }
         let mut requested = HashSet::new();
         let mut result = Ok(());
-        for record in records(payload).map_err(|_| Reason::Undecodable)? {
+        for record in decode_records(payload).map_err(|_| Reason::Undecodable)? {
             if record.is_request() && !requested.insert(mem::discriminant(&record)) {
                 return Err(Reason::Undecodable);
             }
             // A datagram that names no recipient may open a challenge, but never admits a node.
-            let answer = matches!(&record, Record::Join(join) if join.nonce != 0);
-            if anyone && answer {
+            let has_nonce = matches!(&record, Record::Join(join) if join.nonce != 0);
+            if unaddressed && has_nonce {
                 return Err(Reason::Unaddressed);
             }
             match self.receive_record(now, from, sender, kind, record) {
@@ -97,27 +97,27 @@ impl GossipMachine {
     }
 
     fn receive_swim(&mut self, now: Instant, sender: Actor, payload: &[u8]) -> Result<(), Reason> {
-        let latest = match self.peer(sender) {
-            Ok(peer) => self.latest_from(now, peer),
-            Err(_) => self.latest(now),
+        let max_unix_ms = match self.active_peer(sender) {
+            Ok(peer) => self.max_unix_ms_for_peer(now, peer),
+            Err(_) => self.max_unix_ms(now),
         };
-        if self.driver.membership().len() >= MOST_MEMBERS && self.driver.names_strangers(payload) {
+        if self.driver.membership().len() >= MAX_MEMBERS && self.driver.mentions_unknown_member(payload) {
             return Err(Reason::MembersFull);
         }
-        let received = self.driver.receive(now, latest, sender, payload);
-        if let Some((peer, took)) = self.driver.stopwatch.take()
+        let received = self.driver.receive(now, max_unix_ms, sender, payload);
+        if let Some((peer, rtt)) = self.driver.probe_timer.take()
             && let Some(row) = self.roster.row_mut(peer)
         {
-            row.round_trips.record(took);
+            row.round_trips.record(rtt);
         }
         if let Err(reason) = received {
             if reason == Reason::FutureGeneration {
-                self.doubt_clock(now, sender);
+                self.on_future_generation(now, sender);
             }
             return Err(reason);
         }
         self.roster_stale = true;
-        self.answered = true;
+        self.peer_responded = true;
         Ok(())
     }
 
@@ -136,16 +136,16 @@ impl GossipMachine {
                 self.receive_challenge(now, from, sender, challenge);
                 Ok(())
             }
-            (Kind::Join, Record::Refused(refused)) => {
-                self.receive_refused(now, refused);
+            (Kind::Join, Record::JoinRejection(rejection)) => {
+                self.receive_join_rejection(now, rejection);
                 Ok(())
             }
-            (Kind::Join, Record::OtherTime(other)) => {
-                self.receive_other_time(now, &other);
+            (Kind::Join, Record::ClockSkew(skew)) => {
+                self.receive_clock_skew(now, &skew);
                 Ok(())
             }
             (_, record) => {
-                let peer = self.peer(sender)?;
+                let peer = self.active_peer(sender)?;
                 // Secrets travel only in `Tickets` datagrams, which are never plaintext.
                 if record.is_secret() != (kind == Kind::Tickets) {
                     return Err(Reason::Undecodable);
@@ -155,8 +155,8 @@ impl GossipMachine {
         }
     }
 
-    pub(super) fn peer(&self, sender: Actor) -> Result<Identity, Reason> {
-        let row = self.roster.row(sender).filter(|row| row.state.active());
+    pub(super) fn active_peer(&self, sender: Actor) -> Result<Identity, Reason> {
+        let row = self.roster.row(sender).filter(|row| row.state.is_active());
         row.map(|row| row.identity).ok_or(Reason::UnknownSender)
     }
 
@@ -169,8 +169,8 @@ impl GossipMachine {
         match record {
             Record::Meta(meta) if meta.actor == peer.actor => {
                 if self.roster.receive_meta(meta) {
-                    self.outputs.push_back(Output::Members);
-                    self.outputs.push_back(Output::Votes);
+                    self.outputs.push_back(Output::MembersChanged);
+                    self.outputs.push_back(Output::VotesChanged);
                 }
             }
             Record::Leaving(leaving) if leaving.actor == peer.actor => {
@@ -179,7 +179,7 @@ impl GossipMachine {
                 self.roster_stale = true;
             }
             Record::PullMeta => {
-                let meta = Record::Meta(self.meta()).bytes();
+                let meta = Record::Meta(self.local_meta()).to_bytes();
                 self.send(now, Kind::Meta, peer, &meta, Priority::Membership);
             }
             Record::Reports(reports) => {
@@ -198,7 +198,7 @@ impl GossipMachine {
                 self.limit_sync.receive_token_reply(now, peer.actor, reply)
             }
             // A node that has left must not acknowledge usage, because it cannot pass it on.
-            Record::Usage(_) if self.left => {}
+            Record::Usage(_) if self.has_left => {}
             Record::Usage(message) => {
                 self.limit_sync.receive_usage(now, peer.actor, message, &*self.deps.levels);
             }

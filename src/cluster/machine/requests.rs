@@ -29,7 +29,7 @@ impl GossipMachine {
     }
 
     /// Accepts a worker's request.
-    pub(super) fn open_request(&mut self, now: Instant, id: RequestId, request: OwnerRequest) {
+    pub(super) fn start_request(&mut self, now: Instant, id: RequestId, request: OwnerRequest) {
         if !self.requests.open(now, id, &request) {
             self.outputs.push_back(Output::Reply { id, reply: OwnerReply::Nobody });
             return;

@@ -17,7 +17,7 @@ pub enum StartupSync {
 impl GossipMachine {
     /// Returns how far this node has synchronized with its peers.
     pub fn startup_sync(&self) -> StartupSync {
-        let expects_peers = self.setup.seeds || self.remembered() > 0;
+        let expects_peers = self.setup.has_seeds || self.saved_peer_count() > 0;
         if self.protocols.overrides.is_in_sync() {
             StartupSync::Complete
         } else if self.peer_reachable {

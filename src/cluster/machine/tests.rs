@@ -16,28 +16,28 @@ const SECOND: Duration = Duration::from_secs(1);
 const UNIX_MS: u64 = 1_800_000_000_000;
 
 /// A datagram in flight: arrival time, sequence number, sender, recipient and bytes.
-type Sent = (Instant, u64, usize, usize, Vec<u8>);
+type InFlightDatagram = (Instant, u64, usize, usize, Vec<u8>);
 
-struct Lab {
-    began: Instant,
+struct Simulation {
+    started_at: Instant,
     now: Instant,
     nodes: Vec<GossipMachine>,
-    sent: BinaryHeap<Reverse<Sent>>,
-    number: u64,
-    cuts: BTreeSet<(usize, usize)>,
+    in_flight: BinaryHeap<Reverse<InFlightDatagram>>,
+    last_seq: u64,
+    cut_links: BTreeSet<(usize, usize)>,
     /// Detected failures: time, observer and failed node.
-    failed: Vec<(Duration, usize, usize)>,
+    failure_log: Vec<(Duration, usize, usize)>,
     /// Pairs of an observer and a node that it currently considers failed.
-    now_failed: BTreeSet<(usize, usize)>,
+    currently_failed: BTreeSet<(usize, usize)>,
 }
 
 fn address(node: usize) -> SocketAddr {
     ([10, 0, 0, node as u8 + 1], 9090).into()
 }
 
-impl Lab {
+impl Simulation {
     /// Creates a cluster that has converged.
-    fn new(seed: u64, nodes: usize) -> Lab {
+    fn new(seed: u64, nodes: usize) -> Simulation {
         let now = time::now();
         let node = |node: usize| {
             let id = node as u64 + 1;
@@ -45,25 +45,25 @@ impl Lab {
             let name = format!("n{node}");
             let setup = Setup {
                 unix_ms: UNIX_MS,
-                seeds: true,
-                seed: seed * 100 + id,
+                has_seeds: true,
+                rng_seed: seed * 100 + id,
                 ..Setup::new(actor, name.as_str().into(), address(node))
             };
             GossipMachine::new(setup, MachineDeps::empty(), now)
         };
         let nodes: Vec<_> = (0..nodes).map(node).collect();
-        let mut lab = Lab {
-            began: now,
+        let mut sim = Simulation {
+            started_at: now,
             now,
             nodes,
-            sent: BinaryHeap::new(),
-            number: 0,
-            cuts: BTreeSet::new(),
-            failed: Vec::new(),
-            now_failed: BTreeSet::new(),
+            in_flight: BinaryHeap::new(),
+            last_seq: 0,
+            cut_links: BTreeSet::new(),
+            failure_log: Vec::new(),
+            currently_failed: BTreeSet::new(),
         };
-        lab.until_whole();
-        lab
+        sim.run_until_converged();
+        sim
     }
 
     fn input(&mut self, node: usize, input: Input<'_>) {
@@ -72,27 +72,27 @@ impl Lab {
             match output {
                 Output::Send { to, bytes } => {
                     let to = (0..self.nodes.len()).find(|other| address(*other) == to);
-                    if let Some(to) = to.filter(|to| !self.cuts.contains(&(node, *to))) {
-                        self.number += 1;
+                    if let Some(to) = to.filter(|to| !self.cut_links.contains(&(node, *to))) {
+                        self.last_seq += 1;
                         let at = self.now + MS / 2;
-                        self.sent.push(Reverse((at, self.number, node, to, bytes)));
+                        self.in_flight.push(Reverse((at, self.last_seq, node, to, bytes)));
                     }
                 }
                 Output::Connect { stream, .. } => {
                     let event = StreamEvent::Closed("there is none here");
                     self.nodes[node].handle(self.now, Input::Stream { stream, event });
                 }
-                Output::Resolve => {
+                Output::ResolveSeeds => {
                     let seeds = (0..self.nodes.len()).map(address).collect();
                     self.nodes[node].handle(self.now, Input::Seeds(seeds));
                 }
-                Output::Members => {
-                    for (whom, state) in self.states(node) {
+                Output::MembersChanged => {
+                    for (peer, state) in self.states(node) {
                         let failed = state == MemberState::Failed;
                         if !failed {
-                            self.now_failed.remove(&(node, whom));
-                        } else if self.now_failed.insert((node, whom)) {
-                            self.failed.push((self.now - self.began, node, whom));
+                            self.currently_failed.remove(&(node, peer));
+                        } else if self.currently_failed.insert((node, peer)) {
+                            self.failure_log.push((self.now - self.started_at, node, peer));
                         }
                     }
                 }
@@ -101,16 +101,16 @@ impl Lab {
         }
     }
 
-    fn run(&mut self, time: Duration) {
-        let until = self.now + time;
+    fn run(&mut self, duration: Duration) {
+        let until = self.now + duration;
         loop {
-            let due =
+            let next_timer =
                 (0..self.nodes.len()).map(|node| (self.nodes[node].poll_timeout(), node)).min();
-            let due = due.filter(|(at, _)| *at <= until);
-            let arrives = self.sent.peek().map(|Reverse((at, ..))| *at).filter(|at| *at <= until);
-            match (due, arrives) {
-                (due, Some(at)) if due.is_none_or(|(due, _)| at <= due) => {
-                    let Some(Reverse((at, _, from, to, bytes))) = self.sent.pop() else { break };
+            let next_timer = next_timer.filter(|(at, _)| *at <= until);
+            let next_arrival = self.in_flight.peek().map(|Reverse((at, ..))| *at).filter(|at| *at <= until);
+            match (next_timer, next_arrival) {
+                (next_timer, Some(at)) if next_timer.is_none_or(|(next_timer, _)| at <= next_timer) => {
+                    let Some(Reverse((at, _, from, to, bytes))) = self.in_flight.pop() else { break };
                     self.now = self.now.max(at);
                     self.input(to, Input::Datagram { from: address(from), bytes: &bytes });
                 }
@@ -126,127 +126,127 @@ impl Lab {
 
     /// Returns the state of each peer as `node` sees it.
     fn states(&self, node: usize) -> Vec<(usize, MemberState)> {
-        let members = self.nodes[node].members().into_iter().filter(|member| !member.own);
-        let which = |at: SocketAddr| (0..self.nodes.len()).find(|other| address(*other) == at);
-        members.filter_map(|member| Some((which(member.address.0)?, member.state))).collect()
+        let members = self.nodes[node].members().into_iter().filter(|member| !member.is_local);
+        let node_index = |peer_address: SocketAddr| (0..self.nodes.len()).find(|other| address(*other) == peer_address);
+        members.filter_map(|member| Some((node_index(member.address.0)?, member.state))).collect()
     }
 
-    fn whole(&self) -> bool {
-        let all = self.nodes.len();
+    fn is_converged(&self) -> bool {
+        let node_count = self.nodes.len();
         self.nodes.iter().all(|node| {
             let members = node.members();
-            members.len() == all && members.iter().all(|one| one.state == MemberState::Alive)
+            members.len() == node_count && members.iter().all(|member| member.state == MemberState::Alive)
         })
     }
 
-    fn until_whole(&mut self) -> Duration {
-        let from = self.now;
-        while !self.whole() {
+    fn run_until_converged(&mut self) -> Duration {
+        let start = self.now;
+        while !self.is_converged() {
             self.run(10 * MS);
-            assert!(self.now - from < 30 * SECOND, "not whole after 30 s");
+            assert!(self.now - start < 30 * SECOND, "not converged after 30 s");
         }
-        self.now - from
+        self.now - start
     }
 
     /// Drops all further datagrams between the two nodes.
-    fn cut(&mut self, one: usize, other: usize) {
-        self.cuts.extend([(one, other), (other, one)]);
+    fn cut_link(&mut self, first: usize, second: usize) {
+        self.cut_links.extend([(first, second), (second, first)]);
     }
 }
 
 /// A node that was partitioned considers its peers failed. When it reconnects to one of them, it
 /// must not convince that peer that the others have failed.
 #[test]
-fn a_link_that_heals_makes_no_healthy_node_fail() {
+fn healed_partition_causes_no_false_failures() {
     for nodes in [3, 5] {
         for seed in 0..12 {
-            let mut lab = Lab::new(seed, nodes);
-            lab.run(5 * SECOND + 37 * MS * seed as u32);
-            (1..nodes).for_each(|other| lab.cut(0, other));
+            let mut sim = Simulation::new(seed, nodes);
+            sim.run(5 * SECOND + 37 * MS * seed as u32);
+            (1..nodes).for_each(|other| sim.cut_link(0, other));
             // Some links heal while the partitioned node is still detecting failures.
-            let cut = if seed % 3 == 0 { 20 * SECOND } else { 3 * SECOND + 100 * MS * seed as u32 };
-            lab.run(cut);
-            lab.failed.clear();
-            lab.cuts.retain(|(one, other)| *one != 1 && *other != 1);
-            lab.run(5 * SECOND);
-            let one = std::mem::take(&mut lab.failed);
-            lab.cuts.clear();
-            let took = lab.until_whole();
-            lab.run(10 * SECOND);
-            println!("{nodes} nodes, seed {seed}: {took:?}, {one:?}, {:?}", lab.failed);
-            assert_eq!((one, &*lab.failed), (vec![], &[][..]), "{nodes} nodes, seed {seed}");
+            let partition_duration = if seed % 3 == 0 { 20 * SECOND } else { 3 * SECOND + 100 * MS * seed as u32 };
+            sim.run(partition_duration);
+            sim.failure_log.clear();
+            sim.cut_links.retain(|(from, to)| *from != 1 && *to != 1);
+            sim.run(5 * SECOND);
+            let partial_heal_failures = std::mem::take(&mut sim.failure_log);
+            sim.cut_links.clear();
+            let elapsed = sim.run_until_converged();
+            sim.run(10 * SECOND);
+            println!("{nodes} nodes, seed {seed}: {elapsed:?}, {partial_heal_failures:?}, {:?}", sim.failure_log);
+            assert_eq!((partial_heal_failures, &*sim.failure_log), (vec![], &[][..]), "{nodes} nodes, seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_node_that_dies_as_another_comes_back_is_found_dead() {
+fn detects_failure_while_another_node_rejoins() {
     for seed in 0..10 {
-        let mut lab = Lab::new(seed, 4);
-        (1..4).for_each(|other| lab.cut(0, other));
-        lab.run(20 * SECOND);
-        lab.cuts.clear();
-        lab.run(100 * MS * seed as u32);
-        (0..3).for_each(|other| lab.cut(3, other));
-        let dead = |lab: &Lab| {
-            let failed = |node: usize| lab.states(node).contains(&(3, MemberState::Failed));
+        let mut sim = Simulation::new(seed, 4);
+        (1..4).for_each(|other| sim.cut_link(0, other));
+        sim.run(20 * SECOND);
+        sim.cut_links.clear();
+        sim.run(100 * MS * seed as u32);
+        (0..3).for_each(|other| sim.cut_link(3, other));
+        let is_detected = |sim: &Simulation| {
+            let failed = |node: usize| sim.states(node).contains(&(3, MemberState::Failed));
             (0..3).all(failed)
         };
-        let from = lab.now;
-        while !dead(&lab) {
-            lab.run(10 * MS);
-            assert!(lab.now - from < 5 * SECOND, "seed {seed}");
+        let start = sim.now;
+        while !is_detected(&sim) {
+            sim.run(10 * MS);
+            assert!(sim.now - start < 5 * SECOND, "seed {seed}");
         }
     }
 }
 
 #[test]
-fn who_leaves_is_not_taken_for_cut_off() {
-    let mut lab = Lab::new(1, 6);
-    lab.input(5, Input::Leave);
-    lab.run(500 * MS);
-    assert!((0..5).all(|node| lab.states(node).contains(&(5, MemberState::Left))));
-    assert_eq!(lab.failed, []);
+fn leaving_node_is_not_reported_as_failed() {
+    let mut sim = Simulation::new(1, 6);
+    sim.input(5, Input::Leave);
+    sim.run(500 * MS);
+    assert!((0..5).all(|node| sim.states(node).contains(&(5, MemberState::Left))));
+    assert_eq!(sim.failure_log, []);
 }
 
 #[test]
-fn a_node_that_hears_nothing_is_heard_and_told_from_a_dead_one() {
-    let mut lab = Lab::new(1, 3);
+fn one_way_partition_is_distinguished_from_dead_node() {
+    let mut sim = Simulation::new(1, 3);
     for other in 0..2 {
-        lab.cuts.insert((other, 2));
+        sim.cut_links.insert((other, 2));
     }
-    lab.run(20 * SECOND);
-    let absent = |lab: &Lab, node: usize| -> Vec<(String, bool)> {
-        let heard = |at: Instant| lab.now - at < 5 * SECOND;
-        let absent = lab.nodes[node].absent().into_iter();
-        absent.map(|peer| (peer.name.to_string(), peer.heard.is_some_and(heard))).collect()
+    sim.run(20 * SECOND);
+    let absent = |sim: &Simulation, node: usize| -> Vec<(String, bool)> {
+        let is_recent = |at: Instant| sim.now - at < 5 * SECOND;
+        let absent = sim.nodes[node].absent_peers().into_iter();
+        absent.map(|peer| (peer.name.to_string(), peer.last_received.is_some_and(is_recent))).collect()
     };
-    assert_eq!(absent(&lab, 0), [("n2".to_owned(), true)]);
-    assert_eq!(absent(&lab, 2), [("n0".to_owned(), false), ("n1".to_owned(), false)]);
+    assert_eq!(absent(&sim, 0), [("n2".to_owned(), true)]);
+    assert_eq!(absent(&sim, 2), [("n0".to_owned(), false), ("n1".to_owned(), false)]);
     for other in 0..2 {
-        lab.cuts.insert((2, other));
+        sim.cut_links.insert((2, other));
     }
-    lab.run(20 * SECOND);
-    assert_eq!(absent(&lab, 0), [("n2".to_owned(), false)]);
-    lab.cuts.clear();
-    lab.until_whole();
-    assert_eq!(absent(&lab, 0), []);
+    sim.run(20 * SECOND);
+    assert_eq!(absent(&sim, 0), [("n2".to_owned(), false)]);
+    sim.cut_links.clear();
+    sim.run_until_converged();
+    assert_eq!(absent(&sim, 0), []);
 }
 
 #[test]
-fn a_suspicion_that_was_wrong_makes_nobody_a_newcomer() {
-    let told = Arc::new(Mutex::new(Vec::new()));
-    let mut lab = Lab::new(1, 3);
-    lab.run(10 * SECOND);
-    let events = Arc::clone(&told);
-    lab.nodes[0].deps.events = EventSink::new(move |event| events.lock().push(event.text));
-    let suspected = |lab: &Lab| lab.states(0).contains(&(2, MemberState::Suspect));
-    (0..2).for_each(|other| lab.cut(2, other));
-    while !suspected(&lab) {
-        lab.run(10 * MS);
+fn refuted_suspicion_emits_no_join_event() {
+    let messages = Arc::new(Mutex::new(Vec::new()));
+    let mut sim = Simulation::new(1, 3);
+    sim.run(10 * SECOND);
+    let events = Arc::clone(&messages);
+    sim.nodes[0].deps.events = EventSink::new(move |event| events.lock().push(event.text));
+    let is_suspected = |sim: &Simulation| sim.states(0).contains(&(2, MemberState::Suspect));
+    (0..2).for_each(|other| sim.cut_link(2, other));
+    while !is_suspected(&sim) {
+        sim.run(10 * MS);
     }
-    lab.cuts.clear();
-    lab.until_whole();
-    lab.run(5 * SECOND);
-    assert_eq!(*told.lock(), [""; 0]);
+    sim.cut_links.clear();
+    sim.run_until_converged();
+    sim.run(5 * SECOND);
+    assert_eq!(*messages.lock(), [""; 0]);
 }

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IteratorRandom;
 
-use super::{GossipMachine, MachineDeps, Output, cluster_size};
+use super::{GossipMachine, MachineDeps, Output, compute_cluster_size};
 use crate::base::Actor;
 use crate::cluster::membership::identity::Identity;
-use crate::cluster::membership::roster::{Event, MemberState};
+use crate::cluster::membership::roster::{MemberChange, MemberState};
 use crate::cluster::protocol::{MAINTENANCE_INTERVAL, MemberEvent};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::wire::Kind;
@@ -17,15 +17,15 @@ use crate::cluster::wire::records::Record;
 const LOG: &str = "tidegate::cluster::machine::upkeep";
 
 /// Minimum interval between requests for a node's name.
-const PULL_AGAIN: Duration = Duration::from_millis(500);
+const NAME_REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of name requests in one pass.
-const PULLED_AT_ONCE: usize = 20;
+const MAX_NAME_REQUESTS_PER_PASS: usize = 20;
 /// Number of peers to send a join to after the cluster declares this node dead.
-const JOINS_TO_REJOIN: usize = 3;
+const REJOIN_FANOUT: usize = 3;
 /// Minimum interval between log messages about a duplicate node name.
-const LOG_EVERY: Duration = Duration::from_secs(3600);
+const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 /// A rejection expires unless it is repeated within this time.
-pub(super) const REFUSED_FOR: Duration = Duration::from_secs(15);
+pub(super) const JOIN_ERROR_TTL: Duration = Duration::from_secs(15);
 
 impl GossipMachine {
     pub(super) fn tick(&mut self, now: Instant) {
@@ -37,13 +37,13 @@ impl GossipMachine {
         if self.driver.take_rejoined() {
             tracing::warn!(target: LOG, "the cluster declared this node dead; rejoining");
             self.rejoin.contact_lost_now(now);
-            self.push_pulls.hurry(now);
+            self.push_pulls.schedule_soon(now);
             // Peers may know a higher generation for this node. Their challenge carries it.
-            for peer in self.peers().into_iter().sample(&mut self.rng, JOINS_TO_REJOIN) {
+            for peer in self.peers().into_iter().sample(&mut self.rng, REJOIN_FANOUT) {
                 self.send_join(now, Some(peer.actor), peer.address, 0);
             }
         }
-        self.answer_claims(now);
+        self.refute_address_claim(now);
         self.read_inbox();
         self.expire_requests(now);
         self.contact_lost_peers(now);
@@ -52,23 +52,23 @@ impl GossipMachine {
             self.next_maintenance = now + MAINTENANCE_INTERVAL;
             // Failed and departed members are counted and listed only for a limited time.
             self.roster_stale |= self.cluster_size.known > self.cluster_size.alive
-                || self.roster.rows().any(|row| !row.state.active());
+                || self.roster.rows().any(|row| !row.state.is_active());
             self.refresh_roster(now);
-            self.compare_views(now);
-            self.pull_names(now);
+            self.send_view_digest(now);
+            self.request_missing_names(now);
             self.log_problems(now);
-            self.tell_arrivals(now);
+            self.emit_join_events(now);
             self.plaintext &=
                 self.sessions.is_none() || self.unix_ms(now) < self.setup.plaintext_until;
             self.maintain_sessions(now);
-            self.each_protocol(now, |protocol, cx| protocol.maintain(cx));
+            self.for_each_protocol(now, |protocol, cx| protocol.maintain(cx));
         }
         self.poll_protocols(now);
         self.persist_if_changed();
         self.announce_tombstones(now);
         self.run_push_pull(now);
         self.notify_suspects(now);
-        for (to, payload) in self.driver.take_sends() {
+        for (to, payload) in self.driver.take_outgoing() {
             self.send(now, Kind::Swim, to, &payload, Priority::Membership);
         }
     }
@@ -78,47 +78,47 @@ impl GossipMachine {
         if !std::mem::take(&mut self.roster_stale) {
             return;
         }
-        let (own, moving) =
-            ((&*self.setup.name.0, self.began), self.setup.profile.death_is_known());
-        let events = self.roster.refresh(now, own, moving, self.driver.membership());
+        let (local, detection_time) =
+            ((&*self.setup.name.0, self.started_at), self.setup.profile.failure_detection_time());
+        let events = self.roster.refresh(now, local, detection_time, self.driver.membership());
         for event in &events {
             self.apply_member_event(now, event);
         }
         self.apply_tombstones(now);
         if !events.is_empty() {
-            self.update_absent();
-            self.outputs.push_back(Output::Members);
+            self.update_absent_peers();
+            self.outputs.push_back(Output::MembersChanged);
             self.member_sync.speed_up(now);
         }
         self.update_key_owners(now);
-        let alone = self.driver.active() == 0;
-        self.rejoin.alone(now, alone);
+        let alone = self.driver.active_count() == 0;
+        self.rejoin.set_alone(now, alone);
         self.isolation.update(now, alone);
         if !alone {
-            self.fault = None;
+            self.join_error = None;
         }
-        let alive = self.sharing().count();
-        let gone = self.roster.rows().filter(|row| row.missed(now)).count();
-        let remembered = self.remembered().max(usize::from(self.seeds_imply_peer()));
-        let cluster_size = cluster_size(alive, gone, remembered);
+        let alive = self.participants().count();
+        let recently_failed = self.roster.rows().filter(|row| row.failed_recently(now)).count();
+        let remembered = self.saved_peer_count().max(usize::from(self.seeds_imply_peer()));
+        let cluster_size = compute_cluster_size(alive, recently_failed, remembered);
         self.update_limit_owners(now);
         if cluster_size != self.cluster_size {
             if self.cluster_size.alive <= 1 && cluster_size.alive > 1 {
-                self.push_pulls.hurry(now);
+                self.push_pulls.schedule_soon(now);
             }
             self.cluster_size = cluster_size;
             self.deps.levels.set_cluster_size(now, cluster_size);
-            self.outputs.push_back(Output::Members);
+            self.outputs.push_back(Output::MembersChanged);
         }
     }
 
-    fn apply_member_event(&mut self, now: Instant, event: &Event) {
+    fn apply_member_event(&mut self, now: Instant, event: &MemberChange) {
         self.remember_peer(now, event);
-        self.tell_member(now, event);
-        let Event { identity, name, state, back, .. } = event;
+        self.emit_member_event(now, event);
+        let MemberChange { identity, name, state, rejoined, .. } = event;
         let (address, boot) = (identity.address, identity.actor.boot);
         match state {
-            MemberState::Alive if *back => {
+            MemberState::Alive if *rejoined => {
                 tracing::info!(target: LOG, member = %name, %address, %boot, "member rejoined");
             }
             MemberState::Alive => {
@@ -136,20 +136,20 @@ impl GossipMachine {
         }
         match state {
             MemberState::Alive => {
-                self.rejoin.found(identity.address);
+                self.rejoin.remove_peer(identity.address);
                 self.notify_protocols(now, MemberEvent::Alive(*identity));
             }
             // It may have restarted as a new boot that no other node contacts.
-            MemberState::Suspect | MemberState::Failed => self.rejoin.lost(now, identity.address),
-            MemberState::Left => self.rejoin.left(identity.address),
+            MemberState::Suspect | MemberState::Failed => self.rejoin.record_lost(now, identity.address),
+            MemberState::Left => self.rejoin.record_left(identity.address),
         }
     }
 
     /// Updates the nodes that own permit and bandwidth keys. A leaving node gives up its keys,
     /// unless it has no peers.
     pub(super) fn update_key_owners(&mut self, now: Instant) {
-        let mut nodes: Vec<Actor> = self.sharing().collect();
-        if (self.leaving || self.left) && nodes.len() > 1 {
+        let mut nodes: Vec<Actor> = self.participants().collect();
+        if (self.leaving || self.has_left) && nodes.len() > 1 {
             nodes.retain(|node| *node != self.setup.actor);
         }
         if let Some(previous) = self.ownership.set_nodes(nodes, &self.roster) {
@@ -160,15 +160,15 @@ impl GossipMachine {
     /// Updates the members that own rate limit keys. A leaving node hands over its keys while it is
     /// still serving.
     pub(super) fn update_limit_owners(&mut self, now: Instant) {
-        let own = self.driver.identity();
-        let peers = self.roster.rows().filter(|row| row.shares()).map(|row| row.identity);
+        let local = self.driver.identity();
+        let peers = self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity);
         let mut owners: Vec<(Actor, u64)> =
             peers.map(|peer| (peer.actor, peer.generation)).collect();
-        if owners.is_empty() || !(self.leaving || self.left) {
-            owners.push((own.actor, own.generation));
+        if owners.is_empty() || !(self.leaving || self.has_left) {
+            owners.push((local.actor, local.generation));
         }
         self.limit_sync.set_members(now, &owners, &*self.deps.levels);
-        let running = self.roster.rows().filter(|row| row.state.active());
+        let running = self.roster.rows().filter(|row| row.state.is_active());
         let running = running.map(|row| (row.identity.actor, row.last_contact.is_some()));
         self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
     }
@@ -187,33 +187,33 @@ impl GossipMachine {
                 _ => false,
             };
             if changed {
-                self.outputs.push_back(Output::Members);
+                self.outputs.push_back(Output::MembersChanged);
             }
         }
     }
 
     fn contact_lost_peers(&mut self, now: Instant) {
-        if self.rejoin.due() > now {
+        if self.rejoin.next_deadline() > now {
             return;
         }
         let plan = self.rejoin.next_contacts(now, &mut self.rng);
-        if self.left {
+        if self.has_left {
             return;
         }
-        if plan.seeds && self.setup.seeds {
-            self.outputs.push_back(Output::Resolve);
+        if plan.contact_seeds && self.setup.has_seeds {
+            self.outputs.push_back(Output::ResolveSeeds);
         }
-        self.request_join(now, &plan.lost);
+        self.request_join(now, &plan.lost_peers);
     }
 
     /// Members that share limits and verdicts, this node first.
-    pub(super) fn sharing(&self) -> impl Iterator<Item = Actor> {
-        let peers = self.roster.rows().filter(|row| row.shares()).map(|row| row.identity.actor);
+    pub(super) fn participants(&self) -> impl Iterator<Item = Actor> {
+        let peers = self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity.actor);
         std::iter::once(self.setup.actor).chain(peers)
     }
 
     pub(super) fn report_usage(&mut self, now: Instant) {
-        if self.limit_sync.due() <= now {
+        if self.limit_sync.next_deadline() <= now {
             // Delayed reports merge with later ones, so waiting loses nothing.
             let bytes = self.send_budget.bytes_for_counters(now);
             let MachineDeps { usage, levels, .. } = &self.deps;
@@ -231,7 +231,7 @@ impl GossipMachine {
         for (id, reply) in self.limit_sync.take_replies() {
             self.reply(id, reply);
         }
-        for (to, payload) in exchanged.into_iter().chain(self.limit_sync.payloads(now)) {
+        for (to, payload) in exchanged.into_iter().chain(self.limit_sync.take_payloads(now)) {
             if let Some(row) = self.roster.row(to) {
                 let to = row.identity;
                 self.send(now, Kind::Counters, to, &payload, Priority::Counters);
@@ -239,39 +239,41 @@ impl GossipMachine {
         }
     }
 
-    fn pull_names(&mut self, now: Instant) {
+    fn request_missing_names(&mut self, now: Instant) {
         let nameless = self.roster.rows().filter(|row| {
-            let waited =
-                row.meta_requested.is_none_or(|at| now.saturating_duration_since(at) >= PULL_AGAIN);
-            row.state.active() && row.meta.is_none() && waited
+            let may_request =
+                row.meta_requested.is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL);
+            row.state.is_active() && row.meta.is_none() && may_request
         });
         let nameless: Vec<Identity> =
-            nameless.map(|row| row.identity).take(PULLED_AT_ONCE).collect();
+            nameless.map(|row| row.identity).take(MAX_NAME_REQUESTS_PER_PASS).collect();
         for identity in nameless {
             if let Some(row) = self.roster.row_mut(identity.actor) {
                 row.meta_requested = Some(now);
             }
             // Include this node's name, which the peer may also lack.
-            let mut payload = Record::Meta(self.meta()).bytes();
-            Record::PullMeta.put(&mut payload);
+            let mut payload = Record::Meta(self.local_meta()).to_bytes();
+            Record::PullMeta.encode_into(&mut payload);
             self.send(now, Kind::Meta, identity, &payload, Priority::Membership);
         }
     }
 
+    /// Expires the join error, and checks for a corrected clock, isolation, and duplicate IDs and
+    /// names.
     fn log_problems(&mut self, now: Instant) {
-        if self.fault.as_ref().is_some_and(|(until, _)| now > *until) {
-            self.fault = None;
+        if self.join_error.as_ref().is_some_and(|(until, _)| now > *until) {
+            self.join_error = None;
         }
         self.renew_generation(now);
         self.log_isolation(now);
         self.detect_plaintext_duplicate(now);
-        let (own, identity) = ((&*self.setup.name.0, self.began), self.driver.identity());
-        let moving = self.setup.profile.death_is_known();
-        if self.roster.check_names(now, own, identity, moving) {
-            self.outputs.push_back(Output::Members);
+        let (local, identity) = ((&*self.setup.name.0, self.started_at), self.driver.identity());
+        let detection_time = self.setup.profile.failure_detection_time();
+        if self.roster.check_duplicate_names(now, local, identity, detection_time) {
+            self.outputs.push_back(Output::MembersChanged);
         }
         let Some(&(a, b)) = self.roster.duplicates.first() else { return };
-        if self.may_log(now, "duplicate name", LOG_EVERY) {
+        if self.should_log(now, "duplicate name", LOG_INTERVAL) {
             let name = self.roster.row(b.actor).map(|row| row.name());
             let name = name.as_ref().map_or("", |name| &name.0);
             tracing::error!(target: LOG, %name, one = %a.address, other = %b.address, "two nodes have the same `cluster.node_name`");

@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 
 use super::identity::Identity;
 use crate::base::Actor;
-use crate::cluster::wire::records::{Record, records};
+use crate::cluster::wire::records::{Record, decode_records};
 
 /// Maximum number of remembered writers. Beyond it (after years of restarts, or with forged
 /// writers), all are forgotten. Items in flight are then rebroadcast once, which is harmless.
-const MOST_WRITERS: usize = 2 * crate::cluster::MOST_MEMBERS;
+const MAX_WRITERS: usize = 2 * crate::cluster::MAX_MEMBERS;
 
 /// New items that have not been read yet.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Invalidates for BroadcastKey {
 /// The handler, which drops items that are not new.
 #[derive(Debug, Default)]
 pub struct BroadcastFilter {
-    newest: HashMap<BroadcastKey, u64>,
+    latest_seq: HashMap<BroadcastKey, u64>,
     inbox: Inbox,
 }
 
@@ -56,17 +56,17 @@ impl BroadcastFilter {
     }
 
     fn is_new(&mut self, key: BroadcastKey, seq: u64) -> bool {
-        if self.newest.len() >= MOST_WRITERS && !self.newest.contains_key(&key) {
-            self.newest.clear();
+        if self.latest_seq.len() >= MAX_WRITERS && !self.latest_seq.contains_key(&key) {
+            self.latest_seq.clear();
         }
-        match self.newest.get_mut(&key) {
+        match self.latest_seq.get_mut(&key) {
             Some(known) if *known >= seq => false,
             Some(known) => {
                 *known = seq;
                 true
             }
             None => {
-                self.newest.insert(key, seq);
+                self.latest_seq.insert(key, seq);
                 true
             }
         }
@@ -84,7 +84,7 @@ impl foca::BroadcastHandler<Identity> for BroadcastFilter {
     ) -> Result<Option<BroadcastKey>, Infallible> {
         // An item is one record. An undecodable item is not forwarded, but does not invalidate the
         // rest of the message.
-        let Ok(Some(record)) = records(data).map(|all| all.into_iter().next()) else {
+        let Ok(Some(record)) = decode_records(data).map(|all| all.into_iter().next()) else {
             return Ok(None);
         };
         let (key, seq) = match &record {
@@ -116,37 +116,37 @@ mod tests {
         let text = || "x".to_owned();
         let (name, digest, version) = (text(), text(), text());
         Record::Meta(Meta { actor: actor(1), seq, name, digest, version, keys: vec![], sync: None })
-            .bytes()
+            .to_bytes()
     }
 
     #[test]
-    fn only_new_items_pass_and_are_found_in_the_inbox() {
+    fn only_new_items_are_forwarded_and_delivered() {
         let (mut filter, inbox) = BroadcastFilter::new();
-        let mut passes = |item: &[u8]| filter.receive_item(item, None).unwrap().is_some();
-        assert!(passes(&meta(2)));
-        assert!(!passes(&meta(2)) && !passes(&meta(1)));
-        assert!(passes(&Record::Leaving(Leaving { actor: actor(1) }).bytes()));
-        assert!(passes(&meta(3)));
+        let mut is_forwarded = |item: &[u8]| filter.receive_item(item, None).unwrap().is_some();
+        assert!(is_forwarded(&meta(2)));
+        assert!(!is_forwarded(&meta(2)) && !is_forwarded(&meta(1)));
+        assert!(is_forwarded(&Record::Leaving(Leaving { actor: actor(1) }).to_bytes()));
+        assert!(is_forwarded(&meta(3)));
         assert_eq!(inbox.take().len(), 3);
         assert!(inbox.take().is_empty());
     }
 
     #[test]
-    fn items_that_cannot_be_decoded_are_not_passed_on() {
+    fn undecodable_items_are_not_forwarded() {
         let (mut filter, inbox) = BroadcastFilter::new();
-        for item in [&b"\x63\0\x01x"[..], b"\x04\0\x02xx", b"x", &Record::PullMeta.bytes()] {
+        for item in [&b"\x63\0\x01x"[..], b"\x04\0\x02xx", b"x", &Record::PullMeta.to_bytes()] {
             assert_eq!(filter.receive_item(item, None), Ok(None));
         }
         assert!(inbox.take().is_empty());
     }
 
     #[test]
-    fn a_flood_of_forged_writers_is_bounded() {
+    fn writer_table_is_bounded() {
         let (mut filter, _inbox) = BroadcastFilter::new();
-        for node in 0..2 * MOST_WRITERS as u64 {
-            let item = Record::Leaving(Leaving { actor: actor(node) }).bytes();
+        for node in 0..2 * MAX_WRITERS as u64 {
+            let item = Record::Leaving(Leaving { actor: actor(node) }).to_bytes();
             filter.receive_item(&item, None).unwrap();
         }
-        assert!(filter.newest.len() <= MOST_WRITERS);
+        assert!(filter.latest_seq.len() <= MAX_WRITERS);
     }
 }

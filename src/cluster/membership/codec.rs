@@ -22,26 +22,26 @@ use crate::cluster::wire::encoding::{Undecodable, decode, encode};
 #[derive(Debug)]
 pub struct Observed {
     /// The highest accepted generation, which advances with the clock.
-    pub ceiling: u64,
+    pub max_generation: u64,
     /// The member whose generation was rejected since this field was last cleared.
-    pub above_ceiling: Option<Identity>,
+    pub rejected_member: Option<Identity>,
     /// Sender of the current datagram, which must match the sender in foca's header.
     pub sender: Option<Actor>,
     /// This node's actor and address, for detecting other claims on the address.
-    pub own: (Actor, SocketAddr),
+    pub local: (Actor, SocketAddr),
     /// This node's generation as last sent.
     pub generation: u64,
     /// The highest generation of another actor at this node's address, and that actor.
-    pub claim: Option<(u64, Actor)>,
-    /// Members that the current message declares dead, but whose death is not believed.
-    pub doubted: Vec<Identity>,
+    pub address_claim: Option<(u64, Actor)>,
+    /// Members that the current message declares dead, but whose death is not confirmed.
+    pub unconfirmed_deaths: Vec<Identity>,
     /// Senders that know this node by a former generation.
-    pub outdated: Vec<Identity>,
+    pub outdated_senders: Vec<Identity>,
     /// Acks read, direct or forwarded, since this was last taken.
     pub acks: u32,
     /// The last probe sent and the last direct ack received, since these fields were last taken.
-    pub probed: Option<Probe>,
-    pub answered: Option<Probe>,
+    pub last_probe: Option<Probe>,
+    pub last_ack: Option<Probe>,
     /// This node's incarnation as last sent: it grows when foca refutes a suspicion.
     pub incarnation: Incarnation,
 }
@@ -58,27 +58,27 @@ pub enum CodecError {
     Undecodable(#[from] Undecodable),
     /// A generation more than a day ahead.
     #[error("generation is too far in the future")]
-    Future,
+    FutureGeneration,
     /// No room in the datagram; foca then sends it with the next one.
     #[error("buffer is full")]
-    NoRoom,
+    BufferFull,
 }
 
 impl Observed {
     /// Creates an empty record for the local node `identity`.
     fn new(identity: Identity) -> Self {
         Observed {
-            ceiling: u64::MAX,
-            above_ceiling: None,
+            max_generation: u64::MAX,
+            rejected_member: None,
             sender: None,
-            own: (identity.actor, identity.address),
+            local: (identity.actor, identity.address),
             generation: identity.generation,
-            claim: None,
-            doubted: Vec::new(),
-            outdated: Vec::new(),
+            address_claim: None,
+            unconfirmed_deaths: Vec::new(),
+            outdated_senders: Vec::new(),
             acks: 0,
-            probed: None,
-            answered: None,
+            last_probe: None,
+            last_ack: None,
             incarnation: 0,
         }
     }
@@ -91,19 +91,19 @@ impl SwimCodec {
     }
 
     /// Validates an identity, and records it if it claims this node's address.
-    pub fn check(&self, identity: &Identity) -> Result<(), CodecError> {
-        if !identity.plausible() {
+    pub fn validate_identity(&self, identity: &Identity) -> Result<(), CodecError> {
+        if !identity.is_valid() {
             return Err(Undecodable.into());
         }
         let mut observed = self.0.lock();
-        if identity.generation > observed.ceiling {
-            observed.above_ceiling = Some(*identity);
-            return Err(CodecError::Future);
+        if identity.generation > observed.max_generation {
+            observed.rejected_member = Some(*identity);
+            return Err(CodecError::FutureGeneration);
         }
-        let (own, address) = observed.own;
-        let claim = (identity.generation, identity.actor);
-        if identity.address == address && identity.actor != own && observed.claim < Some(claim) {
-            observed.claim = Some(claim);
+        let (local, address) = observed.local;
+        let address_claim = (identity.generation, identity.actor);
+        if identity.address == address && identity.actor != local && observed.address_claim < Some(address_claim) {
+            observed.address_claim = Some(address_claim);
         }
         Ok(())
     }
@@ -122,37 +122,37 @@ impl foca::Codec<Identity> for SwimCodec {
             observed.incarnation = header.src_incarnation;
             observed.generation = header.src.generation;
             if let Message::Ping(number) = header.message {
-                observed.probed = Some((header.dst.actor, number));
+                observed.last_probe = Some((header.dst.actor, number));
             }
         }
-        put(header, buf)
+        encode_length_prefixed(header, buf)
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Identity>, CodecError> {
-        let header: Header<Identity> = take(buf)?;
-        self.check(&header.src)?;
+        let header: Header<Identity> = decode_length_prefixed(buf)?;
+        self.validate_identity(&header.src)?;
         if self.0.lock().sender.is_some_and(|sender| sender != header.src.actor) {
             return Err(Undecodable.into());
         }
         {
             let mut observed = self.0.lock();
-            let (own, address) = observed.own;
+            let (local, address) = observed.local;
             let generation = observed.generation;
             let to = &header.dst;
-            if (to.actor, to.address) == (own, address) && to.generation < generation {
-                observed.outdated.push(header.src);
+            if (to.actor, to.address) == (local, address) && to.generation < generation {
+                observed.outdated_senders.push(header.src);
             }
         }
         match &header.message {
             Message::Ack(number) => {
                 let mut observed = self.0.lock();
                 observed.acks += 1;
-                observed.answered = Some((header.src.actor, *number));
+                observed.last_ack = Some((header.src.actor, *number));
             }
             Message::ForwardedAck { .. } => self.0.lock().acks += 1,
             Message::PingReq { target: other, .. }
             | Message::IndirectPing { origin: other, .. }
-            | Message::IndirectAck { target: other, .. } => self.check(other)?,
+            | Message::IndirectAck { target: other, .. } => self.validate_identity(other)?,
             _ => {}
         }
         Ok(header)
@@ -163,13 +163,13 @@ impl foca::Codec<Identity> for SwimCodec {
         member: &Member<Identity>,
         buf: impl BufMut,
     ) -> Result<(), CodecError> {
-        put(member, buf)
+        encode_length_prefixed(member, buf)
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Identity>, CodecError> {
-        let member: Member<Identity> = take(buf)?;
-        self.check(member.id())?;
-        if member.state() == State::Down && self.0.lock().doubted.contains(member.id()) {
+        let member: Member<Identity> = decode_length_prefixed(buf)?;
+        self.validate_identity(member.id())?;
+        if member.state() == State::Down && self.0.lock().unconfirmed_deaths.contains(member.id()) {
             // Alive at incarnation 0 has no effect on an active member.
             return Ok(Member::new(*member.id(), 0, State::Alive));
         }
@@ -178,28 +178,28 @@ impl foca::Codec<Identity> for SwimCodec {
 }
 
 /// Returns the member updates in a message, up to the first that cannot be decoded.
-pub fn updates(message: &[u8]) -> Vec<Member<Identity>> {
+pub fn decode_member_updates(message: &[u8]) -> Vec<Member<Identity>> {
     // Skip the header, then read the number of members.
     let rest = message.split_first().and_then(|(length, rest)| rest.get(usize::from(*length)..));
-    let Some((number, mut rest)) = rest.and_then(|rest| rest.split_first_chunk()) else {
+    let Some((count, mut rest)) = rest.and_then(|rest| rest.split_first_chunk()) else {
         return Vec::new();
     };
-    (0..u16::from_be_bytes(*number)).map_while(|_| take(&mut rest).ok()).collect()
+    (0..u16::from_be_bytes(*count)).map_while(|_| decode_length_prefixed(&mut rest).ok()).collect()
 }
 
-fn put<T: Serialize>(value: &T, mut buf: impl BufMut) -> Result<(), CodecError> {
+fn encode_length_prefixed<T: Serialize>(value: &T, mut buf: impl BufMut) -> Result<(), CodecError> {
     let mut body = Vec::with_capacity(128);
     encode(value, &mut body);
-    let length = u8::try_from(body.len()).map_err(|_| CodecError::NoRoom)?;
+    let length = u8::try_from(body.len()).map_err(|_| CodecError::BufferFull)?;
     if buf.remaining_mut() < body.len() + 1 {
-        return Err(CodecError::NoRoom);
+        return Err(CodecError::BufferFull);
     }
     buf.put_u8(length);
     buf.put_slice(&body);
     Ok(())
 }
 
-fn take<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, CodecError> {
+fn decode_length_prefixed<T: DeserializeOwned>(mut buf: impl Buf) -> Result<T, CodecError> {
     if buf.remaining() == 0 {
         return Err(Undecodable.into());
     }

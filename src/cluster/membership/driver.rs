@@ -10,27 +10,27 @@ use foca::{Config, Foca, Header, Member, Message, Notification, State, Timer};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 
-use super::awareness::LocalHealth;
+use super::local_health::LocalHealth;
 use super::broadcasts::{BroadcastFilter, Inbox};
-use super::codec::{Observed, SwimCodec, updates};
-use super::hearsay::Hearsay;
+use super::codec::{Observed, SwimCodec, decode_member_updates};
+use super::death_reports::DeathReports;
 use super::identity::{Identity, max_generation};
-use super::round_trips::Stopwatch;
+use super::round_trips::ProbeTimer;
 use super::timers::Timers;
 use crate::base::Actor;
-use crate::cluster::MOST_MEMBERS;
-use crate::cluster::profile::{Profile, transmissions};
+use crate::cluster::MAX_MEMBERS;
+use crate::cluster::profile::{Profile, max_transmissions};
 use crate::cluster::wire::Reason;
 
 /// Target of this file's events, which `log.level` selects.
 const LOG: &str = "tidegate::cluster::driver";
 
 /// Interval between warnings to a suspect whose suspicion timeout has expired.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const SUSPECT_WARNING_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between scans for such suspects.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const SUSPECT_SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A timer that is this late indicates that the process was paused.
-const STALL: Duration = Duration::from_millis(250);
+const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
 /// foca and its timers.
 pub struct Driver {
@@ -41,18 +41,18 @@ pub struct Driver {
     observed: Arc<Mutex<Observed>>,
     incarnation: foca::Incarnation,
     /// Members that this node suspects.
-    suspected: HashMap<(Identity, foca::Incarnation), Suspicion>,
+    suspicions: HashMap<(Identity, foca::Incarnation), Suspicion>,
     /// Peers' reports that other members are dead.
-    pub hearsay: Hearsay,
-    suspects_checked: Option<Instant>,
+    pub death_reports: DeathReports,
+    last_suspect_scan: Option<Instant>,
     /// New items that foca received, for the machine.
     pub inbox: Inbox,
     /// Local health, which indicates how reliable this node's failure detection is.
     pub health: LocalHealth,
     /// Measures probe round-trip times.
-    pub stopwatch: Stopwatch,
+    pub probe_timer: ProbeTimer,
     /// Whether this node has left permanently.
-    left: bool,
+    has_left: bool,
 }
 
 /// The timing of one suspicion.
@@ -60,7 +60,7 @@ pub struct Driver {
 struct Suspicion {
     since: Instant,
     /// When to warn the suspect next.
-    next: Instant,
+    next_warning: Instant,
 }
 
 /// Effects that foca requests, collected for the machine.
@@ -70,9 +70,9 @@ struct FocaEffects {
     timers: Timers<Timer<Identity>>,
     /// When suspects are warned while they still have time to refute.
     warnings: Timers<(Identity, foca::Incarnation)>,
-    send: Vec<(Identity, Vec<u8>)>,
+    outgoing: Vec<(Identity, Vec<u8>)>,
     failed_probes: Vec<Identity>,
-    suspects: Vec<Member<Identity>>,
+    suspects_to_warn: Vec<Member<Identity>>,
     /// The token of the timers that foca still honors. It changes with each change of identity.
     token: foca::TimerToken,
     rejoined: bool,
@@ -88,7 +88,7 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
     }
 
     fn send_to(&mut self, to: Identity, data: &[u8]) {
-        self.send.push((to, data.to_vec()));
+        self.outgoing.push((to, data.to_vec()));
     }
 
     fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
@@ -98,8 +98,8 @@ impl foca::Runtime<Identity> for &mut FocaEffects {
                 self.failed_probes.push(*member_id);
                 // Gossip about the suspicion may be lost, or may end before a link recovers.
                 // Without direct warnings, a healthy suspect would then be declared dead.
-                for part in [2, 3] {
-                    self.warnings.push(now, now + after * part / 4, (*member_id, *incarnation));
+                for quarters in [2, 3] {
+                    self.warnings.push(now, now + after * quarters / 4, (*member_id, *incarnation));
                 }
             }
             Timer::ProbeRandomMember(token) => self.token = *token,
@@ -115,7 +115,7 @@ impl Driver {
         let codec = SwimCodec::new(identity);
         let observed = Arc::clone(&codec.0);
         let (filter, inbox) = BroadcastFilter::new();
-        let config = profile.config(1);
+        let config = profile.foca_config(1);
         let foca = Foca::with_custom_broadcast(identity, config.clone(), rng, codec, filter);
         Driver {
             foca,
@@ -124,13 +124,13 @@ impl Driver {
             effects: FocaEffects::default(),
             observed,
             incarnation: 0,
-            suspected: HashMap::new(),
-            hearsay: Hearsay::default(),
-            suspects_checked: None,
+            suspicions: HashMap::new(),
+            death_reports: DeathReports::default(),
+            last_suspect_scan: None,
             inbox,
-            health: LocalHealth::new(profile.memory()),
-            stopwatch: Stopwatch::default(),
-            left: false,
+            health: LocalHealth::new(profile.probe_failure_window()),
+            probe_timer: ProbeTimer::default(),
+            has_left: false,
         }
     }
 
@@ -145,7 +145,7 @@ impl Driver {
     }
 
     /// Number of peers that are not down.
-    pub fn active(&self) -> usize {
+    pub fn active_count(&self) -> usize {
         self.foca.num_members()
     }
 
@@ -155,7 +155,7 @@ impl Driver {
     }
 
     /// Number of pending timers.
-    pub fn timers(&self) -> usize {
+    pub fn timer_count(&self) -> usize {
         self.effects.timers.len()
     }
 
@@ -168,100 +168,100 @@ impl Driver {
         payload: &[u8],
     ) -> Result<(), Reason> {
         // foca would respond to the update that this node is down by taking a new generation.
-        if self.left {
+        if self.has_left {
             return Ok(());
         }
-        let doubted = self.doubt_deaths(now, sender, payload);
+        let unconfirmed = self.check_death_reports(now, sender, payload);
         {
             let mut observed = self.observed.lock();
-            observed.ceiling = max_generation(unix_ms);
-            observed.above_ceiling = None;
+            observed.max_generation = max_generation(unix_ms);
+            observed.rejected_member = None;
             observed.sender = Some(sender);
-            observed.doubted = doubted;
+            observed.unconfirmed_deaths = unconfirmed;
         }
         self.effects.now = Some(now);
         let result = self.foca.handle_data(payload, &mut self.effects);
         // A peer that still addresses a previous generation of this node would soon declare it
         // dead, so announce the current one.
-        let outdated = std::mem::take(&mut self.observed.lock().outdated);
+        let outdated = std::mem::take(&mut self.observed.lock().outdated_senders);
         for sender in outdated {
             self.announce_to(now, sender);
         }
         self.apply_effects(now);
         result.map_err(|error| match error {
-            foca::Error::DataFromOurselves => Reason::Own,
+            foca::Error::DataFromOurselves => Reason::FromSelf,
             foca::Error::DataTooBig => Reason::TooLong,
-            _ if self.observed.lock().above_ceiling.is_some() => Reason::FutureGeneration,
+            _ if self.observed.lock().rejected_member.is_some() => Reason::FutureGeneration,
             _ => Reason::Undecodable,
         })
     }
 
     /// Returns the members that `message` declares dead but that this node believes may be alive,
     /// and notifies them.
-    fn doubt_deaths(&mut self, now: Instant, sender: Actor, message: &[u8]) -> Vec<Identity> {
-        self.hearsay.record_contact(sender);
-        let told = updates(message);
-        if told.iter().all(|member| member.state() != State::Down) {
+    fn check_death_reports(&mut self, now: Instant, sender: Actor, message: &[u8]) -> Vec<Identity> {
+        self.death_reports.record_contact(sender);
+        let member_updates = decode_member_updates(message);
+        if member_updates.iter().all(|member| member.state() != State::Down) {
             return Vec::new();
         }
-        let there: Vec<Identity> = self.foca.iter_members().map(|member| *member.id()).collect();
+        let active_members: Vec<Identity> = self.foca.iter_members().map(|member| *member.id()).collect();
         let suspected_since = |member: &Identity| {
-            let suspicions = self.suspected.iter().filter(|((of, _), _)| of == member);
+            let suspicions = self.suspicions.iter().filter(|((suspect, _), _)| suspect == member);
             suspicions.map(|(_, suspicion)| suspicion.since).min()
         };
-        let doubted = self.hearsay.doubted(now, (sender, &told), &there, suspected_since);
-        doubted.iter().for_each(|member| self.tell_dead(*member));
-        doubted
+        let unconfirmed = self.death_reports.unconfirmed_deaths(now, (sender, &member_updates), &active_members, suspected_since);
+        unconfirmed.iter().for_each(|member| self.notify_declared_dead(*member));
+        unconfirmed
     }
 
     /// Notifies a member that it has been declared dead.
-    fn tell_dead(&mut self, member: Identity) {
+    fn notify_declared_dead(&mut self, member: Identity) {
         let header = Header {
             src: self.identity(),
             src_incarnation: self.incarnation,
             dst: member,
             message: Message::TurnUndead,
         };
-        let mut told = Vec::new();
+        let mut message = Vec::new();
         let mut codec = SwimCodec(Arc::clone(&self.observed));
-        if foca::Codec::encode_header(&mut codec, &header, &mut told).is_ok() {
-            self.effects.send.push((member, told));
+        if foca::Codec::encode_header(&mut codec, &header, &mut message).is_ok() {
+            self.effects.outgoing.push((member, message));
         }
     }
 
     /// Returns the member whose far-future generation caused the last message to be rejected.
-    pub fn refused_generation(&self) -> Option<Identity> {
-        self.observed.lock().above_ceiling
+    pub fn rejected_member(&self) -> Option<Identity> {
+        self.observed.lock().rejected_member
     }
 
     /// Whether a message names a member that foca does not know.
-    pub fn names_strangers(&self, payload: &[u8]) -> bool {
+    pub fn mentions_unknown_member(&self, payload: &[u8]) -> bool {
         let mut codec = SwimCodec(Arc::clone(&self.observed));
         let mut rest = payload;
         let Ok(header) = foca::Codec::decode_header(&mut codec, &mut rest) else { return true };
-        let mut named = vec![header.src.address];
-        if let Some((number, mut updates)) = rest.split_at_checked(2) {
-            for _ in 0..u16::from_be_bytes([number[0], number[1]]) {
+        let mut addresses = vec![header.src.address];
+        if let Some((count, mut updates)) = rest.split_at_checked(2) {
+            for _ in 0..u16::from_be_bytes([count[0], count[1]]) {
                 let member: Result<Member<Identity>, _> =
                     foca::Codec::decode_member(&mut codec, &mut updates);
                 let Ok(member) = member else { return true };
-                named.push(member.id().address);
+                addresses.push(member.id().address);
             }
         }
-        let own = self.identity().address;
-        let known = |address| address == own || self.knows(address);
-        !named.into_iter().all(known)
+        let local_address = self.identity().address;
+        let is_known = |address| address == local_address || self.knows_address(address);
+        !addresses.into_iter().all(is_known)
     }
 
     /// Whether a node at `address` is or was a member.
-    pub fn knows(&self, address: SocketAddr) -> bool {
+    pub fn knows_address(&self, address: SocketAddr) -> bool {
         self.foca.iter_membership_state().any(|member| member.id().address == address)
     }
 
     /// Admits a node that proved its address, as if it had announced itself to foca.
     pub fn admit(&mut self, now: Instant, unix_ms: u64, joiner: Identity) -> Result<(), Reason> {
         // The message is written on the joiner's behalf, so undo what the codec observes from it.
-        let before = {
+        let saved = {
             let observed = self.observed.lock();
             (observed.incarnation, observed.generation)
         };
@@ -276,7 +276,7 @@ impl Driver {
         let encoded = foca::Codec::encode_header(&mut codec, &header, &mut announce);
         {
             let mut observed = self.observed.lock();
-            (observed.incarnation, observed.generation) = before;
+            (observed.incarnation, observed.generation) = saved;
         }
         encoded.map_err(|_| Reason::Undecodable)?;
         self.receive(now, unix_ms, joiner.actor, &announce)
@@ -285,20 +285,20 @@ impl Driver {
     /// Merges a peer's view of the members. The changes are not broadcast, because every node runs
     /// its own anti-entropy.
     pub fn merge_members(&mut self, now: Instant, unix_ms: u64, members: Vec<Member<Identity>>) {
-        self.observed.lock().ceiling = max_generation(unix_ms);
+        self.observed.lock().max_generation = max_generation(unix_ms);
         let codec = SwimCodec(Arc::clone(&self.observed));
-        let room = MOST_MEMBERS.saturating_sub(self.membership().len());
+        let free_slots = MAX_MEMBERS.saturating_sub(self.membership().len());
         let known: HashSet<SocketAddr> = self.membership().map(|m| m.id().address).collect();
-        let mut new = 0;
-        let mut wanted = members;
-        wanted.retain(|member| {
-            let stranger = !known.contains(&member.id().address);
-            new += usize::from(stranger);
-            let fits = !stranger || new <= room;
-            fits && member.state() != State::Down && codec.check(member.id()).is_ok()
+        let mut new_count = 0;
+        let mut accepted = members;
+        accepted.retain(|member| {
+            let is_unknown = !known.contains(&member.id().address);
+            new_count += usize::from(is_unknown);
+            let fits = !is_unknown || new_count <= free_slots;
+            fits && member.state() != State::Down && codec.validate_identity(member.id()).is_ok()
         });
         self.effects.now = Some(now);
-        if let Err(error) = self.foca.apply_many(wanted.into_iter(), false, &mut self.effects) {
+        if let Err(error) = self.foca.apply_many(accepted.into_iter(), false, &mut self.effects) {
             tracing::debug!(target: LOG, %error, "cannot merge a peer's member list");
         }
         self.effects.changed = true;
@@ -307,53 +307,53 @@ impl Driver {
 
     /// Active members as this node sees them, itself included.
     pub fn view(&self) -> Vec<Member<Identity>> {
-        let own = Member::new(self.identity(), self.observed.lock().incarnation, State::Alive);
-        self.foca.iter_members().cloned().chain([own]).collect()
+        let local = Member::new(self.identity(), self.observed.lock().incarnation, State::Alive);
+        self.foca.iter_members().cloned().chain([local]).collect()
     }
 
     /// When the next timer is due.
-    pub fn due(&self) -> Option<Instant> {
-        self.effects.timers.next().into_iter().chain(self.effects.warnings.next()).min()
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.effects.timers.next_deadline().into_iter().chain(self.effects.warnings.next_deadline()).min()
     }
 
-    /// Whether `suspected` is still a suspect.
-    fn is_suspect(&self, suspected: &Member<Identity>) -> bool {
-        self.foca.iter_membership_state().any(|member| member == suspected)
+    /// Whether `suspect` is still a suspect.
+    fn is_suspect(&self, suspect: &Member<Identity>) -> bool {
+        self.foca.iter_membership_state().any(|member| member == suspect)
     }
 
     /// Runs all due timers. If the first is very late, this process was paused and peers could not
     /// reach it, so all timers are postponed by the delay.
-    pub fn run(&mut self, now: Instant) {
-        if let Some(late) = self.due().map(|due| now.saturating_duration_since(due))
-            && late > STALL
+    pub fn run_timers(&mut self, now: Instant) {
+        if let Some(delay) = self.next_deadline().map(|due| now.saturating_duration_since(due))
+            && delay > STALL_THRESHOLD
         {
-            self.effects.timers.put_off(late);
-            self.effects.warnings.put_off(late);
-            for Suspicion { since, next } in self.suspected.values_mut() {
-                (*since, *next) = (*since + late, *next + late);
+            self.effects.timers.postpone(delay);
+            self.effects.warnings.postpone(delay);
+            for Suspicion { since, next_warning } in self.suspicions.values_mut() {
+                (*since, *next_warning) = (*since + delay, *next_warning + delay);
             }
-            self.health.stalled(late);
+            self.health.record_stall(delay);
         }
         self.effects.now = Some(now);
         self.check_suspects(now);
         while let Some(due) = self.effects.warnings.pop(now) {
             let (member_id, incarnation) = due.timer;
-            let suspected = Member::new(member_id, incarnation, State::Suspect);
-            if self.is_suspect(&suspected) {
-                self.effects.suspects.push(suspected);
+            let suspect = Member::new(member_id, incarnation, State::Suspect);
+            if self.is_suspect(&suspect) {
+                self.effects.suspects_to_warn.push(suspect);
             }
         }
         while let Some(due) = self.effects.timers.pop(now) {
             if let Timer::ChangeSuspectToDown { member_id, incarnation, token } = &due.timer {
                 // foca checks only the incarnation and would tell a healthy node that it is down,
                 // so drop the timer if the suspicion has ended.
-                let suspected = Member::new(*member_id, *incarnation, State::Suspect);
-                if !self.is_suspect(&suspected) {
+                let suspect = Member::new(*member_id, *incarnation, State::Suspect);
+                if !self.is_suspect(&suspect) {
                     continue;
                 }
                 // A node with poor local health waits longer.
-                if self.health.points() > 0 && now < due.since + self.profile.patience() {
-                    self.effects.timers.push(due.since, now + ASK_AGAIN, due.timer);
+                if self.health.score() > 0 && now < due.scheduled_at + self.profile.max_suspicion_timeout() {
+                    self.effects.timers.push(due.scheduled_at, now + SUSPECT_WARNING_INTERVAL, due.timer);
                     continue;
                 }
                 // This node was declared dead in the meantime and took a new generation. foca
@@ -361,8 +361,8 @@ impl Driver {
                 if *token != self.effects.token {
                     let (member_id, incarnation) = (*member_id, *incarnation);
                     let token = self.effects.token;
-                    let again = Timer::ChangeSuspectToDown { member_id, incarnation, token };
-                    self.effects.timers.push(now, now + self.profile.suspect(), again);
+                    let restarted = Timer::ChangeSuspectToDown { member_id, incarnation, token };
+                    self.effects.timers.push(now, now + self.profile.suspicion_timeout(), restarted);
                     continue;
                 }
             }
@@ -378,21 +378,21 @@ impl Driver {
     /// only have sent its member list. A healthy suspect refutes the warning. foca itself never
     /// retries.
     fn check_suspects(&mut self, now: Instant) {
-        if self.suspects_checked.is_some_and(|at| now.saturating_duration_since(at) < CHECK_EVERY) {
+        if self.last_suspect_scan.is_some_and(|at| now.saturating_duration_since(at) < SUSPECT_SCAN_INTERVAL) {
             return;
         }
-        self.suspects_checked = Some(now);
-        let before = std::mem::take(&mut self.suspected);
+        self.last_suspect_scan = Some(now);
+        let previous = std::mem::take(&mut self.suspicions);
         for member in self.foca.iter_members().filter(|member| member.state() == State::Suspect) {
-            let suspicion = (*member.id(), member.incarnation());
-            let known = before.get(&suspicion).copied();
-            let new = || Suspicion { since: now, next: now + self.profile.suspect() };
-            let mut known = known.unwrap_or_else(new);
-            if known.next <= now {
-                known.next = now + ASK_AGAIN;
-                self.effects.suspects.push(member.clone());
+            let key = (*member.id(), member.incarnation());
+            let existing = previous.get(&key).copied();
+            let new_suspicion = || Suspicion { since: now, next_warning: now + self.profile.suspicion_timeout() };
+            let mut suspicion = existing.unwrap_or_else(new_suspicion);
+            if suspicion.next_warning <= now {
+                suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL;
+                self.effects.suspects_to_warn.push(member.clone());
             }
-            self.suspected.insert(suspicion, known);
+            self.suspicions.insert(key, suspicion);
         }
     }
 
@@ -419,20 +419,20 @@ impl Driver {
         }
     }
 
-    /// Leaves the cluster: peers are told that this node is gone.
+    /// Leaves the cluster and notifies the peers.
     pub fn leave(&mut self, now: Instant) {
         self.effects.now = Some(now);
         if let Err(error) = self.foca.leave_cluster(&mut self.effects) {
             tracing::debug!(target: LOG, %error, "cannot leave the cluster");
         }
         self.effects.changed = true;
-        self.left = true;
+        self.has_left = true;
     }
 
     /// Switches to another address or a higher generation.
     pub fn change_identity(&mut self, now: Instant, identity: Identity) {
         self.effects.now = Some(now);
-        self.observed.lock().own = (identity.actor, identity.address);
+        self.observed.lock().local = (identity.actor, identity.address);
         if let Err(error) = self.foca.change_identity(identity, &mut self.effects) {
             tracing::debug!(target: LOG, %error, "cannot change this node's identity");
         }
@@ -440,13 +440,13 @@ impl Driver {
     }
 
     /// Takes the messages that foca wants sent, and their recipients.
-    pub fn take_sends(&mut self) -> Vec<(Identity, Vec<u8>)> {
-        std::mem::take(&mut self.effects.send)
+    pub fn take_outgoing(&mut self) -> Vec<(Identity, Vec<u8>)> {
+        std::mem::take(&mut self.effects.outgoing)
     }
 
     /// Takes the suspects that are to be warned.
     pub fn take_suspects(&mut self) -> Vec<Member<Identity>> {
-        std::mem::take(&mut self.effects.suspects)
+        std::mem::take(&mut self.effects.suspects_to_warn)
     }
 
     /// Whether membership changed since the last call.
@@ -460,39 +460,39 @@ impl Driver {
     }
 
     /// Takes the highest claim of another actor on this node's address.
-    pub fn take_claim(&mut self) -> Option<(u64, Actor)> {
-        self.observed.lock().claim.take()
+    pub fn take_address_claim(&mut self) -> Option<(u64, Actor)> {
+        self.observed.lock().address_claim.take()
     }
 
-    /// Applies the effects of what foca just did.
+    /// Updates local health, probe timing and the transmission limit after a call into foca.
     fn apply_effects(&mut self, now: Instant) {
         // After an identity change, foca sends no probes until an update is applied.
         if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.effects) {
             tracing::debug!(target: LOG, %error, "cannot resume probing");
         }
         for failed in std::mem::take(&mut self.effects.failed_probes) {
-            self.health.probe_failed(now, failed.actor);
+            self.health.record_probe_failure(now, failed.actor);
         }
-        let (acks, incarnation, probed, answered) = {
+        let (acks, incarnation, last_probe, last_ack) = {
             let mut observed = self.observed.lock();
             let acks = std::mem::take(&mut observed.acks);
-            (acks, observed.incarnation, observed.probed.take(), observed.answered.take())
+            (acks, observed.incarnation, observed.last_probe.take(), observed.last_ack.take())
         };
-        if let Some(probe) = probed {
-            self.stopwatch.probed(now, probe);
+        if let Some(probe) = last_probe {
+            self.probe_timer.record_probe(now, probe);
         }
-        if let Some(ack) = answered {
-            self.stopwatch.answered(now, ack);
+        if let Some(ack) = last_ack {
+            self.probe_timer.record_ack(now, ack);
         }
-        self.health.probes_answered(acks);
+        self.health.record_acks(acks);
         if incarnation > self.incarnation {
-            self.health.suspected();
+            self.health.record_suspicion();
         }
         self.incarnation = incarnation;
-        let transmissions = transmissions(self.foca.num_members() + 1);
-        if transmissions != self.config.max_transmissions {
+        let limit = max_transmissions(self.foca.num_members() + 1);
+        if limit != self.config.max_transmissions {
             // Never touch `max_packet_size` here: foca asserts that its buffer keeps its size.
-            self.config.max_transmissions = transmissions;
+            self.config.max_transmissions = limit;
             if let Err(error) = self.foca.set_config(self.config.clone()) {
                 tracing::debug!(target: LOG, %error, "cannot change the number of transmissions");
             }

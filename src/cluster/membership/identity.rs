@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 use crate::base::{Actor, BootId, GossipAddr, NodeId};
 
 /// A generation further in the future than this cannot come from a correct clock.
-pub const FURTHEST_AHEAD: Duration = Duration::from_secs(24 * 3600);
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 3600);
 
 /// A node as foca knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
     /// The node and its boot.
     pub actor: Actor,
-    /// Its gossip address.
+    /// The node's gossip address.
     pub address: SocketAddr,
     /// At least the start time in Unix milliseconds. The higher generation owns the address.
     pub generation: u64,
@@ -38,12 +38,12 @@ impl Identity {
     }
 
     /// Returns the address as a `GossipAddr`.
-    pub fn gossip(&self) -> GossipAddr {
+    pub fn gossip_addr(&self) -> GossipAddr {
         GossipAddr(self.address)
     }
 
     /// Whether the IDs fit the datagram header and the address is a valid destination.
-    pub fn plausible(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.actor.boot == BootId::new(self.actor.boot.bits())
             && self.address.port() != 0
             && !self.address.ip().is_unspecified()
@@ -53,12 +53,12 @@ impl Identity {
 
 /// Returns the highest generation that is accepted at the time `unix_ms`.
 pub fn max_generation(unix_ms: u64) -> u64 {
-    unix_ms.saturating_add(FURTHEST_AHEAD.as_millis() as u64)
+    unix_ms.saturating_add(MAX_CLOCK_SKEW.as_millis() as u64)
 }
 
 /// Returns the initial generation: the current time, unless a later generation was seen at this
 /// node's address, as after the clock was set back.
-pub fn generation(unix_ms: u64, highest_seen: u64) -> u64 {
+pub fn next_generation(unix_ms: u64, highest_seen: u64) -> u64 {
     unix_ms.max(highest_seen.saturating_add(1))
 }
 
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_identity_is_the_same_actor_and_wins() {
+    fn renewed_identity_keeps_actor_and_wins_conflict() {
         let old = identity(1, 5);
         let new = old.renew().unwrap();
         assert_eq!(new.actor, old.actor);
@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn two_boots_of_one_generation_agree_which_wins() {
+    fn equal_generations_have_exactly_one_winner() {
         let (a, b) = (identity(1, 5), identity(2, 5));
         assert_ne!(a.win_addr_conflict(&b), b.win_addr_conflict(&a));
     }
 
     #[test]
-    fn a_clock_set_back_does_not_lower_the_generation() {
-        assert_eq!(generation(1_000, 5_000), 5_001);
-        assert_eq!(generation(9_000, 5_000), 9_000);
+    fn clock_set_back_does_not_lower_generation() {
+        assert_eq!(next_generation(1_000, 5_000), 5_001);
+        assert_eq!(next_generation(9_000, 5_000), 9_000);
     }
 }

@@ -1,10 +1,10 @@
 //! Membership by SWIM: foca, its driver, and the members as the rest of the node sees them.
 
-pub mod awareness;
+pub mod local_health;
 pub mod broadcasts;
 pub mod codec;
 pub mod driver;
-pub mod hearsay;
+pub mod death_reports;
 pub mod identity;
 pub mod rejoin;
 pub mod roster;

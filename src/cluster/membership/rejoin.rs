@@ -15,32 +15,32 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
-use super::roster::FAILED_KEPT;
+use super::roster::FAILED_RETENTION;
 
-const ALONE: Duration = Duration::from_secs(1);
+const SEED_INTERVAL: Duration = Duration::from_secs(1);
 /// Contact interval just after this node becomes alone.
-const NEWLY_ALONE: Duration = Duration::from_millis(250);
-/// How long `NEWLY_ALONE` applies.
-const NEWLY: Duration = Duration::from_secs(3);
-const RAREST: Duration = Duration::from_secs(60);
-const LOST: Duration = Duration::from_secs(2);
+const FAST_SEED_INTERVAL: Duration = Duration::from_millis(250);
+/// How long `FAST_SEED_INTERVAL` applies.
+const FAST_SEED_PERIOD: Duration = Duration::from_secs(3);
+const MAX_SEED_INTERVAL: Duration = Duration::from_secs(60);
+const LOST_PEER_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before the first contact with a lost peer.
-const FIRST_LOST: Duration = Duration::from_millis(500);
-const LONG_LOST: Duration = Duration::from_secs(10);
+const LOST_PEER_INITIAL_DELAY: Duration = Duration::from_millis(500);
+const SLOW_LOST_PEER_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a lost peer is contacted less often.
-const LONG: Duration = Duration::from_secs(3600);
+const LOST_PEER_SLOWDOWN_AFTER: Duration = Duration::from_secs(3600);
 /// Maximum number of remembered lost peers. Beyond it, the oldest is dropped.
-const MOST_LOST: usize = 256;
+const MAX_LOST_PEERS: usize = 256;
 /// Number of lost peers contacted in each round while alone.
-const AT_ONCE: usize = 8;
+const MAX_CONTACTS_PER_ROUND: usize = 8;
 
 /// Addresses to contact now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ContactPlan {
     /// Whether to resolve the seeds and contact those that are not members.
-    pub seeds: bool,
+    pub contact_seeds: bool,
     /// Lost peers.
-    pub lost: Vec<SocketAddr>,
+    pub lost_peers: Vec<SocketAddr>,
 }
 
 /// Schedule of attempts to join.
@@ -49,12 +49,12 @@ pub struct RejoinSchedule {
     alone: bool,
     /// When `alone` last changed.
     since: Instant,
-    wait: Duration,
-    seeds_due: Instant,
-    lost_due: Instant,
-    lost: BTreeMap<SocketAddr, Instant>,
+    seed_interval: Duration,
+    next_seed_contact: Instant,
+    next_lost_contact: Instant,
+    lost_peers: BTreeMap<SocketAddr, Instant>,
     /// Peers that have left, oldest first.
-    left: VecDeque<SocketAddr>,
+    departed_peers: VecDeque<SocketAddr>,
 }
 
 impl RejoinSchedule {
@@ -63,94 +63,94 @@ impl RejoinSchedule {
         RejoinSchedule {
             alone: true,
             since: now,
-            wait: ALONE,
-            seeds_due: now,
-            lost_due: now + LOST,
-            lost: BTreeMap::new(),
-            left: VecDeque::new(),
+            seed_interval: SEED_INTERVAL,
+            next_seed_contact: now,
+            next_lost_contact: now + LOST_PEER_INTERVAL,
+            lost_peers: BTreeMap::new(),
+            departed_peers: VecDeque::new(),
         }
     }
 
     /// When the next contacts are due.
-    pub fn due(&self) -> Instant {
-        if self.lost.is_empty() { self.seeds_due } else { self.seeds_due.min(self.lost_due) }
+    pub fn next_deadline(&self) -> Instant {
+        if self.lost_peers.is_empty() { self.next_seed_contact } else { self.next_seed_contact.min(self.next_lost_contact) }
     }
 
     /// Sets whether this node has no peers. If it has just become alone, contacts are due
     /// immediately.
-    pub fn alone(&mut self, now: Instant, alone: bool) {
-        if alone == self.alone {
+    pub fn set_alone(&mut self, now: Instant, set_alone: bool) {
+        if set_alone == self.alone {
             return;
         }
-        self.alone = alone;
+        self.alone = set_alone;
         self.since = now;
-        self.wait = ALONE;
-        self.seeds_due = if alone { now } else { now + ALONE };
+        self.seed_interval = SEED_INTERVAL;
+        self.next_seed_contact = if set_alone { now } else { now + SEED_INTERVAL };
     }
 
     /// Records an unresponsive peer, which may be partitioned or restarting.
-    pub fn lost(&mut self, now: Instant, address: SocketAddr) {
-        self.lost.insert(address, now);
-        if self.lost.len() > MOST_LOST {
-            let longest = self.lost.iter().min_by_key(|(_, since)| **since).map(|(a, _)| *a);
-            longest.map(|address| self.lost.remove(&address));
+    pub fn record_lost(&mut self, now: Instant, address: SocketAddr) {
+        self.lost_peers.insert(address, now);
+        if self.lost_peers.len() > MAX_LOST_PEERS {
+            let oldest = self.lost_peers.iter().min_by_key(|(_, since)| **since).map(|(a, _)| *a);
+            oldest.map(|address| self.lost_peers.remove(&address));
         }
-        self.lost_due = self.lost_due.min(now + FIRST_LOST);
+        self.next_lost_contact = self.next_lost_contact.min(now + LOST_PEER_INITIAL_DELAY);
     }
 
     /// Stops contacting `address`.
-    pub fn found(&mut self, address: SocketAddr) {
-        self.lost.remove(&address);
-        self.left.retain(|left| *left != address);
+    pub fn remove_peer(&mut self, address: SocketAddr) {
+        self.lost_peers.remove(&address);
+        self.departed_peers.retain(|departed| *departed != address);
     }
 
     /// Records a peer that left. It is contacted only while this node is alone.
-    pub fn left(&mut self, address: SocketAddr) {
-        self.found(address);
-        self.left.push_back(address);
-        if self.left.len() > MOST_LOST {
-            self.left.pop_front();
+    pub fn record_left(&mut self, address: SocketAddr) {
+        self.remove_peer(address);
+        self.departed_peers.push_back(address);
+        if self.departed_peers.len() > MAX_LOST_PEERS {
+            self.departed_peers.pop_front();
         }
     }
 
     /// Whether any peer was lost recently. A peer lost days ago does not count, as it may have
     /// moved.
-    pub fn misses_any(&self, now: Instant) -> bool {
-        self.lost.values().any(|since| now.saturating_duration_since(*since) <= FAILED_KEPT)
+    pub fn has_recently_lost_peer(&self, now: Instant) -> bool {
+        self.lost_peers.values().any(|since| now.saturating_duration_since(*since) <= FAILED_RETENTION)
     }
 
     /// Makes contact with lost peers due immediately. Used when the cluster wrongly declared this
     /// node dead, because it may be wrong about them too.
     pub fn contact_lost_now(&mut self, now: Instant) {
-        self.lost_due = now;
+        self.next_lost_contact = now;
     }
 
-    /// The contacts that are due by `now`.
+    /// Returns the contacts that are due by `now`, and schedules the next round.
     pub fn next_contacts(&mut self, now: Instant, rng: &mut impl Rng) -> ContactPlan {
         let mut plan = ContactPlan::default();
-        if self.seeds_due <= now {
-            plan.seeds = true;
-            let newly = self.alone && now.saturating_duration_since(self.since) < NEWLY;
-            self.seeds_due = now + if newly { NEWLY_ALONE } else { self.wait };
+        if self.next_seed_contact <= now {
+            plan.contact_seeds = true;
+            let newly_alone = self.alone && now.saturating_duration_since(self.since) < FAST_SEED_PERIOD;
+            self.next_seed_contact = now + if newly_alone { FAST_SEED_INTERVAL } else { self.seed_interval };
             if self.alone {
-                plan.lost = self.some_lost(AT_ONCE, rng);
-                plan.lost.extend(self.left.iter().copied().sample(rng, AT_ONCE));
+                plan.lost_peers = self.sample_lost(MAX_CONTACTS_PER_ROUND, rng);
+                plan.lost_peers.extend(self.departed_peers.iter().copied().sample(rng, MAX_CONTACTS_PER_ROUND));
             } else {
-                self.wait = (self.wait * 2).min(RAREST);
+                self.seed_interval = (self.seed_interval * 2).min(MAX_SEED_INTERVAL);
             }
         }
-        if self.lost_due <= now {
-            if plan.lost.is_empty() {
-                plan.lost = self.some_lost(1, rng);
+        if self.next_lost_contact <= now {
+            if plan.lost_peers.is_empty() {
+                plan.lost_peers = self.sample_lost(1, rng);
             }
-            let fresh = self.lost.values().any(|since| now.duration_since(*since) < LONG);
-            self.lost_due = now + if fresh { LOST } else { LONG_LOST };
+            let any_recent = self.lost_peers.values().any(|since| now.duration_since(*since) < LOST_PEER_SLOWDOWN_AFTER);
+            self.next_lost_contact = now + if any_recent { LOST_PEER_INTERVAL } else { SLOW_LOST_PEER_INTERVAL };
         }
         plan
     }
 
-    fn some_lost(&self, number: usize, rng: &mut impl Rng) -> Vec<SocketAddr> {
-        self.lost.keys().copied().sample(rng, number)
+    fn sample_lost(&self, count: usize, rng: &mut impl Rng) -> Vec<SocketAddr> {
+        self.lost_peers.keys().copied().sample(rng, count)
     }
 }
 
@@ -162,64 +162,65 @@ mod tests {
     use super::*;
     use crate::base::time::now;
 
-    fn plans(
+    /// Runs the schedule, and returns each non-empty plan with its time in seconds after `from`.
+    fn run_schedule(
         schedule: &mut RejoinSchedule,
         from: Instant,
         until: Instant,
     ) -> Vec<(u64, ContactPlan)> {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut made = Vec::new();
+        let mut contacts = Vec::new();
         let mut at = from;
         while at <= until {
             let plan = schedule.next_contacts(at, &mut rng);
             if plan != ContactPlan::default() {
-                made.push(((at - from).as_secs(), plan));
+                contacts.push(((at - from).as_secs(), plan));
             }
-            at = schedule.due().max(at + Duration::from_millis(1));
+            at = schedule.next_deadline().max(at + Duration::from_millis(1));
         }
-        made
+        contacts
     }
 
-    fn seconds(plans: &[(u64, ContactPlan)], wanted: impl Fn(&ContactPlan) -> bool) -> Vec<u64> {
-        plans.iter().filter(|(_, plan)| wanted(plan)).map(|(second, _)| *second).collect()
+    fn seconds_matching(plans: &[(u64, ContactPlan)], predicate: impl Fn(&ContactPlan) -> bool) -> Vec<u64> {
+        plans.iter().filter(|(_, plan)| predicate(plan)).map(|(second, _)| *second).collect()
     }
 
     #[test]
-    fn a_node_that_is_alone_contacts_its_seeds_every_second_for_ever() {
+    fn isolated_node_keeps_contacting_seeds_every_second() {
         let (start, later) = (now(), now() + Duration::from_secs(10_000));
         let mut schedule = RejoinSchedule::new(start);
-        let made = plans(&mut schedule, later, later + Duration::from_secs(9));
-        assert_eq!(seconds(&made, |plan| plan.seeds), Vec::from_iter(0..10));
+        let contacts = run_schedule(&mut schedule, later, later + Duration::from_secs(9));
+        assert_eq!(seconds_matching(&contacts, |plan| plan.contact_seeds), Vec::from_iter(0..10));
     }
 
     #[test]
-    fn a_node_that_is_newly_alone_contacts_them_more_often() {
+    fn newly_isolated_node_contacts_seeds_more_often() {
         let start = now();
-        let made = plans(&mut RejoinSchedule::new(start), start, start + Duration::from_secs(6));
+        let contacts = run_schedule(&mut RejoinSchedule::new(start), start, start + Duration::from_secs(6));
         assert_eq!(
-            seconds(&made, |plan| plan.seeds),
+            seconds_matching(&contacts, |plan| plan.contact_seeds),
             [0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 4, 5, 6]
         );
     }
 
     #[test]
-    fn a_node_with_peers_backs_off_to_a_minute_and_never_stops() {
+    fn node_with_peers_backs_off_to_one_minute() {
         let start = now();
         let mut schedule = RejoinSchedule::new(start);
-        schedule.alone(start, false);
-        let made = plans(&mut schedule, start, start + Duration::from_secs(250));
-        assert_eq!(seconds(&made, |plan| plan.seeds), [1, 2, 4, 8, 16, 32, 64, 124, 184, 244]);
+        schedule.set_alone(start, false);
+        let contacts = run_schedule(&mut schedule, start, start + Duration::from_secs(250));
+        assert_eq!(seconds_matching(&contacts, |plan| plan.contact_seeds), [1, 2, 4, 8, 16, 32, 64, 124, 184, 244]);
     }
 
     #[test]
-    fn being_alone_again_is_answered_at_once() {
+    fn losing_all_peers_triggers_immediate_contact() {
         let start = now();
         let mut schedule = RejoinSchedule::new(start);
-        schedule.alone(start, false);
-        plans(&mut schedule, start, start + Duration::from_secs(250));
+        schedule.set_alone(start, false);
+        run_schedule(&mut schedule, start, start + Duration::from_secs(250));
         let later = start + Duration::from_secs(250);
-        schedule.alone(later, true);
-        assert_eq!(schedule.due(), later);
+        schedule.set_alone(later, true);
+        assert_eq!(schedule.next_deadline(), later);
     }
 
     #[test]
@@ -227,50 +228,50 @@ mod tests {
         let start = now();
         let address: SocketAddr = "10.0.0.1:9".parse().unwrap();
         let mut schedule = RejoinSchedule::new(start);
-        schedule.alone(start, false);
-        schedule.lost(start, address);
-        let made = plans(&mut schedule, start, start + Duration::from_secs(7));
-        assert_eq!(seconds(&made, |plan| plan.lost == [address]), [0, 2, 4, 6]);
+        schedule.set_alone(start, false);
+        schedule.record_lost(start, address);
+        let contacts = run_schedule(&mut schedule, start, start + Duration::from_secs(7));
+        assert_eq!(seconds_matching(&contacts, |plan| plan.lost_peers == [address]), [0, 2, 4, 6]);
         let later = start + Duration::from_secs(4000);
-        let made = plans(&mut schedule, later, later + Duration::from_secs(25));
-        assert_eq!(seconds(&made, |plan| plan.lost == [address]), [0, 10, 20]);
-        schedule.found(address);
+        let contacts = run_schedule(&mut schedule, later, later + Duration::from_secs(25));
+        assert_eq!(seconds_matching(&contacts, |plan| plan.lost_peers == [address]), [0, 10, 20]);
+        schedule.remove_peer(address);
         let later = start + Duration::from_secs(5000);
-        let made = plans(&mut schedule, later, later + Duration::from_secs(25));
-        assert!(seconds(&made, |plan| !plan.lost.is_empty()).is_empty());
+        let contacts = run_schedule(&mut schedule, later, later + Duration::from_secs(25));
+        assert!(seconds_matching(&contacts, |plan| !plan.lost_peers.is_empty()).is_empty());
     }
 
     #[test]
-    fn who_has_left_is_contacted_by_a_node_that_is_alone() {
+    fn departed_peer_is_contacted_only_while_isolated() {
         let start = now();
         let address: SocketAddr = "10.0.0.1:9".parse().unwrap();
         let mut schedule = RejoinSchedule::new(start);
-        schedule.alone(start, false);
-        schedule.left(address);
-        let asks = |plan: &ContactPlan| plan.lost == [address];
+        schedule.set_alone(start, false);
+        schedule.record_left(address);
+        let contacts_peer = |plan: &ContactPlan| plan.lost_peers == [address];
         let later = start + Duration::from_secs(60);
-        let made = plans(&mut schedule, start, later);
-        assert!(seconds(&made, asks).is_empty());
-        schedule.alone(later, true);
-        let made = plans(&mut schedule, later, later + Duration::from_secs(5));
-        assert!(seconds(&made, asks).len() > 5);
-        schedule.found(address);
+        let contacts = run_schedule(&mut schedule, start, later);
+        assert!(seconds_matching(&contacts, contacts_peer).is_empty());
+        schedule.set_alone(later, true);
+        let contacts = run_schedule(&mut schedule, later, later + Duration::from_secs(5));
+        assert!(seconds_matching(&contacts, contacts_peer).len() > 5);
+        schedule.remove_peer(address);
         assert_eq!(
             schedule
                 .next_contacts(later + Duration::from_secs(9), &mut StdRng::seed_from_u64(1))
-                .lost,
+                .lost_peers,
             []
         );
     }
 
     #[test]
-    fn the_lost_are_bounded() {
+    fn lost_peer_count_is_bounded() {
         let start = now();
         let mut schedule = RejoinSchedule::new(start);
         for port in 1..=1000u16 {
-            schedule.lost(start + Duration::from_millis(port.into()), ([10, 0, 0, 1], port).into());
+            schedule.record_lost(start + Duration::from_millis(port.into()), ([10, 0, 0, 1], port).into());
         }
-        assert_eq!(schedule.lost.len(), MOST_LOST);
-        assert!(schedule.lost.keys().all(|address| address.port() > 1000 - MOST_LOST as u16));
+        assert_eq!(schedule.lost_peers.len(), MAX_LOST_PEERS);
+        assert!(schedule.lost_peers.keys().all(|address| address.port() > 1000 - MAX_LOST_PEERS as u16));
     }
 }

@@ -6,7 +6,7 @@
 //! address with a new boot or at another address with the same name. Hosts built from one image may
 //! share a name, so nodes that ran concurrently are never merged.
 
-mod gone;
+mod inactive;
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
@@ -19,15 +19,16 @@ use crate::base::{Actor, GossipAddr, NodeId, NodeName};
 use crate::cluster::wire::records::Meta;
 
 /// How long a failed member stays listed. Long enough to span a weekend.
-pub const FAILED_KEPT: Duration = Duration::from_secs(3 * 24 * 3600);
+pub const FAILED_RETENTION: Duration = Duration::from_secs(3 * 24 * 3600);
 /// How long a member that left is still shown.
-pub const LEFT_KEPT: Duration = Duration::from_secs(600);
+pub const LEFT_RETENTION: Duration = Duration::from_secs(600);
 /// How long a failed member still counts towards the known cluster size.
-pub const MISSED: Duration = Duration::from_secs(600);
-/// A node last heard from within this time of another's arrival may have been replaced by it.
-const OVERLAP: Duration = Duration::from_secs(1);
-/// Maximum number of listed members that are gone. Beyond it, the oldest are removed.
-const MOST_GONE: usize = 1024;
+pub const RECENT_FAILURE_WINDOW: Duration = Duration::from_secs(600);
+/// A node whose last datagram came within this time of another's arrival may have been replaced by
+/// it.
+const REPLACEMENT_OVERLAP: Duration = Duration::from_secs(1);
+/// Maximum number of listed members that failed or left. Beyond it, the oldest are removed.
+const MAX_INACTIVE_MEMBERS: usize = 1024;
 
 /// State of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -43,7 +44,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// Its name in tables and in the API.
+    /// Returns the state's name in tables and in the API.
     pub fn label(self) -> &'static str {
         match self {
             MemberState::Alive => "alive",
@@ -53,14 +54,14 @@ impl MemberState {
         }
     }
 
-    /// Whether it is alive or suspect: datagrams may still reach it.
-    pub fn active(self) -> bool {
+    /// Whether the member is alive or suspect, so that datagrams may still reach it.
+    pub fn is_active(self) -> bool {
         matches!(self, MemberState::Alive | MemberState::Suspect)
     }
 
-    /// How long a member that is gone is still shown.
-    fn kept(self) -> Duration {
-        if self == MemberState::Left { LEFT_KEPT } else { FAILED_KEPT }
+    /// How long a member that failed or left stays listed.
+    fn retention(self) -> Duration {
+        if self == MemberState::Left { LEFT_RETENTION } else { FAILED_RETENTION }
     }
 }
 
@@ -69,12 +70,12 @@ impl MemberState {
 pub struct MemberView {
     /// Node name, or its address until the name is known.
     pub name: NodeName,
-    /// Its gossip address.
+    /// The member's gossip address.
     pub address: GossipAddr,
-    /// Its state.
+    /// The member's state.
     pub state: MemberState,
-    /// Whether it is this node.
-    pub own: bool,
+    /// Whether the member is this node.
+    pub is_local: bool,
     /// Digest of its configuration; empty until known.
     pub config_digest: String,
     /// Node id.
@@ -83,7 +84,7 @@ pub struct MemberView {
     pub boot_id: crate::base::BootId,
     /// Version of its binary; empty until known.
     pub version: String,
-    /// Numbers of its keys, primary key first. Empty until known, or if gossip is plaintext.
+    /// IDs of the member's keys, primary key first. Empty until known, or if gossip is plaintext.
     pub keys: Vec<u8>,
     /// When `state` last changed.
     pub since: Instant,
@@ -94,55 +95,55 @@ pub struct MemberView {
 pub struct Contact {
     /// The peer.
     pub node: NodeId,
-    /// When it last sent a datagram, if it has.
-    pub heard: Option<Instant>,
-    /// Its typical probe round-trip time, once measured.
+    /// When the peer last sent a datagram, if it has.
+    pub last_received: Option<Instant>,
+    /// The peer's typical probe round-trip time, once measured.
     pub round_trip: Option<Duration>,
 }
 
 /// A change of a member's state.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Event {
+pub struct MemberChange {
     /// The member.
     pub identity: Identity,
-    /// Its name, or its address.
+    /// The member's name, or its address.
     pub name: NodeName,
-    /// Its new state.
+    /// The member's new state.
     pub state: MemberState,
-    /// It was known before and is back.
-    pub back: bool,
-    /// This boot of it was not known before.
-    pub new: bool,
+    /// Whether the member was known before and has rejoined.
+    pub rejoined: bool,
+    /// Whether this boot of the member was unknown until now.
+    pub is_new: bool,
 }
 
 /// Record of a peer.
 #[derive(Clone, Debug)]
 pub struct MemberRecord {
-    /// Its last known identity.
+    /// The peer's last known identity.
     pub identity: Identity,
-    /// Its state.
+    /// The peer's state.
     pub state: MemberState,
     /// When `state` last changed.
     pub since: Instant,
-    /// Whether it announced that it is leaving.
+    /// Whether the peer announced that it is leaving.
     pub leaving: bool,
     /// The metadata that it reported.
     pub meta: Option<Meta>,
     /// When its metadata was last requested.
     pub meta_requested: Option<Instant>,
     first_seen: Instant,
-    /// When it last sent something to this node.
+    /// When the peer last sent a datagram to this node.
     pub last_contact: Option<Instant>,
-    /// Its recent probe round-trip times.
+    /// The peer's recent probe round-trip times.
     pub round_trips: RoundTrips,
     /// Whether another node with the same name ran concurrently.
     shares_name: bool,
     /// Whether the row was restored from disk and no peer has confirmed it.
-    recalled: bool,
+    from_disk: bool,
 }
 
 impl MemberRecord {
-    /// Its name, or its address until the name is known.
+    /// Returns the peer's name, or its address until the name is known.
     pub fn name(&self) -> NodeName {
         match &self.meta {
             Some(meta) => NodeName::from(meta.name.as_str()),
@@ -150,29 +151,29 @@ impl MemberRecord {
         }
     }
 
-    /// Whether it shares limits and verdicts, which requires it to be active and not leaving.
-    pub fn shares(&self) -> bool {
-        self.state.active() && !self.leaving
+    /// Whether the peer shares limits and verdicts, which requires it to be active and not leaving.
+    pub fn is_participant(&self) -> bool {
+        self.state.is_active() && !self.leaving
     }
 
-    /// Whether it failed a short while ago.
-    pub fn missed(&self, now: Instant) -> bool {
-        self.state == MemberState::Failed && now.saturating_duration_since(self.since) <= MISSED
+    /// Whether the peer failed within [`RECENT_FAILURE_WINDOW`].
+    pub fn failed_recently(&self, now: Instant) -> bool {
+        self.state == MemberState::Failed && now.saturating_duration_since(self.since) <= RECENT_FAILURE_WINDOW
     }
 
-    /// Whether this member may have been gone when another node arrived at `came`, given that
-    /// detecting a failure takes up to `moving`.
-    fn went_before(&self, now: Instant, came: Instant, moving: Duration) -> bool {
+    /// Whether this member may have stopped before another node arrived at `arrived_at`, given that
+    /// detecting a failure takes up to `detection_time`.
+    fn may_have_stopped_before(&self, now: Instant, arrived_at: Instant, detection_time: Duration) -> bool {
         // A replaced node may have stopped shortly after its successor started.
         let (last, overlap) =
-            if self.state.active() { (now, Duration::ZERO) } else { (self.since, OVERLAP) };
-        let beside = self.last_contact.is_some_and(|contact| contact > came + overlap);
-        !beside && last.saturating_duration_since(came.max(self.first_seen)) <= moving
+            if self.state.is_active() { (now, Duration::ZERO) } else { (self.since, REPLACEMENT_OVERLAP) };
+        let ran_concurrently = self.last_contact.is_some_and(|contact| contact > arrived_at + overlap);
+        !ran_concurrently && last.saturating_duration_since(arrived_at.max(self.first_seen)) <= detection_time
     }
 }
 
 /// This node's name and start time.
-pub type Own<'a> = (&'a str, Instant);
+pub type LocalNameAndStart<'a> = (&'a str, Instant);
 
 /// The most recently arrived active peer for each name.
 type NewestByName<'a> = HashMap<&'a str, (Instant, u64, Actor)>;
@@ -182,11 +183,11 @@ type NewestByName<'a> = HashMap<&'a str, (Instant, u64, Actor)>;
 pub struct Roster {
     rows: BTreeMap<Actor, MemberRecord>,
     /// Metadata and leave announcements that arrived before their sender was a known member.
-    early: HashMap<Actor, (Option<Meta>, bool)>,
+    early_reports: HashMap<Actor, (Option<Meta>, bool)>,
     /// Pairs of live nodes with the same name.
     pub duplicates: Vec<(Identity, Identity)>,
-    /// How many rows were shown at the last [`Roster::check_names`].
-    shown: usize,
+    /// How many rows were shown at the last [`Roster::check_duplicate_names`].
+    listed_count: usize,
 }
 
 impl Roster {
@@ -202,12 +203,12 @@ impl Roster {
 
     /// Whether `actor` is an alive or suspect member.
     pub fn is_active(&self, actor: Actor) -> bool {
-        self.row(actor).is_some_and(|row| row.state.active())
+        self.row(actor).is_some_and(|row| row.state.is_active())
     }
 
     /// Returns the identities of all alive and suspect peers.
     pub fn active_peers(&self) -> Vec<Identity> {
-        self.rows().filter(|row| row.state.active()).map(|row| row.identity).collect()
+        self.rows().filter(|row| row.state.is_active()).map(|row| row.identity).collect()
     }
 
     /// The row of `actor`, mutably.
@@ -215,15 +216,15 @@ impl Roster {
         self.rows.get_mut(&actor)
     }
 
-    /// Updates the roster from foca's `membership`, and returns the changes. For the duration
-    /// `moving`, a new node is assumed to replace a node with the same name that may be gone.
+    /// Updates the roster from foca's `membership`, and returns the changes. For `detection_time`,
+    /// a new node is assumed to replace a node with the same name that may have stopped.
     pub fn refresh<'a>(
         &mut self,
         now: Instant,
-        own: Own<'_>,
-        moving: Duration,
+        local: LocalNameAndStart<'_>,
+        detection_time: Duration,
         membership: impl Iterator<Item = &'a Member<Identity>>,
-    ) -> Vec<Event> {
+    ) -> Vec<MemberChange> {
         let mut events = Vec::new();
         // foca lists a node that moved at both addresses. Prefer the one that is not down.
         let rank =
@@ -239,12 +240,12 @@ impl Roster {
             self.apply_member(now, member, &mut events);
         }
         // An active row that foca no longer has was replaced by another claim on its address.
-        self.rows.retain(|actor, row| latest.contains_key(actor) || !row.state.active());
-        self.remove_gone(now, own, moving);
+        self.rows.retain(|actor, row| latest.contains_key(actor) || !row.state.is_active());
+        self.remove_obsolete(now, local, detection_time);
         events
     }
 
-    fn apply_member(&mut self, now: Instant, member: &Member<Identity>, events: &mut Vec<Event>) {
+    fn apply_member(&mut self, now: Instant, member: &Member<Identity>, events: &mut Vec<MemberChange>) {
         let identity = *member.id();
         let state = match member.state() {
             State::Alive => MemberState::Alive,
@@ -254,15 +255,15 @@ impl Roster {
         let actor = identity.actor;
         if !self.rows.contains_key(&actor) {
             // A member that was down before this node ever saw it alive is not reported.
-            if !state.active() {
+            if !state.is_active() {
                 return;
             }
-            let (meta, leaving) = self.early.remove(&actor).unwrap_or_default();
+            let (meta, leaving) = self.early_reports.remove(&actor).unwrap_or_default();
             let since = now;
-            let before = self.rows.values().filter(|old| old.identity.address == identity.address);
-            let before = before.map(|old| old.first_seen).min();
+            let same_address = self.rows.values().filter(|old| old.identity.address == identity.address);
+            let previously_seen = same_address.map(|old| old.first_seen).min();
             // A restart at the same address does not count as a move.
-            let first_seen = before.unwrap_or(now);
+            let first_seen = previously_seen.unwrap_or(now);
             let (meta_requested, last_contact, shares_name) = (None, None, false);
             let round_trips = RoundTrips::default();
             let row = MemberRecord {
@@ -276,11 +277,11 @@ impl Roster {
                 last_contact,
                 round_trips,
                 shares_name,
-                recalled: false,
+                from_disk: false,
             };
-            let (name, back) = (row.name(), before.is_some());
+            let (name, rejoined) = (row.name(), previously_seen.is_some());
             self.rows.insert(actor, row);
-            events.push(Event { identity, name, state, back, new: true });
+            events.push(MemberChange { identity, name, state, rejoined, is_new: true });
             return;
         }
         let Some(row) = self.rows.get_mut(&actor) else { return };
@@ -288,52 +289,52 @@ impl Roster {
         let state =
             if state == MemberState::Failed && row.leaving { MemberState::Left } else { state };
         if row.state != state {
-            let back = !row.state.active();
-            if state == MemberState::Alive && back {
-                (row.leaving, row.recalled) = (false, false);
+            let rejoined = !row.state.is_active();
+            if state == MemberState::Alive && rejoined {
+                (row.leaving, row.from_disk) = (false, false);
             }
             (row.state, row.since) = (state, now);
-            events.push(Event { identity, name: row.name(), state, back, new: false });
+            events.push(MemberChange { identity, name: row.name(), state, rejoined, is_new: false });
         }
     }
 
     /// Removes expired rows, and rows whose node returned with another boot or address.
-    fn remove_gone(&mut self, now: Instant, own: Own<'_>, moving: Duration) {
+    fn remove_obsolete(&mut self, now: Instant, local: LocalNameAndStart<'_>, detection_time: Duration) {
         // An active node owns its address, regardless of its generation.
-        let mut holds = HashMap::new();
+        let mut address_owners = HashMap::new();
         for row in self.rows.values() {
-            let rank = (row.state.active(), row.identity.generation, row.identity.actor);
-            let known = holds.entry(row.identity.address).or_insert(rank);
+            let rank = (row.state.is_active(), row.identity.generation, row.identity.actor);
+            let known = address_owners.entry(row.identity.address).or_insert(rank);
             *known = rank.max(*known);
         }
-        let newest = self.newest();
-        let kept = |row: &MemberRecord| {
-            let holder = holds.get(&row.identity.address);
-            if holder.is_some_and(|(.., actor)| *actor != row.identity.actor) {
+        let newest = self.newest_by_name();
+        let should_keep = |row: &MemberRecord| {
+            let owner = address_owners.get(&row.identity.address);
+            if owner.is_some_and(|(.., actor)| *actor != row.identity.actor) {
                 return false;
             }
-            row.state.active()
-                || !is_former(row, now, own, &newest, moving)
-                    && now.saturating_duration_since(row.since) <= row.state.kept()
+            row.state.is_active()
+                || !is_superseded(row, now, local, &newest, detection_time)
+                    && now.saturating_duration_since(row.since) <= row.state.retention()
         };
-        let gone: Vec<Actor> =
-            self.rows.values().filter(|row| !kept(row)).map(|row| row.identity.actor).collect();
-        for actor in gone {
+        let obsolete: Vec<Actor> =
+            self.rows.values().filter(|row| !should_keep(row)).map(|row| row.identity.actor).collect();
+        for actor in obsolete {
             self.rows.remove(&actor);
         }
-        let gone = self.rows.values().filter(|row| !row.state.active());
-        let mut gone: Vec<_> = gone.map(|row| (row.since, row.identity.actor)).collect();
-        if let Some(more) = gone.len().checked_sub(MOST_GONE) {
-            gone.sort_unstable();
-            for (_, actor) in &gone[..more] {
+        let inactive = self.rows.values().filter(|row| !row.state.is_active());
+        let mut inactive: Vec<_> = inactive.map(|row| (row.since, row.identity.actor)).collect();
+        if let Some(excess) = inactive.len().checked_sub(MAX_INACTIVE_MEMBERS) {
+            inactive.sort_unstable();
+            for (_, actor) in &inactive[..excess] {
                 self.rows.remove(actor);
             }
         }
     }
 
-    fn newest(&self) -> NewestByName<'_> {
+    fn newest_by_name(&self) -> NewestByName<'_> {
         let mut newest = NewestByName::new();
-        for row in self.rows.values().filter(|row| row.state.active()) {
+        for row in self.rows.values().filter(|row| row.state.is_active()) {
             let Some(meta) = &row.meta else { continue };
             let rank = (row.first_seen, row.identity.generation, row.identity.actor);
             let known = newest.entry(meta.name.as_str()).or_insert(rank);
@@ -346,15 +347,15 @@ impl Roster {
     pub fn receive_meta(&mut self, meta: Meta) -> bool {
         match self.rows.get_mut(&meta.actor) {
             Some(row) => {
-                let news = row.meta.as_ref().is_none_or(|known| known.seq < meta.seq);
-                if news {
+                let is_newer = row.meta.as_ref().is_none_or(|known| known.seq < meta.seq);
+                if is_newer {
                     row.meta = Some(meta);
                 }
-                news
+                is_newer
             }
             None => {
                 let actor = meta.actor;
-                self.early(actor).0 = Some(meta);
+                self.early_report_mut(actor).0 = Some(meta);
                 false
             }
         }
@@ -377,95 +378,95 @@ impl Roster {
                 !std::mem::replace(&mut row.leaving, true)
             }
             None => {
-                self.early(actor).1 = true;
+                self.early_report_mut(actor).1 = true;
                 false
             }
         }
     }
 
-    fn early(&mut self, actor: Actor) -> &mut (Option<Meta>, bool) {
+    fn early_report_mut(&mut self, actor: Actor) -> &mut (Option<Meta>, bool) {
         // Early reports can be dropped safely, because missing metadata is requested again.
-        if self.early.len() >= crate::cluster::MOST_MEMBERS {
-            self.early.clear();
+        if self.early_reports.len() >= crate::cluster::MAX_MEMBERS {
+            self.early_reports.clear();
         }
-        self.early.entry(actor).or_default()
+        self.early_reports.entry(actor).or_default()
     }
 
     /// Records pairs of live nodes with the same name, including this node (`identity`), once a
     /// restart can no longer explain them. Returns whether the number of listed rows changed.
-    pub fn check_names(
+    pub fn check_duplicate_names(
         &mut self,
         now: Instant,
-        own: Own<'_>,
+        local: LocalNameAndStart<'_>,
         identity: Identity,
-        moving: Duration,
+        detection_time: Duration,
     ) -> bool {
-        let mut named = HashMap::from([(own.0, (identity, own.1))]);
-        let mut found = Vec::new();
+        let mut by_name = HashMap::from([(local.0, (identity, local.1))]);
+        let mut duplicates = Vec::new();
         for row in self.rows.values().filter(|row| row.state == MemberState::Alive) {
             let Some(meta) = &row.meta else { continue };
-            let new = (row.identity, row.first_seen);
-            if let Some((other, came)) = named.insert(meta.name.as_str(), new)
-                && now.saturating_duration_since(came.max(row.first_seen)) > moving
+            let entry = (row.identity, row.first_seen);
+            if let Some((other, arrived_at)) = by_name.insert(meta.name.as_str(), entry)
+                && now.saturating_duration_since(arrived_at.max(row.first_seen)) > detection_time
             {
-                found.push((other, row.identity));
+                duplicates.push((other, row.identity));
             }
         }
-        for actor in found.iter().flat_map(|(one, other)| [one.actor, other.actor]) {
+        for actor in duplicates.iter().flat_map(|(first, other)| [first.actor, other.actor]) {
             if let Some(row) = self.rows.get_mut(&actor) {
                 row.shares_name = true;
             }
         }
-        self.duplicates = found;
-        let newest = self.newest();
-        let shown = |row: &&MemberRecord| !is_former(row, now, own, &newest, moving);
-        let shown = self.rows.values().filter(shown).count();
-        std::mem::replace(&mut self.shown, shown) != shown
+        self.duplicates = duplicates;
+        let newest = self.newest_by_name();
+        let is_listed = |row: &&MemberRecord| !is_superseded(row, now, local, &newest, detection_time);
+        let listed_count = self.rows.values().filter(is_listed).count();
+        std::mem::replace(&mut self.listed_count, listed_count) != listed_count
     }
 
     /// Returns all members for display, this node first. A node that moved appears once.
-    pub fn views(&self, now: Instant, own: MemberView, moving: Duration) -> Vec<MemberView> {
-        let newest = self.newest();
-        let ours = (&*own.name.0, own.since);
-        let rows = self.rows.values().filter(|row| !is_former(row, now, ours, &newest, moving));
-        let mut views: Vec<MemberView> = rows.map(view).collect();
+    pub fn views(&self, now: Instant, local: MemberView, detection_time: Duration) -> Vec<MemberView> {
+        let newest = self.newest_by_name();
+        let local_name = (&*local.name.0, local.since);
+        let rows = self.rows.values().filter(|row| !is_superseded(row, now, local_name, &newest, detection_time));
+        let mut views: Vec<MemberView> = rows.map(member_view).collect();
         views.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
-        views.insert(0, own);
+        views.insert(0, local);
         views
     }
 }
 
 /// Whether `row` is a previous boot of this node or of the newest peer with the same name.
-fn is_former(
+fn is_superseded(
     row: &MemberRecord,
     now: Instant,
-    own: Own<'_>,
+    local: LocalNameAndStart<'_>,
     newest: &NewestByName<'_>,
-    moving: Duration,
+    detection_time: Duration,
 ) -> bool {
     let Some(meta) = &row.meta else { return false };
-    if row.shares_name && row.state.active() {
+    if row.shares_name && row.state.is_active() {
         return false;
     }
     let successor =
         newest.get(meta.name.as_str()).filter(|(.., actor)| *actor != row.identity.actor);
-    let came = successor.map(|(came, ..)| *came).into_iter();
-    let mut came = came.chain((meta.name == own.0).then_some(own.1));
-    came.any(|came| row.went_before(now, came, moving))
+    let arrivals = successor.map(|(arrivals, ..)| *arrivals).into_iter();
+    let mut arrivals = arrivals.chain((meta.name == local.0).then_some(local.1));
+    arrivals.any(|arrived_at| row.may_have_stopped_before(now, arrived_at, detection_time))
 }
 
-fn view(row: &MemberRecord) -> MemberView {
-    let text =
-        |part: fn(&Meta) -> &String| row.meta.as_ref().map(part).cloned().unwrap_or_default();
+fn member_view(row: &MemberRecord) -> MemberView {
+    let meta_field =
+        |field: fn(&Meta) -> &String| row.meta.as_ref().map(field).cloned().unwrap_or_default();
     MemberView {
         name: row.name(),
-        address: row.identity.gossip(),
+        address: row.identity.gossip_addr(),
         state: row.state,
-        own: false,
-        config_digest: text(|meta| &meta.digest),
+        is_local: false,
+        config_digest: meta_field(|meta| &meta.digest),
         node_id: row.identity.actor.node,
         boot_id: row.identity.actor.boot,
-        version: text(|meta| &meta.version),
+        version: meta_field(|meta| &meta.version),
         keys: row.meta.as_ref().map(|meta| meta.keys.clone()).unwrap_or_default(),
         since: row.since,
     }

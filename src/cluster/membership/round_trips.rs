@@ -9,34 +9,34 @@ use crate::base::Actor;
 
 /// Number of samples for the median, which discounts datagrams delayed by a challenge or a busy
 /// node.
-const KEPT: usize = 5;
+const MAX_SAMPLES: usize = 5;
 
 /// A probe's target and number.
 pub type Probe = (Actor, ProbeNumber);
 
 /// The pending probe and the last measured round-trip time.
 #[derive(Debug, Default)]
-pub struct Stopwatch {
-    probe: Option<(Probe, Instant)>,
-    took: Option<(Actor, Duration)>,
+pub struct ProbeTimer {
+    pending: Option<(Probe, Instant)>,
+    last_sample: Option<(Actor, Duration)>,
 }
 
-impl Stopwatch {
+impl ProbeTimer {
     /// Records that a probe was sent.
-    pub fn probed(&mut self, now: Instant, probe: Probe) {
-        self.probe = Some((probe, now));
+    pub fn record_probe(&mut self, now: Instant, probe: Probe) {
+        self.pending = Some((probe, now));
     }
 
     /// Records a direct ack from the probed peer.
-    pub fn answered(&mut self, now: Instant, ack: Probe) {
-        if let Some((_, at)) = self.probe.take_if(|(probe, _)| *probe == ack) {
-            self.took = Some((ack.0, now.saturating_duration_since(at)));
+    pub fn record_ack(&mut self, now: Instant, ack: Probe) {
+        if let Some((_, sent_at)) = self.pending.take_if(|(probe, _)| *probe == ack) {
+            self.last_sample = Some((ack.0, now.saturating_duration_since(sent_at)));
         }
     }
 
     /// Takes the last measurement: the peer and its round-trip time.
     pub fn take(&mut self) -> Option<(Actor, Duration)> {
-        self.took.take()
+        self.last_sample.take()
     }
 }
 
@@ -46,15 +46,15 @@ pub struct RoundTrips(Vec<Duration>);
 
 impl RoundTrips {
     /// Adds a sample.
-    pub fn record(&mut self, took: Duration) {
-        if self.0.len() == KEPT {
+    pub fn record(&mut self, rtt: Duration) {
+        if self.0.len() == MAX_SAMPLES {
             self.0.remove(0);
         }
-        self.0.push(took);
+        self.0.push(rtt);
     }
 
     /// Returns the median, or `None` if the peer has not responded yet.
-    pub fn usual(&self) -> Option<Duration> {
+    pub fn median(&self) -> Option<Duration> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
         sorted.get(sorted.len().saturating_sub(1) / 2).copied()
@@ -70,27 +70,27 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn only_the_ack_of_the_last_probe_counts_and_once() {
-        let [one, two] = [1, 2].map(|id| Actor { node: NodeId(id), boot: BootId::new(id) });
-        let (start, mut watch) = (now(), Stopwatch::default());
-        watch.probed(start, (one, 7));
-        watch.answered(start + MS, (two, 7));
-        watch.answered(start + MS, (one, 6));
-        assert_eq!(watch.take(), None);
-        watch.answered(start + 3 * MS, (one, 7));
-        assert_eq!(watch.take(), Some((one, 3 * MS)));
-        watch.answered(start + 9 * MS, (one, 7));
-        assert_eq!(watch.take(), None);
+    fn measures_only_first_ack_of_pending_probe() {
+        let [target, other] = [1, 2].map(|id| Actor { node: NodeId(id), boot: BootId::new(id) });
+        let (start, mut timer) = (now(), ProbeTimer::default());
+        timer.record_probe(start, (target, 7));
+        timer.record_ack(start + MS, (other, 7));
+        timer.record_ack(start + MS, (target, 6));
+        assert_eq!(timer.take(), None);
+        timer.record_ack(start + 3 * MS, (target, 7));
+        assert_eq!(timer.take(), Some((target, 3 * MS)));
+        timer.record_ack(start + 9 * MS, (target, 7));
+        assert_eq!(timer.take(), None);
     }
 
     #[test]
-    fn one_late_answer_changes_nothing_and_a_longer_way_does() {
+    fn median_ignores_outlier_and_follows_lasting_change() {
         let mut trips = RoundTrips::default();
-        assert_eq!(trips.usual(), None);
+        assert_eq!(trips.median(), None);
         // The first sample was delayed by a challenge.
-        for (took, usual) in [(4, 4), (2, 2), (2, 2), (500, 2), (2, 2), (9, 2), (9, 9)] {
-            trips.record(took * MS);
-            assert_eq!(trips.usual(), Some(usual * MS));
+        for (rtt, median) in [(4, 4), (2, 2), (2, 2), (500, 2), (2, 2), (9, 2), (9, 9)] {
+            trips.record(rtt * MS);
+            assert_eq!(trips.median(), Some(median * MS));
         }
     }
 }

@@ -8,67 +8,67 @@ use std::time::{Duration, Instant};
 /// Timers ordered by due time, then by `T`, then by insertion order.
 #[derive(Debug)]
 pub struct Timers<T> {
-    heap: BinaryHeap<Reverse<Due<T>>>,
-    arrived: u64,
+    heap: BinaryHeap<Reverse<TimerEntry<T>>>,
+    last_seq: u64,
 }
 
-/// A timer that is due.
+/// A scheduled timer.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Due<T> {
-    /// When it is due.
-    pub at: Instant,
-    /// When it was set.
-    pub since: Instant,
+pub struct TimerEntry<T> {
+    /// When the timer fires.
+    pub deadline: Instant,
+    /// When the timer was set.
+    pub scheduled_at: Instant,
     /// The timer.
     pub timer: T,
-    arrived: u64,
+    seq: u64,
 }
 
-impl<T: Ord> PartialOrd for Due<T> {
+impl<T: Ord> PartialOrd for TimerEntry<T> {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<T: Ord> Ord for Due<T> {
+impl<T: Ord> Ord for TimerEntry<T> {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        let by_time = self.at.cmp(&other.at);
-        by_time.then_with(|| self.timer.cmp(&other.timer)).then(self.arrived.cmp(&other.arrived))
+        let by_time = self.deadline.cmp(&other.deadline);
+        by_time.then_with(|| self.timer.cmp(&other.timer)).then(self.seq.cmp(&other.seq))
     }
 }
 
 impl<T: Ord> Default for Timers<T> {
     fn default() -> Self {
-        Timers { heap: BinaryHeap::new(), arrived: 0 }
+        Timers { heap: BinaryHeap::new(), last_seq: 0 }
     }
 }
 
 impl<T: Ord> Timers<T> {
-    /// Schedules `timer` for `at`. `since` is returned with it.
-    pub fn push(&mut self, since: Instant, at: Instant, timer: T) {
-        self.arrived += 1;
-        self.heap.push(Reverse(Due { at, since, timer, arrived: self.arrived }));
+    /// Schedules `timer` for `deadline`. `scheduled_at` is returned with it.
+    pub fn push(&mut self, scheduled_at: Instant, deadline: Instant, timer: T) {
+        self.last_seq += 1;
+        self.heap.push(Reverse(TimerEntry { deadline, scheduled_at, timer, seq: self.last_seq }));
     }
 
-    /// The first timer that is due by `now`.
-    pub fn pop(&mut self, now: Instant) -> Option<Due<T>> {
-        if self.next()? > now {
+    /// Removes and returns the first timer that is due by `now`.
+    pub fn pop(&mut self, now: Instant) -> Option<TimerEntry<T>> {
+        if self.next_deadline()? > now {
             return None;
         }
-        self.heap.pop().map(|Reverse(due)| due)
+        self.heap.pop().map(|Reverse(entry)| entry)
     }
 
     /// When the first timer is due.
-    pub fn next(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse(due)| due.at)
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.heap.peek().map(|Reverse(entry)| entry.deadline)
     }
 
     /// Postpones all timers, to discount time during which the process was paused.
-    pub fn put_off(&mut self, by: Duration) {
+    pub fn postpone(&mut self, delay: Duration) {
         let heap = std::mem::take(&mut self.heap);
         self.heap = heap
             .into_iter()
-            .map(|Reverse(due)| Reverse(Due { at: due.at + by, since: due.since + by, ..due }))
+            .map(|Reverse(entry)| Reverse(TimerEntry { deadline: entry.deadline + delay, scheduled_at: entry.scheduled_at + delay, ..entry }))
             .collect();
     }
 
@@ -88,40 +88,40 @@ mod tests {
     use super::*;
     use crate::base::time::now;
 
-    fn all(timers: &mut Timers<u8>, now: Instant) -> Vec<u8> {
-        std::iter::from_fn(|| timers.pop(now).map(|due| due.timer)).collect()
+    fn pop_all_due(timers: &mut Timers<u8>, now: Instant) -> Vec<u8> {
+        std::iter::from_fn(|| timers.pop(now).map(|entry| entry.timer)).collect()
     }
 
     #[test]
-    fn timers_come_by_time_then_by_their_own_order() {
+    fn timers_fire_by_deadline_then_by_value() {
         let start = now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut timers = Timers::default();
         for (ms, timer) in [(5, 2), (5, 1), (1, 9), (9, 0), (5, 1)] {
             timers.push(start, at(ms), timer);
         }
-        assert_eq!(all(&mut timers, at(5)), [9, 1, 1, 2]);
-        assert_eq!(timers.next(), Some(at(9)));
+        assert_eq!(pop_all_due(&mut timers, at(5)), [9, 1, 1, 2]);
+        assert_eq!(timers.next_deadline(), Some(at(9)));
     }
 
     #[test]
-    fn a_hundred_thousand_timers_are_all_kept() {
+    fn no_timer_is_lost_under_load() {
         let start = now();
         let mut timers = Timers::default();
         for n in 0..100_000u32 {
             timers.push(start, start + Duration::from_millis(u64::from(n % 977)), 0);
         }
-        assert_eq!(all(&mut timers, start + Duration::from_secs(1)).len(), 100_000);
+        assert_eq!(pop_all_due(&mut timers, start + Duration::from_secs(1)).len(), 100_000);
     }
 
     #[test]
-    fn time_that_did_not_count_puts_everything_off() {
+    fn postpone_shifts_deadline_and_scheduling_time() {
         let start = now();
         let mut timers = Timers::default();
         timers.push(start, start + Duration::from_secs(1), 1);
-        timers.put_off(Duration::from_secs(5));
+        timers.postpone(Duration::from_secs(5));
         assert_eq!(timers.pop(start + Duration::from_secs(5)), None);
-        let due = timers.pop(start + Duration::from_secs(6)).unwrap();
-        assert_eq!(due.since, start + Duration::from_secs(5));
+        let entry = timers.pop(start + Duration::from_secs(6)).unwrap();
+        assert_eq!(entry.scheduled_at, start + Duration::from_secs(5));
     }
 }

@@ -1,7 +1,7 @@
 //! Tombstones of the members that an operator forgot. They keep a peer or a state file that still
 //! lists such a member from bringing it back.
 //!
-//! A tombstone is sent and saved as a [`Gone`] record with `forgotten` set. Its other fields
+//! A tombstone is sent and saved as a [`InactiveMember`] record with `forgotten` set. Its other fields
 //! describe a member that left too long ago to be listed, so a node that ignores the flag drops the
 //! member too.
 
@@ -9,24 +9,24 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::identity::Identity;
-use super::roster::{FAILED_KEPT, LEFT_KEPT, MemberRecord, MemberState};
+use super::roster::{FAILED_RETENTION, LEFT_RETENTION, MemberRecord, MemberState};
 use crate::base::Actor;
-use crate::cluster::wire::records::{Gone, Meta};
+use crate::cluster::wire::records::{InactiveMember, Meta};
 
-/// By then every node has dropped the failed member anyway.
-const LIFETIME: Duration = FAILED_KEPT;
+/// How long a tombstone is kept. By then every node has dropped the failed member anyway.
+const LIFETIME: Duration = FAILED_RETENTION;
 /// Added to a tombstone's age in its record.
-const AGE_OFFSET: Duration = LEFT_KEPT.saturating_add(Duration::from_secs(1));
+const AGE_OFFSET: Duration = LEFT_RETENTION.saturating_add(Duration::from_secs(1));
 /// Beyond this number, the oldest tombstone is dropped.
 const MAX_TOMBSTONES: usize = 256;
 
 /// A forgotten member.
 #[derive(Debug)]
 pub struct Tombstone {
-    /// Its last known identity.
+    /// The member's last known identity.
     pub identity: Identity,
     meta: Meta,
-    expires: Instant,
+    expires_at: Instant,
 }
 
 impl Tombstone {
@@ -42,8 +42,8 @@ impl Tombstone {
 
     /// Whether `member` shows that the forgotten node is back, or was never down.
     pub fn is_refuted_by(&self, member: &MemberRecord) -> bool {
-        let heard_since = member.last_contact.is_some_and(|at| at + LIFETIME > self.expires);
-        let is_alive = member.state == MemberState::Alive && heard_since;
+        let contacted_since = member.last_contact.is_some_and(|at| at + LIFETIME > self.expires_at);
+        let is_alive = member.state == MemberState::Alive && contacted_since;
         self.is_replaced_by(member.identity) || is_alive && self.covers(member.identity)
     }
 
@@ -69,17 +69,17 @@ impl Tombstones {
             keys: Vec::new(),
             sync: None,
         });
-        self.insert(Tombstone { identity: member.identity, meta, expires: now + LIFETIME });
+        self.insert(Tombstone { identity: member.identity, meta, expires_at: now + LIFETIME });
     }
 
     /// Merges a tombstone from a peer or the state file, and returns whether it is new.
-    pub fn merge(&mut self, now: Instant, record: Gone) -> bool {
+    pub fn merge(&mut self, now: Instant, record: InactiveMember) -> bool {
         let age = Duration::from_millis(record.ago_ms).saturating_sub(AGE_OFFSET);
-        let Gone { identity, meta, .. } = record;
+        let InactiveMember { identity, meta, .. } = record;
         let known = self.0.get(&identity.actor).is_some_and(|known| known.covers(identity));
         let is_new = !known && age < LIFETIME;
         if is_new {
-            self.insert(Tombstone { identity, meta, expires: now + (LIFETIME - age) });
+            self.insert(Tombstone { identity, meta, expires_at: now + (LIFETIME - age) });
         }
         is_new
     }
@@ -88,7 +88,7 @@ impl Tombstones {
     /// were any.
     pub fn prune(&mut self, now: Instant, is_obsolete: impl Fn(&Tombstone) -> bool) -> bool {
         let before = self.0.len();
-        self.0.retain(|_, tombstone| tombstone.expires > now && !is_obsolete(tombstone));
+        self.0.retain(|_, tombstone| tombstone.expires_at > now && !is_obsolete(tombstone));
         self.0.len() < before
     }
 
@@ -98,18 +98,18 @@ impl Tombstones {
     }
 
     /// Returns the tombstones as records for a peer or the state file.
-    pub fn records(&self, now: Instant) -> impl Iterator<Item = Gone> {
-        self.iter().map(move |Tombstone { identity, meta, expires }| {
-            let age = LIFETIME.saturating_sub(expires.saturating_duration_since(now));
+    pub fn records(&self, now: Instant) -> impl Iterator<Item = InactiveMember> {
+        self.iter().map(move |Tombstone { identity, meta, expires_at }| {
+            let age = LIFETIME.saturating_sub(expires_at.saturating_duration_since(now));
             let ago_ms = (age + AGE_OFFSET).as_millis() as u64;
-            Gone { identity: *identity, left: true, ago_ms, meta: meta.clone(), forgotten: true }
+            InactiveMember { identity: *identity, left: true, ago_ms, meta: meta.clone(), forgotten: true }
         })
     }
 
     fn insert(&mut self, tombstone: Tombstone) {
         self.0.insert(tombstone.identity.actor, tombstone);
         if self.0.len() > MAX_TOMBSTONES {
-            let oldest = self.iter().min_by_key(|tombstone| tombstone.expires);
+            let oldest = self.iter().min_by_key(|tombstone| tombstone.expires_at);
             if let Some(actor) = oldest.map(|tombstone| tombstone.identity.actor) {
                 self.0.remove(&actor);
             }

@@ -6,9 +6,9 @@ use std::time::Instant;
 use ipnet::IpNet;
 
 use crate::base::{Endpoint, NodeName, RuleName};
-use crate::cluster::wire::overrides::MOST_TEXT;
+use crate::cluster::wire::overrides::MAX_NAME_LEN;
 
-/// Key of an override: each has one register.
+/// The key of an override. Each key has one register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum OverrideKey {
     /// Whether clients of a network may connect.
@@ -30,8 +30,8 @@ pub struct BackendRef {
 
 impl BackendRef {
     /// Whether the rule name is short enough for other nodes to accept overrides of this backend.
-    pub fn fits(&self) -> bool {
-        self.rule.0.len() <= MOST_TEXT
+    pub fn fits_wire_format(&self) -> bool {
+        self.rule.0.len() <= MAX_NAME_LEN
     }
 }
 
@@ -44,12 +44,12 @@ pub enum OverrideValue {
     /// New connections from the network are rejected.
     Ban {
         /// Whether open connections are closed as well.
-        cut: bool,
+        close_connections: bool,
     },
     /// The backend receives no new connections.
     Drain {
         /// Whether open connections are closed as well.
-        cut: bool,
+        close_connections: bool,
         /// Fingerprint of the backend's configuration.
         fingerprint: u64,
     },
@@ -78,22 +78,22 @@ pub struct Override {
     /// The override's value.
     pub value: OverrideValue,
     /// The node on which the override was issued.
-    pub by: NodeName,
+    pub issued_by: NodeName,
     /// When the override expires, or `None` if it applies until it is lifted.
-    pub ends: Option<Instant>,
+    pub expires_at: Option<Instant>,
     /// When the entry may be removed from the store, or `None` to keep it until it is lifted.
-    pub forget: Option<Instant>,
+    pub retain_until: Option<Instant>,
 }
 
 impl Override {
     /// Whether the override is in effect.
     pub fn is_active(&self, now: Instant) -> bool {
-        self.value != OverrideValue::Lifted && self.ends.is_none_or(|ends| ends > now)
+        self.value != OverrideValue::Lifted && self.expires_at.is_none_or(|expires_at| expires_at > now)
     }
 }
 
 impl OverrideKey {
-    /// Whether `value` is a value for this key.
+    /// Whether `value` is valid for this key.
     #[cfg(test)]
     pub fn accepts(&self, value: OverrideValue) -> bool {
         match self {

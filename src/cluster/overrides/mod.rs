@@ -7,15 +7,15 @@
 //! returning node does not restore the old override.
 //!
 //! ```text
-//!   operator ─▶ Overrides::issue ─┬─▶ machine: to all peers at once, repeated, then compared by digest
+//!   operator ─▶ Overrides::issue ─┬─▶ machine: sent to all peers, resent, then compared by digest
 //!   peers    ─▶ Overrides::merge ─┤
-//!   disk     ─▶ Overrides::merge ─┴─▶ node: bans published, drains and backends handed to the pools
+//!   disk     ─▶ Overrides::merge ─┴─▶ node: publishes bans, applies drains and backends to pools
 //! ```
 //!
 //! [`OverrideStore`] is pure. [`Overrides`] shares one store between the admin listener, the gossip
-//! agent and the state writer. Workers access neither, and read what the node publishes instead.
+//! agent and the state writer. Workers access neither, and read the node's published copy instead.
 
-mod arrivals;
+mod change_log;
 mod entry;
 mod protocol;
 mod row;
@@ -27,7 +27,7 @@ pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client}
 pub(super) use protocol::OverrideProtocol;
 pub use row::OverrideRow;
 pub use shared::Overrides;
-pub use store::{MEMORY, MOST_BACKENDS, MOST_BANS, OverrideStore, StoreFull};
+pub use store::{TOMBSTONE_RETENTION, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull};
 pub use sums::Digest;
 
 pub use crate::cluster::wire::overrides::{

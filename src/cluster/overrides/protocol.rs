@@ -94,7 +94,7 @@ impl Protocol for OverrideProtocol {
             Record::OverridesDigest(digest) => self.receive_digest(cx, from.actor, *digest),
             Record::PullOverrides(pull) => self.reply_to_pull(cx, from, pull),
             _ => {
-                let Some(row) = row_of(record) else { return Received::Unrecognized };
+                let Some(row) = row_from_record(record) else { return Received::Unrecognized };
                 return self.merge(cx, vec![row]).into();
             }
         }
@@ -110,10 +110,10 @@ impl Protocol for OverrideProtocol {
     /// Sets no deadline: the maintenance timer wakes the node often enough.
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
         self.check_for_changes(cx);
-        let room = MAX_UNSENT - self.unsent.len();
-        let issued = self.overrides.take_unsent().into_iter().take(room);
+        let free_slots = MAX_UNSENT - self.unsent.len();
+        let issued = self.overrides.take_unsent().into_iter().take(free_slots);
         self.unsent.extend(issued.map(|key| (key, 0, cx.now)));
-        if cx.local.left {
+        if cx.local.has_left {
             return None;
         }
         self.send_new(cx);
@@ -136,7 +136,7 @@ impl Protocol for OverrideProtocol {
     }
 
     fn state_diff(&self, cx: &Context<'_>, digests: &[Record]) -> Vec<Vec<u8>> {
-        let mut sums = &OverrideStore::no_sums();
+        let mut sums = &OverrideStore::empty_sums();
         for record in digests {
             match record {
                 Record::StateDigest(state) if state.overrides == self.digest() => {
@@ -150,8 +150,8 @@ impl Protocol for OverrideProtocol {
     }
 
     fn merge_state(&mut self, cx: &mut Context<'_>, _from: Identity, records: &[Record]) {
-        if let Err(reason) = self.merge(cx, records.iter().filter_map(row_of).collect()) {
-            cx.outbox.traffic.drop(reason);
+        if let Err(reason) = self.merge(cx, records.iter().filter_map(row_from_record).collect()) {
+            cx.outbox.traffic.record_dropped(reason);
         }
     }
 }
@@ -163,7 +163,7 @@ impl OverrideProtocol {
     }
 
     /// Compares a peer's digest with the local one, and returns whether they match.
-    pub(in crate::cluster) fn compare(&mut self, remote: OverridesDigest) -> bool {
+    pub(in crate::cluster) fn compare_digest(&mut self, remote: OverridesDigest) -> bool {
         let matches = self.overrides.digest().matches(remote);
         self.has_synced |= matches;
         matches
@@ -188,41 +188,41 @@ impl OverrideProtocol {
     }
 
     fn send_new(&mut self, cx: &mut Context<'_>) {
-        let mut due = Vec::new();
-        self.unsent.retain_mut(|(key, transmissions, next)| {
-            if *next > cx.now {
+        let mut due_keys = Vec::new();
+        self.unsent.retain_mut(|(key, transmissions, next_send)| {
+            if *next_send > cx.now {
                 return true;
             }
-            due.push(key.clone());
+            due_keys.push(key.clone());
             let Some(delay) = RETRANSMIT_DELAYS.get(*transmissions) else { return false };
-            *next += *delay;
+            *next_send += *delay;
             *transmissions += 1;
             true
         });
-        if due.is_empty() {
+        if due_keys.is_empty() {
             return;
         }
         let rows: Vec<OverrideRow> = self
             .overrides
-            .with_store(|store| due.iter().filter_map(|key| store.row(cx.now, key)).collect());
+            .with_store(|store| due_keys.iter().filter_map(|key| store.row(cx.now, key)).collect());
         let peers = cx.peers();
-        for payload in pack(rows.into_iter().flat_map(OverrideRow::records)) {
+        for payload in pack(rows.into_iter().flat_map(OverrideRow::into_records)) {
             cx.outbox.send(Kind::Overrides, &peers, payload);
         }
     }
 
     fn send_digest(&self, cx: &mut Context<'_>, peer: Identity) {
-        cx.outbox.send(Kind::Overrides, &[peer], Record::OverridesDigest(self.digest()).bytes());
+        cx.outbox.send(Kind::Overrides, &[peer], Record::OverridesDigest(self.digest()).to_bytes());
     }
 
     fn receive_digest(&mut self, cx: &mut Context<'_>, peer: Actor, remote: OverridesDigest) {
-        if self.compare(remote) {
+        if self.compare_digest(remote) {
             self.mismatches.remove(&peer);
             return;
         }
         if self.mismatches.get(&peer).is_none_or(|known| known.remote != remote) {
-            let new = Mismatch { remote, local: None, backoff: INITIAL_BACKOFF, next_pull: cx.now };
-            self.mismatches.insert(peer, new);
+            let mismatch = Mismatch { remote, local: None, backoff: INITIAL_BACKOFF, next_pull: cx.now };
+            self.mismatches.insert(peer, mismatch);
         }
         self.pull_mismatch(cx);
     }
@@ -231,7 +231,7 @@ impl OverrideProtocol {
     /// immediately. Otherwise pulls back off, because two nodes may never converge: one store may
     /// be full, or one version may not know a kind of override.
     fn pull_mismatch(&mut self, cx: &mut Context<'_>) {
-        if self.mismatches.is_empty() || self.pulled_within(cx, MIN_PULL_INTERVAL) || cx.local.left
+        if self.mismatches.is_empty() || self.pulled_within(cx, MIN_PULL_INTERVAL) || cx.local.has_left
         {
             return;
         }
@@ -241,10 +241,10 @@ impl OverrideProtocol {
             self.has_synced |= resolved;
             !resolved && cx.members.is_active(*peer)
         });
-        let progressed = |mismatch: &Mismatch| mismatch.local.is_some_and(|then| then != local);
-        let mut all = self.mismatches.iter_mut();
-        let due = all.find(|(_, mismatch)| mismatch.next_pull <= cx.now || progressed(mismatch));
-        let Some((&peer, mismatch)) = due else { return };
+        let progressed = |mismatch: &Mismatch| mismatch.local.is_some_and(|previous| previous != local);
+        let mut mismatches = self.mismatches.iter_mut();
+        let next_due = mismatches.find(|(_, mismatch)| mismatch.next_pull <= cx.now || progressed(mismatch));
+        let Some((&peer, mismatch)) = next_due else { return };
         if progressed(mismatch) {
             mismatch.backoff = INITIAL_BACKOFF;
         }
@@ -274,7 +274,7 @@ impl OverrideProtocol {
 
     fn pull(&mut self, cx: &mut Context<'_>, peer: Identity) {
         self.last_pull = Some(cx.now);
-        cx.outbox.send(Kind::Overrides, &[peer], self.pull_request().bytes());
+        cx.outbox.send(Kind::Overrides, &[peer], self.pull_request().to_bytes());
     }
 
     fn pull_request(&self) -> Record {
@@ -296,7 +296,7 @@ impl OverrideProtocol {
     /// Encodes up to `max_rows` overrides from the buckets whose sums differ from `sums`.
     fn diff(&self, now: Instant, sums: &[u8], max_rows: usize) -> Vec<Vec<u8>> {
         let rows = self.overrides.with_store(|store| store.rows_differing(now, sums, max_rows));
-        rows.into_iter().flat_map(OverrideRow::records).collect()
+        rows.into_iter().flat_map(OverrideRow::into_records).collect()
     }
 
     /// Merges a peer's overrides. A version more than a day in the future is rejected, because no
@@ -311,7 +311,7 @@ impl OverrideProtocol {
     }
 }
 
-fn row_of(record: &Record) -> Option<OverrideRow> {
+fn row_from_record(record: &Record) -> Option<OverrideRow> {
     match record {
         Record::Ban(ban) => Some(OverrideRow::Ban(ban.clone())),
         Record::Drain(drain) => Some(OverrideRow::Drain(drain.clone())),

@@ -3,7 +3,7 @@
 
 use super::entry::{BackendRef, OverrideKey, OverrideValue};
 use crate::base::{Endpoint, NodeName, RuleName};
-use crate::cluster::wire::overrides::{BackendRow, BanRow, Change, DrainRow, MOST_BY, Stamp};
+use crate::cluster::wire::overrides::{BackendRow, BanRow, Change, DrainRow, MAX_ISSUER_LEN, Stamp};
 use crate::cluster::wire::records::Record;
 
 /// An override in its serialized form.
@@ -31,27 +31,27 @@ impl OverrideRow {
             (OverrideKey::Client(network), OverrideValue::Lifted) => {
                 OverrideRow::Ban(BanRow { client: network.to_string(), cut: None, stamp })
             }
-            (OverrideKey::Client(network), OverrideValue::Ban { cut }) => {
-                OverrideRow::Ban(BanRow { client: network.to_string(), cut: Some(cut), stamp })
+            (OverrideKey::Client(network), OverrideValue::Ban { close_connections }) => {
+                OverrideRow::Ban(BanRow { client: network.to_string(), cut: Some(close_connections), stamp })
             }
             (OverrideKey::Drain(target), value) => {
                 let (rule, backend) = names(target);
-                let (mark, cut) = match value {
+                let (fingerprint, close_connections) = match value {
                     OverrideValue::Lifted => (None, false),
-                    OverrideValue::Drain { fingerprint: mark, cut } => (Some(mark), cut),
+                    OverrideValue::Drain { fingerprint, close_connections } => (Some(fingerprint), close_connections),
                     _ => return None,
                 };
-                let row = DrainRow { rule, backend, mark, stamp };
-                if cut { OverrideRow::CutDrain(row) } else { OverrideRow::Drain(row) }
+                let row = DrainRow { rule, backend, mark: fingerprint, stamp };
+                if close_connections { OverrideRow::CutDrain(row) } else { OverrideRow::Drain(row) }
             }
             (OverrideKey::Backend(target), value) => {
                 let (rule, backend) = names(target);
                 let change = match value {
                     OverrideValue::Lifted => Change::Lifted,
                     OverrideValue::Add { weight } => Change::Add { weight },
-                    OverrideValue::Remove { fingerprint: mark } => Change::Remove { mark },
-                    OverrideValue::Weight { weight, fingerprint: mark } => {
-                        Change::Weight { weight, mark }
+                    OverrideValue::Remove { fingerprint } => Change::Remove { mark: fingerprint },
+                    OverrideValue::Weight { weight, fingerprint } => {
+                        Change::Weight { weight, mark: fingerprint }
                     }
                     _ => return None,
                 };
@@ -84,12 +84,12 @@ impl OverrideRow {
         let backend_ref = |(rule, backend): (RuleName, Endpoint)| BackendRef { rule, backend };
         let entry = match self {
             OverrideRow::Ban(row) => {
-                let value = row.cut.map_or(OverrideValue::Lifted, |cut| OverrideValue::Ban { cut });
+                let value = row.cut.map_or(OverrideValue::Lifted, |close_connections| OverrideValue::Ban { close_connections });
                 (OverrideKey::Client(row.network()?), value)
             }
             OverrideRow::Drain(row) | OverrideRow::CutDrain(row) => {
-                let cut = matches!(self, OverrideRow::CutDrain(_));
-                let drain = |mark| OverrideValue::Drain { fingerprint: mark, cut };
+                let close_connections = matches!(self, OverrideRow::CutDrain(_));
+                let drain = |fingerprint| OverrideValue::Drain { fingerprint, close_connections };
                 let value = row.mark.map_or(OverrideValue::Lifted, drain);
                 (OverrideKey::Drain(backend_ref(row.target()?)), value)
             }
@@ -97,9 +97,9 @@ impl OverrideRow {
                 let value = match row.change {
                     Change::Lifted => OverrideValue::Lifted,
                     Change::Add { weight } => OverrideValue::Add { weight },
-                    Change::Remove { mark } => OverrideValue::Remove { fingerprint: mark },
-                    Change::Weight { weight, mark } => {
-                        OverrideValue::Weight { weight, fingerprint: mark }
+                    Change::Remove { mark: fingerprint } => OverrideValue::Remove { fingerprint },
+                    Change::Weight { weight, mark: fingerprint } => {
+                        OverrideValue::Weight { weight, fingerprint }
                     }
                 };
                 (OverrideKey::Backend(backend_ref(row.target()?)), value)
@@ -114,22 +114,22 @@ impl OverrideRow {
     }
 
     /// Encodes the row as gossip records.
-    pub fn records(self) -> Vec<Vec<u8>> {
+    pub fn into_records(self) -> Vec<Vec<u8>> {
         match self {
-            OverrideRow::Ban(row) => vec![Record::Ban(row).bytes()],
-            OverrideRow::Drain(row) => vec![Record::Drain(row).bytes()],
+            OverrideRow::Ban(row) => vec![Record::Ban(row).to_bytes()],
+            OverrideRow::Drain(row) => vec![Record::Drain(row).to_bytes()],
             // Version 0.1.0 skips the first record, and drains without closing connections.
             OverrideRow::CutDrain(row) => {
-                vec![Record::CutDrain(row.clone()).bytes(), Record::Drain(row).bytes()]
+                vec![Record::CutDrain(row.clone()).to_bytes(), Record::Drain(row).to_bytes()]
             }
-            OverrideRow::Backend(row) => vec![Record::Backend(row).bytes()],
+            OverrideRow::Backend(row) => vec![Record::Backend(row).to_bytes()],
         }
     }
 }
 
 /// Truncates a node name to the length that an override can carry.
 pub(super) fn shorten_name(name: &NodeName) -> NodeName {
-    let mut end = name.0.len().min(MOST_BY);
+    let mut end = name.0.len().min(MAX_ISSUER_LEN);
     while !name.0.is_char_boundary(end) {
         end -= 1;
     }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_node_name_is_cut_at_a_character() {
+    fn long_node_name_is_truncated_at_char_boundary() {
         assert_eq!(&*shorten_name(&NodeName::from("ü".repeat(40).as_str())).0, "ü".repeat(16));
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::arrivals::Arrivals;
+use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::OverrideRow;
 use super::store::{OverrideStore, StoreFull};
@@ -17,17 +17,17 @@ use super::sums::Digest;
 use crate::base::{Actor, BootId, NodeId, NodeName};
 
 /// Maximum local overrides queued for the gossip agent. Anti-entropy delivers the rest.
-const MOST_UNSENT: usize = 4096;
+const MAX_UNSENT: usize = 4096;
 
-type Listener = Box<dyn Fn() + Send + Sync>;
+type ChangeCallback = Box<dyn Fn() + Send + Sync>;
 
 /// A node's overrides.
 pub struct Overrides {
     store: Mutex<OverrideStore>,
     unsent: Mutex<VecDeque<OverrideKey>>,
-    any_unsent: AtomicBool,
+    has_unsent: AtomicBool,
     revision: AtomicU64,
-    callbacks: Mutex<Vec<Listener>>,
+    callbacks: Mutex<Vec<ChangeCallback>>,
 }
 
 impl Overrides {
@@ -37,7 +37,7 @@ impl Overrides {
         Arc::new(Overrides {
             store: Mutex::new(OverrideStore::new(writer, name)),
             unsent: Mutex::default(),
-            any_unsent: AtomicBool::new(false),
+            has_unsent: AtomicBool::new(false),
             revision: AtomicU64::new(0),
             callbacks: Mutex::default(),
         })
@@ -62,25 +62,25 @@ impl Overrides {
         now: Instant,
         unix_ms: u64,
         entries: &[(OverrideKey, OverrideValue)],
-        length: Option<Duration>,
+        duration: Option<Duration>,
     ) -> Result<(), StoreFull> {
-        let mut done = Ok(());
+        let mut result = Ok(());
         {
             let mut store = self.store.lock();
             for (key, value) in entries {
-                done = store.issue(now, unix_ms, key, *value, length);
-                if done.is_err() {
+                result = store.issue(now, unix_ms, key, *value, duration);
+                if result.is_err() {
                     break;
                 }
                 let mut unsent = self.unsent.lock();
-                if unsent.len() < MOST_UNSENT {
+                if unsent.len() < MAX_UNSENT {
                     unsent.push_back(key.clone());
                 }
             }
         }
-        self.any_unsent.store(true, Relaxed);
-        self.changed();
-        done
+        self.has_unsent.store(true, Relaxed);
+        self.notify_changed();
+        result
     }
 
     /// Merges rows from a peer or from disk, and returns how many were new.
@@ -89,21 +89,21 @@ impl Overrides {
         now: Instant,
         rows: impl IntoIterator<Item = &'a OverrideRow>,
     ) -> usize {
-        let mut arrivals = Arrivals::default();
+        let mut change_log = ChangeLog::default();
         let merged = {
             let mut store = self.store.lock();
-            rows.into_iter().filter(|row| store.merge_telling(now, row, &mut arrivals)).count()
+            rows.into_iter().filter(|row| store.merge_and_log(now, row, &mut change_log)).count()
         };
-        arrivals.log();
+        change_log.log();
         if merged > 0 {
-            self.changed();
+            self.notify_changed();
         }
         merged
     }
 
     /// Takes the keys of the local overrides that have not been sent yet.
     pub fn take_unsent(&self) -> Vec<OverrideKey> {
-        if !self.any_unsent.swap(false, Relaxed) {
+        if !self.has_unsent.swap(false, Relaxed) {
             return Vec::new();
         }
         self.unsent.lock().drain(..).collect()
@@ -139,9 +139,9 @@ impl Overrides {
         self.with_store(OverrideStore::digest)
     }
 
-    fn changed(&self) {
+    fn notify_changed(&self) {
         self.revision.fetch_add(1, Relaxed);
-        self.callbacks.lock().iter().for_each(|listener| listener());
+        self.callbacks.lock().iter().for_each(|callback| callback());
     }
 }
 

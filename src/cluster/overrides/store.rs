@@ -1,28 +1,28 @@
-//! All overrides of one node: pure, bounded, mergeable in any order.
+//! The overrides of one node. The store is pure and bounded, and merges converge in any order.
 
 use std::time::{Duration, Instant};
 
-use super::arrivals::Arrivals;
+use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::{OverrideRow, shorten_name};
-use super::sums::{Digest, Sums, Weight};
+use super::sums::{Digest, BucketSums, EntryHash};
 use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
 
 /// Maximum stored bans, including lifted and expired bans that are still retained.
-pub const MOST_BANS: usize = 65_536;
+pub const MAX_BANS: usize = 65_536;
 /// Maximum stored drains and backend changes, including lifted ones.
-pub const MOST_BACKENDS: usize = 8_192;
+pub const MAX_BACKEND_OVERRIDES: usize = 8_192;
 /// How long a lifted override is retained. A node that was offline for longer adopts its peers'
 /// overrides.
-pub const MEMORY: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const TOMBSTONE_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long an expired ban is retained, so that it has expired on every node before it is removed.
-const ENDED_BAN_KEPT: Duration = Duration::from_secs(600);
+const EXPIRED_BAN_RETENTION: Duration = Duration::from_secs(600);
 /// Minimum interval between sweeps.
-const SWEEP: Duration = Duration::from_millis(250);
-/// When a table is full, `1 / AT_ONCE` of its inactive entries are evicted in one pass.
-const AT_ONCE: usize = 16;
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// When a table is full, `1 / EVICTION_DIVISOR` of its inactive entries are evicted in one pass.
+const EVICTION_DIVISOR: usize = 16;
 
 /// The store has no room for another override of this kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,11 +35,11 @@ pub struct OverrideStore {
     writer: Actor,
     name: NodeName,
     clients: Registers<OverrideKey, Override>,
-    places: Registers<OverrideKey, Override>,
-    sums: Sums,
-    refused: u64,
+    backends: Registers<OverrideKey, Override>,
+    sums: BucketSums,
+    rejected: u64,
     /// When the next entry expires or may be removed.
-    due: Option<Instant>,
+    next_sweep: Option<Instant>,
 }
 
 impl OverrideStore {
@@ -49,38 +49,38 @@ impl OverrideStore {
         OverrideStore {
             writer,
             name: shorten_name(name),
-            clients: Registers::new(MOST_BANS),
-            places: Registers::new(MOST_BACKENDS),
-            sums: Sums::ZERO,
-            refused: 0,
-            due: None,
+            clients: Registers::new(MAX_BANS),
+            backends: Registers::new(MAX_BACKEND_OVERRIDES),
+            sums: BucketSums::ZERO,
+            rejected: 0,
+            next_sweep: None,
         }
     }
 
-    /// Writes `value` to `key`. `length` is the duration of a ban. The new version supersedes the
+    /// Writes `value` to `key`. `duration` is how long a ban lasts. The new version supersedes the
     /// stored version and any version that another node wrote before `unix_ms`.
     ///
     /// # Errors
-    /// There is no room.
+    /// The store has no room for the override.
     pub fn issue(
         &mut self,
         now: Instant,
         unix_ms: u64,
         key: &OverrideKey,
         value: OverrideValue,
-        length: Option<Duration>,
+        duration: Option<Duration>,
     ) -> Result<(), StoreFull> {
         let known = self.table(key).register(key).map_or(0, |known| known.version + 1);
-        let ends = length.map(|length| now + length);
-        let forget = match value {
-            OverrideValue::Lifted => Some(now + MEMORY),
-            _ => ends.map(|ends| ends + ENDED_BAN_KEPT),
+        let expires_at = duration.map(|duration| now + duration);
+        let retain_until = match value {
+            OverrideValue::Lifted => Some(now + TOMBSTONE_RETENTION),
+            _ => expires_at.map(|expires_at| expires_at + EXPIRED_BAN_RETENTION),
         };
-        let entry = Override { value, by: self.name.clone(), ends, forget };
+        let entry = Override { value, issued_by: self.name.clone(), expires_at, retain_until };
         let version = known.max(unix_ms);
         let register = Register { version, writer: self.writer, value: entry };
         match self.insert(now, key.clone(), register) {
-            Insertion::NoRoom(most) => Err(StoreFull(most)),
+            Insertion::Full(capacity) => Err(StoreFull(capacity)),
             Insertion::New | Insertion::Stale => Ok(()),
         }
     }
@@ -89,33 +89,33 @@ impl OverrideStore {
     pub fn merge(&mut self, now: Instant, row: &OverrideRow) -> bool {
         let Some((key, value)) = row.parse() else { return false };
         let stamp = row.stamp();
-        let after = |ms: Option<u64>| ms.map(|ms| now + Duration::from_millis(ms));
-        let forget = match value {
+        let from_now = |ms: Option<u64>| ms.map(|ms| now + Duration::from_millis(ms));
+        let retain_until = match value {
             // Bound the retention time, or the tombstone could be kept forever.
             OverrideValue::Lifted => {
-                Some(after(stamp.keep_ms).unwrap_or(now + MEMORY).min(now + MEMORY))
+                Some(from_now(stamp.keep_ms).unwrap_or(now + TOMBSTONE_RETENTION).min(now + TOMBSTONE_RETENTION))
             }
-            _ => after(stamp.keep_ms),
+            _ => from_now(stamp.keep_ms),
         };
-        let ends = after(stamp.left_ms);
-        let forget = forget.or(ends.map(|ends| ends + ENDED_BAN_KEPT));
-        let entry = Override { value, by: NodeName::from(stamp.by.as_str()), ends, forget };
+        let expires_at = from_now(stamp.left_ms);
+        let retain_until = retain_until.or(expires_at.map(|expires_at| expires_at + EXPIRED_BAN_RETENTION));
+        let entry = Override { value, issued_by: NodeName::from(stamp.by.as_str()), expires_at, retain_until };
         let register = Register { version: stamp.version, writer: stamp.writer, value: entry };
         self.insert(now, key, register) == Insertion::New
     }
 
-    /// Like [`OverrideStore::merge`], but also records the change in `arrivals`.
-    pub(super) fn merge_telling(
+    /// Like [`OverrideStore::merge`], but also records the change in `change_log`.
+    pub(super) fn merge_and_log(
         &mut self,
         now: Instant,
         row: &OverrideRow,
-        arrivals: &mut Arrivals,
+        change_log: &mut ChangeLog,
     ) -> bool {
         let Some((key, _)) = row.parse() else { return false };
         let before = self.active(&key, now).cloned();
         let merged = self.merge(now, row);
         if merged {
-            arrivals.add(&key, before.as_ref(), self.active(&key, now), &row.stamp().by, now);
+            change_log.add(&key, before.as_ref(), self.active(&key, now), &row.stamp().by, now);
         }
         merged
     }
@@ -126,40 +126,40 @@ impl OverrideStore {
         key: OverrideKey,
         mut register: Register<Override>,
     ) -> Insertion {
-        let known = self.table(&key).register(&key);
-        if let Some(known) = known {
-            if (register.version, register.writer) <= (known.version, known.writer) {
-                return self.add_cut(&key, &register);
+        let existing = self.table(&key).register(&key);
+        if let Some(existing) = existing {
+            if (register.version, register.writer) <= (existing.version, existing.writer) {
+                return self.upgrade_to_closing_drain(&key, &register);
             }
-            // The replaced override must not come back when its successor is forgotten.
-            if let Some(forget) = &mut register.value.forget {
-                let before = known.value.forget.unwrap_or(now + MEMORY).min(now + MEMORY);
-                *forget = before.max(*forget);
+            // The replaced override must not come back when its successor is removed.
+            if let Some(retain_until) = &mut register.value.retain_until {
+                let previous_retention = existing.value.retain_until.unwrap_or(now + TOMBSTONE_RETENTION).min(now + TOMBSTONE_RETENTION);
+                *retain_until = previous_retention.max(*retain_until);
             }
-            let old = Weight::of(&key, known);
-            self.sums.remove(old);
+            let old_hash = EntryHash::new(&key, existing);
+            self.sums.remove(old_hash);
         } else if !self.make_room(now, &key) {
-            self.refused += 1;
-            return Insertion::NoRoom(self.table(&key).most());
+            self.rejected += 1;
+            return Insertion::Full(self.table(&key).max_keys());
         }
-        self.sums.add(Weight::of(&key, &register));
+        self.sums.add(EntryHash::new(&key, &register));
         let entry = &register.value;
-        let due = entry.ends.filter(|ends| *ends > now).or(entry.forget);
-        self.due = self.due.into_iter().chain(due).min();
+        let deadline = entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until);
+        self.next_sweep = self.next_sweep.into_iter().chain(deadline).min();
         self.table_mut(&key).merge(key, register, now);
         Insertion::New
     }
 
     /// Upgrades a stored drain to one that closes connections. Such a drain is sent as two rows,
     /// and version 0.1.0 forwards only the plain row, so the closing row may arrive second.
-    fn add_cut(&mut self, key: &OverrideKey, register: &Register<Override>) -> Insertion {
-        let Some(known) = self.table_mut(key).register_mut(key) else { return Insertion::Stale };
-        let same = (known.version, known.writer) == (register.version, register.writer);
-        match (&mut known.value.value, register.value.value) {
-            (OverrideValue::Drain { cut: known, .. }, OverrideValue::Drain { cut: true, .. })
-                if same && !*known =>
+    fn upgrade_to_closing_drain(&mut self, key: &OverrideKey, register: &Register<Override>) -> Insertion {
+        let Some(existing) = self.table_mut(key).register_mut(key) else { return Insertion::Stale };
+        let same_write = (existing.version, existing.writer) == (register.version, register.writer);
+        match (&mut existing.value.value, register.value.value) {
+            (OverrideValue::Drain { close_connections: closes, .. }, OverrideValue::Drain { close_connections: true, .. })
+                if same_write && !*closes =>
             {
-                *known = true;
+                *closes = true;
                 Insertion::New
             }
             _ => Insertion::Stale,
@@ -173,26 +173,26 @@ impl OverrideStore {
         if table.has_room() {
             return true;
         }
-        if table.full_until().is_some_and(|until| now < until) {
+        if table.full_until().is_some_and(|full_until| now < full_until) {
             return false;
         }
-        let mut over = Vec::new();
-        let mut until = now + MEMORY;
+        let mut inactive_deadlines = Vec::new();
+        let mut full_until = now + TOMBSTONE_RETENTION;
         for (_, Register { value: entry, .. }, _) in table.iter() {
             if !entry.is_active(now) {
-                over.extend(entry.forget);
-            } else if let Some(ends) = entry.ends {
-                until = until.min(ends);
+                inactive_deadlines.extend(entry.retain_until);
+            } else if let Some(expires_at) = entry.expires_at {
+                full_until = full_until.min(expires_at);
             }
         }
-        over.sort_unstable();
-        let Some(last) = over.get((over.len() / AT_ONCE).min(over.len().saturating_sub(1))) else {
-            self.table_mut(key).set_full_until(until);
+        inactive_deadlines.sort_unstable();
+        let Some(cutoff) = inactive_deadlines.get((inactive_deadlines.len() / EVICTION_DIVISOR).min(inactive_deadlines.len().saturating_sub(1))) else {
+            self.table_mut(key).set_full_until(full_until);
             return false;
         };
-        let last = *last;
-        self.forget(|entry| {
-            !entry.is_active(now) && entry.forget.is_some_and(|forget| forget <= last)
+        let cutoff = *cutoff;
+        self.remove_where(|entry| {
+            !entry.is_active(now) && entry.retain_until.is_some_and(|retain_until| retain_until <= cutoff)
         });
         self.table(key).has_room()
     }
@@ -201,26 +201,26 @@ impl OverrideStore {
     /// Callers must detect expiry themselves, because [`Override::is_active`] depends only on
     /// `now`.
     pub fn sweep(&mut self, now: Instant) -> Option<Instant> {
-        if self.due.is_none_or(|due| due > now) {
-            return self.due;
+        if self.next_sweep.is_none_or(|deadline| deadline > now) {
+            return self.next_sweep;
         }
-        self.forget(|entry| entry.forget.is_some_and(|forget| forget <= now));
-        let all = self.clients.iter().chain(self.places.iter());
-        let next = |entry: &Override| entry.ends.filter(|ends| *ends > now).or(entry.forget);
-        let due = all.filter_map(|(_, known, _)| next(&known.value)).min();
-        self.due = due.map(|due| due.max(now + SWEEP));
-        self.due
+        self.remove_where(|entry| entry.retain_until.is_some_and(|retain_until| retain_until <= now));
+        let entries = self.clients.iter().chain(self.backends.iter());
+        let next_deadline = |entry: &Override| entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until);
+        let deadline = entries.filter_map(|(_, existing, _)| next_deadline(&existing.value)).min();
+        self.next_sweep = deadline.map(|deadline| deadline.max(now + MIN_SWEEP_INTERVAL));
+        self.next_sweep
     }
 
-    fn forget(&mut self, over: impl Fn(&Override) -> bool) {
-        let OverrideStore { clients, places, sums, .. } = self;
-        for table in [clients, places] {
-            table.retain(|key, known, _| {
-                let over = over(&known.value);
-                if over {
-                    sums.remove(Weight::of(key, known));
+    fn remove_where(&mut self, should_remove: impl Fn(&Override) -> bool) {
+        let OverrideStore { clients, backends, sums, .. } = self;
+        for table in [clients, backends] {
+            table.retain(|key, existing, _| {
+                let remove = should_remove(&existing.value);
+                if remove {
+                    sums.remove(EntryHash::new(key, existing));
                 }
-                !over
+                !remove
             });
         }
     }
@@ -232,12 +232,12 @@ impl OverrideStore {
 
     /// Returns the client overrides (bans).
     pub fn clients(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        self.clients.iter().map(|(key, known, _)| (key, known))
+        self.clients.iter().map(|(key, existing, _)| (key, existing))
     }
 
     /// Returns the backend overrides, including drains.
     pub fn backends(&self) -> impl Iterator<Item = (&OverrideKey, &Register<Override>)> {
-        self.places.iter().map(|(key, known, _)| (key, known))
+        self.backends.iter().map(|(key, existing, _)| (key, existing))
     }
 
     /// The override of `key`, if it is in effect.
@@ -247,32 +247,32 @@ impl OverrideStore {
 
     /// The row of `key`, for other nodes.
     pub fn row(&self, now: Instant, key: &OverrideKey) -> Option<OverrideRow> {
-        self.table(key).register(key).and_then(|known| to_row(now, key, known))
+        self.table(key).register(key).and_then(|existing| to_row(now, key, existing))
     }
 
     /// The rows of all overrides, for other nodes and the disk.
     pub fn rows(&self, now: Instant) -> Vec<OverrideRow> {
-        self.iter().filter_map(|(key, known)| to_row(now, key, known)).collect()
+        self.iter().filter_map(|(key, existing)| to_row(now, key, existing)).collect()
     }
 
-    /// Returns up to `most` rows from the buckets whose local sums differ from `sums`.
-    pub fn rows_differing(&self, now: Instant, sums: &[u8], most: usize) -> Vec<OverrideRow> {
-        let differs = |row: (_, _)| Some((self.sums.differing(sums, row.0)?, row));
+    /// Returns up to `max_rows` rows from the buckets whose local sums differ from `sums`.
+    pub fn rows_differing(&self, now: Instant, sums: &[u8], max_rows: usize) -> Vec<OverrideRow> {
+        let differs = |row: (_, _)| Some((self.sums.differing_bucket(sums, row.0)?, row));
         let mut rows: Vec<_> = self.iter().filter_map(differs).collect();
         // Send bucket by bucket, so that entire buckets converge and the next pull covers others.
-        rows.sort_by_key(|(at, _)| *at);
-        rows.truncate(most);
-        rows.into_iter().filter_map(|(_, (key, known))| to_row(now, key, known)).collect()
+        rows.sort_by_key(|(bucket, _)| *bucket);
+        rows.truncate(max_rows);
+        rows.into_iter().filter_map(|(_, (key, existing))| to_row(now, key, existing)).collect()
     }
 
     /// Returns the encoded bucket sums, for other nodes.
     pub fn sums(&self) -> Vec<u8> {
-        self.sums.bytes()
+        self.sums.encode()
     }
 
     /// Sums of an empty store.
-    pub fn no_sums() -> Vec<u8> {
-        Sums::ZERO.bytes()
+    pub fn empty_sums() -> Vec<u8> {
+        BucketSums::ZERO.encode()
     }
 
     /// Digest of all overrides.
@@ -281,21 +281,21 @@ impl OverrideStore {
     }
 
     /// Returns the number of overrides rejected because the store was full.
-    pub fn refused(&self) -> u64 {
-        self.refused
+    pub fn rejected(&self) -> u64 {
+        self.rejected
     }
 
     fn table(&self, key: &OverrideKey) -> &Registers<OverrideKey, Override> {
         match key {
             OverrideKey::Client(_) => &self.clients,
-            OverrideKey::Drain(_) | OverrideKey::Backend(_) => &self.places,
+            OverrideKey::Drain(_) | OverrideKey::Backend(_) => &self.backends,
         }
     }
 
     fn table_mut(&mut self, key: &OverrideKey) -> &mut Registers<OverrideKey, Override> {
         match key {
             OverrideKey::Client(_) => &mut self.clients,
-            OverrideKey::Drain(_) | OverrideKey::Backend(_) => &mut self.places,
+            OverrideKey::Drain(_) | OverrideKey::Backend(_) => &mut self.backends,
         }
     }
 }
@@ -305,19 +305,19 @@ impl OverrideStore {
 enum Insertion {
     New,
     Stale,
-    NoRoom(usize),
+    Full(usize),
 }
 
-fn to_row(now: Instant, key: &OverrideKey, known: &Register<Override>) -> Option<OverrideRow> {
-    let left =
+fn to_row(now: Instant, key: &OverrideKey, existing: &Register<Override>) -> Option<OverrideRow> {
+    let remaining_ms =
         |at: Option<Instant>| at.map(|at| at.saturating_duration_since(now).as_millis() as u64);
-    let entry = &known.value;
+    let entry = &existing.value;
     let stamp = Stamp {
-        version: known.version,
-        writer: known.writer,
-        by: entry.by.to_string(),
-        left_ms: left(entry.ends),
-        keep_ms: left(entry.forget),
+        version: existing.version,
+        writer: existing.writer,
+        by: entry.issued_by.to_string(),
+        left_ms: remaining_ms(entry.expires_at),
+        keep_ms: remaining_ms(entry.retain_until),
     };
     OverrideRow::new(key, entry.value, stamp)
 }

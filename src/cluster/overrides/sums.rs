@@ -8,7 +8,7 @@ use crate::cluster::wire::overrides::OverridesDigest;
 use crate::crdt::Register;
 
 /// Number of buckets that two nodes compare individually.
-const PARTS: usize = 256;
+const BUCKET_COUNT: usize = 256;
 
 /// Digest of all overrides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,61 +28,61 @@ impl Digest {
 
 /// Order-independent sums over the overrides, in total and per bucket.
 #[derive(Clone, Debug)]
-pub(super) struct Sums {
-    all: Digest,
-    parts: [u32; PARTS],
+pub(super) struct BucketSums {
+    total: Digest,
+    buckets: [u32; BUCKET_COUNT],
 }
 
 /// One register's contribution to the sums.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weight {
+pub(super) struct EntryHash {
     hash: u64,
-    part: usize,
+    bucket: usize,
 }
 
-impl Weight {
-    pub(super) fn of(key: &OverrideKey, register: &Register<Override>) -> Weight {
+impl EntryHash {
+    pub(super) fn new(key: &OverrideKey, register: &Register<Override>) -> EntryHash {
         let writer = register.writer.node.0 ^ register.writer.boot.bits().rotate_left(32);
         let hash = stable_hash(hash_of_key(key) ^ writer, &register.version.to_be_bytes());
-        Weight { hash, part: part(key) }
+        EntryHash { hash, bucket: bucket_of(key) }
     }
 }
 
-impl Sums {
-    pub(super) const ZERO: Sums = Sums { all: Digest { count: 0, hash: 0 }, parts: [0; PARTS] };
+impl BucketSums {
+    pub(super) const ZERO: BucketSums = BucketSums { total: Digest { count: 0, hash: 0 }, buckets: [0; BUCKET_COUNT] };
 
-    pub(super) fn add(&mut self, Weight { hash, part }: Weight) {
-        self.all.count += 1;
-        self.all.hash = self.all.hash.wrapping_add(hash);
-        self.parts[part] = self.parts[part].wrapping_add(hash as u32);
+    pub(super) fn add(&mut self, EntryHash { hash, bucket }: EntryHash) {
+        self.total.count += 1;
+        self.total.hash = self.total.hash.wrapping_add(hash);
+        self.buckets[bucket] = self.buckets[bucket].wrapping_add(hash as u32);
     }
 
-    pub(super) fn remove(&mut self, Weight { hash, part }: Weight) {
-        self.all.count -= 1;
-        self.all.hash = self.all.hash.wrapping_sub(hash);
-        self.parts[part] = self.parts[part].wrapping_sub(hash as u32);
+    pub(super) fn remove(&mut self, EntryHash { hash, bucket }: EntryHash) {
+        self.total.count -= 1;
+        self.total.hash = self.total.hash.wrapping_sub(hash);
+        self.buckets[bucket] = self.buckets[bucket].wrapping_sub(hash as u32);
     }
 
     pub(super) fn digest(&self) -> Digest {
-        self.all
+        self.total
     }
 
     /// Encodes the bucket sums for other nodes.
-    pub(super) fn bytes(&self) -> Vec<u8> {
-        self.parts.iter().flat_map(|sum| sum.to_be_bytes()).collect()
+    pub(super) fn encode(&self) -> Vec<u8> {
+        self.buckets.iter().flat_map(|sum| sum.to_be_bytes()).collect()
     }
 
     /// Returns the bucket of `key` if its sum differs from the sum in `theirs`.
-    pub(super) fn differing(&self, theirs: &[u8], key: &OverrideKey) -> Option<usize> {
-        let part = part(key);
-        let (sums, _) = theirs.as_chunks::<4>();
-        let theirs = sums.get(part).filter(|_| sums.len() == PARTS)?;
-        (*theirs != self.parts[part].to_be_bytes()).then_some(part)
+    pub(super) fn differing_bucket(&self, remote_sums: &[u8], key: &OverrideKey) -> Option<usize> {
+        let bucket = bucket_of(key);
+        let (sums, _) = remote_sums.as_chunks::<4>();
+        let remote_sum = sums.get(bucket).filter(|_| sums.len() == BUCKET_COUNT)?;
+        (*remote_sum != self.buckets[bucket].to_be_bytes()).then_some(bucket)
     }
 }
 
-fn part(key: &OverrideKey) -> usize {
-    (hash_of_key(key) % PARTS as u64) as usize
+fn bucket_of(key: &OverrideKey) -> usize {
+    (hash_of_key(key) % BUCKET_COUNT as u64) as usize
 }
 
 fn hash_of_key(key: &OverrideKey) -> u64 {

@@ -30,8 +30,8 @@ impl Batch {
     }
 
     pub(in crate::cluster) fn push_demand(&mut self, demand: BandwidthDemand) {
-        let BandwidthDemand { key, rate, moved, hungry } = demand;
-        self.demands.entry(key.limit.0).or_default().push((key.key.0, rate, moved, hungry));
+        let BandwidthDemand { key, rate, moved: throughput, hungry: wants_more } = demand;
+        self.demands.entry(key.limit.0).or_default().push((key.key.0, rate, throughput, wants_more));
     }
 
     pub(in crate::cluster) fn push(&mut self, record: Record) {
@@ -50,7 +50,7 @@ impl Batch {
             packer.add_rows(&rows, |rows| Record::BandwidthReport(BandwidthReport { limit, rows }));
         }
         for record in self.records {
-            packer.add(&record.bytes());
+            packer.add(&record.to_bytes());
         }
         packer.finish()
     }
@@ -61,13 +61,13 @@ impl Batch {
 struct Packer {
     /// The payload that is being filled.
     payload: Vec<u8>,
-    full: Vec<Vec<u8>>,
+    completed: Vec<Vec<u8>>,
 }
 
 impl Packer {
     fn add(&mut self, record: &[u8]) {
         if self.payload.len() + record.len() > MAX_PAYLOAD {
-            self.full.push(std::mem::take(&mut self.payload));
+            self.completed.push(std::mem::take(&mut self.payload));
         }
         self.payload.extend_from_slice(record);
     }
@@ -76,32 +76,32 @@ impl Packer {
     fn add_rows<T: Copy + serde::Serialize>(
         &mut self,
         rows: &[T],
-        record: impl Fn(Vec<T>) -> Record,
+        make_record: impl Fn(Vec<T>) -> Record,
     ) {
         /// Maximum record overhead: type and length, limit ID, row count.
-        const HEADER: usize = 3 + 9 + 3;
-        let (mut bytes, mut part) = (HEADER, Vec::new());
+        const MAX_HEADER_SIZE: usize = 3 + 9 + 3;
+        let (mut record_size, mut record_rows) = (MAX_HEADER_SIZE, Vec::new());
         for row in rows {
             let mut encoded = Vec::with_capacity(64);
             encode(row, &mut encoded);
-            if self.payload.len() + bytes + encoded.len() > MAX_PAYLOAD {
-                if !part.is_empty() {
-                    let encoded = record(std::mem::take(&mut part)).bytes();
+            if self.payload.len() + record_size + encoded.len() > MAX_PAYLOAD {
+                if !record_rows.is_empty() {
+                    let encoded = make_record(std::mem::take(&mut record_rows)).to_bytes();
                     self.payload.extend_from_slice(&encoded);
                 }
-                self.full.push(std::mem::take(&mut self.payload));
-                bytes = HEADER;
+                self.completed.push(std::mem::take(&mut self.payload));
+                record_size = MAX_HEADER_SIZE;
             }
-            bytes += encoded.len();
-            part.push(*row);
+            record_size += encoded.len();
+            record_rows.push(*row);
         }
-        if !part.is_empty() {
-            self.add(&record(part).bytes());
+        if !record_rows.is_empty() {
+            self.add(&make_record(record_rows).to_bytes());
         }
     }
 
     fn finish(mut self) -> Vec<Vec<u8>> {
-        self.full.extend(Some(self.payload).filter(|last| !last.is_empty()));
-        self.full
+        self.completed.extend(Some(self.payload).filter(|last| !last.is_empty()));
+        self.completed
     }
 }

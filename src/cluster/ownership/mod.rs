@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use self::batch::Batch;
-use self::unresponsive::{MIN_SILENCE, Unresponsive};
+use self::unresponsive::{MIN_SILENCE, UnresponsivePeers};
 use super::limits::owners::{KeyOwners, Owners};
 use super::membership::roster::Roster;
 use super::wire::permits::PermitPing;
@@ -25,7 +25,7 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// The owners of keys, their responsiveness, and the messages queued for them.
 pub(super) struct Ownership {
     owners: Owners,
-    pub(super) unresponsive: Unresponsive,
+    pub(super) unresponsive: UnresponsivePeers,
     last_ping: HashMap<Actor, Instant>,
     last_run: Instant,
     batches: BTreeMap<Actor, Batch>,
@@ -35,7 +35,7 @@ impl Ownership {
     pub(super) fn new(now: Instant, local: Actor) -> Self {
         Ownership {
             owners: Owners::new([local]),
-            unresponsive: Unresponsive::default(),
+            unresponsive: UnresponsivePeers::default(),
             last_ping: HashMap::new(),
             last_run: now,
             batches: BTreeMap::new(),
@@ -43,7 +43,7 @@ impl Ownership {
     }
 
     pub(super) fn owners_of(&self, key: CapKey) -> Option<KeyOwners> {
-        self.owners.of(key.limit, key.key)
+        self.owners.for_key(key.limit, key.key)
     }
 
     pub(super) fn is_primary(&self, node: Actor, key: CapKey) -> bool {
@@ -72,7 +72,7 @@ impl Ownership {
         let last_run = std::mem::replace(&mut self.last_run, now);
         let paused = now.saturating_duration_since(last_run) >= MIN_SILENCE;
         if paused {
-            self.unresponsive = Unresponsive::default();
+            self.unresponsive = UnresponsivePeers::default();
         }
         paused
     }
@@ -80,20 +80,20 @@ impl Ownership {
     /// Whether this node, as a backup, should act for `primary`. Until the primary is known to be
     /// unresponsive, this pings it and returns `false`.
     pub(super) fn should_take_over(&mut self, now: Instant, primary: Actor) -> bool {
-        if self.unresponsive.contains(now, primary) {
+        if self.unresponsive.is_presumed_dead(now, primary) {
             return true;
         }
         if self.last_ping.get(&primary).is_none_or(|at| now >= *at + PING_INTERVAL) {
             self.last_ping.insert(primary, now);
             self.unresponsive.record_request(now, primary);
-            self.batch(primary).push(Record::PermitPing(PermitPing { answer: false }));
+            self.batch(primary).push(Record::PermitPing(PermitPing { is_reply: false }));
         }
         false
     }
 
     pub(super) fn receive_ping(&mut self, from: Actor, ping: PermitPing) {
-        if !ping.answer {
-            self.batch(from).push(Record::PermitPing(PermitPing { answer: true }));
+        if !ping.is_reply {
+            self.batch(from).push(Record::PermitPing(PermitPing { is_reply: true }));
         }
     }
 

@@ -15,9 +15,9 @@ const MIN_UNANSWERED: u32 = 6;
 
 /// For each node: the time of the first unanswered request, and the number of such requests.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Unresponsive(HashMap<Actor, (Instant, u32)>);
+pub(in crate::cluster) struct UnresponsivePeers(HashMap<Actor, (Instant, u32)>);
 
-impl Unresponsive {
+impl UnresponsivePeers {
     /// Records that `peer` was sent a message that requires a response.
     pub(in crate::cluster) fn record_request(&mut self, now: Instant, peer: Actor) {
         self.0.entry(peer).or_insert((now, 0)).1 += 1;
@@ -29,20 +29,20 @@ impl Unresponsive {
     }
 
     /// Whether `peer` is suspect, because more than one request is unanswered.
-    pub(in crate::cluster) fn doubted(&self, peer: Actor) -> bool {
-        self.0.get(&peer).is_some_and(|(_, times)| *times > 1)
+    pub(in crate::cluster) fn is_suspect(&self, peer: Actor) -> bool {
+        self.0.get(&peer).is_some_and(|(_, unanswered)| *unanswered > 1)
     }
 
     /// Whether `peer` is presumed dead.
-    pub(in crate::cluster) fn contains(&self, now: Instant, peer: Actor) -> bool {
-        self.0.get(&peer).is_some_and(|(since, times)| {
-            *times >= MIN_UNANSWERED && now.saturating_duration_since(*since) >= MIN_SILENCE
+    pub(in crate::cluster) fn is_presumed_dead(&self, now: Instant, peer: Actor) -> bool {
+        self.0.get(&peer).is_some_and(|(since, unanswered)| {
+            *unanswered >= MIN_UNANSWERED && now.saturating_duration_since(*since) >= MIN_SILENCE
         })
     }
 
-    /// Keeps only the peers for which `stay` returns `true`.
-    pub(in crate::cluster) fn retain(&mut self, stay: impl Fn(Actor) -> bool) {
-        self.0.retain(|peer, _| stay(*peer));
+    /// Keeps only the peers for which `keep` returns `true`.
+    pub(in crate::cluster) fn retain(&mut self, keep: impl Fn(Actor) -> bool) {
+        self.0.retain(|peer, _| keep(*peer));
     }
 }
 
@@ -52,16 +52,16 @@ mod tests {
     use crate::base::{BootId, NodeId, time};
 
     #[test]
-    fn a_peer_without_answers_is_unresponsive_until_it_sends_something() {
+    fn silent_peer_is_presumed_dead_until_it_sends_something() {
         let peer = Actor { node: NodeId(1), boot: BootId::new(1) };
-        let (mut unresponsive, now) = (Unresponsive::default(), time::now());
+        let (mut unresponsive, now) = (UnresponsivePeers::default(), time::now());
         unresponsive.record_request(now, peer);
-        assert!(!unresponsive.contains(now + MIN_SILENCE, peer), "one datagram may be lost");
-        assert!(!unresponsive.doubted(peer));
+        assert!(!unresponsive.is_presumed_dead(now + MIN_SILENCE, peer), "one datagram may be lost");
+        assert!(!unresponsive.is_suspect(peer));
         (0..MIN_UNANSWERED).for_each(|_| unresponsive.record_request(now, peer));
-        assert!(unresponsive.doubted(peer) && !unresponsive.contains(now + MIN_SILENCE / 2, peer));
-        assert!(unresponsive.contains(now + MIN_SILENCE, peer));
+        assert!(unresponsive.is_suspect(peer) && !unresponsive.is_presumed_dead(now + MIN_SILENCE / 2, peer));
+        assert!(unresponsive.is_presumed_dead(now + MIN_SILENCE, peer));
         unresponsive.record_contact(peer);
-        assert!(!unresponsive.contains(now + MIN_SILENCE, peer));
+        assert!(!unresponsive.is_presumed_dead(now + MIN_SILENCE, peer));
     }
 }

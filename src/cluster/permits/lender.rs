@@ -7,35 +7,35 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{FORGED, Grant, HolderReport, TIGHT};
+use super::{MAX_SEQ, Grant, HolderReport, CONTENTION_PERIOD};
 use crate::base::Actor;
 use crate::traffic::CapKey;
 
 /// Maximum number of keys. Reports for further keys get no response.
-pub const MOST_KEYS: usize = 1 << 19;
+pub const MAX_KEYS: usize = 1 << 19;
 /// Milliseconds within which a released permit is reported. A holder does not get a *full* reply
 /// until it has waited this long, and repeats its report in the meantime.
-const LATE: u64 = 4;
+const RELEASE_GRACE_MS: u64 = 4;
 /// Milliseconds after which a need expires unless it is reported again.
-const FRESH: u64 = 300;
+const NEED_TIMEOUT_MS: u64 = 300;
 /// Milliseconds between retransmissions of a recall.
-const RECALL_AGAIN: u64 = 6;
+const RECALL_RETRY_MS: u64 = 6;
 /// Milliseconds after which a recall times out.
-const RECALL_FOR: u64 = 50;
+const RECALL_TIMEOUT_MS: u64 = 50;
 /// Milliseconds before a holder is recalled again after a recall timed out.
-const RECALL_PAUSE: u64 = 500;
+const RECALL_BACKOFF_MS: u64 = 500;
 /// Milliseconds for which an eager holder is trusted to return permits without a recall.
-const RELIED_ON: u64 = 1500;
+const EAGER_TRUST_MS: u64 = 1500;
 /// Milliseconds for which an empty row is kept, so that delayed reports are recognized as stale.
-const EMPTY_ROW_KEPT: u64 = 5_000;
+const EMPTY_ROW_RETENTION_MS: u64 = 5_000;
 /// Milliseconds without a report after which a row is removed even if it has permits. Holders
-/// report all their permits every [`super::borrower::REFRESH`].
-const LOST: u64 = 120_000;
+/// report all their permits every [`super::borrower::REFRESH_INTERVAL`].
+const HOLDER_TIMEOUT_MS: u64 = 120_000;
 
 /// The permits of all keys that this node owns or backs up.
 #[derive(Debug)]
 pub struct Lender {
-    began: Instant,
+    started_at: Instant,
     keys: HashMap<CapKey, KeyEntry>,
     /// Number of rows per holder.
     holders: HashMap<Actor, usize>,
@@ -45,19 +45,19 @@ pub struct Lender {
 
 /// The fraction of each limit that may be lent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part {
-    /// Number of nodes whose even shares may be lent.
-    pub nodes: usize,
-    /// Number of nodes among which the cap is divided evenly.
-    pub of: usize,
+pub struct LendableFraction {
+    /// Number of equal shares that may be lent.
+    pub shares: usize,
+    /// Number of equal shares into which the limit is divided, one per node.
+    pub total_shares: usize,
 }
 
-impl Part {
+impl LendableFraction {
     /// The entire limit.
-    pub const WHOLE: Part = Part { nodes: 1, of: 1 };
+    pub const ALL: LendableFraction = LendableFraction { shares: 1, total_shares: 1 };
 
     fn cap(self, cap: u32) -> u64 {
-        (u64::from(cap) * self.nodes as u64).div_ceil(self.of.max(1) as u64)
+        (u64::from(cap) * self.shares as u64).div_ceil(self.total_shares.max(1) as u64)
     }
 }
 
@@ -71,7 +71,7 @@ pub struct LenderCounts {
     /// Replies that reported a key as full.
     pub full: u64,
     /// Reports dropped because the key table was full.
-    pub crowded: u64,
+    pub dropped_reports: u64,
 }
 
 #[derive(Debug, Default)]
@@ -80,31 +80,31 @@ struct KeyEntry {
     /// All holders are known.
     complete: bool,
     /// When a holder's need last went unmet.
-    tight: Option<u64>,
+    contended_at: Option<u64>,
 }
 
 /// One holder of a key. Times are in milliseconds since the lender was created.
 #[derive(Debug)]
 struct HolderRow {
     holder: Actor,
-    life: u64,
+    epoch: u64,
     seq: u64,
     used: u32,
     held: u32,
     needed: u32,
     wanted: u32,
     cap: u32,
-    given: u32,
+    granted: u32,
     taken: u32,
     reported_at: u64,
     /// When the holder started to need more permits than it has.
-    needy_since: Option<u64>,
+    unmet_since: Option<u64>,
     /// When the last recall was sent, or 0 if none was.
     recalled_at: u64,
     /// When the current unacknowledged recall started.
-    recalled_since: Option<u64>,
-    /// When the holder was last notified that the key is tight, or 0 if it never was.
-    tight_sent_at: u64,
+    recall_started_at: Option<u64>,
+    /// When the holder was last notified that the key is contended, or 0 if it never was.
+    contention_notified_at: u64,
     eager: bool,
 }
 
@@ -112,35 +112,35 @@ impl HolderRow {
     fn new(holder: Actor) -> Self {
         HolderRow {
             holder,
-            life: 0,
+            epoch: 0,
             seq: 0,
             used: 0,
             held: 0,
             needed: 0,
             wanted: 0,
             cap: 0,
-            given: 0,
+            granted: 0,
             taken: 0,
             reported_at: 0,
-            needy_since: None,
+            unmet_since: None,
             recalled_at: 0,
-            recalled_since: None,
-            tight_sent_at: 0,
+            recall_started_at: None,
+            contention_notified_at: 0,
             eager: false,
         }
     }
 
     /// Returns the permits that the holder has, plus those in flight to it.
     fn lent(&self) -> u32 {
-        self.held.saturating_add(self.given.wrapping_sub(self.taken))
+        self.held.saturating_add(self.granted.wrapping_sub(self.taken))
     }
 
-    fn grant(&self, tight: bool) -> Grant {
-        Grant { life: self.life, seq: self.seq, given: self.given, tight, ..Grant::default() }
+    fn grant(&self, contended: bool) -> Grant {
+        Grant { epoch: self.epoch, seq: self.seq, granted: self.granted, contended, ..Grant::default() }
     }
 
-    fn add(&mut self, permits: u32) {
-        self.given = self.given.wrapping_add(permits);
+    fn add_granted(&mut self, permits: u32) {
+        self.granted = self.granted.wrapping_add(permits);
     }
 }
 
@@ -158,7 +158,7 @@ impl Lender {
     /// Creates an empty lender.
     pub fn new(now: Instant) -> Self {
         Lender {
-            began: now,
+            started_at: now,
             keys: HashMap::new(),
             holders: HashMap::new(),
             counts: LenderCounts::default(),
@@ -166,12 +166,12 @@ impl Lender {
     }
 
     /// Returns the milliseconds since the lender was created. The result is never 0.
-    fn ms(&self, now: Instant) -> u64 {
-        now.saturating_duration_since(self.began).as_millis() as u64 + 1
+    fn elapsed_ms(&self, now: Instant) -> u64 {
+        now.saturating_duration_since(self.started_at).as_millis() as u64 + 1
     }
 
     /// Applies a report from `holder`. Returns `None` if there is no room for the key, if the
-    /// report belongs to an earlier life, or if its numbers are implausibly high.
+    /// report belongs to an earlier epoch, or if its numbers are implausibly high.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -179,15 +179,15 @@ impl Lender {
         holder: Actor,
         report: &HolderReport,
     ) -> Option<()> {
-        if report.life.max(report.seq) >= FORGED {
+        if report.epoch.max(report.seq) >= MAX_SEQ {
             return None;
         }
-        let ms = self.ms(now);
-        let full = self.keys.len() >= MOST_KEYS;
+        let now_ms = self.elapsed_ms(now);
+        let table_full = self.keys.len() >= MAX_KEYS;
         let entry = match self.keys.get_mut(&key) {
             Some(entry) => entry,
-            None if full => {
-                self.counts.crowded += 1;
+            None if table_full => {
+                self.counts.dropped_reports += 1;
                 return None;
             }
             None => self.keys.entry(key).or_default(),
@@ -197,136 +197,140 @@ impl Lender {
             *self.holders.entry(holder).or_default() += 1;
         }
         let row = entry.row(holder)?;
-        if report.life < row.life {
+        if report.epoch < row.epoch {
             return None;
         }
-        if (report.life, report.seq) <= (row.life, row.seq) {
+        if (report.epoch, report.seq) <= (row.epoch, row.seq) {
             return Some(());
         }
-        if report.life > row.life {
-            (row.life, row.given, row.taken) = (report.life, report.taken, report.taken);
+        if report.epoch > row.epoch {
+            (row.epoch, row.granted, row.taken) = (report.epoch, report.taken, report.taken);
         }
         // A holder cannot take more than was granted, so this node must have lost its record.
-        if (report.taken.wrapping_sub(row.given) as i32) > 0 {
-            row.given = report.taken;
+        if (report.taken.wrapping_sub(row.granted) as i32) > 0 {
+            row.granted = report.taken;
         }
         row.seq = report.seq;
         row.taken = report.taken;
         (row.used, row.held) = (report.used.min(report.held), report.held);
         (row.needed, row.wanted, row.cap) =
             (report.needed, report.wanted.max(report.needed), report.cap);
-        (row.eager, row.reported_at, row.recalled_since) = (report.eager, ms, None);
-        row.needy_since = (row.needed > row.lent()).then(|| row.needy_since.unwrap_or(ms));
+        (row.eager, row.reported_at, row.recall_started_at) = (report.eager, now_ms, None);
+        row.unmet_since = (row.needed > row.lent()).then(|| row.unmet_since.unwrap_or(now_ms));
         Some(())
     }
 
-    /// Lends permits of `key` in FIFO order. `from` has just reported and always gets a reply.
-    /// `nodes` is the number of nodes that share the limit, and at most `part` of the limit is
-    /// lent. Only the node responsible for the key may call this.
+    /// Lends permits of `key` in FIFO order. `requester` has just reported and always gets a reply.
+    /// `node_count` nodes share the limit, and at most `fraction` of the limit is lent. Only the
+    /// node responsible for the key may call this.
     pub fn lend(
         &mut self,
         now: Instant,
         key: CapKey,
-        nodes: usize,
-        part: Part,
-        from: Option<Actor>,
+        node_count: usize,
+        fraction: LendableFraction,
+        requester: Option<Actor>,
     ) -> Vec<(Actor, Grant)> {
-        let ms = self.ms(now);
+        let now_ms = self.elapsed_ms(now);
         let Some(entry) = self.keys.get_mut(&key) else { return Vec::new() };
-        let mut total = entry.lent();
-        let mut answers = Vec::new();
-        let mut needy: Vec<usize> = (0..entry.rows.len())
+        let mut total_lent = entry.lent();
+        let mut reply_rows = Vec::new();
+        let mut needy_rows: Vec<usize> = (0..entry.rows.len())
             .filter(|i| {
-                entry.rows[*i].needy_since.is_some() && entry.rows[*i].reported_at + FRESH >= ms
+                entry.rows[*i].unmet_since.is_some() && entry.rows[*i].reported_at + NEED_TIMEOUT_MS >= now_ms
             })
             .collect();
-        needy.sort_by_key(|i| entry.rows[*i].needy_since);
-        let mut unmet = Vec::new();
-        for i in needy {
+        needy_rows.sort_by_key(|i| entry.rows[*i].unmet_since);
+        // Meet the holders' needs first, longest wait first.
+        let mut unmet_rows = Vec::new();
+        for i in needy_rows {
             let row = &mut entry.rows[i];
-            let free = part.cap(row.cap).saturating_sub(total);
+            let free = fraction.cap(row.cap).saturating_sub(total_lent);
             let permits = u64::from(row.needed - row.lent().min(row.needed)).min(free) as u32;
             if permits > 0 {
-                row.add(permits);
-                total += u64::from(permits);
+                row.add_granted(permits);
+                total_lent += u64::from(permits);
                 self.counts.lent += u64::from(permits);
-                answers.push(i);
+                reply_rows.push(i);
             }
             if row.needed > row.lent() {
-                unmet.push(i);
+                unmet_rows.push(i);
             } else {
-                row.needy_since = None;
+                row.unmet_since = None;
             }
         }
-        if !unmet.is_empty() {
-            entry.tight = Some(ms);
+        if !unmet_rows.is_empty() {
+            entry.contended_at = Some(now_ms);
         }
-        let tight = entry.tight.is_some_and(|at| at + TIGHT.as_millis() as u64 > ms);
-        let from = from.and_then(|from| entry.rows.iter().position(|row| row.holder == from));
-        if let Some(i) = from {
+        let contended = entry.contended_at.is_some_and(|at| at + CONTENTION_PERIOD.as_millis() as u64 > now_ms);
+        let requester = requester.and_then(|requester| entry.rows.iter().position(|row| row.holder == requester));
+        // Top up the requester's spare permits, unless other holders are waiting.
+        if let Some(i) = requester {
             let row = &mut entry.rows[i];
-            let free = part.cap(row.cap).saturating_sub(total) / (2 * nodes.max(1) as u64);
+            let free = fraction.cap(row.cap).saturating_sub(total_lent) / (2 * node_count.max(1) as u64);
             let permits = u64::from(row.wanted.saturating_sub(row.lent())).min(free) as u32;
-            if permits > 0 && !tight {
-                row.add(permits);
+            if permits > 0 && !contended {
+                row.add_granted(permits);
                 self.counts.lent += u64::from(permits);
             }
-            if !answers.contains(&i) {
-                answers.push(i);
+            if !reply_rows.contains(&i) {
+                reply_rows.push(i);
             }
         }
-        let mut out: Vec<(Actor, Grant)> = Vec::with_capacity(answers.len());
-        for i in answers {
+        let mut grants: Vec<(Actor, Grant)> = Vec::with_capacity(reply_rows.len());
+        for i in reply_rows {
             let row = &mut entry.rows[i];
-            if tight {
-                row.tight_sent_at = ms;
+            if contended {
+                row.contention_notified_at = now_ms;
             }
-            out.push((row.holder, row.grant(tight)));
+            grants.push((row.holder, row.grant(contended)));
         }
-        if unmet.is_empty() {
-            return out;
+        if unmet_rows.is_empty() {
+            return grants;
         }
-        let mut pending = false;
+        // Some needs remain unmet, so recall permits from holders that may have unused ones.
+        let mut recall_pending = false;
         for i in 0..entry.rows.len() {
             let row = &mut entry.rows[i];
-            if unmet.contains(&i) || row.lent() == 0 {
+            if unmet_rows.contains(&i) || row.lent() == 0 {
                 continue;
             }
-            let relied_on =
-                row.eager && row.tight_sent_at > 0 && row.tight_sent_at + RELIED_ON > ms;
-            if relied_on && row.lent() <= row.used {
+            let returns_eagerly =
+                row.eager && row.contention_notified_at > 0 && row.contention_notified_at + EAGER_TRUST_MS > now_ms;
+            if returns_eagerly && row.lent() <= row.used {
                 continue;
             }
-            match row.recalled_since {
+            match row.recall_started_at {
                 // The recall timed out, so other holders stop waiting for this holder.
-                Some(since) if since + RECALL_FOR <= ms => {
-                    if since + RECALL_FOR + RECALL_PAUSE <= ms {
-                        row.recalled_since = None;
+                Some(since) if since + RECALL_TIMEOUT_MS <= now_ms => {
+                    if since + RECALL_TIMEOUT_MS + RECALL_BACKOFF_MS <= now_ms {
+                        row.recall_started_at = None;
                     }
                     continue;
                 }
-                _ => pending = true,
+                _ => recall_pending = true,
             }
-            if row.recalled_at == 0 || row.recalled_at + RECALL_AGAIN <= ms {
-                self.counts.recalled += u64::from(row.recalled_since.is_none());
-                row.recalled_since.get_or_insert(ms);
-                (row.recalled_at, row.tight_sent_at) = (ms, ms);
-                out.push((row.holder, Grant { recall: true, ..row.grant(true) }));
+            if row.recalled_at == 0 || row.recalled_at + RECALL_RETRY_MS <= now_ms {
+                self.counts.recalled += u64::from(row.recall_started_at.is_none());
+                row.recall_started_at.get_or_insert(now_ms);
+                (row.recalled_at, row.contention_notified_at) = (now_ms, now_ms);
+                grants.push((row.holder, Grant { recall: true, ..row.grant(true) }));
             }
         }
-        if !pending {
-            for i in unmet {
+        // Once no recall is outstanding, the remaining needs cannot be met.
+        if !recall_pending {
+            for i in unmet_rows {
                 let row = &mut entry.rows[i];
                 // The report of a permit that was just released may still be in flight.
-                if row.needy_since.is_some_and(|since| since + LATE > ms) {
+                if row.unmet_since.is_some_and(|since| since + RELEASE_GRACE_MS > now_ms) {
                     continue;
                 }
-                (row.needy_since, row.tight_sent_at) = (None, ms);
+                (row.unmet_since, row.contention_notified_at) = (None, now_ms);
                 self.counts.full += 1;
-                out.push((row.holder, Grant { full: true, ..row.grant(true) }));
+                grants.push((row.holder, Grant { full: true, ..row.grant(true) }));
             }
         }
-        out
+        grants
     }
 
     /// Returns a reply to `holder` that grants no additional permits.
@@ -346,25 +350,25 @@ impl Lender {
         }
     }
 
-    /// Handles a change of owners. A key stays complete only if this node `still` owns it.
-    pub fn owners_changed(&mut self, still: impl Fn(CapKey) -> bool) {
+    /// Handles a change of owners. A key stays complete only if this node still owns it.
+    pub fn handle_owner_change(&mut self, still_owns: impl Fn(CapKey) -> bool) {
         for (key, entry) in &mut self.keys {
-            entry.complete = entry.complete && still(*key);
+            entry.complete = entry.complete && still_owns(*key);
         }
     }
 
-    /// Permits of `key` that are lent, by holder.
-    pub fn lent(&self, key: CapKey) -> Vec<(Actor, u32)> {
+    /// Returns the permits of `key` that are on loan, by holder.
+    pub fn loans(&self, key: CapKey) -> Vec<(Actor, u32)> {
         let rows = self.keys.get(&key).map_or(&[][..], |entry| &entry.rows);
         rows.iter().map(|row| (row.holder, row.lent())).filter(|(_, lent)| *lent > 0).collect()
     }
 
     /// Merges the loans of a previous owner of `key`, or of a backup that acted for this node. The
     /// higher count applies until the holder reports again.
-    pub fn merge_records(&mut self, now: Instant, key: CapKey, lent: &[(Actor, u32)]) {
-        let ms = self.ms(now);
+    pub fn merge_loans(&mut self, now: Instant, key: CapKey, loans: &[(Actor, u32)]) {
+        let now_ms = self.elapsed_ms(now);
         let Some(entry) = self.keys.get_mut(&key) else { return };
-        for &(holder, lent) in lent {
+        for &(holder, lent) in loans {
             let row = match entry.row(holder) {
                 Some(row) => row,
                 None => {
@@ -375,7 +379,7 @@ impl Lender {
                 }
             };
             row.held += lent.saturating_sub(row.lent());
-            row.reported_at = ms;
+            row.reported_at = now_ms;
         }
     }
 
@@ -385,37 +389,37 @@ impl Lender {
     }
 
     /// Removes `holder` and reclaims its permits. Returns the keys on which other holders wait.
-    pub fn forget(&mut self, holder: Actor) -> Vec<CapKey> {
+    pub fn remove_holder(&mut self, holder: Actor) -> Vec<CapKey> {
         if self.holders.remove(&holder).is_none() {
             return Vec::new();
         }
-        let mut wanted = Vec::new();
+        let mut keys_with_waiters = Vec::new();
         self.keys.retain(|key, entry| {
             let rows = entry.rows.len();
             entry.rows.retain(|row| row.holder != holder);
-            if entry.rows.len() < rows && entry.rows.iter().any(|row| row.needy_since.is_some()) {
-                wanted.push(*key);
+            if entry.rows.len() < rows && entry.rows.iter().any(|row| row.unmet_since.is_some()) {
+                keys_with_waiters.push(*key);
             }
             !entry.rows.is_empty()
         });
-        wanted
+        keys_with_waiters
     }
 
     /// Removes expired empty rows, and rows whose holder has stopped reporting.
     pub fn expire(&mut self, now: Instant) {
-        let ms = self.ms(now);
+        let now_ms = self.elapsed_ms(now);
         let holders = &mut self.holders;
         self.keys.retain(|_, entry| {
             entry.rows.retain(|row| {
                 let empty = row.lent() == 0 && row.needed == 0;
-                let stays = row.reported_at + if empty { EMPTY_ROW_KEPT } else { LOST } > ms;
-                if !stays && let Some(rows) = holders.get_mut(&row.holder) {
+                let keep = row.reported_at + if empty { EMPTY_ROW_RETENTION_MS } else { HOLDER_TIMEOUT_MS } > now_ms;
+                if !keep && let Some(rows) = holders.get_mut(&row.holder) {
                     *rows -= 1;
                     if *rows == 0 {
                         holders.remove(&row.holder);
                     }
                 }
-                stays
+                keep
             });
             !entry.rows.is_empty()
         });
@@ -426,13 +430,13 @@ impl Lender {
     }
 
     /// Returns the number of tracked keys.
-    pub fn keys(&self) -> usize {
+    pub fn key_count(&self) -> usize {
         self.keys.len()
     }
 
     /// Returns the total permits on loan across all keys.
     #[cfg(test)]
-    pub fn lent_in_all(&self) -> u64 {
+    pub fn total_lent(&self) -> u64 {
         self.keys.values().map(KeyEntry::lent).sum()
     }
 }

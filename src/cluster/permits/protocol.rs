@@ -8,10 +8,10 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::lending::Pull;
+use self::lending::LoanPull;
 use super::borrower::Borrower;
 use super::lender::Lender;
-use super::{Grant, HolderReport, SETTLE};
+use super::{Grant, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::base::Actor;
 use crate::cluster::io::{MachineDeps, Setup};
 use crate::cluster::limits::owners::Owners;
@@ -41,7 +41,7 @@ pub(in crate::cluster) struct PermitProtocol {
     owners_changed_at: Instant,
     /// Number of members that failed recently and may still be serving behind a partition.
     recently_failed: usize,
-    pulls: HashMap<CapKey, Pull>,
+    pulls: HashMap<CapKey, LoanPull>,
     /// Holders that are not members, with the time at which each was first noticed.
     unknown_holders: HashMap<Actor, Instant>,
     loopback: VecDeque<LoopbackMessage>,
@@ -100,21 +100,21 @@ impl Protocol for PermitProtocol {
         match event {
             MemberEvent::Alive(_) => return,
             MemberEvent::OwnersChanged { previous } => {
-                if cx.now >= self.owners_changed_at + SETTLE {
+                if cx.now >= self.owners_changed_at + OWNER_CHANGE_WINDOW {
                     // A node that was alone knows nothing about other nodes' permits.
                     let was_alone = previous.members().len() <= 1;
                     self.former_owners =
                         if was_alone { Owners::default() } else { previous.clone() };
                 }
                 self.count_recently_failed(cx);
-                self.lender.owners_changed(|key| cx.ownership.is_primary(cx.local.actor, key));
-                self.borrower.touch_all();
+                self.lender.handle_owner_change(|key| cx.ownership.is_primary(cx.local.actor, key));
+                self.borrower.mark_all_dirty();
                 self.store.set_nodes(cx.ownership.nodes().len());
             }
             // Backups may have lent permits during the pause, so pull their loans before lending.
             MemberEvent::Resumed => {
                 self.former_owners = Owners::default();
-                self.lender.owners_changed(|_| false);
+                self.lender.handle_owner_change(|_| false);
             }
         }
         self.owners_changed_at = cx.now;
@@ -122,24 +122,24 @@ impl Protocol for PermitProtocol {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
-        self.borrower.tick(cx.now);
+        self.borrower.expire_timers(cx.now);
         if cx.now >= self.next_round && self.has_work() {
             self.next_round = cx.now + ROUND_INTERVAL;
             self.run_round(cx);
         }
         self.deliver_loopback(cx);
-        self.has_work().then_some(self.next_round).into_iter().chain(self.borrower.due()).min()
+        self.has_work().then_some(self.next_round).into_iter().chain(self.borrower.next_deadline()).min()
     }
 
     fn maintain(&mut self, cx: &mut Context<'_>) {
         self.store_changed = true;
         self.count_recently_failed(cx);
-        self.borrower.refresh(MAINTENANCE_INTERVAL);
+        self.borrower.schedule_refreshes(MAINTENANCE_INTERVAL);
         self.reclaim_lost_permits(cx);
         if cx.now >= self.next_sweep {
             self.next_sweep = cx.now + SWEEP_INTERVAL;
             self.lender.expire(cx.now);
-            self.pulls.retain(|_, pull| cx.now < pull.sent + SWEEP_INTERVAL);
+            self.pulls.retain(|_, pull| cx.now < pull.sent_at + SWEEP_INTERVAL);
         }
     }
 }
@@ -150,22 +150,22 @@ impl PermitProtocol {
         self.store_changed = true;
     }
 
-    /// Returns the metrics, except for `split`, which belongs to the bandwidth protocol.
+    /// Returns the metrics, except for the number of bandwidth keys, which is left at 0.
     pub(in crate::cluster) fn metrics(&self) -> PermitMetrics {
         let counts = self.lender.counts;
         PermitMetrics {
-            claimed: self.borrower.len() as u64,
-            booked: self.lender.keys() as u64,
-            split: 0,
+            claimed_keys: self.borrower.len() as u64,
+            owned_keys: self.lender.key_count() as u64,
+            bandwidth_keys: 0,
             lent: counts.lent,
             recalled: counts.recalled,
-            full: counts.full,
-            crowded: counts.crowded,
+            limit_reached: counts.full,
+            table_full: counts.dropped_reports,
         }
     }
 
     fn has_work(&self) -> bool {
-        self.store_changed || self.borrower.any_dirty()
+        self.store_changed || self.borrower.has_dirty()
     }
 
     fn run_round(&mut self, cx: &mut Context<'_>) {
@@ -173,7 +173,7 @@ impl PermitProtocol {
             let mut keys = Vec::new();
             self.store.drain(MAX_CHANGES_PER_ROUND, &mut keys);
             for key in keys {
-                self.borrower.touch(key, self.store.usage(key));
+                self.borrower.mark_changed(key, self.store.usage(key));
             }
         }
         for _ in 0..MAX_KEYS_PER_ROUND {

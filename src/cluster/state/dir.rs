@@ -12,26 +12,26 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{SavedGone, State};
+use super::{DepartedMembers, State};
 use crate::base::file::open;
 use crate::base::whole_file::{self, Access};
 use crate::base::{NodeId, time};
-use crate::cluster::overrides::{BackendRow, BanRow, DrainRow, MEMORY, OverrideRow};
+use crate::cluster::overrides::{BackendRow, BanRow, DrainRow, TOMBSTONE_RETENTION, OverrideRow};
 
-const FILE: &str = "state.json";
-const BESIDE: &str = "state.json.new";
-const LOCK: &str = "lock";
+const STATE_FILE: &str = "state.json";
+const TEMP_FILE: &str = "state.json.new";
+const LOCK_FILE: &str = "lock";
 /// The file format version. Files with any other version are rejected.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 /// Maximum file size, far above what the bounded contents can reach.
-const LARGEST: u64 = 64 << 20;
+const MAX_FILE_SIZE: u64 = 64 << 20;
 
 /// The directory is locked by another running node.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "`cluster.state_dir` {0} is used by another running node: give each node a directory of its own"
 )]
-pub struct DirError(PathBuf);
+pub struct DirLockedError(PathBuf);
 
 /// An open state directory, locked for the life of this value.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ pub struct StateDir {
     _lock: Option<File>,
 }
 
-/// Content of the file.
+/// The contents of the state file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SavedState {
     /// The node ID, which lasts as long as the file does.
@@ -55,7 +55,7 @@ pub struct SavedState {
 #[derive(Debug, Serialize, Deserialize)]
 struct StateFile {
     version: u32,
-    /// Hex, as `members` shows it.
+    /// The node ID in hexadecimal, as the `members` command shows it.
     node_id: String,
     /// When the file was written, in RFC 3339 format. Informational only.
     #[serde(default)]
@@ -65,7 +65,7 @@ struct StateFile {
     generation: u64,
     peers: Vec<SavedPeer>,
     #[serde(default)]
-    gone: SavedGone,
+    gone: DepartedMembers,
     #[serde(default, rename = "acts")]
     overrides: SavedOverrides,
 }
@@ -89,7 +89,7 @@ struct SavedPeer {
 
 /// The part that every version of the file has.
 #[derive(Deserialize)]
-struct Versioned {
+struct VersionHeader {
     version: u32,
 }
 
@@ -99,18 +99,18 @@ impl StateDir {
     ///
     /// # Errors
     /// Another process holds the lock.
-    pub fn open(path: &Path) -> Result<StateDir, DirError> {
+    pub fn open(path: &Path) -> Result<StateDir, DirLockedError> {
         if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path) {
             tracing::error!(path = %path.display(), %error, "cannot create `cluster.state_dir`");
         }
-        let lock = options().open(path.join(LOCK)).and_then(|file| match file.try_lock() {
+        let lock = private_file_options().open(path.join(LOCK_FILE)).and_then(|file| match file.try_lock() {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         });
         let lock = match lock {
             Ok(Some(lock)) => Some(lock),
-            Ok(None) => return Err(DirError(path.to_owned())),
+            Ok(None) => return Err(DirLockedError(path.to_owned())),
             Err(error) => {
                 tracing::error!(path = %path.display(), %error, "cannot lock `cluster.state_dir`");
                 None
@@ -124,35 +124,35 @@ impl StateDir {
         &self.path
     }
 
-    /// The saved state, if there is a valid one. A file that cannot be decoded is set aside.
+    /// Returns the saved state, if there is a valid one. An unreadable file is moved aside.
     pub fn read(&self) -> Option<SavedState> {
-        let file = self.path.join(FILE);
-        let text = match read(&file) {
+        let file = self.path.join(STATE_FILE);
+        let text = match read_bounded(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(error) => {
-                self.set_aside(&error.to_string());
+                self.quarantine_file(&error.to_string());
                 return None;
             }
         };
-        match SavedState::of(&text) {
+        match SavedState::decode(&text) {
             Ok(saved) => Some(saved),
-            Err(why) => {
-                self.set_aside(&why);
+            Err(reason) => {
+                self.quarantine_file(&reason);
                 None
             }
         }
     }
 
-    fn set_aside(&self, why: &str) {
-        let file = self.path.join(FILE);
-        let aside = self.path.join(format!("{FILE}.damaged-{}", time::unix_ms()));
-        let kept = match fs::rename(&file, &aside) {
-            Ok(()) => format!("the file was moved to {}", aside.display()),
+    fn quarantine_file(&self, reason: &str) {
+        let file = self.path.join(STATE_FILE);
+        let quarantine_path = self.path.join(format!("{STATE_FILE}.damaged-{}", time::unix_ms()));
+        let outcome = match fs::rename(&file, &quarantine_path) {
+            Ok(()) => format!("the file was moved to {}", quarantine_path.display()),
             Err(error) => format!("the file cannot be moved aside: {error}"),
         };
         tracing::error!(
-            "cannot load the state file {}: {why}; {kept}; starting with a new node ID and \
+            "cannot load the state file {}: {reason}; {outcome}; starting with a new node ID and \
              empty state",
             file.display()
         );
@@ -166,24 +166,24 @@ impl StateDir {
         let bytes = encode(saved)?;
         // The directory may have disappeared, for example after a disk failure.
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
-        let beside = self.path.join(BESIDE);
-        whole_file::replace_by(&beside, &self.path.join(FILE), &bytes, Access::PRIVATE)?;
+        let temp_path = self.path.join(TEMP_FILE);
+        whole_file::replace_by(&temp_path, &self.path.join(STATE_FILE), &bytes, Access::PRIVATE)?;
         File::open(&self.path)?.sync_all()
     }
 }
 
 /// Returns options that create a file with owner-only access.
-fn options() -> OpenOptions {
+fn private_file_options() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     options
 }
 
-fn read(file: &Path) -> io::Result<Vec<u8>> {
+fn read_bounded(file: &Path) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    open(file)?.take(LARGEST + 1).read_to_end(&mut text)?;
-    if text.len() as u64 > LARGEST {
-        return Err(io::Error::other(format!("it is larger than {} MiB", LARGEST >> 20)));
+    open(file)?.take(MAX_FILE_SIZE + 1).read_to_end(&mut text)?;
+    if text.len() as u64 > MAX_FILE_SIZE {
+        return Err(io::Error::other(format!("it is larger than {} MiB", MAX_FILE_SIZE >> 20)));
     }
     Ok(text)
 }
@@ -192,14 +192,14 @@ fn encode(saved: &SavedState) -> io::Result<Vec<u8>> {
     let now = time::unix_ms();
     let peers = &saved.state.peers;
     let content = StateFile {
-        version: VERSION,
+        version: FORMAT_VERSION,
         node_id: saved.node.to_string(),
         saved_at: time::rfc3339(now),
         saved_ms: now,
         generation: saved.state.generation,
         peers: peers.iter().map(|(&address, &seen_ms)| SavedPeer { address, seen_ms }).collect(),
-        gone: saved.state.gone.clone(),
-        overrides: SavedOverrides::of(&saved.overrides),
+        gone: saved.state.departed.clone(),
+        overrides: SavedOverrides::from_rows(&saved.overrides),
     };
     let mut bytes = serde_json::to_vec_pretty(&content)?;
     bytes.push(b'\n');
@@ -211,28 +211,28 @@ impl SavedState {
     ///
     /// # Errors
     /// Returns a message that describes why the file is invalid.
-    pub fn of(text: &[u8]) -> Result<SavedState, String> {
-        let Versioned { version } =
+    pub fn decode(text: &[u8]) -> Result<SavedState, String> {
+        let VersionHeader { version } =
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
-        if version != VERSION {
+        if version != FORMAT_VERSION {
             return Err(format!(
-                "it has format version {version}, but this binary reads version {VERSION}"
+                "it has format version {version}, but this binary reads version {FORMAT_VERSION}"
             ));
         }
         let content: StateFile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let node = u64::from_str_radix(&content.node_id, 16).ok().filter(|node| *node != 0);
         let node = node.ok_or_else(|| format!("`{}` is not a node ID", content.node_id))?;
         let peers = content.peers.iter().map(|peer| (peer.address, peer.seen_ms)).collect();
-        let mut state = State { generation: content.generation, peers, gone: content.gone };
+        let mut state = State { generation: content.generation, peers, departed: content.gone };
         let now = time::unix_ms();
         state.prune(now);
-        let overrides = content.overrides.after(now.saturating_sub(content.saved_ms));
+        let overrides = content.overrides.into_aged_rows(now.saturating_sub(content.saved_ms));
         Ok(SavedState { node: NodeId(node), state, overrides })
     }
 }
 
 impl SavedOverrides {
-    fn of(rows: &[OverrideRow]) -> Self {
+    fn from_rows(rows: &[OverrideRow]) -> Self {
         let mut content = SavedOverrides::default();
         for row in rows.iter().cloned() {
             match row {
@@ -248,14 +248,14 @@ impl SavedOverrides {
         content
     }
 
-    /// Returns the overrides with their remaining times reduced by the `gone` milliseconds since
-    /// they were saved. A clock that was set back only makes `gone` too small.
-    fn after(self, gone: u64) -> Vec<OverrideRow> {
-        let all = self.bans.len() + self.drains.len() + self.backends.len();
-        if gone > MEMORY.as_millis() as u64 {
-            if all > 0 {
+    /// Returns the overrides with their remaining times reduced by `elapsed_ms`, the time since
+    /// they were saved. A clock that was set back only makes `elapsed_ms` too small.
+    fn into_aged_rows(self, elapsed_ms: u64) -> Vec<OverrideRow> {
+        let count = self.bans.len() + self.drains.len() + self.backends.len();
+        if elapsed_ms > TOMBSTONE_RETENTION.as_millis() as u64 {
+            if count > 0 {
                 tracing::warn!(
-                    overrides = all,
+                    overrides = count,
                     "discarding saved overrides: they are more than a week old and may have been \
                      removed since"
                 );
@@ -269,8 +269,8 @@ impl SavedOverrides {
             bans.chain(drains).chain(self.backends.into_iter().map(OverrideRow::Backend)).collect();
         for row in &mut rows {
             let stamp = row.stamp_mut();
-            for left in [&mut stamp.left_ms, &mut stamp.keep_ms].into_iter().flatten() {
-                *left = left.saturating_sub(gone);
+            for remaining_ms in [&mut stamp.left_ms, &mut stamp.keep_ms].into_iter().flatten() {
+                *remaining_ms = remaining_ms.saturating_sub(elapsed_ms);
             }
         }
         rows

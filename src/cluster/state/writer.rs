@@ -14,25 +14,25 @@ use super::dir::{SavedState, StateDir};
 use crate::base::{NodeId, time};
 use crate::cluster::overrides::Overrides;
 
-/// Log target of this file, kept from 0.1.0.
-const LOG: &str = "tidegate::cluster::state::keeper";
+/// Log target. It differs from the module path because `log.level` filters may name it.
+const LOG_TARGET: &str = "tidegate::cluster::state::keeper";
 
 /// Minimum interval between writes, so that a burst of changes does not cause a burst of fsyncs.
-const BETWEEN: Duration = Duration::from_secs(1);
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between writes. The next start infers the downtime from the file's age.
-const RARELY: Duration = Duration::from_secs(3600);
+const MAX_WRITE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Initial and maximum delays before retrying a failed write.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LAST_RETRY: Duration = Duration::from_secs(60);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Timeout for the final write, so that a hung disk cannot block shutdown.
-const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Counts of writes, and the last error.
 #[derive(Debug, Default)]
 pub struct WriterStatus {
     written: AtomicU64,
     errors: AtomicU64,
-    fault: Mutex<Option<String>>,
+    last_error: Mutex<Option<String>>,
 }
 
 impl WriterStatus {
@@ -47,8 +47,8 @@ impl WriterStatus {
     }
 
     /// Returns the error of the last write, or `None` if it succeeded.
-    pub fn fault(&self) -> Option<String> {
-        self.fault.lock().clone()
+    pub fn last_error(&self) -> Option<String> {
+        self.last_error.lock().clone()
     }
 }
 
@@ -56,8 +56,8 @@ impl WriterStatus {
 #[derive(Debug, Default)]
 struct Pending {
     newest: Option<State>,
-    ending: bool,
-    ended: bool,
+    stopping: bool,
+    stopped: bool,
 }
 
 #[derive(Debug, Default)]
@@ -88,13 +88,13 @@ impl StateWriter {
         let thread = Builder::new().name("state".to_owned()).spawn({
             let shared = Arc::clone(&shared);
             move || {
-                run(&shared, |state| {
+                run_write_loop(&shared, |state| {
                     let overrides = overrides.rows(time::now());
                     dir.write(&SavedState { node, state: state.clone(), overrides })
                 });
                 // Release the directory lock first, so that the next writer can acquire it.
                 drop(dir);
-                shared.pending.lock().ended = true;
+                shared.pending.lock().stopped = true;
                 shared.changed.notify_all();
             }
         })?;
@@ -116,17 +116,17 @@ impl StateWriter {
 impl Drop for StateWriter {
     fn drop(&mut self) {
         let mut pending = self.shared.pending.lock();
-        pending.ending = true;
+        pending.stopping = true;
         self.shared.changed.notify_all();
-        let waited = self.shared.changed.wait_while_for(
+        let wait_result = self.shared.changed.wait_while_for(
             &mut pending,
-            |pending| !pending.ended,
-            LAST_WRITE_TIMEOUT,
+            |pending| !pending.stopped,
+            FINAL_WRITE_TIMEOUT,
         );
         drop(pending);
-        if waited.timed_out() {
+        if wait_result.timed_out() {
             tracing::warn!(
-                target: LOG,
+                target: LOG_TARGET,
                 "timed out writing to `cluster.state_dir`; shutting down without waiting"
             );
         } else if let Some(thread) = self.thread.take() {
@@ -135,48 +135,48 @@ impl Drop for StateWriter {
     }
 }
 
-fn run(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
-    let mut last: Option<State> = None;
-    let mut retry = FIRST_RETRY;
+fn run_write_loop(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
+    let mut last_state: Option<State> = None;
+    let mut retry_delay = INITIAL_RETRY_DELAY;
     loop {
-        let ending = {
+        let stopping = {
             let mut pending = shared.pending.lock();
-            let idle = |pending: &mut Pending| pending.newest.is_none() && !pending.ending;
-            shared.changed.wait_while_for(&mut pending, idle, RARELY);
+            let idle = |pending: &mut Pending| pending.newest.is_none() && !pending.stopping;
+            shared.changed.wait_while_for(&mut pending, idle, MAX_WRITE_INTERVAL);
             let newest = pending.newest.take();
-            if newest.is_none() && pending.ending {
+            if newest.is_none() && pending.stopping {
                 return;
             }
-            last = newest.or(last);
-            pending.ending
+            last_state = newest.or(last_state);
+            pending.stopping
         };
-        let Some(state) = &last else { continue };
-        let pause = match write(state) {
+        let Some(state) = &last_state else { continue };
+        let delay = match write(state) {
             Ok(()) => {
                 shared.status.written.fetch_add(1, Relaxed);
-                if shared.status.fault.lock().take().is_some() {
-                    tracing::info!(target: LOG, "writes to `cluster.state_dir` recovered");
+                if shared.status.last_error.lock().take().is_some() {
+                    tracing::info!(target: LOG_TARGET, "writes to `cluster.state_dir` recovered");
                 }
-                retry = FIRST_RETRY;
-                BETWEEN
+                retry_delay = INITIAL_RETRY_DELAY;
+                MIN_WRITE_INTERVAL
             }
             Err(error) => {
                 shared.status.errors.fetch_add(1, Relaxed);
-                let before = shared.status.fault.lock().replace(error.to_string());
-                if before.is_none() {
-                    tracing::error!(target: LOG, %error, "cannot write to `cluster.state_dir`; the node keeps running and will retry");
+                let previous_error = shared.status.last_error.lock().replace(error.to_string());
+                if previous_error.is_none() {
+                    tracing::error!(target: LOG_TARGET, %error, "cannot write to `cluster.state_dir`; the node keeps running and will retry");
                 }
                 shared.pending.lock().newest.get_or_insert_with(|| state.clone());
-                let pause = retry;
-                retry = (retry * 2).min(LAST_RETRY);
-                pause
+                let delay = retry_delay;
+                retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
+                delay
             }
         };
-        if ending {
+        if stopping {
             return;
         }
         let mut pending = shared.pending.lock();
-        shared.changed.wait_while_for(&mut pending, |pending| !pending.ending, pause);
+        shared.changed.wait_while_for(&mut pending, |pending| !pending.stopping, delay);
     }
 }
 
@@ -190,26 +190,26 @@ mod tests {
         State { generation, ..State::default() }
     }
 
-    fn until(what: &str, mut holds: impl FnMut() -> bool) {
-        let began = time::now();
-        while !holds() {
-            assert!(began.elapsed() < Duration::from_secs(20), "waited in vain: {what}");
+    fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+        let start = time::now();
+        while !condition() {
+            assert!(start.elapsed() < Duration::from_secs(20), "timed out waiting until: {description}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     #[test]
-    fn the_newest_state_is_on_disk_when_the_writer_is_gone_and_the_lock_is_free() {
-        let home = tempfile::tempdir().unwrap();
+    fn drop_writes_newest_state_and_releases_lock() {
+        let temp_dir = tempfile::tempdir().unwrap();
         let writer =
-            StateWriter::start(StateDir::open(home.path()).unwrap(), NodeId(7), Overrides::empty())
+            StateWriter::start(StateDir::open(temp_dir.path()).unwrap(), NodeId(7), Overrides::empty())
                 .unwrap();
         let status = writer.status();
         for generation in 1..=1000 {
             writer.save(state(generation));
         }
         drop(writer);
-        let saved = StateDir::open(home.path()).unwrap().read().unwrap();
+        let saved = StateDir::open(temp_dir.path()).unwrap().read().unwrap();
         assert_eq!(
             saved,
             SavedState { node: NodeId(7), state: state(1000), overrides: Vec::new() }
@@ -218,9 +218,9 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_fails_is_counted_and_tried_again() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("dir");
+    fn failed_write_is_counted_and_retried() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("dir");
         let writer =
             StateWriter::start(StateDir::open(&path).unwrap(), NodeId(7), Overrides::empty())
                 .unwrap();
@@ -229,11 +229,11 @@ mod tests {
         fs::write(&path, "in the way").unwrap();
         writer.save(state(5));
         let status = writer.status();
-        until("the fault is seen", || status.fault().is_some());
+        wait_until("the write fails", || status.last_error().is_some());
         assert!(status.errors() >= 1 && status.written() == 0);
         fs::remove_file(&path).unwrap();
-        until("it is written after all", || status.written() == 1);
-        assert_eq!(status.fault(), None);
+        wait_until("the retry succeeds", || status.written() == 1);
+        assert_eq!(status.last_error(), None);
         drop(writer);
         assert_eq!(StateDir::open(&path).unwrap().read().unwrap().state, state(5));
     }

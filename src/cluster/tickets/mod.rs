@@ -6,6 +6,6 @@ mod rotation;
 
 pub(super) use protocol::TicketProtocol;
 pub use rotation::{
-    LocalRotation, MOST_PER_EPOCH, MakerRank, MergeResult, RandomSource, Rotation, SETTLE, rank,
+    LocalRotation, MAX_SECRETS_PER_EPOCH, GeneratorRank, MergeResult, RandomSource, Rotation, PROPAGATION_DELAY, rank,
     system_random,
 };

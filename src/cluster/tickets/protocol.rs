@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::rotation::{MakerRank, MergeResult, RandomSource, Rotation, generate, rank};
+use super::rotation::{GeneratorRank, MergeResult, RandomSource, Rotation, generate, rank};
 use crate::cluster::anti_entropy::{AntiEntropy, Timing};
 use crate::cluster::io::{MachineDeps, Setup};
 use crate::cluster::membership::identity::Identity;
@@ -16,9 +16,9 @@ use crate::cluster::wire::{Kind, Reason, pack};
 use crate::net::tls::{TicketKeys, TicketSecret};
 
 /// Log target. It differs from the module path because `log.level` filters may name it.
-const LOG: &str = "tidegate::cluster::machine::tickets";
+const LOG_TARGET: &str = "tidegate::cluster::machine::tickets";
 
-/// How often a new secret is sent, 100 ms apart. At 5% loss, six in a million are missed.
+/// How many times a new secret is sent, 100 ms apart. At 5% loss, six in a million are missed.
 const TRANSMISSIONS: u32 = 4;
 
 const TIMING: Timing = Timing {
@@ -45,9 +45,9 @@ impl Protocol for TicketProtocol {
         TicketProtocol {
             published: Arc::clone(&deps.tickets),
             random: Arc::clone(&deps.random),
-            epoch_length: setup.ticket_span,
-            has_seeds: setup.seeds,
-            rotation: Rotation::new(setup.unix_ms, setup.ticket_span, &deps.tickets.current()),
+            epoch_length: setup.ticket_lifetime,
+            has_seeds: setup.has_seeds,
+            rotation: Rotation::new(setup.unix_ms, setup.ticket_lifetime, &deps.tickets.current()),
             unsent: Vec::new(),
             anti_entropy: AntiEntropy::new(TIMING, now),
         }
@@ -74,7 +74,7 @@ impl Protocol for TicketProtocol {
         let mut peers = cx.peers();
         peers.retain(|peer| cx.encrypts_to(peer.actor));
         self.rotate(cx, &peers);
-        if cx.sessions.is_none() || cx.local.left {
+        if cx.sessions.is_none() || cx.local.has_left {
             return;
         }
         for payload in pack(self.unsent.iter().map(|(secret, _)| encode(secret))) {
@@ -104,7 +104,7 @@ impl Protocol for TicketProtocol {
     fn merge_state(&mut self, cx: &mut Context<'_>, from: Identity, records: &[Record]) {
         for record in records {
             if let Received::Rejected(reason) = self.receive(cx, from, record) {
-                cx.outbox.traffic.drop(reason);
+                cx.outbox.traffic.record_dropped(reason);
             }
         }
     }
@@ -120,34 +120,34 @@ impl TicketProtocol {
     fn rotate(&mut self, cx: &Context<'_>, peers: &[Identity]) {
         let shared = cx.sessions.is_some();
         let expects_peers =
-            shared && (self.has_seeds || cx.members.rows().any(|row| row.state.active()));
+            shared && (self.has_seeds || cx.members.rows().any(|row| row.state.is_active()));
         let local_rank = |epoch| {
             if !expects_peers {
-                return MakerRank::Alone;
+                return GeneratorRank::Alone;
             }
             let peers = peers.iter().map(|peer| peer.actor.node);
-            MakerRank::Behind(rank(epoch, cx.local.actor.node, peers))
+            GeneratorRank::Behind(rank(epoch, cx.local.actor.node, peers))
         };
-        let due = self.rotation.advance(cx.unix_ms, local_rank).filter(|_| !cx.local.left);
-        if let Some(secret) = due.and_then(|epoch| generate(&self.random, epoch)) {
-            tracing::debug!(target: LOG, ?secret, "generated a session ticket secret");
+        let epoch_to_generate = self.rotation.advance(cx.unix_ms, local_rank).filter(|_| !cx.local.has_left);
+        if let Some(secret) = epoch_to_generate.and_then(|epoch| generate(&self.random, epoch)) {
+            tracing::debug!(target: LOG_TARGET, ?secret, "generated a session ticket secret");
             self.rotation.merge(cx.unix_ms, secret.clone());
-            self.rotation.advance(cx.unix_ms, |_| MakerRank::Behind(u32::MAX));
+            self.rotation.advance(cx.unix_ms, |_| GeneratorRank::Behind(u32::MAX));
             self.unsent.push((secret, TRANSMISSIONS));
             self.anti_entropy.speed_up(cx.now);
         }
-        self.published.publish(self.rotation.set(shared));
+        self.published.publish(self.rotation.ticket_set(shared));
     }
 
     fn digest(&self, cx: &Context<'_>, is_reply: bool) -> Record {
         let epoch = self.rotation.epoch(cx.unix_ms);
-        let sums = [epoch.saturating_sub(1), epoch, epoch + 1].map(|of| self.rotation.digest(of));
-        Record::TicketsDigest(TicketsDigest { epoch, sums, answer: is_reply })
+        let sums = [epoch.saturating_sub(1), epoch, epoch + 1].map(|sum_epoch| self.rotation.digest(sum_epoch));
+        Record::TicketsDigest(TicketsDigest { epoch, sums, is_reply })
     }
 
     fn send_digest(&self, cx: &mut Context<'_>, peer: Identity, is_reply: bool) {
         if cx.encrypts_to(peer.actor) {
-            let digest = self.digest(cx, is_reply).bytes();
+            let digest = self.digest(cx, is_reply).to_bytes();
             cx.outbox.send(Kind::Tickets, &[peer], digest);
         }
     }
@@ -155,13 +155,13 @@ impl TicketProtocol {
     fn receive_digest(&mut self, cx: &mut Context<'_>, peer: Identity, digest: &TicketsDigest) {
         let Some(secrets) = self.diff(cx, digest) else { return };
         self.anti_entropy.speed_up(cx.now);
-        if cx.local.left || !self.anti_entropy.admit_repair(cx.now) {
+        if cx.local.has_left || !self.anti_entropy.admit_repair(cx.now) {
             return;
         }
         for payload in pack(secrets) {
             cx.outbox.send(Kind::Tickets, &[peer], payload);
         }
-        if !digest.answer {
+        if !digest.is_reply {
             self.send_digest(cx, peer, true);
         }
     }
@@ -173,8 +173,8 @@ impl TicketProtocol {
         let differs =
             |epoch: &u64| remote.sum(*epoch).is_some_and(|sum| sum != rotation.digest(*epoch));
         let epochs: Vec<u64> =
-            Rotation::window(rotation.epoch(cx.unix_ms)).filter(differs).collect();
-        let secrets = epochs.iter().flat_map(|epoch| rotation.of(*epoch)).map(encode).collect();
+            Rotation::retained_epochs(rotation.epoch(cx.unix_ms)).filter(differs).collect();
+        let secrets = epochs.iter().flat_map(|epoch| rotation.secrets_of(*epoch)).map(encode).collect();
         (!epochs.is_empty()).then_some(secrets)
     }
 
@@ -183,9 +183,9 @@ impl TicketProtocol {
             MergeResult::New => {
                 self.anti_entropy.speed_up(cx.now);
                 // Publish immediately, so that tickets encrypted with it can be decrypted.
-                self.published.publish(self.rotation.set(true));
+                self.published.publish(self.rotation.ticket_set(true));
             }
-            MergeResult::Nothing => {}
+            MergeResult::Ignored => {}
             MergeResult::TooEarly => return Err(Reason::FutureGeneration),
         }
         Ok(())
@@ -193,5 +193,5 @@ impl TicketProtocol {
 }
 
 fn encode(secret: &TicketSecret) -> Vec<u8> {
-    Record::Ticket(secret.into()).bytes()
+    Record::Ticket(secret.into()).to_bytes()
 }

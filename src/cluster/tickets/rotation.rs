@@ -4,8 +4,8 @@
 //! ```text
 //!   epoch 7                              epoch 8                              epoch 9
 //!   |-------------- half ---------------|-------------- half ---------------|------
-//!   7's secret seals                     8's seals, 7's opens                 7's is forgotten
-//!                  8's is made and sent                 9's is made and sent
+//!   secret 7 encrypts                    8 encrypts, 7 decrypts               7 is removed
+//!                  8 is generated and sent              9 is generated and sent
 //! ```
 //!
 //! Epochs follow the wall clock. The next epoch's secret is generated half an epoch ahead, so all
@@ -24,19 +24,19 @@ use crate::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 
 /// Maximum secrets per epoch. The secrets with the smallest IDs are kept, so all nodes keep the
 /// same set.
-pub const MOST_PER_EPOCH: usize = 32;
+pub const MAX_SECRETS_PER_EPOCH: usize = 32;
 /// Delay before a secret received during its own epoch is used for encryption, so that the other
 /// nodes receive it first.
-pub const SETTLE: Duration = Duration::from_secs(10);
+pub const PROPAGATION_DELAY: Duration = Duration::from_secs(10);
 /// How long a node without a current secret waits for the cluster's before generating its own.
-const PATIENCE: Duration = Duration::from_secs(3);
+const MISSING_SECRET_TIMEOUT: Duration = Duration::from_secs(3);
 /// Additional wait per rank before a missing secret is generated.
-const STAGGER: Duration = Duration::from_secs(2);
+const DELAY_PER_RANK: Duration = Duration::from_secs(2);
 /// Maximum rank that adds to the wait.
-const MOST_WAITED: u32 = 20;
-/// Each rank waits an additional `1 / PARTS` of an epoch before generating the next epoch's secret.
-/// This is five minutes, which exceeds the expected clock skew.
-const PARTS: u32 = 72;
+const MAX_DELAY_RANK: u32 = 20;
+/// Each rank waits an additional `1 / RANK_DELAY_DIVISOR` of an epoch before generating the next
+/// epoch's secret. This is five minutes, which exceeds the expected clock skew.
+const RANK_DELAY_DIVISOR: u32 = 72;
 
 /// Fills a slice with secure random bytes. Returns `false` if none are currently available.
 pub type RandomSource = Arc<dyn Fn(&mut [u8]) -> bool + Send + Sync>;
@@ -48,18 +48,18 @@ pub fn system_random() -> RandomSource {
 
 /// This node's rank among the nodes that could generate a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MakerRank {
+pub enum GeneratorRank {
     /// There are no other nodes.
     Alone,
     /// The number of nodes ranked ahead of this node.
     Behind(u32),
 }
 
-/// Returns how many of `nodes` rank ahead of `own` for generating the secret of `epoch`. Rendezvous
+/// Returns how many of `nodes` rank ahead of `local` for generating the secret of `epoch`. Rendezvous
 /// hashing gives all nodes the same order, and varies it between epochs.
-pub fn rank(epoch: u64, own: NodeId, nodes: impl Iterator<Item = NodeId>) -> u32 {
+pub fn rank(epoch: u64, local: NodeId, nodes: impl Iterator<Item = NodeId>) -> u32 {
     let score = |node: NodeId| (stable_hash(epoch, &node.0.to_be_bytes()), node);
-    nodes.filter(|node| score(*node) > score(own)).count() as u32
+    nodes.filter(|node| score(*node) > score(local)).count() as u32
 }
 
 /// Result of merging a peer's secret.
@@ -68,17 +68,17 @@ pub enum MergeResult {
     /// The secret was stored.
     New,
     /// The secret is already known or expired, or its epoch has too many secrets.
-    Nothing,
+    Ignored,
     /// The secret is for an epoch after the next one, which no correct clock would produce.
     TooEarly,
 }
 
-/// The secrets that a node knows. Times are milliseconds since 1970.
+/// The secrets that a node knows. Times are in Unix milliseconds.
 #[derive(Debug)]
 pub struct Rotation {
-    span_ms: u64,
-    known: BTreeMap<u64, BTreeMap<[u8; 16], KnownSecret>>,
-    sealing: Option<Sealing>,
+    epoch_length_ms: u64,
+    secrets: BTreeMap<u64, BTreeMap<[u8; 16], KnownSecret>>,
+    active: Option<ActiveSecret>,
     /// When the current epoch's secret was first found to be missing.
     missing_since: Option<u64>,
     /// When the current epoch's secret was first found to be present.
@@ -88,43 +88,44 @@ pub struct Rotation {
 #[derive(Debug)]
 struct KnownSecret {
     secret: TicketSecret,
-    since: u64,
+    received_at: u64,
 }
 
+/// The secret that encrypts new tickets.
 #[derive(Clone, Copy, Debug)]
-struct Sealing {
+struct ActiveSecret {
     epoch: u64,
     id: [u8; 16],
     since: u64,
 }
 
 impl Rotation {
-    /// Starts with the secrets that were `left` in use before a restart. `span` is the epoch
-    /// length, usually [`TICKET_LIFETIME`].
-    pub fn new(unix_ms: u64, span: Duration, left: &TicketSet) -> Rotation {
-        let span_ms = (span.as_millis() as u64).max(1);
-        let known = BTreeMap::new();
+    /// Starts with the `previous` secrets, which were in use before a restart. `epoch_length` is
+    /// usually [`TICKET_LIFETIME`].
+    pub fn new(unix_ms: u64, epoch_length: Duration, previous: &TicketSet) -> Rotation {
+        let epoch_length_ms = (epoch_length.as_millis() as u64).max(1);
+        let secrets = BTreeMap::new();
         let mut rotation =
-            Rotation { span_ms, known, sealing: None, missing_since: None, present_since: None };
-        for secret in &left.secrets {
-            rotation.keep(unix_ms, left.since_ms, secret.clone());
+            Rotation { epoch_length_ms, secrets, active: None, missing_since: None, present_since: None };
+        for secret in &previous.secrets {
+            rotation.insert_secret(unix_ms, previous.since_ms, secret.clone());
         }
-        let sealing = left.secrets.iter().find(|secret| Some(secret.id) == left.sealing);
-        rotation.sealing = sealing.map(|secret| Sealing {
+        let active = previous.secrets.iter().find(|secret| Some(secret.id) == previous.sealing);
+        rotation.active = active.map(|secret| ActiveSecret {
             epoch: secret.epoch,
             id: secret.id,
-            since: left.since_ms,
+            since: previous.since_ms,
         });
         rotation
     }
 
-    /// The epoch at this time.
+    /// Returns the epoch that contains `unix_ms`.
     pub fn epoch(&self, unix_ms: u64) -> u64 {
-        unix_ms / self.span_ms
+        unix_ms / self.epoch_length_ms
     }
 
     /// Returns the epochs whose secrets are kept during `epoch`: the previous, current and next.
-    pub fn window(epoch: u64) -> std::ops::RangeInclusive<u64> {
+    pub fn retained_epochs(epoch: u64) -> std::ops::RangeInclusive<u64> {
         epoch.saturating_sub(1)..=epoch.saturating_add(1)
     }
 
@@ -133,106 +134,107 @@ impl Rotation {
         if secret.epoch > self.epoch(unix_ms).saturating_add(1) {
             return MergeResult::TooEarly;
         }
-        if self.keep(unix_ms, unix_ms, secret) { MergeResult::New } else { MergeResult::Nothing }
+        if self.insert_secret(unix_ms, unix_ms, secret) { MergeResult::New } else { MergeResult::Ignored }
     }
 
-    fn keep(&mut self, unix_ms: u64, since: u64, secret: TicketSecret) -> bool {
-        if !Self::window(self.epoch(unix_ms)).contains(&secret.epoch) {
+    /// Stores a secret, and returns whether it is new and was kept.
+    fn insert_secret(&mut self, unix_ms: u64, received_at: u64, secret: TicketSecret) -> bool {
+        if !Self::retained_epochs(self.epoch(unix_ms)).contains(&secret.epoch) {
             return false;
         }
-        let all = self.known.entry(secret.epoch).or_default();
-        if all.contains_key(&secret.id) {
+        let epoch_secrets = self.secrets.entry(secret.epoch).or_default();
+        if epoch_secrets.contains_key(&secret.id) {
             return false;
         }
         let id = secret.id;
-        all.insert(id, KnownSecret { secret, since });
-        if all.len() > MOST_PER_EPOCH {
-            all.pop_last();
+        epoch_secrets.insert(id, KnownSecret { secret, received_at });
+        if epoch_secrets.len() > MAX_SECRETS_PER_EPOCH {
+            epoch_secrets.pop_last();
         }
-        all.contains_key(&id)
+        epoch_secrets.contains_key(&id)
     }
 
     /// Removes expired secrets and selects the encryption secret. Returns the epoch for which this
     /// node should generate a secret now, if any. `rank` gives this node's rank for an epoch.
-    pub fn advance(&mut self, unix_ms: u64, rank: impl Fn(u64) -> MakerRank) -> Option<u64> {
+    pub fn advance(&mut self, unix_ms: u64, rank: impl Fn(u64) -> GeneratorRank) -> Option<u64> {
         let epoch = self.epoch(unix_ms);
-        self.known.retain(|of, _| Self::window(epoch).contains(of));
-        self.choose(unix_ms, epoch);
+        self.secrets.retain(|secret_epoch, _| Self::retained_epochs(epoch).contains(secret_epoch));
+        self.select_active(unix_ms, epoch);
         let ms = |time: Duration| time.as_millis() as u64;
-        if !self.has(epoch) {
+        if !self.has_secret(epoch) {
             self.present_since = None;
             let since = *self.missing_since.get_or_insert(unix_ms);
-            let patience = match rank(epoch) {
-                MakerRank::Alone => 0,
-                MakerRank::Behind(before) => ms(PATIENCE + STAGGER * before.min(MOST_WAITED)),
+            let timeout_ms = match rank(epoch) {
+                GeneratorRank::Alone => 0,
+                GeneratorRank::Behind(nodes_ahead) => ms(MISSING_SECRET_TIMEOUT + DELAY_PER_RANK * nodes_ahead.min(MAX_DELAY_RANK)),
             };
-            return (unix_ms.saturating_sub(since) >= patience).then_some(epoch);
+            return (unix_ms.saturating_sub(since) >= timeout_ms).then_some(epoch);
         }
         self.missing_since = None;
         let since = *self.present_since.get_or_insert(unix_ms);
-        if self.has(epoch + 1) {
+        if self.has_secret(epoch + 1) {
             return None;
         }
         // A node that has just joined may not have received the existing secret yet.
-        let half = epoch.saturating_mul(self.span_ms).saturating_add(self.span_ms / 2);
-        let from = half.max(since.saturating_add(ms(SETTLE)));
+        let midpoint = epoch.saturating_mul(self.epoch_length_ms).saturating_add(self.epoch_length_ms / 2);
+        let earliest = midpoint.max(since.saturating_add(ms(PROPAGATION_DELAY)));
         let wait = match rank(epoch + 1) {
-            MakerRank::Alone => 0,
-            MakerRank::Behind(before) => {
-                self.span_ms / u64::from(PARTS) * u64::from(before.min(MOST_WAITED))
+            GeneratorRank::Alone => 0,
+            GeneratorRank::Behind(nodes_ahead) => {
+                self.epoch_length_ms / u64::from(RANK_DELAY_DIVISOR) * u64::from(nodes_ahead.min(MAX_DELAY_RANK))
             }
         };
-        (unix_ms >= from.saturating_add(wait)).then_some(epoch + 1)
+        (unix_ms >= earliest.saturating_add(wait)).then_some(epoch + 1)
     }
 
-    /// Selects the encryption secret: the settled secret of the current epoch with the smallest ID.
-    /// If none has settled, it prefers the epoch's secret already in use, and then the smallest ID.
-    /// If the epoch has no secret, the secret in use remains selected for as long as it is kept.
-    fn choose(&mut self, unix_ms: u64, epoch: u64) {
-        let settle = SETTLE.as_millis() as u64;
-        let in_use = self.sealing;
-        let all = self.known.get(&epoch).filter(|all| !all.is_empty());
-        let chosen = match all {
-            Some(all) => {
-                let settled = |known: &&KnownSecret| unix_ms.saturating_sub(known.since) >= settle;
-                let settled = all.values().find(settled).map(|known| known.secret.id);
-                let kept = in_use.map(|sealing| sealing.id).filter(|id| all.contains_key(id));
-                let id = settled.or(kept).or_else(|| all.keys().next().copied());
+    /// Selects the encryption secret: the current epoch's secret with the smallest ID that has had
+    /// time to propagate. Failing that, it prefers the epoch's secret already in use, and then the
+    /// smallest ID. If the epoch has no secret, the secret in use stays selected while it is kept.
+    fn select_active(&mut self, unix_ms: u64, epoch: u64) {
+        let propagation_ms = PROPAGATION_DELAY.as_millis() as u64;
+        let in_use = self.active;
+        let epoch_secrets = self.secrets.get(&epoch).filter(|epoch_secrets| !epoch_secrets.is_empty());
+        let chosen = match epoch_secrets {
+            Some(epoch_secrets) => {
+                let is_propagated = |entry: &&KnownSecret| unix_ms.saturating_sub(entry.received_at) >= propagation_ms;
+                let propagated_id = epoch_secrets.values().find(is_propagated).map(|entry| entry.secret.id);
+                let in_use_id = in_use.map(|active| active.id).filter(|id| epoch_secrets.contains_key(id));
+                let id = propagated_id.or(in_use_id).or_else(|| epoch_secrets.keys().next().copied());
                 id.map(|id| (epoch, id))
             }
-            None => in_use.map(|sealing| (sealing.epoch, sealing.id)).filter(|(epoch, id)| {
-                self.known.get(epoch).is_some_and(|all| all.contains_key(id))
+            None => in_use.map(|active| (active.epoch, active.id)).filter(|(epoch, id)| {
+                self.secrets.get(epoch).is_some_and(|epoch_secrets| epoch_secrets.contains_key(id))
             }),
         };
-        self.sealing = chosen.map(|(epoch, id)| match in_use {
-            Some(sealing) if sealing.id == id => sealing,
-            _ => Sealing { epoch, id, since: unix_ms },
+        self.active = chosen.map(|(epoch, id)| match in_use {
+            Some(active) if active.id == id => active,
+            _ => ActiveSecret { epoch, id, since: unix_ms },
         });
     }
 
-    fn has(&self, epoch: u64) -> bool {
-        self.known.get(&epoch).is_some_and(|all| !all.is_empty())
+    fn has_secret(&self, epoch: u64) -> bool {
+        self.secrets.get(&epoch).is_some_and(|epoch_secrets| !epoch_secrets.is_empty())
     }
 
     /// All secrets in use.
-    pub fn set(&self, shared: bool) -> TicketSet {
-        let secrets = self.known.values().flat_map(|all| all.values());
+    pub fn ticket_set(&self, shared: bool) -> TicketSet {
+        let secrets = self.secrets.values().flat_map(|epoch_secrets| epoch_secrets.values());
         TicketSet {
-            secrets: secrets.map(|known| known.secret.clone()).collect(),
-            sealing: self.sealing.map(|sealing| sealing.id),
-            since_ms: self.sealing.map_or(0, |sealing| sealing.since),
+            secrets: secrets.map(|entry| entry.secret.clone()).collect(),
+            sealing: self.active.map(|active| active.id),
+            since_ms: self.active.map_or(0, |active| active.since),
             shared,
         }
     }
 
     /// Secrets of an epoch.
-    pub fn of(&self, epoch: u64) -> impl Iterator<Item = &TicketSecret> {
-        self.known.get(&epoch).into_iter().flat_map(|all| all.values()).map(|known| &known.secret)
+    pub fn secrets_of(&self, epoch: u64) -> impl Iterator<Item = &TicketSecret> {
+        self.secrets.get(&epoch).into_iter().flat_map(|epoch_secrets| epoch_secrets.values()).map(|entry| &entry.secret)
     }
 
     /// Returns an order-independent digest of an epoch's secrets, or 0 if there are none.
     pub fn digest(&self, epoch: u64) -> u64 {
-        let hashes = self.of(epoch).map(|secret| stable_hash(epoch, &secret.id));
+        let hashes = self.secrets_of(epoch).map(|secret| stable_hash(epoch, &secret.id));
         hashes.fold(0, u64::wrapping_add)
     }
 }
@@ -244,18 +246,18 @@ pub struct LocalRotation {
 }
 
 impl LocalRotation {
-    /// Starts with the secrets that were `left` in use before a restart.
-    pub fn new(unix_ms: u64, left: &TicketSet, random: RandomSource) -> LocalRotation {
-        LocalRotation { rotation: Rotation::new(unix_ms, TICKET_LIFETIME, left), random }
+    /// Starts with the `previous` secrets, which were in use before a restart.
+    pub fn new(unix_ms: u64, previous: &TicketSet, random: RandomSource) -> LocalRotation {
+        LocalRotation { rotation: Rotation::new(unix_ms, TICKET_LIFETIME, previous), random }
     }
 
     /// Returns the secrets now in use. Call this every few seconds.
     pub fn advance(&mut self, unix_ms: u64) -> TicketSet {
-        while let Some(epoch) = self.rotation.advance(unix_ms, |_| MakerRank::Alone) {
+        while let Some(epoch) = self.rotation.advance(unix_ms, |_| GeneratorRank::Alone) {
             let Some(secret) = generate(&self.random, epoch) else { break };
             self.rotation.merge(unix_ms, secret);
         }
-        self.rotation.set(false)
+        self.rotation.ticket_set(false)
     }
 }
 

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 use crate::base::Actor;
 
 /// Maximum datagrams per second accepted from one member.
-const PER_PEER: u32 = 10_000;
+const MAX_RATE_PER_MEMBER: u32 = 10_000;
 /// Maximum datagrams per second that a node sends.
-const MOST_DATAGRAMS: f64 = 10_000.0;
+const MAX_SEND_RATE: f64 = 10_000.0;
 /// Maximum datagrams per second accepted from all non-members combined.
-const NON_MEMBERS: u32 = 500;
+const MAX_NON_MEMBER_RATE: u32 = 500;
 /// Maximum key derivations (3 µs each) per second for datagrams from unknown senders, which include
 /// most forgeries. The limit costs about 1% of a core. It is far more than joining nodes need, so a
 /// smaller flood does not block them.
-const TRIALS: f64 = 4000.0;
+const MAX_KEY_DERIVATION_RATE: f64 = 4000.0;
 
 /// Determines which traffic is throttled when the send budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,117 +31,117 @@ pub enum Priority {
 /// A token bucket for outgoing bytes, with a capacity of 100 ms of traffic.
 #[derive(Debug)]
 pub struct SendBudget {
-    per_second: f64,
-    size: f64,
-    left: f64,
-    filled: Instant,
+    bytes_per_second: f64,
+    capacity: f64,
+    available: f64,
+    last_refill: Instant,
     /// Number of times that a send was throttled.
     pub throttled: u64,
 }
 
 impl SendBudget {
-    /// Creates a full bucket that refills at `per_second` bytes per second.
-    pub fn new(per_second: u64, now: Instant) -> Self {
-        let per_second = per_second as f64;
+    /// Creates a full bucket that refills at `bytes_per_second`.
+    pub fn new(bytes_per_second: u64, now: Instant) -> Self {
+        let bytes_per_second = bytes_per_second as f64;
         // Allow at least a few datagrams, or nothing could be sent at a low rate.
-        let size = (per_second / 10.0).max(8.0 * 1200.0);
-        SendBudget { per_second, size, left: size, filled: now, throttled: 0 }
+        let capacity = (bytes_per_second / 10.0).max(8.0 * 1200.0);
+        SendBudget { bytes_per_second, capacity, available: capacity, last_refill: now, throttled: 0 }
     }
 
     /// Returns how many bytes of counters may be sent now. A result of 0 counts as throttled. This
     /// does not consume budget, and a round that has started is sent in full.
     pub fn bytes_for_counters(&mut self, now: Instant) -> usize {
-        self.fill(now);
-        if self.left < self.size / 4.0 {
+        self.refill(now);
+        if self.available < self.capacity / 4.0 {
             self.throttled += 1;
             return 0;
         }
-        self.left as usize
+        self.available as usize
     }
 
     /// Whether connection counts may be sent now. A result of `false` counts as throttled. These
     /// counts are throttled first, because the next round carries their latest values.
     pub fn admits_loads(&mut self, now: Instant) -> bool {
-        self.fill(now);
-        let may = self.left >= self.size / 2.0;
-        if !may {
+        self.refill(now);
+        let allowed = self.available >= self.capacity / 2.0;
+        if !allowed {
             self.throttled += 1;
         }
-        may
+        allowed
     }
 
-    fn fill(&mut self, now: Instant) {
-        let gone = now.saturating_duration_since(self.filled).as_secs_f64();
-        self.filled = self.filled.max(now);
-        self.left = (self.left + gone * self.per_second).min(self.size);
+    fn refill(&mut self, now: Instant) {
+        let elapsed = now.saturating_duration_since(self.last_refill).as_secs_f64();
+        self.last_refill = self.last_refill.max(now);
+        self.available = (self.available + elapsed * self.bytes_per_second).min(self.capacity);
     }
 
     /// Consumes `bytes` and returns `true` if they may be sent. Counters are throttled earlier,
     /// before their round starts. Their rows are cumulative, so a delay loses nothing.
-    pub fn take(&mut self, now: Instant, bytes: usize, priority: Priority) -> bool {
-        self.fill(now);
+    pub fn try_consume(&mut self, now: Instant, bytes: usize, priority: Priority) -> bool {
+        self.refill(now);
         // Charge a minimum size, because even a short datagram costs the receiver CPU time.
-        let bytes = (bytes as f64).max(self.per_second / MOST_DATAGRAMS);
+        let bytes = (bytes as f64).max(self.bytes_per_second / MAX_SEND_RATE);
         match priority {
-            Priority::Views if self.left < bytes => {
+            Priority::Views if self.available < bytes => {
                 self.throttled += 1;
                 return false;
             }
             // Membership may overdraw the budget. The debt is bounded so that other traffic
             // recovers.
             Priority::Membership => {
-                self.left = (self.left - bytes).max(self.left.min(-self.size));
+                self.available = (self.available - bytes).max(self.available.min(-self.capacity));
             }
-            Priority::Views | Priority::Counters => self.left -= bytes,
+            Priority::Views | Priority::Counters => self.available -= bytes,
         }
         true
     }
 }
 
-/// Limits on what peers send, counted per second.
+/// Per-second limits on received datagrams.
 #[derive(Debug)]
 pub struct ReceiveBudget {
-    began: Instant,
-    peers: HashMap<Actor, u32>,
-    non_members: u32,
-    trials: f64,
-    filled: Instant,
+    window_start: Instant,
+    member_counts: HashMap<Actor, u32>,
+    non_member_count: u32,
+    derivation_tokens: f64,
+    last_refill: Instant,
 }
 
 impl ReceiveBudget {
     /// Creates an unused budget.
     pub fn new(now: Instant) -> Self {
-        let (peers, trials) = (HashMap::new(), TRIALS / 10.0);
-        ReceiveBudget { began: now, peers, non_members: 0, trials, filled: now }
+        let (member_counts, derivation_tokens) = (HashMap::new(), MAX_KEY_DERIVATION_RATE / 10.0);
+        ReceiveBudget { window_start: now, member_counts, non_member_count: 0, derivation_tokens, last_refill: now }
     }
 
     /// Whether a datagram that requires a key derivation may be decrypted. The budget refills
     /// continuously, so a flood cannot consume a full second's budget in one burst.
-    pub fn admit_trial(&mut self, now: Instant) -> bool {
-        let gone = now.saturating_duration_since(self.filled).as_secs_f64();
-        self.filled = self.filled.max(now);
-        self.trials = (self.trials + gone * TRIALS).min(TRIALS / 10.0);
-        let may = self.trials >= 1.0;
-        if may {
-            self.trials -= 1.0;
+    pub fn admit_key_derivation(&mut self, now: Instant) -> bool {
+        let elapsed = now.saturating_duration_since(self.last_refill).as_secs_f64();
+        self.last_refill = self.last_refill.max(now);
+        self.derivation_tokens = (self.derivation_tokens + elapsed * MAX_KEY_DERIVATION_RATE).min(MAX_KEY_DERIVATION_RATE / 10.0);
+        let allowed = self.derivation_tokens >= 1.0;
+        if allowed {
+            self.derivation_tokens -= 1.0;
         }
-        may
+        allowed
     }
 
     /// Whether another datagram from `sender` is accepted. Non-members share one small budget.
-    pub fn admit(&mut self, now: Instant, sender: Actor, member: bool) -> bool {
-        if now.saturating_duration_since(self.began) >= Duration::from_secs(1) {
-            self.began = now;
-            self.non_members = 0;
-            self.peers.clear();
+    pub fn admit(&mut self, now: Instant, sender: Actor, is_member: bool) -> bool {
+        if now.saturating_duration_since(self.window_start) >= Duration::from_secs(1) {
+            self.window_start = now;
+            self.non_member_count = 0;
+            self.member_counts.clear();
         }
-        let (received, most) = if member {
-            (self.peers.entry(sender).or_default(), PER_PEER)
+        let (received, limit) = if is_member {
+            (self.member_counts.entry(sender).or_default(), MAX_RATE_PER_MEMBER)
         } else {
-            (&mut self.non_members, NON_MEMBERS)
+            (&mut self.non_member_count, MAX_NON_MEMBER_RATE)
         };
         *received = received.saturating_add(1);
-        *received <= most
+        *received <= limit
     }
 }
 
@@ -152,15 +152,15 @@ mod tests {
     use crate::base::{BootId, NodeId};
 
     #[test]
-    fn counters_give_way_first_and_membership_never() {
+    fn counters_are_throttled_first_and_membership_never() {
         let start = now();
         let mut budget = SendBudget::new(100_000, start);
         let rounds = (0..1000).take_while(|_| {
-            budget.bytes_for_counters(start) > 0 && budget.take(start, 1000, Priority::Counters)
+            budget.bytes_for_counters(start) > 0 && budget.try_consume(start, 1000, Priority::Counters)
         });
         assert_eq!(rounds.count(), 8);
         let mut sent =
-            |priority| (0..1000).take_while(|_| budget.take(start, 1000, priority)).count();
+            |priority| (0..1000).take_while(|_| budget.try_consume(start, 1000, priority)).count();
         assert_eq!(sent(Priority::Views), 2);
         assert_eq!(sent(Priority::Membership), 1000);
         assert_eq!(budget.throttled, 2);
@@ -168,51 +168,51 @@ mod tests {
     }
 
     #[test]
-    fn over_ten_seconds_the_cap_is_kept() {
+    fn send_rate_stays_within_cap() {
         let start = now();
         let mut budget = SendBudget::new(100_000, start);
         let sent = (0..10_000u64)
             .filter(|ms| {
                 let now = start + Duration::from_millis(*ms);
-                budget.bytes_for_counters(now) > 0 && budget.take(now, 1000, Priority::Counters)
+                budget.bytes_for_counters(now) > 0 && budget.try_consume(now, 1000, Priority::Counters)
             })
             .count();
         assert!((950..=1012).contains(&sent), "{sent}");
     }
 
     #[test]
-    fn short_datagrams_are_counted_as_well() {
+    fn short_datagrams_are_charged_a_minimum_size() {
         let start = now();
         let mut budget = SendBudget::new(3 << 20, start);
         let sent = (0..100_000u64)
             .filter(|n| {
                 let now = start + Duration::from_micros(*n * 50);
-                budget.bytes_for_counters(now) > 0 && budget.take(now, 40, Priority::Counters)
+                budget.bytes_for_counters(now) > 0 && budget.try_consume(now, 40, Priority::Counters)
             })
             .count();
         assert!((45_000..=51_500).contains(&sent), "{sent} in five seconds");
     }
 
     #[test]
-    fn a_peer_that_sends_too_much_is_cut_and_senders_that_are_no_members_share_a_small_budget() {
+    fn members_are_limited_individually_and_non_members_together() {
         let start = now();
         let actor = |node| Actor { node: NodeId(node), boot: BootId::new(1) };
         let mut budget = ReceiveBudget::new(start);
         let accepted = (0..20_000).filter(|_| budget.admit(start, actor(1), true)).count();
-        assert_eq!(accepted, PER_PEER as usize);
+        assert_eq!(accepted, MAX_RATE_PER_MEMBER as usize);
         assert!(budget.admit(start, actor(2), true));
         let accepted = (0..5000).filter(|node| budget.admit(start, actor(*node), false)).count();
-        assert_eq!(accepted, NON_MEMBERS as usize);
+        assert_eq!(accepted, MAX_NON_MEMBER_RATE as usize);
         assert!(budget.admit(start + Duration::from_secs(1), actor(1), true));
     }
 
     #[test]
-    fn trials_flow_evenly_and_a_flood_leaves_some_for_others() {
+    fn key_derivation_budget_refills_continuously() {
         let start = now();
         let mut budget = ReceiveBudget::new(start);
-        let at = |ms: u64| start + Duration::from_micros(100 * ms);
-        let tried = (0..100_000).filter(|i| budget.admit_trial(at(*i))).count();
-        assert!((39_000..=41_000).contains(&tried), "{tried} of 10 000 a second for 10 s");
-        assert!((100_000..100_010).any(|i| budget.admit_trial(at(i))));
+        let at = |step: u64| start + Duration::from_micros(100 * step);
+        let admitted = (0..100_000).filter(|i| budget.admit_key_derivation(at(*i))).count();
+        assert!((39_000..=41_000).contains(&admitted), "{admitted} of 10 000 a second for 10 s");
+        assert!((100_000..100_010).any(|i| budget.admit_key_derivation(at(i))));
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!   salt 00112233445566778899aabbccddeeff
-//!   key 2 <64 hexadecimal digits>          ← seals
-//!   key 1 <64 hexadecimal digits>          ← still opens
+//!   key 2 <64 hexadecimal digits>          ← encrypts
+//!   key 1 <64 hexadecimal digits>          ← still decrypts
 //! ```
 //!
 //! Rotation has three steps: install a new key after the old key, make it primary by moving it to
@@ -25,22 +25,22 @@ use crate::base::id::stable_hash;
 pub type KeyId = NonZeroU8;
 
 /// Maximum keys in a keyring. Rotation normally needs only two or three.
-pub const MOST_KEYS: usize = 16;
+pub const MAX_KEYS: usize = 16;
 
-const SECRET: usize = 32;
-const SALT: usize = 16;
+const SECRET_LEN: usize = 32;
+const SALT_LEN: usize = 16;
 
 /// One key of the cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
     /// The key's ID.
     pub id: KeyId,
-    secret: [u8; SECRET],
+    secret: [u8; SECRET_LEN],
 }
 
 impl Key {
     /// Creates a key from 32 random bytes.
-    pub fn new(id: KeyId, secret: [u8; SECRET]) -> Self {
+    pub fn new(id: KeyId, secret: [u8; SECRET_LEN]) -> Self {
         Key { id, secret }
     }
 
@@ -52,18 +52,18 @@ impl Key {
     /// Returns 8 hex digits that let operators check whether two files contain the same key. They
     /// do not reveal the key.
     pub fn fingerprint(&self) -> String {
-        let mut four = [0; 4];
+        let mut digest = [0; 4];
         // This cannot fail, because 4 bytes is far below HKDF's output limit.
         let filled =
-            self.root().expand(&[b"fingerprint"], Four).and_then(|okm| okm.fill(&mut four));
+            self.root().expand(&[b"fingerprint"], FingerprintLen).and_then(|okm| okm.fill(&mut digest));
         debug_assert!(filled.is_ok());
-        hex(&four)
+        hex(&digest)
     }
 }
 
-struct Four;
+struct FingerprintLen;
 
-impl aws_lc_rs::hkdf::KeyType for Four {
+impl aws_lc_rs::hkdf::KeyType for FingerprintLen {
     fn len(&self) -> usize {
         4
     }
@@ -76,12 +76,12 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys and the salt of a cluster. There is always a first key.
+/// The keys and the salt of a cluster. There is always a primary key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Keyring {
-    salt: [u8; SALT],
-    first: Key,
-    others: Vec<Key>,
+    salt: [u8; SALT_LEN],
+    primary: Key,
+    secondary: Vec<Key>,
 }
 
 impl fmt::Debug for Keyring {
@@ -92,10 +92,10 @@ impl fmt::Debug for Keyring {
 
 /// An error in parsing or changing a keyring.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RingError {
+pub enum KeyringError {
     /// A line of the file is invalid.
-    #[error("line {line}: {what}; {LINES}")]
-    Line {
+    #[error("line {line}: {what}; {SYNTAX_HINT}")]
+    InvalidLine {
         /// The line number, starting at 1.
         line: usize,
         /// Description of the error.
@@ -109,41 +109,41 @@ pub enum RingError {
     NoSalt,
     /// Two keys have the same ID.
     #[error("key {0} appears twice; remove one of them")]
-    Twice(KeyId),
+    DuplicateKey(KeyId),
     /// The maximum number of keys would be exceeded.
-    #[error("a key file can hold at most {MOST_KEYS} keys; remove unused keys")]
+    #[error("a key file can hold at most {MAX_KEYS} keys; remove unused keys")]
     Full,
     /// No key has this ID.
     #[error("there is no key {0}; run `tidegate keys list` to see the installed keys")]
-    Unknown(KeyId),
+    UnknownKey(KeyId),
     /// The primary key cannot be removed.
     #[error(
         "key {0} is the primary encryption key; first run `tidegate keys use` with \
          another key on every node"
     )]
-    Seals(KeyId),
+    PrimaryKeyInUse(KeyId),
     /// The keyring belongs to another cluster.
     #[error("the salt differs, so these keys belong to another cluster")]
-    OtherSalt,
+    SaltMismatch,
 }
 
-const LINES: &str = "expected `salt` followed by 32 hex digits, `key` followed by an ID from 1 to \
+const SYNTAX_HINT: &str = "expected `salt` followed by 32 hex digits, `key` followed by an ID from 1 to \
      255 and 64 hex digits, or a `#` comment";
 
 impl Keyring {
     /// Creates a keyring with one key.
-    pub fn new(salt: [u8; SALT], first: Key) -> Self {
-        Keyring { salt, first, others: Vec::new() }
+    pub fn new(salt: [u8; SALT_LEN], primary: Key) -> Self {
+        Keyring { salt, primary, secondary: Vec::new() }
     }
 
     /// Returns the primary key.
-    pub fn first(&self) -> &Key {
-        &self.first
+    pub fn primary(&self) -> &Key {
+        &self.primary
     }
 
     /// Returns all keys, primary key first.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        std::iter::once(&self.first).chain(&self.others)
+        std::iter::once(&self.primary).chain(&self.secondary)
     }
 
     /// Returns the ID and HKDF root of every key, primary key first.
@@ -167,29 +167,29 @@ impl Keyring {
     }
 
     /// Whether `other` belongs to the same cluster, so that its keys may replace these keys.
-    pub fn same_cluster(&self, other: &Keyring) -> bool {
+    pub fn is_same_cluster(&self, other: &Keyring) -> bool {
         self.salt == other.salt
     }
 
     /// Returns an unused key ID.
-    pub fn free_id(&self) -> Option<KeyId> {
+    pub fn next_free_id(&self) -> Option<KeyId> {
         let highest = self.keys().map(|key| key.id).max().unwrap_or(KeyId::MIN);
-        let free = |id: &KeyId| self.key(*id).is_none();
-        highest.checked_add(1).or_else(|| (1..=u8::MAX).filter_map(KeyId::new).find(free))
+        let is_free = |id: &KeyId| self.key(*id).is_none();
+        highest.checked_add(1).or_else(|| (1..=u8::MAX).filter_map(KeyId::new).find(is_free))
     }
 
     /// Rotation step 1: adds a key that is used only for decryption.
     ///
     /// # Errors
     /// The ID is already in use, or the keyring is full.
-    pub fn install(&mut self, key: Key) -> Result<(), RingError> {
+    pub fn install(&mut self, key: Key) -> Result<(), KeyringError> {
         if self.key(key.id).is_some() {
-            return Err(RingError::Twice(key.id));
+            return Err(KeyringError::DuplicateKey(key.id));
         }
-        if 1 + self.others.len() >= MOST_KEYS {
-            return Err(RingError::Full);
+        if 1 + self.secondary.len() >= MAX_KEYS {
+            return Err(KeyringError::Full);
         }
-        self.others.push(key);
+        self.secondary.push(key);
         Ok(())
     }
 
@@ -197,14 +197,14 @@ impl Keyring {
     ///
     /// # Errors
     /// There is no such key.
-    pub fn put_first(&mut self, id: KeyId) -> Result<(), RingError> {
-        if self.first.id == id {
+    pub fn set_primary(&mut self, id: KeyId) -> Result<(), KeyringError> {
+        if self.primary.id == id {
             return Ok(());
         }
-        let at = self.others.iter().position(|key| key.id == id);
-        let key = self.others.remove(at.ok_or(RingError::Unknown(id))?);
-        let former = std::mem::replace(&mut self.first, key);
-        self.others.insert(0, former);
+        let index = self.secondary.iter().position(|key| key.id == id);
+        let key = self.secondary.remove(index.ok_or(KeyringError::UnknownKey(id))?);
+        let previous = std::mem::replace(&mut self.primary, key);
+        self.secondary.insert(0, previous);
         Ok(())
     }
 
@@ -212,12 +212,12 @@ impl Keyring {
     ///
     /// # Errors
     /// There is no such key, or it is the primary key.
-    pub fn remove(&mut self, id: KeyId) -> Result<(), RingError> {
-        if self.first.id == id {
-            return Err(RingError::Seals(id));
+    pub fn remove(&mut self, id: KeyId) -> Result<(), KeyringError> {
+        if self.primary.id == id {
+            return Err(KeyringError::PrimaryKeyInUse(id));
         }
-        let at = self.others.iter().position(|key| key.id == id);
-        self.others.remove(at.ok_or(RingError::Unknown(id))?);
+        let index = self.secondary.iter().position(|key| key.id == id);
+        self.secondary.remove(index.ok_or(KeyringError::UnknownKey(id))?);
         Ok(())
     }
 
@@ -225,12 +225,12 @@ impl Keyring {
     ///
     /// # Errors
     /// `other` belongs to another cluster, two different keys share an ID, or the keyring is full.
-    pub fn install_all(&mut self, other: &Keyring) -> Result<Vec<KeyId>, RingError> {
-        if !self.same_cluster(other) {
-            return Err(RingError::OtherSalt);
+    pub fn install_all(&mut self, other: &Keyring) -> Result<Vec<KeyId>, KeyringError> {
+        if !self.is_same_cluster(other) {
+            return Err(KeyringError::SaltMismatch);
         }
         let mut new_keys = Vec::new();
-        for key in other.keys().filter(|key| !self.keys().any(|own| own == *key)) {
+        for key in other.keys().filter(|key| !self.keys().any(|existing| existing == *key)) {
             new_keys.push(key.clone());
         }
         for key in &new_keys {
@@ -243,42 +243,42 @@ impl Keyring {
     ///
     /// # Errors
     /// Returns the first error in the text.
-    pub fn parse(text: &str) -> Result<Keyring, RingError> {
+    pub fn parse(text: &str) -> Result<Keyring, KeyringError> {
         let mut salt = None;
-        let mut ring: Vec<Key> = Vec::new();
+        let mut keys: Vec<Key> = Vec::new();
         for (i, line) in text.lines().enumerate() {
-            let wrong = |what| RingError::Line { line: i + 1, what };
+            let line_error = |what| KeyringError::InvalidLine { line: i + 1, what };
             let words: Vec<&str> = line.split_whitespace().collect();
             match words.as_slice() {
                 [] => {}
                 [first, ..] if first.starts_with('#') => {}
-                ["salt", _] if salt.is_some() => return Err(wrong("duplicate salt")),
+                ["salt", _] if salt.is_some() => return Err(line_error("duplicate salt")),
                 ["salt", digits] => {
-                    salt = Some(bytes(digits).ok_or(wrong("invalid salt"))?);
+                    salt = Some(decode_hex(digits).ok_or(line_error("invalid salt"))?);
                 }
                 ["key", id, digits] => {
-                    let id = id.parse().map_err(|_| wrong("invalid key ID"))?;
-                    let secret = bytes(digits).ok_or(wrong("malformed key"))?;
-                    if ring.iter().any(|key| key.id == id) {
-                        return Err(RingError::Twice(id));
+                    let id = id.parse().map_err(|_| line_error("invalid key ID"))?;
+                    let secret = decode_hex(digits).ok_or(line_error("malformed key"))?;
+                    if keys.iter().any(|key| key.id == id) {
+                        return Err(KeyringError::DuplicateKey(id));
                     }
-                    ring.push(Key { id, secret });
+                    keys.push(Key { id, secret });
                 }
-                _ => return Err(wrong("unrecognized line")),
+                _ => return Err(line_error("unrecognized line")),
             }
         }
-        if ring.is_empty() {
-            return Err(RingError::NoKey);
+        if keys.is_empty() {
+            return Err(KeyringError::NoKey);
         }
-        if ring.len() > MOST_KEYS {
-            return Err(RingError::Full);
+        if keys.len() > MAX_KEYS {
+            return Err(KeyringError::Full);
         }
-        let first = ring.remove(0);
-        Ok(Keyring { salt: salt.ok_or(RingError::NoSalt)?, first, others: ring })
+        let primary = keys.remove(0);
+        Ok(Keyring { salt: salt.ok_or(KeyringError::NoSalt)?, primary, secondary: keys })
     }
 
     /// Returns the content of the key file, including the secret keys.
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut text =
             "# Keys of a tidegate cluster: secret, and the same on every node. The first \
                         key seals, all open.\n# `tidegate keys` changes this file.\n"
@@ -291,7 +291,7 @@ impl Keyring {
     }
 }
 
-fn bytes<const N: usize>(digits: &str) -> Option<[u8; N]> {
+fn decode_hex<const N: usize>(digits: &str) -> Option<[u8; N]> {
     if digits.len() != 2 * N || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return None;
     }
@@ -319,73 +319,73 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_is_read_as_it_was_written() {
+    fn keyring_round_trips_through_text() {
         let ring = ring(&[3, 1, 2]);
-        assert_eq!(Keyring::parse(&ring.text()), Ok(ring.clone()));
+        assert_eq!(Keyring::parse(&ring.to_text()), Ok(ring.clone()));
         assert_eq!(ring.ids(), [3, 1, 2]);
     }
 
     #[test]
-    fn a_rotation_is_install_use_remove_and_the_salt_stays() {
+    fn key_rotation_preserves_salt() {
         let mut ring = ring(&[1]);
         let salt = ring.salt();
-        assert_eq!(ring.free_id(), Some(id(2)));
+        assert_eq!(ring.next_free_id(), Some(id(2)));
         ring.install(Key::new(id(2), [2; 32])).unwrap();
-        assert_eq!(ring.first().id, id(1));
-        assert_eq!(ring.remove(id(1)), Err(RingError::Seals(id(1))));
-        ring.put_first(id(2)).unwrap();
+        assert_eq!(ring.primary().id, id(1));
+        assert_eq!(ring.remove(id(1)), Err(KeyringError::PrimaryKeyInUse(id(1))));
+        ring.set_primary(id(2)).unwrap();
         assert_eq!(ring.ids(), [2, 1]);
         ring.remove(id(1)).unwrap();
         assert_eq!((ring.ids(), ring.salt()), (vec![2], salt));
-        assert_eq!(ring.put_first(id(1)), Err(RingError::Unknown(id(1))));
-        assert_eq!(ring.remove(id(9)), Err(RingError::Unknown(id(9))));
+        assert_eq!(ring.set_primary(id(1)), Err(KeyringError::UnknownKey(id(1))));
+        assert_eq!(ring.remove(id(9)), Err(KeyringError::UnknownKey(id(9))));
     }
 
     #[test]
-    fn names_are_taken_once_and_reused_when_all_were_used() {
+    fn key_ids_are_unique_and_wrap_around() {
         let mut ring = ring(&[255, 1]);
-        assert_eq!(ring.free_id(), Some(id(2)));
-        assert_eq!(ring.install(Key::new(id(1), [9; 32])), Err(RingError::Twice(id(1))));
+        assert_eq!(ring.next_free_id(), Some(id(2)));
+        assert_eq!(ring.install(Key::new(id(1), [9; 32])), Err(KeyringError::DuplicateKey(id(1))));
         for key in 2..16 {
             ring.install(Key::new(id(key), [key; 32])).unwrap();
         }
-        assert_eq!(ring.install(Key::new(id(16), [0; 32])), Err(RingError::Full));
+        assert_eq!(ring.install(Key::new(id(16), [0; 32])), Err(KeyringError::Full));
     }
 
     #[test]
-    fn keys_of_another_file_are_taken_over_when_it_is_of_the_same_cluster() {
-        let mut own = ring(&[1]);
-        assert_eq!(own.install_all(&ring(&[1, 2])), Ok(vec![id(2)]));
-        assert_eq!(own.ids(), [1, 2]);
+    fn install_all_accepts_only_keys_of_same_cluster() {
+        let mut local = ring(&[1]);
+        assert_eq!(local.install_all(&ring(&[1, 2])), Ok(vec![id(2)]));
+        assert_eq!(local.ids(), [1, 2]);
         let other = Keyring::new([8; 16], Key::new(id(3), [3; 32]));
-        assert_eq!(own.install_all(&other), Err(RingError::OtherSalt));
-        let mut clash = ring(&[1]);
-        clash.install(Key::new(id(2), [99; 32])).unwrap();
-        assert_eq!(own.install_all(&clash), Err(RingError::Twice(id(2))));
+        assert_eq!(local.install_all(&other), Err(KeyringError::SaltMismatch));
+        let mut conflicting = ring(&[1]);
+        conflicting.install(Key::new(id(2), [99; 32])).unwrap();
+        assert_eq!(local.install_all(&conflicting), Err(KeyringError::DuplicateKey(id(2))));
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
-        let good = ring(&[1]).text();
+    fn parse_errors_report_cause_and_line() {
+        let valid = ring(&[1]).to_text();
         let error = |text: &str| Keyring::parse(text).unwrap_err().to_string();
         assert!(error("").contains("no key"));
-        assert!(error(&good.replace("salt", "# salt")).contains("no salt"));
-        assert!(error(&format!("{good}what is this")).starts_with("line 5: "));
-        assert!(error(&format!("{good}key 0 00")).starts_with("line 5: invalid key ID"));
-        assert!(error(&format!("{good}key 2 00")).starts_with("line 5: malformed key"));
-        assert!(error(&format!("{good}key 2 é{}", "0".repeat(62))).contains("line 5"));
-        assert!(error(&format!("{good}salt 00")).contains("duplicate salt"));
-        assert!(error(&good.replace("salt 07", "salt 7")).contains("invalid salt"));
-        let key = good.lines().last().unwrap();
-        assert_eq!(error(&format!("{good}{key}")), RingError::Twice(id(1)).to_string());
+        assert!(error(&valid.replace("salt", "# salt")).contains("no salt"));
+        assert!(error(&format!("{valid}what is this")).starts_with("line 5: "));
+        assert!(error(&format!("{valid}key 0 00")).starts_with("line 5: invalid key ID"));
+        assert!(error(&format!("{valid}key 2 00")).starts_with("line 5: malformed key"));
+        assert!(error(&format!("{valid}key 2 é{}", "0".repeat(62))).contains("line 5"));
+        assert!(error(&format!("{valid}salt 00")).contains("duplicate salt"));
+        assert!(error(&valid.replace("salt 07", "salt 7")).contains("invalid salt"));
+        let key = valid.lines().last().unwrap();
+        assert_eq!(error(&format!("{valid}{key}")), KeyringError::DuplicateKey(id(1)).to_string());
     }
 
     #[test]
-    fn no_key_is_ever_shown() {
+    fn debug_output_hides_secrets() {
         let ring = ring(&[171, 172]);
-        let shown = format!("{ring:?} {:?} {}", ring.first(), ring.first().fingerprint());
-        assert!(!shown.contains("abab") && !shown.contains("171, 171"), "{shown}");
-        assert_eq!(ring.first().fingerprint().len(), 8);
-        assert_ne!(ring.first().fingerprint(), ring.others[0].fingerprint());
+        let output = format!("{ring:?} {:?} {}", ring.primary(), ring.primary().fingerprint());
+        assert!(!output.contains("abab") && !output.contains("171, 171"), "{output}");
+        assert_eq!(ring.primary().fingerprint().len(), 8);
+        assert_ne!(ring.primary().fingerprint(), ring.secondary[0].fingerprint());
     }
 }

@@ -9,14 +9,14 @@ use crate::base::Actor;
 use crate::cluster::wire::Kind;
 
 /// Interval between challenges to the same boot.
-const CHALLENGE_AGAIN: Duration = Duration::from_millis(200);
+const CHALLENGE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait for a boot to respond. foca detects the failure independently.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum payloads queued for one boot. Further payloads evict the oldest.
-const MOST_EACH: usize = 8;
+const MAX_PAYLOADS_PER_BOOT: usize = 8;
 /// Maximum boots with queued payloads. More concurrent new boots mean so much churn that everything
 /// is retransmitted anyway.
-const MOST_BOOTS: usize = 512;
+const MAX_BOOTS: usize = 512;
 
 /// The kind and content of a queued datagram.
 pub type Payload = (Kind, Vec<u8>);
@@ -25,8 +25,8 @@ pub type Payload = (Kind, Vec<u8>);
 #[derive(Debug)]
 struct Queue {
     address: SocketAddr,
-    began: Instant,
-    challenged: Instant,
+    created_at: Instant,
+    last_challenged: Instant,
     payloads: Vec<Payload>,
 }
 
@@ -56,18 +56,18 @@ impl PendingSends {
         payload: &[u8],
     ) -> SendQueued {
         if let Some(queue) = self.0.get_mut(&to) {
-            if queue.payloads.len() >= MOST_EACH {
+            if queue.payloads.len() >= MAX_PAYLOADS_PER_BOOT {
                 queue.payloads.remove(0);
             }
             queue.address = address;
             queue.payloads.push((kind, payload.to_vec()));
             return SendQueued::Appended;
         }
-        if self.0.len() >= MOST_BOOTS {
+        if self.0.len() >= MAX_BOOTS {
             return SendQueued::Dropped;
         }
         let payloads = vec![(kind, payload.to_vec())];
-        self.0.insert(to, Queue { address, began: now, challenged: now, payloads });
+        self.0.insert(to, Queue { address, created_at: now, last_challenged: now, payloads });
         SendQueued::First
     }
 
@@ -77,13 +77,13 @@ impl PendingSends {
     }
 
     /// Returns the boots to challenge again, and drops the queues that have timed out.
-    pub fn due(&mut self, now: Instant) -> Vec<(Actor, SocketAddr)> {
-        let since = |then: Instant| now.saturating_duration_since(then);
-        self.0.retain(|_, queue| since(queue.began) < PATIENCE);
+    pub fn poll_challenges(&mut self, now: Instant) -> Vec<(Actor, SocketAddr)> {
+        let elapsed = |then: Instant| now.saturating_duration_since(then);
+        self.0.retain(|_, queue| elapsed(queue.created_at) < QUEUE_TIMEOUT);
         let mut due = Vec::new();
         for (actor, queue) in &mut self.0 {
-            if since(queue.challenged) >= CHALLENGE_AGAIN {
-                queue.challenged = now;
+            if elapsed(queue.last_challenged) >= CHALLENGE_INTERVAL {
+                queue.last_challenged = now;
                 due.push((*actor, queue.address));
             }
         }
@@ -116,33 +116,33 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_released_in_order_once() {
+    fn queued_payloads_are_released_once_in_order() {
         let (mut pending, now) = (PendingSends::default(), now());
         assert_eq!(pending.push(now, actor(1), address(), Kind::Swim, b"a"), SendQueued::First);
         assert_eq!(pending.push(now, actor(1), address(), Kind::Meta, b"b"), SendQueued::Appended);
-        let held = vec![(Kind::Swim, b"a".to_vec()), (Kind::Meta, b"b".to_vec())];
-        assert_eq!(pending.release(actor(1)), Some((address(), held)));
+        let expected = vec![(Kind::Swim, b"a".to_vec()), (Kind::Meta, b"b".to_vec())];
+        assert_eq!(pending.release(actor(1)), Some((address(), expected)));
         assert_eq!(pending.release(actor(1)), None);
     }
 
     #[test]
-    fn a_boot_is_challenged_again_and_then_given_up() {
+    fn challenge_is_repeated_until_queue_times_out() {
         let (mut pending, start) = (PendingSends::default(), now());
         pending.push(start, actor(1), address(), Kind::Swim, b"a");
         let challenges =
-            (1..40).filter(|i| !pending.due(start + *i * CHALLENGE_AGAIN / 2).is_empty());
+            (1..40).filter(|i| !pending.poll_challenges(start + *i * CHALLENGE_INTERVAL / 2).is_empty());
         assert_eq!(challenges.count(), 9);
         assert!(pending.is_empty());
     }
 
     #[test]
-    fn it_is_bounded() {
+    fn queues_are_bounded() {
         let (mut pending, now) = (PendingSends::default(), now());
-        for node in 0..2 * MOST_BOOTS as u64 {
-            for _ in 0..2 * MOST_EACH {
+        for node in 0..2 * MAX_BOOTS as u64 {
+            for _ in 0..2 * MAX_PAYLOADS_PER_BOOT {
                 pending.push(now, actor(node), address(), Kind::Swim, b"a");
             }
         }
-        assert_eq!(pending.len(), MOST_BOOTS * MOST_EACH);
+        assert_eq!(pending.len(), MAX_BOOTS * MAX_PAYLOADS_PER_BOOT);
     }
 }

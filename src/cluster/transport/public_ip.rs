@@ -1,4 +1,4 @@
-//! Which addresses plaintext gossip may use.
+//! Classifies addresses as public or private, because plaintext gossip avoids public ones.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -8,13 +8,13 @@ pub fn is_public(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
             let [a, b, ..] = ip.octets();
-            let shared = a == 100 && (64..128).contains(&b);
-            let own = ip.is_private() || ip.is_loopback() || ip.is_link_local() || shared;
-            !(own || ip.is_unspecified())
+            let carrier_grade_nat = a == 100 && (64..128).contains(&b);
+            let internal = ip.is_private() || ip.is_loopback() || ip.is_link_local() || carrier_grade_nat;
+            !(internal || ip.is_unspecified())
         }
         IpAddr::V6(ip) => {
-            let own = ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local();
-            !(own || ip == Ipv6Addr::UNSPECIFIED)
+            let internal = ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local();
+            !(internal || ip == Ipv6Addr::UNSPECIFIED)
         }
     }
 }
@@ -24,9 +24,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_of_the_open_network_are_public() {
+    fn classifies_public_and_private_addresses() {
         let public = |text: &str| is_public(text.parse().unwrap());
-        for own in [
+        for internal in [
             "127.0.0.2",
             "10.1.2.3",
             "172.16.0.1",
@@ -40,10 +40,10 @@ mod tests {
             "fe80::1",
             "::ffff:10.0.0.1",
         ] {
-            assert!(!public(own), "{own}");
+            assert!(!public(internal), "{internal}");
         }
-        for other in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2001:db8::1", "::ffff:8.8.8.8"] {
-            assert!(public(other), "{other}");
+        for external in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2001:db8::1", "::ffff:8.8.8.8"] {
+            assert!(public(external), "{external}");
         }
     }
 }

@@ -15,25 +15,25 @@ use tokio::sync::mpsc::{
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
-use super::push_pull::{DEADLINE, StreamId};
-use crate::cluster::calls::CLOSED;
+use super::push_pull::{EXCHANGE_TIMEOUT, StreamId};
+use crate::cluster::calls::CLOSED_BY_PEER;
 
 /// Log target of this file, kept from 0.1.0.
 const LOG: &str = "tidegate::cluster::streams";
 
 /// Maximum bytes per read.
-const PIECE: usize = 16 << 10;
+const READ_BUFFER_SIZE: usize = 16 << 10;
 /// Capacity of the event queue to the state machine. Streams are not read while it is full.
-const WAITING: usize = 16;
+const EVENT_QUEUE_CAPACITY: usize = 16;
 /// Time allowed for the peer to receive the final bytes and close its end.
-const CLOSING: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
-const PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(200);
 /// Maximum incoming streams, including streams that are closing.
-const MOST: usize = 320;
+const MAX_INCOMING_STREAMS: usize = 320;
 /// Delay between accepts. It keeps a connection flood from starving gossip, and gives a real peer
 /// time to authenticate before newer connections evict it.
-const BETWEEN: Duration = Duration::from_millis(2);
+const ACCEPT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An event of a stream's socket.
 #[derive(Debug)]
@@ -45,39 +45,39 @@ pub(in crate::cluster) enum SocketEvent {
     Closed(String),
 }
 
-/// All streams.
+/// The sockets of all push/pull streams.
 pub(in crate::cluster) struct Streams {
     /// Source address of outgoing streams, or `None` to let the system choose.
-    own: Option<IpAddr>,
+    source_ip: Option<IpAddr>,
     /// Each stream's send queue and task. Dropping the sender closes the stream after the queued
     /// bytes are sent.
-    open: HashMap<StreamId, (UnboundedSender<Vec<u8>>, AbortHandle)>,
-    room: Arc<Semaphore>,
+    streams: HashMap<StreamId, (UnboundedSender<Vec<u8>>, AbortHandle)>,
+    incoming_slots: Arc<Semaphore>,
     events_sender: Sender<(StreamId, SocketEvent)>,
     events: Receiver<(StreamId, SocketEvent)>,
     /// Accepted connections. Each is served once it is reported to the state machine.
     accepted: Receiver<(TcpStream, SocketAddr)>,
     /// Number of the last incoming stream.
-    incoming: u64,
+    last_incoming_id: u64,
 }
 
 impl Streams {
     /// Starts accepting connections on `listener`.
     pub(in crate::cluster) fn open(listener: StdListener) -> io::Result<Streams> {
         // Connect from the listening address, because firewalls may filter by source address.
-        let own = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
-        let (events_sender, events) = channel(WAITING);
+        let source_ip = Some(listener.local_addr()?.ip()).filter(|ip| !ip.is_unspecified());
+        let (events_sender, events) = channel(EVENT_QUEUE_CAPACITY);
         let (accepted_sender, accepted) = channel(1);
-        tokio::spawn(accept(TcpListener::from_std(listener)?, accepted_sender));
-        let room = Arc::new(Semaphore::new(MOST));
+        tokio::spawn(accept_loop(TcpListener::from_std(listener)?, accepted_sender));
+        let incoming_slots = Arc::new(Semaphore::new(MAX_INCOMING_STREAMS));
         Ok(Streams {
-            own,
-            open: HashMap::new(),
-            room,
+            source_ip,
+            streams: HashMap::new(),
+            incoming_slots,
             events_sender,
             events,
             accepted,
-            incoming: 0,
+            last_incoming_id: 0,
         })
     }
 
@@ -85,7 +85,7 @@ impl Streams {
     pub(in crate::cluster) async fn next(&mut self) -> (StreamId, SocketEvent) {
         tokio::select! {
             Some(event) = self.events.recv() => event,
-            Some((socket, from)) = self.accepted.recv() => match self.take(socket) {
+            Some((socket, from)) = self.accepted.recv() => match self.serve_incoming(socket) {
                 Some(stream) => (stream, SocketEvent::Accepted(from)),
                 None => (StreamId::In(0), SocketEvent::Rejected),
             },
@@ -94,14 +94,14 @@ impl Streams {
 
     /// Opens a stream to `to`.
     pub(in crate::cluster) fn connect(&mut self, stream: StreamId, to: SocketAddr) {
-        let (out, sending) = unbounded_channel();
+        let (write_sender, write_queue) = unbounded_channel();
         let events = self.events_sender.clone();
-        let own = self.own.filter(|own| own.is_ipv4() == to.is_ipv4());
+        let source_ip = self.source_ip.filter(|source_ip| source_ip.is_ipv4() == to.is_ipv4());
         let task = tokio::spawn(async move {
-            match timeout(DEADLINE, connect(own, to)).await {
+            match timeout(EXCHANGE_TIMEOUT, connect(source_ip, to)).await {
                 Ok(Ok(socket)) => {
                     if events.send((stream, SocketEvent::Connected)).await.is_ok() {
-                        carry(stream, socket, sending, events).await;
+                        run_stream(stream, socket, write_queue, events).await;
                     }
                 }
                 Ok(Err(error)) => {
@@ -110,35 +110,35 @@ impl Streams {
                 Err(_) => {}
             }
         });
-        self.open.insert(stream, (out, task.abort_handle()));
+        self.streams.insert(stream, (write_sender, task.abort_handle()));
     }
 
     /// Serves an accepted connection, if there is room for it.
-    fn take(&mut self, socket: TcpStream) -> Option<StreamId> {
-        let room = Arc::clone(&self.room).try_acquire_owned().ok()?;
-        self.incoming += 1;
-        let stream = StreamId::In(self.incoming);
-        let (out, sending) = unbounded_channel();
-        let carried = carry(stream, socket, sending, self.events_sender.clone());
+    fn serve_incoming(&mut self, socket: TcpStream) -> Option<StreamId> {
+        let permit = Arc::clone(&self.incoming_slots).try_acquire_owned().ok()?;
+        self.last_incoming_id += 1;
+        let stream = StreamId::In(self.last_incoming_id);
+        let (write_sender, write_queue) = unbounded_channel();
+        let transfer = run_stream(stream, socket, write_queue, self.events_sender.clone());
         let task = tokio::spawn(async move {
-            carried.await;
-            drop(room);
+            transfer.await;
+            drop(permit);
         });
-        self.open.insert(stream, (out, task.abort_handle()));
+        self.streams.insert(stream, (write_sender, task.abort_handle()));
         Some(stream)
     }
 
     /// Sends `bytes`, unless the stream is closed.
     pub(in crate::cluster) fn write(&mut self, stream: StreamId, bytes: Vec<u8>) {
-        if let Some((out, _)) = self.open.get(&stream) {
-            let _ = out.send(bytes);
+        if let Some((write_sender, _)) = self.streams.get(&stream) {
+            let _ = write_sender.send(bytes);
         }
     }
 
     /// Closes a stream. A graceful close first sends the queued bytes. Otherwise the stream is
     /// aborted, which frees its slot immediately.
     pub(in crate::cluster) fn close(&mut self, stream: StreamId, graceful: bool) {
-        if let Some((_, task)) = self.open.remove(&stream)
+        if let Some((_, task)) = self.streams.remove(&stream)
             && !graceful
         {
             task.abort();
@@ -146,15 +146,15 @@ impl Streams {
     }
 }
 
-async fn connect(own: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
+async fn connect(source_ip: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    if let Some(own) = own {
-        socket.bind(SocketAddr::new(own, 0))?;
+    if let Some(source_ip) = source_ip {
+        socket.bind(SocketAddr::new(source_ip, 0))?;
     }
     socket.connect(to).await
 }
 
-async fn accept(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>) {
+async fn accept_loop(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>) {
     loop {
         match listener.accept().await {
             Ok((socket, from)) => {
@@ -162,38 +162,38 @@ async fn accept(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>
                 if accepted.send((socket, from)).await.is_err() {
                     return;
                 }
-                sleep(BETWEEN).await;
+                sleep(ACCEPT_INTERVAL).await;
             }
             Err(error) => {
                 tracing::debug!(target: LOG, %error, "cannot accept a push/pull connection");
-                sleep(PAUSE).await;
+                sleep(ACCEPT_ERROR_DELAY).await;
             }
         }
     }
 }
 
 /// Transfers bytes in both directions until the peer or the state machine closes the stream.
-async fn carry(
+async fn run_stream(
     stream: StreamId,
     mut socket: TcpStream,
-    mut sending: UnboundedReceiver<Vec<u8>>,
+    mut write_queue: UnboundedReceiver<Vec<u8>>,
     events: Sender<(StreamId, SocketEvent)>,
 ) {
-    let mut buffer = vec![0; PIECE];
-    let closed = loop {
+    let mut buffer = vec![0; READ_BUFFER_SIZE];
+    let close_reason = loop {
         tokio::select! {
             read = socket.read(&mut buffer) => match read {
-                Ok(0) => break CLOSED.to_owned(),
+                Ok(0) => break CLOSED_BY_PEER.to_owned(),
                 Ok(length) => {
-                    let piece = SocketEvent::Bytes(buffer[..length].to_vec());
-                    if events.send((stream, piece)).await.is_err() {
+                    let event = SocketEvent::Bytes(buffer[..length].to_vec());
+                    if events.send((stream, event)).await.is_err() {
                         return;
                     }
                 }
                 Err(error) => break error.to_string(),
             },
-            bytes = sending.recv() => match bytes {
-                Some(bytes) => match timeout(DEADLINE, socket.write_all(&bytes)).await {
+            bytes = write_queue.recv() => match bytes {
+                Some(bytes) => match timeout(EXCHANGE_TIMEOUT, socket.write_all(&bytes)).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => break error.to_string(),
                     Err(_) => break "write timed out".to_owned(),
@@ -201,16 +201,16 @@ async fn carry(
                 None => {
                     // Closing with unread data would send a TCP reset and could discard the last
                     // bytes.
-                    let end = async {
+                    let shutdown = async {
                         socket.shutdown().await?;
                         while socket.read(&mut buffer).await? > 0 {}
                         io::Result::Ok(())
                     };
-                    let _ = timeout(CLOSING, end).await;
+                    let _ = timeout(CLOSE_TIMEOUT, shutdown).await;
                     return;
                 }
             },
         }
     };
-    let _ = events.send((stream, SocketEvent::Closed(closed))).await;
+    let _ = events.send((stream, SocketEvent::Closed(close_reason))).await;
 }

@@ -24,7 +24,7 @@ use crate::base::{Actor, NodeId};
 use crate::health::{LocalVerdicts, Vote};
 
 /// Log target. It differs from the module path because `log.level` filters may name it.
-const LOG: &str = "tidegate::cluster::machine";
+const LOG_TARGET: &str = "tidegate::cluster::machine";
 
 pub(super) struct VerdictProtocol {
     local: Arc<LocalVerdicts>,
@@ -41,7 +41,7 @@ impl Protocol for VerdictProtocol {
             local: Arc::clone(&deps.verdicts),
             sender: VerdictSender::default(),
             receiver: VerdictReceiver::default(),
-            diagnosis: SelfDiagnosis::Sound,
+            diagnosis: SelfDiagnosis::Healthy,
             shares_checks: true,
         }
     }
@@ -50,12 +50,12 @@ impl Protocol for VerdictProtocol {
         match record {
             Record::HealthDigest(digest) => {
                 if self.receiver.receive_digest(cx.now, from.actor, *digest) {
-                    cx.outbox.send(Kind::Health, &[from], Record::PullHealth.bytes());
+                    cx.outbox.send(Kind::Health, &[from], Record::PullHealth.to_bytes());
                 }
             }
             Record::HealthPart(part) => {
                 if self.receiver.receive_part(cx.now, from.actor, part.clone()) {
-                    cx.outbox.emit(Output::Votes);
+                    cx.outbox.emit(Output::VotesChanged);
                 }
             }
             Record::PullHealth => self.send_all(cx, &[from]),
@@ -71,9 +71,9 @@ impl Protocol for VerdictProtocol {
     }
 
     fn maintain(&mut self, cx: &mut Context<'_>) {
-        let may_vote = |actor| cx.members.row(actor).is_some_and(|row| row.shares());
+        let may_vote = |actor| cx.members.row(actor).is_some_and(|row| row.is_participant());
         if self.receiver.expire(cx.now, may_vote) {
-            cx.outbox.emit(Output::Votes);
+            cx.outbox.emit(Output::VotesChanged);
         }
         // A node that may itself be the problem does not vote.
         let muted = cx.local.impaired || cx.local.degraded;
@@ -82,24 +82,24 @@ impl Protocol for VerdictProtocol {
         let shares_checks =
             self.checking_nodes(cx.local, cx.members).len() == cx.local.cluster_size;
         if std::mem::replace(&mut self.shares_checks, shares_checks) != shares_checks {
-            cx.outbox.emit(Output::Votes);
+            cx.outbox.emit(Output::VotesChanged);
         }
-        if cx.local.left || !self.sender.any() {
+        if cx.local.has_left || !self.sender.has_published() {
             return;
         }
         let peers = cx.peers();
         if changed {
             self.send_all(cx, &peers);
-        } else if self.sender.digest_due(cx.now, peers.len()) {
-            cx.outbox.send(Kind::Health, &peers, self.sender.digest(peers.len()).bytes());
+        } else if self.sender.take_due_digest(cx.now, peers.len()) {
+            cx.outbox.send(Kind::Health, &peers, self.sender.digest(peers.len()).to_bytes());
         }
     }
 
     fn state_diff(&self, cx: &Context<'_>, _digests: &[Record]) -> Vec<Vec<u8>> {
-        if !self.sender.any() {
+        if !self.sender.has_published() {
             return Vec::new();
         }
-        self.sender.parts(cx.now).iter().map(Record::bytes).collect()
+        self.sender.to_parts(cx.now).iter().map(Record::to_bytes).collect()
     }
 
     fn merge_state(&mut self, cx: &mut Context<'_>, from: Identity, records: &[Record]) {
@@ -112,11 +112,11 @@ impl Protocol for VerdictProtocol {
 impl VerdictProtocol {
     /// Returns the peers' unexpired votes by backend ID.
     pub(super) fn votes(&self, members: &Roster) -> HashMap<u64, Vec<Vote>> {
-        let named = |(actor, report): (Actor, _)| {
+        let to_vote = |(actor, report): (Actor, _)| {
             Some(Vote { observer: members.row(actor)?.name(), node: actor.node, report })
         };
-        let all = self.receiver.votes().into_iter();
-        all.map(|(backend, votes)| (backend, votes.into_iter().filter_map(named).collect()))
+        let by_backend = self.receiver.votes().into_iter();
+        by_backend.map(|(backend, votes)| (backend, votes.into_iter().filter_map(to_vote).collect()))
             .collect()
     }
 
@@ -126,36 +126,36 @@ impl VerdictProtocol {
 
     /// Returns the nodes that divide the health checks among themselves, this node first.
     pub(super) fn checking_nodes(&self, local: LocalNode, members: &Roster) -> Vec<NodeId> {
-        let healthy = self.diagnosis == SelfDiagnosis::Sound && !local.degraded;
-        let peers = members.rows().filter(|row| healthy && row.shares());
+        let healthy = self.diagnosis == SelfDiagnosis::Healthy && !local.degraded;
+        let peers = members.rows().filter(|row| healthy && row.is_participant());
         std::iter::once(local.actor.node).chain(peers.map(|row| row.identity.actor.node)).collect()
     }
 
     fn send_all(&self, cx: &mut Context<'_>, to: &[Identity]) {
-        for part in self.sender.parts(cx.now) {
-            cx.outbox.send(Kind::Health, to, part.bytes());
+        for part in self.sender.to_parts(cx.now) {
+            cx.outbox.send(Kind::Health, to, part.to_bytes());
         }
     }
 
     /// Compares the local verdicts with the peers' votes, and logs a changed diagnosis.
     fn update_diagnosis(&mut self, now: Instant) {
-        let diagnosis = diagnose(now, self.sender.own(), self.local.used(), &self.receiver.votes());
+        let diagnosis = diagnose(now, self.sender.local_verdicts(), self.local.used(), &self.receiver.votes());
         match (std::mem::replace(&mut self.diagnosis, diagnosis), diagnosis) {
             (previous, current) if previous == current => {}
             (_, SelfDiagnosis::Impaired) => tracing::warn!(
-                target: LOG,
+                target: LOG_TARGET,
                 "most backends are down only from this node; withholding its health votes"
             ),
             (SelfDiagnosis::Impaired, _) => {
-                tracing::info!(target: LOG, "this node's health checks agree with its peers again");
+                tracing::info!(target: LOG_TARGET, "this node's health checks agree with its peers again");
             }
-            (_, SelfDiagnosis::Doubtful) => tracing::info!(
-                target: LOG,
+            (_, SelfDiagnosis::Uncertain) => tracing::info!(
+                target: LOG_TARGET,
                 "the backends that this node checks are down only from this node; checking all \
                  backends"
             ),
-            (_, SelfDiagnosis::Sound) => {
-                tracing::debug!(target: LOG, "sharing health checks with peers again");
+            (_, SelfDiagnosis::Healthy) => {
+                tracing::debug!(target: LOG_TARGET, "sharing health checks with peers again");
             }
         }
     }

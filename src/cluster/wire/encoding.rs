@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 /// Maximum memory used to decode one record, in bytes. Integers are shorter on the wire than in
 /// memory, so a full datagram of rows expands to about 4 KiB.
-const MOST: usize = 16 << 10;
+const MAX_DECODE_MEMORY: usize = 16 << 10;
 
 /// The bytes are not a valid encoding of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +30,7 @@ pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) {
 /// Decodes the value at the start of `bytes`. Trailing bytes, which a later version may append, are
 /// ignored.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
-    fields::decode(bytes, bincode::config::standard().with_limit::<MOST>()).map_err(|_| Undecodable)
+    fields::decode(bytes, bincode::config::standard().with_limit::<MAX_DECODE_MEMORY>()).map_err(|_| Undecodable)
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_forged_length_is_refused_before_memory_is_allocated() {
+    fn rejects_forged_length_before_allocating() {
         // A byte string that claims 2^62 bytes.
         let forged = [&[253u8][..], &(1u64 << 62).to_le_bytes(), &[0; 16]].concat();
         assert_eq!(decode::<Vec<u64>>(&forged), Err(Undecodable));
@@ -48,14 +48,14 @@ mod tests {
     }
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Early {
+    struct OldVersion {
         name: String,
         rows: Vec<(u64, bool)>,
     }
 
     /// The same record, two versions later.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Late {
+    struct NewVersion {
         name: String,
         rows: Vec<(u64, bool)>,
         #[serde(default)]
@@ -70,49 +70,49 @@ mod tests {
 
     /// A record whose last field is another record.
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Around<T> {
+    struct Wrapper<T> {
         nonce: u64,
         inner: T,
     }
 
-    fn early() -> Early {
-        Early { name: "n1".to_owned(), rows: vec![(300, true)] }
+    fn old_version() -> OldVersion {
+        OldVersion { name: "n1".to_owned(), rows: vec![(300, true)] }
     }
 
-    fn late(zone: Option<&str>, weight: u64) -> Late {
-        let Early { name, rows } = early();
-        Late { name, rows, zone: zone.map(str::to_owned), weight }
+    fn new_version(zone: Option<&str>, weight: u64) -> NewVersion {
+        let OldVersion { name, rows } = old_version();
+        NewVersion { name, rows, zone: zone.map(str::to_owned), weight }
     }
 
-    fn bytes<T: Serialize>(value: &T) -> Vec<u8> {
+    fn encoded<T: Serialize>(value: &T) -> Vec<u8> {
         let mut bytes = Vec::new();
         encode(value, &mut bytes);
         bytes
     }
 
     #[test]
-    fn an_earlier_version_leaves_appended_fields_alone() {
-        assert_eq!(decode(&bytes(&late(Some("a"), 9))), Ok(early()));
-        let around = Around { nonce: 5, inner: late(Some("a"), 9) };
-        assert_eq!(decode(&bytes(&around)), Ok(Around { nonce: 5, inner: early() }));
+    fn old_version_ignores_appended_fields() {
+        assert_eq!(decode(&encoded(&new_version(Some("a"), 9))), Ok(old_version()));
+        let wrapper = Wrapper { nonce: 5, inner: new_version(Some("a"), 9) };
+        assert_eq!(decode(&encoded(&wrapper)), Ok(Wrapper { nonce: 5, inner: old_version() }));
     }
 
     #[test]
-    fn a_later_version_has_its_defaults_for_fields_that_are_missing() {
-        assert_eq!(decode(&bytes(&early())), Ok(late(None, 7)));
-        let around = Around { nonce: 5, inner: early() };
-        assert_eq!(decode(&bytes(&around)), Ok(Around { nonce: 5, inner: late(None, 7) }));
+    fn new_version_uses_defaults_for_missing_fields() {
+        assert_eq!(decode(&encoded(&old_version())), Ok(new_version(None, 7)));
+        let wrapper = Wrapper { nonce: 5, inner: old_version() };
+        assert_eq!(decode(&encoded(&wrapper)), Ok(Wrapper { nonce: 5, inner: new_version(None, 7) }));
     }
 
     #[test]
-    fn a_field_that_is_cut_short_or_has_no_default_is_not_taken_for_missing() {
-        let (whole, part) = (bytes(&late(Some("abc"), 300)), bytes(&early()).len());
+    fn rejects_truncated_field_and_missing_required_field() {
+        let (complete, old_length) = (encoded(&new_version(Some("abc"), 300)), encoded(&old_version()).len());
         // Truncation is valid only at a field boundary.
-        let ends = [part, part + 5];
-        for length in 0..whole.len() {
+        let field_boundaries = [old_length, old_length + 5];
+        for length in 0..complete.len() {
             assert_eq!(
-                decode::<Late>(&whole[..length]).is_ok(),
-                ends.contains(&length),
+                decode::<NewVersion>(&complete[..length]).is_ok(),
+                field_boundaries.contains(&length),
                 "{length}"
             );
         }

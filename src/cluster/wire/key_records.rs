@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::Counts;
+use super::limits::WireAlgorithm;
 use crate::base::Actor;
 
 /// Maximum reporters in one record. Each takes at most 20 bytes.
-pub const MOST_ACTORS: usize = 32;
+pub const MAX_ACTORS: usize = 32;
 /// Maximum size of a record's rows in bytes, so that the rows and the actors fit one datagram.
-pub const MOST_ROWS: usize = 440;
+pub const MAX_ROWS_BYTES: usize = 440;
 
 /// Copies of the records of some keys of one limit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -16,7 +16,7 @@ pub struct KeyRecords {
     /// The limit's id.
     pub limit: u64,
     /// The sender's algorithm for the limit, for a recipient that does not have the limit.
-    pub counts: Counts,
+    pub algorithm: WireAlgorithm,
     /// The reporters that rows refer to by index.
     pub actors: Vec<Actor>,
     /// One row per key.
@@ -36,7 +36,7 @@ pub struct KeyRecordRow {
 
 impl KeyRecordRow {
     /// Returns the maximum encoded size of a row with `totals` totals.
-    pub fn most_bytes(totals: usize) -> usize {
+    pub fn max_encoded_size(totals: usize) -> usize {
         8 + 4 + 1 + 6 * totals
     }
 }
@@ -49,14 +49,14 @@ mod tests {
     use crate::cluster::wire::records::Record;
 
     #[test]
-    fn the_largest_copies_fit_a_datagram() {
+    fn largest_key_records_fit_in_datagram() {
         let actor = |n: u64| Actor { node: NodeId(u64::MAX - n), boot: BootId::new(u64::MAX - n) };
-        let actors: Vec<Actor> = (0..MOST_ACTORS as u64).map(actor).collect();
+        let actors: Vec<Actor> = (0..MAX_ACTORS as u64).map(actor).collect();
         let totals = vec![(31, u32::MAX)];
         let row = KeyRecordRow { key: [255; 8], level: f32::MAX, totals };
-        let rows = vec![row; MOST_ROWS / KeyRecordRow::most_bytes(1)];
-        let counts = Counts::Bucket { rate: f64::MAX, burst: f64::MAX };
-        let copies = Record::KeyRecords(KeyRecords { limit: u64::MAX, counts, actors, rows });
-        assert!(copies.bytes().len() <= MAX_PAYLOAD, "{} B", copies.bytes().len());
+        let rows = vec![row; MAX_ROWS_BYTES / KeyRecordRow::max_encoded_size(1)];
+        let algorithm = WireAlgorithm::Bucket { rate: f64::MAX, burst: f64::MAX };
+        let record = Record::KeyRecords(KeyRecords { limit: u64::MAX, algorithm, actors, rows });
+        assert!(record.to_bytes().len() <= MAX_PAYLOAD, "{} B", record.to_bytes().len());
     }
 }

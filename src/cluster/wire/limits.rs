@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use crate::traffic::{Algorithm, Quota, UsageReport};
 
 /// Maximum rows in one [`Reports`]. A row takes at most 28 bytes.
-pub const MOST_REPORTS: usize = 39;
+pub const MAX_REPORT_ROWS: usize = 39;
 /// Maximum rows in one [`Levels`]. A row takes at most 21 bytes.
-pub const MOST_LEVELS: usize = 53;
+pub const MAX_LEVEL_ROWS: usize = 53;
 /// Maximum rows in one [`LowKeys`]. A row takes 12 bytes.
-pub const MOST_LOW_KEYS: usize = 90;
+pub const MAX_LOW_KEY_ROWS: usize = 90;
 
 /// The sender's usage of one limit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,14 +25,14 @@ pub struct Reports {
     /// The limit's id.
     pub limit: u64,
     /// The sender's algorithm for the limit, for an owner that does not have the limit.
-    pub counts: Counts,
+    pub algorithm: WireAlgorithm,
     /// One row per key.
     pub rows: Vec<ReportRow>,
 }
 
 /// A limit's algorithm and parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Counts {
+pub enum WireAlgorithm {
     /// A token bucket.
     Bucket {
         /// Tokens per second.
@@ -45,7 +45,7 @@ pub enum Counts {
         /// Admissions per window.
         limit: u32,
         /// Window length in milliseconds.
-        length: u64,
+        window_ms: u64,
     },
 }
 
@@ -110,11 +110,11 @@ pub struct LowKeyRow {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenRequest {
     /// Request ID that the reply repeats.
-    pub ticket: u64,
+    pub request_id: u64,
     /// The limit's id.
     pub limit: u64,
     /// The sender's algorithm for the limit.
-    pub counts: Counts,
+    pub algorithm: WireAlgorithm,
     /// The sender's usage, including the requested token.
     pub row: ReportRow,
 }
@@ -123,7 +123,7 @@ pub struct TokenRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TokenReply {
     /// The ID of the request.
-    pub ticket: u64,
+    pub request_id: u64,
     /// Whether the token is granted.
     pub granted: bool,
     /// Tokens left.
@@ -137,28 +137,28 @@ impl From<UsageReport> for ReportRow {
     }
 }
 
-impl From<Algorithm> for Counts {
+impl From<Algorithm> for WireAlgorithm {
     fn from(algorithm: Algorithm) -> Self {
         match algorithm {
-            Algorithm::TokenBucket(Quota { rate, burst }) => Counts::Bucket { rate, burst },
-            Algorithm::FixedWindow { limit, window } => Counts::Window {
+            Algorithm::TokenBucket(Quota { rate, burst }) => WireAlgorithm::Bucket { rate, burst },
+            Algorithm::FixedWindow { limit, window } => WireAlgorithm::Window {
                 limit: limit.get(),
-                length: u64::try_from(window.as_millis()).unwrap_or(u64::MAX),
+                window_ms: u64::try_from(window.as_millis()).unwrap_or(u64::MAX),
             },
         }
     }
 }
 
-impl Counts {
+impl WireAlgorithm {
     /// Returns the algorithm, or `None` if the parameters are invalid.
-    pub fn algorithm(self) -> Option<Algorithm> {
+    pub fn to_algorithm(self) -> Option<Algorithm> {
         /// Maximum window length in milliseconds.
-        const YEAR: u64 = 365 * 24 * 3600 * 1000;
+        const MAX_WINDOW_MS: u64 = 365 * 24 * 3600 * 1000;
         match self {
-            Counts::Bucket { rate, burst } => Quota::new(rate, burst).map(Algorithm::TokenBucket),
-            Counts::Window { limit, length } => Some(Algorithm::FixedWindow {
+            WireAlgorithm::Bucket { rate, burst } => Quota::new(rate, burst).map(Algorithm::TokenBucket),
+            WireAlgorithm::Window { limit, window_ms } => Some(Algorithm::FixedWindow {
                 limit: NonZeroU32::new(limit)?,
-                window: Duration::from_millis(length.clamp(1, YEAR)),
+                window: Duration::from_millis(window_ms.clamp(1, MAX_WINDOW_MS)),
             }),
         }
     }

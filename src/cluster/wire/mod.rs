@@ -6,11 +6,11 @@
 //! ```
 //!
 //! Integers are big-endian. The key ID selects the cluster key that encrypts the payload (see
-//! [`seal`]), and 0 means plaintext (see [`plain`]). The recipient is not transmitted, but the tag
-//! authenticates it. The [`ANYONE`] flag means that the sender did not know the recipient.
+//! [`cipher`]), and 0 means plaintext (see [`plain`]). The recipient is not transmitted, but the
+//! tag authenticates it. [`FLAG_UNADDRESSED`] means that the sender did not know the recipient.
 
 pub mod encoding;
-pub mod head;
+pub mod header;
 pub mod key_records;
 pub mod limits;
 pub mod overrides;
@@ -18,29 +18,29 @@ pub mod permits;
 pub mod plain;
 pub mod reason;
 pub mod records;
-pub mod seal;
+pub mod cipher;
 pub mod stream;
 mod text;
 pub mod usage;
 
-pub use head::{ANSWER, ANYONE, Head};
+pub use header::{FLAG_ECHO, FLAG_UNADDRESSED, DatagramHeader};
 pub use plain::{PlainCodec, PlainDatagram};
 pub use reason::Reason;
-pub use seal::{AssociatedData, Seal};
+pub use cipher::{AssociatedData, DatagramCipher};
 
 /// The wire format version. Datagrams with any other version are dropped.
 pub const VERSION: u8 = 1;
 /// Maximum datagram size. It fits the minimum IPv6 MTU.
 pub const MAX_DATAGRAM: usize = 1200;
 /// Combined size of the header and the tag.
-pub const OVERHEAD: usize = head::HEAD + TAG;
+pub const OVERHEAD: usize = header::HEADER_LEN + TAG_LEN;
 /// Maximum payload size. It leaves room for an echoed challenge nonce.
-pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - OVERHEAD - NONCE;
+pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - OVERHEAD - ECHO_NONCE_LEN;
 /// The key id of plaintext.
 pub const PLAINTEXT: u8 = 0;
 
-const TAG: usize = 16;
-const NONCE: usize = 8;
+const TAG_LEN: usize = 16;
+const ECHO_NONCE_LEN: usize = 8;
 
 /// Kind of a datagram's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ const NONCE: usize = 8;
 pub enum Kind {
     /// A foca membership message.
     Swim = 1,
-    /// Joining: requests, challenges and refusals.
+    /// Join requests, challenges and rejections.
     Join = 2,
     /// Names, versions and configurations of nodes.
     Meta = 3,
@@ -108,7 +108,7 @@ impl Kind {
     }
 
     /// Returns the kind that `byte` encodes.
-    pub fn of(byte: u8) -> Option<Kind> {
+    pub fn from_byte(byte: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte)
     }
 }

@@ -5,18 +5,18 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::encoding::Undecodable;
-use super::text::showable;
+use super::text::is_safe_to_display;
 use crate::base::{Actor, Endpoint, RuleName};
 
 /// Maximum length of a rule, backend or node name in an override.
-pub(in crate::cluster) const MOST_TEXT: usize = 255;
+pub(in crate::cluster) const MAX_NAME_LEN: usize = 255;
 /// Maximum length of the issuing node's name in bytes, which is enough to identify the node.
-pub const MOST_BY: usize = 32;
+pub const MAX_ISSUER_LEN: usize = 32;
 /// Maximum version. It leaves room for increments without overflow. Versions from peers are also
 /// bounded by the clock.
-const MOST_VERSION: u64 = u64::MAX / 2;
+const MAX_VERSION: u64 = u64::MAX / 2;
 /// Maximum duration and retention time of an override: two years.
-const LONGEST_MS: u64 = 2 * 366 * 24 * 3600 * 1000;
+const MAX_DURATION_MS: u64 = 2 * 366 * 24 * 3600 * 1000;
 
 /// Digest of all overrides: equal stores have equal digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,12 +100,12 @@ pub enum Change {
 impl Stamp {
     /// Whether all fields are within their bounds.
     pub fn is_valid(&self) -> bool {
-        let short = |ms: &Option<u64>| ms.is_none_or(|ms| ms <= LONGEST_MS);
-        self.version <= MOST_VERSION
-            && short(&self.left_ms)
-            && short(&self.keep_ms)
-            && self.by.len() <= MOST_BY
-            && showable(&self.by)
+        let within_limit = |ms: &Option<u64>| ms.is_none_or(|ms| ms <= MAX_DURATION_MS);
+        self.version <= MAX_VERSION
+            && within_limit(&self.left_ms)
+            && within_limit(&self.keep_ms)
+            && self.by.len() <= MAX_ISSUER_LEN
+            && is_safe_to_display(&self.by)
     }
 }
 
@@ -125,7 +125,7 @@ impl BanRow {
 impl DrainRow {
     /// Returns the rule and the backend, or `None` if either is invalid.
     pub fn target(&self) -> Option<(RuleName, Endpoint)> {
-        target(&self.rule, &self.backend)
+        parse_target(&self.rule, &self.backend)
     }
 
     /// Rejects an invalid drain.
@@ -138,7 +138,7 @@ impl DrainRow {
 impl BackendRow {
     /// Returns the rule and the backend, or `None` if either is invalid.
     pub fn target(&self) -> Option<(RuleName, Endpoint)> {
-        target(&self.rule, &self.backend)
+        parse_target(&self.rule, &self.backend)
     }
 
     /// Rejects an invalid backend change.
@@ -148,8 +148,8 @@ impl BackendRow {
     }
 }
 
-fn target(rule: &str, backend: &str) -> Option<(RuleName, Endpoint)> {
-    let valid = !rule.is_empty() && showable(rule) && rule.len() <= MOST_TEXT;
+fn parse_target(rule: &str, backend: &str) -> Option<(RuleName, Endpoint)> {
+    let valid = !rule.is_empty() && is_safe_to_display(rule) && rule.len() <= MAX_NAME_LEN;
     let backend = backend.parse::<Endpoint>().ok()?;
     valid.then(|| (RuleName::from(rule), backend))
 }

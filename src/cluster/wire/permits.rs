@@ -36,7 +36,7 @@ pub struct PermitReportRow {
     pub cap: u32,
     /// Cumulative permits accepted from this owner.
     pub taken: u32,
-    /// Bit flags: 1 is `eager`, 2 is `instead`.
+    /// Bit flags: 1 is `eager`, 2 is `failover`.
     pub flags: u8,
 }
 
@@ -92,7 +92,7 @@ pub struct PermitRecords {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitPing {
     /// Whether this is the reply.
-    pub answer: bool,
+    pub is_reply: bool,
 }
 
 /// A node's demand for some keys of one bandwidth limit.
@@ -115,12 +115,12 @@ pub struct BandwidthShares {
 }
 
 /// Maximum holders in one part of [`PermitRecords`].
-pub const ROWS_IN_PART: usize = 40;
+pub const MAX_ROWS_PER_PART: usize = 40;
 
 impl PermitReportRow {
     /// Converts a report to a row.
     pub fn new(key: KeyHash, report: &HolderReport) -> Self {
-        let HolderReport { life, seq, used, held, needed, wanted, cap, taken, eager, instead } =
+        let HolderReport { epoch: life, seq, used, held, needed, wanted, cap, taken, eager, failover: instead } =
             *report;
         let flags = u8::from(eager) | u8::from(instead) << 1;
         PermitReportRow { key: key.0, life, seq, used, held, needed, wanted, cap, taken, flags }
@@ -131,14 +131,14 @@ impl PermitReportRow {
         let PermitReportRow { key: _, life, seq, used, held, needed, wanted, cap, taken, flags } =
             *self;
         let (eager, instead) = (flags & 1 != 0, flags & 2 != 0);
-        HolderReport { life, seq, used, held, needed, wanted, cap, taken, eager, instead }
+        HolderReport { epoch: life, seq, used, held, needed, wanted, cap, taken, eager, failover: instead }
     }
 }
 
 impl PermitGrantRow {
     /// Converts a grant to a row.
     pub fn new(key: KeyHash, grant: &Grant) -> Self {
-        let Grant { life, seq, given, full, tight, recall } = *grant;
+        let Grant { epoch: life, seq, granted: given, full, contended: tight, recall } = *grant;
         let flags = u8::from(full) | u8::from(tight) << 1 | u8::from(recall) << 2;
         PermitGrantRow { key: key.0, life, seq, given, flags }
     }
@@ -147,7 +147,7 @@ impl PermitGrantRow {
     pub fn grant(&self) -> Grant {
         let PermitGrantRow { key: _, life, seq, given, flags } = *self;
         let (full, tight, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-        Grant { life, seq, given, full, tight, recall }
+        Grant { epoch: life, seq, granted: given, full, contended: tight, recall }
     }
 }
 
@@ -161,11 +161,11 @@ mod tests {
     use super::*;
     use crate::base::{BootId, NodeId};
     use crate::cluster::wire::MAX_PAYLOAD;
-    use crate::cluster::wire::records::{Record, records};
+    use crate::cluster::wire::records::{Record, decode_records};
 
-    fn all() -> Vec<Record> {
+    fn sample_records() -> Vec<Record> {
         let report = HolderReport {
-            life: 3,
+            epoch: 3,
             seq: 300,
             used: 1,
             held: 2,
@@ -174,9 +174,9 @@ mod tests {
             cap: 100,
             taken: 5,
             eager: true,
-            instead: false,
+            failover: false,
         };
-        let grant = Grant { life: 3, seq: 300, given: 6, full: false, tight: true, recall: true };
+        let grant = Grant { epoch: 3, seq: 300, granted: 6, full: false, contended: true, recall: true };
         let actor = Actor { node: NodeId(7), boot: BootId::new(8) };
         vec![
             Record::PermitReport(PermitReport {
@@ -195,38 +195,38 @@ mod tests {
                 parts: 1,
                 rows: vec![(actor, 2)],
             }),
-            Record::PermitPing(PermitPing { answer: true }),
+            Record::PermitPing(PermitPing { is_reply: true }),
             Record::BandwidthReport(BandwidthReport { limit: 1, rows: vec![(9, 1000, 300, true)] }),
             Record::BandwidthShares(BandwidthShares { limit: 1, rows: vec![(9, 500)] }),
         ]
     }
 
     #[test]
-    fn records_of_permits_are_read_as_they_were_put() {
-        let whole: Vec<u8> = all().iter().flat_map(Record::bytes).collect();
-        assert_eq!(records(&whole), Ok(all()));
+    fn permit_records_round_trip() {
+        let payload: Vec<u8> = sample_records().iter().flat_map(Record::to_bytes).collect();
+        assert_eq!(decode_records(&payload), Ok(sample_records()));
     }
 
     #[test]
-    fn rows_are_read_as_they_were_put() {
+    fn row_flags_round_trip() {
         for flags in 0..4 {
             let (eager, instead) = (flags & 1 != 0, flags & 2 != 0);
             let report = HolderReport {
                 eager,
-                instead,
-                ..PermitReportRow::new(KeyHash(1), &BLANK).report()
+                failover: instead,
+                ..PermitReportRow::new(KeyHash(1), &EMPTY_REPORT).report()
             };
             assert_eq!(PermitReportRow::new(KeyHash(1), &report).report(), report);
         }
         for flags in 0..8 {
             let (full, tight, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-            let grant = Grant { full, tight, recall, ..Grant::default() };
+            let grant = Grant { full, contended: tight, recall, ..Grant::default() };
             assert_eq!(PermitGrantRow::new(KeyHash(1), &grant).grant(), grant);
         }
     }
 
-    const BLANK: HolderReport = HolderReport {
-        life: 1,
+    const EMPTY_REPORT: HolderReport = HolderReport {
+        epoch: 1,
         seq: 1,
         used: 0,
         held: 0,
@@ -235,17 +235,17 @@ mod tests {
         cap: 0,
         taken: 0,
         eager: false,
-        instead: false,
+        failover: false,
     };
 
     #[test]
-    fn full_datagrams_of_the_shortest_rows_are_within_the_decode_limit() {
-        let report = PermitReportRow::new(KeyHash(1), &BLANK);
+    fn datagram_full_of_minimal_rows_fits_decode_limit() {
+        let report = PermitReportRow::new(KeyHash(1), &EMPTY_REPORT);
         let report = PermitReport { limit: 1, rows: vec![report; MAX_PAYLOAD / 10] };
         let grant = PermitGrantRow::new(KeyHash(1), &Grant::default());
         let grants = PermitGrants { limit: 1, rows: vec![grant; MAX_PAYLOAD / 5] };
         for record in [Record::PermitReport(report), Record::PermitGrants(grants)] {
-            assert_eq!(records(&record.bytes()), Ok(vec![record]));
+            assert_eq!(decode_records(&record.to_bytes()), Ok(vec![record]));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Why a datagram was dropped. Each reason is a metric's label.
+//! Reasons for dropping a datagram. Each reason is a metric label.
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $name:ident = $label:literal),+ $(,)?) => {
@@ -37,7 +37,7 @@ reasons! {
     BadChecksum = "bad_checksum",
     /// Authentication failed. The key, label or recipient differs, or the datagram was forged or
     /// corrupted.
-    BadSeal = "bad_seal",
+    AuthFailed = "bad_seal",
     /// Encrypted, but a duplicate or older than the replay window.
     Replay = "replay",
     /// Encrypted by a boot that has not passed its challenge.
@@ -51,7 +51,7 @@ reasons! {
     /// Intact, but the content is not valid for its type.
     Undecodable = "undecodable",
     /// Sent by this node itself.
-    Own = "own",
+    FromSelf = "own",
     /// Counters or verdicts of a node that is not a member.
     UnknownSender = "unknown_sender",
     /// The sender exceeded its rate limit.
@@ -71,27 +71,27 @@ reasons! {
 
 /// Datagrams dropped, by reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Drops(Vec<u64>);
+pub struct DropCounts(Vec<u64>);
 
-impl Default for Drops {
+impl Default for DropCounts {
     fn default() -> Self {
-        Drops(vec![0; Reason::ALL.len()])
+        DropCounts(vec![0; Reason::ALL.len()])
     }
 }
 
-impl Drops {
+impl DropCounts {
     /// Counts one dropped datagram.
-    pub fn count(&mut self, reason: Reason) {
+    pub fn record(&mut self, reason: Reason) {
         self.0[reason as usize] += 1;
     }
 
     /// How many were dropped for `reason`.
-    pub fn of(&self, reason: Reason) -> u64 {
+    pub fn get(&self, reason: Reason) -> u64 {
         self.0[reason as usize]
     }
 
     /// Returns every count with its metric label.
-    pub fn all(&self) -> Vec<(&'static str, u64)> {
-        Reason::ALL.iter().map(|reason| (reason.label(), self.of(*reason))).collect()
+    pub fn labelled(&self) -> Vec<(&'static str, u64)> {
+        Reason::ALL.iter().map(|reason| (reason.label(), self.get(*reason))).collect()
     }
 }

@@ -26,13 +26,13 @@ use super::permits::{
 };
 use super::usage::UsageMessage;
 
-pub use calls::{AnswerPart, MOST_PIECE, MOST_QUESTION, Question};
+pub use calls::{ResponsePart, MAX_RESPONSE_PART_SIZE, MAX_QUERY_SIZE, Query};
 pub use circuits::{CircuitRow, CircuitRows};
-pub use clock::OtherTime;
+pub use clock::ClockSkew;
 pub use health::{HealthDigest, HealthPart, HealthRow};
 pub use load::LoadRows;
 pub use members::{
-    Challenge, Gone, GoneDigest, Join, Leaving, Meta, Refused, StateDigest, ViewDigest, ViewPart,
+    Challenge, InactiveMember, InactiveDigest, Join, Leaving, Meta, JoinRejection, StateDigest, ViewDigest, ViewPart,
 };
 pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};
@@ -92,7 +92,7 @@ table! {
         /// Request to prove the claimed address.
         2 = Challenge(Challenge, checked);
         /// Rejection of a join request.
-        3 = Refused(Refused, checked);
+        3 = JoinRejection(JoinRejection, checked);
         /// Name, version and configuration of a node.
         4 = Meta(Meta, checked);
         /// Version of the sender's verdicts.
@@ -106,11 +106,11 @@ table! {
         /// Digest of the sender's complete state.
         13 = StateDigest(StateDigest);
         /// Rejection of a join request because of clock skew.
-        14 = OtherTime(OtherTime, checked);
-        /// Digest of the members that the sender knows to be gone.
-        15 = GoneDigest(GoneDigest);
-        /// A member that is gone.
-        16 = Gone(Gone, checked);
+        14 = ClockSkew(ClockSkew, checked);
+        /// Digest of the inactive members that the sender knows.
+        15 = InactiveDigest(InactiveDigest);
+        /// A member that failed or left.
+        16 = InactiveMember(InactiveMember, checked);
         /// Usage of one limit.
         20 = Reports(Reports);
         /// Token levels of one limit.
@@ -166,9 +166,9 @@ table! {
         /// A session ticket secret.
         71 = Ticket(TicketRow);
         /// The request of a call to the recipient.
-        90 = Question(Question, checked);
+        90 = Query(Query, checked);
         /// One part of the response to a call.
-        91 = AnswerPart(AnswerPart);
+        91 = ResponsePart(ResponsePart);
     }
 }
 
@@ -198,7 +198,7 @@ impl Record {
         matches!(
             self,
             Record::StateDigest(_)
-                | Record::GoneDigest(_)
+                | Record::InactiveDigest(_)
                 | Record::PullOverrides(_)
                 | Record::TicketsDigest(_)
         )
@@ -218,34 +218,34 @@ impl Record {
     }
 
     /// Appends the record to a payload.
-    pub fn put(&self, out: &mut Vec<u8>) {
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.push(self.number());
-        let length_at = out.len();
+        let length_offset = out.len();
         out.extend_from_slice(&[0, 0]);
         self.put_body(out);
-        let length = (out.len() - length_at - 2) as u16;
-        out[length_at..length_at + 2].copy_from_slice(&length.to_be_bytes());
+        let length = (out.len() - length_offset - 2) as u16;
+        out[length_offset..length_offset + 2].copy_from_slice(&length.to_be_bytes());
     }
 
     /// Encodes the record into a new buffer.
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.put(&mut out);
+        self.encode_into(&mut out);
         out
     }
 }
 
 /// Decodes the records in a payload, skipping unknown types.
-pub fn records(mut payload: &[u8]) -> Result<Vec<Record>, Undecodable> {
-    let mut all = Vec::new();
+pub fn decode_records(mut payload: &[u8]) -> Result<Vec<Record>, Undecodable> {
+    let mut decoded = Vec::new();
     while !payload.is_empty() {
-        let (head, rest) = payload.split_at_checked(3).ok_or(Undecodable)?;
-        let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
+        let (header, rest) = payload.split_at_checked(3).ok_or(Undecodable)?;
+        let length = usize::from(u16::from_be_bytes([header[1], header[2]]));
         let (body, rest) = rest.split_at_checked(length).ok_or(Undecodable)?;
-        all.extend(Record::of(head[0], body)?);
+        decoded.extend(Record::of(header[0], body)?);
         payload = rest;
     }
-    Ok(all)
+    Ok(decoded)
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::Counts;
+use super::limits::WireAlgorithm;
 use crate::base::Actor;
 
 /// Maximum rows in one [`Request::Claims`]. A row takes at most 34 bytes.
 pub const MAX_CLAIMS: usize = 30;
 /// Maximum keys in one [`Request::Fetch`].
-pub const MAX_FETCHED: usize = 32;
+pub const MAX_FETCH_KEYS: usize = 32;
 /// Maximum size of the actors and rows of one [`UsageRecords`], so that it fits a relayed datagram.
 pub const MAX_RECORD_BYTES: usize = 1020;
 
@@ -28,9 +28,9 @@ pub struct UsageMessage {
     /// The recipient's epoch as the sender knows it. An older value marks a request as stale.
     pub peer_epoch: u32,
     /// Digest of the sender's set of owners.
-    pub view: u32,
+    pub owners_digest: u32,
     /// The sender has usage that it has not yet copied to the recipient.
-    pub backlog: bool,
+    pub has_backlog: bool,
     /// The sender considers the recipient unresponsive, and has been using other nodes instead.
     pub bypassed: bool,
     /// The content.
@@ -81,7 +81,7 @@ pub enum Response {
     /// The response to [`Request::Claims`].
     Grants {
         /// Milliseconds left in the owner's fixed window. 0 for a token bucket.
-        window_left: u64,
+        window_left_ms: u64,
         /// One row for each claim, in the same order.
         rows: Vec<GrantRow>,
     },
@@ -96,12 +96,12 @@ pub enum Response {
 pub struct LimitInfo {
     /// The limit's ID.
     pub id: u64,
-    /// Its algorithm.
-    pub counts: Counts,
-    /// Its `max_keys`.
+    /// The limit's algorithm.
+    pub algorithm: WireAlgorithm,
+    /// The limit's `max_keys`.
     pub max_keys: u32,
     /// Milliseconds left in the sender's fixed window. 0 for a token bucket.
-    pub window_left: u64,
+    pub window_left_ms: u64,
 }
 
 /// A node's complete position on one key. It replaces that node's earlier reservation.
@@ -112,7 +112,7 @@ pub struct ClaimRow {
     /// The low bits of the sender's cumulative admissions.
     pub total: u32,
     /// The admissions in `total` that the recipient has not acknowledged.
-    pub fresh: u32,
+    pub unacked: u32,
     /// The cluster's usage as the sender last saw it. It is used if no owner has a record.
     pub cached: f32,
     /// Granted tokens whose requests are still undecided.
@@ -219,14 +219,14 @@ mod tests {
     use super::*;
     use crate::base::{BootId, NodeId};
     use crate::cluster::wire::MAX_PAYLOAD;
-    use crate::cluster::wire::records::{Record, records};
+    use crate::cluster::wire::records::{Record, decode_records};
 
     const MAX: u32 = u32::MAX;
     const LIMIT: LimitInfo = LimitInfo {
         id: u64::MAX,
-        counts: Counts::Bucket { rate: 1.0, burst: 1.0 },
+        algorithm: WireAlgorithm::Bucket { rate: 1.0, burst: 1.0 },
         max_keys: MAX,
-        window_left: u64::MAX,
+        window_left_ms: u64::MAX,
     };
 
     fn actor(n: u64) -> Actor {
@@ -241,9 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_messages_fit_a_datagram_and_can_be_decoded() {
+    fn largest_messages_fit_in_datagram_and_round_trip() {
         let row =
-            ClaimRow { total: MAX, fresh: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
+            ClaimRow { total: MAX, unacked: MAX, held: MAX, wanted: MAX, ..ClaimRow::default() };
         let stores =
             [0, 1, RecordsBuilder::MAX_TOTALS as u64].map(full_records).map(Request::Store);
         for request in stores.into_iter().chain([Request::Claims(LIMIT, vec![row; MAX_CLAIMS])]) {
@@ -253,14 +253,14 @@ mod tests {
                 sent_at: MAX,
                 epoch: MAX,
                 peer_epoch: MAX,
-                view: MAX,
-                backlog: true,
+                owners_digest: MAX,
+                has_backlog: true,
                 bypassed: true,
                 body: Body::Request(request),
             });
-            let bytes = record.bytes();
+            let bytes = record.to_bytes();
             assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());
-            assert_eq!(records(&bytes).unwrap(), [record]);
+            assert_eq!(decode_records(&bytes).unwrap(), [record]);
         }
     }
 }

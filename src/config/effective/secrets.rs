@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use crate::base::redact::{Syntax, secret_parameters, userinfo};
+use crate::base::redact::{Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_scheme, names_secret};
 use crate::config::variables::{self, Environment};
 use crate::config::yaml::{Position, SpannedNode, Value};
@@ -127,7 +127,7 @@ impl Secrets {
     /// Hides the userinfo of each URL in `word`; a query may contain further URLs.
     fn in_userinfo(&self, word: &str) -> String {
         let (mut shown, mut copied) = (String::new(), 0);
-        for range in userinfo(word, Syntax::Valid) {
+        for range in userinfo_ranges(word, Syntax::Valid) {
             shown += &word[copied..range.start];
             copied = range.end;
             shown += &self.hide_word(&word[range]);

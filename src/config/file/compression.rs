@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Items, Scalar};
 use crate::config::scalars::Size;
-use crate::http::compression::{Coding, CompressionPlan};
+use crate::http::compression::{ContentEncoding, CompressionPlan};
 
 /// Compression settings of a rule or route.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -29,7 +29,7 @@ impl Default for Compression {
         let plan = CompressionPlan::default();
         Compression {
             enabled: true,
-            algorithms: plan.codings.into_iter().map(|coding| Some(coding.into())).collect(),
+            algorithms: plan.encodings.into_iter().map(|coding| Some(coding.into())).collect(),
             min_size: Scalar(Size(plan.min_size)),
             types: None,
         }
@@ -44,22 +44,22 @@ pub(in crate::config) enum Algorithm {
     Gzip,
 }
 
-impl From<Coding> for Algorithm {
-    fn from(coding: Coding) -> Self {
+impl From<ContentEncoding> for Algorithm {
+    fn from(coding: ContentEncoding) -> Self {
         match coding {
-            Coding::Zstd => Algorithm::Zstd,
-            Coding::Brotli => Algorithm::Br,
-            Coding::Gzip => Algorithm::Gzip,
+            ContentEncoding::Zstd => Algorithm::Zstd,
+            ContentEncoding::Brotli => Algorithm::Br,
+            ContentEncoding::Gzip => Algorithm::Gzip,
         }
     }
 }
 
-impl From<Algorithm> for Coding {
+impl From<Algorithm> for ContentEncoding {
     fn from(written: Algorithm) -> Self {
         match written {
-            Algorithm::Zstd => Coding::Zstd,
-            Algorithm::Br => Coding::Brotli,
-            Algorithm::Gzip => Coding::Gzip,
+            Algorithm::Zstd => ContentEncoding::Zstd,
+            Algorithm::Br => ContentEncoding::Brotli,
+            Algorithm::Gzip => ContentEncoding::Gzip,
         }
     }
 }

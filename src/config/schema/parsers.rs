@@ -10,10 +10,10 @@ use crate::base::Endpoint;
 use crate::config::error::{Problem, quote};
 use crate::config::scalars::{ConfigScalar, Size, duration_within, unescape};
 use crate::config::url::Url;
-use crate::http::compression::Types;
-use crate::http::forward::Disclosure;
+use crate::http::compression::MediaTypes;
+use crate::http::forward::ForwardedHeaders;
 use crate::http::route::HostPattern;
-use crate::http::status::REFUSALS;
+use crate::http::status::LOCAL_ERROR_STATUSES;
 use crate::traffic::{check_name, parse_short};
 
 pub(super) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
@@ -181,10 +181,10 @@ pub(super) fn host_pattern(text: &str) -> Result<(), Problem> {
 
 /// A status code or class that can have an error page.
 pub(super) fn error_status(text: &str) -> Result<(), Problem> {
-    if ["4xx", "5xx"].contains(&text) || REFUSALS.iter().any(|status| status.to_string() == text) {
+    if ["4xx", "5xx"].contains(&text) || LOCAL_ERROR_STATUSES.iter().any(|status| status.to_string() == text) {
         return Ok(());
     }
-    let statuses = REFUSALS.map(|status| status.to_string()).join(", ");
+    let statuses = LOCAL_ERROR_STATUSES.map(|status| status.to_string()).join(", ");
     let message = format!("{} is not an error status that tidegate generates", quote(text));
     Err(Problem::new(message, format!("write `4xx`, `5xx`, or one of {statuses}")))
 }
@@ -227,8 +227,8 @@ pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
 
 /// A header that passes client information to backends.
 pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
-    let mut all = Disclosure::NONE;
-    if all.add(text) {
+    let mut all = ForwardedHeaders::NONE;
+    if all.enable(text) {
         return Ok(());
     }
     let message = format!("{} is not a supported forwarding header", quote(text));
@@ -439,7 +439,7 @@ pub(super) fn log_level(text: &str) -> Result<(), Problem> {
 }
 
 pub(super) fn media_type(text: &str) -> Result<(), Problem> {
-    Types::check(text).map_err(|error| {
+    MediaTypes::validate_pattern(text).map_err(|error| {
         let hint = "write it without parameters; a `*` stands for any text: `text/html`, `text/*`";
         Problem::new(format!("{} {error}", quote(text)), hint)
     })

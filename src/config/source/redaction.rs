@@ -7,7 +7,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::Source;
-use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo};
+use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_secret};
 use crate::config::error::Fault;
 use crate::config::yaml::{SpannedNode, Value};
@@ -113,7 +113,7 @@ impl Secrets {
     }
 
     fn collect_value(&mut self, value: &str, key: &str) {
-        for range in userinfo(value, Syntax::Malformed) {
+        for range in userinfo_ranges(value, Syntax::Malformed) {
             self.add(&value[range.start..=range.end], format!("{MASK}@"));
             // A parser may stop at an unescaped delimiter, and quote only the part before it.
             let info = &value[range];

@@ -136,7 +136,7 @@ fn new_gossip_keys_are_reported_although_the_plan_is_the_same() {
     let file = dir.path().join("cluster.keys");
     let [old, new] = [1, 2].map(|secret| {
         let ring = Keyring::new([7; _], Key::new(KeyId::MIN, [secret; _]));
-        fs::write(&file, ring.text()).unwrap();
+        fs::write(&file, ring.to_text()).unwrap();
         parse(&text, "lb.yaml", dir.path()).unwrap().plan
     });
     assert_eq!(old, new);

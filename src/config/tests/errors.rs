@@ -191,7 +191,7 @@ fn a_conflict_with_the_push_pull_listener_names_both() {
     assert!(found.len() == 1 && found[0].contains(both), "{found:?}");
     let loaded = good(&cluster("bind_addr: \"0.0.0.0:9911\", sync_addr: \"0.0.0.0:9912\""));
     let plan = loaded.plan.cluster.unwrap();
-    assert_eq!((plan.bind.port(), plan.sync.port()), (9911, 9912));
+    assert_eq!((plan.bind.port(), plan.sync_bind.port()), (9911, 9912));
     let admin = format!("{}admin: {{ listen: \"127.0.0.1:9090\" }}\n", cluster("node_name: n"));
     let found = reported(&admin);
     assert!(
@@ -266,7 +266,7 @@ fn keys_allow_public_addresses_and_are_checked_where_they_are_named() {
     let loaded = cluster(with).unwrap();
     assert!(loaded.warnings.is_empty());
     let keys = loaded.plan.cluster.unwrap().keys.unwrap();
-    assert_eq!((keys.ring.ids(), keys.file), (vec![1], path));
+    assert_eq!((keys.keyring.ids(), keys.file), (vec![1], path));
 
     let warned = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
     let past = "keys_file: k, accept_plaintext_until: 2020-01-01T00:00:00Z";

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use super::*;
 use crate::base::Ratio;
 use crate::http::compression::CompressionPlan;
-use crate::http::forward::Disclosure;
-use crate::http::retry::{RetriedMethods, RetryPlan};
+use crate::http::forward::ForwardedHeaders;
+use crate::http::retry::{RetryableMethods, RetryPlan};
 use crate::proxy::http_plan::{
     Group, HeaderEdits, HttpOptions, HttpPlan, PathMatch, RouteAction, RouteMatch, RoutePlan,
 };
@@ -184,7 +184,7 @@ fn every_key_reaches_the_plan() {
         max_streams: 100,
         max_header: 16 << 10,
         allow_methods: vec!["TRACE".into()],
-        disclosure: Disclosure { forwarded_for: true, via: true, ..Disclosure::NONE },
+        disclosure: ForwardedHeaders { forwarded_for: true, via: true, ..ForwardedHeaders::NONE },
         ..HttpOptions::default()
     };
     assert_eq!(http.options, options);
@@ -205,7 +205,7 @@ fn every_key_reaches_the_plan() {
         max_body: None,
         request_timeout: Duration::from_secs(5),
         first_byte_timeout: Duration::from_secs(1),
-        disclosure: Disclosure::NONE,
+        disclosure: ForwardedHeaders::NONE,
         retries: Some(Arc::new(RetryPlan {
             connect: false,
             refused: true,
@@ -214,7 +214,7 @@ fn every_key_reaches_the_plan() {
             attempts: 3,
             per_try_timeout: Duration::from_millis(500),
             budget: Ratio::percent(10.0),
-            methods: RetriedMethods::Listed(vec!["GET".into(), "POST".into()]),
+            methods: RetryableMethods::Listed(vec!["GET".into(), "POST".into()]),
         })),
         ..options
     };
@@ -439,7 +439,7 @@ fn retries_of_a_rule_hold_for_its_routes_until_they_have_their_own() {
          - { match: { path: /b }, backends: [\"b:1\"], retries: {} }\n\
          - { match: { path: /c }, backends: [\"b:1\"], retries: { attempts: 1 } }",
     );
-    let own = RetryPlan { attempts: 4, methods: RetriedMethods::All, ..RetryPlan::default() };
+    let own = RetryPlan { attempts: 4, methods: RetryableMethods::All, ..RetryPlan::default() };
     assert_eq!(http.options.retries.as_deref(), Some(&own));
     let of_routes = http.routes.iter().map(|route| route.options.retries.as_deref());
     assert_eq!(of_routes.collect::<Vec<_>>(), [Some(&own), Some(&RetryPlan::default()), None]);

@@ -57,7 +57,7 @@ pub(super) fn plan(
     let name = cluster.node_name.clone();
     let name = name.unwrap_or_else(|| format!("{}:{}", host_name(), bind.port()));
     ClusterPlan {
-        sync,
+        sync_bind: sync,
         advertise,
         peers: values(&cluster.peers),
         label: cluster.label.clone(),
@@ -93,15 +93,15 @@ fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) 
     let ring = match keys_file::read(&read) {
         Ok(ring) => Arc::new(ring),
         Err(error) => {
-            diagnostics.error("cluster.keys_file", error.to_string(), error.remedy());
+            diagnostics.error("cluster.keys_file", error.to_string(), error.hint());
             return None;
         }
     };
-    if keys_file::open_to_others(&read) {
+    if keys_file::is_accessible_to_others(&read) {
         let message = format!("{} is readable by other users", path.display());
         diagnostics.warn("cluster.keys_file", message, format!("chmod 600 {}", path.display()));
     }
-    Some(Keys { file: path, ring })
+    Some(Keys { file: path, keyring: ring })
 }
 
 fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> Option<u64> {

@@ -23,10 +23,10 @@ use super::{Diagnostics, limits};
 use crate::base::RuleName;
 use crate::config::error::quote;
 use crate::config::file::{self, BackendReuse, PathForm};
-use crate::http::forward::Disclosure;
+use crate::http::forward::ForwardedHeaders;
 use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan};
-use crate::proxy::{Hidden, HttpRule};
-use crate::traffic::request_limits::MOST_REQUEST_LIMITS;
+use crate::proxy::{ShadowedRoute, HttpRule};
+use crate::traffic::request_limits::MAX_REQUEST_LIMITS;
 use crate::upstream::PoolPlan;
 
 /// `pool` and `tls` belong to the rule, and are inherited by routes that do not override them.
@@ -84,19 +84,19 @@ pub(super) fn plan(
         }
         // A missing redirect target has already been reported.
         let whole = !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
-        if whole && let Err(error) = HttpRule::check(&route) {
+        if whole && let Err(error) = HttpRule::validate_route(&route) {
             diagnostics.error(&at, error.to_string(), "see docs/routing.md for the syntax");
         }
         let limits = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
-        if limits > MOST_REQUEST_LIMITS {
+        if limits > MAX_REQUEST_LIMITS {
             let message =
                 format!("{limits} rate limits apply to one request, including the rule's");
-            let hint = format!("keep at most {MOST_REQUEST_LIMITS}");
+            let hint = format!("keep at most {MAX_REQUEST_LIMITS}");
             diagnostics.error(&format!("{at}.rate_limit"), message, &hint);
         }
         routes.push(route);
     }
-    for Hidden { route, behind, part } in HttpRule::hidden(&matches) {
+    for ShadowedRoute { route, shadowed_by: behind, part } in HttpRule::shadowed_routes(&matches) {
         let at = format!("{}.routes[{}]", context.at, written_as[route]);
         let other = written_as[behind];
         match part {
@@ -178,8 +178,8 @@ fn options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
         error_pages: Arc::clone(&base.error_pages),
         disclosure: match &http.forwarded_headers {
             Some(names) => {
-                let mut disclosure = Disclosure::NONE;
-                names.iter().flatten().for_each(|name| _ = disclosure.add(name));
+                let mut disclosure = ForwardedHeaders::NONE;
+                names.iter().flatten().for_each(|name| _ = disclosure.enable(name));
                 disclosure
             }
             None => base.disclosure,

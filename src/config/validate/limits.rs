@@ -54,7 +54,7 @@ pub(super) fn rates(
             limit: plan,
             header,
             per_user,
-            told,
+            advertise_quota: told,
         });
     }
     plans

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Diagnostics;
 use crate::base::time;
-use crate::cluster::transport::keyring::file::open_to_others;
+use crate::cluster::transport::keyring::file::is_accessible_to_others;
 use crate::config::error::Problem;
 use crate::config::plan::AdminPlan;
 use crate::net::tls::{
@@ -93,7 +93,7 @@ impl Diagnostics<'_> {
                 self.warn_about_expiry(&format!("{at}.{key}"), &dated);
             }
         }
-        if self.warned.insert(key.clone()) && open_to_others(key) {
+        if self.warned.insert(key.clone()) && is_accessible_to_others(key) {
             let message = format!("{} is readable by other users", key.display());
             self.warn(&format!("{at}.key"), message, format!("chmod 600 {}", key.display()));
         }

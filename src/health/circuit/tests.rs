@@ -4,7 +4,7 @@ use crate::base::time;
 const SECOND: Duration = Duration::from_secs(1);
 const OPEN_FOR: Duration = Duration::from_secs(10);
 
-fn tripped(now: Instant) -> Circuit {
+fn open_circuit(now: Instant) -> Circuit {
     let mut circuit = Circuit::default();
     circuit.record_use(now);
     assert!(circuit.trip(now, "status 500".to_owned(), OPEN_FOR));
@@ -12,17 +12,17 @@ fn tripped(now: Instant) -> Circuit {
 }
 
 /// A node that uses the backend and saw it fail at `at`.
-fn failing(at: Instant) -> Stance {
+fn failing_peer(at: Instant) -> Stance {
     Stance { uses: true, failed: Some(at), cured: None }
 }
 
-const WELL: Stance = Stance { uses: true, failed: None, cured: None };
+const HEALTHY_PEER: Stance = Stance { uses: true, failed: None, cured: None };
 
 #[test]
-fn an_open_circuit_lets_one_probe_through_after_its_time_and_closes_when_that_goes_well() {
+fn open_circuit_allows_one_probe_and_closes_on_success() {
     let now = time::now();
-    let mut circuit = tripped(now);
-    assert!(!circuit.trip(now, String::new(), OPEN_FOR), "it is open already");
+    let mut circuit = open_circuit(now);
+    assert!(!circuit.trip(now, String::new(), OPEN_FOR), "already open");
     let early = now + OPEN_FOR - SECOND / 100;
     assert_eq!(circuit.begin_probe(early), None);
     assert!(!circuit.state(early).unwrap().half_open);
@@ -37,9 +37,9 @@ fn an_open_circuit_lets_one_probe_through_after_its_time_and_closes_when_that_go
 }
 
 #[test]
-fn a_probe_that_fails_keeps_the_circuit_open_for_as_long_again() {
+fn failed_probe_restarts_open_period() {
     let mut now = time::now();
-    let mut circuit = tripped(now);
+    let mut circuit = open_circuit(now);
     for _ in 0..3 {
         now += OPEN_FOR;
         let probe = circuit.begin_probe(now).unwrap();
@@ -49,13 +49,13 @@ fn a_probe_that_fails_keeps_the_circuit_open_for_as_long_again() {
 }
 
 #[test]
-fn a_probe_that_never_ends_is_given_up_and_its_late_result_says_nothing() {
+fn result_of_timed_out_probe_is_ignored() {
     let now = time::now() + OPEN_FOR;
-    let mut circuit = tripped(now - OPEN_FOR);
-    let lost = circuit.begin_probe(now).unwrap();
-    let later = now + LONGEST_PROBE;
+    let mut circuit = open_circuit(now - OPEN_FOR);
+    let abandoned = circuit.begin_probe(now).unwrap();
+    let later = now + PROBE_TIMEOUT;
     let next = circuit.begin_probe(later).unwrap();
-    circuit.end_probe(lost, later, Some(true), OPEN_FOR);
+    circuit.end_probe(abandoned, later, Some(true), OPEN_FOR);
     assert!(circuit.is_open());
     circuit.end_probe(next, later, Some(true), OPEN_FOR);
     assert!(!circuit.is_open());
@@ -63,103 +63,103 @@ fn a_probe_that_never_ends_is_given_up_and_its_late_result_says_nothing() {
 
 /// A client that stalls in its upload must not keep a healthy backend out for a minute.
 #[test]
-fn a_probe_that_tells_nothing_keeps_the_next_one_back_no_longer_than_a_failure() {
+fn stalled_probe_delays_next_probe_no_longer_than_failure() {
     let now = time::now() + OPEN_FOR;
-    for late in [Some(true), Some(false), None] {
-        let mut circuit = tripped(now - OPEN_FOR);
-        let silent = circuit.begin_probe(now).unwrap();
+    for late_result in [Some(true), Some(false), None] {
+        let mut circuit = open_circuit(now - OPEN_FOR);
+        let stalled = circuit.begin_probe(now).unwrap();
         assert_eq!(circuit.begin_probe(now + OPEN_FOR - SECOND), None, "one at a time");
         let next = circuit.begin_probe(now + OPEN_FOR).unwrap();
         let end = now + OPEN_FOR + SECOND;
-        circuit.end_probe(silent, end, late, OPEN_FOR);
-        assert_eq!(circuit.is_open(), late != Some(true), "a slow answer is one");
-        let due = if late.is_none() { now + 2 * OPEN_FOR } else { end + OPEN_FOR };
-        assert_eq!(circuit.next_probe(), circuit.is_open().then_some(due), "{late:?}");
+        circuit.end_probe(stalled, end, late_result, OPEN_FOR);
+        assert_eq!(circuit.is_open(), late_result != Some(true), "a late success closes the circuit");
+        let expected = if late_result.is_none() { now + 2 * OPEN_FOR } else { end + OPEN_FOR };
+        assert_eq!(circuit.next_probe(), circuit.is_open().then_some(expected), "{late_result:?}");
         circuit.end_probe(next, end, Some(true), OPEN_FOR);
         assert!(!circuit.is_open());
     }
 }
 
 #[test]
-fn a_client_that_goes_away_during_the_probe_leaves_it_to_the_next() {
+fn client_disconnect_passes_probe_to_next_request() {
     let now = time::now() + OPEN_FOR;
-    let mut circuit = tripped(now - OPEN_FOR);
+    let mut circuit = open_circuit(now - OPEN_FOR);
     let probe = circuit.begin_probe(now).unwrap();
     circuit.end_probe(probe, now + SECOND / 10, None, OPEN_FOR);
-    let probe = circuit.begin_probe(now + SECOND / 10).expect("the next client's");
+    let probe = circuit.begin_probe(now + SECOND / 10).expect("the next client probes");
     // A backend that makes clients give up does not receive one probe after another.
-    let gone = now + 5 * SECOND;
-    circuit.end_probe(probe, gone, None, OPEN_FOR);
-    assert_eq!(circuit.next_probe(), Some(gone + OPEN_FOR));
+    let disconnected_at = now + 5 * SECOND;
+    circuit.end_probe(probe, disconnected_at, None, OPEN_FOR);
+    assert_eq!(circuit.next_probe(), Some(disconnected_at + OPEN_FOR));
 }
 
 #[test]
-fn most_of_the_nodes_that_use_a_backend_open_the_circuits_of_all() {
+fn failures_on_majority_of_users_open_circuit_cluster_wide() {
     let now = time::now();
-    let (idle, bad) = (Stance::default(), failing(now));
-    let asks = |uses: bool, peers: &[Stance]| {
+    let (idle, bad) = (Stance::default(), failing_peer(now));
+    let should_open = |uses: bool, peers: &[Stance]| {
         let mut circuit = Circuit::default();
         if uses {
             circuit.record_use(now);
         }
         circuit.apply_peers(now, peers, OPEN_FOR)
     };
-    assert!(!asks(true, &[bad, WELL]), "one of three");
-    assert!(asks(true, &[bad, bad]), "two of three");
-    assert!(!asks(true, &[bad]), "one of two");
-    assert!(asks(false, &[bad, idle]), "the only one that uses it");
-    assert!(!asks(true, &[]) && !asks(false, &[idle]));
+    assert!(!should_open(true, &[bad, HEALTHY_PEER]), "one of three");
+    assert!(should_open(true, &[bad, bad]), "two of three");
+    assert!(!should_open(true, &[bad]), "one of two");
+    assert!(should_open(false, &[bad, idle]), "the only one that uses it");
+    assert!(!should_open(true, &[]) && !should_open(false, &[idle]));
     let mut circuit = Circuit::default();
     circuit.join_peers(now, &[bad, bad], OPEN_FOR);
     assert_eq!(circuit.next_probe(), Some(now + OPEN_FOR));
-    assert_eq!(circuit.stance(now).failed, None, "no failure of its own");
+    assert_eq!(circuit.stance(now).failed, None, "no local failure");
 }
 
 #[test]
-fn a_probe_of_one_node_closes_the_circuits_of_all_and_voids_what_failed_before() {
+fn peer_probe_success_closes_circuit_and_clears_earlier_failures() {
     let now = time::now();
-    let cure = now + OPEN_FOR;
-    let cured = Stance { uses: true, failed: None, cured: Some(cure) };
-    let mut circuit = tripped(now);
-    assert!(!circuit.apply_peers(cure, &[cured, failing(now)], OPEN_FOR));
+    let recovered_at = now + OPEN_FOR;
+    let recovered_peer = Stance { uses: true, failed: None, cured: Some(recovered_at) };
+    let mut circuit = open_circuit(now);
+    assert!(!circuit.apply_peers(recovered_at, &[recovered_peer, failing_peer(now)], OPEN_FOR));
     assert!(!circuit.is_open());
-    assert_eq!(circuit.stance(cure).failed, None);
+    assert_eq!(circuit.stance(recovered_at).failed, None);
     // A peer with an outdated report does not reopen it.
-    assert!(!circuit.apply_peers(cure, &[failing(now), failing(now)], OPEN_FOR));
+    assert!(!circuit.apply_peers(recovered_at, &[failing_peer(now), failing_peer(now)], OPEN_FOR));
     // Later failures count.
-    let again = cure + SECOND;
-    assert!(circuit.apply_peers(again, &[failing(again), failing(again)], OPEN_FOR));
-    assert!(circuit.trip(again, String::new(), OPEN_FOR));
-    assert!(!circuit.apply_peers(again, &[cured], OPEN_FOR));
-    assert!(circuit.is_open(), "an old cure closes nothing");
+    let failed_again_at = recovered_at + SECOND;
+    assert!(circuit.apply_peers(failed_again_at, &[failing_peer(failed_again_at), failing_peer(failed_again_at)], OPEN_FOR));
+    assert!(circuit.trip(failed_again_at, String::new(), OPEN_FOR));
+    assert!(!circuit.apply_peers(failed_again_at, &[recovered_peer], OPEN_FOR));
+    assert!(circuit.is_open(), "an earlier recovery does not close the circuit");
 }
 
 #[test]
-fn after_a_failed_probe_all_wait_and_the_node_that_sent_it_a_little_longer() {
+fn failed_probe_delays_all_nodes_and_its_sender_longest() {
     let now = time::now();
-    let (mut one, mut other) = (tripped(now), tripped(now));
-    one.apply_peers(now, &[other.stance(now)], OPEN_FOR);
-    let probed = now + OPEN_FOR;
-    let probe = one.begin_probe(probed).unwrap();
-    one.end_probe(probe, probed, Some(false), OPEN_FOR);
-    other.apply_peers(probed, &[one.stance(probed)], OPEN_FOR);
-    assert_eq!(other.next_probe(), Some(probed + OPEN_FOR));
-    assert_eq!(one.next_probe(), Some(probed + OPEN_FOR + TURN));
+    let (mut prober, mut peer) = (open_circuit(now), open_circuit(now));
+    prober.apply_peers(now, &[peer.stance(now)], OPEN_FOR);
+    let probed_at = now + OPEN_FOR;
+    let probe = prober.begin_probe(probed_at).unwrap();
+    prober.end_probe(probe, probed_at, Some(false), OPEN_FOR);
+    peer.apply_peers(probed_at, &[prober.stance(probed_at)], OPEN_FOR);
+    assert_eq!(peer.next_probe(), Some(probed_at + OPEN_FOR));
+    assert_eq!(prober.next_probe(), Some(probed_at + OPEN_FOR + FAILED_PROBER_DELAY));
 }
 
 #[test]
-fn failures_of_long_ago_open_nothing_elsewhere() {
+fn expired_peer_failures_do_not_open_circuit() {
     let now = time::now();
     let mut circuit = Circuit::default();
-    let later = now + FAILED_FOR;
-    assert!(circuit.apply_peers(later - SECOND, &[failing(now)], OPEN_FOR));
-    assert!(!circuit.apply_peers(later, &[failing(now)], OPEN_FOR));
+    let later = now + FAILURE_TTL;
+    assert!(circuit.apply_peers(later - SECOND, &[failing_peer(now)], OPEN_FOR));
+    assert!(!circuit.apply_peers(later, &[failing_peer(now)], OPEN_FOR));
 }
 
 #[test]
-fn checks_that_saw_the_backend_come_back_hasten_the_probe_and_do_not_replace_it() {
+fn health_check_recovery_advances_probe_without_closing_circuit() {
     let now = time::now();
-    let mut circuit = tripped(now);
+    let mut circuit = open_circuit(now);
     circuit.hasten_probe(now + SECOND);
     assert!(circuit.is_open());
     assert!(circuit.begin_probe(now + SECOND).is_some());

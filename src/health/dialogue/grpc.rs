@@ -27,7 +27,7 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
         }
         _ => None,
     };
-    match message.and_then(status) {
+    match message.and_then(parse_status) {
         Some(1) => Finding::Up("SERVING".to_owned()),
         Some(0) => Finding::Down("UNKNOWN: the server reports no serving status".to_owned()),
         Some(2) => Finding::Down("NOT_SERVING".to_owned()),
@@ -38,7 +38,7 @@ pub fn read_grpc_health(body: &[u8]) -> Finding {
 }
 
 /// The varint in field 1, which defaults to 0. Returns `None` if the message is malformed.
-fn status(mut message: &[u8]) -> Option<u64> {
+fn parse_status(mut message: &[u8]) -> Option<u64> {
     let mut status = 0;
     while !message.is_empty() {
         let key = read_varint(&mut message)?;
@@ -46,8 +46,8 @@ fn status(mut message: &[u8]) -> Option<u64> {
             (0, _) => return None,
             (1, 0) => status = read_varint(&mut message)?,
             (_, 0) => _ = read_varint(&mut message)?,
-            (_, kind) => {
-                let length = match kind {
+            (_, wire_type) => {
+                let length = match wire_type {
                     1 => 8,
                     2 => usize::try_from(read_varint(&mut message)?).ok()?,
                     5 => 4,
@@ -62,10 +62,10 @@ fn status(mut message: &[u8]) -> Option<u64> {
 
 fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
-    for place in 0..10 {
+    for index in 0..10 {
         let (byte, rest) = bytes.split_first()?;
         *bytes = rest;
-        number |= u64::from(byte & 0x7f) << (7 * place);
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
             return Some(number);
         }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_names_its_service() {
+    fn request_encodes_service_name() {
         assert_eq!(grpc_health_request(""), [0; 5]);
         assert_eq!(grpc_health_request("a.B"), *b"\0\0\0\0\x05\x0a\x03a.B");
         let long = grpc_health_request(&"x".repeat(300));
@@ -94,27 +94,27 @@ mod tests {
     }
 
     #[test]
-    fn only_a_server_that_says_that_it_serves_is_healthy() {
-        let answer = |message: &[u8]| {
+    fn only_serving_status_is_healthy() {
+        let parse = |message: &[u8]| {
             let length = (message.len() as u32).to_be_bytes();
             read_grpc_health(&[&[0][..], &length, message].concat())
         };
-        let said = |message: &[u8]| match answer(message) {
-            Finding::Up(said) | Finding::Full(said) => said,
-            Finding::Down(said) => format!("down: {said}"),
+        let describe = |message: &[u8]| match parse(message) {
+            Finding::Up(text) | Finding::Full(text) => text,
+            Finding::Down(text) => format!("down: {text}"),
         };
-        assert_eq!(said(&[8, 1]), "SERVING");
-        assert_eq!(said(&[8, 2]), "down: NOT_SERVING");
-        assert_eq!(said(&[8, 3]), "down: SERVICE_UNKNOWN");
-        assert!(said(&[]).starts_with("down: UNKNOWN"));
-        assert_eq!(said(&[8, 0x80, 1]), "down: unknown serving status 128");
+        assert_eq!(describe(&[8, 1]), "SERVING");
+        assert_eq!(describe(&[8, 2]), "down: NOT_SERVING");
+        assert_eq!(describe(&[8, 3]), "down: SERVICE_UNKNOWN");
+        assert!(describe(&[]).starts_with("down: UNKNOWN"));
+        assert_eq!(describe(&[8, 0x80, 1]), "down: unknown serving status 128");
         // Unknown fields from later protocol versions.
-        assert_eq!(said(&[0x12, 2, 8, 2, 0x18, 9, 0x25, 1, 2, 3, 4, 8, 1]), "SERVING");
-        for broken in [&[8][..], &[0x12, 9, 1], &[0], &[0x0f], &[0xff; 12]] {
-            assert!(said(broken).contains("invalid HealthCheckResponse"), "{broken:?}");
+        assert_eq!(describe(&[0x12, 2, 8, 2, 0x18, 9, 0x25, 1, 2, 3, 4, 8, 1]), "SERVING");
+        for malformed in [&[8][..], &[0x12, 9, 1], &[0], &[0x0f], &[0xff; 12]] {
+            assert!(describe(malformed).contains("invalid HealthCheckResponse"), "{malformed:?}");
         }
-        for broken in [&b""[..], b"\0\0\0\0", b"\x01\0\0\0\0", b"\0\0\0\0\x03\x08\x01"] {
-            assert!(matches!(read_grpc_health(broken), Finding::Down(_)), "{broken:?}");
+        for malformed in [&b""[..], b"\0\0\0\0", b"\x01\0\0\0\0", b"\0\0\0\0\x03\x08\x01"] {
+            assert!(matches!(read_grpc_health(malformed), Finding::Down(_)), "{malformed:?}");
         }
     }
 }

@@ -18,7 +18,7 @@ use redis::RedisPing;
 use text::TextExchange;
 
 /// Maximum number of characters shown from a server's message.
-const MOST_SHOWN: usize = 160;
+const MAX_MESSAGE_CHARS: usize = 160;
 
 /// The message exchange of one health check.
 pub trait Dialogue: Send {
@@ -29,19 +29,19 @@ pub trait Dialogue: Send {
     fn read(&mut self, received: &[u8]) -> Step;
 }
 
-/// What to do next.
+/// The caller's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Consume `used` bytes, write `send` if it is not empty, and read more.
     Continue {
         /// The number of bytes consumed.
         used: usize,
-        /// What to send.
+        /// The bytes to send.
         send: Vec<u8>,
     },
     /// The check has a result. Writing `send` closes the session gracefully.
     End {
-        /// What to send.
+        /// The bytes to send.
         send: Vec<u8>,
         /// The result.
         finding: Finding,
@@ -61,7 +61,7 @@ pub enum Finding {
 }
 
 impl Step {
-    const MORE: Step = Step::Continue { used: 0, send: Vec::new() };
+    const NEED_MORE: Step = Step::Continue { used: 0, send: Vec::new() };
 
     fn end(finding: Finding) -> Step {
         Step::End { send: Vec::new(), finding }
@@ -85,14 +85,14 @@ pub fn dialogue(kind: &CheckKind) -> Option<Box<dyn Dialogue>> {
 
 /// Converts server output to bounded text that is safe for tables and terminals.
 pub fn shown(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * MOST_SHOWN)]);
-    let plain = |c: char| if steers(c) { ' ' } else { c };
-    text.trim().chars().take(MOST_SHOWN).map(plain).collect()
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * MAX_MESSAGE_CHARS)]);
+    let sanitize = |c: char| if steers(c) { ' ' } else { c };
+    text.trim().chars().take(MAX_MESSAGE_CHARS).map(sanitize).collect()
 }
 
-/// Whether a server's error message says that it accepts only TLS connections. Database proxies and
-/// managed services have no common error code for this.
-fn demands_tls(message: &str) -> bool {
+/// Whether an error message indicates that the server accepts only TLS connections. Database
+/// proxies and managed services have no common error code for this.
+fn requires_tls(message: &str) -> bool {
     let message = message.to_ascii_lowercase();
     ["ssl required", "ssl is required", "ssl connection required", "ssl connection is required"]
         .into_iter()
@@ -101,7 +101,7 @@ fn demands_tls(message: &str) -> bool {
 }
 
 /// Splits at the first NUL byte.
-fn until_zero(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_at_nul(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.iter().position(|&byte| byte == 0)?;
     Some((&bytes[..end], &bytes[end + 1..]))
 }

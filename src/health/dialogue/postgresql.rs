@@ -4,16 +4,16 @@
 //!
 //! The messages: <https://www.postgresql.org/docs/current/protocol-message-formats.html>.
 
-use super::{Dialogue, Finding, Step, demands_tls, shown, until_zero};
+use super::{Dialogue, Finding, Step, requires_tls, shown, split_at_nul};
 
-/// Protocol version 3.0.
-const VERSION: u32 = 196_608;
+/// Version 3.0.
+const PROTOCOL_VERSION: u32 = 196_608;
 const TERMINATE: [u8; 5] = [b'X', 0, 0, 0, 4];
 /// Maximum message size during startup. As in libpq, a larger length indicates a plain-text error,
 /// which is how a server reports that it could not fork.
-const MOST_MESSAGE: usize = 30_000;
+const MAX_MESSAGE_SIZE: usize = 30_000;
 /// Maximum length of such a plain-text error.
-const MOST_TEXT: usize = 1024;
+const MAX_TEXT_ERROR_LEN: usize = 1024;
 
 pub(super) struct PostgresqlStartup {
     user: String,
@@ -28,10 +28,10 @@ impl PostgresqlStartup {
 
 impl Dialogue for PostgresqlStartup {
     fn opening(&self) -> Vec<u8> {
-        let mut content = VERSION.to_be_bytes().to_vec();
-        let values =
+        let mut content = PROTOCOL_VERSION.to_be_bytes().to_vec();
+        let parameters =
             [("user", &*self.user), ("database", &self.database), ("application_name", "tidegate")];
-        for (name, value) in values {
+        for (name, value) in parameters {
             content.extend([name.as_bytes(), &[0], value.as_bytes(), &[0]].concat());
         }
         content.push(0);
@@ -42,17 +42,17 @@ impl Dialogue for PostgresqlStartup {
     fn read(&mut self, received: &[u8]) -> Step {
         let mut used = 0;
         while let Some((kind, length)) =
-            received[used..].split_first_chunk::<5>().map(|(head, _)| {
-                (head[0], u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize)
+            received[used..].split_first_chunk::<5>().map(|(header, _)| {
+                (header[0], u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize)
             })
         {
-            if !(4..=MOST_MESSAGE).contains(&length) {
-                return read_text(&received[used..], used);
+            if !(4..=MAX_MESSAGE_SIZE).contains(&length) {
+                return read_text_error(&received[used..], used);
             }
             let Some(content) = received.get(used + 5..used + 1 + length) else { break };
             used += 1 + length;
             match kind {
-                b'E' => return Step::end(judge_error(content)),
+                b'E' => return Step::end(classify_error(content)),
                 // Anything but `AuthenticationOk` requests credentials.
                 b'R' if content != [0; 4] => {
                     return Step::end(Finding::Up("password requested".to_owned()));
@@ -73,38 +73,38 @@ impl Dialogue for PostgresqlStartup {
 }
 
 /// Reads a plain-text error that follows `used` consumed bytes.
-fn read_text(bytes: &[u8], used: usize) -> Step {
+fn read_text_error(bytes: &[u8], used: usize) -> Step {
     let Some(text) = bytes.strip_prefix(b"E") else {
         return Step::end(Finding::Down("not a PostgreSQL response".to_owned()));
     };
     match text.iter().position(|byte| matches!(byte, b'\n' | 0)) {
-        None if text.len() < MOST_TEXT => Step::Continue { used, send: Vec::new() },
+        None if text.len() < MAX_TEXT_ERROR_LEN => Step::Continue { used, send: Vec::new() },
         end => Step::end(Finding::Down(shown(&text[..end.unwrap_or(text.len())]))),
     }
 }
 
 /// Classifies an ErrorResponse by its fields `C` (SQLSTATE) and `M` (message).
-fn judge_error(content: &[u8]) -> Finding {
-    let (mut state, mut text, mut rest) = (&b""[..], &b""[..], content);
-    while let Some((field, after)) = rest.split_first()
-        && let Some((value, after)) = until_zero(after)
+fn classify_error(content: &[u8]) -> Finding {
+    let (mut sqlstate, mut text, mut rest) = (&b""[..], &b""[..], content);
+    while let Some((field, tail)) = rest.split_first()
+        && let Some((value, tail)) = split_at_nul(tail)
     {
         match field {
-            b'C' => state = value,
+            b'C' => sqlstate = value,
             b'M' => text = value,
             _ => {}
         }
-        rest = after;
+        rest = tail;
     }
     let text = shown(text);
-    match state {
+    match sqlstate {
         b"53300" => Finding::Full(text),
         // As for `pg_isready`, a wrong user or database does not make the server unhealthy.
         b"3D000" | b"42501" => Finding::Up(format!("accepting connections: {text}")),
-        state if state.starts_with(b"28") => Finding::Up(format!("accepting connections: {text}")),
+        sqlstate if sqlstate.starts_with(b"28") => Finding::Up(format!("accepting connections: {text}")),
         // PostgreSQL reports this as 28000, but PgBouncer and CockroachDB use 08P01.
-        _ if demands_tls(&text) => Finding::Up(format!("accepting connections: {text}")),
+        _ if requires_tls(&text) => Finding::Up(format!("accepting connections: {text}")),
         // Usually 57P03: starting up, shutting down or recovering.
-        state => Finding::Down(format!("{text} ({})", shown(state))),
+        sqlstate => Finding::Down(format!("{text} ({})", shown(sqlstate))),
     }
 }

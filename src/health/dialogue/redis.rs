@@ -2,11 +2,11 @@
 //! (RESP, <https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 
 use super::{Dialogue, Finding, Step, shown};
-use crate::base::redact::echoes;
+use crate::base::redact::contains_secret_part;
 use crate::health::plan::Password;
 
 /// Maximum length of a reply line.
-const MOST_LINE: usize = 4096;
+const MAX_LINE_LEN: usize = 4096;
 
 /// Error codes that are safe to show when the rest of a reply is not.
 const ERROR_CODES: [&str; 7] =
@@ -22,17 +22,17 @@ pub(super) struct RedisPing {
 impl RedisPing {
     pub(super) fn new(user: Option<&str>, password: Option<&Password>) -> Self {
         let auth = password.map(|password| {
-            let words = ["AUTH"].into_iter().chain(user).chain([password.as_str()]);
-            command(&words.collect::<Vec<_>>())
+            let args = ["AUTH"].into_iter().chain(user).chain([password.as_str()]);
+            encode_command(&args.collect::<Vec<_>>())
         });
         RedisPing { password: password.cloned(), authenticating: auth.is_some(), auth }
     }
 
     /// A reply as it may appear in logs and in the API. Servers that do not know AUTH quote its
     /// arguments in their error.
-    fn printable(&self, reply: &[u8]) -> String {
+    fn redact_reply(&self, reply: &[u8]) -> String {
         let password = self.password.as_ref().map(Password::as_str);
-        if !password.is_some_and(|password| echoes(reply, password.as_bytes())) {
+        if !password.is_some_and(|password| contains_secret_part(reply, password.as_bytes())) {
             return shown(reply);
         }
         let code = ERROR_CODES.iter().find(|code| reply.starts_with(code.as_bytes()));
@@ -43,33 +43,33 @@ impl RedisPing {
 
 impl Dialogue for RedisPing {
     fn opening(&self) -> Vec<u8> {
-        self.auth.clone().unwrap_or_else(|| command(&["PING"]))
+        self.auth.clone().unwrap_or_else(|| encode_command(&["PING"]))
     }
 
     fn read(&mut self, received: &[u8]) -> Step {
         let Some(end) = received.windows(2).position(|end| end == b"\r\n") else {
-            return match received.len() > MOST_LINE {
+            return match received.len() > MAX_LINE_LEN {
                 true => Step::end(Finding::Down("not a Redis response".to_owned())),
-                false => Step::MORE,
+                false => Step::NEED_MORE,
             };
         };
         let line = &received[..end];
-        if std::mem::take(&mut self.authenticating) && (line == b"+OK" || needs_none(line)) {
-            return Step::Continue { used: end + 2, send: command(&["PING"]) };
+        if std::mem::take(&mut self.authenticating) && (line == b"+OK" || is_no_password_error(line)) {
+            return Step::Continue { used: end + 2, send: encode_command(&["PING"]) };
         }
-        Step::End { send: command(&["QUIT"]), finding: judge(line, |text| self.printable(text)) }
+        Step::End { send: encode_command(&["QUIT"]), finding: classify_reply(line, |text| self.redact_reply(text)) }
     }
 }
 
 /// Classifies the reply to PING, or to a rejected AUTH.
-fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
+fn classify_reply(line: &[u8], redact: impl Fn(&[u8]) -> String) -> Finding {
     let Some(error) = line.strip_prefix(b"-") else {
         return match line {
             b"+PONG" => Finding::Up("PONG".to_owned()),
-            _ => Finding::Down(format!("unexpected reply `{}`", printable(line))),
+            _ => Finding::Down(format!("unexpected reply `{}`", redact(line))),
         };
     };
-    let text = printable(error);
+    let text = redact(error);
     if error.starts_with(b"ERR max number of clients") {
         return Finding::Full(text);
     }
@@ -83,14 +83,14 @@ fn judge(line: &[u8], printable: impl Fn(&[u8]) -> String) -> Finding {
 }
 
 /// Whether the server rejected AUTH because it has no password configured.
-fn needs_none(line: &[u8]) -> bool {
+fn is_no_password_error(line: &[u8]) -> bool {
     let text = shown(line);
     text.contains("no password is set") || text.contains("without any password configured")
 }
 
-fn command(words: &[&str]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len());
-    words.iter().for_each(|word| out += &format!("${}\r\n{word}\r\n", word.len()));
+fn encode_command(args: &[&str]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", args.len());
+    args.iter().for_each(|arg| out += &format!("${}\r\n{arg}\r\n", arg.len()));
     out.into_bytes()
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_that_echoes_the_password_is_withheld() {
+    fn reply_that_echoes_password_is_redacted() {
         let failure = |reply: &str| {
             let mut check = RedisPing::new(None, Some(&Password::new("open\nsesame")));
             match check.read(format!("{reply}\r\n").as_bytes()) {

@@ -5,46 +5,47 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 /// The forwarded bytes, the number of bytes consumed, and whether the body has ended.
-type Read = Result<(Vec<u8>, usize, bool), ChunkedError>;
+type FilterResult = Result<(Vec<u8>, usize, bool), ChunkedError>;
 
 /// Reads `input` in pieces, cycling through `lengths` for their sizes.
-fn read(input: &[u8], output: Output, lengths: &[usize]) -> Read {
-    let (mut body, mut sent, mut used) = (ChunkedBody::new(output), Vec::new(), 0);
+fn filter_in_pieces(input: &[u8], output: Output, lengths: &[usize]) -> FilterResult {
+    let (mut body, mut sent, mut consumed) = (ChunkedBody::new(output), Vec::new(), 0);
     let mut content = 0;
     for length in lengths.iter().cycle() {
-        let mut part = input[used..].iter().take(*length).copied().collect::<Vec<_>>();
+        let mut part = input[consumed..].iter().take(*length).copied().collect::<Vec<_>>();
         let filtered = body.filter(&mut part)?;
-        assert!(filtered.forward <= filtered.used && filtered.content <= filtered.forward);
-        assert_eq!(part[filtered.used..], input[used..][filtered.used..part.len()]);
+        assert!(filtered.forward <= filtered.consumed && filtered.content <= filtered.forward);
+        assert_eq!(part[filtered.consumed..], input[consumed..][filtered.consumed..part.len()]);
         sent.extend(&part[..filtered.forward]);
-        used += filtered.used;
+        consumed += filtered.consumed;
         content += filtered.content;
-        if filtered.ended || used == input.len() {
+        if filtered.ended || consumed == input.len() {
             sent.extend(body.trailers());
             assert!(output == Output::Chunks || content == sent.len());
-            return Ok((sent, used, filtered.ended));
+            return Ok((sent, consumed, filtered.ended));
         }
     }
-    unreachable!("the lengths go round")
+    unreachable!("the cycle never ends")
 }
 
 /// Reads `input` both in one piece and byte by byte. The results must match.
 #[track_caller]
-fn chunks(input: &str) -> Read {
-    let whole = read(input.as_bytes(), Output::Chunks, &[usize::MAX]);
-    assert_eq!(read(input.as_bytes(), Output::Chunks, &[1]), whole, "byte by byte");
-    whole
+fn filter_chunks(input: &str) -> FilterResult {
+    let unsplit = filter_in_pieces(input.as_bytes(), Output::Chunks, &[usize::MAX]);
+    assert_eq!(filter_in_pieces(input.as_bytes(), Output::Chunks, &[1]), unsplit, "byte by byte");
+    unsplit
 }
 
+/// Asserts that `input` is forwarded as `sent`, and that a pipelined request is not consumed.
 #[track_caller]
-fn passes(input: &str, sent: &str) {
+fn assert_forwards(input: &str, sent: &str) {
     let input = format!("{input}GET /");
-    assert_eq!(chunks(&input), Ok((sent.into(), input.len() - 5, true)), "{input:?}");
+    assert_eq!(filter_chunks(&input), Ok((sent.into(), input.len() - 5, true)), "{input:?}");
 }
 
 #[test]
-fn trailers_are_filtered_alike_as_text_and_as_fields() {
-    let mut body = ChunkedBody::new(Output::Apart);
+fn text_and_field_trailers_are_filtered_identically() {
+    let mut body = ChunkedBody::new(Output::ContentAndTrailers);
     body.filter(&mut b"0\r\nX-Sum:1 \r\nHost: a\r\n\r\n".to_vec()).unwrap();
     let fields = [Field { name: "X-Sum", value: b"1" }, Field { name: "Host", value: b"a" }];
     let filtered = filter_trailers(fields.into_iter(), false, 0).unwrap();
@@ -55,57 +56,57 @@ fn trailers_are_filtered_alike_as_text_and_as_fields() {
 }
 
 #[test]
-fn a_plain_body_stays_as_it_is() {
+fn plain_body_is_unchanged() {
     for body in [
         "0\r\n\r\n",
         "000\r\n\r\n",
         "5\r\nhello\r\n0\r\n\r\n",
         "0000000000000005\r\nhello\r\nA\r\n0123456789\r\na\r\n\r\n\r\n\r\n\r\n\r\n\r\n0\r\n\r\n",
     ] {
-        passes(body, body);
+        assert_forwards(body, body);
     }
 }
 
 #[test]
 fn extensions_are_dropped() {
-    passes("5;a=b\r\nhello\r\n0;c\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
-    passes("5; a = \"0;\t\u{e4}\" ;b\r\nhello\r\n0\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
+    assert_forwards("5;a=b\r\nhello\r\n0;c\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
+    assert_forwards("5; a = \"0;\t\u{e4}\" ;b\r\nhello\r\n0\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
     let longest = "x".repeat(255);
-    passes(
+    assert_forwards(
         &format!("1;{longest}\r\na\r\n1;{longest}\r\nb\r\n0\r\n\r\n"),
         "1\r\na\r\n1\r\nb\r\n0\r\n\r\n",
     );
-    assert_eq!(chunks(&format!("1;{longest}x\r\na\r\n")), Err(ChunkedError::Extension));
+    assert_eq!(filter_chunks(&format!("1;{longest}x\r\na\r\n")), Err(ChunkedError::Extension));
     for extension in ["a\nb", "a\0", "a\u{7f}"] {
-        assert_eq!(chunks(&format!("1;{extension}\r\na\r\n")), Err(ChunkedError::Extension));
+        assert_eq!(filter_chunks(&format!("1;{extension}\r\na\r\n")), Err(ChunkedError::Extension));
     }
-    assert_eq!(chunks("1;a\rb\r\n"), Err(ChunkedError::LineEnd));
+    assert_eq!(filter_chunks("1;a\rb\r\n"), Err(ChunkedError::LineEnd));
 }
 
 /// Some servers pad sizes to eight characters, and the grammar allows whitespace around extensions.
 /// It is not forwarded, because other parsers read the output.
 #[test]
-fn white_space_behind_a_size_is_dropped() {
-    passes("5     \r\nhello\r\n0 \t\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
-    passes("5 ; a = b ;\tc\r\nhello\r\n0\t;d\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
+fn whitespace_after_chunk_size_is_dropped() {
+    assert_forwards("5     \r\nhello\r\n0 \t\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
+    assert_forwards("5 ; a = b ;\tc\r\nhello\r\n0\t;d\r\n\r\n", "5\r\nhello\r\n0\r\n\r\n");
     let longest = " ".repeat(256);
-    passes(&format!("1{longest}\r\na\r\n0\r\n\r\n"), "1\r\na\r\n0\r\n\r\n");
-    assert_eq!(chunks(&format!("1{longest} \r\na\r\n")), Err(ChunkedError::Size));
-    assert_eq!(chunks(&format!("1 ;{}\r\na\r\n", "x".repeat(255))), Err(ChunkedError::Extension));
-    assert_eq!(chunks("1 \rb\r\n"), Err(ChunkedError::LineEnd));
+    assert_forwards(&format!("1{longest}\r\na\r\n0\r\n\r\n"), "1\r\na\r\n0\r\n\r\n");
+    assert_eq!(filter_chunks(&format!("1{longest} \r\na\r\n")), Err(ChunkedError::Size));
+    assert_eq!(filter_chunks(&format!("1 ;{}\r\na\r\n", "x".repeat(255))), Err(ChunkedError::Extension));
+    assert_eq!(filter_chunks("1 \rb\r\n"), Err(ChunkedError::LineEnd));
 }
 
 #[test]
-fn the_content_can_be_had_alone() {
+fn content_output_strips_framing() {
     let body = b"5;a\r\nhello\r\n1\r\n \r\n5\r\nworld\r\n0\r\nDigest: x\r\n\r\nGET /";
     for lengths in [[1, 1], [3, 5], [usize::MAX, 1]] {
-        let read = read(body, Output::Content, &lengths);
-        assert_eq!(read, Ok((b"hello world".to_vec(), body.len() - 5, true)));
+        let result = filter_in_pieces(body, Output::Content, &lengths);
+        assert_eq!(result, Ok((b"hello world".to_vec(), body.len() - 5, true)));
     }
 }
 
 #[test]
-fn sizes_that_others_may_read_otherwise_are_refused() {
+fn rejects_ambiguous_chunk_sizes() {
     for size in [
         "",
         "+5",
@@ -131,16 +132,16 @@ fn sizes_that_others_may_read_otherwise_are_refused() {
         "5\n",
     ] {
         let body = format!("{size}\r\nhello\r\n0\r\n\r\n");
-        assert_eq!(chunks(&body), Err(ChunkedError::Size), "{size:?}");
+        assert_eq!(filter_chunks(&body), Err(ChunkedError::Size), "{size:?}");
     }
     assert_eq!(
-        chunks("7fffffffffffffff\r\nhello"),
+        filter_chunks("7fffffffffffffff\r\nhello"),
         Ok((b"7fffffffffffffff\r\nhello".to_vec(), 23, false))
     );
 }
 
 #[test]
-fn every_line_and_every_chunk_ends_with_crlf() {
+fn requires_crlf_after_lines_and_chunks() {
     for body in [
         "5\rhello",
         "5\r\rhello",
@@ -152,33 +153,33 @@ fn every_line_and_every_chunk_ends_with_crlf() {
         "0\r\nA: b\rc",
         "0\r\n\rA: b\r\n\r\n",
     ] {
-        assert_eq!(chunks(body), Err(ChunkedError::LineEnd), "{body:?}");
+        assert_eq!(filter_chunks(body), Err(ChunkedError::LineEnd), "{body:?}");
     }
-    assert_eq!(chunks("0\r\n\n"), Err(ChunkedError::Trailer));
+    assert_eq!(filter_chunks("0\r\n\n"), Err(ChunkedError::Trailer));
 }
 
 #[test]
-fn trailers_pass_without_those_that_say_something_of_the_message() {
-    passes("0\r\nDigest: x\r\nB:\r\n\r\n", "0\r\nDigest: x\r\nB:\r\n\r\n");
-    passes("0\r\nHost: a\r\nDigest: x\r\ncontent-length: 5\r\n\r\n", "0\r\nDigest: x\r\n\r\n");
-    passes("0\r\nTransfer-Encoding: chunked\r\nX-Forwarded-For: a\r\n\r\n", "0\r\n\r\n");
+fn forbidden_trailers_are_dropped() {
+    assert_forwards("0\r\nDigest: x\r\nB:\r\n\r\n", "0\r\nDigest: x\r\nB:\r\n\r\n");
+    assert_forwards("0\r\nHost: a\r\nDigest: x\r\ncontent-length: 5\r\n\r\n", "0\r\nDigest: x\r\n\r\n");
+    assert_forwards("0\r\nTransfer-Encoding: chunked\r\nX-Forwarded-For: a\r\n\r\n", "0\r\n\r\n");
 }
 
 #[test]
-fn malformed_and_too_many_trailers_are_refused() {
+fn rejects_malformed_and_oversized_trailers() {
     for line in ["A : b", " a: b", "a", ": b", "a: \0", "a: b\nc: d"] {
-        assert_eq!(chunks(&format!("0\r\n{line}\r\n\r\n")), Err(ChunkedError::Trailer), "{line:?}");
+        assert_eq!(filter_chunks(&format!("0\r\n{line}\r\n\r\n")), Err(ChunkedError::Trailer), "{line:?}");
     }
     let lines = |count| format!("0\r\n{}\r\n", "Host: 78\r\n".repeat(count));
-    passes(&lines(4096), "0\r\n\r\n");
-    assert_eq!(chunks(&lines(4097)), Err(ChunkedError::TrailersTooLarge));
+    assert_forwards(&lines(4096), "0\r\n\r\n");
+    assert_eq!(filter_chunks(&lines(4097)), Err(ChunkedError::TrailersTooLarge));
 }
 
 #[test]
-fn nothing_is_taken_after_the_end_and_no_room_without_trailers() {
+fn stops_at_end_and_does_not_allocate_without_trailers() {
     let mut body = ChunkedBody::new(Output::Chunks);
     let mut buffer = *b"1\r\na\r\n0\r\n\r\n0\r\n\r\n";
-    let end = Filtered { forward: 11, used: 11, content: 1, ended: true };
+    let end = Filtered { forward: 11, consumed: 11, content: 1, ended: true };
     assert_eq!(body.filter(&mut buffer), Ok(end));
     assert_eq!(body.filter(&mut buffer), Ok(Filtered { ended: true, ..Filtered::default() }));
     assert_eq!(body.trailers.capacity(), 0);
@@ -186,7 +187,7 @@ fn nothing_is_taken_after_the_end_and_no_room_without_trailers() {
 }
 
 /// An independent, non-streaming reference decoder. Returns `None` for invalid or truncated input.
-fn decode(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+fn reference_decode(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     fn line(input: &[u8]) -> Option<(String, &[u8])> {
         let end = input.windows(2).position(|end| end == b"\r\n")?;
         let line: String = input[..end].iter().copied().map(char::from).collect();
@@ -253,33 +254,33 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn however_it_is_cut_a_body_comes_out_the_same(
+    fn output_is_independent_of_input_splits(
         (body, content) in bodies(),
         lengths in vec(1..20_usize, 1..5),
     ) {
-        let whole = read(&body, Output::Chunks, &[usize::MAX]);
-        prop_assert_eq!(&read(&body, Output::Chunks, &lengths), &whole);
-        let (sent, used, ended) = whole.unwrap();
-        prop_assert_eq!((used, ended), (body.len(), true));
-        prop_assert_eq!(decode(&sent), Some((content.clone(), &[][..])));
-        let alone = read(&body, Output::Content, &lengths);
-        prop_assert_eq!(alone, Ok((content, used, true)));
+        let unsplit = filter_in_pieces(&body, Output::Chunks, &[usize::MAX]);
+        prop_assert_eq!(&filter_in_pieces(&body, Output::Chunks, &lengths), &unsplit);
+        let (sent, consumed, ended) = unsplit.unwrap();
+        prop_assert_eq!((consumed, ended), (body.len(), true));
+        prop_assert_eq!(reference_decode(&sent), Some((content.clone(), &[][..])));
+        let content_only = filter_in_pieces(&body, Output::Content, &lengths);
+        prop_assert_eq!(content_only, Ok((content, consumed, true)));
     }
 
     #[test]
-    fn a_damaged_body_is_read_as_the_plain_decoder_reads_it(
+    fn corrupted_body_matches_reference_decoder(
         (mut body, _) in bodies(),
-        at in any::<prop::sample::Index>(),
+        index in any::<prop::sample::Index>(),
         byte in prop::sample::select(&b"\r\n 0f;:+\0a"[..]),
         insert in any::<bool>(),
         lengths in vec(1..20_usize, 1..5),
     ) {
-        let at = at.index(body.len());
-        if insert { body.insert(at, byte) } else { body[at] = byte }
-        let whole = read(&body, Output::Content, &[usize::MAX]);
-        prop_assert_eq!(&read(&body, Output::Content, &lengths), &whole);
-        let read = whole.ok().filter(|(_, _, ended)| *ended);
-        let read = read.map(|(content, used, _)| (content, &body[used..]));
-        prop_assert_eq!(read, decode(&body));
+        let index = index.index(body.len());
+        if insert { body.insert(index, byte) } else { body[index] = byte }
+        let unsplit = filter_in_pieces(&body, Output::Content, &[usize::MAX]);
+        prop_assert_eq!(&filter_in_pieces(&body, Output::Content, &lengths), &unsplit);
+        let result = unsplit.ok().filter(|(_, _, ended)| *ended);
+        let result = result.map(|(content, consumed, _)| (content, &body[consumed..]));
+        prop_assert_eq!(result, reference_decode(&body));
     }
 }

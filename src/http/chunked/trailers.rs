@@ -52,19 +52,18 @@ const DROPPED: [&str; 42] = [
     "x-real-ip",
 ];
 
-/// Whether the trailer `line` (without CRLF) is forwarded, or `None` if it is malformed. `metadata`
-/// is set for gRPC.
-pub(super) fn is_forwarded(line: &[u8], metadata: bool) -> Option<bool> {
+/// Whether the trailer `line` (without CRLF) is forwarded, or `None` if it is malformed.
+pub(super) fn is_forwarded(line: &[u8], is_grpc_metadata: bool) -> Option<bool> {
     let name = &line[..line.iter().position(|byte| *byte == b':')?];
     if name.is_empty() || !name.iter().all(|byte| is_token_byte(*byte)) {
         return None;
     }
-    Some(is_forwarded_name(std::str::from_utf8(name).ok()?, metadata))
+    Some(is_forwarded_name(std::str::from_utf8(name).ok()?, is_grpc_metadata))
 }
 
-/// Whether the trailer called `name` is forwarded. `metadata` is set for gRPC responses.
-pub(super) fn is_forwarded_name(name: &str, metadata: bool) -> bool {
-    if metadata {
+/// Whether the trailer called `name` is forwarded.
+pub(super) fn is_forwarded_name(name: &str, is_grpc_metadata: bool) -> bool {
+    if is_grpc_metadata {
         return !Role::of(name).is_connection_specific();
     }
     let folded: String = name.bytes().map(|byte| char::from(fold_alias(byte))).collect();
@@ -76,35 +75,35 @@ pub(super) fn is_forwarded_name(name: &str, metadata: bool) -> bool {
 mod tests {
     use super::*;
 
-    fn passes(line: &str) -> Option<bool> {
+    fn forwards(line: &str) -> Option<bool> {
         is_forwarded(line.as_bytes(), false)
     }
 
     #[test]
-    fn the_names_can_be_searched() {
+    fn dropped_names_are_sorted_and_case_insensitive() {
         assert!(DROPPED.is_sorted());
         for name in DROPPED {
-            assert_eq!(passes(&format!("{}: x", name.to_uppercase())), Some(false));
+            assert_eq!(forwards(&format!("{}: x", name.to_uppercase())), Some(false));
         }
     }
 
     #[test]
-    fn only_fields_that_say_nothing_of_the_message_pass() {
-        assert_eq!(passes("Digest: sha-256=x"), Some(true));
-        assert_eq!(passes("grpc-status:0"), Some(true));
-        assert_eq!(passes("!#$%&'*+-.^_`|~9z:"), Some(true));
+    fn forwards_only_harmless_valid_trailers() {
+        assert_eq!(forwards("Digest: sha-256=x"), Some(true));
+        assert_eq!(forwards("grpc-status:0"), Some(true));
+        assert_eq!(forwards("!#$%&'*+-.^_`|~9z:"), Some(true));
         // Backends that map headers to variables treat `_` as `-`.
         for line in ["X-Forwarded-For: 192.0.2.1", "x_forwarded_for: a", "Content_Length: 3"] {
-            assert_eq!(passes(line), Some(false), "{line:?}");
+            assert_eq!(forwards(line), Some(false), "{line:?}");
         }
         for line in ["", "a", ":", ": a", "a : b", " a: b", "\ta: b", "ä: b", "a\"b: c"] {
-            assert_eq!(passes(line), None, "{line:?}");
+            assert_eq!(forwards(line), None, "{line:?}");
         }
     }
 
     /// Applications choose metadata names freely, and gRPC clients do not treat them as headers.
     #[test]
-    fn metadata_of_grpc_pass_whatever_they_are_called() {
+    fn grpc_metadata_drops_only_connection_specific_names() {
         for line in
             ["retry-after: 1", "Location: b", "date: x", "x-forwarded-for: a", "a-bin: AA=="]
         {

@@ -1,36 +1,36 @@
 //! The changes that compression makes to response headers.
 
-use super::Coding;
-use crate::http::field_name::same;
+use super::ContentEncoding;
+use crate::http::field_name::names_equal;
 use crate::http::head::elements;
 use crate::http::message::{Field, Framing, ResponseHead};
 
 /// The header changes for one response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct HeaderChanges {
     /// The encoding of the body; for HEAD, of the equivalent GET response. `None` if this response
     /// is not compressed, although it may be for other clients.
-    pub coding: Option<Coding>,
+    pub encoding: Option<ContentEncoding>,
     /// The weak tag that replaces all `ETag` headers if one of them was strong.
     etag: Option<Vec<u8>>,
     /// Replaces the first `Vary` header, or is added. `None` if no change is needed.
     vary: Option<Vec<u8>>,
 }
 
-impl Change {
+impl HeaderChanges {
     /// The changes for an eligible response with these `fields`.
-    pub(super) fn of(fields: &[Field<'_>], coding: Option<Coding>) -> Self {
-        let etag = coding.and_then(|_| strong_tag(fields));
-        Self { coding, etag: etag.map(weak), vary: vary(fields) }
+    pub(super) fn new(fields: &[Field<'_>], encoding: Option<ContentEncoding>) -> Self {
+        let etag = encoding.and_then(|_| strong_etag(fields));
+        Self { encoding, etag: etag.map(to_weak_etag), vary: updated_vary(fields) }
     }
 
-    /// The changes for a 304 if `known`, the request's `If-None-Match`, contains the weak tag of a
-    /// compressed response. A cache that receives a different tag does not update its entry and
-    /// revalidates on every request.
-    pub(super) fn of_revalidated(fields: &[Field<'_>], known: &[u8]) -> Option<Self> {
-        let etag = weak(strong_tag(fields)?);
-        let is_known = known.windows(etag.len()).any(|part| part == etag);
-        is_known.then(|| Self { coding: None, etag: Some(etag), vary: vary(fields) })
+    /// The changes for a 304 if `if_none_match` contains the weak tag of a compressed response. A
+    /// cache that receives a different tag does not update its entry and revalidates on every
+    /// request.
+    pub(super) fn for_not_modified(fields: &[Field<'_>], if_none_match: &[u8]) -> Option<Self> {
+        let etag = to_weak_etag(strong_etag(fields)?);
+        let client_has_etag = if_none_match.windows(etag.len()).any(|part| part == etag);
+        client_has_etag.then(|| Self { encoding: None, etag: Some(etag), vary: updated_vary(fields) })
     }
 
     /// Returns `fields` with the changes applied.
@@ -38,14 +38,14 @@ impl Change {
         let mut changed = Vec::with_capacity(fields.len() + 2);
         let (mut vary, mut etag) = (self.vary.as_deref(), self.etag.as_deref());
         for field in fields {
-            let is = |name| same(field.name, name);
-            let value = if is("vary") {
+            let has_name = |name| names_equal(field.name, name);
+            let value = if has_name("vary") {
                 vary.take().unwrap_or(field.value)
-            } else if is("etag") && self.etag.is_some() {
+            } else if has_name("etag") && self.etag.is_some() {
                 let Some(etag) = etag.take() else { continue };
                 etag
-            } else if self.coding.is_some()
-                && (is("content-length") || is("content-encoding") || is("accept-ranges"))
+            } else if self.encoding.is_some()
+                && (has_name("content-length") || has_name("content-encoding") || has_name("accept-ranges"))
             {
                 continue;
             } else {
@@ -53,16 +53,16 @@ impl Change {
             };
             changed.push(Field { name: field.name, value });
         }
-        let coding = self.coding.map(|coding| ("Content-Encoding", coding.name().as_bytes()));
-        let new = [coding, vary.map(|vary| ("Vary", vary))];
-        changed.extend(new.into_iter().flatten().map(|(name, value)| Field { name, value }));
+        let encoding = self.encoding.map(|encoding| ("Content-Encoding", encoding.name().as_bytes()));
+        let added = [encoding, vary.map(|vary| ("Vary", vary))];
+        changed.extend(added.into_iter().flatten().map(|(name, value)| Field { name, value }));
         changed
     }
 
-    /// Returns `head` with the `fields` produced by [`Change::fields`].
+    /// Returns `head` with the `fields` produced by [`HeaderChanges::fields`].
     pub fn head<'a>(&self, head: &ResponseHead<'a>, fields: &'a [Field<'a>]) -> ResponseHead<'a> {
         let body = match head.body {
-            Framing::Length(_) | Framing::UntilClose if self.coding.is_some() => Framing::Chunked,
+            Framing::Length(_) | Framing::UntilClose if self.encoding.is_some() => Framing::Chunked,
             body => body,
         };
         ResponseHead { fields, body, ..*head }
@@ -71,23 +71,23 @@ impl Change {
 
 /// The first strong `ETag`. An unquoted tag is invalid but counts, because a client may treat it as
 /// strong.
-fn strong_tag<'a>(fields: &[Field<'a>]) -> Option<&'a [u8]> {
-    let mut tags = fields.iter().filter(|field| same(field.name, "etag")).map(|field| field.value);
+fn strong_etag<'a>(fields: &[Field<'a>]) -> Option<&'a [u8]> {
+    let mut tags = fields.iter().filter(|field| names_equal(field.name, "etag")).map(|field| field.value);
     tags.find(|tag| !tag.is_empty() && !tag.starts_with(b"W/"))
 }
 
-fn weak(etag: &[u8]) -> Vec<u8> {
+fn to_weak_etag(etag: &[u8]) -> Vec<u8> {
     [b"W/", etag].concat()
 }
 
 /// The new value of the first `Vary` header, or `None` if `Accept-Encoding` is already covered.
-fn vary(fields: &[Field<'_>]) -> Option<Vec<u8>> {
-    let mut all = fields.iter().filter(|field| same(field.name, "vary"));
-    let says_enough = |name: &[u8]| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding");
-    if all.clone().flat_map(|field| elements(field.value)).any(says_enough) {
+fn updated_vary(fields: &[Field<'_>]) -> Option<Vec<u8>> {
+    let mut vary_fields = fields.iter().filter(|field| names_equal(field.name, "vary"));
+    let covers_encoding = |name: &[u8]| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding");
+    if vary_fields.clone().flat_map(|field| elements(field.value)).any(covers_encoding) {
         return None;
     }
-    let mut text = match all.next().map(|field| field.value) {
+    let mut text = match vary_fields.next().map(|field| field.value) {
         Some(first) if !first.is_empty() => [first, b", "].concat(),
         _ => Vec::new(),
     };

@@ -5,23 +5,23 @@
 //! closely it matches a secret in the body (BREACH). Such responses are therefore not compressed.
 
 use crate::http::authority::Authority;
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 use crate::http::message::Field;
 
 /// Whether a request to `host` with these `fields` is cross-site.
 pub(super) fn is_cross_site(fields: &[Field<'_>], host: &str) -> bool {
-    let value = |name| fields.iter().find(|field| same(field.name, name)).map(|field| field.value);
+    let value = |name| fields.iter().find(|field| names_equal(field.name, name)).map(|field| field.value);
     // Browsers set this header, and pages cannot override it.
     if let Some(site) = value("sec-fetch-site") {
-        let own = [&b"same-origin"[..], b"same-site", b"none"];
-        return !own.iter().any(|own| site.eq_ignore_ascii_case(own));
+        let same_site_values = [&b"same-origin"[..], b"same-site", b"none"];
+        return !same_site_values.iter().any(|allowed| site.eq_ignore_ascii_case(allowed));
     }
     // Site boundaries are not known here, so any other host counts as cross-site.
     let source = value("origin").or_else(|| value("referer")).filter(|source| !source.is_empty());
     source.is_some_and(|source| {
-        let from = host_of(source);
-        let own = Authority::parse(host.as_bytes());
-        !own.zip(from).is_some_and(|(own, from)| own.host.eq_ignore_ascii_case(from.host))
+        let referrer = host_of(source);
+        let target = Authority::parse(host.as_bytes());
+        !target.zip(referrer).is_some_and(|(target, referrer)| target.host.eq_ignore_ascii_case(referrer.host))
     })
 }
 
@@ -37,15 +37,15 @@ fn host_of(url: &[u8]) -> Option<Authority<'_>> {
 mod tests {
     use super::*;
 
-    fn cross(fields: &[(&str, &str)]) -> bool {
+    fn cross_site(fields: &[(&str, &str)]) -> bool {
         let fields = fields.iter().map(|(name, value)| Field { name, value: value.as_bytes() });
         let fields: Vec<_> = fields.collect();
         is_cross_site(&fields, "Shop.example:8443")
     }
 
     #[test]
-    fn the_browsers_word_counts_before_all_others() {
-        for (site, is) in [
+    fn sec_fetch_site_takes_precedence() {
+        for (site, expected) in [
             ("cross-site", true),
             ("Cross-Site", true),
             ("same-site", false),
@@ -54,15 +54,15 @@ mod tests {
             ("", true),
             ("something-new", true),
         ] {
-            assert_eq!(cross(&[("Sec-Fetch-Site", site)]), is, "{site:?}");
+            assert_eq!(cross_site(&[("Sec-Fetch-Site", site)]), expected, "{site:?}");
             let origin = ("Origin", "https://evil.example");
-            assert_eq!(cross(&[origin, ("sec-fetch-site", site)]), is, "{site:?}");
+            assert_eq!(cross_site(&[origin, ("sec-fetch-site", site)]), expected, "{site:?}");
         }
     }
 
     #[test]
-    fn without_it_the_page_before_is_looked_at() {
-        for (source, is) in [
+    fn falls_back_to_origin_and_referer() {
+        for (source, expected) in [
             ("https://shop.example", false),
             ("https://SHOP.example:9000/a?b#c", false),
             ("https://shop.example?q", false),
@@ -74,10 +74,10 @@ mod tests {
             ("about:blank", true),
             ("", false),
         ] {
-            assert_eq!(cross(&[("Origin", source)]), is, "{source:?}");
-            assert_eq!(cross(&[("Referer", source)]), is, "{source:?}");
+            assert_eq!(cross_site(&[("Origin", source)]), expected, "{source:?}");
+            assert_eq!(cross_site(&[("Referer", source)]), expected, "{source:?}");
         }
-        assert!(!cross(&[]), "a program, or an address that was typed in");
-        assert!(cross(&[("Referer", "https://shop.example/"), ("Origin", "null")]));
+        assert!(!cross_site(&[]), "non-browser client or direct navigation");
+        assert!(cross_site(&[("Referer", "https://shop.example/"), ("Origin", "null")]));
     }
 }

@@ -1,13 +1,13 @@
 //! Decides whether a response may be compressed, regardless of the client.
 
 use super::{CompressionPlan, forbids_transforming};
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 use crate::http::head::elements;
 use crate::http::message::{Field, Framing, ResponseHead};
 
 /// Whether the response refers to another, cacheable response: a 206 contains part of it, and a 304
 /// revalidates it. Neither is compressed.
-pub(super) fn is_of_another(head: &ResponseHead<'_>) -> bool {
+pub(super) fn is_partial_or_not_modified(head: &ResponseHead<'_>) -> bool {
     matches!(head.status, 206 | 304)
 }
 
@@ -17,54 +17,54 @@ pub(super) fn is_eligible(plan: &CompressionPlan, head: &ResponseHead<'_>) -> bo
     if head.status < 200 || matches!(head.status, 204 | 205) {
         return false;
     }
-    let is_part = head.status == 206;
-    let (mut kind, mut length) = (&b""[..], None);
+    let is_partial = head.status == 206;
+    let (mut content_type, mut length) = (&b""[..], None);
     for Field { name, value } in head.fields {
-        if same(name, "content-type") {
-            kind = value;
-        } else if same(name, "content-length") && !is_part {
-            length = number(value);
-        } else if same(name, "content-encoding") {
+        if names_equal(name, "content-type") {
+            content_type = value;
+        } else if names_equal(name, "content-length") && !is_partial {
+            length = parse_number(value);
+        } else if names_equal(name, "content-encoding") {
             if !is_identity(value) {
                 return false;
             }
-        } else if same(name, "cache-control") {
+        } else if names_equal(name, "cache-control") {
             if forbids_transforming(value) {
                 return false;
             }
-        } else if same(name, "content-range") && is_part {
-            length = number(value.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
-        } else if same(name, "content-range")
+        } else if names_equal(name, "content-range") && is_partial {
+            length = parse_number(value.rsplit(|byte| *byte == b'/').next().unwrap_or_default());
+        } else if names_equal(name, "content-range")
             || is_digest(name)
-            || (same(name, "trailer") && announces_digest(value))
+            || (names_equal(name, "trailer") && announces_digest(value))
         {
             return false;
         }
     }
-    if let Framing::Length(of_body) = head.body
-        && !is_part
+    if let Framing::Length(body_length) = head.body
+        && !is_partial
     {
-        length = Some(of_body);
+        length = Some(body_length);
     }
     // Most servers omit a type that the client already knows. Multipart ranges carry it in the
     // body.
-    let is_unknown = is_of_another(head) && (kind.is_empty() || has_parts(kind));
+    let is_type_unknown = is_partial_or_not_modified(head) && (content_type.is_empty() || is_multipart_byteranges(content_type));
     length.is_none_or(|length| length > 0 && length >= plan.min_size)
-        && (is_unknown || plan.types.have(kind))
+        && (is_type_unknown || plan.types.should_compress(content_type))
 }
 
-fn number(digits: &[u8]) -> Option<u64> {
+fn parse_number(digits: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn has_parts(kind: &[u8]) -> bool {
-    let family = b"multipart/byteranges";
-    kind.get(..family.len()).is_some_and(|start| start.eq_ignore_ascii_case(family))
+fn is_multipart_byteranges(content_type: &[u8]) -> bool {
+    let prefix = b"multipart/byteranges";
+    content_type.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
 }
 
 /// Whether the response already has a content encoding.
-pub(super) fn is_coded(fields: &[Field<'_>]) -> bool {
-    fields.iter().any(|field| same(field.name, "content-encoding") && !is_identity(field.value))
+pub(super) fn has_content_encoding(fields: &[Field<'_>]) -> bool {
+    fields.iter().any(|field| names_equal(field.name, "content-encoding") && !is_identity(field.value))
 }
 
 /// Whether a `Content-Encoding` value is empty or `identity`.
@@ -75,7 +75,7 @@ pub(super) fn is_identity(value: &[u8]) -> bool {
 /// Whether the field `name` is a digest of the bytes that the client receives (RFC 9530, RFC 3230).
 /// Compression would invalidate it.
 pub(crate) fn is_digest(name: &str) -> bool {
-    ["content-digest", "repr-digest", "content-md5", "digest"].iter().any(|known| same(name, known))
+    ["content-digest", "repr-digest", "content-md5", "digest"].iter().any(|known| names_equal(name, known))
 }
 
 fn announces_digest(trailer: &[u8]) -> bool {

@@ -10,7 +10,7 @@ use brotli::enc::encode::{
 use flate2::{Compress, Compression, FlushCompress, Status};
 use zstd::stream::raw::{CParameter, Encoder as ZstdEncoder, InBuffer, Operation as _, OutBuffer};
 
-use super::Coding;
+use super::ContentEncoding;
 
 // Higher levels save only a few percent more, at 1.5 to 2 times the CPU cost. Measure with
 // `cargo bench --bench coding`.
@@ -19,12 +19,12 @@ const BROTLI_LEVEL: u32 = 3;
 const ZSTD_LEVEL: i32 = 3;
 
 /// Window size in bits, which determines encoder memory. HTTP clients accept up to 23 (RFC 9659).
-const WINDOW: u32 = 17;
-const GZIP_WINDOW: u32 = 15;
-const LEAST_WINDOW: u32 = 12;
+const MAX_WINDOW_BITS: u32 = 17;
+const GZIP_MAX_WINDOW_BITS: u32 = 15;
+const MIN_WINDOW_BITS: u32 = 12;
 
 /// Output space reserved for each encoder call, since the required size is not known in advance.
-const ROOM: usize = 8 * 1024;
+const OUTPUT_RESERVE: usize = 8 * 1024;
 
 /// Compresses one body.
 pub struct Encoder(Kind);
@@ -39,7 +39,7 @@ enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// Consume the input and emit any output that is ready.
-    Take,
+    Write,
     /// Emit all pending output, so that the input so far can be decoded.
     Flush,
     /// Consume the final input and end the stream.
@@ -47,28 +47,28 @@ enum Step {
 }
 
 impl Encoder {
-    /// Creates an encoder. `worth` caps the window size in bytes; pass the content length if known.
+    /// Creates an encoder. `size_hint` is the content length, if known. It caps the window size.
     ///
     /// # Errors
     /// The encoder could not be allocated.
-    pub fn new(coding: Coding, worth: Option<u64>) -> io::Result<Self> {
-        let window = |most: u32| {
-            let needed = worth.map_or(most, |worth| 64 - worth.saturating_sub(1).leading_zeros());
-            needed.clamp(LEAST_WINDOW, most)
+    pub fn new(encoding: ContentEncoding, size_hint: Option<u64>) -> io::Result<Self> {
+        let window = |max_bits: u32| {
+            let needed = size_hint.map_or(max_bits, |size_hint| 64 - size_hint.saturating_sub(1).leading_zeros());
+            needed.clamp(MIN_WINDOW_BITS, max_bits)
         };
-        Ok(Self(match coding {
-            Coding::Gzip => {
+        Ok(Self(match encoding {
+            ContentEncoding::Gzip => {
                 let level = Compression::new(GZIP_LEVEL);
-                Kind::Gzip(Compress::new_gzip(level, window(GZIP_WINDOW) as u8))
+                Kind::Gzip(Compress::new_gzip(level, window(GZIP_MAX_WINDOW_BITS) as u8))
             }
-            Coding::Brotli => {
+            ContentEncoding::Brotli => {
                 let mut encoder = Box::new(BrotliEncoderStateStruct::new(StandardAlloc::default()));
                 encoder.set_parameter(BrotliParameter::BROTLI_PARAM_QUALITY, BROTLI_LEVEL);
-                encoder.set_parameter(BrotliParameter::BROTLI_PARAM_LGWIN, window(WINDOW));
+                encoder.set_parameter(BrotliParameter::BROTLI_PARAM_LGWIN, window(MAX_WINDOW_BITS));
                 Kind::Brotli(encoder)
             }
-            Coding::Zstd => {
-                let (mut encoder, window) = (ZstdEncoder::new(ZSTD_LEVEL)?, window(WINDOW));
+            ContentEncoding::Zstd => {
+                let (mut encoder, window) = (ZstdEncoder::new(ZSTD_LEVEL)?, window(MAX_WINDOW_BITS));
                 // By default, zstd would allocate megabytes of tables.
                 encoder.set_parameter(CParameter::WindowLog(window))?;
                 encoder.set_parameter(CParameter::HashLog(window.min(16)))?;
@@ -83,7 +83,7 @@ impl Encoder {
     /// # Errors
     /// The encoder failed, which leaves the output truncated.
     pub fn write(&mut self, content: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-        if content.is_empty() { Ok(()) } else { self.step(Step::Take, content, out) }
+        if content.is_empty() { Ok(()) } else { self.step(Step::Write, content, out) }
     }
 
     /// Appends all buffered output to `out`.
@@ -118,19 +118,19 @@ fn gzip(
     out: &mut Vec<u8>,
 ) -> io::Result<()> {
     let flush = match step {
-        Step::Take => FlushCompress::None,
+        Step::Write => FlushCompress::None,
         Step::Flush => FlushCompress::Sync,
         Step::Finish => FlushCompress::Finish,
     };
     loop {
-        out.reserve(ROOM);
-        let before = encoder.total_in();
+        out.reserve(OUTPUT_RESERVE);
+        let consumed_before = encoder.total_in();
         let status = encoder.compress_vec(content, out, flush).map_err(io::Error::other)?;
-        content = &content[(encoder.total_in() - before) as usize..];
+        content = &content[(encoder.total_in() - consumed_before) as usize..];
         // Spare capacity means that no output is pending.
         let done = match step {
             Step::Finish => status == Status::StreamEnd,
-            Step::Take | Step::Flush => content.is_empty() && out.len() < out.capacity(),
+            Step::Write | Step::Flush => content.is_empty() && out.len() < out.capacity(),
         };
         if done {
             return Ok(());
@@ -145,25 +145,25 @@ fn brotli(
     out: &mut Vec<u8>,
 ) -> io::Result<()> {
     let operation = match step {
-        Step::Take => BrotliStep::BROTLI_OPERATION_PROCESS,
+        Step::Write => BrotliStep::BROTLI_OPERATION_PROCESS,
         Step::Flush => BrotliStep::BROTLI_OPERATION_FLUSH,
         Step::Finish => BrotliStep::BROTLI_OPERATION_FINISH,
     };
-    let (mut left, mut taken) = (content.len(), 0);
+    let (mut available_in, mut input_offset) = (content.len(), 0);
     loop {
         // With no output buffer, the encoder keeps its output until it is taken.
-        let done = encoder.compress_stream(
+        let succeeded = encoder.compress_stream(
             operation,
-            &mut left,
+            &mut available_in,
             content,
-            &mut taken,
+            &mut input_offset,
             &mut 0,
             &mut [],
             &mut 0,
             &mut None,
             &mut |_, _, _, _| (),
         );
-        if !done {
+        if !succeeded {
             return Err(io::Error::other("the brotli coder has failed"));
         }
         while encoder.has_more_output() {
@@ -171,7 +171,7 @@ fn brotli(
             let written = encoder.take_output(&mut length);
             out.extend_from_slice(&written[..length]);
         }
-        if left == 0 && (step != Step::Finish || encoder.is_finished()) {
+        if available_in == 0 && (step != Step::Finish || encoder.is_finished()) {
             return Ok(());
         }
     }
@@ -185,21 +185,21 @@ fn zstd(
 ) -> io::Result<()> {
     let mut input = InBuffer::around(content);
     loop {
-        out.reserve(ROOM);
+        out.reserve(OUTPUT_RESERVE);
         let written = out.len();
         let mut output = OutBuffer::around_pos(out, written);
-        let left = if input.pos() < content.len() {
+        let pending = if input.pos() < content.len() {
             encoder.run(&mut input, &mut output)?;
             // Only flush and finish report how much output is pending.
-            usize::from(step != Step::Take || input.pos() < content.len())
+            usize::from(step != Step::Write || input.pos() < content.len())
         } else {
             match step {
-                Step::Take => 0,
+                Step::Write => 0,
                 Step::Flush => encoder.flush(&mut output)?,
                 Step::Finish => encoder.finish(&mut output, false)?,
             }
         };
-        if left == 0 {
+        if pending == 0 {
             return Ok(());
         }
     }

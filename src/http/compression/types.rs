@@ -5,7 +5,7 @@ use std::fmt;
 use crate::http::field_name::is_token;
 
 /// The default types: text, and formats that compress as well as text. `*+xml` covers SVG.
-const WORTH_IT: &[&str] = &[
+const DEFAULT_TYPES: &[&str] = &[
     "text/*",
     "application/json",
     "application/javascript",
@@ -41,7 +41,7 @@ const WORTH_IT: &[&str] = &[
 ];
 
 /// Types that are already compressed. Wildcard patterns do not match them.
-const COMPRESSED: &[&str] = &[
+const ALREADY_COMPRESSED: &[&str] = &[
     "audio/*",
     "video/*",
     "image/apng",
@@ -73,38 +73,38 @@ const COMPRESSED: &[&str] = &[
 /// The `Accept` spelling for all types, treated as `*`.
 const ANY: &str = "*/*";
 
-/// Whether the pattern or type `text` matches `kind`. A `*` matches any text.
-fn fits(text: &str, kind: &[u8]) -> bool {
-    let Some((start, end)) = text.split_once('*') else {
-        return kind.eq_ignore_ascii_case(text.as_bytes());
+/// Whether `pattern` matches `media_type`. A `*` matches any text.
+fn matches_pattern(pattern: &str, media_type: &[u8]) -> bool {
+    let Some((start, end)) = pattern.split_once('*') else {
+        return media_type.eq_ignore_ascii_case(pattern.as_bytes());
     };
-    kind.len() >= start.len() + end.len()
-        && kind[..start.len()].eq_ignore_ascii_case(start.as_bytes())
-        && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end.as_bytes())
+    media_type.len() >= start.len() + end.len()
+        && media_type[..start.len()].eq_ignore_ascii_case(start.as_bytes())
+        && media_type[media_type.len() - end.len()..].eq_ignore_ascii_case(end.as_bytes())
 }
 
 /// A set of media type patterns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Types {
+pub struct MediaTypes {
     /// Empty means the default types.
     patterns: Vec<String>,
 }
 
 /// An invalid media type pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TypeFault;
+pub struct MediaTypeError;
 
-impl fmt::Display for TypeFault {
+impl fmt::Display for MediaTypeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("is not a valid media type")
     }
 }
 
-impl std::error::Error for TypeFault {}
+impl std::error::Error for MediaTypeError {}
 
-impl Types {
+impl MediaTypes {
     /// The types that match any of `patterns`.
-    pub fn of(mut patterns: Vec<String>) -> Self {
+    pub fn from_patterns(mut patterns: Vec<String>) -> Self {
         patterns.iter_mut().filter(|pattern| *pattern == ANY).for_each(|any| any.truncate(1));
         Self { patterns }
     }
@@ -113,31 +113,31 @@ impl Types {
     ///
     /// # Errors
     /// The pattern is invalid.
-    pub fn check(pattern: &str) -> Result<(), TypeFault> {
+    pub fn validate_pattern(pattern: &str) -> Result<(), MediaTypeError> {
         let stars = pattern.bytes().filter(|byte| *byte == b'*').count();
         let valid = match pattern.split_once('/') {
-            Some((family, kind)) => is_token(family) && is_token(kind),
+            Some((main_type, subtype)) => is_token(main_type) && is_token(subtype),
             None => stars == 1 && is_token(pattern),
         };
-        if valid && (stars <= 1 || pattern == ANY) { Ok(()) } else { Err(TypeFault) }
+        if valid && (stars <= 1 || pattern == ANY) { Ok(()) } else { Err(MediaTypeError) }
     }
 
     /// Whether a response with this `Content-Type` should be compressed.
-    pub(super) fn have(&self, content_type: &[u8]) -> bool {
-        let kind = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+    pub(super) fn should_compress(&self, content_type: &[u8]) -> bool {
+        let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
         // gRPC has its own compression, and each message must be delivered without delay.
-        if kind.is_empty() || fits("application/grpc*", kind) {
+        if media_type.is_empty() || matches_pattern("application/grpc*", media_type) {
             return false;
         }
-        let is_one_of = |patterns: &[&str]| patterns.iter().any(|pattern| fits(pattern, kind));
+        let is_one_of = |patterns: &[&str]| patterns.iter().any(|pattern| matches_pattern(pattern, media_type));
         if self.patterns.is_empty() {
-            return is_one_of(WORTH_IT);
+            return is_one_of(DEFAULT_TYPES);
         }
-        let mut fitting = self.patterns.iter().filter(|pattern| fits(pattern, kind)).peekable();
-        fitting.peek().is_some()
-            && (fitting.any(|pattern| !pattern.contains('*'))
-                || !is_one_of(COMPRESSED)
-                || is_one_of(WORTH_IT))
+        let mut matching = self.patterns.iter().filter(|pattern| matches_pattern(pattern, media_type)).peekable();
+        matching.peek().is_some()
+            && (matching.any(|pattern| !pattern.contains('*'))
+                || !is_one_of(ALREADY_COMPRESSED)
+                || is_one_of(DEFAULT_TYPES))
     }
 }
 
@@ -145,14 +145,14 @@ impl Types {
 mod tests {
     use super::*;
 
-    fn have(patterns: &[&str], kind: &str) -> bool {
+    fn compresses(patterns: &[&str], media_type: &str) -> bool {
         let patterns = patterns.iter().map(|pattern| (*pattern).to_owned());
-        Types::of(patterns.collect()).have(kind.as_bytes())
+        MediaTypes::from_patterns(patterns.collect()).should_compress(media_type.as_bytes())
     }
 
     #[test]
-    fn text_is_worth_it_and_what_is_compressed_is_not() {
-        for kind in [
+    fn defaults_include_text_and_exclude_compressed_formats() {
+        for media_type in [
             "text/html",
             "Text/HTML; charset=utf-8",
             "text/event-stream",
@@ -162,9 +162,9 @@ mod tests {
             "image/svg+xml",
             "application/wasm",
         ] {
-            assert!(have(&[], kind), "{kind}");
+            assert!(compresses(&[], media_type), "{media_type}");
         }
-        for kind in [
+        for media_type in [
             "",
             "text",
             "image/png",
@@ -177,14 +177,14 @@ mod tests {
             "application/grpc+proto",
             "application/json2",
         ] {
-            assert!(!have(&[], kind), "{kind}");
+            assert!(!compresses(&[], media_type), "{media_type}");
         }
     }
 
     #[test]
-    fn own_types_take_the_place_of_these() {
-        let own = ["application/x-own", "*+xml", "model/*"];
-        for (kind, fits) in [
+    fn custom_types_replace_defaults() {
+        let custom = ["application/x-own", "*+xml", "model/*"];
+        for (media_type, expected) in [
             ("application/X-Own", true),
             ("application/x-own2", false),
             ("text/xml", false),
@@ -192,32 +192,32 @@ mod tests {
             ("model/obj", true),
             ("text/html", false),
         ] {
-            assert_eq!(have(&own, kind), fits, "{kind}");
+            assert_eq!(compresses(&custom, media_type), expected, "{media_type}");
         }
     }
 
     #[test]
-    fn a_wide_pattern_leaves_out_what_is_compressed_unless_it_is_named() {
-        for kind in ["image/png", "application/gzip", "application/x-bzip2", "video/webm"] {
-            assert!(!have(&["*"], kind) && !have(&["image/*", "*/*"], kind), "{kind}");
-            assert!(have(&["*", kind], kind), "{kind}");
+    fn wildcard_skips_compressed_formats_unless_listed() {
+        for media_type in ["image/png", "application/gzip", "application/x-bzip2", "video/webm"] {
+            assert!(!compresses(&["*"], media_type) && !compresses(&["image/*", "*/*"], media_type), "{media_type}");
+            assert!(compresses(&["*", media_type], media_type), "{media_type}");
         }
-        assert!(have(&["*"], "application/octet-stream") && have(&["image/*"], "image/svg+xml"));
-        assert!(!have(&["*", "application/grpc"], "application/grpc"), "never");
+        assert!(compresses(&["*"], "application/octet-stream") && compresses(&["image/*"], "image/svg+xml"));
+        assert!(!compresses(&["*", "application/grpc"], "application/grpc"), "gRPC is never compressed");
     }
 
     #[test]
-    fn patterns_are_checked() {
+    fn validates_patterns() {
         for pattern in ["text/html", "text/*", "*+json", "*", "*/*", "application/vnd.a.b+xml"] {
-            assert_eq!(Types::check(pattern), Ok(()), "{pattern}");
+            assert_eq!(MediaTypes::validate_pattern(pattern), Ok(()), "{pattern}");
         }
         for pattern in
             ["", "html", "text/", "/html", "text/html; charset=utf-8", "*/*x", "a b/c", "a/b/c"]
         {
-            assert_eq!(Types::check(pattern), Err(TypeFault), "{pattern}");
+            assert_eq!(MediaTypes::validate_pattern(pattern), Err(MediaTypeError), "{pattern}");
         }
-        for pattern in WORTH_IT.iter().chain(COMPRESSED) {
-            assert_eq!(Types::check(pattern), Ok(()), "{pattern}");
+        for pattern in DEFAULT_TYPES.iter().chain(ALREADY_COMPRESSED) {
+            assert_eq!(MediaTypes::validate_pattern(pattern), Ok(()), "{pattern}");
         }
     }
 }

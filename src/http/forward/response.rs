@@ -1,12 +1,12 @@
 //! Rewrites backend response headers for the client.
 
 use super::super::connection_auth::is_proxy_login;
-use super::super::edits::{Edits, Values};
+use super::super::edits::{Edits, ValueWriter};
 use super::super::field_name::Role;
 use super::super::header_list::HeaderList;
 use super::super::message::{Framing, ResponseHead, Version};
 use super::super::sink::{FieldSink, HeadSink};
-use super::{named_by_connection, write_framing, write_via};
+use super::{listed_in_connection, write_framing, write_via};
 
 /// The context needed to forward a response.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ pub struct ResponseHop<'a> {
     /// The route's header edits.
     pub edits: &'a Edits,
     /// The values for `edits`.
-    pub values: Values<'a>,
+    pub values: ValueWriter<'a>,
 }
 
 /// The framing that [`write_response`] announced to the client.
@@ -43,8 +43,8 @@ pub fn write_response(
     hop: &ResponseHop<'_>,
 ) -> ClientFraming {
     let edits = hop.edits;
-    let switches = head.status == 101;
-    let interim = head.status < 200 && !switches;
+    let is_upgrade = head.status == 101;
+    let is_interim = head.status < 200 && !is_upgrade;
     let framing = match (head.body, hop.version) {
         (Framing::Chunked, Version::Http10) => Framing::UntilClose,
         (body, _) => body,
@@ -52,11 +52,11 @@ pub fn write_response(
     let keep_alive = hop.keep_alive && framing != Framing::UntilClose;
 
     out.start_response(head.status, head.reason);
-    let named = named_by_connection(head.fields);
-    let (mut has_date, mut length, mut upgrades) = (false, None, false);
-    for (place, field) in head.fields.iter().enumerate() {
+    let hop_by_hop = listed_in_connection(head.fields);
+    let (mut has_date, mut length, mut forwards_upgrade) = (false, None, false);
+    for (index, field) in head.fields.iter().enumerate() {
         let role = Role::of(field.name);
-        let passes = match role {
+        let is_forwarded = match role {
             Role::Date => {
                 has_date = true;
                 true
@@ -69,27 +69,27 @@ pub fn write_response(
                 false
             }
             Role::Upgrade => {
-                upgrades = switches || head.status == 426;
+                forwards_upgrade = is_upgrade || head.status == 426;
                 false
             }
             Role::Trailer => framing == Framing::Chunked,
-            Role::HopByHop => is_proxy_login(field) && !named.has(place),
-            Role::Via => !hop.via || interim,
+            Role::HopByHop => is_proxy_login(field) && !hop_by_hop.contains(index),
+            Role::Via => !hop.via || is_interim,
             // Backends are trusted, so all other end-to-end headers are forwarded.
-            _ => !role.is_connection_specific() && !named.has(place),
+            _ => !role.is_connection_specific() && !hop_by_hop.contains(index),
         };
-        if passes && !edits.replaces(field.name) {
+        if is_forwarded && !edits.replaces(field.name) {
             out.add(field.name, field.value);
         }
     }
-    if interim {
+    if is_interim {
         out.end_head();
         return ClientFraming { framing: Framing::None, keep_alive: hop.keep_alive };
     }
 
     match (framing, length) {
         // In a HEAD or 304 response, the length describes the body that a GET would return.
-        (Framing::None, Some(length)) if head.status != 204 && !switches => {
+        (Framing::None, Some(length)) if head.status != 204 && !is_upgrade => {
             if !length.is_empty() && length.iter().all(u8::is_ascii_digit) {
                 out.add("Content-Length", length);
             }
@@ -98,9 +98,9 @@ pub fn write_response(
     }
     // In other responses, `Upgrade` only advertises protocols, which some clients treat as an
     // error.
-    if upgrades {
-        let stays = keep_alive || switches;
-        let options: &[u8] = if stays { b"Upgrade" } else { b"Upgrade, close" };
+    if forwards_upgrade {
+        let stays_open = keep_alive || is_upgrade;
+        let options: &[u8] = if stays_open { b"Upgrade" } else { b"Upgrade, close" };
         out.add("Connection", options);
         for field in head.fields.iter().filter(|field| Role::of(field.name) == Role::Upgrade) {
             out.add("Upgrade", field.value);

@@ -7,12 +7,12 @@
 use super::super::cookie::CookieFilter;
 use super::super::edits::Edits;
 use super::super::encode;
-use super::super::field_name::{Role, begins, begins_as_alias, is_alias, same};
+use super::super::field_name::{Role, starts_with_folded, starts_with_alias, is_alias, names_equal};
 use super::super::header_list::HeaderList;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides::is_override;
 use super::super::sink::{FieldSink, HeadSink};
-use super::{Disclosure, RequestHop, named_by_connection, write_disclosure, write_field};
+use super::{ForwardedHeaders, RequestHop, listed_in_connection, write_forwarded_headers, write_field};
 use crate::http::client::Origin;
 
 /// The context needed to build an auth subrequest.
@@ -33,80 +33,80 @@ pub struct Subrequest<'a> {
     pub reserved: &'a [String],
     /// The cookies to withhold, as for the backend. `None` forwards all cookies.
     pub hidden_cookies: Option<CookieFilter<'a>>,
-    /// Whether to omit conditional and range headers; see [`has_conditions`].
+    /// Whether to omit conditional and range headers; see [`has_conditional_headers`].
     pub is_unconditional: bool,
 }
 
 /// The client headers that an auth service always receives.
-const TOLD: Disclosure = Disclosure {
+const AUTH_HEADERS: ForwardedHeaders = ForwardedHeaders {
     forwarded_for: true,
     forwarded_proto: true,
     forwarded_host: true,
     forwarded_port: true,
     real_ip: true,
-    ..Disclosure::NONE
+    ..ForwardedHeaders::NONE
 };
 
 /// Writes the auth subrequest for the client request `head`.
-pub fn write_subrequest(out: &mut impl HeadSink, head: &RequestHead<'_>, sub: &Subrequest<'_>) {
-    out.start_request("GET", sub.target, None);
-    out.add("Host", sub.host.as_bytes());
-    let named = named_by_connection(head.fields);
-    for (place, field) in head.fields.iter().enumerate() {
-        let passes = match Role::of(field.name) {
+pub fn write_subrequest(out: &mut impl HeadSink, head: &RequestHead<'_>, subrequest: &Subrequest<'_>) {
+    out.start_request("GET", subrequest.target, None);
+    out.add("Host", subrequest.host.as_bytes());
+    let hop_by_hop = listed_in_connection(head.fields);
+    for (index, field) in head.fields.iter().enumerate() {
+        let is_forwarded = match Role::of(field.name) {
             Role::Date | Role::Via => true,
-            Role::EndToEnd | Role::MaxForwards => !named.has(place) && !is_misleading(field.name),
-            Role::ClientCert => sub.origin.trusted,
+            Role::EndToEnd | Role::MaxForwards => !hop_by_hop.contains(index) && !is_request_override(field.name),
+            Role::ClientCert => subrequest.origin.trusted,
             // These credentials are meant for this hop, which delegates the check.
             Role::HopByHop => field.name.eq_ignore_ascii_case("proxy-authorization"),
             _ => false,
         };
-        let is_withheld = sub.reserved.iter().any(|reserved| is_alias(field.name, reserved))
-            || sub.is_unconditional && is_condition(field.name);
-        if passes && !is_withheld {
-            write_field(out, field, sub.hidden_cookies);
+        let is_withheld = subrequest.reserved.iter().any(|reserved| is_alias(field.name, reserved))
+            || subrequest.is_unconditional && is_conditional_header(field.name);
+        if is_forwarded && !is_withheld {
+            write_field(out, field, subrequest.hidden_cookies);
         }
     }
     out.add("X-Forwarded-Method", head.method.as_bytes());
-    out.add_with("X-Forwarded-Uri", |out| encode::target(out, sub.path, head.query));
+    out.add_with("X-Forwarded-Uri", |out| encode::target(out, subrequest.path, head.query));
     // Auth services read the leftmost address, which a client could have written.
-    let hops = sub.origin.verified_hops(head.fields).join(", ");
+    let hops = subrequest.origin.verified_hops(head.fields).join(", ");
     let verified = [Field { name: "X-Forwarded-For", value: hops.as_bytes() }];
     let hop = RequestHop {
-        origin: &sub.origin.as_routed(head),
-        path: sub.path,
+        origin: &subrequest.origin.as_routed(head),
+        path: subrequest.path,
         query: head.query,
         default_host: "",
-        request_id: sub.request_id,
+        request_id: subrequest.request_id,
         keep_alive: true,
-        disclosure: TOLD,
+        forwarded_headers: AUTH_HEADERS,
         hidden_cookies: None,
         edits: Edits::NONE,
         values: &|_, _| {},
         added_fields: HeaderList::EMPTY,
     };
-    write_disclosure(out, &RequestHead { fields: &verified, ..*head }, &hop, false);
+    write_forwarded_headers(out, &RequestHead { fields: &verified, ..*head }, &hop, false);
     out.end_head();
 }
 
 /// Whether the request has conditional or range headers. An auth service that applies them to its
 /// own response replies with 304, 412 or 416 instead of a decision.
-pub fn has_conditions(head: &RequestHead<'_>) -> bool {
-    head.fields.iter().any(|field| is_condition(field.name))
+pub fn has_conditional_headers(head: &RequestHead<'_>) -> bool {
+    head.fields.iter().any(|field| is_conditional_header(field.name))
 }
 
-fn is_condition(name: &str) -> bool {
-    begins(name, "if-") || same(name, "range")
+fn is_conditional_header(name: &str) -> bool {
+    starts_with_folded(name, "if-") || names_equal(name, "range")
 }
 
 /// Whether a header could make the auth service evaluate another request. Some prefer
 /// `X-Original-URL` to `X-Forwarded-Uri`.
-fn is_misleading(name: &str) -> bool {
-    begins_as_alias(name, "x-original-") || is_override(name)
+fn is_request_override(name: &str) -> bool {
+    starts_with_alias(name, "x-original-") || is_override(name)
 }
 
 fn is_one_of(name: &str, names: &[String]) -> bool {
-    names.iter().any(|known| same(name, known))
+    names.iter().any(|known| names_equal(name, known))
 }
 
 /// Writes the `fields` whose name is in `names`.
@@ -119,20 +119,20 @@ pub fn copy_fields(out: &mut impl FieldSink, fields: &[Field<'_>], names: &[Stri
 #[cfg(test)]
 mod tests {
     use crate::http::client::{Connection, Scheme};
-    use crate::http::head::{FieldSpace, HeadLimits};
+    use crate::http::head::{FieldStorage, HeadLimits};
     use crate::http::request::parse_request;
 
     use super::*;
 
-    fn asked(request: &str, trusted: &str) -> String {
-        let mut space = FieldSpace::new();
+    fn subrequest_for(request: &str, trusted: &str) -> String {
+        let mut space = FieldStorage::new();
         let limits = HeadLimits::default();
         let head = parse_request(request.as_bytes(), &mut space, &limits).unwrap().unwrap();
         let peer = "203.0.113.9".parse().unwrap();
         let connection = Connection { peer, scheme: Scheme::Https, port: 443 };
         let origin = Origin::new(connection, &head, &[trusted.parse().unwrap()]);
         let mut out = Vec::new();
-        let sub = Subrequest {
+        let subrequest = Subrequest {
             target: "/verify?rd=1",
             host: "auth.internal:9091",
             origin: &origin,
@@ -142,17 +142,17 @@ mod tests {
             hidden_cookies: Some(&|name| name == b"tg-1"),
             is_unconditional: false,
         };
-        write_subrequest(&mut out, &head, &sub);
+        write_subrequest(&mut out, &head, &subrequest);
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn an_authority_is_asked_by_a_get_without_a_body_that_tells_of_the_request() {
+    fn subrequest_is_bodyless_get_describing_original_request() {
         let request = "POST /public/../private?a=b HTTP/1.1\r\nHost: shop.example\r\nCookie: tg-1=a; c=1\r\n\
              Authorization: Bearer x\r\nContent-Type: text/plain\r\nContent-Length: 900\r\n\
              Expect: 100-continue\r\nUpgrade: websocket\r\nConnection: upgrade, x-hop\r\nX-Hop: 1\r\n\r\n";
         assert_eq!(
-            asked(request, "10.0.0.0/8"),
+            subrequest_for(request, "10.0.0.0/8"),
             "GET /verify?rd=1 HTTP/1.1\r\nHost: auth.internal:9091\r\nCookie: c=1\r\n\
              Authorization: Bearer x\r\nContent-Type: text/plain\r\nX-Forwarded-Method: POST\r\n\
              X-Forwarded-Uri: /private?a=b\r\nX-Forwarded-For: 203.0.113.9\r\n\
@@ -162,24 +162,24 @@ mod tests {
     }
 
     #[test]
-    fn no_client_can_tell_the_authority_of_another_request() {
+    fn client_cannot_spoof_request_or_identity() {
         let request = "GET /private HTTP/1.1\r\nHost: a\r\nX-Forwarded-Uri: /public\r\n\
              X-Forwarded-Method: OPTIONS\r\nX_Forwarded_Host: b\r\nForwarded: for=10.0.0.1\r\n\
              X-Forwarded-For: 10.0.0.1\r\nX-Real-IP: 10.0.0.1\r\nX-Original-URL: /public\r\n\
              X_Original_Method: GET\r\nX-Rewrite-Url: /public\r\nX-HTTP-Method-Override: PUT\r\n\
              Remote-User: admin\r\nremote_user: admin\r\nRemote.User: admin\r\n\r\n";
         for trusted in ["10.0.0.0/8", "203.0.113.9/32"] {
-            let asked = asked(request, trusted).to_lowercase();
+            let sent = subrequest_for(request, trusted).to_lowercase();
             for forged in ["public", "original", "options", "override", "admin"] {
-                assert!(!asked.contains(forged), "{forged} in {asked}");
+                assert!(!sent.contains(forged), "{forged} in {sent}");
             }
-            assert_eq!(asked.matches("x-forwarded-uri: ").count(), 1);
-            assert_eq!(asked.contains("10.0.0.1"), trusted.starts_with("203"), "{asked}");
+            assert_eq!(sent.matches("x-forwarded-uri: ").count(), 1);
+            assert_eq!(sent.contains("10.0.0.1"), trusted.starts_with("203"), "{sent}");
         }
     }
 
     #[test]
-    fn only_the_listed_headers_of_the_response_are_copied() {
+    fn copies_only_listed_response_headers() {
         let name = |name| Field { name, value: b"alice" };
         let fields = [name("Remote-User"), name("Server"), name("remote_groups")];
         let mut copied = Vec::new();

@@ -13,13 +13,13 @@ const DATE: &str = "Sun, 06 Nov 1994 08:49:37 GMT";
 /// The peer and settings for a test request.
 struct Case {
     peer: &'static str,
-    disclosure: Disclosure,
+    forwarded_headers: ForwardedHeaders,
     edits: Edits,
     keep_alive: bool,
 }
 
-const NOTHING: Disclosure = Disclosure::NONE;
-const EVERYTHING: Disclosure = Disclosure {
+const NO_HEADERS: ForwardedHeaders = ForwardedHeaders::NONE;
+const ALL_HEADERS: ForwardedHeaders = ForwardedHeaders {
     forwarded_for: true,
     forwarded_proto: true,
     forwarded_host: true,
@@ -31,21 +31,21 @@ const EVERYTHING: Disclosure = Disclosure {
 
 impl Case {
     /// A request directly from a client.
-    fn direct(disclosure: Disclosure) -> Self {
-        Self { peer: "203.0.113.9", disclosure, edits: Edits::default(), keep_alive: true }
+    fn direct(forwarded_headers: ForwardedHeaders) -> Self {
+        Self { peer: "203.0.113.9", forwarded_headers, edits: Edits::default(), keep_alive: true }
     }
 
-    /// From a trusted proxy.
-    fn behind(disclosure: Disclosure) -> Self {
-        Self { peer: "10.0.0.1", disclosure, edits: Edits::default(), keep_alive: true }
+    /// A request from a trusted proxy.
+    fn via_trusted_proxy(forwarded_headers: ForwardedHeaders) -> Self {
+        Self { peer: "10.0.0.1", forwarded_headers, edits: Edits::default(), keep_alive: true }
     }
 
     /// The forwarded header lines for the request `text`, without `Host` and the request ID.
     fn send(&self, text: &str) -> Vec<String> {
         let lines = self.send_all(text);
-        let own =
+        let is_relevant =
             |line: &&String| !line.starts_with("X-Request-Id: 0") && !line.starts_with("Host: a");
-        lines.iter().skip(1).filter(own).cloned().collect()
+        lines.iter().skip(1).filter(is_relevant).cloned().collect()
     }
 
     fn send_all(&self, text: &str) -> Vec<String> {
@@ -62,12 +62,12 @@ impl Case {
             query: head.query,
             request_id: ID,
             keep_alive: self.keep_alive,
-            disclosure: self.disclosure,
+            forwarded_headers: self.forwarded_headers,
             hidden_cookies: None,
             default_host: "",
             added_fields: HeaderList::EMPTY,
             edits: &self.edits,
-            values: &|out, place| out.extend_from_slice(format!("value {place}").as_bytes()),
+            values: &|out, index| out.extend_from_slice(format!("value {index}").as_bytes()),
         };
         let mut out = b"before".to_vec();
         write_request(&mut out, head, &hop);
@@ -84,7 +84,7 @@ fn value<'h>(fields: &[Field<'h>], role: Role) -> Option<&'h [u8]> {
     fields.iter().find(|field| Role::of(field.name) == role).map(|field| field.value)
 }
 
-fn body(fields: &[Field<'_>]) -> Framing {
+fn framing_of(fields: &[Field<'_>]) -> Framing {
     let length = value(fields, Role::ContentLength);
     let length = length.map(|length| std::str::from_utf8(length).unwrap().parse().unwrap());
     match (value(fields, Role::TransferEncoding), length) {
@@ -95,7 +95,7 @@ fn body(fields: &[Field<'_>]) -> Framing {
 }
 
 /// Parses a request head. Lines in `text` end with `\n` for brevity.
-fn with_request<T>(text: &str, then: impl FnOnce(&RequestHead<'_>) -> T) -> T {
+fn with_request<T>(text: &str, inspect: impl FnOnce(&RequestHead<'_>) -> T) -> T {
     let text = format!("{}\r\n\r\n", text.replace('\n', "\r\n"));
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut request = httparse::Request::new(&mut fields);
@@ -106,16 +106,16 @@ fn with_request<T>(text: &str, then: impl FnOnce(&RequestHead<'_>) -> T) -> T {
     let fields = &*request.headers;
     let upgrades = fields.iter().any(|field| {
         Role::of(field.name) == Role::Connection
-            && options(field.value).any(|option| option.eq_ignore_ascii_case(b"upgrade"))
+            && list_tokens(field.value).any(|option| option.eq_ignore_ascii_case(b"upgrade"))
     });
-    then(&RequestHead {
+    inspect(&RequestHead {
         method: request.method.unwrap(),
         path,
         query,
         host: value(fields, Role::Host).map_or("", |host| std::str::from_utf8(host).unwrap()),
         version: if request.version == Some(0) { Version::Http10 } else { Version::Http11 },
         fields,
-        body: body(fields),
+        body: framing_of(fields),
         keep_alive: true,
         expects_continue: value(fields, Role::Expect).is_some(),
         upgrade: offered(fields).next().filter(|_| upgrades),
@@ -125,8 +125,8 @@ fn with_request<T>(text: &str, then: impl FnOnce(&RequestHead<'_>) -> T) -> T {
 }
 
 #[test]
-fn a_request_goes_on_as_it_was_written_with_what_tells_of_the_client() {
-    let case = Case::direct(Disclosure::default());
+fn forwards_request_verbatim_and_adds_client_headers() {
+    let case = Case::direct(ForwardedHeaders::default());
     let text = "GET /a%2Fb?x=1&y HTTP/1.0\nHost: a.example\nuser-agent: curl\nAccept: */*\nX-Odd:";
     assert_eq!(
         case.send_all(text),
@@ -145,29 +145,29 @@ fn a_request_goes_on_as_it_was_written_with_what_tells_of_the_client() {
 }
 
 #[test]
-fn fields_for_one_hop_and_those_that_connection_names_stay_behind() {
+fn removes_hop_by_hop_and_connection_listed_headers() {
     let text = "GET / HTTP/1.1\nHost: a\nX-Before: 1\nConnection: close, X-Before\nKeep-Alive: 5\n\
                 Proxy-Connection: keep-alive\nProxy-Authorization: Basic eA==\nProxy: evil\n\
                 HTTP2-Settings: AAMAAABk\nUpgrade: h2c\nTE: gzip\nTrailer: X-T\nX-After: 1\n\
                 connection: x_after\nX-Stays: 1";
-    assert_eq!(Case::direct(NOTHING).send(text), ["X-Stays: 1"]);
+    assert_eq!(Case::direct(NO_HEADERS).send(text), ["X-Stays: 1"]);
 }
 
 #[test]
-fn names_in_a_second_connection_field_count_though_the_first_is_empty() {
+fn reads_second_connection_header_after_empty_first() {
     let text = "GET / HTTP/1.1\nHost: a\nConnection:\nConnection: , X-Gone\nX-Gone: 1";
-    assert!(Case::direct(NOTHING).send(text).is_empty());
+    assert!(Case::direct(NO_HEADERS).send(text).is_empty());
 }
 
 #[test]
-fn connection_cannot_take_away_what_is_meant_for_all() {
+fn connection_cannot_remove_end_to_end_headers() {
     let text = "GET / HTTP/1.1\nHost: a\nConnection: Host, X-Forwarded-For, X-Forwarded-Proto, \
                 Authorization, Cookie, Content-Type, X-Forwarded-Prefix, X-Request-Id, \
                 traceparent\n\
                 Authorization: Basic eA==\nCookie: a=b\nContent-Type: x/y\n\
                 X-Forwarded-For: 203.0.113.9\nX-Forwarded-Prefix: /p\ntraceparent: 00-1-2-01";
     assert_eq!(
-        Case::behind(Disclosure::default()).send_all(text),
+        Case::via_trusted_proxy(ForwardedHeaders::default()).send_all(text),
         [
             "GET / HTTP/1.1",
             "Host: a",
@@ -184,43 +184,43 @@ fn connection_cannot_take_away_what_is_meant_for_all() {
 }
 
 #[test]
-fn of_thousands_of_names_in_connection_only_as_many_count_as_a_head_has_fields() {
-    let names_b = |before: usize| {
+fn connection_options_are_capped_at_max_fields() {
+    let removes_b = |before: usize| {
         let list = [&b"a,".repeat(before)[..], b"b"].concat();
         let fields = [Field { name: "Connection", value: &list }, Field { name: "b", value: b"" }];
-        named_by_connection(&fields).has(1)
+        listed_in_connection(&fields).contains(1)
     };
-    assert!(names_b(MAX_FIELDS - 1));
-    assert!(!names_b(MAX_FIELDS));
+    assert!(removes_b(MAX_FIELDS - 1));
+    assert!(!removes_b(MAX_FIELDS));
 }
 
 #[test]
-fn what_an_untrusted_peer_tells_of_the_client_is_dropped_in_every_spelling() {
+fn drops_forwarding_headers_from_untrusted_peer() {
     let text = "GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 1.1.1.1\nX_Forwarded_For: 1.1.1.1\n\
                 X-Forwarded-Proto: https\nX-Forwarded-Host: evil\nX-Forwarded-Port: 1\n\
                 X-Forwarded-Ssl: on\nX-Real-IP: 1.1.1.1\nForwarded: for=1.1.1.1\n\
                 X-Request-Id: 0x";
-    assert!(Case::direct(NOTHING).send(text).is_empty());
-    let told = Case::direct(Disclosure::default()).send(text);
-    assert_eq!(told, ["X-Forwarded-For: 203.0.113.9", "X-Forwarded-Proto: http"]);
+    assert!(Case::direct(NO_HEADERS).send(text).is_empty());
+    let forwarded = Case::direct(ForwardedHeaders::default()).send(text);
+    assert_eq!(forwarded, ["X-Forwarded-For: 203.0.113.9", "X-Forwarded-Proto: http"]);
 }
 
 #[test]
-fn what_a_trusted_peer_tells_passes_where_nothing_is_added_to_it() {
+fn passes_disabled_forwarding_headers_from_trusted_peer() {
     let text = "GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 1.1.1.1\nX-Forwarded-Proto: https\n\
                 X-Forwarded-Host: b\nX-Forwarded-Port: 1\nX-Forwarded-Ssl: on\nForwarded: for=x\n\
                 Via: 1.1 p";
-    let passed = Case::behind(NOTHING).send(text);
+    let passed = Case::via_trusted_proxy(NO_HEADERS).send(text);
     assert_eq!(passed, text.split('\n').skip(2).collect::<Vec<_>>());
 }
 
 #[test]
-fn all_that_a_trusted_peer_tells_is_continued_in_one_field_each() {
+fn merges_and_extends_forwarding_headers_from_trusted_peer() {
     let text = "GET / HTTP/1.0\nHost: a\nX-Forwarded-For: 1.1.1.1, 203.0.113.9\n\
                 x-forwarded-for: 10.0.0.2\nX-Forwarded-Proto: https\nX-Forwarded-Host: shop.example\n\
                 X-Real-IP: 1.1.1.1\nForwarded: for=203.0.113.9;proto=https\nVia: 1.1 front";
     assert_eq!(
-        Case::behind(EVERYTHING).send(text),
+        Case::via_trusted_proxy(ALL_HEADERS).send(text),
         [
             "X-Forwarded-For: 1.1.1.1, 203.0.113.9, 10.0.0.2, 10.0.0.1",
             "X-Forwarded-Proto: https",
@@ -234,102 +234,102 @@ fn all_that_a_trusted_peer_tells_is_continued_in_one_field_each() {
 }
 
 #[test]
-fn via_tells_of_all_proxies_whether_they_are_trusted_or_not() {
+fn keeps_via_from_untrusted_peer() {
     let text = "GET / HTTP/1.1\nHost: a\nVia: 1.0 one, 1.1 two\nvia: 2 three";
-    assert_eq!(Case::direct(NOTHING).send(text), ["Via: 1.0 one, 1.1 two", "via: 2 three"]);
-    let told = Case::direct(Disclosure { via: true, ..NOTHING }).send(text);
-    assert_eq!(told, ["Via: 1.0 one, 1.1 two, 2 three, 1.1 tidegate"]);
+    assert_eq!(Case::direct(NO_HEADERS).send(text), ["Via: 1.0 one, 1.1 two", "via: 2 three"]);
+    let forwarded = Case::direct(ForwardedHeaders { via: true, ..NO_HEADERS }).send(text);
+    assert_eq!(forwarded, ["Via: 1.0 one, 1.1 two, 2 three, 1.1 tidegate"]);
 }
 
 #[test]
-fn a_client_that_forwarded_alone_tells_of_stands_in_both_lists() {
+fn client_from_forwarded_is_added_to_x_forwarded_for() {
     let text = "GET / HTTP/1.1\nHost: a\nForwarded: for=203.0.113.9;proto=https, for=10.0.0.2";
     assert_eq!(
-        Case::behind(EVERYTHING).send(text)[..2],
+        Case::via_trusted_proxy(ALL_HEADERS).send(text)[..2],
         ["X-Forwarded-For: 203.0.113.9, 10.0.0.1", "X-Forwarded-Proto: https"]
     );
     // An element appended after an unclosed quote could not be parsed.
     let text = "GET / HTTP/1.1\nHost: a\nForwarded: for=\"x, for=203.0.113.9";
-    let told = Case::behind(Disclosure { forwarded: true, ..NOTHING }).send(text);
-    assert_eq!(told, ["Forwarded: for=203.0.113.9;host=a;proto=http"]);
+    let forwarded = Case::via_trusted_proxy(ForwardedHeaders { forwarded: true, ..NO_HEADERS }).send(text);
+    assert_eq!(forwarded, ["Forwarded: for=203.0.113.9;host=a;proto=http"]);
 }
 
 #[test]
-fn max_forwards_counts_down_for_the_methods_that_look_for_proxies() {
+fn decrements_max_forwards_for_options_and_trace() {
     let sent = |method: &str, fields: &str| {
-        Case::direct(NOTHING).send(&format!("{method} / HTTP/1.1\nHost: a\n{fields}"))
+        Case::direct(NO_HEADERS).send(&format!("{method} / HTTP/1.1\nHost: a\n{fields}"))
     };
     assert_eq!(sent("OPTIONS", "max-forwards: 10"), ["Max-Forwards: 9"]);
     assert_eq!(sent("TRACE", "Connection: Max-Forwards\nMax-Forwards: 1"), ["Max-Forwards: 0"]);
     assert_eq!(sent("GET", "Max-Forwards: 10"), ["Max-Forwards: 10"]);
     assert_eq!(sent("OPTIONS", "Max-Forwards: x"), ["Max-Forwards: x"]);
-    let most = [format!("Max-Forwards: {}", u64::MAX - 1)];
-    assert_eq!(sent("OPTIONS", "Max-Forwards: 99999999999999999999999"), most);
+    let saturated = [format!("Max-Forwards: {}", u64::MAX - 1)];
+    assert_eq!(sent("OPTIONS", "Max-Forwards: 99999999999999999999999"), saturated);
 }
 
 #[test]
-fn fields_that_tell_are_found_by_their_names() {
-    let mut disclosure = Disclosure::NONE;
-    assert!(disclosure.add("x-forwarded-for") && disclosure.add("X-Forwarded-Proto"));
-    assert_eq!(disclosure, Disclosure::default());
-    assert!(!disclosure.add("X-Forwarded") && !disclosure.add("Host"));
-    assert!(disclosure.add("VIA"));
+fn enables_forwarding_headers_by_name() {
+    let mut forwarded_headers = ForwardedHeaders::NONE;
+    assert!(forwarded_headers.enable("x-forwarded-for") && forwarded_headers.enable("X-Forwarded-Proto"));
+    assert_eq!(forwarded_headers, ForwardedHeaders::default());
+    assert!(!forwarded_headers.enable("X-Forwarded") && !forwarded_headers.enable("Host"));
+    assert!(forwarded_headers.enable("VIA"));
     assert_eq!(
-        disclosure.names().collect::<Vec<_>>().join(" "),
+        forwarded_headers.names().collect::<Vec<_>>().join(" "),
         "X-Forwarded-For X-Forwarded-Proto Via"
     );
-    assert_eq!(EVERYTHING.names().count(), 7);
+    assert_eq!(ALL_HEADERS.names().count(), 7);
 }
 
 #[test]
-fn forwarded_begins_with_the_client_and_quotes_what_is_no_token() {
-    let mut case = Case::direct(Disclosure { forwarded: true, ..NOTHING });
+fn forwarded_starts_with_client_and_quotes_non_tokens() {
+    let mut case = Case::direct(ForwardedHeaders { forwarded: true, ..NO_HEADERS });
     case.peer = "2001:db8::9";
-    let told = case.send("GET / HTTP/1.1\nHost: a.example:8080");
-    assert_eq!(told, ["Forwarded: for=\"[2001:db8::9]\";host=\"a.example:8080\";proto=http"]);
+    let forwarded = case.send("GET / HTTP/1.1\nHost: a.example:8080");
+    assert_eq!(forwarded, ["Forwarded: for=\"[2001:db8::9]\";host=\"a.example:8080\";proto=http"]);
 
     // The peer sends only `X-Forwarded-*`. Applications need the client's address, not the peer's.
-    let case = Case::behind(Disclosure { forwarded: true, ..NOTHING });
+    let case = Case::via_trusted_proxy(ForwardedHeaders { forwarded: true, ..NO_HEADERS });
     let text = "GET / HTTP/1.1\nHost: a\nX-Forwarded-For: 203.0.113.9\nX-Forwarded-Proto: https";
     assert_eq!(case.send(text)[2], "Forwarded: for=203.0.113.9;host=a;proto=https");
 }
 
 #[test]
-fn a_real_ip_of_a_trusted_peer_is_replaced_by_the_true_one() {
+fn replaces_x_real_ip_from_trusted_peer() {
     let text = "GET / HTTP/1.1\nHost: a\nX-Real-IP: 1.1.1.1\nX-Forwarded-For: 203.0.113.9";
-    let told = Case::behind(NOTHING).send(text);
-    assert_eq!(told, ["X-Forwarded-For: 203.0.113.9", "X-Real-IP: 203.0.113.9"]);
+    let forwarded = Case::via_trusted_proxy(NO_HEADERS).send(text);
+    assert_eq!(forwarded, ["X-Forwarded-For: 203.0.113.9", "X-Real-IP: 203.0.113.9"]);
 }
 
 #[test]
-fn websockets_go_on_with_the_one_option_and_a_scheme_that_backends_know() {
+fn normalizes_connection_and_scheme_for_websocket() {
     let text = "GET / HTTP/1.1\nHost: a\nConnection: keep-alive, Upgrade\nUpgrade: websocket\n\
                 TE: trailers\nX-Forwarded-Proto: wss";
-    let told = Case::behind(Disclosure { forwarded_proto: true, ..NOTHING }).send(text);
-    assert_eq!(told, ["Connection: Upgrade", "Upgrade: websocket", "X-Forwarded-Proto: https"]);
-    let kept_back = with_request(text, |head| {
-        Case::direct(NOTHING).write(&RequestHead { upgrade: None, ..*head })
+    let forwarded = Case::via_trusted_proxy(ForwardedHeaders { forwarded_proto: true, ..NO_HEADERS }).send(text);
+    assert_eq!(forwarded, ["Connection: Upgrade", "Upgrade: websocket", "X-Forwarded-Proto: https"]);
+    let without_upgrade = with_request(text, |head| {
+        Case::direct(NO_HEADERS).write(&RequestHead { upgrade: None, ..*head })
     });
-    assert!(!kept_back.iter().any(|line| line.contains("Upgrade")));
+    assert!(!without_upgrade.iter().any(|line| line.contains("Upgrade")));
 }
 
 #[test]
-fn a_backend_chooses_among_all_protocols_that_it_may_be_asked_for() {
-    for (upgrades, told) in [
+fn forwards_all_allowed_upgrade_protocols() {
+    for (upgrades, protocols) in [
         ("Upgrade: foo/2, websocket", "foo/2, websocket"),
         ("Upgrade: websocket,foo/2", "websocket, foo/2"),
         ("Upgrade: h2c, foo/2 ,, HTTP/3\nupgrade: websocket, H2C, a b", "foo/2, websocket"),
     ] {
         let text = format!("GET / HTTP/1.1\nHost: a\nConnection: upgrade\n{upgrades}");
-        let told = ["Connection: Upgrade".to_owned(), format!("Upgrade: {told}")];
-        assert_eq!(Case::direct(NOTHING).send(&text), told, "{upgrades}");
+        let expected = ["Connection: Upgrade".to_owned(), format!("Upgrade: {protocols}")];
+        assert_eq!(Case::direct(NO_HEADERS).send(&text), expected, "{upgrades}");
     }
 }
 
 #[test]
-fn a_backend_that_gets_no_further_request_is_told_so() {
-    let last = Case { keep_alive: false, ..Case::direct(NOTHING) };
-    let sent = |fields: &str| last.send(&format!("GET / HTTP/1.1\nHost: a{fields}"));
+fn sends_connection_close_without_keep_alive() {
+    let closing = Case { keep_alive: false, ..Case::direct(NO_HEADERS) };
+    let sent = |fields: &str| closing.send(&format!("GET / HTTP/1.1\nHost: a{fields}"));
     assert_eq!(sent(""), ["Connection: close"]);
     assert_eq!(sent("\nTE: trailers"), ["Connection: TE, close", "TE: trailers"]);
     let upgrade = sent("\nConnection: upgrade\nUpgrade: websocket");
@@ -337,15 +337,15 @@ fn a_backend_that_gets_no_further_request_is_told_so() {
 }
 
 #[test]
-fn of_te_only_trailers_pass() {
-    let sent = |te| Case::direct(NOTHING).send(&format!("GET / HTTP/1.1\nHost: a\nTE: {te}"));
+fn te_forwards_only_trailers() {
+    let sent = |te| Case::direct(NO_HEADERS).send(&format!("GET / HTTP/1.1\nHost: a\nTE: {te}"));
     assert_eq!(sent("gzip;q=0.5, Trailers"), ["Connection: TE", "TE: trailers"]);
     assert!(sent("gzip, trailersx").is_empty());
 }
 
 #[test]
-fn framing_is_written_anew_and_once() {
-    let sent = |text| Case::direct(NOTHING).send(text);
+fn regenerates_framing_headers() {
+    let sent = |text| Case::direct(NO_HEADERS).send(text);
     assert_eq!(sent("POST / HTTP/1.1\nHost: a\ncontent-length: 007"), ["Content-Length: 7"]);
     assert_eq!(
         sent("PUT / HTTP/1.1\nHost: a\nTrailer: X-T\nTransfer-Encoding: Chunked"),
@@ -363,18 +363,18 @@ fn framing_is_written_anew_and_once() {
 }
 
 #[test]
-fn the_host_of_the_head_counts_and_not_the_field() {
+fn parsed_host_replaces_host_header() {
     let lines = with_request("GET / HTTP/1.1\nHost: old", |head| {
-        Case::direct(NOTHING).write(&RequestHead { host: "new:81", ..*head })
+        Case::direct(NO_HEADERS).write(&RequestHead { host: "new:81", ..*head })
     });
     assert_eq!(lines[1], "Host: new:81");
     assert!(!lines.iter().any(|line| line.contains("old")));
-    assert_eq!(Case::direct(NOTHING).send_all("GET / HTTP/1.0")[1], "Host: ");
+    assert_eq!(Case::direct(NO_HEADERS).send_all("GET / HTTP/1.0")[1], "Host: ");
 }
 
 #[test]
-fn edits_have_the_last_word_on_every_field() {
-    let mut case = Case::behind(EVERYTHING);
+fn edits_override_received_and_generated_headers() {
+    let mut case = Case::via_trusted_proxy(ALL_HEADERS);
     let set = ["host", "X-User", "X-Forwarded-Proto", "X-Request-Id"];
     let remove =
         ["Cookie", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Port", "Forwarded", "Via"];
@@ -397,16 +397,16 @@ fn edits_have_the_last_word_on_every_field() {
 }
 
 /// Forwards a response. The caller supplies `body`, because it depends on the request.
-fn answer(
+fn forward_response(
     text: &str,
     body: Framing,
     version: Version,
     keep_alive: bool,
 ) -> (Vec<String>, ClientFraming) {
-    answer_edited(text, body, version, keep_alive, Edits::NONE)
+    forward_response_with_edits(text, body, version, keep_alive, Edits::NONE)
 }
 
-fn answer_edited(
+fn forward_response_with_edits(
     text: &str,
     body: Framing,
     version: Version,
@@ -424,10 +424,10 @@ fn answer_edited(
         fields: response.headers,
         body,
         keep_alive: true,
-        rest: u8::MAX,
+        max_idle_secs: u8::MAX,
         length: text.len(),
     };
-    let values: Values<'_> = &|out, _| out.extend_from_slice(b"edited");
+    let values: ValueWriter<'_> = &|out, _| out.extend_from_slice(b"edited");
     let date: &dyn Fn(&mut Vec<u8>) = &|out| out.extend_from_slice(DATE.as_bytes());
     let hop = ResponseHop {
         version,
@@ -439,16 +439,16 @@ fn answer_edited(
         values,
     };
     let mut out = Vec::new();
-    let told = write_response(&mut out, &head, &hop);
-    (lines(&out), told)
+    let client_framing = write_response(&mut out, &head, &hop);
+    (lines(&out), client_framing)
 }
 
 #[test]
-fn an_answer_goes_on_with_its_own_server_date_and_cookies() {
+fn response_keeps_server_date_and_cookies() {
     let text = "HTTP/1.1 200 Fine\nServer: nginx\nDate: then\nSet-Cookie: a=1, 2\nSet-Cookie: b=2\n\
                 Connection: keep-alive, X-Gone, Set-Cookie\nKeep-Alive: timeout=5\nX-Gone: 1\n\
                 Upgrade: h2,h2c\nProxy-Authenticate: Basic\ncontent-length: 5";
-    let (lines, told) = answer(text, Framing::Length(5), Version::Http11, true);
+    let (lines, client_framing) = forward_response(text, Framing::Length(5), Version::Http11, true);
     assert_eq!(
         lines,
         [
@@ -460,85 +460,85 @@ fn an_answer_goes_on_with_its_own_server_date_and_cookies() {
             "Content-Length: 5",
         ]
     );
-    assert_eq!(told, ClientFraming { framing: Framing::Length(5), keep_alive: true });
+    assert_eq!(client_framing, ClientFraming { framing: Framing::Length(5), keep_alive: true });
 }
 
 #[test]
-fn an_answer_without_date_gets_one_and_no_server() {
-    let (lines, _) = answer("HTTP/1.0 404 ", Framing::UntilClose, Version::Http11, true);
+fn response_gets_missing_date_but_no_server() {
+    let (lines, _) = forward_response("HTTP/1.0 404 ", Framing::UntilClose, Version::Http11, true);
     let date = format!("Date: {DATE}");
     assert_eq!(lines, ["HTTP/1.1 404 ", "Connection: close", &date]);
 }
 
 #[test]
-fn each_version_is_told_whether_the_connection_stays() {
+fn response_signals_keep_alive_per_version() {
     let text = "HTTP/1.1 200 OK\nDate: then\nTransfer-Encoding: chunked\nTrailer: X-T";
     let chunked = |version, keep_alive| {
-        let (lines, told) = answer(text, Framing::Chunked, version, keep_alive);
-        (lines[2..].join("|"), told.framing, told.keep_alive)
+        let (lines, client_framing) = forward_response(text, Framing::Chunked, version, keep_alive);
+        (lines[2..].join("|"), client_framing.framing, client_framing.keep_alive)
     };
-    let kept = "Trailer: X-T|Transfer-Encoding: chunked";
-    assert_eq!(chunked(Version::Http11, true), (kept.to_owned(), Framing::Chunked, true));
-    let closed = format!("{kept}|Connection: close");
+    let persistent = "Trailer: X-T|Transfer-Encoding: chunked";
+    assert_eq!(chunked(Version::Http11, true), (persistent.to_owned(), Framing::Chunked, true));
+    let closed = format!("{persistent}|Connection: close");
     assert_eq!(chunked(Version::Http11, false), (closed, Framing::Chunked, false));
     // HTTP/1.0 does not support chunked encoding.
     let close = "Connection: close".to_owned();
     assert_eq!(chunked(Version::Http10, true), (close, Framing::UntilClose, false));
 
     let text = "HTTP/1.1 200 OK\nDate: then\nContent-Length: 3";
-    let (lines, told) = answer(text, Framing::Length(3), Version::Http10, true);
+    let (lines, client_framing) = forward_response(text, Framing::Length(3), Version::Http10, true);
     assert_eq!(lines[2..], ["Content-Length: 3", "Connection: keep-alive"]);
-    assert!(told.keep_alive);
+    assert!(client_framing.keep_alive);
 }
 
 #[test]
-fn without_a_body_the_length_is_the_backends_word_or_none() {
+fn bodyless_response_keeps_backend_content_length() {
     let length = |text: &str| {
-        let (lines, _) = answer(text, Framing::None, Version::Http11, true);
+        let (lines, _) = forward_response(text, Framing::None, Version::Http11, true);
         lines.iter().skip(2).cloned().collect::<Vec<_>>()
     };
     // Responses to HEAD, 304 responses and empty bodies.
     assert_eq!(length("HTTP/1.1 200 OK\nDate: x\nContent-Length: 77"), ["Content-Length: 77"]);
     assert_eq!(length("HTTP/1.1 304 X\nDate: x\nContent-Length: 77"), ["Content-Length: 77"]);
     assert_eq!(length("HTTP/1.1 200 OK\nDate: x\nContent-Length: 0"), ["Content-Length: 0"]);
-    let two = "HTTP/1.1 200 OK\nDate: x\nContent_Length: 7\nContent-Length: 0";
-    assert_eq!(length(two), ["Content-Length: 0"]);
+    let with_alias = "HTTP/1.1 200 OK\nDate: x\nContent_Length: 7\nContent-Length: 0";
+    assert_eq!(length(with_alias), ["Content-Length: 0"]);
     assert!(length("HTTP/1.1 304 X\nDate: x").is_empty());
     assert!(length("HTTP/1.1 200 OK\nDate: x\nTransfer-Encoding: chunked").is_empty());
     assert!(length("HTTP/1.1 204 X\nDate: x\nContent-Length: 0").is_empty());
 }
 
 #[test]
-fn a_switch_of_protocols_is_whole_and_an_offer_of_one_is_dropped() {
+fn forwards_upgrade_headers_in_101_and_426() {
     let text = "HTTP/1.1 101 Switching Protocols\nUpgrade: websocket\nSec-WebSocket-Accept: x";
-    let (lines, told) = answer(text, Framing::None, Version::Http11, false);
+    let (lines, client_framing) = forward_response(text, Framing::None, Version::Http11, false);
     assert_eq!(
         lines[1..4],
         ["Sec-WebSocket-Accept: x", "Connection: Upgrade", "Upgrade: websocket"]
     );
-    assert_eq!(told.framing, Framing::None);
+    assert_eq!(client_framing.framing, Framing::None);
     let text = "HTTP/1.1 426 Upgrade Required\nDate: x\nUpgrade: websocket\nContent-Length: 0";
-    let (lines, _) = answer(text, Framing::None, Version::Http11, false);
+    let (lines, _) = forward_response(text, Framing::None, Version::Http11, false);
     assert_eq!(lines[3..], ["Connection: Upgrade, close", "Upgrade: websocket"]);
     let text = "HTTP/1.1 426 X\nDate: x\nUpgrade: TLS/1.2\nUpgrade: HTTP/1.1\nContent-Length: 0";
-    let (lines, _) = answer(text, Framing::None, Version::Http11, true);
+    let (lines, _) = forward_response(text, Framing::None, Version::Http11, true);
     assert_eq!(lines[3..], ["Connection: Upgrade", "Upgrade: TLS/1.2", "Upgrade: HTTP/1.1"]);
 }
 
 #[test]
-fn an_interim_answer_has_only_its_own_fields() {
+fn interim_response_gets_no_added_headers() {
     let text = "HTTP/1.1 103 Early Hints\nLink: </a>\nServer: x\nConnection: close";
     let edits = Edits::new(&["X-New"], &[], &["Server"]).unwrap();
-    let (lines, told) = answer_edited(text, Framing::None, Version::Http11, true, &edits);
+    let (lines, client_framing) = forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
     assert_eq!(lines, ["HTTP/1.1 103 Early Hints", "Link: </a>"]);
-    assert!(told.keep_alive);
+    assert!(client_framing.keep_alive);
 }
 
 #[test]
-fn edits_of_an_answer_leave_each_set_field_once() {
+fn response_set_edit_leaves_one_header() {
     let edits = Edits::new(&["Date", "server"], &["Set-Cookie"], &["X-Powered-By"]).unwrap();
     let text = "HTTP/1.1 200 OK\nServer: a\nServer: b\nSet-Cookie: a\nX-Powered-By: PHP";
-    let (lines, _) = answer_edited(text, Framing::None, Version::Http11, true, &edits);
+    let (lines, _) = forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
     assert_eq!(
         lines[1..],
         ["Set-Cookie: a", "Date: edited", "server: edited", "Set-Cookie: edited"]
@@ -588,7 +588,7 @@ proptest! {
     })]
 
     #[test]
-    fn whatever_comes_in_one_clear_request_goes_out(
+    fn any_input_yields_one_unambiguous_request(
         fields in proptest::collection::vec(any_field(), 0..12),
         body in prop_oneof![
             Just(Framing::None),
@@ -600,8 +600,8 @@ proptest! {
         edited: bool,
         method in proptest::sample::select(vec!["GET", "POST"]),
     ) {
-        let disclosure = if everything { EVERYTHING } else { NOTHING };
-        let mut case = if trusted { Case::behind(disclosure) } else { Case::direct(disclosure) };
+        let forwarded_headers = if everything { ALL_HEADERS } else { NO_HEADERS };
+        let mut case = if trusted { Case::via_trusted_proxy(forwarded_headers) } else { Case::direct(forwarded_headers) };
         if edited {
             case.edits = Edits::new(&["Host", "X-A"], &["X-New"], &["Via"]).unwrap();
         }
@@ -626,12 +626,12 @@ proptest! {
         prop_assert!(!edited || count(Role::Via) == 0);
 
         let connections = fields.iter().filter(|f| folded(f.name) == "connection");
-        for option in connections.flat_map(|f| options(f.value)) {
+        for option in connections.flat_map(|f| list_tokens(f.value)) {
             let option = folded(std::str::from_utf8(option).unwrap());
-            let ours = Role::of(&option) != Role::EndToEnd || is_for_all(&option);
-            let ours = ours || edited && ["x-a", "x-new"].contains(&&*option);
+            let is_exempt = Role::of(&option) != Role::EndToEnd || is_always_end_to_end(&option);
+            let is_exempt = is_exempt || edited && ["x-a", "x-new"].contains(&&*option);
             let passed = request.headers.iter().any(|f| folded(f.name) == option);
-            prop_assert!(ours || !passed, "{} passed", option);
+            prop_assert!(is_exempt || !passed, "{} passed", option);
         }
     }
 }

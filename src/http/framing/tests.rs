@@ -19,7 +19,7 @@ fn request(lines: &[(&str, &str)]) -> Result<Framing, HeadError> {
 }
 
 #[test]
-fn a_request_has_the_body_that_it_declares() {
+fn request_framing_follows_headers() {
     for (lines, body) in [
         (&[][..], Framing::None),
         (&[(CL, "0")], Framing::None),
@@ -35,7 +35,7 @@ fn a_request_has_the_body_that_it_declares() {
 }
 
 #[test]
-fn a_length_that_is_not_one_plain_number_is_refused() {
+fn rejects_invalid_or_repeated_content_length() {
     for value in [
         "",
         "+5",
@@ -61,7 +61,7 @@ fn a_length_that_is_not_one_plain_number_is_refused() {
 }
 
 #[test]
-fn length_and_coding_together_are_refused_whatever_they_say() {
+fn rejects_content_length_with_transfer_encoding() {
     for coding in ["chunked", "identity", "gzip, chunked", ""] {
         assert_eq!(request(&[(CL, "5"), (TE, coding)]), Err(LengthAndCoding));
         assert_eq!(request(&[(TE, coding), (CL, "0")]), Err(LengthAndCoding));
@@ -69,7 +69,7 @@ fn length_and_coding_together_are_refused_whatever_they_say() {
 }
 
 #[test]
-fn any_coding_but_one_chunked_is_refused() {
+fn rejects_any_transfer_coding_but_single_chunked() {
     for value in [
         "",
         "identity",
@@ -93,14 +93,14 @@ fn any_coding_but_one_chunked_is_refused() {
 }
 
 #[test]
-fn http10_has_no_codings() {
+fn rejects_transfer_encoding_in_http10() {
     let chunked = fields(&[(TE, "chunked")]);
     assert_eq!(request_framing(Http10, &chunked), Err(CodingInHttp10));
     assert_eq!(response_framing(Http10, &chunked, 200, "GET"), Err(CodingInHttp10));
 }
 
 #[test]
-fn the_body_of_an_answer_goes_by_what_was_asked() {
+fn response_framing_depends_on_method_and_status() {
     for (lines, status, method, expected) in [
         (&[][..], 200, "GET", (UntilClose, false)),
         (&[(CL, "0")], 200, "GET", (Framing::None, true)),
@@ -124,7 +124,7 @@ fn the_body_of_an_answer_goes_by_what_was_asked() {
 }
 
 #[test]
-fn a_body_declared_where_none_may_be_spoils_the_connection() {
+fn body_declared_for_1xx_or_204_prevents_reuse() {
     for (status, line) in [(204, (CL, "5")), (204, (TE, "chunked")), (103, (CL, "1"))] {
         let framing = response_framing(Http11, &fields(&[line]), status, "GET");
         assert_eq!(framing, Ok((Framing::None, false)), "{status} {line:?}");
@@ -132,18 +132,18 @@ fn a_body_declared_where_none_may_be_spoils_the_connection() {
 }
 
 #[test]
-fn an_answer_in_doubt_is_refused_even_if_it_has_no_body() {
+fn rejects_ambiguous_framing_in_bodyless_response() {
     for (status, method) in [(200, "GET"), (200, "HEAD"), (204, "GET"), (304, "GET")] {
-        let refused = |lines: &[_]| response_framing(Http11, &fields(lines), status, method);
-        assert_eq!(refused(&[(CL, "5"), (TE, "chunked")]), Err(LengthAndCoding));
-        assert_eq!(refused(&[(CL, "5"), (CL, "6")]), Err(ContentLengthRepeated));
-        assert_eq!(refused(&[(CL, "5, 5")]), Err(ContentLength));
-        assert_eq!(refused(&[(TE, "gzip")]), Err(TransferEncoding));
+        let framing_for = |lines: &[_]| response_framing(Http11, &fields(lines), status, method);
+        assert_eq!(framing_for(&[(CL, "5"), (TE, "chunked")]), Err(LengthAndCoding));
+        assert_eq!(framing_for(&[(CL, "5"), (CL, "6")]), Err(ContentLengthRepeated));
+        assert_eq!(framing_for(&[(CL, "5, 5")]), Err(ContentLength));
+        assert_eq!(framing_for(&[(TE, "gzip")]), Err(TransferEncoding));
     }
 }
 
 #[test]
-fn an_answer_may_say_twice_that_it_is_chunked() {
+fn accepts_repeated_chunked_header_in_response() {
     let framing = |lines: &[_]| response_framing(Http11, &fields(lines), 200, "GET");
     assert_eq!(framing(&[(TE, "chunked"), ("x", "y"), (TE, "Chunked")]), Ok((Chunked, true)));
     assert_eq!(framing(&[(TE, "chunked, chunked")]), Err(TransferEncoding));

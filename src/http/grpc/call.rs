@@ -6,7 +6,7 @@ use super::super::message::Field;
 use super::GrpcStatus;
 
 /// Maximum number of digits in `grpc-timeout`.
-const MOST_DIGITS: usize = 8;
+const MAX_TIMEOUT_DIGITS: usize = 8;
 
 /// A gRPC call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,29 +17,29 @@ pub struct Call {
 
 impl Call {
     /// Reads the call's properties from the request headers.
-    pub fn by(fields: &[Field<'_>]) -> Call {
+    pub fn from_fields(fields: &[Field<'_>]) -> Call {
         let timeout = fields.iter().find(|field| field.name.eq_ignore_ascii_case("grpc-timeout"));
         Call { timeout: timeout.and_then(|field| parse_timeout(field.value)) }
     }
 
-    /// Whether the client's deadline has expired `after` the headers arrived. Allows a margin,
-    /// because the client's timer started slightly earlier.
-    pub fn has_run_out(&self, after: Duration) -> bool {
-        const MOST_EARLY: Duration = Duration::from_secs(1);
-        self.timeout.is_some_and(|timeout| after + (timeout / 10).min(MOST_EARLY) >= timeout)
+    /// Whether the client's deadline has expired, given the time `elapsed` since the headers
+    /// arrived. Allows a margin, because the client's timer started slightly earlier.
+    pub fn is_expired(&self, elapsed: Duration) -> bool {
+        const MAX_MARGIN: Duration = Duration::from_secs(1);
+        self.timeout.is_some_and(|timeout| elapsed + (timeout / 10).min(MAX_MARGIN) >= timeout)
     }
 
     /// Whether the timeout is long enough to blame the backend for exceeding it. Clients with very
     /// short deadlines, as in hedged calls, must not get a backend ejected for everyone else.
-    pub fn is_patient(&self) -> bool {
-        const LEAST: Duration = Duration::from_secs(1);
-        self.timeout.is_none_or(|timeout| timeout >= LEAST)
+    pub fn has_reasonable_timeout(&self) -> bool {
+        const MIN_TIMEOUT: Duration = Duration::from_secs(1);
+        self.timeout.is_none_or(|timeout| timeout >= MIN_TIMEOUT)
     }
 
     /// The HTTP status used to evaluate the health of a backend that returned `status`.
-    pub fn judge(&self, status: GrpcStatus) -> u16 {
+    pub fn health_status(&self, status: GrpcStatus) -> u16 {
         match status {
-            GrpcStatus::DeadlineExceeded if !self.is_patient() => GrpcStatus::Cancelled.as_http(),
+            GrpcStatus::DeadlineExceeded if !self.has_reasonable_timeout() => GrpcStatus::Cancelled.as_http(),
             _ => status.as_http(),
         }
     }
@@ -49,8 +49,8 @@ impl Call {
 /// `application/grpc-web` is a different protocol and does not match.
 pub fn is_grpc(content_type: &[u8]) -> bool {
     const TYPE: &[u8] = b"application/grpc";
-    content_type.split_at_checked(TYPE.len()).is_some_and(|(kind, rest)| {
-        kind.eq_ignore_ascii_case(TYPE) && matches!(rest, [] | [b'+' | b';' | b' ' | b'\t', ..])
+    content_type.split_at_checked(TYPE.len()).is_some_and(|(prefix, rest)| {
+        prefix.eq_ignore_ascii_case(TYPE) && matches!(rest, [] | [b'+' | b';' | b' ' | b'\t', ..])
     })
 }
 
@@ -59,7 +59,7 @@ pub fn is_grpc(content_type: &[u8]) -> bool {
 /// or an expired one.
 pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
-    if digits.len() > MOST_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
+    if digits.len() > MAX_TIMEOUT_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));

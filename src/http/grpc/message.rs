@@ -7,7 +7,7 @@ pub fn write_message(out: &mut Vec<u8>, text: &str) {
     for byte in text.bytes() {
         match byte {
             b'%' | ..b' ' | 0x7f.. => {
-                let digit = |half: u8| DIGITS[usize::from(half)];
+                let digit = |nibble: u8| DIGITS[usize::from(nibble)];
                 out.extend_from_slice(&[b'%', digit(byte >> 4), digit(byte & 15)]);
             }
             _ => out.push(byte),
@@ -18,17 +18,17 @@ pub fn write_message(out: &mut Vec<u8>, text: &str) {
 /// Decodes a `grpc-message` value. Invalid UTF-8 becomes `\u{fffd}`, and a `%` that is not followed
 /// by two hex digits is kept.
 pub fn read_message(value: &[u8]) -> String {
-    let digit = |at: usize| value.get(at).and_then(|byte| char::from(*byte).to_digit(16));
-    let (mut text, mut at) = (Vec::with_capacity(value.len()), 0);
-    while let Some(byte) = value.get(at) {
-        match (byte, digit(at + 1), digit(at + 2)) {
+    let digit = |index: usize| value.get(index).and_then(|byte| char::from(*byte).to_digit(16));
+    let (mut text, mut index) = (Vec::with_capacity(value.len()), 0);
+    while let Some(byte) = value.get(index) {
+        match (byte, digit(index + 1), digit(index + 2)) {
             (b'%', Some(high), Some(low)) => {
                 text.push((high << 4 | low) as u8);
-                at += 3;
+                index += 3;
             }
             _ => {
                 text.push(*byte);
-                at += 1;
+                index += 1;
             }
         }
     }

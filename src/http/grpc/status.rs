@@ -5,7 +5,7 @@ use super::super::message::Field;
 /// The status code of a gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-#[expect(missing_docs, reason = "they are gRPC's own")]
+#[expect(missing_docs, reason = "the gRPC specification defines them")]
 pub enum GrpcStatus {
     Ok,
     Cancelled,
@@ -49,7 +49,7 @@ impl GrpcStatus {
     ];
 
     /// The numeric code sent on the wire.
-    pub const fn number(self) -> u8 {
+    pub const fn code(self) -> u8 {
         self as u8
     }
 
@@ -78,23 +78,23 @@ impl GrpcStatus {
 
     /// Parses `grpc-status`. Unrecognized values map to UNKNOWN, as in gRPC clients.
     pub fn parse(value: &[u8]) -> GrpcStatus {
-        let number = match value {
-            [one @ b'0'..=b'9'] => one - b'0',
-            [b'1', one @ b'0'..=b'6'] => 10 + one - b'0',
+        let code = match value {
+            [digit @ b'0'..=b'9'] => digit - b'0',
+            [b'1', digit @ b'0'..=b'6'] => 10 + digit - b'0',
             _ => return Self::Unknown,
         };
-        Self::ALL[usize::from(number)]
+        Self::ALL[usize::from(code)]
     }
 
     /// The status in the `grpc-status` field, if present.
-    pub fn by(fields: &[Field<'_>]) -> Option<GrpcStatus> {
+    pub fn from_fields(fields: &[Field<'_>]) -> Option<GrpcStatus> {
         let status = fields.iter().find(|field| field.name.eq_ignore_ascii_case("grpc-status"));
         status.map(|field| Self::parse(field.value))
     }
 
     /// The status that a client infers from an HTTP response without `grpc-status`. See
     /// <https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md>.
-    pub const fn of_http(status: u16) -> GrpcStatus {
+    pub const fn from_http(status: u16) -> GrpcStatus {
         match status {
             400 => Self::Internal,
             401 => Self::Unauthenticated,
@@ -105,19 +105,19 @@ impl GrpcStatus {
         }
     }
 
-    /// The gRPC status for a local error response. `unheard` means that no backend received the
+    /// The gRPC status for a local error response. `never_sent` means that no backend received the
     /// request.
     ///
     /// Clients retry UNAVAILABLE automatically, so it is used when an immediate retry may succeed.
     /// Exceeding a rate or size limit gives RESOURCE_EXHAUSTED. A timeout gives DEADLINE_EXCEEDED,
     /// because the backend may have processed the call.
-    pub const fn of_refusal(status: u16, unheard: bool) -> GrpcStatus {
+    pub const fn from_local_error(status: u16, never_sent: bool) -> GrpcStatus {
         match status {
             413 | 414 | 429 | 431 => Self::ResourceExhausted,
             405 | 501 | 505 => Self::Unimplemented,
             408 => Self::DeadlineExceeded,
-            504 if !unheard => Self::DeadlineExceeded,
-            _ => Self::of_http(status),
+            504 if !never_sent => Self::DeadlineExceeded,
+            _ => Self::from_http(status),
         }
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::http::message::Field;
 
 #[test]
-fn a_call_is_known_by_its_content_type() {
+fn detects_grpc_content_type_and_timeout() {
     for grpc in ["application/grpc", "application/grpc+proto", "Application/gRPC;a=b"] {
         assert!(is_grpc(grpc.as_bytes()), "{grpc}");
     }
@@ -14,31 +14,31 @@ fn a_call_is_known_by_its_content_type() {
         assert!(!is_grpc(other.as_bytes()), "{other}");
     }
     let timeout = Field { name: "Grpc-Timeout", value: b"1S" };
-    assert_eq!(Call::by(&[timeout]), Call { timeout: Some(Duration::from_secs(1)) });
-    assert_eq!(Call::by(&[]), Call::default());
+    assert_eq!(Call::from_fields(&[timeout]), Call { timeout: Some(Duration::from_secs(1)) });
+    assert_eq!(Call::from_fields(&[]), Call::default());
 }
 
 #[test]
-fn a_call_that_ran_out_of_time_is_told_from_one_that_was_given_up() {
+fn deadline_expires_with_margin() {
     let ms = Duration::from_millis;
-    let runs_out = |timeout, after| Call { timeout: Some(ms(timeout)) }.has_run_out(ms(after));
-    assert_eq!([89, 90, 100].map(|after| runs_out(100, after)), [false, true, true]);
-    assert_eq!([58_999, 59_000].map(|after| runs_out(60_000, after)), [false, true]);
-    assert!(!Call::default().has_run_out(ms(1_000_000)));
+    let is_expired = |timeout, elapsed| Call { timeout: Some(ms(timeout)) }.is_expired(ms(elapsed));
+    assert_eq!([89, 90, 100].map(|elapsed| is_expired(100, elapsed)), [false, true, true]);
+    assert_eq!([58_999, 59_000].map(|elapsed| is_expired(60_000, elapsed)), [false, true]);
+    assert!(!Call::default().is_expired(ms(1_000_000)));
 }
 
 /// Otherwise a client with a very short deadline could get a backend ejected for all clients.
 #[test]
-fn a_backend_is_to_blame_for_a_deadline_that_gave_it_a_second() {
-    let judged = |timeout| Call { timeout }.judge(GrpcStatus::DeadlineExceeded);
-    assert_eq!(judged(None), 504);
-    assert_eq!(judged(Some(Duration::from_secs(1))), 504);
-    assert_eq!(judged(Some(Duration::from_millis(999))), 499);
-    assert_eq!(Call::default().judge(GrpcStatus::Unavailable), 503);
+fn deadline_under_one_second_is_not_a_backend_failure() {
+    let status_for = |timeout| Call { timeout }.health_status(GrpcStatus::DeadlineExceeded);
+    assert_eq!(status_for(None), 504);
+    assert_eq!(status_for(Some(Duration::from_secs(1))), 504);
+    assert_eq!(status_for(Some(Duration::from_millis(999))), 499);
+    assert_eq!(Call::default().health_status(GrpcStatus::Unavailable), 503);
 }
 
 #[test]
-fn a_timeout_is_up_to_eight_digits_and_a_unit() {
+fn parses_timeout_of_up_to_eight_digits_and_unit() {
     let seconds = |seconds| Some(Duration::from_secs(seconds));
     for (value, timeout) in [
         ("1H", seconds(3600)),
@@ -63,23 +63,23 @@ fn a_timeout_is_up_to_eight_digits_and_a_unit() {
 }
 
 #[test]
-fn a_message_is_printable_ascii() {
-    let written = |text| {
+fn message_is_percent_encoded() {
+    let encode = |text| {
         let mut out = Vec::new();
         write_message(&mut out, text);
         String::from_utf8(out).unwrap()
     };
-    assert_eq!(written("no_route"), "no_route");
+    assert_eq!(encode("no_route"), "no_route");
     let text = "100 % ☃\r\n~\u{7f}";
-    assert_eq!(written(text), "100 %25 %E2%98%83%0D%0A~%7F");
-    assert_eq!(read_message(written(text).as_bytes()), text);
+    assert_eq!(encode(text), "100 %25 %E2%98%83%0D%0A~%7F");
+    assert_eq!(read_message(encode(text).as_bytes()), text);
     assert_eq!(read_message(b"100 %, %zz, %e2%98%83 %ff%"), "100 %, %zz, ☃ \u{fffd}%");
 }
 
 #[test]
-fn statuses_are_known_by_number_and_name() {
+fn status_codes_and_names_round_trip() {
     for (number, status) in (0..).zip(GrpcStatus::ALL) {
-        assert_eq!(status.number(), number);
+        assert_eq!(status.code(), number);
         assert_eq!(GrpcStatus::parse(number.to_string().as_bytes()), status);
         let name = format!("{status:?}").to_uppercase();
         assert_eq!(status.name().replace('_', ""), name);
@@ -90,19 +90,19 @@ fn statuses_are_known_by_number_and_name() {
 }
 
 #[test]
-fn a_status_is_found_in_the_head_or_in_the_trailers() {
+fn reads_status_from_grpc_status_field() {
     let field = |name, value: &'static str| Field { name, value: value.as_bytes() };
     let head = [field("content-type", "application/grpc"), field("Grpc-Status", "14")];
-    assert_eq!(GrpcStatus::by(&head), Some(GrpcStatus::Unavailable));
-    assert_eq!(GrpcStatus::by(&head[..1]), None);
-    assert_eq!(GrpcStatus::by(&[field("grpc-status-details-bin", "5")]), None);
+    assert_eq!(GrpcStatus::from_fields(&head), Some(GrpcStatus::Unavailable));
+    assert_eq!(GrpcStatus::from_fields(&head[..1]), None);
+    assert_eq!(GrpcStatus::from_fields(&[field("grpc-status-details-bin", "5")]), None);
 }
 
 /// Covers the mapping in the gRPC documentation, and the retry semantics of local errors.
 #[test]
-fn statuses_of_http_become_those_of_grpc() {
+fn maps_http_statuses_to_grpc() {
     use GrpcStatus::*;
-    for (http, of_backend, of_ours) in [
+    for (http, from_backend, from_local) in [
         (400, Internal, Internal),
         (401, Unauthenticated, Unauthenticated),
         (403, PermissionDenied, PermissionDenied),
@@ -118,14 +118,14 @@ fn statuses_of_http_become_those_of_grpc() {
         (504, Unavailable, DeadlineExceeded),
         (200, Unknown, Unknown),
     ] {
-        assert_eq!(GrpcStatus::of_http(http), of_backend, "{http}");
-        assert_eq!(GrpcStatus::of_refusal(http, false), of_ours, "{http}");
+        assert_eq!(GrpcStatus::from_http(http), from_backend, "{http}");
+        assert_eq!(GrpcStatus::from_local_error(http, false), from_local, "{http}");
     }
-    assert_eq!(GrpcStatus::of_refusal(504, true), Unavailable);
+    assert_eq!(GrpcStatus::from_local_error(504, true), Unavailable);
 }
 
 #[test]
-fn a_backend_is_judged_by_the_status_of_http_that_says_the_same() {
+fn only_server_errors_map_to_5xx() {
     let failures = GrpcStatus::ALL.into_iter().filter(|status| status.as_http() >= 500);
     let failures: Vec<_> = failures.map(GrpcStatus::name).collect();
     let expected =

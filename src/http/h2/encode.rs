@@ -103,13 +103,13 @@ impl HeadBuilder {
     /// The response. A 101 becomes the 200 that accepts an extended CONNECT (RFC 8441). Returns
     /// `None` if the status is invalid.
     pub fn into_response(self) -> Option<Response<()>> {
-        let switches = self.switches_protocols();
+        let is_upgrade = self.switches_protocols();
         let mut response = Response::new(());
         *response.status_mut() =
-            StatusCode::from_u16(if switches { 200 } else { self.status }).ok()?;
+            StatusCode::from_u16(if is_upgrade { 200 } else { self.status }).ok()?;
         let headers = response.headers_mut();
         *headers = header_map(self.fields);
-        if switches {
+        if is_upgrade {
             headers.remove(SEC_WEBSOCKET_ACCEPT);
         } else if headers.get(CONTENT_LENGTH).is_some_and(|length| length == "0")
             && headers.contains_key("grpc-status")
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_loses_only_its_connection_specific_headers() {
+    fn request_drops_only_connection_specific_headers() {
         let fields = [
             ("Host", "a.example:81"),
             ("X-Own", "1"),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_loses_the_headers_that_belong_to_http1() {
+    fn response_drops_http1_headers() {
         let chunked = [("Transfer-Encoding", "chunked"), ("Connection", "close"), ("A", "b")];
         assert_eq!(response(200, &chunked).1, r#"{"a": "b"}"#);
         assert_eq!(response(404, &[("Content-Length", "5")]).1, r#"{"content-length": "5"}"#);

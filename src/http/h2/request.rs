@@ -6,11 +6,11 @@ use ::http::{HeaderMap, HeaderValue};
 
 use super::super::authority::Authority;
 use super::super::error::HeadError;
-use super::super::framing::declared;
+use super::super::framing::declared_framing;
 use super::super::head::HeadLimits;
 use super::super::message::{Field, Framing, RequestHead, Version};
 use super::super::partial;
-use super::super::request::{ControlFields, Target, host};
+use super::super::request::{ControlFields, Target, resolve_host};
 use super::super::websocket;
 
 /// Joins multiple `Cookie` headers into one, as HTTP/1 and applications expect (RFC 9113, section
@@ -66,11 +66,11 @@ pub fn read<'b>(
     if path.len() + query.map_or(0, |query| query.len() + 1) > limits.max_target() {
         return Err(HeadError::TargetTooLong);
     }
-    let of_part = |(name, value): (&'b ::http::HeaderName, &'b HeaderValue)| Field {
+    let to_field = |(name, value): (&'b ::http::HeaderName, &'b HeaderValue)| Field {
         name: name.as_str(),
         value: value.as_bytes(),
     };
-    fields.extend(parts.headers.iter().map(of_part));
+    fields.extend(parts.headers.iter().map(to_field));
     if let Some(Tunnel { key, .. }) = tunnel {
         fields.retain(|field| field.name != "sec-websocket-key");
         fields.push(Field { name: "Sec-WebSocket-Key", value: key.as_bytes() });
@@ -90,11 +90,11 @@ pub fn read<'b>(
             Some((authority.ok_or(HeadError::Host)?, default_port))
         }
     };
-    let control = ControlFields::by(fields)?;
+    let control = ControlFields::from_fields(fields)?;
     if control.expects_unknown {
         return Err(HeadError::Expectation);
     }
-    let body = match declared(Version::Http2, fields)? {
+    let body = match declared_framing(Version::Http2, fields)? {
         _ if ended => Framing::None,
         // END_STREAM delimits the body.
         None => Framing::Chunked,
@@ -105,7 +105,7 @@ pub fn read<'b>(
         method,
         path,
         query,
-        host: host(Version::Http2, &target, control.host)?,
+        host: resolve_host(Version::Http2, &target, control.host)?,
         version: Version::Http2,
         fields,
         body,
@@ -118,14 +118,14 @@ pub fn read<'b>(
     })
 }
 
-/// Extracts what can be logged from a request that [`read`] rejected.
+/// Extracts the loggable parts of a request that [`read`] rejected.
 pub fn read_partial(parts: &Parts) -> RequestHead<'_> {
-    let named = || parts.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = parts.uri.authority().map(|authority| authority.as_str()).or_else(named);
+    let host_header = || parts.headers.get(HOST).and_then(|host| host.to_str().ok());
+    let host = parts.uri.authority().map(|authority| authority.as_str()).or_else(host_header);
     RequestHead {
         host: host.unwrap_or_default(),
         version: Version::Http2,
-        ..partial::of(parts.method.as_str(), parts.uri.path(), parts.uri.query())
+        ..partial::minimal_head(parts.method.as_str(), parts.uri.path(), parts.uri.query())
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_what_it_would_by_another_version() {
+    fn converts_request_and_joins_cookies() {
         let mut parts = parts(
             "https://a.example:8443/b%20c?d=e",
             &[("cookie", "f=1"), ("x", "y"), ("cookie", "g=2")],
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_must_agree() {
+    fn authority_and_host_must_match() {
         assert_eq!(error("https://a/", &[("host", "a:443")]), None);
         assert_eq!(error("https://a/", &[]), None);
         assert_eq!(error("https://a/", &[("host", "b")]), Some(HeadError::HostMismatch));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_a_path_or_all_of_the_server() {
+    fn target_must_be_path_or_options_asterisk() {
         assert_eq!(error("ftp://a/", &[]), Some(HeadError::Target));
         let mut star = parts("*", &[("host", "a")]);
         let path = |parts: &Parts| {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connect_for_websocket_asks_a_backend_to_go_over() {
+    fn extended_connect_becomes_websocket_upgrade() {
         let mut parts = parts("https://a/chat", &[("sec-websocket-key", "x"), ("origin", "b")]);
         parts.method = ::http::Method::CONNECT;
         let read = |protocol, fields| {
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_those_of_other_versions() {
+    fn applies_same_limits_as_http1() {
         let long = format!("https://a/{}", "b".repeat(8 * 1024));
         assert_eq!(error(&long, &[]), Some(HeadError::TargetTooLong));
         let large = "c".repeat(40 * 1024);

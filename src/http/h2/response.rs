@@ -61,7 +61,7 @@ pub fn read<'b>(
         return Err(HeadError::TooManyFields);
     }
     let length = fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
-    if length > limits.most() {
+    if length > limits.max_read_len() {
         return Err(HeadError::HeadTooLarge);
     }
     limits.check(length, fields)?;
@@ -72,7 +72,7 @@ pub fn read<'b>(
         fields,
         body,
         keep_alive: true,
-        rest: u8::MAX,
+        max_idle_secs: u8::MAX,
         length,
     })
 }
@@ -109,24 +109,24 @@ mod tests {
     }
 
     #[test]
-    fn framing_follows_the_headers_and_the_stream() {
-        let five = ("content-length", "5");
+    fn framing_follows_headers_and_end_stream() {
+        let content_length = ("content-length", "5");
         assert_eq!(framing(200, &[], false, "GET"), Framing::Chunked);
-        assert_eq!(framing(200, &[five], false, "GET"), Framing::Length(5));
-        assert_eq!(framing(200, &[five, ("trailer", "x")], false, "GET"), Framing::Chunked);
+        assert_eq!(framing(200, &[content_length], false, "GET"), Framing::Length(5));
+        assert_eq!(framing(200, &[content_length, ("trailer", "x")], false, "GET"), Framing::Chunked);
         let grpc = ("content-type", "application/grpc+proto");
-        assert_eq!(framing(200, &[five, grpc], false, "POST"), Framing::Chunked);
+        assert_eq!(framing(200, &[content_length, grpc], false, "POST"), Framing::Chunked);
         assert_eq!(framing(200, &[grpc, ("grpc-status", "12")], true, "POST"), Framing::None);
         assert_eq!(framing(299, &[], true, "GET"), Framing::None);
         for status in [103, 204, 304] {
             assert_eq!(framing(status, &[], true, "GET"), Framing::None);
         }
-        assert_eq!(framing(200, &[five], true, "HEAD"), Framing::None);
+        assert_eq!(framing(200, &[content_length], true, "HEAD"), Framing::None);
         assert_eq!(framing(200, &[], true, "HEAD"), Framing::None);
     }
 
     #[test]
-    fn an_accepted_extended_connect_switches_protocols() {
+    fn accepted_extended_connect_becomes_101() {
         let stream = StreamState { has_ended: false, is_head: false, websocket_accept: Some("a") };
         let (parts, mut fields) = (parts(200, &[("sec-websocket-accept", "b")]), Vec::new());
         let head = read(&parts, stream, &mut fields, &HeadLimits::default()).unwrap();

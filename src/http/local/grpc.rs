@@ -19,9 +19,9 @@ impl LocalResponse<'_> {
         add_default(out, hop, "Date", hop.date.as_bytes());
         out.add("Content-Type", b"application/grpc");
         out.add("Content-Length", b"0");
-        out.add_number("grpc-status", status.number().into());
+        out.add_number("grpc-status", status.code().into());
         out.add_with("grpc-message", |out| write_message(out, reason));
-        if let Some(seconds) = self.wait(hop.limits) {
+        if let Some(seconds) = self.retry_after_secs(hop.limits) {
             add_default(out, hop, "Retry-After", seconds.to_string().as_bytes());
             // This controls the client's own retries (gRFC A6).
             out.add_number("grpc-retry-pushback-ms", seconds.saturating_mul(1000));

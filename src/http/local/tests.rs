@@ -20,9 +20,9 @@ fn hop() -> LocalHop<'static> {
 }
 
 /// Returns the header lines and the body, which must match the declared length.
-fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
+fn render(response: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, String) {
     let mut out = Vec::new();
-    let body = answer.write(&mut out, hop);
+    let body = response.write(&mut out, hop);
     out.extend_from_slice(&body);
     let text = String::from_utf8(out).unwrap();
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
@@ -34,16 +34,16 @@ fn written(answer: &LocalResponse<'_>, hop: &LocalHop<'_>) -> (Vec<String>, Stri
     (lines, body.to_owned())
 }
 
-fn field(answer: &LocalResponse<'_>, hop: &LocalHop<'_>, name: &str) -> Option<String> {
-    let (lines, _) = written(answer, hop);
+fn field(response: &LocalResponse<'_>, hop: &LocalHop<'_>, name: &str) -> Option<String> {
+    let (lines, _) = render(response, hop);
     let start = format!("{name}: ");
     lines.iter().find_map(|line| line.strip_prefix(&start)).map(str::to_owned)
 }
 
 #[test]
-fn a_refusal_tells_its_reason_and_the_request_in_the_clients_form() {
-    let answer = LocalResponse::error(502, "connect<failed>");
-    let (lines, body) = written(&answer, &hop());
+fn error_has_reason_and_request_id_in_preferred_format() {
+    let response = LocalResponse::error(502, "connect<failed>");
+    let (lines, body) = render(&response, &hop());
     assert_eq!(
         lines,
         [
@@ -58,28 +58,28 @@ fn a_refusal_tells_its_reason_and_the_request_in_the_clients_form() {
     );
     assert_eq!(body, "502 Bad Gateway\nreason: connect<failed>\nrequest: id-1\n");
 
-    let (_, body) = written(&answer, &LocalHop { format: Format::Json, ..hop() });
+    let (_, body) = render(&response, &LocalHop { format: Format::Json, ..hop() });
     let json =
         r#"{"status":502,"error":"Bad Gateway","reason":"connect<failed>","request_id":"id-1"}"#;
     assert_eq!(body.trim_end(), json);
 
-    let (_, body) = written(&answer, &LocalHop { format: Format::Html, ..hop() });
+    let (_, body) = render(&response, &LocalHop { format: Format::Html, ..hop() });
     assert!(body.contains("<h1>502 Bad Gateway</h1>") && body.contains("connect&lt;failed&gt;"));
 }
 
 #[test]
-fn head_gets_the_same_head_and_no_body() {
-    let answer = LocalResponse::error(404, "no_route");
-    let (lines, _) = written(&answer, &hop());
-    let (head_lines, body) = written(&answer, &LocalHop { is_head: true, ..hop() });
+fn head_request_gets_same_headers_and_no_body() {
+    let response = LocalResponse::error(404, "no_route");
+    let (lines, _) = render(&response, &hop());
+    let (head_lines, body) = render(&response, &LocalHop { is_head: true, ..hop() });
     assert_eq!((head_lines, body.as_str()), (lines, ""));
 }
 
 #[test]
-fn the_connections_end_is_told() {
-    let answer = LocalResponse::error(400, "bad_request");
+fn connection_header_reflects_keep_alive() {
+    let response = LocalResponse::error(400, "bad_request");
     let connection = |version, keep_alive| {
-        field(&answer, &LocalHop { version, keep_alive, ..hop() }, "Connection")
+        field(&response, &LocalHop { version, keep_alive, ..hop() }, "Connection")
     };
     assert_eq!(connection(Version::Http11, true), None);
     assert_eq!(connection(Version::Http11, false).as_deref(), Some("close"));
@@ -87,11 +87,11 @@ fn the_connections_end_is_told() {
 }
 
 #[test]
-fn a_405_has_its_methods_even_if_there_are_none() {
-    let answer = LocalResponse::error(405, "method");
-    assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some(""));
-    let answer = answer.allow(&["GET", "HEAD"]);
-    assert_eq!(field(&answer, &hop(), "Allow").as_deref(), Some("GET, HEAD"));
+fn status_405_always_has_allow_header() {
+    let response = LocalResponse::error(405, "method");
+    assert_eq!(field(&response, &hop(), "Allow").as_deref(), Some(""));
+    let response = response.allow(&["GET", "HEAD"]);
+    assert_eq!(field(&response, &hop(), "Allow").as_deref(), Some("GET, HEAD"));
     for status in [204, 404] {
         assert_eq!(field(&LocalResponse::error(status, "x"), &hop(), "Allow"), None);
     }
@@ -100,52 +100,52 @@ fn a_405_has_its_methods_even_if_there_are_none() {
 }
 
 #[test]
-fn a_429_tells_of_its_limits_and_when_to_come_back() {
+fn status_429_has_rate_limit_and_retry_after_headers() {
     let limit = RateLimit { name: "we\"b", quota: 100, window: 60, remaining: 0, reset: 7 };
     let other = RateLimit { name: "day", quota: u64::MAX, window: 0, remaining: 9, reset: 999 };
     let limits = [limit, other];
-    let answer = LocalResponse::error(429, "rate_limited").retry_after(3);
+    let response = LocalResponse::error(429, "rate_limited").retry_after(3);
     let limited = LocalHop { limits: &limits, ..hop() };
     let policy = r#""we\"b";q=100;w=60, "day";q=999999999999999;w=1"#;
-    assert_eq!(field(&answer, &limited, "RateLimit-Policy").as_deref(), Some(policy));
+    assert_eq!(field(&response, &limited, "RateLimit-Policy").as_deref(), Some(policy));
     let state = r#""we\"b";r=0;t=7;a=0;w=7, "day";r=9;t=999;a=9;w=999"#;
-    assert_eq!(field(&answer, &limited, "RateLimit").as_deref(), Some(state));
+    assert_eq!(field(&response, &limited, "RateLimit").as_deref(), Some(state));
     // A bucket has its next token long before it is full.
-    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("3"));
+    assert_eq!(field(&response, &limited, "Retry-After").as_deref(), Some("3"));
     // A limit with remaining quota does not affect the delay.
-    let answer = LocalResponse::error(429, "rate_limited");
-    assert_eq!(field(&answer, &limited, "Retry-After").as_deref(), Some("7"));
-    let answer = LocalResponse::error(503, "full").retry_after(0);
-    assert_eq!(field(&answer, &hop(), "Retry-After").as_deref(), Some("1"));
-    assert_eq!(field(&answer, &hop(), "RateLimit"), None);
+    let response = LocalResponse::error(429, "rate_limited");
+    assert_eq!(field(&response, &limited, "Retry-After").as_deref(), Some("7"));
+    let response = LocalResponse::error(503, "full").retry_after(0);
+    assert_eq!(field(&response, &hop(), "Retry-After").as_deref(), Some("1"));
+    assert_eq!(field(&response, &hop(), "RateLimit"), None);
 }
 
 #[test]
-fn a_redirect_cannot_be_made_to_say_more() {
-    let answer = LocalResponse::redirect(308, b"https://a.example/x y?\r\nSet-Cookie: a=\"b\"");
+fn redirect_location_cannot_inject_headers() {
+    let response = LocalResponse::redirect(308, b"https://a.example/x y?\r\nSet-Cookie: a=\"b\"");
     let location = "https://a.example/x%20y?%0D%0ASet-Cookie:%20a=%22b%22";
-    assert_eq!(field(&answer, &hop(), "Location").as_deref(), Some(location));
-    assert_eq!(field(&answer, &hop(), "Content-Length").as_deref(), Some("0"));
-    assert_eq!(field(&answer, &hop(), "Cache-Control"), None);
+    assert_eq!(field(&response, &hop(), "Location").as_deref(), Some(location));
+    assert_eq!(field(&response, &hop(), "Content-Length").as_deref(), Some("0"));
+    assert_eq!(field(&response, &hop(), "Cache-Control"), None);
 }
 
 #[test]
-fn a_fixed_answer_is_the_users_and_may_have_no_body() {
-    let (lines, body) = written(&LocalResponse::fixed(200, "text/x\r\nA: b", b"ok"), &hop());
+fn fixed_response_sanitizes_type_and_omits_204_body() {
+    let (lines, body) = render(&LocalResponse::fixed(200, "text/x\r\nA: b", b"ok"), &hop());
     assert!(lines.contains(&"Content-Type: text/x  A: b".to_owned()));
     assert_eq!(body, "ok");
-    let (lines, body) = written(&LocalResponse::fixed(204, "text/plain", b"ok"), &hop());
+    let (lines, body) = render(&LocalResponse::fixed(204, "text/plain", b"ok"), &hop());
     assert!(!lines.iter().any(|line| line.starts_with("Content-")));
     assert_eq!(body, "");
 }
 
 #[test]
-fn a_users_page_stands_for_the_body_and_edits_for_fields() {
+fn applies_custom_error_page_and_header_edits() {
     let page = ErrorPage::new(Format::Html, "<b>{status} {reason} {request_id}</b>");
     let set = ["Server", "Access-Control-Allow-Origin", "Cache-Control"];
     let edits = Edits::new(&set, &[], &["Date"]).unwrap();
     let hop = LocalHop { page: Some(&page), edits: &edits, request_id: "<i>", ..hop() };
-    let (lines, body) = written(&LocalResponse::error(503, "full"), &hop);
+    let (lines, body) = render(&LocalResponse::error(503, "full"), &hop);
     assert_eq!(body, "<b>503 full &lt;i&gt;</b>");
     assert!(lines.contains(&"Content-Type: text/html; charset=utf-8".to_owned()));
     assert_eq!(lines.iter().filter(|line| line.starts_with("Server")).count(), 1);
@@ -158,18 +158,18 @@ fn a_users_page_stands_for_the_body_and_edits_for_fields() {
 /// A route that removes `WWW-Authenticate` from backend responses must not remove it from a local
 /// challenge, or browsers would not prompt for a password.
 #[test]
-fn edits_leave_what_an_answer_of_ours_needs() {
+fn edits_do_not_change_protected_headers() {
     let names =
         ["WWW-Authenticate", "Allow", "Location", "Retry-After", "Content-Type", "RateLimit"];
-    let coding = ["Content-Encoding", "ETag", "Content-Security-Policy"];
-    let removing = Edits::new(&coding, &[], &names).unwrap();
-    let setting = Edits::new(&names, &coding, &[]).unwrap();
-    let adding = Edits::new(&[], &[&names[..], &coding].concat(), &[]).unwrap();
+    let other_names = ["Content-Encoding", "ETag", "Content-Security-Policy"];
+    let removing = Edits::new(&other_names, &[], &names).unwrap();
+    let setting = Edits::new(&names, &other_names, &[]).unwrap();
+    let adding = Edits::new(&[], &[&names[..], &other_names].concat(), &[]).unwrap();
     let limit = RateLimit { name: "web", quota: 1, window: 1, remaining: 0, reset: 1 };
     let limits = [limit];
     for edits in [&removing, &setting, &adding] {
         let hop = LocalHop { edits, ..hop() };
-        for (answer, name, value) in [
+        for (response, name, value) in [
             (
                 LocalResponse::error(401, "auth_required").realm(Some("a")),
                 "WWW-Authenticate",
@@ -182,17 +182,17 @@ fn edits_leave_what_an_answer_of_ours_needs() {
             (LocalResponse::error(429, "a"), "RateLimit", "\"web\";r=0;t=1;a=0;w=1"),
         ] {
             let limits = if name == "RateLimit" { &limits[..] } else { &[] };
-            let (lines, _) = written(&answer, &LocalHop { limits, ..hop });
-            let of = |name: &str| {
+            let (lines, _) = render(&response, &LocalHop { limits, ..hop });
+            let values_of = |name: &str| {
                 let start = format!("{name}: ");
                 lines.iter().filter_map(|line| line.strip_prefix(&start)).collect::<Vec<_>>()
             };
-            assert_eq!(of(name), [value], "{lines:?}");
-            assert!(of("Content-Encoding").is_empty() && of("ETag").is_empty(), "{lines:?}");
-            assert_eq!(of("Content-Security-Policy"), ["edited"]);
+            assert_eq!(values_of(name), [value], "{lines:?}");
+            assert!(values_of("Content-Encoding").is_empty() && values_of("ETag").is_empty(), "{lines:?}");
+            assert_eq!(values_of("Content-Security-Policy"), ["edited"]);
         }
         let grpc = LocalHop { grpc: Some(GrpcStatus::Unavailable), ..hop };
-        let (lines, _) = written(&LocalResponse::error(503, "full"), &grpc);
+        let (lines, _) = render(&LocalResponse::error(503, "full"), &grpc);
         assert!(lines.contains(&"Content-Type: application/grpc".to_owned()), "{lines:?}");
         assert_eq!(lines.iter().filter(|line| line.starts_with("Content-Type")).count(), 1);
     }
@@ -203,17 +203,17 @@ fn edits_leave_what_an_answer_of_ours_needs() {
 }
 
 #[test]
-fn every_status_that_this_proxy_answers_has_its_words() {
+fn every_local_status_has_reason_phrase() {
     for status in [400, 403, 404, 405, 408, 413, 414, 417, 429, 431, 500, 501, 502, 503, 504, 505] {
-        assert_ne!(phrase(status), "", "{status}");
+        assert_ne!(reason_phrase(status), "", "{status}");
     }
-    assert_eq!(phrase(299), "");
+    assert_eq!(reason_phrase(299), "");
 }
 
 #[test]
-fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
+fn grpc_error_is_trailers_only_response() {
     let hop = LocalHop { grpc: Some(GrpcStatus::ResourceExhausted), ..hop() };
-    let (lines, body) = written(&LocalResponse::error(429, "rate_limited").retry_after(2), &hop);
+    let (lines, body) = render(&LocalResponse::error(429, "rate_limited").retry_after(2), &hop);
     assert_eq!(
         lines,
         [
@@ -230,10 +230,10 @@ fn a_client_of_grpc_is_refused_by_a_status_in_the_head() {
         ]
     );
     assert_eq!(body, "");
-    let pushback = |answer: &LocalResponse<'_>| field(answer, &hop, "grpc-retry-pushback-ms");
+    let pushback = |response: &LocalResponse<'_>| field(response, &hop, "grpc-retry-pushback-ms");
     assert_eq!(pushback(&LocalResponse::error(413, "body_too_large")).as_deref(), Some("-1"));
     assert_eq!(pushback(&LocalResponse::error(403, "access_denied")), None);
     // A route's own response is not converted to a gRPC error.
-    let (lines, _) = written(&LocalResponse::redirect(308, b"/b"), &hop);
+    let (lines, _) = render(&LocalResponse::redirect(308, b"/b"), &hop);
     assert_eq!(lines[0], "HTTP/1.1 308 Permanent Redirect");
 }

@@ -3,21 +3,21 @@ use proptest::prelude::*;
 use super::*;
 
 /// Generates raw paths from the fragments that cause edge cases.
-const WRITTEN: &str =
+const RAW_PATH: &str =
     "(/|//|a|b|api|\\.|\\.\\.|%2e|%2E|%61|%2F|%2f|%5c|;|%3b|%40|@|é|%25| |\\\\){0,12}";
 
 #[track_caller]
-fn reads(written: &str, normal: &str) {
-    assert_eq!(normalize(written).as_deref(), Ok(normal), "{written}");
+fn assert_normalizes(raw_path: &str, normal: &str) {
+    assert_eq!(normalize(raw_path).as_deref(), Ok(normal), "{raw_path}");
 }
 
 #[track_caller]
-fn refuses(written: &str, why: PathFault) {
-    assert_eq!(normalize(written), Err(why), "{written}");
+fn assert_rejects(raw_path: &str, error: PathError) {
+    assert_eq!(normalize(raw_path), Err(error), "{raw_path}");
 }
 
 #[test]
-fn a_usual_path_is_borrowed() {
+fn normalized_path_is_borrowed() {
     for path in
         ["/", "*", "/api/v1/", "/.well-known/acme-challenge/x_-~", "/a%20b/%C3%A9", "/a;v=1,2/@b:c"]
     {
@@ -26,134 +26,134 @@ fn a_usual_path_is_borrowed() {
 }
 
 #[test]
-fn what_need_not_be_encoded_is_decoded_and_the_rest_is_in_upper_case() {
-    reads("/%61p%69/%7euser", "/api/~user");
-    reads("/a%3ab%c3%a9", "/a%3Ab%C3%A9");
-    reads("/%2541", "/%2541");
-    reads("/%25%34%31", "/%2541");
+fn decodes_unreserved_and_uppercases_other_escapes() {
+    assert_normalizes("/%61p%69/%7euser", "/api/~user");
+    assert_normalizes("/a%3ab%c3%a9", "/a%3Ab%C3%A9");
+    assert_normalizes("/%2541", "/%2541");
+    assert_normalizes("/%25%34%31", "/%2541");
 }
 
 #[test]
-fn what_must_be_encoded_is_encoded() {
-    reads("/café", "/caf%C3%A9");
-    reads("/a b\"<>^`{|}", "/a%20b%22%3C%3E%5E%60%7B%7C%7D");
-    refuses("/a\\b", PathFault::Backslash);
+fn encodes_disallowed_characters() {
+    assert_normalizes("/café", "/caf%C3%A9");
+    assert_normalizes("/a b\"<>^`{|}", "/a%20b%22%3C%3E%5E%60%7B%7C%7D");
+    assert_rejects("/a\\b", PathError::Backslash);
 }
 
 #[test]
-fn dot_segments_are_resolved_and_names_with_dots_are_not() {
-    reads("/a/./b/../c", "/a/c");
-    reads("/a/%2e/b/%2E./c", "/a/c");
-    reads("/a/b/..", "/a/");
-    reads("/a/b/.", "/a/b/");
-    reads("/a/.../b/..c/.d", "/a/.../b/..c/.d");
+fn resolves_dot_segments_but_not_dotted_names() {
+    assert_normalizes("/a/./b/../c", "/a/c");
+    assert_normalizes("/a/%2e/b/%2E./c", "/a/c");
+    assert_normalizes("/a/b/..", "/a/");
+    assert_normalizes("/a/b/.", "/a/b/");
+    assert_normalizes("/a/.../b/..c/.d", "/a/.../b/..c/.d");
 }
 
 #[test]
-fn slashes_are_merged_and_the_last_one_stays() {
-    reads("//a///b//", "/a/b/");
-    reads("/page//admin", "/page/admin");
-    reads("/a/b", "/a/b");
+fn merges_slashes_and_keeps_trailing_slash() {
+    assert_normalizes("//a///b//", "/a/b/");
+    assert_normalizes("/page//admin", "/page/admin");
+    assert_normalizes("/a/b", "/a/b");
 }
 
 #[test]
-fn nothing_is_above_the_root() {
-    reads("/../../a", "/a");
-    reads("/a/../../b", "/b");
-    reads("/..", "/");
+fn dot_dot_stops_at_root() {
+    assert_normalizes("/../../a", "/a");
+    assert_normalizes("/a/../../b", "/b");
+    assert_normalizes("/..", "/");
 }
 
 #[test]
-fn dots_behind_an_empty_segment_have_two_readings() {
-    refuses("/public//../admin", PathFault::DotsBehindEmpty);
-    refuses("/a//b/../..", PathFault::DotsBehindEmpty);
-    refuses("/a//b//c/../d/../..", PathFault::DotsBehindEmpty);
-    reads("/a//b/../c", "/a/c");
-    reads("/a//./b", "/a/b");
+fn rejects_dot_dot_after_empty_segment() {
+    assert_rejects("/public//../admin", PathError::DotsAfterEmptySegment);
+    assert_rejects("/a//b/../..", PathError::DotsAfterEmptySegment);
+    assert_rejects("/a//b//c/../d/../..", PathError::DotsAfterEmptySegment);
+    assert_normalizes("/a//b/../c", "/a/c");
+    assert_normalizes("/a//./b", "/a/b");
 }
 
 #[test]
-fn an_encoded_slash_is_kept_unless_it_hides_dots() {
-    reads("/@scope%2fname", "/@scope%2Fname");
-    reads("/a%2F..b%5cc..", "/a%2F..b%5Cc..");
+fn keeps_encoded_slash_unless_it_hides_dot_segment() {
+    assert_normalizes("/@scope%2fname", "/@scope%2Fname");
+    assert_normalizes("/a%2F..b%5cc..", "/a%2F..b%5Cc..");
     for path in ["/a/..%2fb", "/a%2F..", "/%2e%2e%5cb", "/a%2f%2E%2fb", "/a%5C..%5C"] {
-        refuses(path, PathFault::HiddenDots);
+        assert_rejects(path, PathError::HiddenDots);
     }
 }
 
 #[test]
-fn a_parameter_is_kept_unless_it_hides_dots() {
-    reads("/a;x=1/b..;y", "/a;x=1/b..;y");
+fn keeps_path_parameter_unless_it_hides_dot_segment() {
+    assert_normalizes("/a;x=1/b..;y", "/a;x=1/b..;y");
     for path in ["/a/..;/b", "/a/..;x=1/b", "/a/%2e%2e;/b", "/a/.;/b", "/a/..%3b/b", "/a/..;%2Fb"] {
-        refuses(path, PathFault::HiddenDots);
+        assert_rejects(path, PathError::HiddenDots);
     }
 }
 
 #[test]
-fn what_is_malformed_is_refused() {
+fn rejects_malformed_paths() {
     for path in ["/100%", "/%", "/%4", "/%zz", "/%u002e", "/%+1", "/%%34%31"] {
-        refuses(path, PathFault::Percent);
+        assert_rejects(path, PathError::InvalidEscape);
     }
-    refuses("/a%00.png", PathFault::Nul);
-    refuses("/a\0", PathFault::Nul);
-    refuses("/admin#x", PathFault::Delimiter);
-    refuses("/a?b", PathFault::Delimiter);
-    refuses("api", PathFault::Relative);
-    refuses("", PathFault::Relative);
-    reads("/100%25%3F%23", "/100%25%3F%23");
+    assert_rejects("/a%00.png", PathError::Nul);
+    assert_rejects("/a\0", PathError::Nul);
+    assert_rejects("/admin#x", PathError::Delimiter);
+    assert_rejects("/a?b", PathError::Delimiter);
+    assert_rejects("api", PathError::Relative);
+    assert_rejects("", PathError::Relative);
+    assert_normalizes("/100%25%3F%23", "/100%25%3F%23");
 }
 
 #[test]
-fn a_character_without_a_meaning_in_paths_compares_as_its_encoding() {
-    assert_eq!(comparable("/%40admin%2B%3B%2F%25%20"), "/@admin+;%2F%25%20");
-    assert!(matches!(comparable("/@admin%2F"), Cow::Borrowed(_)));
+fn comparable_form_decodes_pchar_escapes() {
+    assert_eq!(to_comparable("/%40admin%2B%3B%2F%25%20"), "/@admin+;%2F%25%20");
+    assert!(matches!(to_comparable("/@admin%2F"), Cow::Borrowed(_)));
 }
 
 #[track_caller]
-fn strips(written: &str, prefix: &str, rest: Option<&str>) {
-    assert_eq!(replace_prefix(written, prefix, "").as_deref(), rest, "{written} under {prefix}");
+fn assert_strips(raw_path: &str, prefix: &str, rest: Option<&str>) {
+    assert_eq!(replace_prefix(raw_path, prefix, "").as_deref(), rest, "{raw_path} under {prefix}");
 }
 
 #[test]
-fn a_prefix_is_stripped_however_it_is_spelled() {
+fn strips_prefix_in_any_spelling() {
     for path in
         ["/api/x", "/%61pi/x", "//api/./x", "/api//x", "/y/../api/x", "/api/../api/x", "/../api/x"]
     {
-        strips(path, "/api", Some("/x"));
-        strips(path, "/%61pi/", Some("/x"));
+        assert_strips(path, "/api", Some("/x"));
+        assert_strips(path, "/%61pi/", Some("/x"));
     }
-    strips("/%40a/x", "/@a", Some("/x"));
-    strips("/api/y/../x", "/api", Some("/y/../x"));
+    assert_strips("/%40a/x", "/@a", Some("/x"));
+    assert_strips("/api/y/../x", "/api", Some("/y/../x"));
 }
 
 #[test]
-fn whole_segments_are_stripped_or_none() {
+fn strips_only_complete_segments() {
     for path in ["/apiary/x", "/ap", "/x/api", "/api%2Fx", "/api/../x", "/API/x", "*", "/api/%"] {
-        strips(path, "/api", None);
+        assert_strips(path, "/api", None);
     }
 }
 
 #[test]
-fn the_rest_is_kept_byte_for_byte() {
-    strips("/api/%7Ea//b%2fc/é/", "/api", Some("/%7Ea//b%2fc/é/"));
-    strips("/api/v1/x", "/api/v1", Some("/x"));
-    strips("//a", "/", Some("/a"));
-    strips("/api/%2F/evil.example", "/api", Some("/%2F/evil.example"));
+fn remainder_is_kept_byte_for_byte() {
+    assert_strips("/api/%7Ea//b%2fc/é/", "/api", Some("/%7Ea//b%2fc/é/"));
+    assert_strips("/api/v1/x", "/api/v1", Some("/x"));
+    assert_strips("//a", "/", Some("/a"));
+    assert_strips("/api/%2F/evil.example", "/api", Some("/%2F/evil.example"));
 }
 
 #[test]
-fn the_rest_begins_with_one_slash() {
-    strips("/api", "/api", Some("/"));
-    strips("/api/", "/api", Some("/"));
-    strips("/api/.//.", "/api", Some("/"));
-    strips("/api//evil.example", "/api", Some("/evil.example"));
-    strips("/api/.//evil.example", "/api", Some("/evil.example"));
+fn remainder_starts_with_one_slash() {
+    assert_strips("/api", "/api", Some("/"));
+    assert_strips("/api/", "/api", Some("/"));
+    assert_strips("/api/.//.", "/api", Some("/"));
+    assert_strips("/api//evil.example", "/api", Some("/evil.example"));
+    assert_strips("/api/.//evil.example", "/api", Some("/evil.example"));
 }
 
-/// The table of the Gateway API for ReplacePrefixMatch.
+/// The cases come from the Gateway API's table for ReplacePrefixMatch.
 #[test]
-fn a_prefix_is_replaced_without_doubling_or_losing_a_slash() {
-    for (written, prefix, with, result) in [
+fn replaces_prefix_without_doubling_or_losing_slash() {
+    for (raw_path, prefix, replacement, expected) in [
         ("/foo/bar", "/foo", "/xyz", "/xyz/bar"),
         ("/foo/bar", "/foo", "/xyz/", "/xyz/bar"),
         ("/foo/bar", "/foo/", "/xyz", "/xyz/bar"),
@@ -168,15 +168,15 @@ fn a_prefix_is_replaced_without_doubling_or_losing_a_slash() {
         ("/foo", "/", "/xyz", "/xyz/foo"),
         ("/api/foo/public/bar", "/api/foo/public/", "/", "/bar"),
     ] {
-        let replaced = replace_prefix(written, prefix, with);
-        assert_eq!(replaced.as_deref(), Some(result), "{written} {prefix} {with}");
+        let replaced = replace_prefix(raw_path, prefix, replacement);
+        assert_eq!(replaced.as_deref(), Some(expected), "{raw_path} {prefix} {replacement}");
     }
 }
 
 #[test]
-fn a_path_does_not_climb_out_of_what_replaces_the_root() {
-    for written in ["/../admin", "/a/../../admin", "/./%2e%2e/admin"] {
-        assert_eq!(replace_prefix(written, "/", "/v2").as_deref(), Some("/v2/admin"), "{written}");
+fn dot_dot_cannot_escape_replacement_prefix() {
+    for raw_path in ["/../admin", "/a/../../admin", "/./%2e%2e/admin"] {
+        assert_eq!(replace_prefix(raw_path, "/", "/v2").as_deref(), Some("/v2/admin"), "{raw_path}");
     }
     assert_eq!(replace_prefix("/..", "/", "/v2").as_deref(), Some("/v2/"));
 }
@@ -185,8 +185,8 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn a_normal_form_is_its_own(written in WRITTEN) {
-        if let Ok(normal) = normalize(&format!("/{written}")) {
+    fn normalize_is_idempotent(raw_path in RAW_PATH) {
+        if let Ok(normal) = normalize(&format!("/{raw_path}")) {
             let again = normalize(&normal);
             prop_assert_eq!(again.as_deref(), Ok(&*normal));
             prop_assert!(normal.is_ascii() && !normal.contains("//") && !normal.contains("/../"));
@@ -194,34 +194,34 @@ proptest! {
     }
 
     #[test]
-    fn the_quick_pass_takes_only_what_rewriting_would_leave(written in WRITTEN) {
-        let written = format!("/{written}");
-        if is_normal(written.as_bytes()) {
-            prop_assert_eq!(rewrite(&written), Ok(written));
+    fn fast_path_agrees_with_slow_path(raw_path in RAW_PATH) {
+        let raw_path = format!("/{raw_path}");
+        if is_normalized(raw_path.as_bytes()) {
+            prop_assert_eq!(normalize_slow(&raw_path), Ok(raw_path));
         }
     }
 
     #[test]
-    fn stripping_and_normalizing_may_change_places(
-        written in WRITTEN,
+    fn replace_prefix_commutes_with_normalize(
+        raw_path in RAW_PATH,
         prefix in "(/a|/b|/api|/@){0,2}",
-        with in "(|/|/v2)",
+        replacement in "(|/|/v2)",
     ) {
-        let written = format!("/{written}");
-        let Ok(normal) = normalize(&written) else {
-            prop_assert_eq!(replace_prefix(&written, &prefix, &with), None);
+        let raw_path = format!("/{raw_path}");
+        let Ok(normal) = normalize(&raw_path) else {
+            prop_assert_eq!(replace_prefix(&raw_path, &prefix, &replacement), None);
             return Ok(());
         };
-        let late = replace_prefix(&written, &format!("/{prefix}"), &with);
-        let early = replace_prefix(&normal, &format!("/{prefix}"), &with);
-        let late = late.map(|path| normalize(&path).unwrap().into_owned());
-        prop_assert_eq!(late.as_deref(), early.as_deref());
+        let replaced_first = replace_prefix(&raw_path, &format!("/{prefix}"), &replacement);
+        let normalized_first = replace_prefix(&normal, &format!("/{prefix}"), &replacement);
+        let replaced_first = replaced_first.map(|path| normalize(&path).unwrap().into_owned());
+        prop_assert_eq!(replaced_first.as_deref(), normalized_first.as_deref());
     }
 
     #[test]
-    fn nothing_makes_it_panic(written in any::<String>(), prefix in any::<String>()) {
-        let _ = normalize(&written);
-        let _ = replace_prefix(&written, &prefix, &prefix);
-        let _ = comparable(&written);
+    fn arbitrary_input_does_not_panic(raw_path in any::<String>(), prefix in any::<String>()) {
+        let _ = normalize(&raw_path);
+        let _ = replace_prefix(&raw_path, &prefix, &prefix);
+        let _ = to_comparable(&raw_path);
     }
 }

@@ -6,22 +6,22 @@ use super::super::head::is_token_byte;
 use super::*;
 use crate::http::message::Framing;
 
-fn with<T>(bytes: &[u8], look: impl FnOnce(Result<Option<RequestHead<'_>>, HeadError>) -> T) -> T {
-    look(parse_request(bytes, &mut FieldSpace::new(), &HeadLimits::default()))
+fn with_parsed<T>(bytes: &[u8], inspect: impl FnOnce(Result<Option<RequestHead<'_>>, HeadError>) -> T) -> T {
+    inspect(parse_request(bytes, &mut FieldStorage::new(), &HeadLimits::default()))
 }
 
 /// Checks that the head parses, also with trailing data, and that every prefix is incomplete.
 #[track_caller]
-fn read<T>(bytes: impl AsRef<[u8]>, look: impl FnOnce(RequestHead<'_>) -> T) -> T {
+fn assert_parses<T>(bytes: impl AsRef<[u8]>, inspect: impl FnOnce(RequestHead<'_>) -> T) -> T {
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(bytes);
     for cut in 0..bytes.len() {
-        with(&bytes[..cut], |head| assert!(matches!(head, Ok(None)), "{text:?} cut at {cut}"));
+        with_parsed(&bytes[..cut], |head| assert!(matches!(head, Ok(None)), "{text:?} cut at {cut}"));
     }
-    with(&[bytes, b"GET /\0\n"].concat(), |head| match head {
+    with_parsed(&[bytes, b"GET /\0\n"].concat(), |head| match head {
         Ok(Some(head)) => {
             assert_eq!(head.length, bytes.len(), "{text:?}");
-            look(head)
+            inspect(head)
         }
         other => panic!("{other:?} for {text:?}"),
     })
@@ -29,27 +29,27 @@ fn read<T>(bytes: impl AsRef<[u8]>, look: impl FnOnce(RequestHead<'_>) -> T) -> 
 
 /// Checks that the error is the same for partial and complete input.
 #[track_caller]
-fn refused(bytes: impl AsRef<[u8]>, error: HeadError) {
+fn assert_rejects(bytes: impl AsRef<[u8]>, error: HeadError) {
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(bytes);
-    with(bytes, |head| assert_eq!(head.map(|_| ()), Err(error), "{text:?}"));
+    with_parsed(bytes, |head| assert_eq!(head.map(|_| ()), Err(error), "{text:?}"));
     for cut in 0..bytes.len() {
-        with(&bytes[..cut], |head| match head {
+        with_parsed(&bytes[..cut], |head| match head {
             Ok(None) => {}
             Ok(Some(head)) => panic!("{head:?} of {text:?} cut at {cut}"),
-            Err(early) => assert_eq!(early, error, "{text:?} cut at {cut}"),
+            Err(prefix_result) => assert_eq!(prefix_result, error, "{text:?} cut at {cut}"),
         });
     }
 }
 
-fn get(fields: &str) -> String {
+fn get_request(fields: &str) -> String {
     format!("GET / HTTP/1.1\r\nHost: a\r\n{fields}\r\n")
 }
 
 #[test]
-fn a_request_is_read_as_it_was_written() {
+fn parses_request_verbatim() {
     let bytes = "POST /a//b?c?d HTTP/1.1\r\nhOST:a.b:80\r\nContent-Length: 5\r\n\r\n";
-    read(bytes, |head| {
+    assert_parses(bytes, |head| {
         assert_eq!((head.method, head.path, head.query), ("POST", "/a//b", Some("c?d")));
         assert_eq!((head.host, head.version), ("a.b:80", Version::Http11));
         assert_eq!((head.body, head.keep_alive), (Framing::Length(5), true));
@@ -60,7 +60,7 @@ fn a_request_is_read_as_it_was_written() {
 }
 
 #[test]
-fn legal_but_rare_fields_pass() {
+fn accepts_unusual_but_valid_fields() {
     for (line, name, value) in [
         ("X:", "X", &b""[..]),
         ("X: \t ", "X", b""),
@@ -68,26 +68,26 @@ fn legal_but_rare_fields_pass() {
         ("!#$%&'*+-.^_`|~09azAZ: :", "!#$%&'*+-.^_`|~09azAZ", b":"),
         ("X: \u{e4}\u{80}", "X", "\u{e4}\u{80}".as_bytes()),
     ] {
-        read(get(&format!("{line}\r\n")), |head| {
+        assert_parses(get_request(&format!("{line}\r\n")), |head| {
             assert_eq!((head.fields[1].name, head.fields[1].value), (name, value));
         });
     }
     let obs_text = b"GET / HTTP/1.1\r\nHost: a\r\nX: \x80\xff\r\n\r\n";
-    read(obs_text, |head| assert_eq!(head.fields[1].value, b"\x80\xff"));
+    assert_parses(obs_text, |head| assert_eq!(head.fields[1].value, b"\x80\xff"));
 }
 
 #[test]
-fn empty_lines_before_a_request_are_skipped() {
-    read(format!("\r\n{}", get("")), |head| assert_eq!(head.method, "GET"));
-    read(format!("{}{}", "\r\n".repeat(4), get("")), |head| assert_eq!(head.method, "GET"));
-    refused("\r\n".repeat(5), HeadError::LineEnd);
-    refused(format!("\n{}", get("")), HeadError::LineEnd);
-    refused(format!("\r\n\n{}", get("")), HeadError::LineEnd);
-    refused(format!("\r{}", get("")), HeadError::LineEnd);
+fn skips_leading_empty_lines() {
+    assert_parses(format!("\r\n{}", get_request("")), |head| assert_eq!(head.method, "GET"));
+    assert_parses(format!("{}{}", "\r\n".repeat(4), get_request("")), |head| assert_eq!(head.method, "GET"));
+    assert_rejects("\r\n".repeat(5), HeadError::LineEnd);
+    assert_rejects(format!("\n{}", get_request("")), HeadError::LineEnd);
+    assert_rejects(format!("\r\n\n{}", get_request("")), HeadError::LineEnd);
+    assert_rejects(format!("\r{}", get_request("")), HeadError::LineEnd);
 }
 
 #[test]
-fn every_form_of_a_target_is_read() {
+fn parses_all_target_forms() {
     for (line, path, query, host) in [
         ("GET /", "/", None, "h"),
         ("GET /?", "/", Some(""), "h"),
@@ -105,14 +105,14 @@ fn every_form_of_a_target_is_read() {
         ("pUrGe~1 /", "/", None, "h"),
         ("TRACE /", "/", None, "h"),
     ] {
-        read(format!("{line} HTTP/1.1\r\nHost: h\r\n\r\n"), |head| {
+        assert_parses(format!("{line} HTTP/1.1\r\nHost: h\r\n\r\n"), |head| {
             assert_eq!((head.path, head.query, head.host), (path, query, host), "{line:?}");
         });
     }
 }
 
 #[test]
-fn malformed_request_lines_are_refused() {
+fn rejects_malformed_request_lines() {
     use HeadError::*;
     for (line, error) in [
         (" GET / HTTP/1.1", Method),
@@ -150,13 +150,13 @@ fn malformed_request_lines_are_refused() {
         ("CONNECT a:443 HTTP/1.1", Connect),
         ("CONNECT / HTTP/1.1", Connect),
     ] {
-        refused(format!("{line}\r\nHost: a\r\n\r\n"), error);
+        assert_rejects(format!("{line}\r\nHost: a\r\n\r\n"), error);
     }
-    refused(b"GET /\xe4 HTTP/1.1\r\nHost: a\r\n\r\n", Target);
+    assert_rejects(b"GET /\xe4 HTTP/1.1\r\nHost: a\r\n\r\n", Target);
 }
 
 #[test]
-fn malformed_fields_are_refused() {
+fn rejects_malformed_fields() {
     use HeadError::*;
     for (lines, error) in [
         ("A : b\r\n", FieldName),
@@ -176,38 +176,38 @@ fn malformed_fields_are_refused() {
         ("A:\nC: d\r\n", LineEnd),
         ("A: b\r\n\n", LineEnd),
     ] {
-        refused(get(lines), error);
+        assert_rejects(get_request(lines), error);
     }
-    refused("GET / HTTP/1.1\nHost: a\r\n\r\n", LineEnd);
-    refused("GET / HTTP/1.0\n\n", LineEnd);
-    refused("GET / HTTP/1.0\n\r\n", LineEnd);
-    refused("GET / HTTP/1.0\r\n\n", LineEnd);
+    assert_rejects("GET / HTTP/1.1\nHost: a\r\n\r\n", LineEnd);
+    assert_rejects("GET / HTTP/1.0\n\n", LineEnd);
+    assert_rejects("GET / HTTP/1.0\n\r\n", LineEnd);
+    assert_rejects("GET / HTTP/1.0\r\n\n", LineEnd);
 }
 
 /// httparse scans long input in blocks and the remainder byte by byte.
 #[test]
-fn control_bytes_are_found_wherever_they_are() {
+fn rejects_control_bytes_at_any_offset() {
     for byte in 0..=u8::MAX {
-        for at in [0, 1, 7, 8, 31, 32, 33, 63, 64, 69] {
+        for index in [0, 1, 7, 8, 31, 32, 33, 63, 64, 69] {
             let mut long = [b'x'; 70];
-            long[at] = byte;
+            long[index] = byte;
             let field = [b"GET / HTTP/1.1\r\nHost: a\r\nA: a", &long[..], b"a\r\n\r\n"].concat();
             let legal = byte == b'\t' || !byte.is_ascii_control();
             // The text after a bare LF may parse as another field, but the request is still
             // rejected.
-            with(&field, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {at}"));
+            with_parsed(&field, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
             let target = [b"GET /", &long[..], b" HTTP/1.1\r\nHost: a\r\n\r\n"].concat();
             let legal = byte.is_ascii_graphic() && byte != b'#';
-            with(&target, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {at}"));
+            with_parsed(&target, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
             let name = [b"GET / HTTP/1.1\r\nHost: a\r\n", &long[..], b"x: a\r\n\r\n"].concat();
-            let legal = is_token_byte(byte) || (byte == b':' && at > 0);
-            with(&name, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {at}"));
+            let legal = is_token_byte(byte) || (byte == b':' && index > 0);
+            with_parsed(&name, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
         }
     }
 }
 
 #[test]
-fn a_request_names_one_valid_host() {
+fn requires_exactly_one_valid_host() {
     use HeadError::*;
     for (lines, expected) in [
         ("Host: [::1]:80\r\n", Ok("[::1]:80")),
@@ -226,24 +226,24 @@ fn a_request_names_one_valid_host() {
     ] {
         let bytes = format!("GET / HTTP/1.1\r\n{lines}\r\n");
         match expected {
-            Ok(host) => read(bytes, |head| assert_eq!(head.host, host)),
-            Err(error) => refused(bytes, error),
+            Ok(host) => assert_parses(bytes, |head| assert_eq!(head.host, host)),
+            Err(error) => assert_rejects(bytes, error),
         }
     }
 }
 
 #[test]
-fn http10_needs_no_host_but_no_wrong_one_either() {
-    read("GET / HTTP/1.0\r\n\r\n", |head| assert_eq!(head.host, ""));
-    read("GET / HTTP/1.0\r\nHost:\r\n\r\n", |head| assert_eq!(head.host, ""));
-    read("GET / HTTP/1.0\r\nHost: a\r\n\r\n", |head| assert_eq!(head.host, "a"));
-    read("GET http://b/ HTTP/1.0\r\n\r\n", |head| assert_eq!(head.host, "b"));
-    refused("GET / HTTP/1.0\r\nHost: a b\r\n\r\n", HeadError::Host);
-    refused("GET / HTTP/1.0\r\nHost: a\r\nHost: a\r\n\r\n", HeadError::HostRepeated);
+fn http10_host_is_optional_but_must_be_valid() {
+    assert_parses("GET / HTTP/1.0\r\n\r\n", |head| assert_eq!(head.host, ""));
+    assert_parses("GET / HTTP/1.0\r\nHost:\r\n\r\n", |head| assert_eq!(head.host, ""));
+    assert_parses("GET / HTTP/1.0\r\nHost: a\r\n\r\n", |head| assert_eq!(head.host, "a"));
+    assert_parses("GET http://b/ HTTP/1.0\r\n\r\n", |head| assert_eq!(head.host, "b"));
+    assert_rejects("GET / HTTP/1.0\r\nHost: a b\r\n\r\n", HeadError::Host);
+    assert_rejects("GET / HTTP/1.0\r\nHost: a\r\nHost: a\r\n\r\n", HeadError::HostRepeated);
 }
 
 #[test]
-fn the_host_of_an_absolute_target_counts_and_the_field_may_not_disagree() {
+fn host_header_must_match_absolute_target() {
     use HeadError::*;
     for (target, field, expected) in [
         ("http://A.b", "Host: a.B:80\r\n", Ok("A.b")),
@@ -258,43 +258,43 @@ fn the_host_of_an_absolute_target_counts_and_the_field_may_not_disagree() {
     ] {
         let bytes = format!("GET {target}/ HTTP/1.1\r\n{field}\r\n");
         match expected {
-            Ok(host) => read(bytes, |head| assert_eq!(head.host, host)),
-            Err(error) => refused(bytes, error),
+            Ok(host) => assert_parses(bytes, |head| assert_eq!(head.host, host)),
+            Err(error) => assert_rejects(bytes, error),
         }
     }
 }
 
 #[test]
-fn the_body_and_the_connection_go_by_the_fields() {
-    read(get("Transfer-Encoding: Chunked\r\nConnection: x,close\r\n"), |head| {
+fn derives_framing_and_keep_alive_from_headers() {
+    assert_parses(get_request("Transfer-Encoding: Chunked\r\nConnection: x,close\r\n"), |head| {
         assert_eq!((head.body, head.keep_alive), (Framing::Chunked, false));
     });
-    read("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n", |head| assert!(head.keep_alive));
-    read("GET / HTTP/1.0\r\n\r\n", |head| assert!(!head.keep_alive));
-    refused("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", HeadError::CodingInHttp10);
+    assert_parses("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n", |head| assert!(head.keep_alive));
+    assert_parses("GET / HTTP/1.0\r\n\r\n", |head| assert!(!head.keep_alive));
+    assert_rejects("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", HeadError::CodingInHttp10);
     let both = "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n";
-    refused(get(both), HeadError::LengthAndCoding);
-    refused(get("Content-Length: 5\r\nContent-Length: 5\r\n"), HeadError::ContentLengthRepeated);
-    refused(get("Transfer-Encoding: gzip, chunked\r\n"), HeadError::CodingNotSupported);
+    assert_rejects(get_request(both), HeadError::LengthAndCoding);
+    assert_rejects(get_request("Content-Length: 5\r\nContent-Length: 5\r\n"), HeadError::ContentLengthRepeated);
+    assert_rejects(get_request("Transfer-Encoding: gzip, chunked\r\n"), HeadError::CodingNotSupported);
 }
 
 #[test]
-fn a_client_waits_for_a_100_only_with_a_body_and_in_http11() {
+fn expect_header_applies_only_to_http11() {
     let expects = |head: RequestHead<'_>| head.expects_continue;
-    assert!(read(get("Expect: 100-Continue\r\nContent-Length: 5\r\n"), expects));
-    assert!(read(get("Expect: , 100-continue\r\nTransfer-Encoding: chunked\r\n"), expects));
-    assert!(read(get("Expect: 100-continue\r\n"), expects));
-    assert!(!read(get("Expect:\r\nContent-Length: 5\r\n"), expects));
-    refused(get("Expect: 200-ok\r\nContent-Length: 5\r\n"), HeadError::Expectation);
-    refused(get("Expect: 100-continue\r\nExpect: x\r\n"), HeadError::Expectation);
+    assert!(assert_parses(get_request("Expect: 100-Continue\r\nContent-Length: 5\r\n"), expects));
+    assert!(assert_parses(get_request("Expect: , 100-continue\r\nTransfer-Encoding: chunked\r\n"), expects));
+    assert!(assert_parses(get_request("Expect: 100-continue\r\n"), expects));
+    assert!(!assert_parses(get_request("Expect:\r\nContent-Length: 5\r\n"), expects));
+    assert_rejects(get_request("Expect: 200-ok\r\nContent-Length: 5\r\n"), HeadError::Expectation);
+    assert_rejects(get_request("Expect: 100-continue\r\nExpect: x\r\n"), HeadError::Expectation);
     // HTTP/1.0 has no expectations, so the header is ignored.
-    assert!(!read("POST / HTTP/1.0\r\nExpect: x\r\nContent-Length: 5\r\n\r\n", expects));
+    assert!(!assert_parses("POST / HTTP/1.0\r\nExpect: x\r\nContent-Length: 5\r\n\r\n", expects));
     let http10 = "POST / HTTP/1.0\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n";
-    assert!(!read(http10, expects));
+    assert!(!assert_parses(http10, expects));
 }
 
 #[test]
-fn an_upgrade_is_offered_if_connection_names_it_and_it_is_not_to_http() {
+fn upgrade_requires_connection_option_and_non_http_protocol() {
     for (fields, expected) in [
         ("Connection: Upgrade\r\nUpgrade: websocket\r\n", Some("websocket")),
         (
@@ -310,80 +310,80 @@ fn an_upgrade_is_offered_if_connection_names_it_and_it_is_not_to_http() {
         ("Upgrade: websocket\r\n", None),
         ("Connection: close\r\nUpgrade: websocket\r\n", None),
     ] {
-        read(get(fields), |head| {
+        assert_parses(get_request(fields), |head| {
             assert_eq!(head.upgrade, expected.map(str::as_bytes), "{fields:?}");
         });
     }
     let http10 = "GET / HTTP/1.0\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
-    read(http10, |head| assert_eq!(head.upgrade, None));
+    assert_parses(http10, |head| assert_eq!(head.upgrade, None));
 }
 
 #[test]
-fn limits_hold_to_the_byte_and_however_much_has_come() {
+fn limits_are_exact_for_partial_and_complete_input() {
     let limits = HeadLimits { head: 200, target: 50 };
-    let read = |bytes: &str| {
-        let whole = parse_request(bytes.as_bytes(), &mut FieldSpace::new(), &limits)
+    let parse = |bytes: &str| {
+        let full_result = parse_request(bytes.as_bytes(), &mut FieldStorage::new(), &limits)
             .map(|head| head.is_some());
         for cut in 0..bytes.len() {
-            match parse_request(&bytes.as_bytes()[..cut], &mut FieldSpace::new(), &limits) {
+            match parse_request(&bytes.as_bytes()[..cut], &mut FieldStorage::new(), &limits) {
                 Ok(None) => {}
-                early => assert_eq!(early.map(|head| head.is_some()), whole, "cut at {cut}"),
+                prefix_result => assert_eq!(prefix_result.map(|head| head.is_some()), full_result, "cut at {cut}"),
             }
         }
-        whole
+        full_result
     };
     let target = |length: usize, rest: &str| format!("GET /{}{rest}", "x".repeat(length - 1));
-    assert_eq!(read(&target(50, " HTTP/1.1\r\nHost: a\r\n\r\n")), Ok(true));
+    assert_eq!(parse(&target(50, " HTTP/1.1\r\nHost: a\r\n\r\n")), Ok(true));
     for rest in
         [" HTTP/1.1\r\nHost: a\r\n\r\n", "", "\0", "#", " HTTP/2.0\r\n", " HTTP/1.1\r\n:\r\n"]
     {
-        assert_eq!(read(&target(51, rest)), Err(HeadError::TargetTooLong), "{rest:?}");
+        assert_eq!(parse(&target(51, rest)), Err(HeadError::TargetTooLong), "{rest:?}");
     }
-    assert_eq!(read(&target(50, "\0")), Err(HeadError::Target));
-    // A proxy may have written the space behind each colon.
-    let head = |length: usize| get(&format!("A: {}\r\n", "x".repeat(length - 32)));
-    assert_eq!((head(202).len(), read(&head(202))), (202, Ok(true)));
-    assert_eq!(read(&head(203)), Err(HeadError::HeadTooLarge));
-    assert_eq!(read(&head(203).replace("\r\n\r\n", "\0")), Err(HeadError::FieldValue));
-    let by_proxies = format!("X-Forwarded-For: {}\r\n\r\n", "1.2.3.4,".repeat(99));
-    assert_eq!(read(&head(202).replace("\r\n\r\n", &format!("\r\n{by_proxies}"))), Ok(true));
-    let most = limits.most();
-    assert_eq!(read(&format!("{}\0", "x".repeat(most))), Err(HeadError::HeadTooLarge));
-    read_fields(100, true);
-    read_fields(101, false);
+    assert_eq!(parse(&target(50, "\0")), Err(HeadError::Target));
+    // A proxy may have written the space after each colon.
+    let head = |length: usize| get_request(&format!("A: {}\r\n", "x".repeat(length - 32)));
+    assert_eq!((head(202).len(), parse(&head(202))), (202, Ok(true)));
+    assert_eq!(parse(&head(203)), Err(HeadError::HeadTooLarge));
+    assert_eq!(parse(&head(203).replace("\r\n\r\n", "\0")), Err(HeadError::FieldValue));
+    let proxy_fields = format!("X-Forwarded-For: {}\r\n\r\n", "1.2.3.4,".repeat(99));
+    assert_eq!(parse(&head(202).replace("\r\n\r\n", &format!("\r\n{proxy_fields}"))), Ok(true));
+    let max_len = limits.max_read_len();
+    assert_eq!(parse(&format!("{}\0", "x".repeat(max_len))), Err(HeadError::HeadTooLarge));
+    assert_field_limit(100, true);
+    assert_field_limit(101, false);
 }
 
 /// Parses a head with `count` client fields, plus fields added by proxies.
-fn read_fields(count: usize, taken: bool) {
+fn assert_field_limit(count: usize, is_accepted: bool) {
     for added in [0, 3, 28] {
-        let by_proxies = "X-Forwarded-For: 1.2.3.4\r\n".repeat(added);
-        let bytes = get(&(by_proxies + &"a: b\r\n".repeat(count - 1)));
-        match taken {
-            true => read(bytes, |head| assert_eq!(head.fields.len(), count + added)),
-            false => refused(bytes, HeadError::TooManyFields),
+        let proxy_fields = "X-Forwarded-For: 1.2.3.4\r\n".repeat(added);
+        let bytes = get_request(&(proxy_fields + &"a: b\r\n".repeat(count - 1)));
+        match is_accepted {
+            true => assert_parses(bytes, |head| assert_eq!(head.fields.len(), count + added)),
+            false => assert_rejects(bytes, HeadError::TooManyFields),
         }
     }
 }
 
 #[test]
-fn a_head_in_single_bytes_is_read_about_once_per_line() {
+fn head_sent_bytewise_is_parsed_once_per_line() {
     let limits = HeadLimits::default();
-    let bytes = get(&format!("a:{}\r\n", "b".repeat(300)).repeat(99));
-    let whole = bytes.len();
-    let mut times = 0;
+    let bytes = get_request(&format!("a:{}\r\n", "b".repeat(300)).repeat(99));
+    let full_len = bytes.len();
+    let mut parse_count = 0;
     for length in 1..=bytes.len() {
         let bytes = &bytes.as_bytes()[..length];
-        if super::super::head::worth_reading(bytes, length - 1, &limits) {
-            times += 1;
-            with(bytes, |head| assert_eq!(head.unwrap().is_some(), length == whole, "{length}"));
+        if super::super::head::should_reparse(bytes, length - 1, &limits) {
+            parse_count += 1;
+            with_parsed(bytes, |head| assert_eq!(head.unwrap().is_some(), length == full_len, "{length}"));
         }
     }
-    assert_eq!(times, 102);
+    assert_eq!(parse_count, 102);
 }
 
 /// A valid head and its expected contents.
 #[derive(Clone, Debug)]
-struct Written {
+struct GeneratedHead {
     method: String,
     path: String,
     query: Option<String>,
@@ -391,7 +391,7 @@ struct Written {
     spaces: (String, String),
 }
 
-impl Written {
+impl GeneratedHead {
     fn bytes(&self) -> Vec<u8> {
         let query = self.query.as_ref().map(|query| format!("?{query}")).unwrap_or_default();
         let mut bytes = format!("{} {}{query} HTTP/1.1\r\n", self.method, self.path).into_bytes();
@@ -404,7 +404,7 @@ impl Written {
     }
 }
 
-fn heads() -> impl Strategy<Value = Written> {
+fn heads() -> impl Strategy<Value = GeneratedHead> {
     let value = vec(prop_oneof![Just(b' '), Just(b'\t'), 0x21..=0x7e_u8, 0x80..=0xff_u8], 0..50)
         .prop_map(|value| value.trim_ascii().to_vec());
     // The prefix avoids names with special meaning.
@@ -418,10 +418,10 @@ fn heads() -> impl Strategy<Value = Written> {
         any::<prop::sample::Index>(),
         ("[ \t]{0,3}", "[ \t]{0,3}"),
     )
-        .prop_filter("CONNECT is refused", |(method, ..)| method != "CONNECT")
-        .prop_map(|(method, path, query, mut fields, place, spaces)| {
-            fields.insert(place.index(fields.len() + 1), ("Host".into(), b"a.b:1".to_vec()));
-            Written { method, path, query, fields, spaces }
+        .prop_filter("CONNECT is rejected", |(method, ..)| method != "CONNECT")
+        .prop_map(|(method, path, query, mut fields, host_index, spaces)| {
+            fields.insert(host_index.index(fields.len() + 1), ("Host".into(), b"a.b:1".to_vec()));
+            GeneratedHead { method, path, query, fields, spaces }
         })
 }
 
@@ -438,8 +438,8 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn what_was_written_is_what_is_read(written in heads()) {
-        read(written.bytes(), |head| {
+    fn generated_head_round_trips(written in heads()) {
+        assert_parses(written.bytes(), |head| {
             assert_eq!((head.method, head.path), (&*written.method, &*written.path));
             assert_eq!((head.query, head.host), (written.query.as_deref(), "a.b:1"));
             let fields = head.fields.iter();
@@ -449,24 +449,24 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_head_is_never_read_in_two_ways(
+    fn corrupted_head_parses_consistently_at_any_split(
         written in heads(),
-        at in any::<prop::sample::Index>(),
+        index in any::<prop::sample::Index>(),
         byte in prop::sample::select(&b"\r\n :\0/#?@,\t"[..]),
         insert in any::<bool>(),
     ) {
         let mut bytes = written.bytes();
-        let at = at.index(bytes.len());
-        if insert { bytes.insert(at, byte) } else { bytes[at] = byte }
-        let length = |bytes: &[u8]| with(bytes, |head| head.map(|head| head.map(|h| h.length)));
-        let whole = length(&bytes);
+        let index = index.index(bytes.len());
+        if insert { bytes.insert(index, byte) } else { bytes[index] = byte }
+        let length = |bytes: &[u8]| with_parsed(bytes, |head| head.map(|head| head.map(|h| h.length)));
+        let full_result = length(&bytes);
         for cut in 0..bytes.len() {
             match length(&bytes[..cut]) {
-                Ok(None) => prop_assert!(!matches!(whole, Ok(Some(length)) if length <= cut)),
-                early => prop_assert_eq!(early, whole, "cut at {}", cut),
+                Ok(None) => prop_assert!(!matches!(full_result, Ok(Some(length)) if length <= cut)),
+                prefix_result => prop_assert_eq!(prefix_result, full_result, "cut at {}", cut),
             }
         }
-        if let Ok(Some(length)) = whole {
+        if let Ok(Some(length)) = full_result {
             let mut lines = bytes[..length].split_inclusive(|byte| *byte == b'\n');
             prop_assert!(lines.all(|line| line.ends_with(b"\r\n")));
         }

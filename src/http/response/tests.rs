@@ -1,32 +1,32 @@
 use super::super::message::Framing;
 use super::*;
 
-fn with<T>(
+fn with_parsed<T>(
     bytes: &[u8],
     method: &str,
-    look: impl FnOnce(Result<Option<ResponseHead<'_>>, HeadError>) -> T,
+    inspect: impl FnOnce(Result<Option<ResponseHead<'_>>, HeadError>) -> T,
 ) -> T {
-    look(parse_response(bytes, &mut FieldSpace::new(), &HeadLimits::default(), method))
+    inspect(parse_response(bytes, &mut FieldStorage::new(), &HeadLimits::default(), method))
 }
 
 #[track_caller]
-fn refused(bytes: &[u8], error: HeadError) {
+fn assert_rejects(bytes: &[u8], error: HeadError) {
     let text = String::from_utf8_lossy(bytes);
-    with(bytes, "GET", |head| assert_eq!(head.map(|_| ()), Err(error), "{text:?}"));
+    with_parsed(bytes, "GET", |head| assert_eq!(head.map(|_| ()), Err(error), "{text:?}"));
     for cut in 0..bytes.len() {
-        with(&bytes[..cut], "GET", |head| match head {
+        with_parsed(&bytes[..cut], "GET", |head| match head {
             Ok(None) => {}
             Ok(Some(head)) => panic!("{head:?} of {text:?} cut at {cut}"),
-            Err(early) => assert_eq!(early, error, "{text:?} cut at {cut}"),
+            Err(prefix_error) => assert_eq!(prefix_error, error, "{text:?} cut at {cut}"),
         });
     }
 }
 
 #[test]
-fn an_answer_is_read_as_it_was_written() {
+fn parses_response_verbatim() {
     let bytes =
         b"HTTP/1.1 404 Not Found\r\nContent-Length:  5 \r\nX-Empty:\r\nX: \xe4\r\n\r\nhello";
-    with(bytes, "GET", |head| {
+    with_parsed(bytes, "GET", |head| {
         let head = head.unwrap().unwrap();
         assert_eq!((head.status, head.reason, head.version), (404, "Not Found", Version::Http11));
         assert_eq!((head.body, head.keep_alive), (Framing::Length(5), true));
@@ -35,14 +35,14 @@ fn an_answer_is_read_as_it_was_written() {
         assert_eq!(fields, [("Content-Length", &b"5"[..]), ("X-Empty", b""), ("X", b"\xe4")]);
     });
     for cut in 0..bytes.len() - 5 {
-        with(&bytes[..cut], "GET", |head| assert!(matches!(head, Ok(None)), "cut at {cut}"));
+        with_parsed(&bytes[..cut], "GET", |head| assert!(matches!(head, Ok(None)), "cut at {cut}"));
     }
 }
 
 #[test]
-fn the_reason_may_be_missing() {
+fn reason_phrase_is_optional() {
     for line in ["HTTP/1.1 200", "HTTP/1.1 200 ", "HTTP/1.0 200 \u{e4}"] {
-        with(format!("{line}\r\n\r\n").as_bytes(), "GET", |head| {
+        with_parsed(format!("{line}\r\n\r\n").as_bytes(), "GET", |head| {
             let head = head.unwrap().unwrap();
             assert_eq!((head.status, head.reason), (200, ""), "{line:?}");
         });
@@ -50,15 +50,15 @@ fn the_reason_may_be_missing() {
 }
 
 #[test]
-fn white_space_before_a_colon_is_removed() {
-    with(b"HTTP/1.1 200 OK\r\nTransfer-Encoding : chunked\r\n\r\n", "GET", |head| {
+fn removes_whitespace_before_colon() {
+    with_parsed(b"HTTP/1.1 200 OK\r\nTransfer-Encoding : chunked\r\n\r\n", "GET", |head| {
         let head = head.unwrap().unwrap();
         assert_eq!((head.fields[0].name, head.body), ("Transfer-Encoding", Framing::Chunked));
     });
 }
 
 #[test]
-fn the_connection_is_kept_by_version_options_and_framing() {
+fn keep_alive_depends_on_version_options_and_framing() {
     for (start, keep_alive) in [
         ("HTTP/1.1 200 OK\r\nContent-Length: 5", true),
         ("HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: x\r\nconnection: y, Close", false),
@@ -70,15 +70,15 @@ fn the_connection_is_kept_by_version_options_and_framing() {
         ("HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked", false),
         ("HTTP/1.1 103 Early Hints\r\nLink: </a>", true),
     ] {
-        with(format!("{start}\r\n\r\n").as_bytes(), "GET", |head| {
+        with_parsed(format!("{start}\r\n\r\n").as_bytes(), "GET", |head| {
             assert_eq!(head.unwrap().unwrap().keep_alive, keep_alive, "{start:?}");
         });
     }
 }
 
 #[test]
-fn a_connection_rests_a_second_less_than_its_backend_says() {
-    for (field, rest) in [
+fn max_idle_is_keep_alive_timeout_minus_one_second() {
+    for (field, max_idle_secs) in [
         ("Keep-Alive: timeout=5, max=100", 4),
         ("keep-alive: max=9, Timeout = 2", 1),
         ("Keep-Alive: timeout=0", 0),
@@ -86,22 +86,22 @@ fn a_connection_rests_a_second_less_than_its_backend_says() {
         ("Keep-Alive: 5", u8::MAX),
         ("Keep-Aliv_: timeout=5", u8::MAX),
     ] {
-        with(format!("HTTP/1.1 204 X\r\n{field}\r\n\r\n").as_bytes(), "GET", |head| {
-            assert_eq!(head.unwrap().unwrap().rest, rest, "{field}");
+        with_parsed(format!("HTTP/1.1 204 X\r\n{field}\r\n\r\n").as_bytes(), "GET", |head| {
+            assert_eq!(head.unwrap().unwrap().max_idle_secs, max_idle_secs, "{field}");
         });
     }
 }
 
 #[test]
-fn an_answer_to_head_has_no_body() {
-    with(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", "HEAD", |head| {
+fn head_response_has_no_body() {
+    with_parsed(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", "HEAD", |head| {
         let head = head.unwrap().unwrap();
         assert_eq!((head.body, head.keep_alive), (Framing::None, true));
     });
 }
 
 #[test]
-fn what_is_no_answer_is_refused() {
+fn rejects_malformed_responses() {
     use HeadError::*;
     for (bytes, error) in [
         ("\r\nHTTP/1.1 200 OK\r\n\r\n", Status),
@@ -132,12 +132,12 @@ fn what_is_no_answer_is_refused() {
         ),
         ("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n", CodingInHttp10),
     ] {
-        refused(bytes.as_bytes(), error);
+        assert_rejects(bytes.as_bytes(), error);
     }
 }
 
 #[test]
-fn a_field_over_several_lines_becomes_one() {
+fn unfolds_obsolete_line_folding() {
     for (head, unfolded) in [
         (
             "HTTP/1.1 200 OK\r\nA: b;\n   c;\n\td\r\nE: f\r\n\r\n\n x",
@@ -159,16 +159,16 @@ fn a_field_over_several_lines_becomes_one() {
 }
 
 #[test]
-fn a_head_that_is_too_large_is_refused_as_soon_as_it_is() {
+fn rejects_oversized_head_before_it_is_complete() {
     let fields = |count| format!("HTTP/1.1 200 OK\r\n{}\r\n", "a: b\r\n".repeat(count));
-    with(fields(100).as_bytes(), "GET", |head| assert!(matches!(head, Ok(Some(_)))));
-    refused(fields(101).as_bytes(), HeadError::TooManyFields);
+    with_parsed(fields(100).as_bytes(), "GET", |head| assert!(matches!(head, Ok(Some(_)))));
+    assert_rejects(fields(101).as_bytes(), HeadError::TooManyFields);
     let long = |length: usize| format!("HTTP/1.1 200 OK\r\na: {}\r\n\r\n", "x".repeat(length - 24));
-    with(long(32 * 1024 + 1).as_bytes(), "GET", |head| assert!(matches!(head, Ok(Some(_)))));
+    with_parsed(long(32 * 1024 + 1).as_bytes(), "GET", |head| assert!(matches!(head, Ok(Some(_)))));
     // A proxy may have written the space, and may add some fields.
     let larger = long(40 * 1024);
     for bytes in [&*long(32 * 1024 + 2), &larger, &larger[..34 * 1024]] {
-        with(bytes.as_bytes(), "GET", |head| {
+        with_parsed(bytes.as_bytes(), "GET", |head| {
             assert_eq!(head.map(|_| ()), Err(HeadError::HeadTooLarge));
         });
     }

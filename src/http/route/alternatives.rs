@@ -10,8 +10,8 @@ use super::super::client::{Origin, forwarded_hosts};
 use super::super::edits::Edits;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides;
-use super::super::path::{Reading, comparable, normalize, readings};
-use super::host::{MAX_HOST, RequestHost, split_port};
+use super::super::path::{Interpretation, to_comparable, normalize, interpretations};
+use super::host::{MAX_HOST_LEN, RequestHost, split_port};
 use super::rank::{HostRank, Rank};
 use super::table::Conditions;
 use super::{MatchPlan, PathPattern, Router};
@@ -25,7 +25,7 @@ const MAX_OVERRIDES: usize = 16;
 
 const COMMON_METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
-/// What another interpretation of a request selects.
+/// The routing result for another interpretation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alternative {
     /// The route with this index.
@@ -39,15 +39,15 @@ pub enum Alternative {
 
 /// A routed request.
 #[derive(Clone, Copy)]
-pub struct Routed<'a> {
+pub struct RoutedRequest<'a> {
     /// The head, with the fields that routing saw.
     pub head: &'a RequestHead<'a>,
     /// Where the request comes from.
     pub origin: &'a Origin<'a>,
     /// The normal form of its path.
-    pub normal: &'a str,
-    /// The readings of the path that is forwarded.
-    pub readings: &'a [Reading],
+    pub normalized_path: &'a str,
+    /// The interpretations of the path that is forwarded.
+    pub interpretations: &'a [Interpretation],
     /// The header edits of its route. An override header that they remove has no effect.
     pub edits: &'a Edits,
 }
@@ -56,7 +56,7 @@ pub struct Routed<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Alternatives {
     /// The same routes with lowercase paths. `None` if no route is protected.
-    caseless: Option<Router>,
+    case_insensitive: Option<Router>,
     /// The methods that an override can select. Empty if no route matches on the method.
     methods: Vec<String>,
     has_uppercase_pattern: bool,
@@ -68,13 +68,13 @@ pub struct Alternatives {
 /// A path to look up.
 struct Candidate<'a> {
     path: Cow<'a, str>,
-    /// What it means if no route matches. `None` for a path from an override header, which counts
+    /// The result if no route matches. `None` for a path from an override header, which counts
     /// only for routes that name a path, because front proxies also set those headers.
     unrouted: Option<Alternative>,
 }
 
 impl Alternatives {
-    /// Prepares for the routes that [`Router::of_routes`] compiles. Unless a route `is_protected`,
+    /// Prepares for the routes that [`Router::from_indexed`] compiles. Unless a route `is_protected`,
     /// only interpretations that can select no route at all are examined.
     pub fn new(plans: &[(usize, MatchPlan)], is_protected: bool) -> Self {
         let all = || plans.iter().map(|(_, plan)| plan);
@@ -87,14 +87,14 @@ impl Alternatives {
         if !is_protected || plans.is_empty() {
             return Self { methods, ..Self::default() };
         }
-        let caseless = plans.iter().map(|(index, plan)| {
-            (*index, MatchPlan { path: plan.path.caseless(), ..plan.clone() })
+        let case_insensitive = plans.iter().map(|(index, plan)| {
+            (*index, MatchPlan { path: plan.path.to_case_insensitive(), ..plan.clone() })
         });
         let ends_in_slash = |plan: &MatchPlan| matches!(&plan.path, PathPattern::Exact(path) if path.len() > 1 && path.ends_with('/'));
         Self {
-            caseless: Router::of_routes(caseless).ok(),
+            case_insensitive: Router::from_indexed(case_insensitive).ok(),
             methods,
-            has_uppercase_pattern: all().any(|plan| has_uppercase(plan.path.signed().1)),
+            has_uppercase_pattern: all().any(|plan| has_uppercase(plan.path.modifier_and_text().1)),
             has_exact_path_with_slash: all().any(ends_in_slash),
             has_host: all().any(|plan| plan.host.is_some()),
             has_port: all().any(|plan| plan.host.as_ref().is_some_and(|host| host.port.is_some())),
@@ -103,8 +103,8 @@ impl Alternatives {
 
     /// The distinct alternatives of `request`, which may include its own route. Returns `None` if
     /// it has too many interpretations to examine.
-    pub fn find(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<Alternative>> {
-        let Routed { head, normal, edits, .. } = *request;
+    pub fn find(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<Alternative>> {
+        let RoutedRequest { head, normalized_path, edits, .. } = *request;
         let is_removed =
             |field: &Field<'_>| edits.replaces(field.name) && overrides::is_override(field.name);
         let mut fields = Cow::Borrowed(head.fields);
@@ -115,11 +115,11 @@ impl Alternatives {
         let hosts = self.other_hosts(router, request)?;
         let paths = self.other_paths(request, &fields)?;
         let mut found = Vec::new();
-        if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.is_strict(request) {
+        if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.has_only_strict_match(request) {
             return Some(found);
         }
-        let own = Candidate { path: comparable(normal), unrouted: Some(Alternative::Unrouted) };
-        let paths = || [&own].into_iter().chain(&paths);
+        let original = Candidate { path: to_comparable(normalized_path), unrouted: Some(Alternative::Unrouted) };
+        let paths = || [&original].into_iter().chain(&paths);
         let bytes: usize = paths().map(|path| path.path.len() + LOOKUP_OVERHEAD).sum();
         if bytes * (methods.len() + 1) * (hosts.len() + 1) > MAX_LOOKUP_BYTES {
             return None;
@@ -130,8 +130,8 @@ impl Alternatives {
                 for Candidate { path, unrouted } in paths() {
                     self.visit(router, &head, path, |route| {
                         let alternative = match route {
-                            Some(route) if host.is_some() && !route.rank.names_host() => None,
-                            Some(route) if unrouted.is_none() && !route.rank.names_path() => None,
+                            Some(route) if host.is_some() && !route.rank.has_host() => None,
+                            Some(route) if unrouted.is_none() && !route.rank.has_path() => None,
                             Some(route) => Some(Alternative::Route(route.index)),
                             None => unrouted.filter(|_| host.is_none()),
                         };
@@ -145,9 +145,9 @@ impl Alternatives {
     }
 
     /// Whether [`Self::visit`] would find only the request's own route.
-    fn is_strict(&self, request: &Routed<'_>) -> bool {
-        let path = request.normal;
-        self.caseless.is_none()
+    fn has_only_strict_match(&self, request: &RoutedRequest<'_>) -> bool {
+        let path = request.normalized_path;
+        self.case_insensitive.is_none()
             || !(self.has_uppercase_pattern
                 || self.has_exact_path_with_slash
                 || has_uppercase(path)
@@ -167,19 +167,19 @@ impl Alternatives {
     ) {
         let strict = router.select(head, path);
         report(strict);
-        let Some(caseless) = &self.caseless else { return };
+        let Some(case_insensitive) = &self.case_insensitive else { return };
         let rank = strict.map(|route| route.rank);
-        let mut look_up = |router: &Router, path: &str, counts: fn(Rank) -> bool| {
+        let mut look_up = |router: &Router, path: &str, is_relevant: fn(Rank) -> bool| {
             let get = RequestHead { method: "GET", ..*head };
             let as_get = (head.method == "HEAD").then(|| router.search(&get, path)).flatten();
             for route in router.select(head, path).into_iter().chain(as_get) {
-                if Some(route.rank) > rank && counts(route.rank) {
+                if Some(route.rank) > rank && is_relevant(route.rank) {
                     report(Some(route));
                 }
             }
         };
         let lowercase = (self.has_uppercase_pattern || has_uppercase(path))
-            .then(|| (caseless, path.to_ascii_lowercase()));
+            .then(|| (case_insensitive, path.to_ascii_lowercase()));
         let lowercase = lowercase.as_ref().map(|(router, path)| (*router, path.as_str()));
         // For other methods, this lookup would only repeat the strict one.
         if head.method == "HEAD" {
@@ -207,10 +207,10 @@ impl Alternatives {
         if self.methods.is_empty() {
             return found;
         }
-        let own = Cow::Borrowed(head.method.as_bytes());
-        for named in [own].into_iter().chain(overrides::methods(head)) {
+        let original = Cow::Borrowed(head.method.as_bytes());
+        for requested in [original].into_iter().chain(overrides::methods(head)) {
             for method in self.methods.iter().map(String::as_str) {
-                if method.as_bytes().eq_ignore_ascii_case(&named)
+                if method.as_bytes().eq_ignore_ascii_case(&requested)
                     && method != head.method
                     && !found.contains(&method)
                 {
@@ -223,8 +223,8 @@ impl Alternatives {
 
     /// The host with the ports that routes name, because backends select a site by name alone, and
     /// the hosts that a trusted proxy passes on in `X-Forwarded-Host` or `Forwarded`.
-    fn other_hosts(&self, router: &Router, request: &Routed<'_>) -> Option<Vec<String>> {
-        let Routed { head, origin, normal, .. } = *request;
+    fn other_hosts(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<String>> {
+        let RoutedRequest { head, origin, normalized_path, .. } = *request;
         let mut hosts = Vec::new();
         if self.has_host && origin.trusted {
             let others = forwarded_hosts(head.fields).filter(|host| *host != head.host);
@@ -233,17 +233,17 @@ impl Alternatives {
                 return None;
             }
         }
-        let mut buffer = [0; MAX_HOST];
+        let mut buffer = [0; MAX_HOST_LEN];
         if self.has_port
-            && let Some(host) = RequestHost::read(head.host, &mut buffer)
+            && let Some(host) = RequestHost::parse(head.host, &mut buffer)
             // A request that names the port it arrived on belongs to the routes of that port.
-            && !host.has_port(Some(origin.connection.port))
+            && !host.matches_port(Some(origin.connection.port))
         {
-            let own = router.select(head, &comparable(normal));
-            let own = own.map_or(HostRank::Any, |route| route.rank.host());
-            let ports = router.ports(host).filter(|(_, port)| !host.has_port(Some(*port)));
+            let selected = router.select(head, &to_comparable(normalized_path));
+            let selected_rank = selected.map_or(HostRank::Any, |route| route.rank.host());
+            let ports = router.ports(host).filter(|(_, port)| !host.matches_port(Some(*port)));
             // Routes with the same host pattern and different ports are distinct on purpose.
-            let ports = ports.filter(|(rank, port)| *rank > own || *port == origin.connection.port);
+            let ports = ports.filter(|(rank, port)| *rank > selected_rank || *port == origin.connection.port);
             hosts.extend(ports.map(|(_, port)| format!("{}:{port}", split_port(head.host).0)));
         }
         Some(hosts)
@@ -251,28 +251,28 @@ impl Alternatives {
 
     fn other_paths<'a>(
         &self,
-        request: &Routed<'a>,
+        request: &RoutedRequest<'a>,
         fields: &[Field<'_>],
     ) -> Option<Vec<Candidate<'a>>> {
         let mut paths = Vec::new();
-        for reading in request.readings.iter().filter(|reading| reading.path != request.normal) {
-            let unrouted = match reading.keeps_dot_segments {
+        for interpretation in request.interpretations.iter().filter(|interpretation| interpretation.path != request.normalized_path) {
+            let unrouted = match interpretation.keeps_dot_segments {
                 true => Alternative::UnroutedDots,
                 false => Alternative::Unrouted,
             };
-            paths.push(Candidate { path: comparable(&reading.path), unrouted: Some(unrouted) });
+            paths.push(Candidate { path: to_comparable(&interpretation.path), unrouted: Some(unrouted) });
         }
-        if self.caseless.is_none() {
+        if self.case_insensitive.is_none() {
             return Some(paths);
         }
-        for (count, named) in overrides::paths(fields).enumerate() {
+        for (count, override_path) in overrides::paths(fields).enumerate() {
             if count == MAX_OVERRIDES {
                 return None;
             }
-            let named = overrides::escape_stray_percent(named);
-            let others = readings(&named, None)?.into_iter().map(|reading| reading.path);
-            for path in others.chain([normalize(&named).ok()?.into_owned()]) {
-                let path = Cow::Owned(comparable(&path).into_owned());
+            let override_path = overrides::escape_stray_percent(override_path);
+            let others = interpretations(&override_path, None)?.into_iter().map(|interpretation| interpretation.path);
+            for path in others.chain([normalize(&override_path).ok()?.into_owned()]) {
+                let path = Cow::Owned(to_comparable(&path).into_owned());
                 paths.push(Candidate { path, unrouted: None });
             }
         }

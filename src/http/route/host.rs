@@ -5,7 +5,7 @@ use std::io::Write;
 use std::net::Ipv6Addr;
 
 /// Maximum length of a host name (RFC 1035).
-pub(super) const MAX_HOST: usize = 253;
+pub(super) const MAX_HOST_LEN: usize = 253;
 
 /// The host of a route: `example.com`, `*.example.com` or `[::1]`, each with an optional port.
 ///
@@ -22,22 +22,22 @@ pub struct HostPattern {
 
 /// Why a host pattern is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HostFault {
+pub enum HostPatternError {
     /// A URL instead of a host: `https://example.com`, `example.com/api`.
     #[error("`{0}` is not just a host: omit the scheme, and put the path in `path_prefix`")]
     Url(String),
     /// A misplaced wildcard: `*`, `api.*`, `*api.example.com`.
     #[error("`{0}`: `*` can only replace whole labels at the start, as in `*.example.com`")]
-    Star(String),
+    MisplacedWildcard(String),
     /// An invalid port: `example.com:http`.
     #[error("`{0}` has an invalid port: use a number from 1 to 65535")]
-    Port(String),
+    InvalidPort(String),
     /// A non-ASCII name such as `bücher.example`, which browsers never send.
     #[error("`{0}` is not ASCII: write the name as browsers send it, in the form `xn--…`")]
     NotAscii(String),
     /// An empty label or an invalid character.
     #[error("`{0}` is not a valid host name")]
-    Name(String),
+    InvalidName(String),
 }
 
 impl HostPattern {
@@ -45,10 +45,10 @@ impl HostPattern {
     ///
     /// # Errors
     /// No request could have this host.
-    pub fn parse(text: &str) -> Result<Self, HostFault> {
-        let written = || text.to_owned();
+    pub fn parse(text: &str) -> Result<Self, HostPatternError> {
+        let owned_text = || text.to_owned();
         if text.contains('/') {
-            return Err(HostFault::Url(written()));
+            return Err(HostPatternError::Url(owned_text()));
         }
         if let Ok(address) = text.parse::<Ipv6Addr>() {
             return Ok(HostPattern { name: format!("[{address}]"), wildcard: false, port: None });
@@ -57,22 +57,22 @@ impl HostPattern {
         let port = match port.map(str::parse) {
             None => None,
             Some(Ok(port)) if port != 0 => Some(port),
-            Some(_) => return Err(HostFault::Port(written())),
+            Some(_) => return Err(HostPatternError::InvalidPort(owned_text())),
         };
         let (name, wildcard) = name.strip_prefix("*.").map_or((name, false), |name| (name, true));
         let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
         if name.contains('*') {
-            return Err(HostFault::Star(written()));
+            return Err(HostPatternError::MisplacedWildcard(owned_text()));
         }
         if !name.is_ascii() {
-            return Err(HostFault::NotAscii(written()));
+            return Err(HostPatternError::NotAscii(owned_text()));
         }
-        let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        let is_label = |label: &str| !label.is_empty() && label.bytes().all(known);
-        let name = match address(&name) {
+        let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        let is_label = |label: &str| !label.is_empty() && label.bytes().all(is_label_byte);
+        let name = match parse_ipv6_literal(&name) {
             Some(address) if !wildcard => format!("[{address}]"),
-            None if name.len() <= MAX_HOST && name.split('.').all(is_label) => name,
-            _ => return Err(HostFault::Name(written())),
+            None if name.len() <= MAX_HOST_LEN && name.split('.').all(is_label) => name,
+            _ => return Err(HostPatternError::InvalidName(owned_text())),
         };
         Ok(HostPattern { name, wildcard, port })
     }
@@ -96,23 +96,23 @@ pub(super) struct RequestHost<'h> {
 
 impl<'h> RequestHost<'h> {
     /// Returns `None` if the host is empty or too long.
-    pub(super) fn read(host: &'h str, buffer: &'h mut [u8; MAX_HOST]) -> Option<Self> {
+    pub(super) fn parse(host: &'h str, buffer: &'h mut [u8; MAX_HOST_LEN]) -> Option<Self> {
         let (name, port) = split_port(host);
         let port = port.filter(|port| !port.is_empty()).map(|port| port.parse().unwrap_or(0));
         let name = name.strip_suffix('.').unwrap_or(name);
-        if name.is_empty() || name.len() > MAX_HOST {
+        if name.is_empty() || name.len() > MAX_HOST_LEN {
             return None;
         }
         if !name.starts_with('[') && !name.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Some(RequestHost { name, port });
         }
         let mut rest = &mut buffer[..];
-        match address(name) {
+        match parse_ipv6_literal(name) {
             Some(address) => write!(rest, "[{address}]"),
             None => rest.write_all(name.as_bytes()),
         }
         .ok()?;
-        let length = MAX_HOST - rest.len();
+        let length = MAX_HOST_LEN - rest.len();
         buffer[..length].make_ascii_lowercase();
         let name = std::str::from_utf8(&buffer[..length]).ok()?;
         Some(RequestHost { name, port })
@@ -125,11 +125,11 @@ impl<'h> RequestHost<'h> {
 
     /// Whether the port matches `pattern`. Clients omit default ports, so a missing port matches
     /// both 80 and 443.
-    pub(super) fn has_port(self, pattern: Option<u16>) -> bool {
+    pub(super) fn matches_port(self, pattern: Option<u16>) -> bool {
         match (pattern, self.port) {
             (None, _) => true,
             (Some(port), None) => matches!(port, 80 | 443),
-            (port, own) => port == own,
+            (port, request_port) => port == request_port,
         }
     }
 }
@@ -142,6 +142,6 @@ pub(in super::super) fn split_port(host: &str) -> (&str, Option<&str>) {
     }
 }
 
-fn address(name: &str) -> Option<Ipv6Addr> {
+fn parse_ipv6_literal(name: &str) -> Option<Ipv6Addr> {
     name.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
 }

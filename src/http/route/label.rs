@@ -6,7 +6,7 @@ use std::fmt::Write;
 use super::MatchPlan;
 
 /// Maximum label length, excluding the digest.
-const MAX_LABEL: usize = 64;
+const MAX_LABEL_LEN: usize = 64;
 
 impl MatchPlan {
     /// A name derived from the match: `api.example.com/apiA`, `/apiA[GET,POST]`, `=/exact`,
@@ -15,26 +15,26 @@ impl MatchPlan {
     /// Header values are omitted because they may be secret. A label for a header match, or a
     /// truncated label, ends in a digest, as in `/apiA[x-canary]#5f2a90c1`.
     pub fn label(&self) -> String {
-        let (sign, path) = self.path.signed();
+        let (modifier, path) = self.path.modifier_and_text();
         let host = self.host.as_ref().map(ToString::to_string).unwrap_or_default();
         let methods: BTreeSet<_> = self.methods.iter().map(String::as_str).collect();
         let headers: BTreeSet<_> = self.headers.iter().collect();
         let names = headers.iter().map(|(name, _)| name.as_str());
         let conditions: Vec<_> = methods.iter().copied().chain(names).collect();
 
-        let full = format!("{host}{sign}{path}");
-        let mut label: String = full.chars().take(MAX_LABEL).collect();
-        let cut = label.len() < full.len() || label.bytes().any(|byte| !byte.is_ascii_graphic());
+        let full = format!("{host}{modifier}{path}");
+        let mut label: String = full.chars().take(MAX_LABEL_LEN).collect();
+        let is_lossy = label.len() < full.len() || label.bytes().any(|byte| !byte.is_ascii_graphic());
         label = label.replace(|character: char| !character.is_ascii_graphic(), "_");
         if !conditions.is_empty() {
             let _ = write!(label, "[{}]", conditions.join(","));
         }
         // A regex can itself look like a label with conditions.
-        if cut || !headers.is_empty() || sign == "~" && !methods.is_empty() {
+        if is_lossy || !headers.is_empty() || modifier == "~" && !methods.is_empty() {
             let values: Vec<_> = headers.iter().map(|(_, values)| values.join("\0")).collect();
             let values = values.iter().map(String::as_str);
-            let all: Vec<_> = [full.as_str()].into_iter().chain(conditions).chain(values).collect();
-            let _ = write!(label, "#{:08x}", digest(&all.join("\n")));
+            let digest_input: Vec<_> = [full.as_str()].into_iter().chain(conditions).chain(values).collect();
+            let _ = write!(label, "#{:08x}", digest(&digest_input.join("\n")));
         }
         label
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::super::path::{PathFault, comparable, normalize};
+use super::super::path::{PathError, to_comparable, normalize};
 use super::HostPattern;
 
 /// Maximum compiled size of a regex. It is enough for any path, and makes `(a{999}){999}` a
@@ -12,7 +12,7 @@ use super::HostPattern;
 const MAX_REGEX_SIZE: usize = 256 << 10;
 
 /// Maximum size of a regex's per-thread DFA cache, which unusual paths could fill.
-const MAX_REGEX_STATES: usize = 64 << 10;
+const MAX_DFA_CACHE_SIZE: usize = 64 << 10;
 
 /// The `match` of a route. Omitted conditions match every request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,25 +49,25 @@ pub struct PathRegex(pub(super) Regex);
 
 /// Why a `match` is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MatchFault {
+pub enum MatchError {
     /// The path is invalid.
-    #[error("`{text}` is not a valid path: {why}")]
+    #[error("`{text}` is not a valid path: {reason}")]
     Path {
         /// As written.
         text: String,
-        /// What is wrong.
-        why: PathFault,
+        /// The cause of the error.
+        reason: PathError,
     },
     /// A path with an unsupported wildcard, such as `/api/*`.
     #[error("`{0}`: `*` is not a wildcard here; a prefix needs none, and a literal `*` is `%2A`")]
-    Star(String),
+    UnsupportedWildcard(String),
     /// The regex is invalid, or needs backtracking, like `(?=…)`.
-    #[error("`{text}` is not a valid regular expression: {why}")]
+    #[error("`{text}` is not a valid regular expression: {reason}")]
     Regex {
         /// As written.
         text: String,
-        /// What is wrong.
-        why: String,
+        /// The cause of the error.
+        reason: String,
     },
     /// The regex has a non-ASCII character, which would be percent-encoded in a normalized path.
     #[error("`{0}` is not ASCII: write the character as it is sent, for example `%C3%A9` for é")]
@@ -88,8 +88,8 @@ impl PathPattern {
     ///
     /// # Errors
     /// The path is invalid, or has a `*` that looks like a wildcard.
-    pub fn exact(text: &str) -> Result<Self, MatchFault> {
-        Ok(PathPattern::Exact(path(text)?))
+    pub fn exact(text: &str) -> Result<Self, MatchError> {
+        Ok(PathPattern::Exact(parse_path(text)?))
     }
 
     /// Matches the path and all paths below it, by whole segments: `/api` matches `/api/v1` but not
@@ -98,8 +98,8 @@ impl PathPattern {
     ///
     /// # Errors
     /// See [`PathPattern::exact`].
-    pub fn prefix(text: &str) -> Result<Self, MatchFault> {
-        let path = path(text)?;
+    pub fn prefix(text: &str) -> Result<Self, MatchError> {
+        let path = parse_path(text)?;
         Ok(match path.trim_end_matches('/') {
             "" => PathPattern::Any,
             prefix => PathPattern::Prefix(prefix.to_owned()),
@@ -111,22 +111,22 @@ impl PathPattern {
     ///
     /// # Errors
     /// The regex is invalid, too large or not ASCII.
-    pub fn regex(text: &str) -> Result<Self, MatchFault> {
+    pub fn regex(text: &str) -> Result<Self, MatchError> {
         if !text.is_ascii() {
-            return Err(MatchFault::RegexNotAscii(text.to_owned()));
+            return Err(MatchError::RegexNotAscii(text.to_owned()));
         }
         let built = regex_builder(text).build();
         built.map(|regex| PathPattern::Regex(PathRegex(regex))).map_err(|error| {
             // The earlier lines of the error only repeat the pattern.
-            let why = error.to_string();
-            let why = why.lines().last().unwrap_or_default();
-            let why = why.strip_prefix("error: ").unwrap_or(why).to_owned();
-            MatchFault::Regex { text: text.to_owned(), why }
+            let reason = error.to_string();
+            let reason = reason.lines().last().unwrap_or_default();
+            let reason = reason.strip_prefix("error: ").unwrap_or(reason).to_owned();
+            MatchError::Regex { text: text.to_owned(), reason }
         })
     }
 
     /// The pattern that matches lowercase paths in place of this one.
-    pub(super) fn caseless(&self) -> Self {
+    pub(super) fn to_case_insensitive(&self) -> Self {
         match self {
             PathPattern::Any => PathPattern::Any,
             PathPattern::Exact(path) => PathPattern::Exact(path.to_ascii_lowercase()),
@@ -140,7 +140,7 @@ impl PathPattern {
     }
 
     /// The nginx-style modifier for the pattern type, and the pattern text.
-    pub(super) fn signed(&self) -> (&'static str, &str) {
+    pub(super) fn modifier_and_text(&self) -> (&'static str, &str) {
         match self {
             PathPattern::Any => ("", "/"),
             PathPattern::Exact(path) => ("=", path),
@@ -154,13 +154,13 @@ impl PathPattern {
 ///
 /// # Errors
 /// The method is not a valid token.
-pub fn method(text: &str) -> Result<String, MatchFault> {
-    const KNOWN: [&str; 9] =
+pub fn method(text: &str) -> Result<String, MatchError> {
+    const STANDARD_METHODS: [&str; 9] =
         ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
     if !is_token(text) {
-        return Err(MatchFault::Method(text.to_owned()));
+        return Err(MatchError::Method(text.to_owned()));
     }
-    let known = KNOWN.iter().find(|known| known.eq_ignore_ascii_case(text));
+    let known = STANDARD_METHODS.iter().find(|known| known.eq_ignore_ascii_case(text));
     Ok(known.map_or(text, |known| known).to_owned())
 }
 
@@ -168,13 +168,13 @@ pub fn method(text: &str) -> Result<String, MatchFault> {
 ///
 /// # Errors
 /// The name or value is invalid.
-pub fn header(name: &str, value: &str) -> Result<(String, String), MatchFault> {
+pub fn header(name: &str, value: &str) -> Result<(String, String), MatchError> {
     if !is_token(name) {
-        return Err(MatchFault::HeaderName(name.to_owned()));
+        return Err(MatchError::HeaderName(name.to_owned()));
     }
     let value = value.trim_matches([' ', '\t']);
     if value.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t') {
-        return Err(MatchFault::HeaderValue(name.to_owned()));
+        return Err(MatchError::HeaderValue(name.to_owned()));
     }
     Ok((name.to_ascii_lowercase(), value.to_owned()))
 }
@@ -202,16 +202,16 @@ fn selects_by_case(regex: &str) -> bool {
 
 fn regex_builder(text: &str) -> RegexBuilder {
     let mut builder = RegexBuilder::new(text);
-    builder.unicode(false).size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_REGEX_STATES);
+    builder.unicode(false).size_limit(MAX_REGEX_SIZE).dfa_size_limit(MAX_DFA_CACHE_SIZE);
     builder
 }
 
-fn path(text: &str) -> Result<String, MatchFault> {
+fn parse_path(text: &str) -> Result<String, MatchError> {
     if text.ends_with('*') || text.contains("/*/") {
-        return Err(MatchFault::Star(text.to_owned()));
+        return Err(MatchError::UnsupportedWildcard(text.to_owned()));
     }
-    let normal = normalize(text).map_err(|why| MatchFault::Path { text: text.to_owned(), why })?;
-    Ok(comparable(&normal).into_owned())
+    let normalized = normalize(text).map_err(|reason| MatchError::Path { text: text.to_owned(), reason })?;
+    Ok(to_comparable(&normalized).into_owned())
 }
 
 /// RFC 9110, section 5.6.2.

@@ -12,7 +12,7 @@ pub(super) struct Rank {
     has_port: bool,
     path: PathRank,
     has_methods: bool,
-    headers: usize,
+    header_count: usize,
     regex_order: Reverse<usize>,
 }
 
@@ -32,7 +32,7 @@ enum PathRank {
 }
 
 impl Rank {
-    pub(super) fn of(index: usize, plan: &MatchPlan) -> Self {
+    pub(super) fn new(index: usize, plan: &MatchPlan) -> Self {
         let host = match &plan.host {
             None => HostRank::Any,
             Some(host) if host.wildcard => HostRank::Wildcard { length: host.name.len() },
@@ -49,7 +49,7 @@ impl Rank {
             has_port: plan.host.as_ref().is_some_and(|host| host.port.is_some()),
             path,
             has_methods: !plan.methods.is_empty(),
-            headers: plan.headers.len(),
+            header_count: plan.headers.len(),
             regex_order: Reverse(if path == PathRank::Regex { index } else { 0 }),
         }
     }
@@ -58,11 +58,11 @@ impl Rank {
         self.host
     }
 
-    pub(super) fn names_host(self) -> bool {
+    pub(super) fn has_host(self) -> bool {
         self.host != HostRank::Any
     }
 
-    pub(super) fn names_path(self) -> bool {
+    pub(super) fn has_path(self) -> bool {
         self.path != PathRank::Any
     }
 

@@ -15,8 +15,8 @@ pub(super) struct PathTable {
     regexes: Vec<(Regex, Conditions)>,
     /// The empty prefix matches every path.
     prefixes: HashMap<String, Vec<Conditions>>,
-    /// Number of segments in the longest prefix. A request needs at most `deepest + 1` lookups.
-    deepest: usize,
+    /// Number of segments in the longest prefix. A request needs at most `max_depth + 1` lookups.
+    max_depth: usize,
 }
 
 /// The conditions of a route other than host and path.
@@ -31,14 +31,14 @@ pub(super) struct Conditions {
 impl PathTable {
     /// Adds a route. Returns `false` if there are too many regular expressions.
     pub(super) fn insert(&mut self, index: usize, plan: MatchPlan) -> bool {
-        let rank = Rank::of(index, &plan);
+        let rank = Rank::new(index, &plan);
         let MatchPlan { path, methods, headers, .. } = plan;
         let conditions = Conditions { index, rank, methods, headers };
         match path {
             PathPattern::Any => self.prefixes.entry(String::new()).or_default().push(conditions),
             PathPattern::Exact(path) => self.exact.entry(path).or_default().push(conditions),
             PathPattern::Prefix(path) => {
-                self.deepest = self.deepest.max(path.matches('/').count());
+                self.max_depth = self.max_depth.max(path.matches('/').count());
                 self.prefixes.entry(path).or_default().push(conditions);
             }
             PathPattern::Regex(regex) => self.regexes.push((regex.0, conditions)),
@@ -49,11 +49,11 @@ impl PathTable {
     pub(super) fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         let exact = || match self.exact.is_empty() {
             true => None,
-            false => first(self.exact.get(path)?, head),
+            false => first_match(self.exact.get(path)?, head),
         };
         let regex = || {
             let mut found = self.regexes.iter().filter(|(regex, conditions)| {
-                conditions.hold(head) && regex.is_match(path.as_bytes())
+                conditions.matches(head) && regex.is_match(path.as_bytes())
             });
             found.next().map(|(_, conditions)| conditions)
         };
@@ -65,10 +65,10 @@ impl PathTable {
         if self.prefixes.is_empty() {
             return None;
         }
-        let deepest = path.match_indices('/').nth(self.deepest);
-        let mut end = deepest.map_or(path.len(), |(slash, _)| slash);
+        let last_slash = path.match_indices('/').nth(self.max_depth);
+        let mut end = last_slash.map_or(path.len(), |(slash, _)| slash);
         loop {
-            let found = self.prefixes.get(&path[..end]).and_then(|routes| first(routes, head));
+            let found = self.prefixes.get(&path[..end]).and_then(|routes| first_match(routes, head));
             if found.is_some() || end == 0 {
                 return found;
             }
@@ -79,21 +79,21 @@ impl PathTable {
 
 impl Conditions {
     /// Whether the route explicitly lists `method`.
-    pub(super) fn names(&self, method: &str) -> bool {
-        self.methods.iter().any(|named| named == method)
+    pub(super) fn lists_method(&self, method: &str) -> bool {
+        self.methods.iter().any(|listed| listed == method)
     }
 
-    fn hold(&self, head: &RequestHead<'_>) -> bool {
-        let has = |(name, values): &(String, Vec<String>)| {
+    fn matches(&self, head: &RequestHead<'_>) -> bool {
+        let has_header = |(name, values): &(String, Vec<String>)| {
             head.fields.iter().any(|field| {
                 field.name.eq_ignore_ascii_case(name)
                     && values.iter().any(|value| field.value == value.as_bytes())
             })
         };
-        (self.methods.is_empty() || self.names(head.method)) && self.headers.iter().all(has)
+        (self.methods.is_empty() || self.lists_method(head.method)) && self.headers.iter().all(has_header)
     }
 }
 
-fn first<'r>(routes: &'r [Conditions], head: &RequestHead<'_>) -> Option<&'r Conditions> {
-    routes.iter().find(|conditions| conditions.hold(head))
+fn first_match<'r>(routes: &'r [Conditions], head: &RequestHead<'_>) -> Option<&'r Conditions> {
+    routes.iter().find(|conditions| conditions.matches(head))
 }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use super::{MatchPlan, PathPattern};
 
 /// Regular expressions that match every path.
-const EVERYTHING: [&str; 9] = ["", "/", "^/", ".*", "^.*", "^/.*", "/.*", "^.*$", "^/.*$"];
+const MATCH_ALL_REGEXES: [&str; 9] = ["", "/", "^/", ".*", "^.*", "^/.*", "/.*", "^.*$", "^/.*$"];
 
 /// A route that is never selected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,28 +15,28 @@ pub struct Unreachable {
     /// The index of the unreachable route.
     pub route: usize,
     /// The index of the route that receives its requests.
-    pub behind: usize,
+    pub shadowed_by: usize,
 }
 
 /// Finds routes that are completely shadowed by another route with the same host and path and no
 /// additional conditions. A match-all regex also shadows prefixes, because it has precedence.
 pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
-    let mut places: HashMap<_, Vec<usize>> = HashMap::new();
+    let mut by_host_and_path: HashMap<_, Vec<usize>> = HashMap::new();
     for (index, plan) in plans.iter().enumerate() {
-        let path = plan.path.signed();
-        places.entry((&plan.host, Some(path))).or_default().push(index);
-        if path.0 == "~" && EVERYTHING.contains(&path.1) {
-            places.entry((&plan.host, None)).or_default().push(index);
+        let path = plan.path.modifier_and_text();
+        by_host_and_path.entry((&plan.host, Some(path))).or_default().push(index);
+        if path.0 == "~" && MATCH_ALL_REGEXES.contains(&path.1) {
+            by_host_and_path.entry((&plan.host, None)).or_default().push(index);
         }
     }
     let find = |(route, plan): (usize, &MatchPlan)| {
-        let same = [Some(plan.path.signed()), None].map(|path| places.get(&(&plan.host, path)));
-        let mut rivals = same.into_iter().flatten().flatten().copied();
-        let behind = rivals.find(|&other| {
+        let same = [Some(plan.path.modifier_and_text()), None].map(|path| by_host_and_path.get(&(&plan.host, path)));
+        let mut candidates = same.into_iter().flatten().flatten().copied();
+        let shadowed_by = candidates.find(|&other| {
             let first = &plans[other];
             rank(first, other) < rank(plan, route) && covers(first, plan)
         });
-        behind.map(|behind| Unreachable { route, behind })
+        shadowed_by.map(|shadowed_by| Unreachable { route, shadowed_by })
     };
     plans.iter().enumerate().filter_map(find).collect()
 }
@@ -55,11 +55,11 @@ fn rank(plan: &MatchPlan, index: usize) -> impl Ord + use<> {
 fn covers(first: &MatchPlan, second: &MatchPlan) -> bool {
     let methods = first.methods.is_empty()
         || !second.methods.is_empty() && second.methods.iter().all(|m| first.methods.contains(m));
-    let has = |(name, values): &(String, Vec<String>)| {
+    let is_implied = |(name, values): &(String, Vec<String>)| {
         second
             .headers
             .iter()
-            .any(|(own, all)| own == name && all.iter().all(|v| values.contains(v)))
+            .any(|(other_name, other_values)| other_name == name && other_values.iter().all(|v| values.contains(v)))
     };
-    methods && first.headers.iter().all(has)
+    methods && first.headers.iter().all(is_implied)
 }

@@ -17,33 +17,34 @@ use tokio::time::timeout;
 
 use crate::http::h2::response::may_have_body;
 use crate::http::websocket;
-use crate::net::client_watch::Departing;
+use crate::net::client_watch::CancellableStream;
 use crate::net::relay::message_stream::SharedStream;
 use crate::net::relay::transport::RelayIo;
 
-use super::place::StreamPlace;
+use super::stream_slots::StreamSlot;
 use super::recv_body::RecvBody;
-use super::send_body::{SendBody, State};
-use super::to_io;
+use super::send_body::{SendBody, BodyState};
+use super::to_io_error;
 
 /// How long to wait for the end of a stream whose body was read completely.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One request to a backend, and its response.
 #[derive(Debug)]
-pub(crate) struct AskedStream {
-    request: Sending,
-    response: Receiving,
-    /// A final head that was put back by [`AskedStream::unread`].
-    unread: Option<Box<ReceivedHead>>,
-    is_head: bool,
+pub(crate) struct ClientStream {
+    request: SendState,
+    response: RecvState,
+    /// A final head that was put back by [`ClientStream::put_back_head`].
+    pending_head: Option<Box<ReceivedHead>>,
+    is_head_request: bool,
     websocket_accept: Option<String>,
     /// Bytes of the response body that are still to be read, if its length is known.
     remaining: Option<u64>,
+    /// The backend is known not to have processed the request.
     is_unprocessed: bool,
     /// Only this stream was refused, and the connection stays usable.
     is_overloaded: bool,
-    slot: StreamPlace,
+    slot: StreamSlot,
 }
 
 /// The head of an interim or final response.
@@ -57,7 +58,7 @@ pub(crate) struct ReceivedHead {
 }
 
 #[derive(Debug)]
-enum Sending {
+enum SendState {
     Head(SendRequest<Bytes>, Scheme),
     Body(SendBody),
     /// The head could not be sent.
@@ -65,19 +66,19 @@ enum Sending {
 }
 
 #[derive(Debug)]
-enum Receiving {
-    Nothing,
+enum RecvState {
+    Idle,
     Head(ResponseFuture),
     Body(RecvBody),
 }
 
-impl AskedStream {
-    pub(super) fn new(sender: SendRequest<Bytes>, scheme: Scheme, slot: StreamPlace) -> Self {
-        AskedStream {
-            request: Sending::Head(sender, scheme),
-            response: Receiving::Nothing,
-            unread: None,
-            is_head: false,
+impl ClientStream {
+    pub(super) fn new(sender: SendRequest<Bytes>, scheme: Scheme, slot: StreamSlot) -> Self {
+        ClientStream {
+            request: SendState::Head(sender, scheme),
+            response: RecvState::Idle,
+            pending_head: None,
+            is_head_request: false,
             websocket_accept: None,
             remaining: None,
             is_unprocessed: false,
@@ -97,13 +98,13 @@ impl AskedStream {
         has_body: bool,
         offers_websocket: bool,
     ) -> io::Result<()> {
-        let Sending::Head(mut sender, scheme) =
-            std::mem::replace(&mut self.request, Sending::Failed)
+        let SendState::Head(mut sender, scheme) =
+            std::mem::replace(&mut self.request, SendState::Failed)
         else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
         let mut head = build(&scheme).ok_or(io::ErrorKind::InvalidData)?;
-        self.is_head = *head.method() == Method::HEAD;
+        self.is_head_request = *head.method() == Method::HEAD;
         let is_tunnel = offers_websocket && sender.is_extended_connect_protocol_enabled();
         if is_tunnel {
             let key = head.headers_mut().remove(SEC_WEBSOCKET_KEY);
@@ -112,15 +113,15 @@ impl AskedStream {
             *head.method_mut() = Method::CONNECT;
             head.extensions_mut().insert(Protocol::from_static(websocket::PROTOCOL));
         }
-        let state = State::after_head(has_body, is_tunnel);
+        let state = BodyState::after_head(has_body, is_tunnel);
         let (response, body) =
-            sender.send_request(head, state == State::Ended).map_err(|error| {
+            sender.send_request(head, state == BodyState::Ended).map_err(|error| {
                 self.is_unprocessed = true;
                 self.slot.close_connection();
-                to_io(error)
+                to_io_error(error)
             })?;
-        self.response = Receiving::Head(response);
-        self.request = Sending::Body(SendBody::of_request(body, state));
+        self.response = RecvState::Head(response);
+        self.request = SendState::Body(SendBody::for_request(body, state));
         Ok(())
     }
 
@@ -132,8 +133,8 @@ impl AskedStream {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Option<ReceivedHead>>> {
-        let Receiving::Head(response) = &mut self.response else {
-            return Poll::Ready(Ok(self.unread.take().map(|head| *head)));
+        let RecvState::Head(response) = &mut self.response else {
+            return Poll::Ready(Ok(self.pending_head.take().map(|head| *head)));
         };
         if let Poll::Ready(Some(Ok(interim))) = response.poll_informational(cx) {
             let (parts, ()) = interim.into_parts();
@@ -149,52 +150,53 @@ impl AskedStream {
             Err(error) if is_unprocessed(&error) => {
                 (self.is_unprocessed, self.is_overloaded) = (true, error.is_reset());
                 if self.is_overloaded {
-                    self.slot.refused();
+                    self.slot.record_refusal();
                 }
                 Ok(None)
             }
-            Err(error) => Err(to_io(error)),
+            Err(error) => Err(to_io_error(error)),
         })
     }
 
-    /// Makes [`AskedStream::poll_response`] return the final `head` again.
-    pub(crate) fn unread(&mut self, head: ReceivedHead) {
-        self.unread = Some(Box::new(head));
+    /// Makes [`ClientStream::poll_response`] return the final `head` again.
+    pub(crate) fn put_back_head(&mut self, head: ReceivedHead) {
+        self.pending_head = Some(Box::new(head));
     }
 
     pub(super) fn take_trailers(&mut self) -> Option<HeaderMap> {
-        let Receiving::Body(body) = &mut self.response else { return None };
+        let RecvState::Body(body) = &mut self.response else { return None };
         body.take_trailers()
     }
 
     pub(super) fn send_body(&mut self) -> Option<&mut SendBody> {
-        let Sending::Body(body) = &mut self.request else { return None };
+        let SendState::Body(body) = &mut self.request else { return None };
         Some(body)
     }
 
+    /// Switches to receiving the body of the final `response`, and returns its head.
     fn start_body(&mut self, response: Response<RecvStream>) -> ReceivedHead {
-        self.slot.heard();
-        self.slot.answered();
+        self.slot.record_frame();
+        self.slot.record_response();
         let (parts, body) = response.into_parts();
         let has_ended = body.is_end_stream();
-        self.remaining = match may_have_body(parts.status.as_u16(), self.is_head) {
+        self.remaining = match may_have_body(parts.status.as_u16(), self.is_head_request) {
             true => content_length(&parts.headers),
             false => Some(0),
         };
-        self.response = Receiving::Body(RecvBody::new(body));
+        self.response = RecvState::Body(RecvBody::new(body));
         ReceivedHead { parts, has_ended, websocket_accept: self.websocket_accept.take() }
     }
 }
 
-impl Drop for AskedStream {
+impl Drop for ClientStream {
     /// Many servers end a body of known length with a separate empty frame. Dropping the stream
     /// before it arrives would send a reset, and servers treat frequent resets as an attack.
     fn drop(&mut self) {
-        let (Some(0), Sending::Body(request)) = (self.remaining, &self.request) else { return };
+        let (Some(0), SendState::Body(request)) = (self.remaining, &self.request) else { return };
         if !request.has_ended() {
             return;
         }
-        let Receiving::Body(body) = std::mem::replace(&mut self.response, Receiving::Nothing)
+        let RecvState::Body(body) = std::mem::replace(&mut self.response, RecvState::Idle)
         else {
             return;
         };
@@ -202,7 +204,7 @@ impl Drop for AskedStream {
         if !stream.is_end_stream()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let slot = self.slot.again();
+            let slot = self.slot.acquire_extra();
             runtime.spawn(async move {
                 let _ = timeout(LINGER_TIMEOUT, stream.data()).await;
                 drop(slot);
@@ -222,43 +224,43 @@ fn is_unprocessed(error: &h2::Error) -> bool {
     error.is_remote() && (is_refused || error.is_go_away())
 }
 
-impl SharedStream for AskedStream {
-    fn was_refused(&self) -> bool {
+impl SharedStream for ClientStream {
+    fn was_unprocessed(&self) -> bool {
         self.is_unprocessed
     }
 
-    fn was_turned_away(&self) -> bool {
+    fn was_refused_for_overload(&self) -> bool {
         self.is_overloaded
     }
 
-    fn takes_websockets(&self) -> bool {
+    fn supports_websocket(&self) -> bool {
         match &self.request {
-            Sending::Head(sender, _) => sender.is_extended_connect_protocol_enabled(),
+            SendState::Head(sender, _) => sender.is_extended_connect_protocol_enabled(),
             _ => false,
         }
     }
 }
 
-impl Departing for AskedStream {
-    fn poll_departed(&self, _: &mut Context<'_>) -> Poll<()> {
+impl CancellableStream for ClientStream {
+    fn poll_cancelled(&self, _: &mut Context<'_>) -> Poll<()> {
         // Only client streams are monitored for disconnects.
         Poll::Pending
     }
 }
 
-impl RelayIo for AskedStream {
+impl RelayIo for ClientStream {
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut [u8],
         max: usize,
     ) -> Poll<io::Result<usize>> {
-        let Receiving::Body(body) = &mut self.response else {
+        let RecvState::Body(body) = &mut self.response else {
             return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
         };
         let read = ready!(body.poll_read(cx, buf, max))?;
         if read > 0 {
-            self.slot.heard();
+            self.slot.record_frame();
         }
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(read as u64));
         Poll::Ready(Ok(read))
@@ -281,10 +283,10 @@ impl RelayIo for AskedStream {
     }
 
     fn close_signals_end(&self) -> bool {
-        !matches!(&self.request, Sending::Body(body) if !body.has_ended())
+        !matches!(&self.request, SendState::Body(body) if !body.has_ended())
     }
 
-    fn was_whole(&self, _: bool) -> bool {
-        matches!(&self.response, Receiving::Body(body) if body.has_ended())
+    fn is_input_complete(&self, _: bool) -> bool {
+        matches!(&self.response, RecvState::Body(body) if body.has_ended())
     }
 }

@@ -8,11 +8,11 @@
 use std::time::{Duration, Instant};
 
 /// How long the peer may be silent, with a response outstanding, before it is pinged.
-const SILENT: Duration = Duration::from_secs(10);
+const PING_AFTER_SILENCE: Duration = Duration::from_secs(10);
 /// Timeout for the PING reply.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between PINGs within one period of silence.
-const PAUSE: Duration = Duration::from_secs(310);
+const MIN_PING_INTERVAL: Duration = Duration::from_secs(310);
 
 /// The liveness state of a peer.
 #[derive(Debug, Default)]
@@ -20,60 +20,60 @@ pub(super) struct Liveness {
     /// When the current silence was first observed.
     silent_since: Option<Instant>,
     /// When the outstanding PING was sent. Socket activity restarts this timer.
-    asked: Option<Instant>,
+    ping_sent_at: Option<Instant>,
     /// When the last PING of the current silence was sent.
-    last_asked: Option<Instant>,
+    last_ping_at: Option<Instant>,
 }
 
 /// The activity since the last check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct PeerActivity {
     /// Responses are outstanding.
-    pub(super) busy: bool,
+    pub(super) has_open_streams: bool,
     /// Something other than a PING reply was received.
-    pub(super) heard: bool,
-    pub(super) replied: bool,
+    pub(super) received_frame: bool,
+    pub(super) received_pong: bool,
     /// The socket has read or written data.
-    pub(super) moved: bool,
+    pub(super) socket_active: bool,
 }
 
 /// The action to take after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum LivenessAction {
     Wait,
-    Ask,
-    GiveUp,
+    SendPing,
+    Close,
 }
 
 impl Liveness {
     /// Updates the state and returns the next action. Call this about once per second.
-    pub(super) fn look(&mut self, now: Instant, seen: Seen) -> Step {
-        if seen.heard {
+    pub(super) fn check(&mut self, now: Instant, activity: PeerActivity) -> LivenessAction {
+        if activity.received_frame {
             *self = Liveness::default();
         }
-        if seen.replied {
-            self.asked = None;
+        if activity.received_pong {
+            self.ping_sent_at = None;
         }
-        if let Some(asked) = &mut self.asked {
-            if seen.moved {
+        if let Some(ping_sent_at) = &mut self.ping_sent_at {
+            if activity.socket_active {
                 // The PING or its reply may be queued behind large bodies.
-                *asked = now;
+                *ping_sent_at = now;
             }
-            let asked = *asked;
-            let late = now.saturating_duration_since(asked) >= PATIENCE;
-            return if late { Step::GiveUp } else { Step::Wait };
+            let ping_sent_at = *ping_sent_at;
+            let timed_out = now.saturating_duration_since(ping_sent_at) >= PING_TIMEOUT;
+            return if timed_out { LivenessAction::Close } else { LivenessAction::Wait };
         }
-        if !seen.busy {
+        if !activity.has_open_streams {
             self.silent_since = None;
-            return Step::Wait;
+            return LivenessAction::Wait;
         }
-        let silent = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
-        let paused = |last| now.saturating_duration_since(last) >= PAUSE;
-        if silent < SILENT || !self.last_asked.is_none_or(paused) {
-            return Step::Wait;
+        let silence = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
+        let interval_elapsed = |last| now.saturating_duration_since(last) >= MIN_PING_INTERVAL;
+        if silence < PING_AFTER_SILENCE || !self.last_ping_at.is_none_or(interval_elapsed) {
+            return LivenessAction::Wait;
         }
-        (self.asked, self.last_asked) = (Some(now), Some(now));
-        Step::Ask
+        (self.ping_sent_at, self.last_ping_at) = (Some(now), Some(now));
+        LivenessAction::SendPing
     }
 }
 
@@ -81,44 +81,44 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    const BUSY: Seen = Seen { busy: true, heard: false, replied: false, moved: false };
+    const BUSY: PeerActivity = PeerActivity { has_open_streams: true, received_frame: false, received_pong: false, socket_active: false };
 
-    /// The seconds at which the peer is pinged or declared dead. If `replies`, it acknowledges each
-    /// PING immediately.
-    fn steps(mut seen: impl FnMut(u64) -> Seen, replies: bool) -> Vec<(u64, Step)> {
+    /// Returns the seconds at which the peer is pinged or declared dead. If `acks_pings`, the peer
+    /// acknowledges each PING immediately.
+    fn simulate(mut activity_at: impl FnMut(u64) -> PeerActivity, acks_pings: bool) -> Vec<(u64, LivenessAction)> {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
-        let (mut steps, mut asked) = (Vec::new(), false);
+        let (mut actions, mut pinged) = (Vec::new(), false);
         for second in 0..700 {
-            let seen = Seen { replied: asked && replies, ..seen(second) };
-            let step = liveness.look(start + Duration::from_secs(second), seen);
-            asked = step == Step::Ask;
-            if step != Step::Wait {
-                steps.push((second, step));
+            let activity = PeerActivity { received_pong: pinged && acks_pings, ..activity_at(second) };
+            let action = liveness.check(start + Duration::from_secs(second), activity);
+            pinged = action == LivenessAction::SendPing;
+            if action != LivenessAction::Wait {
+                actions.push((second, action));
             }
-            if step == Step::GiveUp {
+            if action == LivenessAction::Close {
                 break;
             }
         }
-        steps
+        actions
     }
 
     #[test]
-    fn a_silent_peer_is_asked_and_given_up_without_a_reply() {
-        assert_eq!(steps(|_| BUSY, false), [(10, Step::Ask), (20, Step::GiveUp)]);
-        assert_eq!(steps(|_| Seen::default(), false), []);
+    fn silent_peer_is_pinged_and_closed_without_a_pong() {
+        assert_eq!(simulate(|_| BUSY, false), [(10, LivenessAction::SendPing), (20, LivenessAction::Close)]);
+        assert_eq!(simulate(|_| PeerActivity::default(), false), []);
         // While data is moving, the reply may still be in flight.
-        let uploads = |second| Seen { moved: second < 60, ..BUSY };
-        assert_eq!(steps(uploads, false), [(10, Step::Ask), (69, Step::GiveUp)]);
+        let uploading = |second| PeerActivity { socket_active: second < 60, ..BUSY };
+        assert_eq!(simulate(uploading, false), [(10, LivenessAction::SendPing), (69, LivenessAction::Close)]);
         // Any other frame also proves liveness.
-        let late = |second| Seen { heard: second == 15, ..BUSY };
-        assert_eq!(steps(late, false)[..2], [(10, Step::Ask), (25, Step::Ask)]);
+        let late_frame = |second| PeerActivity { received_frame: second == 15, ..BUSY };
+        assert_eq!(simulate(late_frame, false)[..2], [(10, LivenessAction::SendPing), (25, LivenessAction::SendPing)]);
     }
 
     #[test]
-    fn a_peer_that_lets_requests_wait_for_long_is_asked_seldom() {
-        assert_eq!(steps(|_| BUSY, true), [(10, Step::Ask), (320, Step::Ask), (630, Step::Ask)]);
+    fn pings_are_rate_limited_during_long_requests() {
+        assert_eq!(simulate(|_| BUSY, true), [(10, LivenessAction::SendPing), (320, LivenessAction::SendPing), (630, LivenessAction::SendPing)]);
         // Each response resets the PING interval.
-        let talks = |second| Seen { heard: second % 30 == 0, ..BUSY };
-        assert!(steps(talks, true).iter().all(|(second, _)| second % 30 == 10));
+        let periodic_responses = |second| PeerActivity { received_frame: second % 30 == 0, ..BUSY };
+        assert!(simulate(periodic_responses, true).iter().all(|(second, _)| second % 30 == 10));
     }
 }

@@ -7,7 +7,7 @@ use bytes::{Buf as _, Bytes};
 use h2::RecvStream;
 use http::HeaderMap;
 
-use super::to_io;
+use super::to_io_error;
 
 /// A body that is being received.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl RecvBody {
         self.stream
     }
 
-    /// Whether the whole body was read.
+    /// Whether the complete body was read.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -91,7 +91,7 @@ impl RecvBody {
                 self.unread.copy_to_slice(&mut buf[filled..filled + length]);
                 filled += length;
                 // The window reopens when data is read, not when it arrives.
-                self.stream.flow_control().release_capacity(length).map_err(to_io)?;
+                self.stream.flow_control().release_capacity(length).map_err(to_io_error)?;
             }
         }
         Poll::Ready(Ok(filled))
@@ -99,9 +99,9 @@ impl RecvBody {
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match ready!(self.stream.poll_data(cx)) {
-            Some(data) => self.unread = data.map_err(to_io)?,
+            Some(data) => self.unread = data.map_err(to_io_error)?,
             None => {
-                self.trailers = ready!(self.stream.poll_trailers(cx)).map_err(to_io)?;
+                self.trailers = ready!(self.stream.poll_trailers(cx)).map_err(to_io_error)?;
                 self.has_ended = true;
             }
         }

@@ -7,58 +7,58 @@ use bytes::Bytes;
 use h2::{Reason, SendStream};
 use http::HeaderMap;
 
-use super::to_io;
+use super::to_io_error;
 
 /// Bytes of a request body that are queued before the stream is open.
-const INITIAL_WRITE: usize = 16 * 1024;
+const MAX_INITIAL_WRITE: usize = 16 * 1024;
 
 /// A body that is being sent.
 #[derive(Debug)]
 pub(super) struct SendBody {
     stream: SendStream<Bytes>,
-    state: State,
+    state: BodyState,
     sent: u64,
     /// The total length of the body, once it is known.
     length: Option<u64>,
     trailers: Option<HeaderMap>,
-    /// The `h2` crate opens a request's stream in its next turn, and reports no capacity before.
+    /// The `h2` crate opens a request's stream on its next poll, and reports no capacity before.
     is_opening: bool,
 }
 
-/// What the stream carries after its head.
+/// The kind of data that the stream carries after its head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
-    /// A body, which [`SendBody::end_at`] ends.
+pub(super) enum BodyState {
+    /// A body, which [`SendBody::end_at_length`] ends.
     Body,
     /// A tunnel, which [`SendBody::close`] ends.
     Tunnel,
     Ended,
 }
 
-impl State {
-    pub(super) fn after_head(has_body: bool, is_tunnel: bool) -> State {
+impl BodyState {
+    pub(super) fn after_head(has_body: bool, is_tunnel: bool) -> BodyState {
         match (is_tunnel, has_body) {
-            (true, _) => State::Tunnel,
-            (false, true) => State::Body,
-            (false, false) => State::Ended,
+            (true, _) => BodyState::Tunnel,
+            (false, true) => BodyState::Body,
+            (false, false) => BodyState::Ended,
         }
     }
 }
 
 impl SendBody {
     /// The body of a response whose head was sent.
-    pub(super) fn of_response(stream: SendStream<Bytes>, state: State) -> Self {
+    pub(super) fn for_response(stream: SendStream<Bytes>, state: BodyState) -> Self {
         SendBody { stream, state, sent: 0, length: None, trailers: None, is_opening: false }
     }
 
-    /// The body of a request. Its first bytes leave together with the head.
-    pub(super) fn of_request(stream: SendStream<Bytes>, state: State) -> Self {
-        SendBody { is_opening: true, ..SendBody::of_response(stream, state) }
+    /// The body of a request. The first bytes are sent together with the head.
+    pub(super) fn for_request(stream: SendStream<Bytes>, state: BodyState) -> Self {
+        SendBody { is_opening: true, ..SendBody::for_response(stream, state) }
     }
 
     /// Whether the stream was ended or reset from this side.
     pub(super) fn has_ended(&self) -> bool {
-        self.state == State::Ended
+        self.state == BodyState::Ended
     }
 
     /// Sends as much of `data` as the peer's window allows.
@@ -71,7 +71,7 @@ impl SendBody {
             return Poll::Ready(Ok(data.len()));
         }
         let capacity = match std::mem::take(&mut self.is_opening) {
-            true => INITIAL_WRITE,
+            true => MAX_INITIAL_WRITE,
             false => ready!(self.poll_capacity(cx, data.len()))?,
         };
         let data = &data[..capacity.min(data.len())];
@@ -79,26 +79,26 @@ impl SendBody {
     }
 
     /// See [`end_body`](super::end_body). Ending a stream needs no window.
-    pub(super) fn end_at(&mut self, length: u64, trailers: Option<HeaderMap>) -> io::Result<()> {
+    pub(super) fn end_at_length(&mut self, length: u64, trailers: Option<HeaderMap>) -> io::Result<()> {
         (self.length, self.trailers) = (Some(length), trailers);
         if self.sent == length && !self.has_ended() { self.send(Bytes::new()) } else { Ok(()) }
     }
 
     /// Ends an unfinished body with `trailers` instead of a reset. Returns whether that succeeded.
-    pub(super) fn abort_with(&mut self, trailers: HeaderMap) -> bool {
-        self.state == State::Body && self.end_at(self.sent, Some(trailers)).is_ok()
+    pub(super) fn abort_with_trailers(&mut self, trailers: HeaderMap) -> bool {
+        self.state == BodyState::Body && self.end_at_length(self.sent, Some(trailers)).is_ok()
     }
 
     /// Ends a tunnel, normally if `is_complete`. An unfinished body is reset.
     pub(super) fn close(&mut self, is_complete: bool) -> io::Result<()> {
-        match std::mem::replace(&mut self.state, State::Ended) {
-            State::Ended => {}
-            State::Tunnel if is_complete => {
-                self.stream.send_data(Bytes::new(), true).map_err(to_io)?;
+        match std::mem::replace(&mut self.state, BodyState::Ended) {
+            BodyState::Ended => {}
+            BodyState::Tunnel if is_complete => {
+                self.stream.send_data(Bytes::new(), true).map_err(to_io_error)?;
             }
             // This corresponds to a TCP reset (RFC 8441, section 5).
-            State::Tunnel => self.stream.send_reset(Reason::CANCEL),
-            State::Body => self.stream.send_reset(Reason::INTERNAL_ERROR),
+            BodyState::Tunnel => self.stream.send_reset(Reason::CANCEL),
+            BodyState::Body => self.stream.send_reset(Reason::INTERNAL_ERROR),
         }
         Ok(())
     }
@@ -108,19 +108,20 @@ impl SendBody {
         self.stream.poll_reset(cx).map(|_| ())
     }
 
+    /// Sends `data`, and ends the stream, with any trailers, once the total length is reached.
     fn send(&mut self, data: Bytes) -> io::Result<()> {
         self.sent += data.len() as u64;
         if self.length != Some(self.sent) {
-            return self.stream.send_data(data, false).map_err(to_io);
+            return self.stream.send_data(data, false).map_err(to_io_error);
         }
-        self.state = State::Ended;
+        self.state = BodyState::Ended;
         let Some(trailers) = self.trailers.take() else {
-            return self.stream.send_data(data, true).map_err(to_io);
+            return self.stream.send_data(data, true).map_err(to_io_error);
         };
         if !data.is_empty() {
-            self.stream.send_data(data, false).map_err(to_io)?;
+            self.stream.send_data(data, false).map_err(to_io_error)?;
         }
-        self.stream.send_trailers(trailers).map_err(to_io)
+        self.stream.send_trailers(trailers).map_err(to_io_error)
     }
 
     /// Ready with the number of bytes that may be sent, which is at least one.
@@ -133,7 +134,7 @@ impl SendBody {
             }
             match ready!(self.stream.poll_capacity(cx)) {
                 Some(Ok(_)) => {}
-                Some(Err(error)) => return Poll::Ready(Err(to_io(error))),
+                Some(Err(error)) => return Poll::Ready(Err(to_io_error(error))),
                 None => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
             }
         }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use super::HeaderVersion;
 use super::v2::{FIXED_LEN, LOCAL, PROXY, SIGNATURE, TCP4, TCP6, UNSPECIFIED};
 
-const ALPN: u8 = 0x01;
-const AUTHORITY: u8 = 0x02;
-const TLS: u8 = 0x20;
-const TLS_VERSION: u8 = 0x21;
-const TLS_COMMON_NAME: u8 = 0x22;
-const TLS_CIPHER: u8 = 0x23;
+const TLV_ALPN: u8 = 0x01;
+const TLV_AUTHORITY: u8 = 0x02;
+const TLV_TLS: u8 = 0x20;
+const TLV_TLS_VERSION: u8 = 0x21;
+const TLV_TLS_COMMON_NAME: u8 = 0x22;
+const TLV_TLS_CIPHER: u8 = 0x23;
 
 const CLIENT_TLS: u8 = 0x01;
 const CLIENT_CERTIFICATE: u8 = 0x02;
@@ -65,7 +65,7 @@ pub fn write_header(version: HeaderVersion, info: &ProxyInfo<'_>) -> Vec<u8> {
 pub fn write_local(version: HeaderVersion) -> Vec<u8> {
     match version {
         HeaderVersion::V1 => b"PROXY UNKNOWN\r\n".to_vec(),
-        HeaderVersion::V2 => frame(LOCAL, UNSPECIFIED, &[]),
+        HeaderVersion::V2 => encode_v2_frame(LOCAL, UNSPECIFIED, &[]),
     }
 }
 
@@ -92,28 +92,28 @@ fn to_ipv6(ip: IpAddr) -> Ipv6Addr {
 
 fn encode_v1(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
-    let (from, to) = (source.ip(), destination.ip());
-    let (port, to_port) = (source.port(), destination.port());
-    format!("PROXY {family} {from} {to} {port} {to_port}\r\n").into_bytes()
+    let (source_ip, destination_ip) = (source.ip(), destination.ip());
+    let (source_port, destination_port) = (source.port(), destination.port());
+    format!("PROXY {family} {source_ip} {destination_ip} {source_port} {destination_port}\r\n").into_bytes()
 }
 
 fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) -> Vec<u8> {
-    let mut rest = Vec::with_capacity(128);
+    let mut payload = Vec::with_capacity(128);
     for address in [source, destination] {
         match address.ip() {
-            IpAddr::V4(ip) => rest.extend_from_slice(&ip.octets()),
-            IpAddr::V6(ip) => rest.extend_from_slice(&ip.octets()),
+            IpAddr::V4(ip) => payload.extend_from_slice(&ip.octets()),
+            IpAddr::V6(ip) => payload.extend_from_slice(&ip.octets()),
         }
     }
-    rest.extend_from_slice(&source.port().to_be_bytes());
-    rest.extend_from_slice(&destination.port().to_be_bytes());
-    push_short_tlv(&mut rest, ALPN, info.alpn);
-    push_short_tlv(&mut rest, AUTHORITY, info.server_name.map(str::as_bytes));
+    payload.extend_from_slice(&source.port().to_be_bytes());
+    payload.extend_from_slice(&destination.port().to_be_bytes());
+    push_optional_tlv(&mut payload, TLV_ALPN, info.alpn);
+    push_optional_tlv(&mut payload, TLV_AUTHORITY, info.server_name.map(str::as_bytes));
     if let Some(tls) = &info.tls {
         let tls = encode_tls(tls);
-        push_tlv(&mut rest, TLS, &tls);
+        push_tlv(&mut payload, TLV_TLS, &tls);
     }
-    frame(PROXY, if source.is_ipv4() { TCP4 } else { TCP6 }, &rest)
+    encode_v2_frame(PROXY, if source.is_ipv4() { TCP4 } else { TCP6 }, &payload)
 }
 
 fn encode_tls(tls: &ProxyTlsInfo<'_>) -> Vec<u8> {
@@ -127,17 +127,18 @@ fn encode_tls(tls: &ProxyTlsInfo<'_>) -> Vec<u8> {
     let verify = u32::from(!tls.verified);
     let mut value = vec![CLIENT_TLS | certificate_flags];
     value.extend_from_slice(&verify.to_be_bytes());
-    push_short_tlv(&mut value, TLS_VERSION, Some(tls.version.as_bytes()));
-    push_short_tlv(
+    push_optional_tlv(&mut value, TLV_TLS_VERSION, Some(tls.version.as_bytes()));
+    push_optional_tlv(
         &mut value,
-        TLS_COMMON_NAME,
+        TLV_TLS_COMMON_NAME,
         tls.common_name.filter(|_| tls.verified).map(str::as_bytes),
     );
-    push_short_tlv(&mut value, TLS_CIPHER, tls.cipher.map(str::as_bytes));
+    push_optional_tlv(&mut value, TLV_TLS_CIPHER, tls.cipher.map(str::as_bytes));
     value
 }
 
-fn push_short_tlv(bytes: &mut Vec<u8>, kind: u8, value: Option<&[u8]>) {
+/// Appends a TLV unless its value is absent or longer than [`MAX_TLV_VALUE_LEN`].
+fn push_optional_tlv(bytes: &mut Vec<u8>, kind: u8, value: Option<&[u8]>) {
     if let Some(value) = value.filter(|value| value.len() <= MAX_TLV_VALUE_LEN) {
         push_tlv(bytes, kind, value);
     }
@@ -149,11 +150,11 @@ fn push_tlv(bytes: &mut Vec<u8>, kind: u8, value: &[u8]) {
     bytes.extend_from_slice(value);
 }
 
-fn frame(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(FIXED_LEN + rest.len());
+fn encode_v2_frame(command: u8, family: u8, payload: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(FIXED_LEN + payload.len());
     bytes.extend_from_slice(SIGNATURE);
     bytes.extend_from_slice(&[command, family]);
-    bytes.extend_from_slice(&(rest.len() as u16).to_be_bytes());
-    bytes.extend_from_slice(rest);
+    bytes.extend_from_slice(&(payload.len() as u16).to_be_bytes());
+    bytes.extend_from_slice(payload);
     bytes
 }

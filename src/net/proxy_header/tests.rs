@@ -7,26 +7,26 @@ fn address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
-fn between(source: &str, destination: &str) -> Header {
+fn expected_header(source: &str, destination: &str) -> Header {
     let (source, destination) = (Some(address(source)), Some(address(destination)));
     Header { source, destination, local: false }
 }
 
-fn info<'a>(source: &str, destination: &str) -> ProxyInfo<'a> {
+fn proxy_info<'a>(source: &str, destination: &str) -> ProxyInfo<'a> {
     let (source, destination) = (address(source), address(destination));
     ProxyInfo { source, destination, server_name: None, alpn: None, tls: None }
 }
 
 /// Builds a version 2 header.
-fn v2(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
-    let length = (rest.len() as u16).to_be_bytes();
-    [v2::SIGNATURE, &[command, family], &length, rest].concat()
+fn v2_header(command: u8, family: u8, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u16).to_be_bytes();
+    [v2::SIGNATURE, &[command, family], &length, payload].concat()
 }
 
 const ADDRESSES: &[u8] = &[192, 0, 2, 1, 198, 51, 100, 1, 0x13, 0x88, 0x01, 0xbb];
 
-fn with_tlvs(tlvs: &[u8]) -> Vec<u8> {
-    v2(0x21, 0x11, &[ADDRESSES, tlvs].concat())
+fn v2_header_with_tlvs(tlvs: &[u8]) -> Vec<u8> {
+    v2_header(0x21, 0x11, &[ADDRESSES, tlvs].concat())
 }
 
 /// Asserts that `bytes` parses, that trailing data is ignored, and that every prefix needs more
@@ -34,8 +34,8 @@ fn with_tlvs(tlvs: &[u8]) -> Vec<u8> {
 #[track_caller]
 fn assert_parses(bytes: &[u8], expected: Header) {
     assert_eq!(read_header(bytes), Ok(Some((expected, bytes.len()))));
-    let followed = [bytes, b"\r\nGET /"].concat();
-    assert_eq!(read_header(&followed), Ok(Some((expected, bytes.len()))));
+    let with_trailing_data = [bytes, b"\r\nGET /"].concat();
+    assert_eq!(read_header(&with_trailing_data), Ok(Some((expected, bytes.len()))));
     for cut in 0..bytes.len() {
         assert_eq!(read_header(&bytes[..cut]), Ok(None), "cut at {cut}");
     }
@@ -43,16 +43,16 @@ fn assert_parses(bytes: &[u8], expected: Header) {
 
 #[track_caller]
 fn assert_malformed(bytes: &[u8]) {
-    let read = read_header(bytes);
-    assert!(matches!(read, Err(HeaderFault::Malformed(_))), "{read:?}");
+    let result = read_header(bytes);
+    assert!(matches!(result, Err(HeaderFault::Malformed(_))), "{result:?}");
 }
 
 #[test]
 fn v1_headers_are_parsed() {
-    let four = between("192.0.2.1:5000", "198.51.100.1:443");
-    assert_parses(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n", four);
-    let six = between("[2001:db8::1]:0", "[::ffff:192.0.2.1]:65535");
-    assert_parses(b"PROXY TCP6 2001:db8::1 ::ffff:192.0.2.1 0 65535\r\n", six);
+    let ipv4 = expected_header("192.0.2.1:5000", "198.51.100.1:443");
+    assert_parses(b"PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n", ipv4);
+    let ipv6 = expected_header("[2001:db8::1]:0", "[::ffff:192.0.2.1]:65535");
+    assert_parses(b"PROXY TCP6 2001:db8::1 ::ffff:192.0.2.1 0 65535\r\n", ipv6);
     assert_parses(b"PROXY UNKNOWN\r\n", Header::LOCAL);
     assert_parses(b"PROXY UNKNOWN what\tever \xff\r\n", Header::LOCAL);
 }
@@ -62,10 +62,10 @@ fn v1_length_limit_is_exact() {
     let longest = format!("PROXY UNKNOWN {}\r\n", "f".repeat(107 - 16));
     assert_eq!(longest.len(), 107);
     assert_parses(longest.as_bytes(), Header::LOCAL);
-    let more = longest.replace("f\r", "ff\r");
-    assert_eq!(read_header(more.as_bytes()), Err(HeaderFault::TooLarge));
-    assert_eq!(read_header(&more.as_bytes()[..106]), Ok(None));
-    assert_eq!(read_header(&more.as_bytes()[..107]), Err(HeaderFault::TooLarge));
+    let too_long = longest.replace("f\r", "ff\r");
+    assert_eq!(read_header(too_long.as_bytes()), Err(HeaderFault::TooLarge));
+    assert_eq!(read_header(&too_long.as_bytes()[..106]), Ok(None));
+    assert_eq!(read_header(&too_long.as_bytes()[..107]), Err(HeaderFault::TooLarge));
 }
 
 #[test]
@@ -112,79 +112,79 @@ fn missing_header_is_detected_at_the_first_mismatch() {
 
 #[test]
 fn v2_headers_are_parsed() {
-    let four = between("192.0.2.1:5000", "198.51.100.1:443");
-    assert_parses(&with_tlvs(&[]), four);
-    assert_parses(&with_tlvs(&[0x04, 0, 0, 0xe0, 0, 2, 1, 2]), four);
-    let mut six = [0; 36];
-    (six[15], six[31], six[33], six[35]) = (1, 2, 7, 8);
-    assert_parses(&v2(0x21, 0x21, &six), between("[::1]:7", "[::2]:8"));
+    let ipv4 = expected_header("192.0.2.1:5000", "198.51.100.1:443");
+    assert_parses(&v2_header_with_tlvs(&[]), ipv4);
+    assert_parses(&v2_header_with_tlvs(&[0x04, 0, 0, 0xe0, 0, 2, 1, 2]), ipv4);
+    let mut ipv6 = [0; 36];
+    (ipv6[15], ipv6[31], ipv6[33], ipv6[35]) = (1, 2, 7, 8);
+    assert_parses(&v2_header(0x21, 0x21, &ipv6), expected_header("[::1]:7", "[::2]:8"));
 }
 
 #[test]
 fn v2_headers_without_addresses_are_parsed() {
-    assert_parses(&v2(0x20, 0, &[]), Header::LOCAL);
+    assert_parses(&v2_header(0x20, 0, &[]), Header::LOCAL);
     // The family and payload of a `LOCAL` header are ignored.
-    assert_parses(&v2(0x20, 0xff, &[1; 9]), Header::LOCAL);
-    assert_parses(&v2(0x21, 0, &[]), Header::default());
-    assert_parses(&v2(0x21, 0x31, &[b'/'; 216]), Header::default());
+    assert_parses(&v2_header(0x20, 0xff, &[1; 9]), Header::LOCAL);
+    assert_parses(&v2_header(0x21, 0, &[]), Header::default());
+    assert_parses(&v2_header(0x21, 0x31, &[b'/'; 216]), Header::default());
 }
 
 #[test]
 fn invalid_v2_fields_are_rejected_immediately() {
-    let head = |bytes: &[u8]| read_header(&[v2::SIGNATURE, bytes].concat());
+    let parse_v2 = |bytes: &[u8]| read_header(&[v2::SIGNATURE, bytes].concat());
     for command in [0x22, 0x2f] {
-        assert!(matches!(head(&[command]), Err(HeaderFault::Unsupported(_))));
+        assert!(matches!(parse_v2(&[command]), Err(HeaderFault::Unsupported(_))));
     }
-    assert!(matches!(head(&[0x11]), Err(HeaderFault::Malformed(_))));
+    assert!(matches!(parse_v2(&[0x11]), Err(HeaderFault::Malformed(_))));
     for family in [0x01, 0x10, 0x12, 0x22, 0x32, 0x41] {
-        assert!(matches!(head(&[0x21, family]), Err(HeaderFault::Unsupported(_))), "{family:x}");
+        assert!(matches!(parse_v2(&[0x21, family]), Err(HeaderFault::Unsupported(_))), "{family:x}");
     }
     // Lengths above the limit, and below the size of the address block.
-    assert_eq!(head(&[0x21, 0x11, 0x10, 0x01]), Err(HeaderFault::TooLarge));
-    assert_eq!(head(&[0x21, 0x11, 0x10, 0x00]), Ok(None));
-    for (family, short) in [(0x11, 11), (0x21, 35), (0x31, 215)] {
-        assert!(matches!(head(&[0x21, family, 0, short]), Err(HeaderFault::Malformed(_))));
-        assert_eq!(head(&[0x21, family, 0, short + 1]), Ok(None));
+    assert_eq!(parse_v2(&[0x21, 0x11, 0x10, 0x01]), Err(HeaderFault::TooLarge));
+    assert_eq!(parse_v2(&[0x21, 0x11, 0x10, 0x00]), Ok(None));
+    for (family, short_len) in [(0x11, 11), (0x21, 35), (0x31, 215)] {
+        assert!(matches!(parse_v2(&[0x21, family, 0, short_len]), Err(HeaderFault::Malformed(_))));
+        assert_eq!(parse_v2(&[0x21, family, 0, short_len + 1]), Ok(None));
     }
 }
 
 #[test]
 fn inconsistent_tlv_lengths_are_malformed() {
-    assert_malformed(&with_tlvs(&[0x04]));
-    assert_malformed(&with_tlvs(&[0x04, 0]));
-    assert_malformed(&with_tlvs(&[0x04, 0, 1]));
-    assert_malformed(&with_tlvs(&[0x04, 0, 0, 0x04, 0, 2, 1]));
+    assert_malformed(&v2_header_with_tlvs(&[0x04]));
+    assert_malformed(&v2_header_with_tlvs(&[0x04, 0]));
+    assert_malformed(&v2_header_with_tlvs(&[0x04, 0, 1]));
+    assert_malformed(&v2_header_with_tlvs(&[0x04, 0, 0, 0x04, 0, 2, 1]));
 }
 
 #[test]
 fn checksum_is_verified() {
     let tlvs = [0x03, 0, 4, 0, 0, 0, 0, 0x04, 0, 1, 9];
-    let mut bytes = with_tlvs(&tlvs);
-    let at = bytes.len() - 8;
-    let sum = v2::checksum(&bytes, at);
+    let mut bytes = v2_header_with_tlvs(&tlvs);
+    let offset = bytes.len() - 8;
+    let sum = v2::checksum(&bytes, offset);
     assert_eq!(read_header(&bytes), Err(HeaderFault::Checksum));
-    bytes[at..at + 4].copy_from_slice(&sum.to_be_bytes());
-    assert_parses(&bytes, between("192.0.2.1:5000", "198.51.100.1:443"));
+    bytes[offset..offset + 4].copy_from_slice(&sum.to_be_bytes());
+    assert_parses(&bytes, expected_header("192.0.2.1:5000", "198.51.100.1:443"));
     *bytes.last_mut().unwrap() ^= 1;
     assert_eq!(read_header(&bytes), Err(HeaderFault::Checksum));
-    assert_malformed(&with_tlvs(&[0x03, 0, 3, 0, 0, 0]));
-    assert_malformed(&with_tlvs(&[[0x03, 0, 4, 0, 0, 0, 0]; 2].concat()));
+    assert_malformed(&v2_header_with_tlvs(&[0x03, 0, 3, 0, 0, 0]));
+    assert_malformed(&v2_header_with_tlvs(&[[0x03, 0, 4, 0, 0, 0, 0]; 2].concat()));
 }
 
 #[test]
 fn v1_encoding_is_stable() {
     let line =
         |info: &ProxyInfo<'_>| String::from_utf8(write_header(HeaderVersion::V1, info)).unwrap();
-    let four = line(&info("192.0.2.1:5000", "[::ffff:198.51.100.1]:443"));
-    assert_eq!(four, "PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n");
-    let mixed = line(&info("192.0.2.1:5000", "[2001:db8::1]:443"));
+    let ipv4 = line(&proxy_info("192.0.2.1:5000", "[::ffff:198.51.100.1]:443"));
+    assert_eq!(ipv4, "PROXY TCP4 192.0.2.1 198.51.100.1 5000 443\r\n");
+    let mixed = line(&proxy_info("192.0.2.1:5000", "[2001:db8::1]:443"));
     assert_eq!(mixed, "PROXY TCP6 ::ffff:192.0.2.1 2001:db8::1 5000 443\r\n");
     assert_eq!(write_local(HeaderVersion::V1), b"PROXY UNKNOWN\r\n");
 }
 
 #[test]
 fn v2_encoding_is_stable() {
-    let plain = write_header(HeaderVersion::V2, &info("192.0.2.1:5000", "198.51.100.1:443"));
+    let plain = write_header(HeaderVersion::V2, &proxy_info("192.0.2.1:5000", "198.51.100.1:443"));
     let golden =
         *b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x01\xc6\x33\x64\x01\x13\x88\x01\xbb";
     assert_eq!(plain, golden);
@@ -204,16 +204,16 @@ fn tls_tlv_encoding_is_stable() {
         server_name: Some("a.b"),
         alpn: Some(b"h2"),
         tls: Some(tls),
-        ..info("192.0.2.1:5000", "198.51.100.1:443")
+        ..proxy_info("192.0.2.1:5000", "198.51.100.1:443")
     };
     let tlvs = b"\x01\0\x02h2\x02\0\x03a.b\x20\0\x24\x07\0\0\0\0\
                  \x21\0\x07TLSv1.3\x22\0\x08client.a\x23\0\x07TLS13_A";
-    assert_eq!(write_header(HeaderVersion::V2, &info), with_tlvs(tlvs));
+    assert_eq!(write_header(HeaderVersion::V2, &info), v2_header_with_tlvs(tlvs));
     // On resumption, only the session certificate flag is set.
     let resumed = ProxyInfo { tls: Some(ProxyTlsInfo { resumed: true, ..tls }), ..info };
     let mut tlvs = tlvs.to_vec();
     tlvs[14] = 5;
-    assert_eq!(write_header(HeaderVersion::V2, &resumed), with_tlvs(&tlvs));
+    assert_eq!(write_header(HeaderVersion::V2, &resumed), v2_header_with_tlvs(&tlvs));
 }
 
 #[test]
@@ -225,9 +225,9 @@ fn unverified_client_has_no_common_name() {
         verified: false,
         resumed: false,
     };
-    let info = ProxyInfo { tls: Some(tls), ..info("192.0.2.1:5000", "198.51.100.1:443") };
+    let info = ProxyInfo { tls: Some(tls), ..proxy_info("192.0.2.1:5000", "198.51.100.1:443") };
     let tlvs = b"\x20\0\x0f\x01\0\0\0\x01\x21\0\x07TLSv1.2";
-    assert_eq!(write_header(HeaderVersion::V2, &info), with_tlvs(tlvs));
+    assert_eq!(write_header(HeaderVersion::V2, &info), v2_header_with_tlvs(tlvs));
 }
 
 #[test]
@@ -245,12 +245,12 @@ fn oversized_tlv_values_are_omitted() {
         server_name: Some(&fits),
         alpn: Some(fits.as_bytes()),
         tls: Some(tls),
-        ..info("[2001:db8::1]:5000", "198.51.100.1:443")
+        ..proxy_info("[2001:db8::1]:5000", "198.51.100.1:443")
     };
     let bytes = write_header(HeaderVersion::V2, &info);
     assert!(!bytes.contains(&0x22), "no common name");
     assert!(bytes.len() > 3 * 512);
-    assert_parses(&bytes, between("[2001:db8::1]:5000", "[::ffff:198.51.100.1]:443"));
+    assert_parses(&bytes, expected_header("[2001:db8::1]:5000", "[::ffff:198.51.100.1]:443"));
 }
 
 proptest! {
@@ -270,8 +270,8 @@ proptest! {
         let ip = |address: Option<SocketAddr>| address.map(|a| (a.ip().to_canonical(), a.port()));
         for version in [HeaderVersion::V1, HeaderVersion::V2] {
             let bytes = write_header(version, &info);
-            let (header, taken) = read_header(&bytes).unwrap().unwrap();
-            prop_assert_eq!(taken, bytes.len());
+            let (header, consumed) = read_header(&bytes).unwrap().unwrap();
+            prop_assert_eq!(consumed, bytes.len());
             prop_assert_eq!(ip(header.source), ip(Some(info.source)));
             prop_assert_eq!(ip(header.destination), ip(Some(info.destination)));
         }
@@ -280,25 +280,25 @@ proptest! {
     #[test]
     fn result_is_stable_under_more_input(
         (kind, mut bytes) in (0..4, vec(any::<u8>(), 0..60)),
-        (at, byte) in (any::<prop::sample::Index>(), any::<u8>()),
+        (offset, byte) in (any::<prop::sample::Index>(), any::<u8>()),
     ) {
         match kind {
             0 => {}
             1 => bytes = [v2::SIGNATURE, &bytes].concat(),
-            2 => bytes = with_tlvs(&bytes),
+            2 => bytes = v2_header_with_tlvs(&bytes),
             _ => bytes = b"PROXY TCP6 2001:db8::1 ::ffff:192.0.2.1 0 65535\r\n".to_vec(),
         }
         if kind > 1 {
-            let at = at.index(bytes.len());
-            bytes[at] = byte;
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
-        let mut decided = None;
+        let mut first_result = None;
         for end in 0..=bytes.len() {
-            let now = read_header(&bytes[..end]);
-            if let Some(decided) = &decided {
-                prop_assert_eq!(decided, &now);
-            } else if now != Ok(None) {
-                decided = Some(now);
+            let result = read_header(&bytes[..end]);
+            if let Some(first_result) = &first_result {
+                prop_assert_eq!(first_result, &result);
+            } else if result != Ok(None) {
+                first_result = Some(result);
             }
         }
     }

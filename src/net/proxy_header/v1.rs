@@ -42,12 +42,12 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
 fn parse(line: &[u8], complete: bool) -> Result<Option<Header>, HeaderFault> {
     let rest = line.get(PREFIX.len()..).unwrap_or_default();
     let unknown_family = HeaderFault::Malformed("expected TCP4, TCP6 or UNKNOWN");
-    let known =
+    let family_entry =
         FAMILIES.iter().find(|(word, _)| matches_prefix(rest, word)).ok_or(unknown_family)?;
-    let Some(rest) = rest.strip_prefix(known.0) else {
+    let Some(rest) = rest.strip_prefix(family_entry.0) else {
         return if complete { Err(unknown_family) } else { Ok(None) };
     };
-    if let Family::Unknown = known.1 {
+    if let Family::Unknown = family_entry.1 {
         // The rest of the line must be ignored.
         let is_delimited = rest.first().is_none_or(|byte| *byte == b' ');
         return if is_delimited {
@@ -66,28 +66,28 @@ fn parse(line: &[u8], complete: bool) -> Result<Option<Header>, HeaderFault> {
         HeaderFault::Malformed("expected two addresses and two ports, separated by single spaces");
     let text = str::from_utf8(rest).map_err(|_| wrong_fields)?;
     let words: Vec<_> = text.split(' ').collect();
-    let [source, destination, from, to] = words[..] else { return Err(wrong_fields) };
-    let address = |text| match known.1 {
-        Family::Tcp4 => ip::<Ipv4Addr>(text),
-        Family::Tcp6 | Family::Unknown => ip::<Ipv6Addr>(text),
+    let [source, destination, source_port, destination_port] = words[..] else { return Err(wrong_fields) };
+    let address = |text| match family_entry.1 {
+        Family::Tcp4 => parse_ip::<Ipv4Addr>(text),
+        Family::Tcp6 | Family::Unknown => parse_ip::<Ipv6Addr>(text),
     };
     Ok(Some(Header {
-        source: Some(SocketAddr::new(address(source)?, port(from)?)),
-        destination: Some(SocketAddr::new(address(destination)?, port(to)?)),
+        source: Some(SocketAddr::new(address(source)?, parse_port(source_port)?)),
+        destination: Some(SocketAddr::new(address(destination)?, parse_port(destination_port)?)),
         local: false,
     }))
 }
 
 /// The standard library rejects leading zeros, which some parsers interpret as octal.
-fn ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
+fn parse_ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
     text.parse::<T>()
         .map(Into::into)
         .map_err(|_| HeaderFault::Malformed("invalid address for the address family"))
 }
 
-fn port(text: &str) -> Result<u16, HeaderFault> {
+fn parse_port(text: &str) -> Result<u16, HeaderFault> {
     let no_leading_zero = text == "0" || !text.starts_with('0');
-    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    let port = text.parse().ok().filter(|_| no_leading_zero && digits);
+    let all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    let port = text.parse().ok().filter(|_| no_leading_zero && all_digits);
     port.ok_or(HeaderFault::Malformed("port is not a number from 0 to 65535"))
 }

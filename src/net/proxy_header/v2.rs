@@ -27,13 +27,13 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
         _ => return Err(HeaderFault::Malformed("unknown version")),
     }
     let Some(&family) = bytes.get(13) else { return Ok(None) };
-    let addresses = if command == LOCAL { 0 } else { address_block_len(family)? };
+    let addresses_len = if command == LOCAL { 0 } else { address_block_len(family)? };
     let Some(length) = bytes.get(14..FIXED_LEN) else { return Ok(None) };
     let length = usize::from(u16::from_be_bytes([length[0], length[1]]));
     if length > MAX_PAYLOAD_LEN {
         return Err(HeaderFault::TooLarge);
     }
-    if length < addresses {
+    if length < addresses_len {
         return Err(HeaderFault::Malformed("truncated address block"));
     }
     let Some(encoded) = bytes.get(..FIXED_LEN + length) else { return Ok(None) };
@@ -41,9 +41,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Header, usize)>, HeaderFault>
     if command == LOCAL {
         return Ok(Some((Header::LOCAL, encoded.len())));
     }
-    let (addresses, tail) = encoded[FIXED_LEN..].split_at(addresses);
-    verify(encoded, tail)?;
-    Ok(Some((header(family, addresses), encoded.len())))
+    let (addresses, tail) = encoded[FIXED_LEN..].split_at(addresses_len);
+    verify_tlvs(encoded, tail)?;
+    Ok(Some((parse_addresses(family, addresses), encoded.len())))
 }
 
 /// Returns the length of the address block for `family`.
@@ -57,10 +57,10 @@ fn address_block_len(family: u8) -> Result<usize, HeaderFault> {
     }
 }
 
-fn header(family: u8, addresses: &[u8]) -> Header {
+fn parse_addresses(family: u8, addresses: &[u8]) -> Header {
     let pair = match family {
-        TCP4 => pair::<4>(addresses, |ip| Ipv4Addr::from(ip).into()),
-        TCP6 => pair::<16>(addresses, |ip| Ipv6Addr::from(ip).into()),
+        TCP4 => parse_address_pair::<4>(addresses, |ip| Ipv4Addr::from(ip).into()),
+        TCP6 => parse_address_pair::<16>(addresses, |ip| Ipv6Addr::from(ip).into()),
         _ => None,
     };
     let (source, destination) = pair.unzip();
@@ -68,21 +68,21 @@ fn header(family: u8, addresses: &[u8]) -> Header {
 }
 
 /// Parses two `N`-byte addresses followed by their ports.
-fn pair<const N: usize>(
+fn parse_address_pair<const N: usize>(
     bytes: &[u8],
-    ip: impl Fn([u8; N]) -> IpAddr,
+    to_ip: impl Fn([u8; N]) -> IpAddr,
 ) -> Option<(SocketAddr, SocketAddr)> {
     let (source, rest) = bytes.split_first_chunk::<N>()?;
     let (destination, rest) = rest.split_first_chunk::<N>()?;
-    let (from, rest) = rest.split_first_chunk::<2>()?;
-    let to = rest.first_chunk::<2>()?;
+    let (source_port, rest) = rest.split_first_chunk::<2>()?;
+    let destination_port = rest.first_chunk::<2>()?;
     let address =
-        |bytes: &[u8; N], port: &[u8; 2]| SocketAddr::new(ip(*bytes), u16::from_be_bytes(*port));
-    Some((address(source, from), address(destination, to)))
+        |bytes: &[u8; N], port: &[u8; 2]| SocketAddr::new(to_ip(*bytes), u16::from_be_bytes(*port));
+    Some((address(source, source_port), address(destination, destination_port)))
 }
 
 /// Checks the TLV lengths, and the checksum if there is one. Other TLVs are ignored.
-fn verify(encoded: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
+fn verify_tlvs(encoded: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
     let (mut rest, mut sum) = (tlvs, None);
     while let [kind, tail @ ..] = rest {
         let truncated = HeaderFault::Malformed("TLV lengths do not match the header length");
@@ -92,24 +92,24 @@ fn verify(encoded: &[u8], tlvs: &[u8]) -> Result<(), HeaderFault> {
         if *kind == CRC32C {
             let value = <[u8; 4]>::try_from(value);
             let value = value.map_err(|_| HeaderFault::Malformed("invalid checksum length"))?;
-            let at = encoded.len() - tail.len() - 4;
-            if sum.replace((at, u32::from_be_bytes(value))).is_some() {
+            let offset = encoded.len() - tail.len() - 4;
+            if sum.replace((offset, u32::from_be_bytes(value))).is_some() {
                 return Err(HeaderFault::Malformed("duplicate checksum"));
             }
         }
         rest = tail;
     }
     match sum {
-        Some((at, sum)) if sum != checksum(encoded, at) => Err(HeaderFault::Checksum),
+        Some((offset, sum)) if sum != checksum(encoded, offset) => Err(HeaderFault::Checksum),
         _ => Ok(()),
     }
 }
 
-/// Computes the header's checksum, treating the four checksum bytes at offset `at` as zero.
-pub(super) fn checksum(encoded: &[u8], at: usize) -> u32 {
-    let sum = crc32c(u32::MAX, &encoded[..at]);
+/// Computes the header's checksum, treating the four checksum bytes at `offset` as zero.
+pub(super) fn checksum(encoded: &[u8], offset: usize) -> u32 {
+    let sum = crc32c(u32::MAX, &encoded[..offset]);
     let sum = crc32c(sum, &[0; 4]);
-    !crc32c(sum, &encoded[at + 4..])
+    !crc32c(sum, &encoded[offset + 4..])
 }
 
 /// A bitwise implementation is enough, because headers are short and rarely have a checksum.

@@ -43,35 +43,35 @@ impl Batching {
         }
     }
 
-    /// Starts waiting for a full batch after the source has been drained. `moved` is the total
-    /// transferred so far.
-    pub(super) fn expect(&mut self, from: &TcpStream, moved: u64) {
-        if !self.enabled && moved >= self.retry_at {
-            self.enabled = set_low_watermark(from, BATCH_SIZE).is_ok();
+    /// Starts waiting for a full batch after the source has been drained. `transferred` is the
+    /// total number of bytes so far.
+    pub(super) fn start_batch(&mut self, source: &TcpStream, transferred: u64) {
+        if !self.enabled && transferred >= self.retry_at {
+            self.enabled = set_low_watermark(source, BATCH_SIZE).is_ok();
         }
         self.drained_at = time::now();
     }
 
     /// Stops batching if the batch takes too long. The timer is rearmed only when it fires, because
     /// rearming can cost a system call.
-    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>, from: &TcpStream, moved: u64) {
+    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>, source: &TcpStream, transferred: u64) {
         while self.enabled && self.timer.as_mut().poll(cx).is_ready() {
-            let due = self.drained_at + BATCH_TIMEOUT;
-            if due <= time::now() {
-                self.stop(from, moved);
+            let deadline = self.drained_at + BATCH_TIMEOUT;
+            if deadline <= time::now() {
+                self.stop(source, transferred);
             } else {
-                self.timer.as_mut().reset(due.into());
+                self.timer.as_mut().reset(deadline.into());
             }
         }
     }
 
     /// Restores the normal watermark. The kernel wakes the task immediately if data is queued.
-    pub(super) fn stop(&mut self, from: &TcpStream, moved: u64) {
+    pub(super) fn stop(&mut self, source: &TcpStream, transferred: u64) {
         if self.enabled {
             self.enabled = false;
-            self.retry_at = moved.saturating_mul(2);
+            self.retry_at = transferred.saturating_mul(2);
             // Setting the option succeeded before, so this cannot reasonably fail.
-            let _ = set_low_watermark(from, 1);
+            let _ = set_low_watermark(source, 1);
         }
     }
 }
@@ -102,45 +102,45 @@ mod tests {
 
     use super::*;
 
-    async fn pair() -> (TcpStream, TcpStream) {
+    async fn socket_pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (near, listener.accept().await.unwrap().0)
+        let reader = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (reader, listener.accept().await.unwrap().0)
     }
 
     #[tokio::test]
     async fn partial_batch_is_delivered_after_the_timeout() {
-        let (near, mut far) = pair().await;
+        let (reader, mut writer) = socket_pair().await;
         let mut batching = Batching::new();
-        batching.expect(&near, 1000);
+        batching.start_batch(&reader, 1000);
         assert!(batching.enabled);
-        far.write_all(b"a tail").await.unwrap();
-        let unwatched = timeout(BATCH_TIMEOUT * 10, near.readable()).await;
-        assert!(unwatched.is_err(), "woken for less than a batch");
+        writer.write_all(b"a tail").await.unwrap();
+        let without_timer = timeout(BATCH_TIMEOUT * 10, reader.readable()).await;
+        assert!(without_timer.is_err(), "woken for less than a batch");
 
-        batching.expect(&near, 1000);
-        let watched = poll_fn(|cx| {
-            batching.poll_timeout(cx, &near, 1000);
-            near.poll_read_ready(cx).map(|ready| ready.unwrap())
+        batching.start_batch(&reader, 1000);
+        let with_timer = poll_fn(|cx| {
+            batching.poll_timeout(cx, &reader, 1000);
+            reader.poll_read_ready(cx).map(|ready| ready.unwrap())
         });
-        timeout(Duration::from_secs(5), watched).await.expect("the tail is never read");
+        timeout(Duration::from_secs(5), with_timer).await.expect("the partial batch was not delivered");
         assert!(!batching.enabled);
-        batching.expect(&near, 1999);
-        assert!(!batching.enabled, "tried again too soon");
-        batching.expect(&near, 2000);
-        assert!(batching.enabled, "never tried again");
+        batching.start_batch(&reader, 1999);
+        assert!(!batching.enabled, "batching resumed too soon");
+        batching.start_batch(&reader, 2000);
+        assert!(batching.enabled, "batching did not resume");
     }
 
     #[tokio::test]
     async fn eof_wakes_the_reader_immediately() {
-        let (near, far) = pair().await;
+        let (reader, writer) = socket_pair().await;
         let mut batching = Batching::new();
-        batching.expect(&near, 1000);
-        drop(far);
-        let woken = poll_fn(|cx| match near.poll_read_ready(cx) {
+        batching.start_batch(&reader, 1000);
+        drop(writer);
+        let woken = poll_fn(|cx| match reader.poll_read_ready(cx) {
             Poll::Ready(ready) => Poll::Ready(ready.is_ok()),
             Poll::Pending => Poll::Pending,
         });
-        assert!(timeout(Duration::from_secs(5), woken).await.expect("the end is not seen"));
+        assert!(timeout(Duration::from_secs(5), woken).await.expect("EOF not detected"));
     }
 }

@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 
 use super::buffer::with_shared_buffer;
 pub(crate) use super::direction::TransferError;
-use super::direction::{Direction, TURN};
+use super::direction::{Direction, YIELD_BUDGET};
 use super::message_stream::MessageStream;
 use super::pace::Pacers;
 use super::transport::RelayIo as _;
@@ -26,7 +26,7 @@ pub(crate) struct BodyTransfer<'a> {
 }
 
 impl<'a> BodyTransfer<'a> {
-    /// A body that ends with its connection, unless [`BodyTransfer::set_length`] is called.
+    /// Creates a transfer that ends at EOF, unless [`BodyTransfer::set_length`] is called.
     pub(crate) fn until_close() -> Self {
         BodyTransfer { direction: Direction::new([None; 3]), remaining: None, active: false }
     }
@@ -38,46 +38,46 @@ impl<'a> BodyTransfer<'a> {
     }
 
     /// Limits the transfer to the rate of the slowest of `pacers`.
-    pub(crate) fn paced(mut self, pacers: Pacers<'a>) -> Self {
+    pub(crate) fn with_pacers(mut self, pacers: Pacers<'a>) -> Self {
         self.direction.set_pacers(pacers);
         self
     }
 
     /// Whether [`BodyTransfer::poll`] is waiting for the destination rather than the source.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.direction.is_stuck()
+    pub(crate) fn is_write_blocked(&self) -> bool {
+        self.direction.is_write_blocked()
     }
 
     /// Bytes that [`BodyTransfer::poll`] has delivered.
-    pub(crate) fn moved(&self) -> u64 {
-        self.direction.moved()
+    pub(crate) fn bytes_transferred(&self) -> u64 {
+        self.direction.bytes_transferred()
     }
 
-    /// Whether bytes moved, or a pacer held them back, since the last call.
+    /// Whether bytes were transferred, or delayed by a pacer, since the last call.
     pub(crate) fn take_active(&mut self) -> bool {
         std::mem::take(&mut self.active)
     }
 
-    /// Copies the body. Ready when `to` has all of it and everything that was sent before it.
+    /// Copies the body. Ready when the body and all earlier output have been written to `to`.
     /// Neither stream is closed. It may be polled again after success, but not after an error.
     ///
     /// # Errors
-    /// One side failed. Whatever `to` had sent before it failed can still be read.
+    /// One side failed. Data that was received on `to` before it failed can still be read.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut MessageStream,
         to: &mut MessageStream,
     ) -> Poll<Result<(), TransferError>> {
-        let done = ready!(self.poll_copy(cx, from, to));
+        let result = ready!(self.poll_copy(cx, from, to));
         // The next message may be shorter than a batch.
         if let Some(from) = from.socket() {
-            self.direction.end_batches(from);
+            self.direction.stop_batching(from);
         }
-        if let Err(TransferError::Write(error)) = &done {
-            to.record_error(error);
+        if let Err(TransferError::Write(error)) = &result {
+            to.record_write_error(error);
         }
-        Poll::Ready(done)
+        Poll::Ready(result)
     }
 
     /// Reads at most `max` bytes when the pacers allow it, and passes them to `consume`. No bytes
@@ -93,15 +93,15 @@ impl<'a> BodyTransfer<'a> {
         max: usize,
         consume: impl FnOnce(&mut Context<'_>, &mut MessageStream, &mut [u8]) -> (usize, T),
     ) -> Poll<io::Result<T>> {
-        let allowed = ready!(self.direction.poll_turn(cx, &mut self.active)).min(max);
+        let allowed = ready!(self.direction.poll_read_quota(cx, &mut self.active)).min(max);
         with_shared_buffer(|buffer| {
             let read = ready!(from.poll_read(cx, buffer, allowed))?;
-            let (used, result) = consume(cx, from, &mut buffer[..read]);
-            if used < read {
-                from.put_back(&buffer[used..read]);
+            let (consumed, result) = consume(cx, from, &mut buffer[..read]);
+            if consumed < read {
+                from.put_back(&buffer[consumed..read]);
             }
             self.active = true;
-            self.direction.charge(used);
+            self.direction.charge(consumed);
             Poll::Ready(Ok(result))
         })
     }
@@ -112,7 +112,7 @@ impl<'a> BodyTransfer<'a> {
         from: &mut MessageStream,
         to: &mut MessageStream,
     ) -> Poll<Result<(), TransferError>> {
-        let mut budget = TURN;
+        let mut budget = YIELD_BUDGET;
         loop {
             let flushed = self.direction.poll_flush(cx, to, &mut self.active);
             ready!(flushed).map_err(TransferError::Write)?;
@@ -123,11 +123,11 @@ impl<'a> BodyTransfer<'a> {
                 return yield_to_reactor(cx);
             }
             let active = &mut self.active;
-            let read = ready!(self.direction.poll_once(cx, from, to, self.remaining, active))?;
+            let read = ready!(self.direction.poll_transfer_chunk(cx, from, to, self.remaining, active))?;
             self.remaining = match self.remaining {
                 remaining if read > 0 => remaining.map(|remaining| remaining - read as u64),
                 // Over TLS a close can be forged, and a reset can look like a close.
-                None if from.was_whole(false) => Some(0),
+                None if from.is_input_complete(false) => Some(0),
                 _ => return Poll::Ready(Err(TransferError::Truncated)),
             };
             budget = budget.saturating_sub(read);

@@ -35,11 +35,11 @@ pub(crate) async fn close_both<C, U>(
     match end {
         RelayEnd::Failed { side: Side::Client, .. } => {
             drop(client);
-            await_delivery(upstream.0.socket()).await;
+            wait_for_delivery(upstream.0.socket()).await;
         }
         RelayEnd::Failed { side: Side::Upstream, .. } => {
             drop(upstream);
-            await_delivery(client.0.socket()).await;
+            wait_for_delivery(client.0.socket()).await;
         }
         RelayEnd::Done { .. } | RelayEnd::Idle => {}
     }
@@ -47,7 +47,7 @@ pub(crate) async fn close_both<C, U>(
 }
 
 /// Returns the socket of the side that did not fail.
-pub(super) fn surviving<'a>(
+pub(super) fn surviving_socket<'a>(
     end: &RelayEnd,
     client: Option<&'a TcpStream>,
     upstream: Option<&'a TcpStream>,
@@ -60,15 +60,15 @@ pub(super) fn surviving<'a>(
 }
 
 /// Waits until the peer has acknowledged all data, has stalled or has disconnected.
-pub(super) async fn await_delivery(socket: &TcpStream) {
+pub(super) async fn wait_for_delivery(socket: &TcpStream) {
     let started = time::now();
-    let (mut min_unsent, mut last_progress) = (usize::MAX, started);
+    let (mut min_unacked, mut last_progress) = (usize::MAX, started);
     loop {
-        let (now, unsent) = (time::now(), unsent(socket));
-        if unsent < min_unsent {
-            (min_unsent, last_progress) = (unsent, now);
+        let (now, unacked) = (time::now(), send_queue_len(socket));
+        if unacked < min_unacked {
+            (min_unacked, last_progress) = (unacked, now);
         }
-        if unsent == 0 || now.duration_since(last_progress) >= STALL_TIMEOUT || is_closed(socket) {
+        if unacked == 0 || now.duration_since(last_progress) >= STALL_TIMEOUT || is_closed(socket) {
             return;
         }
         sleep((now.duration_since(started) / 8).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
@@ -76,20 +76,20 @@ pub(super) async fn await_delivery(socket: &TcpStream) {
 }
 
 /// Configures the sockets that were cut off by `end` to send a reset when they are closed.
-pub(super) fn reset_cut_off(
+pub(super) fn reset_aborted_sockets(
     end: &RelayEnd,
     client: Option<&TcpStream>,
     upstream: Option<&TcpStream>,
 ) {
-    let was_cut = |side: Side| match end {
+    let was_aborted = |side: Side| match end {
         RelayEnd::Done { .. } => false,
         RelayEnd::Idle => true,
         // After a TLS error, the alert may still have to be delivered.
-        RelayEnd::Failed { side: failed, .. } if side == *failed => end.broken_tls().is_none(),
+        RelayEnd::Failed { side: failed, .. } if side == *failed => end.tls_error().is_none(),
         RelayEnd::Failed { after_its_end, .. } => !after_its_end,
     };
     for (side, socket) in [(Side::Client, client), (Side::Upstream, upstream)] {
-        if let Some(socket) = socket.filter(|_| was_cut(side)) {
+        if let Some(socket) = socket.filter(|_| was_aborted(side)) {
             reset_on_close(socket);
         }
     }
@@ -102,7 +102,7 @@ pub(crate) fn reset_on_close(socket: &TcpStream) {
 }
 
 /// Returns the number of bytes that the peer has not acknowledged, or 0 if that is unknown.
-pub(super) fn unsent(socket: &TcpStream) -> usize {
+pub(super) fn send_queue_len(socket: &TcpStream) -> usize {
     let mut bytes: libc::c_int = 0;
     // SAFETY: `TIOCOUTQ` writes one `c_int`, and `bytes` outlives the call.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };

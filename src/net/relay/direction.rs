@@ -2,7 +2,7 @@
 //! yet.
 //!
 //! ```text
-//! Open ── EOF read ──▶ Ending ── data and EOF forwarded ──▶ Over
+//! Open ── EOF read ──▶ Ending ── data and EOF forwarded ──▶ Finished
 //! ```
 
 use std::io;
@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 
 use super::batch::Batching;
 use super::buffer::with_shared_buffer;
-use super::pace::{Pace, Pacers};
+use super::pace::{Throttle, Pacers};
 use super::splice::{self, PIPE_SIZE, Pipe};
 use super::transport::RelayIo;
 
 /// Bytes to transfer before yielding to the thread's other connections.
-pub(super) const TURN: usize = 512 * 1024;
+pub(super) const YIELD_BUDGET: usize = 512 * 1024;
 /// Bytes that a direction must transfer before it may switch to `splice`.
 const SPLICE_THRESHOLD: u64 = 1024 * 1024;
 /// Minimum read size for switching to `splice`. Small messages are cheaper to copy.
@@ -55,11 +55,11 @@ fn is_bulk(bytes: u64) -> bool {
 enum Stage {
     Open,
     Ending,
-    Over,
+    Finished,
 }
 
 /// Data that the destination has not accepted yet.
-enum Stash {
+enum PendingWrite {
     Bytes { bytes: Box<[u8]>, offset: usize },
     Piped(Pipe),
 }
@@ -67,15 +67,15 @@ enum Stash {
 /// One direction of a relay.
 pub(super) struct Direction<'a> {
     stage: Stage,
-    ended: bool,
+    read_eof: bool,
     /// Whether a write to the source's socket reported a reset.
-    reset: bool,
+    source_reset: bool,
     /// Whether data is waiting for the destination to become writable.
-    blocked: bool,
-    bulk: bool,
-    moved: u64,
-    stash: Option<Box<Stash>>,
-    pace: Option<Box<Pace<'a>>>,
+    write_blocked: bool,
+    use_splice: bool,
+    bytes_transferred: u64,
+    pending_write: Option<Box<PendingWrite>>,
+    throttle: Option<Box<Throttle<'a>>>,
     batching: Option<Box<Batching>>,
 }
 
@@ -83,57 +83,57 @@ impl<'a> Direction<'a> {
     pub(super) fn new(pacers: Pacers<'a>) -> Self {
         Direction {
             stage: Stage::Open,
-            ended: false,
-            reset: false,
-            blocked: false,
-            bulk: false,
-            moved: 0,
-            stash: None,
-            pace: Pace::of(pacers).map(Box::new),
+            read_eof: false,
+            source_reset: false,
+            write_blocked: false,
+            use_splice: false,
+            bytes_transferred: 0,
+            pending_write: None,
+            throttle: Throttle::new(pacers).map(Box::new),
             batching: None,
         }
     }
 
     /// Applies `pacers` and charges them for the bytes transferred so far.
     pub(super) fn set_pacers(&mut self, pacers: Pacers<'a>) {
-        self.pace = Pace::of(pacers).map(Box::new);
-        self.charge(usize::try_from(self.moved).unwrap_or(usize::MAX));
+        self.throttle = Throttle::new(pacers).map(Box::new);
+        self.charge(usize::try_from(self.bytes_transferred).unwrap_or(usize::MAX));
     }
 
     /// Announces that `length` bytes will follow, so that a large transfer is spliced from the
     /// start.
     pub(super) fn expect_length(&mut self, length: u64) {
-        self.bulk = is_bulk(length);
+        self.use_splice = is_bulk(length);
     }
 
     /// Whether this direction has finished.
-    pub(super) fn is_over(&self) -> bool {
-        self.stage == Stage::Over
+    pub(super) fn is_finished(&self) -> bool {
+        self.stage == Stage::Finished
     }
 
     /// Whether EOF has been read from the source.
-    pub(super) fn has_ended(&self) -> bool {
-        self.ended
+    pub(super) fn has_read_eof(&self) -> bool {
+        self.read_eof
     }
 
     /// Records that the source was reset, so that a later EOF counts as truncation.
     pub(super) fn record_reset(&mut self) {
-        self.reset = !self.ended;
+        self.source_reset = !self.read_eof;
     }
 
     /// Whether the source was reset before EOF.
     pub(super) fn was_reset(&self) -> bool {
-        self.reset
+        self.source_reset
     }
 
     /// Whether reading is paused because the destination is not writable.
-    pub(super) fn is_stuck(&self) -> bool {
-        self.blocked
+    pub(super) fn is_write_blocked(&self) -> bool {
+        self.write_blocked
     }
 
     /// Returns the number of bytes written to the destination.
-    pub(super) fn moved(&self) -> u64 {
-        self.moved
+    pub(super) fn bytes_transferred(&self) -> u64 {
+        self.bytes_transferred
     }
 
     /// Transfers as much as possible, and sets `active` if there was progress. `is_last` means that
@@ -149,8 +149,8 @@ impl<'a> Direction<'a> {
     ) -> Poll<Result<(), TransferError>> {
         let polled = self.poll_transfer(cx, from, to, is_last, active);
         if polled.is_ready() {
-            self.stage = Stage::Over;
-            self.stash = None;
+            self.stage = Stage::Finished;
+            self.pending_write = None;
         }
         polled
     }
@@ -163,34 +163,34 @@ impl<'a> Direction<'a> {
         is_last: bool,
         active: &mut bool,
     ) -> Poll<Result<(), TransferError>> {
-        let mut budget = TURN;
+        let mut budget = YIELD_BUDGET;
         loop {
             ready!(self.poll_flush(cx, to, active)).map_err(TransferError::Write)?;
             match self.stage {
                 Stage::Open => {}
                 Stage::Ending if is_last && to.close_signals_end() => return Poll::Ready(Ok(())),
                 Stage::Ending => {
-                    return Poll::Ready(match ready!(to.poll_end(cx, from.was_whole(false))) {
+                    return Poll::Ready(match ready!(to.poll_end(cx, from.is_input_complete(false))) {
                         Err(error) if is_reset(&error) => Err(TransferError::Write(error)),
                         // The destination has disconnected, which the other direction will report.
                         _ => Ok(()),
                     });
                 }
-                Stage::Over => return Poll::Ready(Ok(())),
+                Stage::Finished => return Poll::Ready(Ok(())),
             }
             if budget == 0 {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let read = ready!(self.poll_once(cx, from, to, None, active))?;
+            let read = ready!(self.poll_transfer_chunk(cx, from, to, None, active))?;
             budget = budget.saturating_sub(read);
-            if read == 0 && self.reset && !from.was_whole(true) {
+            if read == 0 && self.source_reset && !from.is_input_complete(true) {
                 return Poll::Ready(Err(TransferError::Read(
                     io::ErrorKind::ConnectionReset.into(),
                 )));
             }
             if read == 0 {
-                self.ended = true;
+                self.read_eof = true;
                 self.stage = Stage::Ending;
             }
         }
@@ -203,18 +203,18 @@ impl<'a> Direction<'a> {
         to: &mut T,
         active: &mut bool,
     ) -> Poll<io::Result<()>> {
-        self.blocked = true;
-        if self.stash.is_some() {
-            ready!(self.poll_stash(cx, to, active))?;
+        self.write_blocked = true;
+        if self.pending_write.is_some() {
+            ready!(self.poll_pending_write(cx, to, active))?;
         }
         ready!(to.poll_flush(cx))?;
-        self.blocked = false;
+        self.write_blocked = false;
         Poll::Ready(Ok(()))
     }
 
     /// Transfers the result of one read. Call [`Self::poll_flush`] first. `remaining` is the number of
     /// bytes remaining, if known. Returns 0 at EOF.
-    pub(super) fn poll_once<F: RelayIo, T: RelayIo>(
+    pub(super) fn poll_transfer_chunk<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut F,
@@ -222,12 +222,12 @@ impl<'a> Direction<'a> {
         remaining: Option<u64>,
         active: &mut bool,
     ) -> Poll<Result<usize, TransferError>> {
-        let max_len = ready!(self.poll_turn(cx, active));
+        let max_len = ready!(self.poll_read_quota(cx, active));
         let max_len = remaining.map_or(max_len, |remaining| {
             usize::try_from(remaining).map_or(max_len, |n| n.min(max_len))
         });
-        let read = match (from.bare(), to.bare()) {
-            (Some(from), Some(to)) if self.bulk => {
+        let read = match (from.plain_socket(), to.plain_socket()) {
+            (Some(from), Some(to)) if self.use_splice => {
                 ready!(self.poll_splice(cx, from, to, max_len, remaining))?
             }
             _ => ready!(self.poll_copy(cx, from, to, max_len, remaining))?,
@@ -238,19 +238,19 @@ impl<'a> Direction<'a> {
     }
 
     /// Waits until the pacers allow a read, and returns its maximum size.
-    pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
-        match &mut self.pace {
+    pub(super) fn poll_read_quota(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
+        match &mut self.throttle {
             None => Poll::Ready(usize::MAX),
-            Some(pace) => pace.poll_turn(cx, active),
+            Some(throttle) => throttle.poll_read_quota(cx, active),
         }
     }
 
     /// Charges the pacers for `read` bytes.
     pub(super) fn charge(&mut self, read: usize) {
         if read > 0
-            && let Some(pace) = &mut self.pace
+            && let Some(throttle) = &mut self.throttle
         {
-            pace.charge(read);
+            throttle.charge(read);
         }
     }
 
@@ -263,21 +263,21 @@ impl<'a> Direction<'a> {
         max_len: usize,
         remaining: Option<u64>,
     ) -> Poll<Result<usize, TransferError>> {
-        with_shared_buffer(|shared| {
-            let read = ready!(from.poll_read(cx, shared, max_len)).map_err(TransferError::Read)?;
+        with_shared_buffer(|buffer| {
+            let read = ready!(from.poll_read(cx, buffer, max_len)).map_err(TransferError::Read)?;
             if read == 0 {
                 return Poll::Ready(Ok(0));
             }
-            self.pass_on(cx, to, &shared[..read]).map_err(TransferError::Write)?;
-            let is_large = self.moved >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
-            self.bulk = is_large && read >= SPLICE_MIN_READ;
+            self.write_or_buffer(cx, to, &buffer[..read]).map_err(TransferError::Write)?;
+            let is_large = self.bytes_transferred >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
+            self.use_splice = is_large && read >= SPLICE_MIN_READ;
             Poll::Ready(Ok(read))
         })
     }
 
-    /// Writes `bytes` and buffers whatever the destination does not accept. The stash must be
-    /// empty.
-    pub(super) fn pass_on<T: RelayIo>(
+    /// Writes `bytes` and buffers whatever the destination does not accept. There must be no
+    /// pending write.
+    pub(super) fn write_or_buffer<T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         to: &mut T,
@@ -287,10 +287,10 @@ impl<'a> Direction<'a> {
             Poll::Ready(written) => written?,
             Poll::Pending => 0,
         };
-        self.moved += written as u64;
+        self.bytes_transferred += written as u64;
         if written < bytes.len() {
             let bytes = bytes[written..].into();
-            self.stash = Some(Box::new(Stash::Bytes { bytes, offset: 0 }));
+            self.pending_write = Some(Box::new(PendingWrite::Bytes { bytes, offset: 0 }));
         }
         Ok(())
     }
@@ -311,17 +311,17 @@ impl<'a> Direction<'a> {
                 Poll::Ready(ready) => ready.map_err(TransferError::Read)?,
                 Poll::Pending => {
                     if let Some(batching) = &mut self.batching {
-                        batching.poll_timeout(cx, from, self.moved);
+                        batching.poll_timeout(cx, from, self.bytes_transferred);
                     }
                     return Poll::Pending;
                 }
             }
-            let Some(mut pipe) = splice::take() else {
-                self.end_batches(from);
+            let Some(mut pipe) = splice::acquire() else {
+                self.stop_batching(from);
                 return self.poll_copy(cx, from, to, max_len, remaining);
             };
             let filled =
-                from.try_io(Interest::READABLE, || pipe.fill(from, max_len.min(PIPE_SIZE)));
+                from.try_io(Interest::READABLE, || pipe.fill_from(from, max_len.min(PIPE_SIZE)));
             let read = match filled {
                 Ok(0) => {
                     splice::release(pipe);
@@ -331,29 +331,29 @@ impl<'a> Direction<'a> {
                 Err(error) => {
                     splice::release(pipe);
                     if error.kind() == io::ErrorKind::WouldBlock {
-                        self.expect_batch(from, remaining);
+                        self.maybe_start_batch(from, remaining);
                         continue;
                     }
                     if splice::is_unsupported(&error) {
-                        self.end_batches(from);
+                        self.stop_batching(from);
                         return self.poll_copy(cx, from, to, max_len, remaining);
                     }
                     return Poll::Ready(Err(TransferError::Read(error)));
                 }
             };
             if read < MIN_SPLICE_LEN {
-                self.bulk = false;
-                self.end_batches(from);
+                self.use_splice = false;
+                self.stop_batching(from);
             }
-            match to.try_io(Interest::WRITABLE, || pipe.empty(to)) {
-                Ok(written) => self.moved += written as u64,
+            match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
+                Ok(written) => self.bytes_transferred += written as u64,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(TransferError::Write(error))),
             }
             if pipe.buffered() == 0 {
                 splice::release(pipe);
             } else {
-                self.stash = Some(Box::new(Stash::Piped(pipe)));
+                self.pending_write = Some(Box::new(PendingWrite::Piped(pipe)));
             }
             return Poll::Ready(Ok(read));
         }
@@ -361,33 +361,33 @@ impl<'a> Direction<'a> {
 
     /// Enables batching, if appropriate, after the source has been drained. Paced transfers are
     /// never batched, because they read in small quanta.
-    fn expect_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
+    fn maybe_start_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
         if remaining.is_some_and(|remaining| !is_bulk(remaining)) {
             // The remaining data may not fill a batch.
-            self.end_batches(from);
-        } else if self.moved >= BATCHING_THRESHOLD && self.pace.is_none() {
+            self.stop_batching(from);
+        } else if self.bytes_transferred >= BATCHING_THRESHOLD && self.throttle.is_none() {
             let batching = self.batching.get_or_insert_with(|| Box::new(Batching::new()));
-            batching.expect(from, self.moved);
+            batching.start_batch(from, self.bytes_transferred);
         }
     }
 
     /// Stops batching, so that any amount of data wakes the task.
-    pub(super) fn end_batches(&mut self, from: &TcpStream) {
+    pub(super) fn stop_batching(&mut self, from: &TcpStream) {
         if let Some(batching) = &mut self.batching {
-            batching.stop(from, self.moved);
+            batching.stop(from, self.bytes_transferred);
         }
     }
 
-    /// Writes the stash. Ready when it is empty.
-    fn poll_stash<T: RelayIo>(
+    /// Writes the pending data. Ready when none is left.
+    fn poll_pending_write<T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
         to: &mut T,
         active: &mut bool,
     ) -> Poll<io::Result<()>> {
-        while let Some(stash) = &mut self.stash {
-            let (written, remaining) = match &mut **stash {
-                Stash::Bytes { bytes, offset } => {
+        while let Some(pending_write) = &mut self.pending_write {
+            let (written, remaining) = match &mut **pending_write {
+                PendingWrite::Bytes { bytes, offset } => {
                     let written = ready!(to.poll_write(cx, &bytes[*offset..]))?;
                     if written == 0 {
                         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -395,24 +395,24 @@ impl<'a> Direction<'a> {
                     *offset += written;
                     (written, bytes.len() - *offset)
                 }
-                Stash::Piped(pipe) => {
+                PendingWrite::Piped(pipe) => {
                     // Pipes are only used with socket destinations.
                     let Some(to) = to.socket() else {
                         return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
                     };
                     ready!(to.poll_write_ready(cx))?;
-                    match to.try_io(Interest::WRITABLE, || pipe.empty(to)) {
+                    match to.try_io(Interest::WRITABLE, || pipe.drain_to(to)) {
                         Ok(written) => (written, pipe.buffered()),
                         Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
                         Err(error) => return Poll::Ready(Err(error)),
                     }
                 }
             };
-            self.moved += written as u64;
+            self.bytes_transferred += written as u64;
             *active = true;
             if remaining == 0
-                && let Some(done) = self.stash.take()
-                && let Stash::Piped(pipe) = *done
+                && let Some(flushed) = self.pending_write.take()
+                && let PendingWrite::Piped(pipe) = *flushed
             {
                 splice::release(pipe);
             }

@@ -13,7 +13,7 @@ use crate::base::time;
 use crate::net::Keepalive;
 use crate::traffic::Pacer;
 
-use super::closing::reset_cut_off;
+use super::closing::reset_aborted_sockets;
 use super::direction::{Direction, TransferError, is_reset};
 use super::liveness::{self, Liveness};
 use super::transport::RelayIo;
@@ -31,18 +31,18 @@ pub(super) struct Duplex<'a, M: ByteCounter> {
     down: Direction<'a>,
     /// The idle timeout in milliseconds, or 0 for none. This is smaller than a `Duration` and
     /// covers 49 days.
-    idle_ms: u32,
+    idle_timeout_ms: u32,
     keepalive: Option<&'a Keepalive>,
     /// Whether keepalive has been enabled on the backend socket.
     keepalive_set: bool,
-    active_at: Instant,
+    last_active_at: Instant,
     reported_at: Instant,
-    reported: (u64, u64),
+    reported_bytes: (u64, u64),
     /// Whether the timer has the task's waker. `None` if the future may move between tasks.
     timer_has_waker: Option<bool>,
     /// Whether dropping the relay resets both connections.
     reset_on_drop: bool,
-    first_end: Option<Side>,
+    first_eof: Option<Side>,
     /// The side that a write failed on. Data already received from it is still forwarded. Boxed
     /// because it is rare.
     write_failure: Option<Box<(Side, io::Error)>>,
@@ -64,25 +64,26 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         Duplex {
             up: Direction::new([up[0], up[1], extra_up]),
             down: Direction::new([down[0], down[1], extra_down]),
-            idle_ms: millis(options.idle_timeout),
+            idle_timeout_ms: to_millis_ceil(options.idle_timeout),
             keepalive: options.keepalive.filter(|keepalive| !keepalive.idle.is_zero()),
             keepalive_set: false,
-            active_at: now,
+            last_active_at: now,
             reported_at: now,
-            reported: (0, 0),
+            reported_bytes: (0, 0),
             timer_has_waker: options.one_task.then_some(false),
             reset_on_drop,
-            first_end: None,
+            first_eof: None,
             write_failure: None,
             counter,
         }
     }
 
-    pub(super) fn timer(&self) -> Option<Sleep> {
-        let idle = (self.idle_ms > 0).then(|| self.idle_timeout());
-        let keepalive_due = self.keepalive.map(|keepalive| KEEPALIVE_DELAY.min(keepalive.idle));
-        let first = idle.into_iter().chain(keepalive_due).min()?;
-        Some(sleep_until((self.active_at + first).into()))
+    /// Creates a timer for the idle timeout or the first liveness check, whichever is earlier.
+    pub(super) fn create_timer(&self) -> Option<Sleep> {
+        let idle = (self.idle_timeout_ms > 0).then(|| self.idle_timeout());
+        let keepalive_delay = self.keepalive.map(|keepalive| KEEPALIVE_DELAY.min(keepalive.idle));
+        let first_delay = idle.into_iter().chain(keepalive_delay).min()?;
+        Some(sleep_until((self.last_active_at + first_delay).into()))
     }
 
     /// Whether the relay is unfinished and must reset both connections when dropped.
@@ -91,7 +92,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
     }
 
     fn idle_timeout(&self) -> Duration {
-        Duration::from_millis(self.idle_ms.into())
+        Duration::from_millis(self.idle_timeout_ms.into())
     }
 
     pub(super) fn poll<C: RelayIo, U: RelayIo>(
@@ -103,8 +104,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
     ) -> Poll<RelayEnd> {
         let end = ready!(self.poll_both(cx, client, upstream, timer));
         self.reset_on_drop = false;
-        reset_cut_off(&end, client.socket(), upstream.socket());
-        Poll::Ready(self.blame_first_end(end, client, upstream))
+        reset_aborted_sockets(&end, client.socket(), upstream.socket());
+        Poll::Ready(self.attribute_failure(end, client, upstream))
     }
 
     fn poll_both<C: RelayIo, U: RelayIo>(
@@ -118,21 +119,21 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             return Poll::Ready(RelayEnd::Idle);
         }
         if self.counter.wants_progress() {
-            self.report();
-            self.counter.progress(self.active_at);
+            self.report_bytes();
+            self.counter.progress(self.last_active_at);
         }
         let mut active = false;
-        let is_last = self.down.is_over() && self.write_failure.is_none();
+        let is_last = self.down.is_finished() && self.write_failure.is_none();
         let up = self.up.poll(cx, client, upstream, is_last, &mut active);
         let up = self.record_write_failure(Side::Upstream, up);
-        let is_last = self.up.is_over() && self.write_failure.is_none();
+        let is_last = self.up.is_finished() && self.write_failure.is_none();
         let down = self.down.poll(cx, upstream, client, is_last, &mut active);
         let down = self.record_write_failure(Side::Client, down);
         if active {
             self.record_activity();
         }
-        self.record_first_end();
-        match self.end(up, down) {
+        self.record_first_eof();
+        match self.check_finished(up, down) {
             Some(end) => Poll::Ready(end),
             None => self.poll_timer(cx, client.socket(), upstream.socket(), timer),
         }
@@ -159,12 +160,12 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
 
     fn record_error(&mut self, side: Side, error: &io::Error) {
         if is_reset(error) {
-            self.sent_by(side).record_reset();
+            self.direction_from(side).record_reset();
         }
     }
 
     /// Returns the direction that carries data from `side`.
-    fn sent_by(&mut self, side: Side) -> &mut Direction<'a> {
+    fn direction_from(&mut self, side: Side) -> &mut Direction<'a> {
         match side {
             Side::Client => &mut self.up,
             Side::Upstream => &mut self.down,
@@ -173,43 +174,44 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
 
     /// Returns the result if the relay has finished. `up` and `down` are the read errors from the
     /// last poll.
-    fn end(&mut self, up: Option<io::Error>, down: Option<io::Error>) -> Option<RelayEnd> {
+    fn check_finished(&mut self, up: Option<io::Error>, down: Option<io::Error>) -> Option<RelayEnd> {
         let (client, upstream) = (up.map(|e| (Side::Client, e)), down.map(|e| (Side::Upstream, e)));
         if let Some((side, error)) = client.or(upstream) {
-            return Some(self.failed(side, error));
+            return Some(self.failure_result(side, error));
         }
-        if !(self.up.is_over() && self.down.is_over()) {
+        if !(self.up.is_finished() && self.down.is_finished()) {
             return None;
         }
         Some(match self.write_failure.take() {
             Some(write_failure) => {
                 let (side, error) = *write_failure;
-                self.failed(side, error)
+                self.failure_result(side, error)
             }
-            None => RelayEnd::Done { first: self.first_end.unwrap_or(Side::Client) },
+            None => RelayEnd::Done { first: self.first_eof.unwrap_or(Side::Client) },
         })
     }
 
-    fn failed(&mut self, side: Side, error: io::Error) -> RelayEnd {
+    /// Builds the result for a failure on `side`. An earlier write failure takes precedence.
+    fn failure_result(&mut self, side: Side, error: io::Error) -> RelayEnd {
         let (side, error) =
             self.write_failure.take().map_or((side, error), |write_failure| *write_failure);
-        RelayEnd::Failed { side, after_its_end: self.sent_by(side).has_ended(), error }
+        RelayEnd::Failed { side, after_its_end: self.direction_from(side).has_read_eof(), error }
     }
 
     /// Attributes a failure to the side that caused it. When one side's stream is truncated, the
     /// truncation is forwarded and makes the other side fail too.
-    fn blame_first_end<C: RelayIo, U: RelayIo>(
+    fn attribute_failure<C: RelayIo, U: RelayIo>(
         &self,
         end: RelayEnd,
         client: &C,
         upstream: &U,
     ) -> RelayEnd {
-        let truncated = match self.first_end {
-            Some(Side::Client) => !client.was_whole(false),
-            Some(Side::Upstream) => !upstream.was_whole(false),
+        let truncated = match self.first_eof {
+            Some(Side::Client) => !client.is_input_complete(false),
+            Some(Side::Upstream) => !upstream.is_input_complete(false),
             None => false,
         };
-        match (&end, self.first_end) {
+        match (&end, self.first_eof) {
             (RelayEnd::Failed { side, .. }, Some(first)) if truncated && first != *side => {
                 let error = io::ErrorKind::ConnectionAborted.into();
                 RelayEnd::Failed { side: first, after_its_end: true, error }
@@ -220,19 +222,19 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
 
     fn record_activity(&mut self) {
         let now = time::now();
-        self.active_at = now;
+        self.last_active_at = now;
         // The first bytes from the backend show that it is serving, which load balancing needs to
         // know even if the session then stays idle.
-        let is_first_reply = self.reported.1 == 0 && self.down.moved() > 0;
+        let is_first_reply = self.reported_bytes.1 == 0 && self.down.bytes_transferred() > 0;
         if is_first_reply || now.duration_since(self.reported_at) >= REPORT_INTERVAL {
             self.reported_at = now;
-            self.report();
+            self.report_bytes();
         }
     }
 
-    fn record_first_end(&mut self) {
-        if self.first_end.is_none() {
-            self.first_end = match (self.up.has_ended(), self.down.has_ended()) {
+    fn record_first_eof(&mut self) {
+        if self.first_eof.is_none() {
+            self.first_eof = match (self.up.has_read_eof(), self.down.has_read_eof()) {
                 (true, _) => Some(Side::Client),
                 (false, true) => Some(Side::Upstream),
                 (false, false) => None,
@@ -240,11 +242,11 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    fn report(&mut self) {
-        let moved = (self.up.moved(), self.down.moved());
-        if moved != self.reported {
-            self.counter.moved(moved.0 - self.reported.0, moved.1 - self.reported.1);
-            self.reported = moved;
+    fn report_bytes(&mut self) {
+        let transferred = (self.up.bytes_transferred(), self.down.bytes_transferred());
+        if transferred != self.reported_bytes {
+            self.counter.moved(transferred.0 - self.reported_bytes.0, transferred.1 - self.reported_bytes.1);
+            self.reported_bytes = transferred;
         }
     }
 
@@ -266,21 +268,21 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         loop {
             ready!(timer.as_mut().poll(cx));
             let now = time::now();
-            let idle_due = (self.idle_ms > 0).then(|| self.active_at + self.idle_timeout());
-            if idle_due.is_some_and(|due| due <= now) {
+            let idle_deadline = (self.idle_timeout_ms > 0).then(|| self.last_active_at + self.idle_timeout());
+            if idle_deadline.is_some_and(|deadline| deadline <= now) {
                 return Poll::Ready(RelayEnd::Idle);
             }
-            let check_due = match self.keepalive {
+            let check_deadline = match self.keepalive {
                 None => None,
                 Some(keepalive) => match self.check_peers(keepalive, client, upstream, now) {
-                    Ok(next) => Some(now + next),
+                    Ok(next_check) => Some(now + next_check),
                     Err(end) => return Poll::Ready(end),
                 },
             };
-            let Some(due) = idle_due.into_iter().chain(check_due).min() else {
+            let Some(deadline) = idle_deadline.into_iter().chain(check_deadline).min() else {
                 return Poll::Pending;
             };
-            timer.as_mut().reset(due.into());
+            timer.as_mut().reset(deadline.into());
         }
     }
 
@@ -300,20 +302,20 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             // This fails only if the connection has already closed.
             let _ = keepalive.apply(&SockRef::from(upstream));
         }
-        let keepalive = keepalive.as_set();
-        let is_idle = now.duration_since(self.active_at) >= keepalive.interval;
+        let keepalive = keepalive.effective();
+        let is_idle = now.duration_since(self.last_active_at) >= keepalive.interval;
         let reads_paused =
-            [&self.up, &self.down].iter().any(|sent| sent.is_over() || sent.is_stuck());
-        let mut next = keepalive.idle;
+            [&self.up, &self.down].iter().any(|direction| direction.is_finished() || direction.is_write_blocked());
+        let mut next_check = keepalive.idle;
         if reads_paused {
-            next = next.min(keepalive.interval);
+            next_check = next_check.min(keepalive.interval);
         }
         for (side, socket) in [(Side::Client, client), (Side::Upstream, upstream)] {
             let Some(socket) = socket else { continue };
             let state = liveness::check(socket, &keepalive);
             let error = match state {
-                Liveness::Alive(until) => {
-                    next = next.min(until);
+                Liveness::Alive(delay) => {
+                    next_check = next_check.min(delay);
                     continue;
                 }
                 Liveness::Dead => io::ErrorKind::TimedOut.into(),
@@ -324,32 +326,32 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
                 },
             };
             // The peer closed cleanly, and its remaining data may still be in the receive queue.
-            if state == Liveness::Closed && !is_reset(&error) && !self.sent_by(side).is_over() {
-                next = next.min(keepalive.interval);
+            if state == Liveness::Closed && !is_reset(&error) && !self.direction_from(side).is_finished() {
+                next_check = next_check.min(keepalive.interval);
                 continue;
             }
             self.record_error(side, &error);
-            let sent = self.sent_by(side);
+            let direction = self.direction_from(side);
             // Keep forwarding a complete stream. Forward the rest of a truncated stream only while
             // the other side keeps reading.
             let truncated =
-                sent.was_reset() && (state == Liveness::Dead || is_idle && sent.is_stuck());
-            if sent.is_over() || truncated {
-                return Err(self.failed(side, error));
+                direction.was_reset() && (state == Liveness::Dead || is_idle && direction.is_write_blocked());
+            if direction.is_finished() || truncated {
+                return Err(self.failure_result(side, error));
             }
             self.write_failure.get_or_insert_with(|| Box::new((side, error)));
         }
-        Ok(next)
+        Ok(next_check)
     }
 }
 
 impl<M: ByteCounter> Drop for Duplex<'_, M> {
     fn drop(&mut self) {
-        self.report();
+        self.report_bytes();
     }
 }
 
 /// Rounds up, so that a short timeout does not become 0, which means "disabled".
-fn millis(timeout: Duration) -> u32 {
+fn to_millis_ceil(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }

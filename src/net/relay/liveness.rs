@@ -48,8 +48,8 @@ pub(super) enum Liveness {
     Alive(Duration),
 }
 
-/// Checks the peer of `socket`. `keepalive` must come from [`Keepalive::as_set`]. For a live peer,
-/// this takes one system call.
+/// Checks the peer of `socket`. `keepalive` must come from [`Keepalive::effective`]. For a live
+/// peer, this takes one system call.
 pub(super) fn check(socket: &TcpStream, keepalive: &Keepalive) -> Liveness {
     let unknown = Liveness::Alive(keepalive.idle);
     let Ok(state) = tcp_info(socket).map(TcpState::from) else { return unknown };
@@ -118,16 +118,16 @@ mod tests {
     const KEEPALIVE: Keepalive =
         Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), count: 6 };
 
-    fn after(silence: u64, state: TcpState) -> Liveness {
+    fn liveness_after(silence: u64, state: TcpState) -> Liveness {
         TcpState { silence: Duration::from_secs(silence), ..state }.liveness(&KEEPALIVE)
     }
 
     /// Simulates unanswered retransmissions, with exponential backoff from 200 ms to two minutes.
     fn retransmitting_for(seconds: u64) -> TcpState {
-        let (mut rto, mut spent, mut retransmits) = (200, 200, 0);
-        while spent <= seconds * 1000 {
+        let (mut rto, mut elapsed_ms, mut retransmits) = (200, 200, 0);
+        while elapsed_ms <= seconds * 1000 {
             rto = (rto * 2).min(120_000);
-            spent += rto;
+            elapsed_ms += rto;
             retransmits += 1;
         }
         TcpState { unacked: 3, retransmits, rto: Duration::from_millis(rto), ..TcpState::default() }
@@ -135,15 +135,15 @@ mod tests {
 
     #[test]
     fn unresponsive_peer_is_dead_after_the_keepalive_timeout() {
-        for before in 0..60 {
-            // The peer had been silent for `before` seconds when the segment was first sent.
-            let liveness = |at: u64| after(at, retransmitting_for(at - before));
+        for prior_silence in 0..60 {
+            // The peer had been silent for `prior_silence` seconds when the segment was first sent.
+            let liveness = |silence_secs: u64| liveness_after(silence_secs, retransmitting_for(silence_secs - prior_silence));
             assert_eq!(
                 liveness(100),
                 Liveness::Alive(Duration::from_secs(20)),
-                "{before} s before"
+                "{prior_silence} s before"
             );
-            assert_eq!(liveness(120), Liveness::Dead, "{before} s before");
+            assert_eq!(liveness(120), Liveness::Dead, "{prior_silence} s before");
         }
     }
 
@@ -151,50 +151,50 @@ mod tests {
     fn zero_window_peer_is_alive_while_it_answers_probes() {
         // The peer's window is closed. Probes back off to every two minutes, and it answers them.
         let zero_window = TcpState { rto: Duration::from_millis(200), ..TcpState::default() };
-        let has_keepalive = |probes, silence| after(silence, TcpState { probes, ..zero_window });
-        assert!(matches!(has_keepalive(0, 119), Liveness::Alive(_)));
-        assert!(matches!(has_keepalive(1, 121), Liveness::Alive(_)), "one probe may be lost");
-        assert_eq!(has_keepalive(2, 240), Liveness::Dead);
+        let liveness_with_probes = |probes, silence| liveness_after(silence, TcpState { probes, ..zero_window });
+        assert!(matches!(liveness_with_probes(0, 119), Liveness::Alive(_)));
+        assert!(matches!(liveness_with_probes(1, 121), Liveness::Alive(_)), "one probe may be lost");
+        assert_eq!(liveness_with_probes(2, 240), Liveness::Dead);
         // The window closed with segments in flight, some of them lost. The peer answers the
         // retransmissions.
         let lost = TcpState { rto: Duration::from_secs(120), ..retransmitting_for(3) };
-        assert!(matches!(after(119, lost), Liveness::Alive(_)));
+        assert!(matches!(liveness_after(119, lost), Liveness::Alive(_)));
     }
 
     #[test]
     fn host_suspend_does_not_mark_peers_dead() {
         let sent = TcpState { unacked: 1, rto: Duration::from_millis(200), ..TcpState::default() };
-        assert!(matches!(after(3600, sent), Liveness::Alive(_)));
-        assert!(matches!(after(3600, TcpState { retransmits: 1, ..sent }), Liveness::Alive(_)));
+        assert!(matches!(liveness_after(3600, sent), Liveness::Alive(_)));
+        assert!(matches!(liveness_after(3600, TcpState { retransmits: 1, ..sent }), Liveness::Alive(_)));
     }
 
     #[tokio::test]
     async fn check_follows_the_socket_state() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let (mut far, _) = listener.accept().await.unwrap();
-        assert!(matches!(check(&near, &KEEPALIVE), Liveness::Alive(_)));
-        assert!(is_open(&near));
-        tokio::io::AsyncWriteExt::shutdown(&mut far).await.unwrap();
-        assert!(matches!(check(&near, &KEEPALIVE), Liveness::Alive(_)), "half of it is open");
-        assert!(!is_open(&near));
-        SockRef::from(&far).set_linger(Some(Duration::ZERO)).unwrap();
-        drop(far);
-        assert_eq!(check(&near, &KEEPALIVE), Liveness::Closed);
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut peer, _) = listener.accept().await.unwrap();
+        assert!(matches!(check(&socket, &KEEPALIVE), Liveness::Alive(_)));
+        assert!(is_open(&socket));
+        tokio::io::AsyncWriteExt::shutdown(&mut peer).await.unwrap();
+        assert!(matches!(check(&socket, &KEEPALIVE), Liveness::Alive(_)), "a half-closed peer is alive");
+        assert!(!is_open(&socket));
+        SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(peer);
+        assert_eq!(check(&socket, &KEEPALIVE), Liveness::Closed);
     }
 
     #[tokio::test]
     async fn silence_is_inconclusive_without_keepalive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        let _far = listener.accept().await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let _peer = listener.accept().await.unwrap();
         let (idle, interval) = (Duration::from_millis(20), Duration::from_millis(1));
         let keepalive = Keepalive { idle, interval, count: 1 };
-        while TcpState::from(tcp_info(&near).unwrap()).silence < keepalive_timeout(&keepalive) {
+        while TcpState::from(tcp_info(&socket).unwrap()).silence < keepalive_timeout(&keepalive) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(check(&near, &keepalive), Liveness::Alive(idle));
-        SockRef::from(&near).set_keepalive(true).unwrap();
-        assert_eq!(check(&near, &keepalive), Liveness::Alive(interval));
+        assert_eq!(check(&socket, &keepalive), Liveness::Alive(idle));
+        SockRef::from(&socket).set_keepalive(true).unwrap();
+        assert_eq!(check(&socket, &keepalive), Liveness::Alive(interval));
     }
 }

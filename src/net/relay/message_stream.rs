@@ -1,12 +1,12 @@
-//! A connection on which messages follow one another, as those of HTTP/1.1 do.
+//! A connection that carries a sequence of messages, as in HTTP/1.1.
 //!
 //! ```text
-//!   socket ── read ──▶ buffer of the thread ── head, beginning of the body ──▶ another stream
-//!                                └─ what belongs to the next message ──▶ ahead
+//!   socket ── read ──▶ thread-local buffer ── head, start of the body ──▶ another stream
+//!                                └─ bytes of the next message ──▶ read_ahead
 //! ```
 //!
-//! A read may bring more than one message, and a socket may take less than one. What is left over
-//! is kept with the stream, which is rare: at rest it holds no buffer.
+//! A read may return more than one message, and a write may accept less than one. The stream
+//! stores the leftover bytes. Leftovers are rare, so an idle stream holds no buffer.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -17,27 +17,27 @@ use std::time::Instant;
 
 use tokio::net::TcpStream;
 
-use crate::net::client_watch::{ClientSign, ClientWatch};
-use crate::net::tls::{Session, WHOLE_RECORD};
+use crate::net::client_watch::{ClientEvent, ClientWatch};
+use crate::net::tls::{Session, MAX_RECORD_SIZE};
 
 use super::direction::is_reset;
 use super::transport::{MaybeTlsStream, RelayIo};
-use carrier::Carrier;
+use message_transport::MessageTransport;
 
-mod carrier;
+mod message_transport;
 
-pub(crate) use carrier::SharedStream;
+pub(crate) use message_transport::SharedStream;
 
-/// What one read may bring.
-const BUFFER: usize = 64 * 1024;
-/// The beginning of a body up to this is cheaper to copy behind its head than to write apart.
-const MOST_JOINED: usize = 4096;
-/// Of a client that sends more requests while it waits, so much is read, and one record more.
-const MOST_AHEAD: usize = 16 * 1024;
+/// Maximum size of one read.
+const READ_BUFFER_SIZE: usize = 64 * 1024;
+/// Up to this size, copying the start of a body after its head is cheaper than a vectored write.
+const MAX_COALESCED_BODY: usize = 4096;
+/// Maximum pipelined data to read from a waiting client. One more TLS record may be read beyond it.
+const MAX_READ_AHEAD: usize = 16 * 1024;
 
 thread_local! {
-    /// Lent to whoever reads a head. One that reads another head meanwhile gets a new one.
-    static BUFFERS: Cell<Option<Box<HeadBuffers>>> = const { Cell::new(None) };
+    /// The buffers for reading a head. A nested read allocates its own.
+    static HEAD_BUFFERS: Cell<Option<Box<HeadBuffers>>> = const { Cell::new(None) };
 }
 
 struct HeadBuffers {
@@ -46,34 +46,34 @@ struct HeadBuffers {
 }
 
 impl HeadBuffers {
-    /// Lends `f` the buffers of the thread; nothing stays in them.
-    fn lend<T>(f: impl FnOnce(&mut HeadBuffers) -> T) -> T {
-        let mut buffers = BUFFERS.take().unwrap_or_else(|| {
-            let read = vec![0; BUFFER].into_boxed_slice();
+    /// Calls `f` with the thread's buffers. They hold no data between calls.
+    fn with_borrowed<T>(f: impl FnOnce(&mut HeadBuffers) -> T) -> T {
+        let mut buffers = HEAD_BUFFERS.take().unwrap_or_else(|| {
+            let read = vec![0; READ_BUFFER_SIZE].into_boxed_slice();
             Box::new(HeadBuffers { read, outgoing: Vec::with_capacity(4096) })
         });
-        let done = f(&mut buffers);
+        let result = f(&mut buffers);
         buffers.outgoing.clear();
-        buffers.outgoing.shrink_to(2 * BUFFER);
-        BUFFERS.set(Some(buffers));
-        done
+        buffers.outgoing.shrink_to(2 * READ_BUFFER_SIZE);
+        HEAD_BUFFERS.set(Some(buffers));
+        result
     }
 }
 
-/// A connection and what is left over between two of its messages.
+/// A connection and the bytes that are buffered between its messages.
 #[derive(Debug)]
 pub(crate) struct MessageStream {
-    stream: Carrier,
-    /// Read and not used yet: the beginning of the next message.
-    ahead: Vec<u8>,
-    /// All of `ahead` was shown, and is less than a head.
-    partial: bool,
-    /// Taken, and not written yet.
+    stream: MessageTransport,
+    /// Bytes that were read but not consumed, such as the start of the next message.
+    read_ahead: Vec<u8>,
+    /// The parser has seen all of `read_ahead`, and it is not a complete head.
+    needs_more_input: bool,
+    /// Bytes that were accepted for sending but not written yet.
     unsent: Vec<u8>,
-    /// It was reset, which a write has reported: an end that is read from now on is none.
-    reset: bool,
-    /// A write has failed, for this or another reason.
-    broken: bool,
+    /// A write reported a reset, so a later EOF is not a clean close.
+    was_reset: bool,
+    /// A write has failed, because of a reset or for another reason.
+    write_failed: bool,
 }
 
 impl From<MaybeTlsStream> for MessageStream {
@@ -84,221 +84,224 @@ impl From<MaybeTlsStream> for MessageStream {
 
 impl From<Box<dyn SharedStream>> for MessageStream {
     fn from(stream: Box<dyn SharedStream>) -> Self {
-        MessageStream::over(Carrier::Shared(stream), Vec::new())
+        MessageStream::with_transport(MessageTransport::Multiplexed(stream), Vec::new())
     }
 }
 
 impl MessageStream {
-    /// `ahead`: what was read of `stream` already.
-    pub(crate) fn new(stream: MaybeTlsStream, ahead: Vec<u8>) -> Self {
-        MessageStream::over(Carrier::Own(stream), ahead)
+    /// Creates a stream. `read_ahead` contains the bytes already read from `stream`.
+    pub(crate) fn new(stream: MaybeTlsStream, read_ahead: Vec<u8>) -> Self {
+        MessageStream::with_transport(MessageTransport::Dedicated(stream), read_ahead)
     }
 
-    fn over(stream: Carrier, ahead: Vec<u8>) -> Self {
+    fn with_transport(stream: MessageTransport, read_ahead: Vec<u8>) -> Self {
         let unsent = Vec::new();
-        MessageStream { stream, ahead, partial: false, unsent, reset: false, broken: false }
+        MessageStream { stream, read_ahead, needs_more_input: false, unsent, was_reset: false, write_failed: false }
     }
 
-    /// Its connection and what was read ahead of it, where it is this one's alone: for another
-    /// message only if [`MessageStream::is_quiet`].
+    /// Returns the connection and its read-ahead bytes, or `None` for a multiplexed stream. The
+    /// connection can carry another message only if [`MessageStream::is_reusable`] was true.
     pub(crate) fn into_connection(self) -> Option<(MaybeTlsStream, Vec<u8>)> {
         match self.stream {
-            Carrier::Own(stream) => Some((stream, self.ahead)),
-            Carrier::Shared(_) => None,
+            MessageTransport::Dedicated(stream) => Some((stream, self.read_ahead)),
+            MessageTransport::Multiplexed(_) => None,
         }
     }
 
-    /// Has its connection reset when it is closed, where it has one of its own: the peer is not to
-    /// take what it has got for the whole.
+    /// Makes the connection send a reset when it is closed, so that the peer does not mistake
+    /// truncated data for a complete message. Does nothing for a multiplexed stream.
     pub(crate) fn reset_on_close(&self) {
         if let Some(socket) = self.stream.socket() {
             super::reset_on_close(socket);
         }
     }
 
-    /// Where it came to, where it has a socket of its own.
+    /// The local address of the socket, or `None` for a multiplexed stream.
     pub(crate) fn local_address(&self) -> Option<SocketAddr> {
         self.stream.socket()?.local_addr().ok()
     }
 
-    /// The TLS session of a connection that is not shared.
+    /// The TLS session, or `None` for plain TCP or a multiplexed stream.
     pub(crate) fn tls_session(&self) -> Option<&Session> {
         match &self.stream {
-            Carrier::Own(stream) => stream.tls_session(),
-            Carrier::Shared(_) => None,
+            MessageTransport::Dedicated(stream) => stream.tls_session(),
+            MessageTransport::Multiplexed(_) => None,
         }
     }
 
-    /// Whether other messages go over its connection at the same time.
-    pub(crate) fn is_shared(&self) -> bool {
-        matches!(self.stream, Carrier::Shared(_))
+    /// Whether the stream shares its connection with other concurrent streams.
+    pub(crate) fn is_multiplexed(&self) -> bool {
+        matches!(self.stream, MessageTransport::Multiplexed(_))
     }
 
-    /// Whether a request may go over to a WebSocket here, as far as that is known.
-    pub(crate) fn takes_websockets(&self) -> bool {
-        self.stream.takes_websockets()
+    /// Whether a request on this stream can be upgraded to a WebSocket, as far as is known.
+    pub(crate) fn supports_websocket(&self) -> bool {
+        self.stream.supports_websocket()
     }
 
-    /// The watch on a client that has sent its request.
+    /// Returns a disconnect watcher for a client that has sent its request.
     pub(crate) fn watch(&self) -> ClientWatch<'_> {
         self.stream.watch()
     }
 
-    /// Asks what has become of a client that has sent its request and waits since `began`. `true`: it has
-    /// gone. `false`: there is nothing more to learn. What it sends meanwhile is read ahead, for it would
-    /// hide a reset behind it.
-    pub(crate) fn poll_gone(&mut self, cx: &mut Context<'_>, began: Instant) -> Poll<bool> {
+    /// Monitors a client that has sent its request and has been waiting since `started`. Ready
+    /// with `true` if it disconnected, or `false` if a disconnect can no longer be detected.
+    /// Pipelined data is read ahead, because it would hide a reset that follows it.
+    pub(crate) fn poll_disconnected(&mut self, cx: &mut Context<'_>, started: Instant) -> Poll<bool> {
         loop {
-            match ready!(self.watch().poll_sign(cx, began)) {
-                ClientSign::Gone => return Poll::Ready(true),
-                ClientSign::Speaks if self.ahead.len() < MOST_AHEAD => {
+            match ready!(self.watch().poll_event(cx, started)) {
+                ClientEvent::Disconnected => return Poll::Ready(true),
+                ClientEvent::SentData if self.read_ahead.len() < MAX_READ_AHEAD => {
                     match ready!(self.poll_read_ahead(cx)) {
                         Ok(0) => return Poll::Ready(false),
                         Ok(_) => {}
                         Err(_) => return Poll::Ready(true),
                     }
                 }
-                ClientSign::Speaks | ClientSign::Ended => return Poll::Ready(false),
+                ClientEvent::SentData | ClientEvent::HalfClosed => return Poll::Ready(false),
             }
         }
     }
 
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        HeadBuffers::lend(|HeadBuffers { read, .. }| {
-            let came = ready!(self.stream.poll_read(cx, &mut read[..WHOLE_RECORD], usize::MAX))?;
-            self.ahead.extend_from_slice(&read[..came]);
-            self.partial = false;
-            Poll::Ready(Ok(came))
+        HeadBuffers::with_borrowed(|HeadBuffers { read, .. }| {
+            let bytes_read = ready!(self.stream.poll_read(cx, &mut read[..MAX_RECORD_SIZE], usize::MAX))?;
+            self.read_ahead.extend_from_slice(&read[..bytes_read]);
+            self.needs_more_input = false;
+            Poll::Ready(Ok(bytes_read))
         })
     }
 
-    /// The stream of a shared connection, if it has type `T`.
+    /// Returns the multiplexed stream, if it has type `T`.
     pub(crate) fn downcast_mut<T: SharedStream>(&mut self) -> Option<&mut T> {
-        let Carrier::Shared(stream) = &mut self.stream else { return None };
+        let MessageTransport::Multiplexed(stream) = &mut self.stream else { return None };
         (&mut **stream as &mut dyn Any).downcast_mut()
     }
 
-    /// Bytes that were sent but not yet written.
+    /// The number of bytes that were accepted for sending but not written yet.
     pub(crate) fn unsent_len(&self) -> usize {
         self.unsent.len()
     }
 
-    /// Whether the end that was read is an orderly one, rather than a reset or a truncation.
+    /// Whether the EOF that was read is a clean close, rather than a reset or a truncation.
     pub(crate) fn has_ended_cleanly(&self) -> bool {
-        RelayIo::was_whole(self, false)
+        RelayIo::is_input_complete(self, false)
     }
 
-    /// Whether bytes of the next message are here already.
-    pub(crate) fn has_ahead(&self) -> bool {
-        !self.ahead.is_empty()
+    /// Whether bytes of the next message are already buffered.
+    pub(crate) fn has_read_ahead(&self) -> bool {
+        !self.read_ahead.is_empty()
     }
 
-    /// What was read and not used yet.
-    pub(crate) fn ahead(&self) -> &[u8] {
-        &self.ahead
+    /// The bytes that were read but not consumed.
+    pub(crate) fn read_ahead(&self) -> &[u8] {
+        &self.read_ahead
     }
 
-    /// Whether a write has failed: the peer takes nothing more.
-    pub(crate) fn is_broken(&self) -> bool {
-        self.broken
+    /// Whether a write has failed, so that nothing more can be sent.
+    pub(crate) fn has_write_failed(&self) -> bool {
+        self.write_failed
     }
 
-    /// Whether the next message may be sent to a peer that is to speak only when asked: all is
-    /// sent, and it has neither ended nor said anything. See [`MaybeTlsStream::is_quiet`].
-    pub(crate) fn is_quiet(&mut self, ask_kernel: bool) -> bool {
-        self.ahead.is_empty()
+    /// Whether the connection can carry another request: all output is written, and the peer has
+    /// neither closed nor sent unsolicited data. See [`MaybeTlsStream::is_reusable`].
+    pub(crate) fn is_reusable(&mut self, query_kernel: bool) -> bool {
+        self.read_ahead.is_empty()
             && self.unsent.is_empty()
-            && !self.reset
-            && self.stream.is_quiet(ask_kernel)
+            && !self.was_reset
+            && self.stream.is_reusable(query_kernel)
     }
 
-    /// Whether the socket has everything that was sent, as far as that is known without a try.
-    pub(crate) fn has_sent_all(&self) -> bool {
-        let all = match &self.stream {
-            Carrier::Own(stream) => stream.has_sent_all(),
-            Carrier::Shared(_) => false,
+    /// Whether all output is known to have been written to the socket. Does not attempt a write.
+    pub(crate) fn is_flushed(&self) -> bool {
+        let transport_flushed = match &self.stream {
+            MessageTransport::Dedicated(stream) => stream.is_flushed(),
+            MessageTransport::Multiplexed(_) => false,
         };
-        all && self.unsent.is_empty()
+        transport_flushed && self.unsent.is_empty()
     }
 
-    /// Whether the peer has said something that was not read, see [`MaybeTlsStream::has_spoken`].
-    pub(crate) fn has_spoken(&mut self) -> bool {
-        self.has_ahead() || self.stream.has_spoken()
+    /// Whether the peer has sent unread data. See [`MaybeTlsStream::has_unread_data`].
+    pub(crate) fn has_unread_data(&mut self) -> bool {
+        self.has_read_ahead() || self.stream.has_unread_data()
     }
 
-    /// Whether closing the socket now is an orderly end to the peer: it has all that was sent, and
-    /// nothing of it lies unread, which would turn the close into a reset.
-    pub(crate) fn may_close(&mut self) -> bool {
-        self.close_signals_end() && self.is_quiet(false)
+    /// Whether closing the socket now is a clean close for the peer: all output is written, and
+    /// there is no unread input, which would turn the close into a reset.
+    pub(crate) fn can_close_cleanly(&mut self) -> bool {
+        self.close_signals_end() && self.is_reusable(false)
     }
 
-    /// Shows `take` what has come, at the latest 46 KiB of a head, with an empty buffer for what is
-    /// to be sent; it returns how many bytes it is done with, and the rest is kept. None: it needs
-    /// more, and is shown all of it again when more has come. `None`: the peer has ended, and
-    /// [`MessageStream::has_ahead`] whether that was within a message.
+    /// Calls `parse` with the input so far and an empty buffer for output. There is room for a head
+    /// of about 46 KiB. `parse` returns the number of bytes that it consumed, and the rest is kept.
+    /// If it consumes nothing, the next call waits for more input and passes all of it again.
     ///
-    /// `take` may read and write other streams. What was sent before on this one and is not written
-    /// yet, is written meanwhile.
+    /// Ready with `None` at EOF. [`MessageStream::has_read_ahead`] then reports whether the peer
+    /// closed in the middle of a message.
+    ///
+    /// `parse` may read and write other streams. Pending output on this stream is flushed while
+    /// waiting for input.
     ///
     /// # Errors
-    /// The connection is broken, or `take` wants more than there is room for (`InvalidData`).
+    /// The connection failed, or the head does not fit into the buffer (`InvalidData`).
     pub(crate) fn poll_head<T>(
         &mut self,
         cx: &mut Context<'_>,
-        take: impl FnOnce(&mut Context<'_>, &mut [u8], &mut Vec<u8>) -> (usize, T),
+        parse: impl FnOnce(&mut Context<'_>, &mut [u8], &mut Vec<u8>) -> (usize, T),
     ) -> Poll<io::Result<Option<T>>> {
-        // An error is recorded, and what came before it is still good.
+        // A write error is recorded, and the input received before it is still valid.
         let _ = self.poll_flush(cx);
-        HeadBuffers::lend(|HeadBuffers { read, outgoing }| {
-            let mut length = self.ahead.len();
-            if length == 0 || self.partial {
-                if read.len().saturating_sub(length) < WHOLE_RECORD {
+        HeadBuffers::with_borrowed(|HeadBuffers { read, outgoing }| {
+            let mut length = self.read_ahead.len();
+            if length == 0 || self.needs_more_input {
+                if read.len().saturating_sub(length) < MAX_RECORD_SIZE {
                     let error = io::Error::new(io::ErrorKind::InvalidData, "a head without an end");
                     return Poll::Ready(Err(error));
                 }
                 match ready!(self.stream.poll_read(cx, &mut read[length..], usize::MAX))? {
                     0 => return Poll::Ready(Ok(None)),
-                    came => length += came,
+                    bytes_read => length += bytes_read,
                 }
             } else if length > read.len() {
-                // Given by the caller, for no read brings so much.
-                *read = vec![0; length + BUFFER].into_boxed_slice();
+                // Only bytes passed to `MessageStream::new` can exceed the read buffer.
+                *read = vec![0; length + READ_BUFFER_SIZE].into_boxed_slice();
             }
-            read[..self.ahead.len()].copy_from_slice(&self.ahead);
-            let (used, taken) = take(cx, &mut read[..length], outgoing);
-            let rest = &read[used.min(length)..length];
+            read[..self.read_ahead.len()].copy_from_slice(&self.read_ahead);
+            let (consumed, parsed) = parse(cx, &mut read[..length], outgoing);
+            let rest = &read[consumed.min(length)..length];
             if rest.is_empty() {
-                self.ahead = Vec::new();
+                self.read_ahead = Vec::new();
             } else {
-                self.ahead.clear();
-                self.ahead.extend_from_slice(rest);
+                self.read_ahead.clear();
+                self.read_ahead.extend_from_slice(rest);
             }
-            self.partial = used == 0;
-            Poll::Ready(Ok(Some(taken)))
+            self.needs_more_input = consumed == 0;
+            Poll::Ready(Ok(Some(parsed)))
         })
     }
 
-    /// Has what was shown last, and was left, shown again at once.
-    pub(crate) fn show_again(&mut self) {
-        self.partial = false;
+    /// Makes the next [`MessageStream::poll_head`] parse the buffered bytes without reading more.
+    pub(crate) fn reparse_buffered(&mut self) {
+        self.needs_more_input = false;
     }
 
-    /// Whether the peer, whose end was just read, had closed the connection before any of the last
-    /// `length` bytes came: what a program has read is acknowledged with its end at the latest.
-    /// Behind TLS a few bytes of a record may have come, of which nobody can read anything.
-    pub(crate) fn was_unheard(&self, length: usize) -> bool {
+    /// Whether the peer closed the connection before it received any of the last `length` bytes.
+    /// Call this right after reading EOF, because the peer's FIN acknowledges all data that it has
+    /// read. With TLS, a few bytes of a record may have arrived, but they cannot be decrypted.
+    pub(crate) fn closed_before_receiving(&self, length: usize) -> bool {
         let sent = length.saturating_sub(self.unsent.len());
-        self.stream.was_unheard(sent, self.reset)
+        self.stream.closed_before_receiving(sent, self.was_reset)
     }
 
-    /// Whether the peer, which has looked at nothing, takes others meanwhile; see
-    /// [`SharedStream::was_turned_away`].
-    pub(crate) fn was_turned_away(&self) -> bool {
-        self.stream.was_turned_away()
+    /// Whether the peer refused only this stream, without processing it. See
+    /// [`SharedStream::was_refused_for_overload`].
+    pub(crate) fn was_refused_for_overload(&self) -> bool {
+        self.stream.was_refused_for_overload()
     }
 
-    /// Sends `bytes`: what the socket does not take at once is kept, and written by whatever polls
-    /// this stream next, a [`super::body::BodyTransfer`] towards it or [`MessageStream::poll_flush`].
+    /// Sends `bytes`, and buffers whatever the socket does not accept immediately. The next poll of
+    /// this stream writes the rest, through a [`super::body::BodyTransfer`] or
+    /// [`MessageStream::poll_flush`].
     ///
     /// # Errors
     /// The connection is broken.
@@ -307,40 +310,40 @@ impl MessageStream {
         while self.unsent.is_empty() && !rest.is_empty() {
             match self.stream.poll_write(cx, rest) {
                 Poll::Pending => break,
-                Poll::Ready(taken) => rest = &rest[self.record(taken)?..],
+                Poll::Ready(written) => rest = &rest[self.check_write_result(written)?..],
             }
         }
         self.unsent.extend_from_slice(rest);
         Ok(())
     }
 
-    /// Sends `head` and behind it `body`, by one call where that can be; `head` may be changed.
+    /// Sends `head` followed by `body`, in one system call if possible. `head` may be modified.
     ///
     /// # Errors
-    /// As [`MessageStream::send`].
+    /// The same as for [`MessageStream::send`].
     pub(crate) fn send_with_body(
         &mut self,
         cx: &mut Context<'_>,
         head: &mut Vec<u8>,
         body: &[u8],
     ) -> io::Result<()> {
-        let large = body.len() > MOST_JOINED && self.unsent.is_empty();
-        let both = large.then(|| self.stream.poll_write_both(cx, [head, body])).flatten();
-        let taken = match both {
+        let use_vectored = body.len() > MAX_COALESCED_BODY && self.unsent.is_empty();
+        let vectored = use_vectored.then(|| self.stream.poll_write_head_and_body(cx, [head, body])).flatten();
+        let written = match vectored {
             None => {
                 head.extend_from_slice(body);
                 return self.send(cx, head);
             }
             Some(Poll::Pending) => 0,
-            Some(Poll::Ready(taken)) => self.record(taken)?,
+            Some(Poll::Ready(written)) => self.check_write_result(written)?,
         };
-        let of_head = taken.min(head.len());
-        self.unsent.extend_from_slice(&head[of_head..]);
-        self.unsent.extend_from_slice(&body[taken - of_head..]);
+        let head_written = written.min(head.len());
+        self.unsent.extend_from_slice(&head[head_written..]);
+        self.unsent.extend_from_slice(&body[written - head_written..]);
         Ok(())
     }
 
-    /// Ready when the socket has everything that was sent.
+    /// Ready when all pending output has been written to the socket.
     ///
     /// # Errors
     /// The connection is broken.
@@ -348,7 +351,7 @@ impl MessageStream {
         let mut sent = 0;
         while sent < self.unsent.len() {
             match self.stream.poll_write(cx, &self.unsent[sent..]) {
-                Poll::Ready(taken) => sent += self.record(taken)?,
+                Poll::Ready(written) => sent += self.check_write_result(written)?,
                 Poll::Pending => {
                     self.unsent.drain(..sent);
                     return Poll::Pending;
@@ -359,45 +362,45 @@ impl MessageStream {
             self.unsent = Vec::new();
         }
         let flushed = ready!(self.stream.poll_flush(cx));
-        Poll::Ready(self.record(flushed.map(|()| 1)).map(|_| ()))
+        Poll::Ready(self.check_write_result(flushed.map(|()| 1)).map(|_| ()))
     }
 
-    /// Has the end of the connection told where closing the socket would not tell it: behind TLS a
-    /// mere close is taken for a cut. Waits for nothing, as a peer that takes no bytes would not learn
-    /// of it anyway.
-    pub(crate) fn announce_end(&mut self, cx: &mut Context<'_>) {
+    /// Signals EOF if closing the socket would not. With TLS, a close without close_notify looks
+    /// like truncation. This does not wait, because a peer that is not reading would miss it
+    /// anyway.
+    pub(crate) fn try_signal_eof(&mut self, cx: &mut Context<'_>) {
         if !self.stream.close_signals_end() {
             let _ = RelayIo::poll_end(self, cx, true);
         }
     }
 
-    /// Tells the peer that nothing more is sent, and whether that is `whole`; ready when it was.
+    /// Flushes and shuts down the write direction. `complete` is false if the data was truncated.
     ///
     /// # Errors
     /// The connection is broken.
-    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>, whole: bool) -> Poll<io::Result<()>> {
-        RelayIo::poll_end(self, cx, whole)
+    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>, complete: bool) -> Poll<io::Result<()>> {
+        RelayIo::poll_end(self, cx, complete)
     }
 
-    /// Has `bytes`, which were just read, read again.
+    /// Puts `bytes` back so that the next read returns them again.
     pub(super) fn put_back(&mut self, bytes: &[u8]) {
-        self.ahead.splice(..0, bytes.iter().copied());
-        self.partial = false;
+        self.read_ahead.splice(..0, bytes.iter().copied());
+        self.needs_more_input = false;
     }
 
-    /// Records an error of writing: the kernel reports a reset once.
-    pub(super) fn record_error(&mut self, error: &io::Error) {
-        self.reset |= is_reset(error);
-        self.broken = true;
+    /// Records a write error, because the kernel reports a reset only once.
+    pub(super) fn record_write_error(&mut self, error: &io::Error) {
+        self.was_reset |= is_reset(error);
+        self.write_failed = true;
     }
 
-    /// The bytes that a write took.
-    fn record(&mut self, taken: io::Result<usize>) -> io::Result<usize> {
-        let taken = match taken {
+    /// Returns the number of bytes written, or records the error. Zero bytes count as an error.
+    fn check_write_result(&mut self, written: io::Result<usize>) -> io::Result<usize> {
+        let written = match written {
             Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-            taken => taken,
+            written => written,
         };
-        taken.inspect_err(|error| self.record_error(error))
+        written.inspect_err(|error| self.record_write_error(error))
     }
 }
 
@@ -406,58 +409,58 @@ impl RelayIo for MessageStream {
         self.stream.socket()
     }
 
-    fn bare(&mut self) -> Option<&mut TcpStream> {
-        if self.ahead.is_empty() && self.unsent.is_empty() { self.stream.bare() } else { None }
+    fn plain_socket(&mut self) -> Option<&mut TcpStream> {
+        if self.read_ahead.is_empty() && self.unsent.is_empty() { self.stream.plain_socket() } else { None }
     }
 
-    /// Never more than `most`.
+    /// Reads at most `max_len` bytes, and buffers any excess from a TLS record.
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         buf: &mut [u8],
-        most: usize,
+        max_len: usize,
     ) -> Poll<io::Result<usize>> {
-        let most = most.min(buf.len());
-        if self.ahead.is_empty() {
-            let read = ready!(self.stream.poll_read(cx, buf, most))?;
-            let used = read.min(most);
-            self.ahead = buf[used..read].to_vec();
-            return Poll::Ready(Ok(used));
+        let max_len = max_len.min(buf.len());
+        if self.read_ahead.is_empty() {
+            let read = ready!(self.stream.poll_read(cx, buf, max_len))?;
+            let consumed = read.min(max_len);
+            self.read_ahead = buf[consumed..read].to_vec();
+            return Poll::Ready(Ok(consumed));
         }
-        let used = most.min(self.ahead.len());
-        buf[..used].copy_from_slice(&self.ahead[..used]);
-        if used == self.ahead.len() {
-            self.ahead = Vec::new();
+        let consumed = max_len.min(self.read_ahead.len());
+        buf[..consumed].copy_from_slice(&self.read_ahead[..consumed]);
+        if consumed == self.read_ahead.len() {
+            self.read_ahead = Vec::new();
         } else {
-            self.ahead.drain(..used);
+            self.read_ahead.drain(..consumed);
         }
-        self.partial = false;
-        Poll::Ready(Ok(used))
+        self.needs_more_input = false;
+        Poll::Ready(Ok(consumed))
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if !self.unsent.is_empty() {
             ready!(MessageStream::poll_flush(self, cx))?;
         }
-        let taken = ready!(self.stream.poll_write(cx, bytes));
-        Poll::Ready(self.record(taken))
+        let written = ready!(self.stream.poll_write(cx, bytes));
+        Poll::Ready(self.check_write_result(written))
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         MessageStream::poll_flush(self, cx)
     }
 
-    fn poll_end(&mut self, cx: &mut Context<'_>, whole: bool) -> Poll<io::Result<()>> {
+    fn poll_end(&mut self, cx: &mut Context<'_>, complete: bool) -> Poll<io::Result<()>> {
         ready!(MessageStream::poll_flush(self, cx))?;
-        self.stream.poll_end(cx, whole)
+        self.stream.poll_end(cx, complete)
     }
 
     fn close_signals_end(&self) -> bool {
         self.unsent.is_empty() && self.stream.close_signals_end()
     }
 
-    fn was_whole(&self, reset: bool) -> bool {
-        self.stream.was_whole(reset || self.reset)
+    fn is_input_complete(&self, reset: bool) -> bool {
+        self.stream.is_input_complete(reset || self.was_reset)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::traffic::Pacer;
 pub(super) type Pacers<'a> = [Option<&'a Pacer>; 3];
 
 /// The pacers of one direction and the timer for their delay.
-pub(super) struct Pace<'a> {
+pub(super) struct Throttle<'a> {
     pacers: Pacers<'a>,
     /// After a wait, the next read proceeds without another check. Otherwise, connections that
     /// share a pacer could starve each other.
@@ -23,33 +23,33 @@ pub(super) struct Pace<'a> {
     timer: Pin<Box<Sleep>>,
 }
 
-impl<'a> Pace<'a> {
+impl<'a> Throttle<'a> {
     /// Returns `None` if there are no pacers.
-    pub(super) fn of(pacers: Pacers<'a>) -> Option<Self> {
+    pub(super) fn new(pacers: Pacers<'a>) -> Option<Self> {
         pacers.iter().flatten().next()?;
-        Some(Pace { pacers, waiting: false, timer: Box::pin(sleep(Duration::ZERO)) })
+        Some(Throttle { pacers, waiting: false, timer: Box::pin(sleep(Duration::ZERO)) })
     }
 
     /// Waits until a read is allowed, and returns its maximum size.
-    pub(super) fn poll_turn(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
+    pub(super) fn poll_read_quota(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
         loop {
             if self.waiting {
                 // The proxy causes this delay, so it must not count toward the idle timeout.
                 *active = true;
                 ready!(self.timer.as_mut().poll(cx));
                 self.waiting = false;
-                return Poll::Ready(self.quantum());
+                return Poll::Ready(self.max_read_size());
             }
             let now = time::now();
             match self.pacers.iter().flatten().map(|pacer| pacer.wait(now)).max() {
-                None | Some(Duration::ZERO) => return Poll::Ready(self.quantum()),
+                None | Some(Duration::ZERO) => return Poll::Ready(self.max_read_size()),
                 Some(wait) => self.wait(wait),
             }
         }
     }
 
     /// Returns the maximum read size. It is not cached, because a cluster-wide rate can change.
-    fn quantum(&self) -> usize {
+    fn max_read_size(&self) -> usize {
         self.pacers.iter().flatten().map(|pacer| pacer.quantum()).min().unwrap_or(1).max(1)
     }
 

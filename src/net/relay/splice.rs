@@ -3,7 +3,7 @@
 //! Pipes are scarce. Each uses two file descriptors, and an unprivileged user has a page quota for
 //! all pipes (`pipe-user-pages-soft`), beyond which new pipes are limited to two pages. Each thread
 //! therefore pools a few pipes, lends them out only while they contain data, and opens at most
-//! [`MAX_OPEN`]. A relay that gets no pipe copies instead.
+//! [`MAX_OPEN_PIPES`]. A relay that gets no pipe copies instead.
 
 use std::cell::RefCell;
 use std::io::{self, PipeReader, PipeWriter};
@@ -19,9 +19,9 @@ pub(super) const PIPE_SIZE: usize = 256 * 1024;
 /// A smaller pipe is slower than copying.
 const MIN_PIPE_SIZE: usize = 64 * 1024;
 /// Maximum number of pipes per thread.
-const MAX_OPEN: usize = 128;
+const MAX_OPEN_PIPES: usize = 128;
 /// Maximum number of empty pipes kept for reuse.
-const MAX_SPARE: usize = 8;
+const MAX_SPARE_PIPES: usize = 8;
 
 /// A pipe and the number of bytes in it.
 pub(super) struct Pipe {
@@ -47,12 +47,12 @@ thread_local! {
 }
 
 /// Takes an empty pipe from this thread's pool. Returns `None` if none is available.
-pub(super) fn take() -> Option<Pipe> {
+pub(super) fn acquire() -> Option<Pipe> {
     POOL.with_borrow_mut(|pool| {
         if let Some(pipe) = pool.spare.pop() {
             return Some(pipe);
         }
-        if pool.unsupported || pool.open.load(Relaxed) >= MAX_OPEN {
+        if pool.unsupported || pool.open.load(Relaxed) >= MAX_OPEN_PIPES {
             return None;
         }
         Pipe::open(&pool.open)
@@ -63,7 +63,7 @@ pub(super) fn take() -> Option<Pipe> {
 pub(super) fn release(mut pipe: Pipe) {
     debug_assert_eq!(pipe.buffered, 0, "bytes of one connection must never reach another");
     POOL.with_borrow_mut(|pool| {
-        if pool.spare.len() < MAX_SPARE && !pool.unsupported && pipe.transfer_to(&pool.open) {
+        if pool.spare.len() < MAX_SPARE_PIPES && !pool.unsupported && pipe.transfer_to(&pool.open) {
             pool.spare.push(pipe);
         }
     });
@@ -91,8 +91,8 @@ impl Pipe {
             libc::fcntl(fd, libc::F_SETPIPE_SZ, PIPE_SIZE as libc::c_int);
             libc::fcntl(fd, libc::F_GETPIPE_SZ)
         };
-        let enough = usize::try_from(size).is_ok_and(|size| size >= MIN_PIPE_SIZE);
-        enough.then(|| {
+        let is_large_enough = usize::try_from(size).is_ok_and(|size| size >= MIN_PIPE_SIZE);
+        is_large_enough.then(|| {
             open_count.fetch_add(1, Relaxed);
             Pipe { read, write, buffered: 0, open_count: Arc::clone(open_count) }
         })
@@ -103,7 +103,7 @@ impl Pipe {
         if Arc::ptr_eq(&self.open_count, open_count) {
             return true;
         }
-        if open_count.load(Relaxed) >= MAX_OPEN {
+        if open_count.load(Relaxed) >= MAX_OPEN_PIPES {
             return false;
         }
         open_count.fetch_add(1, Relaxed);
@@ -118,20 +118,20 @@ impl Pipe {
 
     /// Moves up to `max_len` bytes from the socket into the pipe, and returns 0 at EOF. The pipe must
     /// be empty, so that `WouldBlock` can only refer to the socket.
-    pub(super) fn fill(&mut self, from: &TcpStream, max_len: usize) -> io::Result<usize> {
-        let moved = splice(from.as_raw_fd(), self.write.as_raw_fd(), max_len)?;
-        self.buffered += moved;
-        Ok(moved)
+    pub(super) fn fill_from(&mut self, from: &TcpStream, max_len: usize) -> io::Result<usize> {
+        let transferred = splice(from.as_raw_fd(), self.write.as_raw_fd(), max_len)?;
+        self.buffered += transferred;
+        Ok(transferred)
     }
 
     /// Moves as much of the pipe's content as possible into the socket.
-    pub(super) fn empty(&mut self, to: &TcpStream) -> io::Result<usize> {
-        let moved = splice(self.read.as_raw_fd(), to.as_raw_fd(), self.buffered)?;
-        if moved == 0 {
+    pub(super) fn drain_to(&mut self, to: &TcpStream) -> io::Result<usize> {
+        let transferred = splice(self.read.as_raw_fd(), to.as_raw_fd(), self.buffered)?;
+        if transferred == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
-        self.buffered -= moved;
-        Ok(moved)
+        self.buffered -= transferred;
+        Ok(transferred)
     }
 }
 
@@ -144,7 +144,7 @@ impl Drop for Pipe {
 fn splice(from: RawFd, to: RawFd, max_len: usize) -> io::Result<usize> {
     // SAFETY: both descriptors are open during the call, and the offsets are null, as pipes and
     // sockets require. No process memory is accessed.
-    let moved = unsafe {
+    let transferred = unsafe {
         libc::splice(
             from,
             ptr::null_mut(),
@@ -154,11 +154,11 @@ fn splice(from: RawFd, to: RawFd, max_len: usize) -> io::Result<usize> {
             libc::SPLICE_F_MOVE | libc::SPLICE_F_NONBLOCK,
         )
     };
-    usize::try_from(moved).map_err(|_| io::Error::last_os_error())
+    usize::try_from(transferred).map_err(|_| io::Error::last_os_error())
 }
 
 /// Returns the number of open pipes and of spare pipes on this thread.
 #[cfg(test)]
-pub(super) fn open_and_spare() -> (usize, usize) {
+pub(super) fn open_and_spare_counts() -> (usize, usize) {
     POOL.with_borrow(|pool| (pool.open.load(Relaxed), pool.spare.len()))
 }

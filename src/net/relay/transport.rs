@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use crate::net::tls::Session;
-use crate::net::{ClientWatch, Received};
+use crate::net::{ClientWatch, ReceivedData};
 
 mod async_io;
 mod idle_check;
@@ -21,7 +21,7 @@ pub(crate) trait RelayIo {
     }
 
     /// Returns the socket if it carries the data unmodified, which allows `splice`.
-    fn bare(&mut self) -> Option<&mut TcpStream> {
+    fn plain_socket(&mut self) -> Option<&mut TcpStream> {
         None
     }
 
@@ -47,7 +47,7 @@ pub(crate) trait RelayIo {
 
     /// Whether the data read up to EOF is known to be complete. `reset` indicates that the socket
     /// was reset.
-    fn was_whole(&self, reset: bool) -> bool;
+    fn is_input_complete(&self, reset: bool) -> bool;
 }
 
 impl RelayIo for TcpStream {
@@ -55,7 +55,7 @@ impl RelayIo for TcpStream {
         Some(self)
     }
 
-    fn bare(&mut self) -> Option<&mut TcpStream> {
+    fn plain_socket(&mut self) -> Option<&mut TcpStream> {
         Some(self)
     }
 
@@ -89,7 +89,7 @@ impl RelayIo for TcpStream {
         true
     }
 
-    fn was_whole(&self, reset: bool) -> bool {
+    fn is_input_complete(&self, reset: bool) -> bool {
         !reset
     }
 }
@@ -122,7 +122,7 @@ impl MaybeTlsStream {
     }
 
     /// Combines `stream` with an optional TLS session.
-    pub(crate) fn over(stream: TcpStream, session: Option<Box<Session>>) -> MaybeTlsStream {
+    pub(crate) fn with_optional_tls(stream: TcpStream, session: Option<Box<Session>>) -> MaybeTlsStream {
         match session {
             None => MaybeTlsStream::Bare(stream),
             Some(session) => MaybeTlsStream::sealed(stream, session),
@@ -148,16 +148,16 @@ impl MaybeTlsStream {
     /// Watches for a client disconnect while the client waits for a backend.
     pub(crate) fn watch(&self) -> ClientWatch<'_> {
         match self {
-            MaybeTlsStream::Bare(stream) => ClientWatch::new(stream, Received::Nothing),
-            MaybeTlsStream::Sealed(tls) => ClientWatch::new(&tls.stream, tls.session.received()),
+            MaybeTlsStream::Bare(stream) => ClientWatch::new(stream, ReceivedData::Nothing),
+            MaybeTlsStream::Sealed(tls) => ClientWatch::new(&tls.stream, tls.session.received_data()),
         }
     }
 
     /// Whether all accepted bytes have been written to the socket.
-    pub(crate) fn has_sent_all(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => true,
-            MaybeTlsStream::Sealed(tls) => tls.session.has_sent_all(),
+            MaybeTlsStream::Sealed(tls) => tls.session.is_flushed(),
         }
     }
 
@@ -189,7 +189,7 @@ impl RelayIo for MaybeTlsStream {
         Some(MaybeTlsStream::socket(self))
     }
 
-    fn bare(&mut self) -> Option<&mut TcpStream> {
+    fn plain_socket(&mut self) -> Option<&mut TcpStream> {
         match self {
             MaybeTlsStream::Bare(stream) => Some(stream),
             MaybeTlsStream::Sealed(_) => None,
@@ -227,7 +227,7 @@ impl RelayIo for MaybeTlsStream {
             MaybeTlsStream::Bare(stream) => RelayIo::poll_end(stream, cx, complete),
             MaybeTlsStream::Sealed(tls) => {
                 if complete {
-                    std::task::ready!(tls.session.poll_end(cx, &mut tls.stream))?;
+                    std::task::ready!(tls.session.poll_close_notify(cx, &mut tls.stream))?;
                 }
                 Pin::new(&mut tls.stream).poll_shutdown(cx)
             }
@@ -237,14 +237,14 @@ impl RelayIo for MaybeTlsStream {
     fn close_signals_end(&self) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => true,
-            MaybeTlsStream::Sealed(tls) => tls.session.has_sent_end(),
+            MaybeTlsStream::Sealed(tls) => tls.session.has_sent_close_notify(),
         }
     }
 
-    fn was_whole(&self, reset: bool) -> bool {
+    fn is_input_complete(&self, reset: bool) -> bool {
         match self {
             MaybeTlsStream::Bare(_) => !reset,
-            MaybeTlsStream::Sealed(tls) => tls.session.peer_ended(),
+            MaybeTlsStream::Sealed(tls) => tls.session.has_received_close_notify(),
         }
     }
 }

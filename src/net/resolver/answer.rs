@@ -7,7 +7,7 @@ use super::{Family, MIN_TTL, Resolved};
 
 /// The answer for one name and one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum DnsAnswer {
     Addresses {
         addresses: Vec<IpAddr>,
         valid_until: Instant,
@@ -25,7 +25,7 @@ pub(super) enum Answer {
 
 /// The combined result for one candidate name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Lookup {
+pub(super) enum LookupResult {
     /// The name has an address in at least one family, which ends the search for both.
     Found(Resolved),
     /// The name has no usable address, so the next search domain is tried.
@@ -36,36 +36,36 @@ pub(super) enum Lookup {
 }
 
 /// Combines the IPv4 and IPv6 answers for one name.
-pub(super) fn combine(v4: Answer, v6: Answer, now: Instant) -> Lookup {
-    let unreachable = [&v4, &v6].contains(&&Answer::Unreachable);
+pub(super) fn combine_answers(v4: DnsAnswer, v6: DnsAnswer, now: Instant) -> LookupResult {
+    let unreachable = [&v4, &v6].contains(&&DnsAnswer::Unreachable);
     let mut addresses = Vec::new();
     let mut valid_for = Duration::MAX;
     let (mut failed, mut nx_domain) = (None, None);
     for (family, answer) in [(Family::V4, v4), (Family::V6, v6)] {
         match answer {
-            Answer::Addresses { addresses: found, valid_until } => {
+            DnsAnswer::Addresses { addresses: found, valid_until } => {
                 addresses.extend(found);
                 valid_for = valid_for.min(valid_until.saturating_duration_since(now));
             }
-            Answer::Unreachable | Answer::NoRecords => {}
-            Answer::FallbackNxDomain => nx_domain = Some(family),
-            Answer::Failed(error) => failed = Some((family, error)),
+            DnsAnswer::Unreachable | DnsAnswer::NoRecords => {}
+            DnsAnswer::FallbackNxDomain => nx_domain = Some(family),
+            DnsAnswer::Failed(error) => failed = Some((family, error)),
         }
     }
     match failed {
-        _ if !addresses.is_empty() => Lookup::Found(Resolved {
-            addresses: sorted(addresses),
+        _ if !addresses.is_empty() => LookupResult::Found(Resolved {
+            addresses: sort_and_dedup(addresses),
             valid_for: valid_for.max(MIN_TTL),
             // The name has an address, so it exists, and the NXDOMAIN counts as a failed lookup.
             unanswered: failed.map(|(family, _)| family).or(nx_domain),
         }),
-        Some((_, error)) => Lookup::Failed(error),
-        None => Lookup::NotFound { unreachable },
+        Some((_, error)) => LookupResult::Failed(error),
+        None => LookupResult::NotFound { unreachable },
     }
 }
 
 /// Sorts with IPv4 first and removes duplicates.
-pub(super) fn sorted(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
+pub(super) fn sort_and_dedup(mut addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     addresses.sort_unstable();
     addresses.dedup();
     addresses
@@ -76,60 +76,60 @@ mod tests {
     use super::*;
     use crate::base::time;
 
-    fn ips(texts: &[&str]) -> Vec<IpAddr> {
+    fn parse_ips(texts: &[&str]) -> Vec<IpAddr> {
         texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
-    fn found(texts: &[&str], now: Instant, secs: u64) -> Answer {
-        Answer::Addresses { addresses: ips(texts), valid_until: now + Duration::from_secs(secs) }
+    fn address_answer(texts: &[&str], now: Instant, secs: u64) -> DnsAnswer {
+        DnsAnswer::Addresses { addresses: parse_ips(texts), valid_until: now + Duration::from_secs(secs) }
     }
 
-    fn outage() -> Answer {
-        Answer::Failed("timed out".to_owned())
+    fn failed_answer() -> DnsAnswer {
+        DnsAnswer::Failed("timed out".to_owned())
     }
 
     #[test]
     fn either_family_is_enough_to_resolve() {
         let now = time::now();
-        let v4 = || found(&["10.0.0.2", "10.0.0.1", "10.0.0.2"], now, 60);
-        let v6 = || found(&["fd00::1"], now, 30);
+        let v4 = || address_answer(&["10.0.0.2", "10.0.0.1", "10.0.0.2"], now, 60);
+        let v6 = || address_answer(&["fd00::1"], now, 30);
         let resolved = |addresses: &[&str], secs, unanswered| {
             let valid_for = Duration::from_secs(secs);
-            Lookup::Found(Resolved { addresses: ips(addresses), valid_for, unanswered })
+            LookupResult::Found(Resolved { addresses: parse_ips(addresses), valid_for, unanswered })
         };
         let both = resolved(&["10.0.0.1", "10.0.0.2", "fd00::1"], 30, None);
-        assert_eq!(combine(v4(), v6(), now), both);
+        assert_eq!(combine_answers(v4(), v6(), now), both);
         let only_v4 = resolved(&["10.0.0.1", "10.0.0.2"], 60, None);
-        assert_eq!(combine(v4(), Answer::NoRecords, now), only_v4);
+        assert_eq!(combine_answers(v4(), DnsAnswer::NoRecords, now), only_v4);
         let v4_unanswered = resolved(&["fd00::1"], 30, Some(Family::V4));
-        assert_eq!(combine(outage(), v6(), now), v4_unanswered);
-        assert_eq!(combine(Answer::FallbackNxDomain, v6(), now), v4_unanswered);
+        assert_eq!(combine_answers(failed_answer(), v6(), now), v4_unanswered);
+        assert_eq!(combine_answers(DnsAnswer::FallbackNxDomain, v6(), now), v4_unanswered);
     }
 
     #[test]
     fn failure_of_one_family_is_not_a_negative_answer() {
         let now = time::now();
-        let unknown = Lookup::Failed("timed out".to_owned());
-        assert_eq!(combine(outage(), Answer::NoRecords, now), unknown);
-        assert_eq!(combine(Answer::NoRecords, outage(), now), unknown);
-        assert_eq!(combine(Answer::Unreachable, outage(), now), unknown);
-        let next = Lookup::NotFound { unreachable: false };
-        assert_eq!(combine(Answer::NoRecords, Answer::NoRecords, now), next);
-        assert_eq!(combine(Answer::FallbackNxDomain, Answer::FallbackNxDomain, now), next);
-        let next = Lookup::NotFound { unreachable: true };
-        assert_eq!(combine(Answer::NoRecords, Answer::Unreachable, now), next);
+        let failed = LookupResult::Failed("timed out".to_owned());
+        assert_eq!(combine_answers(failed_answer(), DnsAnswer::NoRecords, now), failed);
+        assert_eq!(combine_answers(DnsAnswer::NoRecords, failed_answer(), now), failed);
+        assert_eq!(combine_answers(DnsAnswer::Unreachable, failed_answer(), now), failed);
+        let not_found = LookupResult::NotFound { unreachable: false };
+        assert_eq!(combine_answers(DnsAnswer::NoRecords, DnsAnswer::NoRecords, now), not_found);
+        assert_eq!(combine_answers(DnsAnswer::FallbackNxDomain, DnsAnswer::FallbackNxDomain, now), not_found);
+        let not_found = LookupResult::NotFound { unreachable: true };
+        assert_eq!(combine_answers(DnsAnswer::NoRecords, DnsAnswer::Unreachable, now), not_found);
     }
 
     #[test]
     fn known_addresses_of_a_failed_family_are_kept() {
-        let known = ips(&["10.0.0.1", "10.0.0.2", "fd00::1"]);
+        let known = parse_ips(&["10.0.0.1", "10.0.0.2", "fd00::1"]);
         let merged = |addresses: &[&str], unanswered| {
             let valid_for = MIN_TTL;
-            Resolved { addresses: ips(addresses), valid_for, unanswered }.with_known(&known)
+            Resolved { addresses: parse_ips(addresses), valid_for, unanswered }.with_known(&known)
         };
-        assert_eq!(merged(&["fd00::2"], None), ips(&["fd00::2"]));
-        let kept = ips(&["10.0.0.1", "10.0.0.2", "fd00::2"]);
-        assert_eq!(merged(&["fd00::2"], Some(Family::V4)), kept);
-        assert_eq!(merged(&["10.0.0.3"], Some(Family::V6)), ips(&["10.0.0.3", "fd00::1"]));
+        assert_eq!(merged(&["fd00::2"], None), parse_ips(&["fd00::2"]));
+        let expected = parse_ips(&["10.0.0.1", "10.0.0.2", "fd00::2"]);
+        assert_eq!(merged(&["fd00::2"], Some(Family::V4)), expected);
+        assert_eq!(merged(&["10.0.0.3"], Some(Family::V6)), parse_ips(&["10.0.0.3", "fd00::1"]));
     }
 }

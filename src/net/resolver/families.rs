@@ -23,7 +23,7 @@ impl Family {
 
 /// The connectivity of one address family, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reach {
+pub(super) enum Connectivity {
     Unavailable,
     /// Many containers have `::1` and no other IPv6 address.
     LoopbackOnly,
@@ -32,50 +32,50 @@ pub(super) enum Reach {
 
 /// The connectivity of this host in each family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Families {
-    pub(super) v4: Reach,
-    pub(super) v6: Reach,
+pub(super) struct HostConnectivity {
+    pub(super) v4: Connectivity,
+    pub(super) v6: Connectivity,
 }
 
-impl Families {
-    pub(super) const ALL: Families = Families { v4: Reach::Routable, v6: Reach::Routable };
+impl HostConnectivity {
+    pub(super) const ALL: HostConnectivity = HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::Routable };
 
     /// Derives connectivity from the current interface addresses. Assumes full connectivity if they
     /// cannot be listed.
-    pub(super) fn of_host() -> Families {
-        interfaces::addresses().map_or(Families::ALL, |local| Families::of(&local))
+    pub(super) fn detect() -> HostConnectivity {
+        interfaces::addresses().map_or(HostConnectivity::ALL, |local| HostConnectivity::from_addresses(&local))
     }
 
-    fn of(local: &[IpAddr]) -> Families {
-        let reach = |family| {
+    fn from_addresses(local: &[IpAddr]) -> HostConnectivity {
+        let connectivity = |family| {
             let local = local.iter().filter(|ip| Family::of(**ip) == family);
             local
-                .map(|ip| if is_routable(*ip) { Reach::Routable } else { Reach::LoopbackOnly })
+                .map(|ip| if is_routable(*ip) { Connectivity::Routable } else { Connectivity::LoopbackOnly })
                 .max()
-                .unwrap_or(Reach::Unavailable)
+                .unwrap_or(Connectivity::Unavailable)
         };
-        Families { v4: reach(Family::V4), v6: reach(Family::V6) }
+        HostConnectivity { v4: connectivity(Family::V4), v6: connectivity(Family::V6) }
     }
 
     /// Whether to query for addresses of this family.
     pub(super) fn should_query(self, family: Family) -> bool {
-        self.has_reach(family, Reach::LoopbackOnly)
+        self.has_connectivity(family, Connectivity::LoopbackOnly)
     }
 
     /// Whether this host has the connectivity needed to reach `ip`.
     pub(super) fn can_reach(self, ip: IpAddr) -> bool {
-        let needed = if ip.is_loopback() { Reach::LoopbackOnly } else { Reach::Routable };
-        self.has_reach(Family::of(ip), needed)
+        let needed = if ip.is_loopback() { Connectivity::LoopbackOnly } else { Connectivity::Routable };
+        self.has_connectivity(Family::of(ip), needed)
     }
 
-    /// If neither family has the needed reach, both are allowed, because the network may not be up
-    /// yet.
-    fn has_reach(self, family: Family, needed: Reach) -> bool {
-        let (this, other) = match family {
+    /// Whether `family` has the `needed` connectivity. If neither family has it, both are allowed,
+    /// because the network may not be up yet.
+    fn has_connectivity(self, family: Family, needed: Connectivity) -> bool {
+        let (requested, other) = match family {
             Family::V4 => (self.v4, self.v6),
             Family::V6 => (self.v6, self.v4),
         };
-        this >= needed || other < needed
+        requested >= needed || other < needed
     }
 }
 
@@ -88,39 +88,39 @@ fn is_routable(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
-    fn host(local: &[&str]) -> Families {
-        Families::of(&local.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>())
+    fn host_with_addresses(local: &[&str]) -> HostConnectivity {
+        HostConnectivity::from_addresses(&local.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>())
     }
 
-    fn reached(families: Families) -> Vec<&'static str> {
-        let all = ["10.0.0.1", "127.0.0.1", "fd00::1", "::1"];
-        all.into_iter().filter(|ip| families.can_reach(ip.parse().unwrap())).collect()
+    fn reachable_addresses(connectivity: HostConnectivity) -> Vec<&'static str> {
+        let candidates = ["10.0.0.1", "127.0.0.1", "fd00::1", "::1"];
+        candidates.into_iter().filter(|ip| connectivity.can_reach(ip.parse().unwrap())).collect()
     }
 
     #[test]
     fn addresses_of_a_missing_family_are_unreachable() {
-        let both = host(&["127.0.0.1", "10.0.0.9", "::1", "fd00::9"]);
-        assert_eq!(reached(both), ["10.0.0.1", "127.0.0.1", "fd00::1", "::1"]);
+        let dual_stack = host_with_addresses(&["127.0.0.1", "10.0.0.9", "::1", "fd00::9"]);
+        assert_eq!(reachable_addresses(dual_stack), ["10.0.0.1", "127.0.0.1", "fd00::1", "::1"]);
 
-        let no_ipv6 = host(&["127.0.0.1", "10.0.0.9"]);
-        assert_eq!(reached(no_ipv6), ["10.0.0.1", "127.0.0.1"]);
+        let no_ipv6 = host_with_addresses(&["127.0.0.1", "10.0.0.9"]);
+        assert_eq!(reachable_addresses(no_ipv6), ["10.0.0.1", "127.0.0.1"]);
         assert!(no_ipv6.should_query(Family::V4) && !no_ipv6.should_query(Family::V6));
 
-        let no_ipv4 = host(&["::1", "fd00::9"]);
-        assert_eq!(reached(no_ipv4), ["fd00::1", "::1"]);
+        let no_ipv4 = host_with_addresses(&["::1", "fd00::9"]);
+        assert_eq!(reachable_addresses(no_ipv4), ["fd00::1", "::1"]);
     }
 
     #[test]
     fn loopback_and_link_local_addresses_are_not_routable() {
-        let container = host(&["127.0.0.1", "10.0.0.9", "::1", "fe80::9"]);
-        assert_eq!(reached(container), ["10.0.0.1", "127.0.0.1", "::1"]);
+        let container = host_with_addresses(&["127.0.0.1", "10.0.0.9", "::1", "fe80::9"]);
+        assert_eq!(reachable_addresses(container), ["10.0.0.1", "127.0.0.1", "::1"]);
         assert!(container.should_query(Family::V6));
     }
 
     #[test]
     fn nothing_is_filtered_before_the_network_is_up() {
-        for starting in [host(&[]), host(&["127.0.0.1", "::1"])] {
-            assert_eq!(reached(starting).len(), 4, "{starting:?}");
+        for starting in [host_with_addresses(&[]), host_with_addresses(&["127.0.0.1", "::1"])] {
+            assert_eq!(reachable_addresses(starting).len(), 4, "{starting:?}");
         }
     }
 }

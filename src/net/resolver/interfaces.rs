@@ -19,17 +19,17 @@ const IPV6_TABLE: &str = "/proc/thread-self/net/if_inet6";
 /// The addresses of a supported family cannot be listed, for example because `/proc` is not mounted.
 pub(super) fn addresses() -> io::Result<Vec<IpAddr>> {
     let mut addresses = Vec::new();
-    if let Some(socket) = open(Domain::IPV4)? {
+    if let Some(socket) = open_socket(Domain::IPV4)? {
         addresses.extend(ipv4_addresses(&socket)?.into_iter().map(IpAddr::V4));
     }
-    if open(Domain::IPV6)?.is_some() {
-        addresses.extend(ipv6_addresses(&fs::read(IPV6_TABLE)?).map(IpAddr::V6));
+    if open_socket(Domain::IPV6)?.is_some() {
+        addresses.extend(parse_ipv6_table(&fs::read(IPV6_TABLE)?).map(IpAddr::V6));
     }
     Ok(addresses)
 }
 
 /// Returns `None` if the kernel lacks the address family or a sandbox denies it.
-fn open(domain: Domain) -> io::Result<Option<Socket>> {
+fn open_socket(domain: Domain) -> io::Result<Option<Socket>> {
     match Socket::new(domain, Type::DGRAM, None) {
         Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => Ok(None),
         result => result.map(Some),
@@ -68,7 +68,7 @@ fn list_interfaces(socket: &Socket, entries: Option<&mut [libc::ifreq]>) -> io::
 }
 
 /// Each line starts with an address in 32 hexadecimal digits. The interface name need not be UTF-8.
-fn ipv6_addresses(table: &[u8]) -> impl Iterator<Item = Ipv6Addr> {
+fn parse_ipv6_table(table: &[u8]) -> impl Iterator<Item = Ipv6Addr> {
     table.split(|byte| *byte == b'\n').filter_map(|line| {
         let digits = std::str::from_utf8(line.get(..32)?).ok()?;
         u128::from_str_radix(digits, 16).ok().map(Ipv6Addr::from)
@@ -93,7 +93,7 @@ mod tests {
     fn ipv6_table_yields_one_address_per_line() {
         let table = b"00000000000000000000000000000001 01 80 10 80       lo\n\
                       fd000000000000000000000000000005 02 40 00 80     eth\xff\n";
-        let listed: Vec<String> = ipv6_addresses(table).map(|ip| ip.to_string()).collect();
+        let listed: Vec<String> = parse_ipv6_table(table).map(|ip| ip.to_string()).collect();
         assert_eq!(listed, ["::1", "fd00::5"]);
     }
 }

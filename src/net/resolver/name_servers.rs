@@ -11,9 +11,9 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::rr::{Name, RecordType};
 
-use super::answer::Answer;
-use super::connected::ConnectedProvider;
-use super::families::{Families, Family};
+use super::answer::DnsAnswer;
+use super::connected_socket::ConnectedProvider;
+use super::families::{HostConnectivity, Family};
 use super::settings::Settings;
 use super::{MAX_NEGATIVE_TTL, ResolveError};
 
@@ -28,7 +28,7 @@ pub(super) struct NameServers {
 impl NameServers {
     /// Creates a client for each server. If `cache` is false, nothing is cached.
     pub(super) fn new(settings: Settings, cache: bool) -> Result<Self, ResolveError> {
-        let servers = settings.servers.iter().map(|server| build(*server, &settings, cache));
+        let servers = settings.servers.iter().map(|server| build_client(*server, &settings, cache));
         let servers = servers.collect::<Result<_, _>>();
         let servers = servers.map_err(|error| ResolveError::Setup(error.to_string()))?;
         Ok(NameServers { settings, servers, query_count: AtomicUsize::new(0) })
@@ -36,10 +36,10 @@ impl NameServers {
 
     /// Looks up the addresses of one family for exactly this name, using the first server that
     /// answers.
-    pub(super) async fn query(&self, name: &Name, family: Family, families: Families) -> Answer {
+    pub(super) async fn query(&self, name: &Name, family: Family, connectivity: HostConnectivity) -> DnsAnswer {
         let record_type = match family {
-            Family::V6 if self.settings.no_ipv6 => return Answer::NoRecords,
-            _ if !families.should_query(family) => return Answer::NoRecords,
+            Family::V6 if self.settings.no_ipv6 => return DnsAnswer::NoRecords,
+            _ if !connectivity.should_query(family) => return DnsAnswer::NoRecords,
             Family::V4 => RecordType::A,
             Family::V6 => RecordType::AAAA,
         };
@@ -49,22 +49,22 @@ impl NameServers {
             let error = match Box::pin(self.servers[index].lookup(name.clone(), record_type)).await
             {
                 Ok(found) => {
-                    let of_family =
+                    let record_ips =
                         found.answers().iter().filter_map(|record| record.data.ip_addr());
-                    let all: Vec<_> = of_family.filter(|ip| Family::of(*ip) == family).collect();
-                    let none = all.is_empty();
+                    let family_ips: Vec<_> = record_ips.filter(|ip| Family::of(*ip) == family).collect();
+                    let no_records = family_ips.is_empty();
                     let addresses: Vec<_> =
-                        all.into_iter().filter(|ip| families.can_reach(*ip)).collect();
+                        family_ips.into_iter().filter(|ip| connectivity.can_reach(*ip)).collect();
                     return match addresses.is_empty() {
-                        _ if none => Answer::NoRecords,
-                        true => Answer::Unreachable,
-                        false => Answer::Addresses { addresses, valid_until: found.valid_until() },
+                        _ if no_records => DnsAnswer::NoRecords,
+                        true => DnsAnswer::Unreachable,
+                        false => DnsAnswer::Addresses { addresses, valid_until: found.valid_until() },
                     };
                 }
                 Err(error) if error.is_nx_domain() && !errors.is_empty() => {
-                    return Answer::FallbackNxDomain;
+                    return DnsAnswer::FallbackNxDomain;
                 }
-                Err(error) if is_negative_answer(&error) => return Answer::NoRecords,
+                Err(error) if is_negative_answer(&error) => return DnsAnswer::NoRecords,
                 Err(error) => error,
             };
             // Record only the first error from each server.
@@ -72,7 +72,7 @@ impl NameServers {
                 errors.push(format!("{}: {error}", self.settings.servers[index]));
             }
         }
-        Answer::Failed(errors.join("; "))
+        DnsAnswer::Failed(errors.join("; "))
     }
 }
 
@@ -80,14 +80,14 @@ impl NameServers {
 /// means that this server does not serve the name.
 fn is_negative_answer(error: &NetError) -> bool {
     match error {
-        NetError::Dns(DnsError::NoRecordsFound(none)) => {
-            error.is_nx_domain() || none.soa.is_some() || none.ns.is_none()
+        NetError::Dns(DnsError::NoRecordsFound(no_records)) => {
+            error.is_nx_domain() || no_records.soa.is_some() || no_records.ns.is_none()
         }
         _ => false,
     }
 }
 
-fn build(
+fn build_client(
     server: SocketAddr,
     settings: &Settings,
     cache: bool,

@@ -36,7 +36,7 @@ impl Settings {
         let lines = text.split(|&byte| byte == b'\n').filter(|line| line.trim_ascii() != b"search");
         let (config, _) = Config::parse_with_errors(&lines.collect::<Vec<_>>().join(&b'\n'));
         let mut servers: Vec<_> =
-            config.nameservers.iter().filter_map(|server| address(server, port)).collect();
+            config.nameservers.iter().filter_map(|server| server_address(server, port)).collect();
         let no_server_configured = servers.is_empty();
         if no_server_configured {
             servers.push((Ipv4Addr::LOCALHOST, port).into());
@@ -65,7 +65,7 @@ impl Settings {
     }
 
     /// Returns the fully qualified names to try, in order. The list is empty if `name` is invalid.
-    pub(super) fn candidates(&self, name: &str) -> Vec<Name> {
+    pub(super) fn candidate_names(&self, name: &str) -> Vec<Name> {
         // Relaxed parsing allows underscores, which occur in container names.
         let Ok(name) = Name::from_str_relaxed(name) else { return Vec::new() };
         let mut fqdn = name.clone();
@@ -96,7 +96,7 @@ impl Settings {
     }
 }
 
-fn address(server: &ScopedIp, port: u16) -> Option<SocketAddr> {
+fn server_address(server: &ScopedIp, port: u16) -> Option<SocketAddr> {
     match server {
         ScopedIp::V4(ip) => Some((*ip, port).into()),
         ScopedIp::V6(ip, None) => Some((*ip, port).into()),
@@ -119,73 +119,73 @@ fn interface_index(name: &str) -> Option<u32> {
 mod tests {
     use super::*;
 
-    fn settings(text: &str) -> Settings {
+    fn parse_settings(text: &str) -> Settings {
         Settings::parse(text.as_bytes(), Some("own.test".to_owned()), 53)
     }
 
-    fn names(text: &str, name: &str) -> Vec<String> {
-        settings(text).candidates(name).iter().map(Name::to_string).collect()
+    fn candidates_for(text: &str, name: &str) -> Vec<String> {
+        parse_settings(text).candidate_names(name).iter().map(Name::to_string).collect()
     }
 
     #[test]
     fn servers_are_queried_in_file_order_for_each_attempt() {
-        let read = settings(
+        let parsed = parse_settings(
             "# ours\nnameserver 10.0.0.2\nnameserver fd00::1 # far\nnameserver fe80::1%lo\n\
              nameserver fe80::1%absent\nnameserver nonsense\noptions timeout:2 attempts:3",
         );
         let servers = ["10.0.0.2:53", "[fd00::1]:53", "[fe80::1%1]:53"];
-        assert_eq!(read.servers, servers.map(|server| server.parse().unwrap()));
-        assert_eq!(read.timeout, Duration::from_secs(2));
-        assert_eq!(read.query_order(7).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
-        let rotated = settings("nameserver 10.0.0.1\nnameserver 10.0.0.2\noptions rotate");
+        assert_eq!(parsed.servers, servers.map(|server| server.parse().unwrap()));
+        assert_eq!(parsed.timeout, Duration::from_secs(2));
+        assert_eq!(parsed.query_order(7).collect::<Vec<_>>(), [0, 1, 2, 0, 1, 2, 0, 1, 2]);
+        let rotated = parse_settings("nameserver 10.0.0.1\nnameserver 10.0.0.2\noptions rotate");
         assert_eq!(rotated.query_order(7).collect::<Vec<_>>(), [1, 0, 1, 0]);
     }
 
     #[test]
     fn defaults_to_a_name_server_on_localhost() {
         for text in ["", "search lan", "nameserver"] {
-            let read = settings(text);
-            assert_eq!(read.servers, ["127.0.0.1:53".parse().unwrap()]);
-            assert!(read.no_server_configured);
+            let parsed = parse_settings(text);
+            assert_eq!(parsed.servers, ["127.0.0.1:53".parse().unwrap()]);
+            assert!(parsed.no_server_configured);
         }
-        assert!(!settings("nameserver 127.0.0.1").no_server_configured);
+        assert!(!parse_settings("nameserver 127.0.0.1").no_server_configured);
     }
 
     #[test]
     fn options_are_clamped() {
-        let read = settings("options timeout:0 attempts:0 ndots:99");
-        assert_eq!((read.timeout, read.attempts, read.ndots), (Duration::from_secs(1), 1, 15));
+        let parsed = parse_settings("options timeout:0 attempts:0 ndots:99");
+        assert_eq!((parsed.timeout, parsed.attempts, parsed.ndots), (Duration::from_secs(1), 1, 15));
     }
 
     #[test]
     fn last_search_or_domain_line_wins_over_the_local_domain() {
         assert_eq!(
-            names("domain a.test\nsearch b.test c.test", "app"),
+            candidates_for("domain a.test\nsearch b.test c.test", "app"),
             ["app.b.test.", "app.c.test.", "app."]
         );
-        assert_eq!(names("search b.test\ndomain a.test", "app"), ["app.a.test.", "app."]);
-        assert_eq!(names("search b.test\nsearch \ndomain", "app"), ["app.b.test.", "app."]);
-        assert_eq!(names("", "app"), ["app.own.test.", "app."]);
+        assert_eq!(candidates_for("search b.test\ndomain a.test", "app"), ["app.a.test.", "app."]);
+        assert_eq!(candidates_for("search b.test\nsearch \ndomain", "app"), ["app.b.test.", "app."]);
+        assert_eq!(candidates_for("", "app"), ["app.own.test.", "app."]);
     }
 
     #[test]
     fn ndots_decides_whether_the_bare_name_is_tried_first() {
         let kubernetes = "search web.svc.cluster.test svc.cluster.test\noptions ndots:5";
         assert_eq!(
-            names(kubernetes, "db.data"),
+            candidates_for(kubernetes, "db.data"),
             ["db.data.web.svc.cluster.test.", "db.data.svc.cluster.test.", "db.data.",]
         );
-        assert_eq!(names(kubernetes, "db.data."), ["db.data."]);
-        assert_eq!(names("search lan", "db.data"), ["db.data.", "db.data.lan."]);
-        assert_eq!(names("search lan", "my_app"), ["my_app.lan.", "my_app."]);
-        assert_eq!(names("search lan\noptions no-tld-query", "db"), ["db.lan."]);
-        assert_eq!(names("search lan", "localhost"), ["localhost."]);
+        assert_eq!(candidates_for(kubernetes, "db.data."), ["db.data."]);
+        assert_eq!(candidates_for("search lan", "db.data"), ["db.data.", "db.data.lan."]);
+        assert_eq!(candidates_for("search lan", "my_app"), ["my_app.lan.", "my_app."]);
+        assert_eq!(candidates_for("search lan\noptions no-tld-query", "db"), ["db.lan."]);
+        assert_eq!(candidates_for("search lan", "localhost"), ["localhost."]);
     }
 
     #[test]
     fn root_search_domain_yields_the_bare_name() {
-        assert_eq!(names("search .", "db"), ["db."]);
-        assert_eq!(names("search . lan", "db"), ["db.", "db.lan."]);
-        assert_eq!(names("search .", "db.data"), ["db.data."]);
+        assert_eq!(candidates_for("search .", "db"), ["db."]);
+        assert_eq!(candidates_for("search . lan", "db"), ["db.", "db.lan."]);
+        assert_eq!(candidates_for("search .", "db.data"), ["db.data."]);
     }
 }

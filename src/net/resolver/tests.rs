@@ -7,7 +7,7 @@ use hickory_proto::rr::rdata::NS;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinEncodable};
 
-use super::families::Reach;
+use super::families::Connectivity;
 use super::*;
 
 /// The mock server's reply to a query.
@@ -25,7 +25,7 @@ const NO_DATA: Reply = Reply::Addresses(&[]);
 
 /// A mock name server on loopback, over UDP and TCP. It returns NXDOMAIN for unknown names.
 #[derive(Clone, Default)]
-struct NameServer(Arc<Mutex<Zone>>);
+struct MockNameServer(Arc<Mutex<Zone>>);
 
 #[derive(Default)]
 struct Zone {
@@ -37,47 +37,47 @@ struct Zone {
     max_udp_addresses: usize,
 }
 
-impl NameServer {
-    fn set(&self, name: &str, v4: Reply, v6: Reply) {
+impl MockNameServer {
+    fn set_replies(&self, name: &str, v4: Reply, v6: Reply) {
         let mut zone = self.0.lock();
         zone.replies.insert((format!("{name}."), RecordType::A), v4);
         zone.replies.insert((format!("{name}."), RecordType::AAAA), v6);
     }
 
-    fn queried(&self) -> Vec<String> {
+    fn take_queried_names(&self) -> Vec<String> {
         let mut queried = std::mem::take(&mut self.0.lock().queried);
         queried.dedup();
         queried
     }
 
-    fn answer(&self, question: &[u8], tcp: bool) -> Option<Vec<u8>> {
-        let query = Message::from_bytes(question).unwrap();
+    fn respond(&self, query_bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
+        let query = Message::from_bytes(query_bytes).unwrap();
         let question = query.queries[0].clone();
         let mut zone = self.0.lock();
         let name = question.name().to_ascii();
         zone.queried.push(if tcp { format!("tcp {name}") } else { name.clone() });
-        let mut answer = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
-        answer.metadata.recursion_available = true;
+        let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
+        response.metadata.recursion_available = true;
         let no_such_name = Reply::Code(ResponseCode::NXDomain);
         match zone.replies.get(&(name, question.query_type())).unwrap_or(&no_such_name) {
             Reply::Addresses(addresses) if !tcp && addresses.len() > zone.max_udp_addresses => {
-                answer.metadata.truncation = true;
+                response.metadata.truncation = true;
             }
             Reply::Addresses(addresses) => {
                 for ip in *addresses {
                     let data = RData::from(ip.parse::<IpAddr>().unwrap());
-                    answer.add_answer(Record::from_rdata(question.name().clone(), zone.ttl, data));
+                    response.add_answer(Record::from_rdata(question.name().clone(), zone.ttl, data));
                 }
             }
-            Reply::Code(code) => answer.metadata.response_code = *code,
+            Reply::Code(code) => response.metadata.response_code = *code,
             Reply::Referral => {
                 let other = RData::NS(NS(Name::from_ascii("ns.test.").unwrap()));
-                answer.add_authority(Record::from_rdata(question.name().clone(), 60, other));
+                response.add_authority(Record::from_rdata(question.name().clone(), 60, other));
             }
             Reply::Timeout => return None,
         }
-        answer.add_query(question);
-        Some(answer.to_bytes().unwrap())
+        response.add_query(question);
+        Some(response.to_bytes().unwrap())
     }
 
     fn serve(&self, udp: UdpSocket, tcp: TcpListener) {
@@ -85,9 +85,9 @@ impl NameServer {
         std::thread::spawn(move || {
             let mut buf = [0; 1500];
             while let Ok((n, from)) = udp.recv_from(&mut buf) {
-                if let Some(answer) = server.answer(&buf[..n], false) {
+                if let Some(response) = server.respond(&buf[..n], false) {
                     // The client may have timed out and closed its socket.
-                    let _ = udp.send_to(&answer, from);
+                    let _ = udp.send_to(&response, from);
                 }
             }
         });
@@ -97,11 +97,11 @@ impl NameServer {
                 let mut client = client.unwrap();
                 let mut length = [0; 2];
                 while client.read_exact(&mut length).is_ok() {
-                    let mut question = vec![0; u16::from_be_bytes(length).into()];
-                    client.read_exact(&mut question).unwrap();
-                    let answer = server.answer(&question, true).unwrap();
-                    let length = u16::try_from(answer.len()).unwrap().to_be_bytes();
-                    client.write_all(&[&length, &answer[..]].concat()).unwrap();
+                    let mut query_bytes = vec![0; u16::from_be_bytes(length).into()];
+                    client.read_exact(&mut query_bytes).unwrap();
+                    let response = server.respond(&query_bytes, true).unwrap();
+                    let length = u16::try_from(response.len()).unwrap().to_be_bytes();
+                    client.write_all(&[&length, &response[..]].concat()).unwrap();
                 }
             }
         });
@@ -109,7 +109,7 @@ impl NameServer {
 }
 
 /// Starts name servers on 127.0.0.1, 127.0.0.2 and so on, all on the same port.
-fn name_servers<const N: usize>() -> (u16, [NameServer; N]) {
+fn start_name_servers<const N: usize>() -> (u16, [MockNameServer; N]) {
     loop {
         let first = UdpSocket::bind("127.0.0.1:0").unwrap();
         let port = first.local_addr().unwrap().port();
@@ -124,7 +124,7 @@ fn name_servers<const N: usize>() -> (u16, [NameServer; N]) {
         return (
             port,
             std::array::from_fn(|_| {
-                let server = NameServer::default();
+                let server = MockNameServer::default();
                 (server.0.lock().ttl, server.0.lock().max_udp_addresses) = (120, 20);
                 let (udp, tcp) = sockets.remove(0);
                 server.serve(udp, tcp);
@@ -148,7 +148,7 @@ impl Fixture {
         let (path, hosts) = (dir.path().join("resolv.conf"), dir.path().join("hosts"));
         fs::write(&path, resolv_conf).unwrap();
         let resolver = Resolver::from_files(path.clone(), hosts.clone(), String::new(), port);
-        let resolver = Resolver { families: || Families::ALL, ..resolver };
+        let resolver = Resolver { families: || HostConnectivity::ALL, ..resolver };
         Fixture { _dir: dir, resolv_conf: path, hosts, resolver }
     }
 
@@ -183,10 +183,10 @@ async fn hosts_file_works_without_a_name_server() {
 
 #[tokio::test]
 async fn file_changes_take_effect() {
-    let (port, [one, two]) = name_servers();
+    let (port, [first, second]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\n");
-    one.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
-    two.set("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    first.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
     fs::write(&fixture.resolv_conf, "nameserver 127.0.0.2\n").unwrap();
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.2"]);
@@ -198,39 +198,39 @@ async fn file_changes_take_effect() {
 
 #[tokio::test]
 async fn both_families_are_returned_sorted_and_cached() {
-    let (port, [server]) = name_servers();
-    server.set(
+    let (port, [server]) = start_name_servers();
+    server.set_replies(
         "app.test",
         Reply::Addresses(&["10.0.0.9", "10.0.0.1"]),
         Reply::Addresses(&["fd00::1"]),
     );
     let fixture = Fixture::new(port, "nameserver 127.0.0.1");
     let found = fixture.resolve("app.test").await.unwrap();
-    let wanted = ["10.0.0.1", "10.0.0.9", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
-    assert_eq!((found.addresses, found.unanswered), (wanted.to_vec(), None));
+    let expected = ["10.0.0.1", "10.0.0.9", "fd00::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
+    assert_eq!((found.addresses, found.unanswered), (expected.to_vec(), None));
     assert!(found.valid_for > Duration::from_secs(100), "{:?}", found.valid_for);
     assert!(found.valid_for <= Duration::from_secs(120), "{:?}", found.valid_for);
-    server.queried();
+    server.take_queried_names();
     fixture.resolve("app.test").await.unwrap();
-    assert!(server.queried().is_empty(), "the answer is cached for its TTL");
+    assert!(server.take_queried_names().is_empty(), "the response must be cached for its TTL");
 }
 
 #[tokio::test]
 async fn zero_ttl_is_raised_to_the_minimum() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     server.0.lock().ttl = 0;
-    server.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
     let fixture = Fixture::new(port, "nameserver 127.0.0.1");
     assert_eq!(fixture.resolve("app.test").await.unwrap().valid_for, MIN_TTL);
 }
 
 #[tokio::test]
 async fn nxdomain_is_distinguished_from_a_timeout() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
     let unknown = fixture.resolve("none.test").await;
     assert!(matches!(unknown, Err(ResolveError::NoAddress(_))), "{unknown:?}");
-    server.set("app.test", Reply::Timeout, Reply::Timeout);
+    server.set_replies("app.test", Reply::Timeout, Reply::Timeout);
     let unanswered = fixture.resolve("app.test").await;
     assert!(matches!(unanswered, Err(ResolveError::Failed { .. })), "{unanswered:?}");
 }
@@ -239,16 +239,16 @@ async fn nxdomain_is_distinguished_from_a_timeout() {
 /// If the servers were raced, it would sometimes win.
 #[tokio::test]
 async fn second_server_is_queried_only_if_the_first_fails() {
-    let (port, [first, second]) = name_servers();
+    let (port, [first, second]) = start_name_servers();
     let resolv_conf = "nameserver 127.0.0.1\nnameserver 127.0.0.2\noptions timeout:1";
     let fixture = Fixture::new(port, resolv_conf);
-    first.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
-    second.set("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
-    second.set("inner.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    first.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    second.set_replies("app.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    second.set_replies("inner.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1"]);
     let denied = fixture.resolve("inner.test").await;
     assert!(matches!(denied, Err(ResolveError::NoAddress(_))), "{denied:?}");
-    assert!(second.queried().is_empty());
+    assert!(second.take_queried_names().is_empty());
 
     let refused = Reply::Code(ResponseCode::Refused);
     for (name, reply) in [
@@ -257,48 +257,48 @@ async fn second_server_is_queried_only_if_the_first_fails() {
         ("referral.test", Reply::Referral),
         ("silence.test", Reply::Timeout),
     ] {
-        first.set(name, reply.clone(), reply);
-        second.set(name, Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+        first.set_replies(name, reply.clone(), reply);
+        second.set_replies(name, Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
         assert_eq!(fixture.addresses(name).await, ["10.0.0.2", "fd00::2"], "{name}");
         assert_eq!(
-            first.queried().last().unwrap(),
+            first.take_queried_names().last().unwrap(),
             &format!("{name}."),
-            "the first is still first"
+            "the first server must still be queried"
         );
     }
 }
 
 #[tokio::test]
 async fn fallback_nxdomain_marks_the_family_as_unanswered() {
-    let (port, [first, _public]) = name_servers();
+    let (port, [first, _public]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\nnameserver 127.0.0.2");
-    first.set("app.test", SERVFAIL, Reply::Addresses(&["fd00::1"]));
+    first.set_replies("app.test", SERVFAIL, Reply::Addresses(&["fd00::1"]));
     assert_eq!(fixture.resolve("app.test").await.unwrap().unanswered, Some(Family::V4));
 }
 
 #[tokio::test]
 async fn closed_port_fails_over_immediately() {
-    let (port, [server]) = name_servers();
-    server.set("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
+    let (port, [server]) = start_name_servers();
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1"]), NO_DATA);
     let resolv_conf = "nameserver 127.0.0.9\nnameserver 127.0.0.1\noptions timeout:30";
-    let found = Fixture::new(port, resolv_conf);
-    let found = tokio::time::timeout(Duration::from_secs(10), found.addresses("app.test")).await;
+    let fixture = Fixture::new(port, resolv_conf);
+    let found = tokio::time::timeout(Duration::from_secs(10), fixture.addresses("app.test")).await;
     assert_eq!(found.unwrap(), ["10.0.0.1"]);
 }
 
 #[tokio::test]
 async fn truncated_response_is_retried_over_tcp() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     server.0.lock().max_udp_addresses = 1;
-    server.set("app.test", Reply::Addresses(&["10.0.0.1", "10.0.0.2"]), NO_DATA);
+    server.set_replies("app.test", Reply::Addresses(&["10.0.0.1", "10.0.0.2"]), NO_DATA);
     let fixture = Fixture::new(port, "nameserver 127.0.0.1");
     assert_eq!(fixture.addresses("app.test").await, ["10.0.0.1", "10.0.0.2"]);
-    assert!(server.queried().contains(&"tcp app.test.".to_owned()));
+    assert!(server.take_queried_names().contains(&"tcp app.test.".to_owned()));
 }
 
 #[tokio::test]
 async fn failure_of_one_family_is_distinguished_from_no_records() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\noptions timeout:1 attempts:1");
     for (name, v4, v6, unanswered) in [
         ("a.test", SERVFAIL, Reply::Addresses(&["fd00::1"]), Some(Family::V4)),
@@ -307,48 +307,48 @@ async fn failure_of_one_family_is_distinguished_from_no_records() {
         // Some IPv4-only servers return NXDOMAIN for AAAA queries (RFC 4074).
         ("d.test", Reply::Addresses(&["10.0.0.1"]), Reply::Code(ResponseCode::NXDomain), None),
     ] {
-        server.set(name, v4, v6);
+        server.set_replies(name, v4, v6);
         assert_eq!(fixture.resolve(name).await.unwrap().unanswered, unanswered, "{name}");
     }
-    server.set("e.test", SERVFAIL, NO_DATA);
+    server.set_replies("e.test", SERVFAIL, NO_DATA);
     let unknown = fixture.resolve("e.test").await;
     assert!(matches!(unknown, Err(ResolveError::Failed { .. })), "{unknown:?}");
 }
 
 #[tokio::test]
 async fn first_search_domain_with_any_address_wins() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test c.test");
     // Some providers' signed zones return NODATA for names that do not exist.
-    server.set("app.a.test", NO_DATA, NO_DATA);
-    server.set("app.b.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
-    server.set("app.c.test", Reply::Addresses(&["10.0.0.3"]), Reply::Addresses(&["fd00::3"]));
+    server.set_replies("app.a.test", NO_DATA, NO_DATA);
+    server.set_replies("app.b.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set_replies("app.c.test", Reply::Addresses(&["10.0.0.3"]), Reply::Addresses(&["fd00::3"]));
     assert_eq!(fixture.addresses("app").await, ["fd00::1"]);
-    assert_eq!(server.queried().last().unwrap(), "app.b.test.");
+    assert_eq!(server.take_queried_names().last().unwrap(), "app.b.test.");
 }
 
 #[tokio::test]
 async fn server_failure_ends_the_search() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
     for (v4, v6) in [(SERVFAIL, SERVFAIL), (SERVFAIL, NO_DATA), (NO_DATA, SERVFAIL)] {
-        server.set("app.a.test", v4, v6);
+        server.set_replies("app.a.test", v4, v6);
         let unknown = fixture.resolve("app").await;
         assert!(matches!(unknown, Err(ResolveError::Failed { .. })), "{unknown:?}");
     }
-    assert!(!server.queried().contains(&"app.b.test.".to_owned()));
+    assert!(!server.take_queried_names().contains(&"app.b.test.".to_owned()));
 }
 
 #[tokio::test]
 async fn unreachable_addresses_are_filtered() {
-    let (port, [server]) = name_servers();
+    let (port, [server]) = start_name_servers();
     let mut fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    fixture.resolver.families = || Families { v4: Reach::Routable, v6: Reach::LoopbackOnly };
-    server.set("app.a.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
-    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+    fixture.resolver.families = || HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::LoopbackOnly };
+    server.set_replies("app.a.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
     assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
-    server.set("far", NO_DATA, Reply::Addresses(&["fd00::1"]));
+    server.set_replies("far", NO_DATA, Reply::Addresses(&["fd00::1"]));
     let error = fixture.resolve("far").await.unwrap_err().to_string();
     assert!(error.contains("that this host lacks"), "{error}");
     fs::write(&fixture.hosts, "fd00::3 db\n10.0.0.3 db\n").unwrap();
@@ -357,8 +357,8 @@ async fn unreachable_addresses_are_filtered() {
 
 #[tokio::test]
 async fn environment_overrides_resolv_conf() {
-    let (port, [server]) = name_servers();
-    server.set("app.b.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
+    let (port, [server]) = start_name_servers();
+    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), NO_DATA);
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test");
     let environment = "\nsearch b.test".to_owned();
     let (path, hosts) = (fixture.resolv_conf.clone(), fixture.hosts.clone());

@@ -94,7 +94,7 @@ impl CertInfo {
     }
 
     /// Returns the validity period of this certificate, which was loaded from `file`.
-    pub(super) fn dated(&self, kind: ExpiringKind, file: &Path) -> Expiring {
+    pub(super) fn validity_period(&self, kind: ExpiringKind, file: &Path) -> Expiring {
         Expiring {
             kind,
             file: file.to_owned(),

@@ -31,9 +31,9 @@ impl ResolvesServerCert for CertificateStore {
         let schemes = hello.signature_schemes();
         let candidates = index.candidates(hello.server_name());
         let is_supported =
-            |cert: &&Arc<Certificate>| cert.certified().key.choose_scheme(schemes).is_some();
+            |cert: &&Arc<Certificate>| cert.certified_key().key.choose_scheme(schemes).is_some();
         let selected = candidates.iter().find(is_supported).or_else(|| candidates.first())?;
-        Some(Arc::clone(selected.certified_at(time::unix_ms())))
+        Some(Arc::clone(selected.certified_key_at(time::unix_ms())))
     }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     use crate::net::tls::testing::{presented_certificate, write_self_signed};
     use crate::net::tls::{CertificateFiles, TerminatePlan, Terminator, TicketKeys, TlsVersion};
 
-    fn issue(names: &[&str]) -> (ServedPlan, CertificateDer<'static>) {
+    fn issue_certificate(names: &[&str]) -> (ServedPlan, CertificateDer<'static>) {
         let dir = tempfile::tempdir().unwrap();
         let der = write_self_signed(dir.path(), names);
         let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name));
@@ -105,16 +105,16 @@ mod tests {
         (ServedPlan { server_name: None, certificate: Arc::new(certificate) }, der)
     }
 
-    fn terminator(certificates: Vec<ServedPlan>) -> Terminator {
+    fn build_terminator(certificates: Vec<ServedPlan>) -> Terminator {
         let min_version = TlsVersion::Tls12;
         let plan = TerminatePlan { certificates, clients: None, min_version, alpn: Vec::new() };
         Terminator::new(&plan, TicketKeys::new().ticketer(b"")).unwrap()
     }
 
     #[tokio::test]
-    async fn new_handshakes_present_the_replacement() {
-        let ((old, old_der), (new, new_der)) = (issue(&["a.test"]), issue(&["a.test"]));
-        let terminator = terminator(vec![old]);
+    async fn new_handshakes_use_replaced_certificates() {
+        let ((old, old_der), (new, new_der)) = (issue_certificate(&["a.test"]), issue_certificate(&["a.test"]));
+        let terminator = build_terminator(vec![old]);
         assert_eq!(presented_certificate(&terminator, "a.test").await, old_der);
         terminator.replace_certificates(&[new]);
         assert_eq!(presented_certificate(&terminator, "a.test").await, new_der);
@@ -122,12 +122,12 @@ mod tests {
 
     #[tokio::test]
     async fn replacement_removes_old_names_and_releases_their_keys() {
-        let (old, _) = issue(&["a.test", "*.a.test"]);
-        let released = Arc::downgrade(&old.certificate);
-        let terminator = terminator(vec![old]);
-        let ((default, default_der), (added, added_der)) = (issue(&["b.test"]), issue(&["c.test"]));
+        let (old, _) = issue_certificate(&["a.test", "*.a.test"]);
+        let old_certificate = Arc::downgrade(&old.certificate);
+        let terminator = build_terminator(vec![old]);
+        let ((default, default_der), (added, added_der)) = (issue_certificate(&["b.test"]), issue_certificate(&["c.test"]));
         terminator.replace_certificates(&[default, added]);
-        assert!(released.upgrade().is_none());
+        assert!(old_certificate.upgrade().is_none());
         assert_eq!(presented_certificate(&terminator, "c.test").await, added_der);
         for removed in ["a.test", "www.a.test"] {
             assert_eq!(presented_certificate(&terminator, removed).await, default_der, "{removed}");
@@ -136,12 +136,12 @@ mod tests {
 
     #[tokio::test]
     async fn selection_prefers_configured_then_exact_then_wildcard_names() {
-        let (default, default_der) = issue(&["default.test"]);
-        let (wildcard, wildcard_der) = issue(&["*.a.test"]);
-        let (exact, exact_der) = issue(&["www.a.test", "api.a.test"]);
-        let (mut configured, configured_der) = issue(&["unused.test"]);
+        let (default, default_der) = issue_certificate(&["default.test"]);
+        let (wildcard, wildcard_der) = issue_certificate(&["*.a.test"]);
+        let (exact, exact_der) = issue_certificate(&["www.a.test", "api.a.test"]);
+        let (mut configured, configured_der) = issue_certificate(&["unused.test"]);
         configured.server_name = Some("api.a.test".to_owned());
-        let terminator = terminator(vec![default, wildcard, exact, configured]);
+        let terminator = build_terminator(vec![default, wildcard, exact, configured]);
         for (name, expected) in [
             ("api.a.test", &configured_der),
             ("www.a.test", &exact_der),

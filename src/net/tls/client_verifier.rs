@@ -34,21 +34,21 @@ struct MissingIdentity;
 
 impl ClientVerifier {
     pub(super) fn new(plan: &ClientsPlan) -> Result<ClientVerifier, SetupError> {
-        let roots = Arc::new(plan.ca.store());
-        let verifier = |lists: Vec<CertificateRevocationListDer<'static>>| {
+        let roots = Arc::new(plan.ca.to_root_store());
+        let build_verifier = |crls: Vec<CertificateRevocationListDer<'static>>| {
             let (roots, provider) = (Arc::clone(&roots), Arc::clone(provider()));
             // As in OpenSSL with CRL checks enabled, a certificate whose issuer has no CRL is
             // rejected. The entire chain is checked. An expired CRL is enforced until it is
             // replaced.
             let builder =
-                WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(lists);
+                WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(crls);
             let builder = if plan.required { builder } else { builder.allow_unauthenticated() };
             builder.build().map_err(|error| SetupError::Clients(error.to_string()))
         };
-        let sets = plan.crl.as_ref().map(|lists| lists.sets(&plan.ca.certificates));
-        let with_crl_sets = sets.into_iter().flatten().map(verifier).collect::<Result<_, _>>()?;
+        let sets = plan.crl.as_ref().map(|crls| crls.verifier_sets(&plan.ca.certificates));
+        let with_crl_sets = sets.into_iter().flatten().map(build_verifier).collect::<Result<_, _>>()?;
         Ok(ClientVerifier {
-            without_crls: verifier(Vec::new())?,
+            without_crls: build_verifier(Vec::new())?,
             with_crl_sets,
             required: plan.required,
         })
@@ -92,7 +92,7 @@ fn is_crl_key_mismatch(error: &Error) -> bool {
 }
 
 /// Extracts the client's identity from its certificate.
-pub(super) fn identity(certificate: &CertificateDer<'_>) -> Result<Identity, CertificateError> {
+pub(super) fn extract_identity(certificate: &CertificateDer<'_>) -> Result<Identity, CertificateError> {
     let info = CertInfo::of(certificate).map_err(|_| CertificateError::BadEncoding)?;
     if info.identity.names().all(str::is_empty) {
         return Err(CertificateError::Other(OtherError(Arc::new(MissingIdentity))));
@@ -116,7 +116,7 @@ impl ClientCertVerifier for ClientVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verify_chain(end_entity, intermediates, now)?;
-        identity(end_entity)?;
+        extract_identity(end_entity)?;
         Ok(verified)
     }
 

@@ -13,7 +13,7 @@ use x509_cert::time::Time;
 
 use super::cert_info::{display_name, subject};
 use super::expiry::{Expiring, ExpiringKind};
-use super::material::{FileRole, MaterialError, read_all};
+use super::material::{FileRole, MaterialError, read_items};
 use super::public_key::PublicKey;
 
 /// OID of the issuing distribution point extension.
@@ -26,8 +26,8 @@ const AUTHORITY_KEY_ID: &str = "2.5.29.35";
 pub struct RevocationLists {
     /// The file that the CRLs were loaded from.
     pub file: PathBuf,
-    pub(super) lists: Vec<CertificateRevocationListDer<'static>>,
-    /// Metadata for each entry of `lists`.
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    /// Metadata for each entry of `crls`.
     infos: Vec<CrlInfo>,
 }
 
@@ -43,9 +43,9 @@ struct CrlInfo {
     scope: Option<Vec<u8>>,
     /// The issuer's name for use in messages.
     name: String,
-    from_ms: u64,
+    this_update_ms: u64,
     /// `nextUpdate`, in Unix milliseconds.
-    until_ms: Option<u64>,
+    next_update_ms: Option<u64>,
 }
 
 impl RevocationLists {
@@ -55,23 +55,23 @@ impl RevocationLists {
     /// # Errors
     /// The file is unreadable, contains no CRL, or contains a malformed one.
     pub fn read(file: PathBuf) -> Result<RevocationLists, MaterialError> {
-        let lists: Vec<CertificateRevocationListDer<'static>> =
-            read_all(FileRole::Crl, &file, "revocation list")?;
+        let crls: Vec<CertificateRevocationListDer<'static>> =
+            read_items(FileRole::Crl, &file, "revocation list")?;
         let infos =
-            lists.iter().map(CrlInfo::of).collect::<Result<Vec<_>, _>>().map_err(|error| {
-                let what = format!("a revocation list in {} is malformed: {error}", file.display());
-                MaterialError::new(FileRole::Crl, what, "have the CA reissue it as a version 2 CRL")
+            crls.iter().map(CrlInfo::parse).collect::<Result<Vec<_>, _>>().map_err(|error| {
+                let message = format!("a revocation list in {} is malformed: {error}", file.display());
+                MaterialError::new(FileRole::Crl, message, "have the CA reissue it as a version 2 CRL")
             })?;
-        let mut all: Vec<_> = lists.into_iter().zip(infos).collect();
-        all.sort_by_key(|(_, info)| std::cmp::Reverse(info.from_ms));
+        let mut entries: Vec<_> = crls.into_iter().zip(infos).collect();
+        entries.sort_by_key(|(_, info)| std::cmp::Reverse(info.this_update_ms));
         let mut seen = HashSet::new();
-        all.retain(|(_, info)| {
+        entries.retain(|(_, info)| {
             // Without a key identifier, the signer is known only once the CAs are available.
             info.key_id.is_none()
                 || seen.insert((info.issuer.clone(), info.key_id.clone(), info.scope.clone()))
         });
-        let (lists, infos) = all.into_iter().unzip();
-        Ok(RevocationLists { file, lists, infos })
+        let (crls, infos) = entries.into_iter().unzip();
+        Ok(RevocationLists { file, crls, infos })
     }
 
     /// Returns the validity periods of the CRLs that have a `nextUpdate`.
@@ -87,16 +87,16 @@ impl RevocationLists {
                 file: self.file.clone(),
                 name: info.name.clone(),
                 serial: String::new(),
-                from_ms: info.from_ms,
-                until_ms: info.until_ms?,
+                from_ms: info.this_update_ms,
+                until_ms: info.next_update_ms?,
             })
         })
     }
 
     /// Whether `ca` signed one of the CRLs.
     pub(super) fn has_crl_from(&self, ca: &CertificateDer<'_>) -> bool {
-        Ca::read(ca).is_none_or(|ca| {
-            self.lists.iter().zip(&self.infos).any(|(list, info)| ca.has_signed(list, info))
+        Ca::parse(ca).is_none_or(|ca| {
+            self.crls.iter().zip(&self.infos).any(|(crl, info)| ca.has_signed(crl, info))
         })
     }
 
@@ -107,17 +107,17 @@ impl RevocationLists {
     /// A chain has one trusted CA and usually at most one intermediate. The number of sets is
     /// therefore the maximum number of keys per trusted name times the maximum per intermediate
     /// name.
-    pub(super) fn sets(
+    pub(super) fn verifier_sets(
         &self,
         cas: &[CertificateDer<'_>],
     ) -> Vec<Vec<CertificateRevocationListDer<'static>>> {
-        let cas: Vec<_> = cas.iter().filter_map(Ca::read).collect();
+        let cas: Vec<_> = cas.iter().filter_map(Ca::parse).collect();
         let mut signers: HashMap<&[u8], Vec<Signer<'_>>> = HashMap::new();
         let mut seen = HashSet::new();
         let mut indexed = Vec::new();
         // The CRLs are sorted newest first.
-        for (list, info) in self.lists.iter().zip(&self.infos) {
-            let signer = self.signer(list, info, &cas);
+        for (crl, info) in self.crls.iter().zip(&self.infos) {
+            let signer = self.find_signer(crl, info, &cas);
             if seen.insert((&info.issuer, signer, &info.scope)) {
                 let same_issuer = signers.entry(&info.issuer).or_default();
                 let index = same_issuer
@@ -128,16 +128,16 @@ impl RevocationLists {
                     same_issuer.push(signer);
                 }
                 let trusted = cas.iter().any(|candidate| candidate.name == info.issuer);
-                indexed.push((list, &info.issuer, trusted, index));
+                indexed.push((crl, &info.issuer, trusted, index));
             }
         }
-        let max_keys = |of: bool| {
-            let keys = indexed.iter().filter(|(_, _, trusted, _)| *trusted == of);
+        let max_keys = |is_trusted: bool| {
+            let keys = indexed.iter().filter(|(_, _, trusted, _)| *trusted == is_trusted);
             keys.map(|(.., index)| index + 1).max().unwrap_or(1)
         };
         let pairs = (0..max_keys(true))
             .flat_map(|root| (0..max_keys(false)).map(move |intermediate| (root, intermediate)));
-        let set = |(root, intermediate): (usize, usize)| {
+        let build_set = |(root, intermediate): (usize, usize)| {
             let is_selected = |issuer: &Vec<u8>, trusted: bool, index: usize| {
                 let last = signers[issuer.as_slice()].len() - 1;
                 index == if trusted { root } else { intermediate }.min(last)
@@ -145,18 +145,18 @@ impl RevocationLists {
             let selected = indexed
                 .iter()
                 .filter(|(_, issuer, trusted, index)| is_selected(issuer, *trusted, *index));
-            selected.map(|(list, ..)| (*list).clone()).collect()
+            selected.map(|(crl, ..)| (*crl).clone()).collect()
         };
-        pairs.map(set).collect()
+        pairs.map(build_set).collect()
     }
 
-    fn signer<'a>(
+    fn find_signer<'a>(
         &'a self,
-        list: &CertificateRevocationListDer<'_>,
+        crl: &CertificateRevocationListDer<'_>,
         info: &'a CrlInfo,
         cas: &[Ca],
     ) -> Signer<'a> {
-        if let Some(index) = cas.iter().position(|candidate| candidate.has_signed(list, info)) {
+        if let Some(index) = cas.iter().position(|candidate| candidate.has_signed(crl, info)) {
             return Signer::Trusted(index);
         }
         // Two CRLs from one key must not be attributed to different keys, or the older one would
@@ -164,12 +164,12 @@ impl RevocationLists {
         // identifier.
         let mut same_issuer = self.infos.iter().filter(|other| other.issuer == info.issuer);
         let all_have_key_id = same_issuer.all(|other| other.key_id.is_some());
-        Signer::Other(info.key_id.as_deref().filter(|_| all_have_key_id))
+        Signer::Intermediate(info.key_id.as_deref().filter(|_| all_have_key_id))
     }
 
     /// Returns the DER encoding of each CRL.
     pub fn der(&self) -> impl Iterator<Item = &[u8]> {
-        self.lists.iter().map(AsRef::as_ref)
+        self.crls.iter().map(AsRef::as_ref)
     }
 }
 
@@ -179,7 +179,7 @@ enum Signer<'a> {
     /// The trusted CA at this index, whose key verifies the signature.
     Trusted(usize),
     /// An intermediate CA with this key identifier. Clients send its certificate.
-    Other(Option<&'a [u8]>),
+    Intermediate(Option<&'a [u8]>),
 }
 
 /// The name and key that link a CA to its CRLs.
@@ -190,34 +190,34 @@ struct Ca {
 }
 
 impl Ca {
-    fn read(certificate: &CertificateDer<'_>) -> Option<Ca> {
-        Some(Ca { name: subject(certificate)?, key: PublicKey::of(certificate).ok()? })
+    fn parse(certificate: &CertificateDer<'_>) -> Option<Ca> {
+        Some(Ca { name: subject(certificate)?, key: PublicKey::from_certificate(certificate).ok()? })
     }
 
-    fn has_signed(&self, list: &CertificateRevocationListDer<'_>, info: &CrlInfo) -> bool {
-        self.name == info.issuer && self.key.has_signed_crl(list)
+    fn has_signed(&self, crl: &CertificateRevocationListDer<'_>, info: &CrlInfo) -> bool {
+        self.name == info.issuer && self.key.has_signed_crl(crl)
     }
 }
 
 impl CrlInfo {
-    fn of(list: &CertificateRevocationListDer<'_>) -> Result<CrlInfo, Error> {
-        let CertificateList { tbs_cert_list: list, .. } =
-            CertificateList::<Rfc5280>::from_der(list)?;
+    fn parse(crl: &CertificateRevocationListDer<'_>) -> Result<CrlInfo, Error> {
+        let CertificateList { tbs_cert_list: crl, .. } =
+            CertificateList::<Rfc5280>::from_der(crl)?;
         let millis = |time: Time| time.to_unix_duration().as_millis() as u64;
         let extension = |id: &str| {
-            let mut all = list.crl_extensions.iter().flatten();
-            let found = all.find(|extension| extension.extn_id.to_string() == id)?;
+            let mut extensions = crl.crl_extensions.iter().flatten();
+            let found = extensions.find(|extension| extension.extn_id.to_string() == id)?;
             Some(found.extn_value.as_bytes())
         };
         let key = extension(AUTHORITY_KEY_ID).map(AuthorityKeyIdentifier::from_der);
         let key_id = key.and_then(|key| key.ok()?.key_identifier);
         Ok(CrlInfo {
-            issuer: list.issuer.to_der()?,
+            issuer: crl.issuer.to_der()?,
             key_id: key_id.map(|id| id.as_bytes().to_vec()),
             scope: extension(ISSUING_DISTRIBUTION_POINT).map(<[u8]>::to_vec),
-            name: display_name(&list.issuer),
-            from_ms: millis(list.this_update),
-            until_ms: list.next_update.map(millis),
+            name: display_name(&crl.issuer),
+            this_update_ms: millis(crl.this_update),
+            next_update_ms: crl.next_update.map(millis),
         })
     }
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use crate::base::time;
 
-const DAY: u64 = 24 * 3600 * 1000;
+const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long before expiry a certificate is reported, to leave time for renewal.
-const WARNING_PERIOD: u64 = 14 * DAY;
+const WARNING_PERIOD_MS: u64 = 14 * DAY_MS;
 
 /// The validity period of a certificate, CRL or OCSP response in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Expiring {
     /// are reported 14 days before they expire. CRLs and OCSP responses are short-lived, so they
     /// get no advance warning.
     pub fn trouble(&self, now_ms: u64) -> Option<String> {
-        let day = |ms| time::rfc3339(ms)[..10].to_owned();
+        let format_date = |ms| time::rfc3339(ms)[..10].to_owned();
         let (from, until) = (self.from_ms, self.until_ms);
         let warns_early = matches!(self.kind, ExpiringKind::Certificate | ExpiringKind::Authority);
         if until <= now_ms {
@@ -78,11 +78,11 @@ impl Expiring {
                 }
                 ExpiringKind::OcspResponse => "is no longer stapled",
             };
-            Some(format!("expired on {}, and {consequence}", day(until)))
+            Some(format!("expired on {}, and {consequence}", format_date(until)))
         } else if from > now_ms {
-            Some(format!("is not valid before {}", day(from)))
-        } else if warns_early && until - now_ms < WARNING_PERIOD {
-            Some(format!("expires on {}, in {} days", day(until), (until - now_ms) / DAY))
+            Some(format!("is not valid before {}", format_date(from)))
+        } else if warns_early && until - now_ms < WARNING_PERIOD_MS {
+            Some(format!("expires on {}, in {} days", format_date(until), (until - now_ms) / DAY_MS))
         } else {
             None
         }
@@ -112,22 +112,22 @@ mod tests {
             file: PathBuf::from("file"),
             name: String::new(),
             serial: String::new(),
-            from_ms: 1_000 * DAY,
-            until_ms: 1_100 * DAY,
+            from_ms: 1_000 * DAY_MS,
+            until_ms: 1_100 * DAY_MS,
         }
     }
 
     #[test]
     fn reports_expiring_expired_and_not_yet_valid_certificates() {
         let certificate = expiring(ExpiringKind::Certificate);
-        let trouble = |ms| certificate.trouble(ms);
-        assert_eq!(trouble(1_050 * DAY), None);
-        assert_eq!(trouble(1_086 * DAY), None);
-        let soon = trouble(1_086 * DAY + 1);
+        let problem_at = |ms| certificate.trouble(ms);
+        assert_eq!(problem_at(1_050 * DAY_MS), None);
+        assert_eq!(problem_at(1_086 * DAY_MS), None);
+        let soon = problem_at(1_086 * DAY_MS + 1);
         assert_eq!(soon.as_deref(), Some("expires on 1973-01-05, in 13 days"));
-        let expired = trouble(1_100 * DAY);
+        let expired = problem_at(1_100 * DAY_MS);
         assert_eq!(expired.as_deref(), Some("expired on 1973-01-05, and is no longer trusted"));
-        let early = trouble(999 * DAY);
+        let early = problem_at(999 * DAY_MS);
         assert_eq!(early.as_deref(), Some("is not valid before 1972-09-27"));
     }
 
@@ -139,8 +139,8 @@ mod tests {
             (ExpiringKind::Authority, "still trusted"),
         ] {
             let short_lived = kind != ExpiringKind::Authority;
-            assert_eq!(expiring(kind).trouble(1_100 * DAY - 1).is_none(), short_lived, "{kind:?}");
-            let expired = expiring(kind).trouble(1_100 * DAY).unwrap();
+            assert_eq!(expiring(kind).trouble(1_100 * DAY_MS - 1).is_none(), short_lived, "{kind:?}");
+            let expired = expiring(kind).trouble(1_100 * DAY_MS).unwrap();
             assert!(expired.contains(consequence), "{expired}");
         }
     }

@@ -29,13 +29,13 @@ pub struct Certificate {
     /// The leaf certificate's names, validity period and key usage.
     pub facts: CertInfo,
     key: PrivateKeyDer<'static>,
-    certified: Arc<CertifiedKey>,
-    stapled: Option<Stapled>,
+    certified_key: Arc<CertifiedKey>,
+    stapled: Option<StapledCertificate>,
 }
 
 /// The certificate with an OCSP response attached, used while the response is valid.
-struct Stapled {
-    certified: Arc<CertifiedKey>,
+struct StapledCertificate {
+    certified_key: Arc<CertifiedKey>,
     status: OcspStatus,
 }
 
@@ -90,9 +90,9 @@ impl CertificateFiles {
     /// This includes containers such as PKCS#12, for which [`Certificate::read`] explains the
     /// conversion.
     pub fn has_key(cert: &Path) -> bool {
-        read(FileRole::Cert, cert).is_ok_and(|bytes| {
+        read_file(FileRole::Cert, cert).is_ok_and(|bytes| {
             let is_container = matches!(
-                FileKind::of(&bytes),
+                FileKind::detect(&bytes),
                 Some(FileKind::Pkcs12 | FileKind::JavaKeystore | FileKind::Base64Pem)
             );
             is_container || pem::has_key(&bytes)
@@ -115,36 +115,36 @@ impl Certificate {
     /// A file is unreadable, lacks the expected content, or does not match the certificate.
     pub fn read(files: CertificateFiles) -> Result<Certificate, MaterialError> {
         let path = &files.cert;
-        let found: Vec<CertificateDer<'static>> = read_all(FileRole::Cert, path, "certificate")?;
+        let items: Vec<CertificateDer<'static>> = read_items(FileRole::Cert, path, "certificate")?;
         let keys = read_keys(&files.key);
         let (chain, key) = match &keys {
-            Ok(keys) => order_chain(found, keys),
-            Err(_) => (found, None),
+            Ok(keys) => order_chain(items, keys),
+            Err(_) => (items, None),
         };
-        let facts = CertInfo::of(&chain[0]).map_err(|error| {
-            let what = format!("the first certificate in {} is malformed: {error}", path.display());
-            MaterialError::new(FileRole::Cert, what, "reissue the certificate")
+        let info = CertInfo::of(&chain[0]).map_err(|error| {
+            let message = format!("the first certificate in {} is malformed: {error}", path.display());
+            MaterialError::new(FileRole::Cert, message, "reissue the certificate")
         })?;
         let key = key.unwrap_or(keys?.swap_remove(0));
-        let certified = CertifiedKey::from_der(chain, key.clone_key(), provider())
+        let certified_key = CertifiedKey::from_der(chain, key.clone_key(), provider())
             .map_err(|error| mismatch_error(&files, &error))?;
         let stapled = match &files.ocsp {
-            Some(ocsp) => Some(Stapled::read(ocsp, &certified, &facts)?),
+            Some(ocsp) => Some(StapledCertificate::read(ocsp, &certified_key, &info)?),
             None => None,
         };
-        Ok(Certificate { files, facts, key, certified: Arc::new(certified), stapled })
+        Ok(Certificate { files, facts: info, key, certified_key: Arc::new(certified_key), stapled })
     }
 
     /// Returns the validity periods of the certificate and of its OCSP response.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
-        let leaf = self.facts.dated(ExpiringKind::Certificate, &self.files.cert);
+        let leaf = self.facts.validity_period(ExpiringKind::Certificate, &self.files.cert);
         let response = self.stapled.as_ref().zip(self.files.ocsp.as_ref()).and_then(
-            |(Stapled { status, .. }, file)| {
+            |(StapledCertificate { status, .. }, file)| {
                 Some(Expiring {
                     kind: ExpiringKind::OcspResponse,
                     file: file.clone(),
-                    from_ms: status.from_ms,
-                    until_ms: status.until_ms?,
+                    from_ms: status.this_update_ms,
+                    until_ms: status.next_update_ms?,
                     ..leaf.clone()
                 })
             },
@@ -154,7 +154,7 @@ impl Certificate {
 
     /// Returns the key type, such as `RSA`. A server name can have one certificate per key type.
     pub fn key_kind(&self) -> &'static str {
-        match self.certified.key.algorithm() {
+        match self.certified_key.key.algorithm() {
             SignatureAlgorithm::RSA => "RSA",
             SignatureAlgorithm::ECDSA => "ECDSA",
             SignatureAlgorithm::ED25519 => "Ed25519",
@@ -163,45 +163,45 @@ impl Certificate {
     }
 
     /// Returns the certificate without an OCSP response, as presented to backends.
-    pub(super) fn certified(&self) -> &Arc<CertifiedKey> {
-        &self.certified
+    pub(super) fn certified_key(&self) -> &Arc<CertifiedKey> {
+        &self.certified_key
     }
 
     /// Returns the certificate for clients, with the OCSP response if that is valid at `now_ms`.
-    pub(super) fn certified_at(&self, now_ms: u64) -> &Arc<CertifiedKey> {
+    pub(super) fn certified_key_at(&self, now_ms: u64) -> &Arc<CertifiedKey> {
         match &self.stapled {
-            Some(Stapled { certified, status }) if status.is_good(now_ms) => certified,
-            _ => &self.certified,
+            Some(StapledCertificate { certified_key, status }) if status.is_good(now_ms) => certified_key,
+            _ => &self.certified_key,
         }
     }
 
     fn ocsp(&self) -> Option<&[u8]> {
-        self.stapled.as_ref()?.certified.ocsp.as_deref()
+        self.stapled.as_ref()?.certified_key.ocsp.as_deref()
     }
 }
 
-impl Stapled {
+impl StapledCertificate {
     fn read(
         path: &Path,
-        certified: &CertifiedKey,
-        facts: &CertInfo,
-    ) -> Result<Stapled, MaterialError> {
-        let bytes = read(FileRole::Ocsp, path)?;
+        certified_key: &CertifiedKey,
+        info: &CertInfo,
+    ) -> Result<StapledCertificate, MaterialError> {
+        let bytes = read_file(FileRole::Ocsp, path)?;
         let display_path = path.display();
-        let status = staple::status_of(&bytes, &facts.serial).map_err(|error| {
-            let remedy =
+        let status = staple::parse_status(&bytes, &info.serial).map_err(|error| {
+            let hint =
                 "fetch a DER response for this certificate with `openssl ocsp -respout FILE …`";
-            MaterialError::new(FileRole::Ocsp, format!("{display_path} {error}"), remedy)
+            MaterialError::new(FileRole::Ocsp, format!("{display_path} {error}"), hint)
         })?;
         if status.verdict != OcspVerdict::Good {
             let verdict = format!("{:?}", status.verdict).to_lowercase();
-            let what = format!("{display_path} reports the certificate status as {verdict}");
-            let remedy =
+            let message = format!("{display_path} reports the certificate status as {verdict}");
+            let hint =
                 "clients would reject it, so reissue the certificate or fetch a new response";
-            return Err(MaterialError::new(FileRole::Ocsp, what, remedy));
+            return Err(MaterialError::new(FileRole::Ocsp, message, hint));
         }
-        let certified = CertifiedKey { ocsp: Some(bytes), ..certified.clone() };
-        Ok(Stapled { certified: Arc::new(certified), status })
+        let certified_key = CertifiedKey { ocsp: Some(bytes), ..certified_key.clone() };
+        Ok(StapledCertificate { certified_key: Arc::new(certified_key), status })
     }
 }
 
@@ -231,7 +231,7 @@ impl PartialEq for Certificate {
     fn eq(&self, other: &Self) -> bool {
         self.files == other.files
             && self.key == other.key
-            && self.certified.cert == other.certified.cert
+            && self.certified_key.cert == other.certified_key.cert
             && self.ocsp() == other.ocsp()
     }
 }
@@ -242,19 +242,19 @@ impl fmt::Debug for Certificate {
     }
 }
 
-pub(super) fn read(which: FileRole, path: &Path) -> Result<Vec<u8>, MaterialError> {
+pub(super) fn read_file(role: FileRole, path: &Path) -> Result<Vec<u8>, MaterialError> {
     let mut bytes = Vec::new();
-    let read =
+    let result =
         file::open(path).and_then(|file| file.take(MAX_FILE_SIZE + 1).read_to_end(&mut bytes));
     let display_path = path.display();
-    match read {
+    match result {
         Err(error) => Err(MaterialError::new(
-            which,
+            role,
             format!("{display_path} cannot be read: {error}"),
             "specify the path of a readable file",
         )),
         Ok(_) if bytes.len() as u64 > MAX_FILE_SIZE => Err(MaterialError::new(
-            which,
+            role,
             format!("{display_path} is larger than 4 MiB"),
             "specify a smaller file",
         )),
@@ -262,36 +262,37 @@ pub(super) fn read(which: FileRole, path: &Path) -> Result<Vec<u8>, MaterialErro
     }
 }
 
-/// Reads a file, PEM or DER, that must hold at least one item; `kind` is its name in messages.
-pub(super) fn read_all<T: From<Vec<u8>>>(
-    which: FileRole,
+/// Reads a PEM or DER file that must contain at least one item. `kind` names the item in messages.
+pub(super) fn read_items<T: From<Vec<u8>>>(
+    role: FileRole,
     path: &Path,
     kind: &str,
 ) -> Result<Vec<T>, MaterialError> {
-    let found = parse_items(which, path, &read(which, path)?)?;
-    if found.is_empty() {
-        let what = format!("{} contains no {kind}", path.display());
-        let remedy = "specify the path of a PEM file (text with BEGIN and END lines)";
-        return Err(MaterialError::new(which, what, remedy));
+    let items = parse_items(role, path, &read_file(role, path)?)?;
+    if items.is_empty() {
+        let message = format!("{} contains no {kind}", path.display());
+        let hint = "specify the path of a PEM file (text with BEGIN and END lines)";
+        return Err(MaterialError::new(role, message, hint));
     }
-    Ok(found.into_iter().map(T::from).collect())
+    Ok(items.into_iter().map(T::from).collect())
 }
 
-fn parse_items(which: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
-    let found = pem::read(bytes, which);
-    let kind = match &found {
+/// Extracts the DER items for `role`, or reports what the file contains instead.
+fn parse_items(role: FileRole, path: &Path, bytes: &[u8]) -> Result<Vec<Vec<u8>>, MaterialError> {
+    let items = pem::parse(bytes, role);
+    let kind = match &items {
         // A DER file counts as one item, whatever it contains.
-        Ok(parse_items) if !parse_items.is_empty() => FileKind::of_binary(bytes),
-        Ok(_) => FileKind::of(&pem::text(bytes)),
+        Ok(parsed) if !parsed.is_empty() => FileKind::detect_binary(bytes),
+        Ok(_) => FileKind::detect(&pem::decode_text(bytes)),
         // Any other PEM error is more precise than a guess at the content.
-        Err(_) => FileKind::of(&pem::text(bytes))
+        Err(_) => FileKind::detect(&pem::decode_text(bytes))
             .filter(|kind| matches!(kind, FileKind::EscapedPem | FileKind::Pkcs12)),
     };
-    if let Some(error) = kind.and_then(|kind| wrong_file::error(which, path, kind)) {
+    if let Some(error) = kind.and_then(|kind| wrong_file::wrong_kind_error(role, path, kind)) {
         return Err(error);
     }
-    found.map_err(|error| {
-        MaterialError::new(which, format!("{} {}", path.display(), error.what), error.hint)
+    items.map_err(|error| {
+        MaterialError::new(role, format!("{} {}", path.display(), error.message), error.hint)
     })
 }
 
@@ -321,21 +322,21 @@ fn order_chain(
 
 /// Reads all private keys in a file. The result is never empty.
 fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> {
-    let bytes = read(FileRole::Key, path)?;
+    let bytes = read_file(FileRole::Key, path)?;
     let display_path = path.display();
     if bytes.windows(9).any(|text| text == b"ENCRYPTED") {
-        let what =
+        let message =
             format!("the key {display_path} is encrypted, and passphrases are not supported");
-        let remedy =
+        let hint =
             "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
-        return Err(MaterialError::new(FileRole::Key, what, remedy));
+        return Err(MaterialError::new(FileRole::Key, message, hint));
     }
-    let found = parse_items(FileRole::Key, path, &bytes)?;
-    let keys: Vec<_> = found.into_iter().filter_map(|der| der.try_into().ok()).collect();
+    let items = parse_items(FileRole::Key, path, &bytes)?;
+    let keys: Vec<_> = items.into_iter().filter_map(|der| der.try_into().ok()).collect();
     if keys.is_empty() {
-        let what = format!("{display_path} contains no key");
-        let remedy = "specify the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
-        return Err(MaterialError::new(FileRole::Key, what, remedy));
+        let message = format!("{display_path} contains no key");
+        let hint = "specify the path of a PEM file with a PKCS#8, PKCS#1 or SEC1 key";
+        return Err(MaterialError::new(FileRole::Key, message, hint));
     }
     Ok(keys)
 }
@@ -368,8 +369,8 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         let file = |name: &str| dir.path().join(name);
-        let all = [&cert, &intermediate_cert, &root_cert];
-        let read = |cert: &str, key: &str| {
+        let certificates = [&cert, &intermediate_cert, &root_cert];
+        let load = |cert: &str, key: &str| {
             let files = CertificateFiles { cert: file(cert), key: file(key), ocsp: None };
             Certificate::read(files).unwrap()
         };
@@ -377,14 +378,14 @@ mod tests {
         let keys = [KeyPair::generate().unwrap().serialize_pem(), key.serialize_pem()].concat();
         fs::write(file("keys.pem"), keys).unwrap();
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]] {
-            fs::write(file("chain.pem"), order.map(|index| all[index].pem()).concat()).unwrap();
-            let read = read("chain.pem", "keys.pem");
-            assert_eq!(read.certified().cert, all.map(|cert| cert.der().clone()), "{order:?}");
-            assert_eq!(read.facts.name(), "own");
+            fs::write(file("chain.pem"), order.map(|index| certificates[index].pem()).concat()).unwrap();
+            let loaded = load("chain.pem", "keys.pem");
+            assert_eq!(loaded.certified_key().cert, certificates.map(|cert| cert.der().clone()), "{order:?}");
+            assert_eq!(loaded.facts.name(), "own");
         }
 
         fs::write(file("own.der"), cert.der()).unwrap();
         fs::write(file("key.der"), key.serialize_der()).unwrap();
-        assert_eq!(read("own.der", "key.der").certified().cert, [cert.der().clone()]);
+        assert_eq!(load("own.der", "key.der").certified_key().cert, [cert.der().clone()]);
     }
 }

@@ -6,7 +6,7 @@ mod cert_store;
 mod client_verifier;
 mod crl;
 mod expiry;
-mod fault;
+mod handshake_error;
 mod material;
 #[cfg(test)]
 #[path = "../../../tests/support/ocsp.rs"]
@@ -34,7 +34,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 pub use cert_info::CertInfo;
 pub use crl::RevocationLists;
 pub use expiry::{Expiring, ExpiringKind};
-pub use fault::HandshakeFault;
+pub use handshake_error::HandshakeFault;
 pub use material::{Certificate, CertificateFiles, FileRole, MaterialError};
 pub use originate::Originator;
 pub use plan::{
@@ -45,7 +45,7 @@ pub use renamed::*;
 pub use roots::Roots;
 pub use route::TlsRoute;
 pub use session::Session;
-pub(crate) use session::WHOLE_RECORD;
+pub(crate) use session::MAX_RECORD_SIZE;
 pub use setup_error::SetupError;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};

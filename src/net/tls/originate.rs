@@ -14,7 +14,7 @@ use rustls::{
 };
 use tokio::net::TcpStream;
 
-use super::fault::HandshakeFault;
+use super::handshake_error::HandshakeFault;
 use super::plan::{OriginatePlan, Trust};
 use super::provider;
 use super::public_key::PublicKey;
@@ -47,19 +47,19 @@ impl Originator {
     /// Returns a copy that offers these ALPN protocols.
     pub fn offering(&self, protocols: &[&[u8]]) -> Originator {
         let protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        self.with(|config| config.alpn_protocols = protocols)
+        self.with_modified_config(|config| config.alpn_protocols = protocols)
     }
 
     /// Returns a copy that always performs a full handshake.
     pub fn without_resumption(&self) -> Originator {
-        self.with(|config| config.resumption = Resumption::disabled())
+        self.with_modified_config(|config| config.resumption = Resumption::disabled())
     }
 
-    fn with(&self, change: impl FnOnce(&mut ClientConfig)) -> Originator {
+    fn with_modified_config(&self, modify: impl FnOnce(&mut ClientConfig)) -> Originator {
         Originator(match &self.0 {
             Ok(Setup { config, name, name_overridden }) => {
                 let mut config = ClientConfig::clone(config);
-                change(&mut config);
+                modify(&mut config);
                 Ok(Setup {
                     config: Arc::new(config),
                     name: name.clone(),
@@ -143,7 +143,7 @@ impl Originator {
 
 impl Setup {
     fn new(plan: &OriginatePlan, backend: &Endpoint) -> Result<Setup, SetupError> {
-        let verifier = verifier(&plan.trust)?;
+        let verifier = build_verifier(&plan.trust)?;
         let (verifier, resumption) = match &plan.trust {
             Trust::System | Trust::Roots(_) => with_session_cache(verifier, SESSION_CACHE_SIZE),
             // Validity periods are ignored in these modes, so cached sessions need no expiry.
@@ -158,7 +158,7 @@ impl Setup {
         let mut config = match &plan.certificate {
             None => builder.with_no_client_auth(),
             Some(certificate) => {
-                let key = SingleCertAndKey::from(Arc::clone(certificate.certified()));
+                let key = SingleCertAndKey::from(Arc::clone(certificate.certified_key()));
                 builder.with_client_cert_resolver(Arc::new(key))
             }
         };
@@ -167,7 +167,7 @@ impl Setup {
             Some(name) => ServerName::try_from(name.clone()).map_err(|error| {
                 Error::General(format!("invalid server name `{name}`: {error}"))
             })?,
-            None => server_name(&backend.host)?,
+            None => server_name_for_host(&backend.host)?,
         };
         Ok(Setup { config: Arc::new(config), name, name_overridden: plan.server_name.is_some() })
     }
@@ -175,11 +175,11 @@ impl Setup {
 
 impl fmt::Debug for Originator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Originator").field(&self.0.as_ref().map(|parts| &parts.name)).finish()
+        f.debug_tuple("Originator").field(&self.0.as_ref().map(|setup| &setup.name)).finish()
     }
 }
 
-fn server_name(host: &Host) -> Result<ServerName<'static>, Error> {
+fn server_name_for_host(host: &Host) -> Result<ServerName<'static>, Error> {
     match host {
         Host::Ip(ip) => Ok(ServerName::IpAddress(IpAddr::from(*ip))),
         Host::Name(name) => ServerName::try_from(name.to_string())
@@ -187,7 +187,7 @@ fn server_name(host: &Host) -> Result<ServerName<'static>, Error> {
     }
 }
 
-fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
+fn build_verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
     let webpki_verifier = |roots: Arc<RootCertStore>| {
         WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(provider()))
             .build()
@@ -202,7 +202,7 @@ fn verifier(trust: &Trust) -> Result<Arc<dyn ServerCertVerifier>, SetupError> {
             webpki_verifier(roots)?
         }
         Trust::Roots(roots) => Arc::new(RootsVerifier {
-            inner: webpki_verifier(Arc::new(roots.store()))?,
+            inner: webpki_verifier(Arc::new(roots.to_root_store()))?,
             roots: roots.certificates.clone(),
         }),
         Trust::Pinned(pinned) => Arc::new(PinnedVerifier(Some(pinned.certificates.clone()))),
@@ -327,7 +327,7 @@ impl ServerCertVerifier for PinnedVerifier {
         let mapping = provider().signature_verification_algorithms.mapping;
         let algorithms = mapping.iter().find(|(scheme, _)| *scheme == dss.scheme);
         let algorithms = algorithms.map_or(&[][..], |(_, algorithms)| algorithms);
-        match key(cert)?.has_signed(message, dss.signature(), algorithms) {
+        match extract_public_key(cert)?.has_signed(message, dss.signature(), algorithms) {
             true => Ok(HandshakeSignatureValid::assertion()),
             false => Err(CertificateError::BadSignature.into()),
         }
@@ -340,7 +340,7 @@ impl ServerCertVerifier for PinnedVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &provider().signature_verification_algorithms;
-        verify_tls13_signature_with_raw_key(message, &key(cert)?.info, dss, algorithms)
+        verify_tls13_signature_with_raw_key(message, &extract_public_key(cert)?.info, dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -348,6 +348,6 @@ impl ServerCertVerifier for PinnedVerifier {
     }
 }
 
-fn key(certificate: &CertificateDer<'_>) -> Result<PublicKey, CertificateError> {
-    PublicKey::of(certificate).map_err(|_| CertificateError::BadEncoding)
+fn extract_public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, CertificateError> {
+    PublicKey::from_certificate(certificate).map_err(|_| CertificateError::BadEncoding)
 }

@@ -11,7 +11,7 @@ use rustls::pki_types::{
 use super::provider;
 
 /// The DER tag of the certificate's version field.
-const VERSION: u8 = 0xa0;
+const VERSION_TAG: u8 = 0xa0;
 
 /// A public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,10 +28,10 @@ impl PublicKey {
     ///
     /// # Errors
     /// The certificate is malformed.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
-        let info = SliceReader::new(Signed::read(certificate)?.content)?.sequence(|fields| {
+    pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
+        let info = SliceReader::new(SignedData::parse(certificate)?.content)?.sequence(|fields| {
             // Skip the serial number, which is preceded by the version except in v1 certificates.
-            if fields.tlv_bytes()?.starts_with(&[VERSION]) {
+            if fields.tlv_bytes()?.starts_with(&[VERSION_TAG]) {
                 fields.tlv_bytes()?;
             }
             // Skip the signature algorithm, issuer, validity and subject.
@@ -70,16 +70,16 @@ impl PublicKey {
 
     /// Whether this key signed the CRL.
     pub(super) fn has_signed_crl(&self, list: &CertificateRevocationListDer<'_>) -> bool {
-        let Ok(Signed { content, algorithm, signature }) = Signed::read(list) else { return false };
-        let all = provider().signature_verification_algorithms.all.iter().copied();
+        let Ok(SignedData { content, algorithm, signature }) = SignedData::parse(list) else { return false };
+        let supported = provider().signature_verification_algorithms.all.iter().copied();
         let matching: Vec<_> =
-            all.filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm).collect();
+            supported.filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm).collect();
         self.has_signed(content, signature, &matching)
     }
 }
 
 /// The outer structure that certificates and CRLs share.
-struct Signed<'a> {
+struct SignedData<'a> {
     /// The exact bytes that were signed.
     content: &'a [u8],
     /// The algorithm, in the format of [`SignatureVerificationAlgorithm::signature_alg_id`].
@@ -87,13 +87,13 @@ struct Signed<'a> {
     signature: &'a [u8],
 }
 
-impl<'a> Signed<'a> {
-    fn read(bytes: &'a [u8]) -> Result<Signed<'a>, Error> {
+impl<'a> SignedData<'a> {
+    fn parse(bytes: &'a [u8]) -> Result<SignedData<'a>, Error> {
         SliceReader::new(bytes)?.sequence(|parts| {
             let content = parts.tlv_bytes()?;
             let algorithm = AnyRef::decode(parts)?.value();
             let signature = BitStringRef::decode(parts)?.raw_bytes();
-            Ok(Signed { content, algorithm, signature })
+            Ok(SignedData { content, algorithm, signature })
         })
     }
 }
@@ -112,9 +112,9 @@ mod tests {
             let key = rcgen::KeyPair::generate_for(kind).unwrap();
             let params = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
             let issued = params.self_signed(&key).unwrap();
-            let read = Certificate::from_der(issued.der()).unwrap();
-            let info = read.tbs_certificate().subject_public_key_info();
-            let extracted = PublicKey::of(issued.der()).unwrap();
+            let parsed = Certificate::from_der(issued.der()).unwrap();
+            let info = parsed.tbs_certificate().subject_public_key_info();
+            let extracted = PublicKey::from_certificate(issued.der()).unwrap();
             assert_eq!(extracted.info.as_ref(), info.to_der().unwrap());
             assert_eq!(extracted.key, info.subject_public_key.raw_bytes());
         }
@@ -130,9 +130,9 @@ mod tests {
                 let index = index.index(bytes.len());
                 bytes[index] = byte;
             }
-            let _ = PublicKey::of(&bytes.clone().into());
+            let _ = PublicKey::from_certificate(&bytes.clone().into());
             bytes.truncate(length.index(bytes.len()));
-            prop_assert!(PublicKey::of(&bytes.into()).is_err());
+            prop_assert!(PublicKey::from_certificate(&bytes.into()).is_err());
         }
     }
 }

@@ -9,7 +9,7 @@ use rustls::pki_types::CertificateDer;
 use super::cert_info::CertInfo;
 use super::crl::RevocationLists;
 use super::expiry::{Expiring, ExpiringKind};
-use super::material::{FileRole, MaterialError, read_all};
+use super::material::{FileRole, MaterialError, read_items};
 
 /// Trusted certificates, used either as CAs or as pins.
 #[derive(Clone, PartialEq)]
@@ -26,25 +26,25 @@ impl Roots {
     /// # Errors
     /// The file is unreadable, contains no certificate, or contains a malformed one.
     pub fn read(file: PathBuf) -> Result<Roots, MaterialError> {
-        let certificates = read_all(FileRole::Ca, &file, "certificate")?;
+        let certificates = read_items(FileRole::Ca, &file, "certificate")?;
         let infos =
             certificates.iter().map(CertInfo::of).collect::<Result<_, _>>().map_err(|error| {
-                let what = format!("a certificate in {} is malformed: {error}", file.display());
-                MaterialError::new(FileRole::Ca, what, "remove or reissue that certificate")
+                let message = format!("a certificate in {} is malformed: {error}", file.display());
+                MaterialError::new(FileRole::Ca, message, "remove or reissue that certificate")
             })?;
         Ok(Roots { file, certificates, infos })
     }
 
     /// Returns the validity period of each certificate.
     pub fn dated(&self) -> impl Iterator<Item = Expiring> {
-        self.infos.iter().map(|info| info.dated(ExpiringKind::Authority, &self.file))
+        self.infos.iter().map(|info| info.validity_period(ExpiringKind::Authority, &self.file))
     }
 
     /// Returns the names of the CAs that have no CRL in `crls`.
     pub fn without_list(&self, crls: &RevocationLists) -> Vec<&str> {
-        let all = self.certificates.iter().zip(&self.infos);
-        let without = all.filter(|(certificate, _)| !crls.has_crl_from(certificate));
-        without.map(|(_, info)| info.name()).collect()
+        let entries = self.certificates.iter().zip(&self.infos);
+        let missing_crl = entries.filter(|(certificate, _)| !crls.has_crl_from(certificate));
+        missing_crl.map(|(_, info)| info.name()).collect()
     }
 
     /// Returns the DER encoding of each certificate.
@@ -52,7 +52,7 @@ impl Roots {
         self.certificates.iter().map(AsRef::as_ref)
     }
 
-    pub(super) fn store(&self) -> RootCertStore {
+    pub(super) fn to_root_store(&self) -> RootCertStore {
         let mut store = RootCertStore::empty();
         // All of them were parsed on load. Any that webpki rejects is simply not trusted.
         store.add_parsable_certificates(self.certificates.iter().cloned());

@@ -64,13 +64,13 @@ pub fn route<'a>(
 mod tests {
     use super::*;
 
-    fn build(specs: &[(Option<&str>, &[&str])]) -> Vec<TlsRoute> {
-        let of = |(i, (name, alpn)): (usize, &(Option<&str>, &[&str]))| TlsRoute {
+    fn build_routes(specs: &[(Option<&str>, &[&str])]) -> Vec<TlsRoute> {
+        let to_route = |(i, (name, alpn)): (usize, &(Option<&str>, &[&str]))| TlsRoute {
             server_name: name.map(str::to_owned),
             alpn: alpn.iter().map(|protocol| protocol.as_bytes().to_vec()).collect(),
             backends: vec![format!("b:{}", i + 1).parse().unwrap()],
         };
-        specs.iter().enumerate().map(of).collect()
+        specs.iter().enumerate().map(to_route).collect()
     }
 
     /// Returns the backend port of the selected route.
@@ -81,14 +81,14 @@ mod tests {
 
     #[test]
     fn precedence_is_name_then_alpn_then_order() {
-        let routes = build(&[
+        let routes = build_routes(&[
             (None, &["h2"]),
             (Some("*.example.com"), &[]),
             (Some("*.example.com"), &["h2", "h3"]),
             (Some("a.example.com"), &["h2"]),
             (Some("a.example.com"), &["acme-tls/1", "http/1.1"]),
         ]);
-        for (name, offered, want) in [
+        for (name, offered, expected) in [
             (Some("a.example.com"), &["http/1.1", "h2"][..], Some(4)),
             (Some("a.example.com"), &["http/1.1"], Some(5)),
             (Some("a.example.com"), &["acme-tls/1"], Some(5)),
@@ -103,13 +103,13 @@ mod tests {
             (None, &["h2"], Some(1)),
             (None, &[], None),
         ] {
-            assert_eq!(selected_port(&routes, name, offered), want, "{name:?} {offered:?}");
+            assert_eq!(selected_port(&routes, name, offered), expected, "{name:?} {offered:?}");
         }
     }
 
     #[test]
     fn matches_name_ignores_alpn() {
-        let routes = build(&[(Some("a.b"), &["h2"]), (Some("*.c.d"), &["h2"])]);
+        let routes = build_routes(&[(Some("a.b"), &["h2"]), (Some("*.c.d"), &["h2"])]);
         assert_eq!(selected_port(&routes, Some("a.b"), &["x"]), None);
         let matches = |name| routes.iter().any(|route| route.matches_name(name));
         assert!(matches(Some("a.b")) && matches(Some("x.c.d")));

@@ -22,45 +22,45 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::unbuffered::{self, Outgoing, Stage};
-use crate::net::Received;
+use crate::net::ReceivedData;
 
 /// Maximum plaintext encrypted per write.
-const MAX_WRITE: usize = 64 * 1024;
-/// Maximum plaintext per record. Encryption adds at most `OVERHEAD` bytes to it.
+const MAX_WRITE_SIZE: usize = 64 * 1024;
+/// Maximum plaintext per record. Encryption adds at most `RECORD_OVERHEAD` bytes to it.
 const MAX_RECORD_PLAINTEXT: usize = 16 * 1024;
-const OVERHEAD: usize = 64;
+const RECORD_OVERHEAD: usize = 64;
 /// Maximum size of a record on the wire (RFC 5246). Read buffers must be at least this large.
-pub(crate) const WHOLE_RECORD: usize = MAX_RECORD_PLAINTEXT + 2048 + 5;
+pub(crate) const MAX_RECORD_SIZE: usize = MAX_RECORD_PLAINTEXT + 2048 + 5;
 /// Read size during the handshake.
-const HANDSHAKE_READ: usize = 4096;
+const HANDSHAKE_READ_SIZE: usize = 4096;
 
 thread_local! {
     /// Scratch space for incoming and outgoing ciphertext. It holds no data between polls.
     static CIPHERTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; CIPHERTEXT_SIZE].into_boxed_slice());
 }
 
-const CIPHERTEXT_SIZE: usize = MAX_WRITE + (MAX_WRITE / MAX_RECORD_PLAINTEXT + 1) * OVERHEAD;
+const CIPHERTEXT_SIZE: usize = MAX_WRITE_SIZE + (MAX_WRITE_SIZE / MAX_RECORD_PLAINTEXT + 1) * RECORD_OVERHEAD;
 
 /// A client or server TLS session.
 pub struct Session {
     conn: Conn,
     /// Ciphertext that cannot be decrypted yet: the start of a record, or of a handshake message
     /// that spans several records.
-    partial: Vec<u8>,
+    partial_input: Vec<u8>,
     /// Ciphertext that the socket has not accepted yet.
     unsent: Vec<u8>,
     /// Plaintext that arrived with the end of the handshake, or that the reader put back.
     unread: Vec<u8>,
     /// Whether the peer has sent close_notify.
-    peer_ended: bool,
+    received_close_notify: bool,
     /// Whether our close_notify has been queued.
-    sent_end: bool,
+    close_notify_queued: bool,
     /// The error for the next read. It came from a record after the plaintext that the last read
     /// returned.
     read_error: Option<io::Error>,
     /// A write error that occurred during a read. The socket reports a reset only once, and later
     /// reads look like a clean EOF.
-    reset: Option<io::Error>,
+    deferred_write_error: Option<io::Error>,
 }
 
 enum Conn {
@@ -90,13 +90,13 @@ impl Session {
     fn new(conn: Conn) -> Self {
         Session {
             conn,
-            partial: Vec::new(),
+            partial_input: Vec::new(),
             unsent: Vec::new(),
             unread: Vec::new(),
-            peer_ended: false,
-            sent_end: false,
+            received_close_notify: false,
+            close_notify_queued: false,
             read_error: None,
-            reset: None,
+            deferred_write_error: None,
         }
     }
 
@@ -128,35 +128,35 @@ impl Session {
     }
 
     /// Whether the peer has sent close_notify, which proves that its data was not truncated.
-    pub(crate) fn peer_ended(&self) -> bool {
-        self.peer_ended
+    pub(crate) fn has_received_close_notify(&self) -> bool {
+        self.received_close_notify
     }
 
     /// Reports whether any data after the handshake has been read from the peer.
-    pub(crate) fn received(&self) -> Received {
-        let nothing = self.unread.is_empty() && self.partial.is_empty();
-        if nothing { Received::Handshake } else { Received::Request }
+    pub(crate) fn received_data(&self) -> ReceivedData {
+        let no_data = self.unread.is_empty() && self.partial_input.is_empty();
+        if no_data { ReceivedData::Handshake } else { ReceivedData::Request }
     }
 
     /// Whether there is no pending input: no plaintext, partial record, close_notify or error.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        let no_input = self.unread.is_empty() && self.partial.is_empty();
-        no_input && !self.peer_ended && self.read_error.is_none() && self.reset.is_none()
+    pub(crate) fn has_no_pending_input(&self) -> bool {
+        let no_input = self.unread.is_empty() && self.partial_input.is_empty();
+        no_input && !self.received_close_notify && self.read_error.is_none() && self.deferred_write_error.is_none()
     }
 
     /// Whether all ciphertext has been written to the socket.
-    pub(crate) fn has_sent_all(&self) -> bool {
+    pub(crate) fn is_flushed(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// Puts `plain` back so that the next read returns it again.
-    pub(crate) fn put_back(&mut self, plain: &[u8]) {
-        self.unread.splice(..0, plain.iter().copied());
+    /// Puts `plaintext` back so that the next read returns it again.
+    pub(crate) fn put_back(&mut self, plaintext: &[u8]) {
+        self.unread.splice(..0, plaintext.iter().copied());
     }
 
-    /// Whether [`Session::poll_end`] has nothing left to send.
-    pub(crate) fn has_sent_end(&self) -> bool {
-        self.sent_end && self.unsent.is_empty()
+    /// Whether close_notify has been queued and completely written.
+    pub(crate) fn has_sent_close_notify(&self) -> bool {
+        self.close_notify_queued && self.unsent.is_empty()
     }
 
     /// Performs the handshake and flushes its output. `buffered` contains any bytes that were
@@ -170,8 +170,8 @@ impl Session {
         stream: &mut TcpStream,
         buffered: Vec<u8>,
     ) -> io::Result<()> {
-        self.partial = buffered;
-        let stage = self.advance_partial(stream)?;
+        self.partial_input = buffered;
+        let stage = self.process_buffered(stream)?;
         self.finish_handshake(stream, stage).await
     }
 
@@ -186,7 +186,7 @@ impl Session {
                 return Ok(());
             }
             poll_fn(|cx| self.poll_read_handshake(cx, stream)).await?;
-            stage = self.advance_partial(stream)?;
+            stage = self.process_buffered(stream)?;
         }
     }
 
@@ -196,7 +196,7 @@ impl Session {
     ///
     /// # Errors
     /// The handshake or `fallback` failed.
-    pub(crate) async fn handshake_or(
+    pub(crate) async fn handshake_with_fallback(
         &mut self,
         stream: &mut TcpStream,
         buffered: Vec<u8>,
@@ -204,41 +204,41 @@ impl Session {
     ) -> io::Result<()> {
         let mut transcript = buffered.clone();
         let mut already_sent = 0;
-        self.partial = buffered;
-        let mut stage = self.advance_partial(stream)?;
+        self.partial_input = buffered;
+        let mut stage = self.process_buffered(stream)?;
         while !self.resumed() {
             already_sent += self.unsent.len();
             poll_fn(|cx| self.poll_flush(cx, stream)).await?;
             if stage != Stage::Handshaking {
                 return Ok(());
             }
-            let buffered_len = self.partial.len();
+            let buffered_len = self.partial_input.len();
             poll_fn(|cx| self.poll_read_handshake(cx, stream)).await?;
-            transcript.extend_from_slice(&self.partial[buffered_len..]);
-            stage = self.advance_partial(stream)?;
+            transcript.extend_from_slice(&self.partial_input[buffered_len..]);
+            stage = self.process_buffered(stream)?;
         }
         let invalid_data = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        if let Some(other) = fallback(self.agreed()).map_err(invalid_data)? {
-            *self = Session { partial: transcript, ..Session::from(other) };
-            stage = self.advance_partial(stream)?;
+        if let Some(replacement) = fallback(self.agreed()).map_err(invalid_data)? {
+            *self = Session { partial_input: transcript, ..Session::from(replacement) };
+            stage = self.process_buffered(stream)?;
             // The replacement repeats any HelloRetryRequest, which the client has already received.
             self.unsent.drain(..already_sent.min(self.unsent.len()));
         }
         self.finish_handshake(stream, stage).await
     }
 
-    /// Appends more handshake data from the socket to `partial`.
+    /// Appends more handshake data from the socket to `partial_input`.
     fn poll_read_handshake(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
     ) -> Poll<io::Result<()>> {
-        let buffered_len = self.partial.len();
-        self.partial.resize(buffered_len + HANDSHAKE_READ, 0);
-        let mut buf = ReadBuf::new(&mut self.partial[buffered_len..]);
+        let buffered_len = self.partial_input.len();
+        self.partial_input.resize(buffered_len + HANDSHAKE_READ_SIZE, 0);
+        let mut buf = ReadBuf::new(&mut self.partial_input[buffered_len..]);
         let read = Pin::new(stream).poll_read(cx, &mut buf);
         let len = buf.filled().len();
-        self.partial.truncate(buffered_len + len);
+        self.partial_input.truncate(buffered_len + len);
         match read {
             Poll::Ready(Ok(())) if len == 0 => {
                 Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
@@ -248,49 +248,49 @@ impl Session {
     }
 
     /// Processes the buffered ciphertext and stores any resulting plaintext in `unread`.
-    fn advance_partial(&mut self, stream: &TcpStream) -> io::Result<Stage> {
-        let mut bytes = std::mem::take(&mut self.partial);
+    fn process_buffered(&mut self, stream: &TcpStream) -> io::Result<Stage> {
+        let mut bytes = std::mem::take(&mut self.partial_input);
         let mut unread = std::mem::take(&mut self.unread);
-        let advanced = self.advance(&mut bytes, stream, &mut |plain| unread.extend(plain));
+        let result = self.process_records(&mut bytes, stream, &mut |plaintext| unread.extend(plaintext));
         self.unread = unread;
-        let (used, stage) = advanced?;
-        self.store_partial(&bytes[used..]);
+        let (consumed, stage) = result?;
+        self.store_partial(&bytes[consumed..]);
         Ok(stage)
     }
 
     /// Stores an incomplete record without spare capacity, so that an idle session holds no memory.
     /// Data after the peer's close_notify is discarded.
     fn store_partial(&mut self, rest: &[u8]) {
-        self.partial = if self.peer_ended { Vec::new() } else { rest.to_vec() };
+        self.partial_input = if self.received_close_notify { Vec::new() } else { rest.to_vec() };
     }
 
     /// Processes the complete records in `bytes` and returns the number of bytes consumed. On
     /// error, sends the alert if the socket accepts it.
-    fn advance(
+    fn process_records(
         &mut self,
         bytes: &mut [u8],
         stream: &TcpStream,
-        plain: &mut dyn FnMut(&[u8]),
+        on_plaintext: &mut dyn FnMut(&[u8]),
     ) -> io::Result<(usize, Stage)> {
-        let (unsent, peer_ended) = (&mut self.unsent, &mut self.peer_ended);
-        let advanced = match &mut self.conn {
+        let (unsent, received_close_notify) = (&mut self.unsent, &mut self.received_close_notify);
+        let result = match &mut self.conn {
             Conn::Server(conn) => {
-                unbuffered::advance(&mut **conn, bytes, unsent, peer_ended, plain)
+                unbuffered::process_records(&mut **conn, bytes, unsent, received_close_notify, on_plaintext)
             }
             Conn::Client(conn) => {
-                unbuffered::advance(&mut **conn, bytes, unsent, peer_ended, plain)
+                unbuffered::process_records(&mut **conn, bytes, unsent, received_close_notify, on_plaintext)
             }
         };
-        advanced.map_err(|error| {
+        result.map_err(|error| {
             // If the write fails, the peer has disconnected and needs no alert.
             let _ = stream.try_write(&std::mem::take(&mut self.unsent));
             io::Error::new(io::ErrorKind::InvalidData, error)
         })
     }
 
-    /// Reads and decrypts into `buf`. Reads about `max_len` bytes at most, but always allows one full
-    /// record. Returns 0 at EOF; [`Session::peer_ended`] distinguishes a clean close from
-    /// truncation.
+    /// Reads and decrypts into `buf`. Reads about `max_len` bytes at most, but always allows one
+    /// full record. Returns 0 at EOF; [`Session::has_received_close_notify`] distinguishes a clean
+    /// close from truncation.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -305,23 +305,23 @@ impl Session {
             return Poll::Ready(Ok(n));
         }
         let max_len = max_len
-            .saturating_add(self.partial.len())
-            .max(WHOLE_RECORD)
+            .saturating_add(self.partial_input.len())
+            .max(MAX_RECORD_SIZE)
             .min(buf.len())
             .min(CIPHERTEXT_SIZE);
         loop {
             if let Some(read_error) = self.read_error.take() {
                 return Poll::Ready(Err(read_error));
             }
-            if self.peer_ended {
+            if self.received_close_notify {
                 return Poll::Ready(Ok(0));
             }
-            let buffered_len = self.partial.len();
+            let buffered_len = self.partial_input.len();
             if buffered_len >= max_len {
                 let error = Error::General("TLS message exceeds the maximum size".to_owned());
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
             }
-            let plain = CIPHERTEXT.with_borrow_mut(|ciphertext| {
+            let plaintext_len = CIPHERTEXT.with_borrow_mut(|ciphertext| {
                 let mut read = ReadBuf::new(&mut ciphertext[buffered_len..max_len]);
                 ready!(Pin::new(&mut *stream).poll_read(cx, &mut read))?;
                 match read.filled().len() {
@@ -331,43 +331,43 @@ impl Session {
                     ),
                 }
             });
-            let Some(plain) = ready!(plain)? else {
-                return Poll::Ready(self.reset.take().map_or(Ok(0), Err));
+            let Some(plaintext_len) = ready!(plaintext_len)? else {
+                return Poll::Ready(self.deferred_write_error.take().map_or(Ok(0), Err));
             };
             // Send any reply that the records require. If the socket is full, the write direction
             // sends it later. If the socket has failed, the data already received is still valid.
             if let Poll::Ready(Err(error)) = self.poll_flush(cx, stream)
                 && error.kind() != io::ErrorKind::BrokenPipe
             {
-                self.reset = Some(error);
+                self.deferred_write_error = Some(error);
             }
-            if plain > 0 {
-                return Poll::Ready(Ok(plain));
+            if plaintext_len > 0 {
+                return Poll::Ready(Ok(plaintext_len));
             }
         }
     }
 
-    /// Decrypts the records in `ciphertext` into `plaintext`, which must be at least as long, and stores
-    /// any incomplete record. The caller leaves room for `partial` at the start of `ciphertext`.
-    /// Plaintext that precedes an invalid record is still returned.
+    /// Decrypts the records in `ciphertext` into `plaintext`, which must be at least as long, and
+    /// stores any incomplete record. The caller leaves room for `partial_input` at the start of
+    /// `ciphertext`. Plaintext that precedes an invalid record is still returned.
     fn decrypt(
         &mut self,
         ciphertext: &mut [u8],
         stream: &TcpStream,
         plaintext: &mut [u8],
     ) -> io::Result<usize> {
-        ciphertext[..self.partial.len()].copy_from_slice(&self.partial);
-        let mut plain = 0;
-        let advanced = self.advance(ciphertext, stream, &mut |piece| {
-            plaintext[plain..plain + piece.len()].copy_from_slice(piece);
-            plain += piece.len();
+        ciphertext[..self.partial_input.len()].copy_from_slice(&self.partial_input);
+        let mut plaintext_len = 0;
+        let result = self.process_records(ciphertext, stream, &mut |chunk| {
+            plaintext[plaintext_len..plaintext_len + chunk.len()].copy_from_slice(chunk);
+            plaintext_len += chunk.len();
         });
-        match advanced {
-            Ok((used, _)) => self.store_partial(&ciphertext[used..]),
-            Err(read_error) if plain == 0 => return Err(read_error),
+        match result {
+            Ok((consumed, _)) => self.store_partial(&ciphertext[consumed..]),
+            Err(read_error) if plaintext_len == 0 => return Err(read_error),
             Err(read_error) => self.read_error = Some(read_error),
         }
-        Ok(plain)
+        Ok(plaintext_len)
     }
 
     /// Encrypts and writes `bytes`, and returns the number of bytes encrypted. Ciphertext that the
@@ -379,7 +379,7 @@ impl Session {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_flush(cx, stream))?;
-        let bytes = &bytes[..bytes.len().min(MAX_WRITE)];
+        let bytes = &bytes[..bytes.len().min(MAX_WRITE_SIZE)];
         self.encrypt_and_send(cx, stream, Outgoing::Bytes(bytes))?;
         Poll::Ready(Ok(bytes.len()))
     }
@@ -399,14 +399,14 @@ impl Session {
     }
 
     /// Sends close_notify and flushes it.
-    pub(crate) fn poll_end(
+    pub(crate) fn poll_close_notify(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_flush(cx, stream))?;
-        if !std::mem::replace(&mut self.sent_end, true) {
-            self.encrypt_and_send(cx, stream, Outgoing::End)?;
+        if !std::mem::replace(&mut self.close_notify_queued, true) {
+            self.encrypt_and_send(cx, stream, Outgoing::CloseNotify)?;
         }
         self.poll_flush(cx, stream)
     }
@@ -419,13 +419,13 @@ impl Session {
     ) -> io::Result<()> {
         CIPHERTEXT.with_borrow_mut(|ciphertext| {
             // rustls keeps offsets into the partial input, so it must be given that input again.
-            let (partial, unsent) = (&mut self.partial, &mut self.unsent);
+            let (partial_input, unsent) = (&mut self.partial_input, &mut self.unsent);
             let length = match &mut self.conn {
                 Conn::Server(conn) => {
-                    unbuffered::encrypt_outgoing(&mut **conn, partial, unsent, outgoing, ciphertext)
+                    unbuffered::encrypt_outgoing(&mut **conn, partial_input, unsent, outgoing, ciphertext)
                 }
                 Conn::Client(conn) => {
-                    unbuffered::encrypt_outgoing(&mut **conn, partial, unsent, outgoing, ciphertext)
+                    unbuffered::encrypt_outgoing(&mut **conn, partial_input, unsent, outgoing, ciphertext)
                 }
             }?;
             self.send(cx, stream, &ciphertext[..length])

@@ -25,20 +25,20 @@ pub(super) fn with_session_cache(
     inner: Arc<dyn ServerCertVerifier>,
     capacity: usize,
 ) -> (Arc<dyn ServerCertVerifier>, Resumption) {
-    let until_ms = Arc::new(AtomicU64::new(0));
+    let expires_at_ms = Arc::new(AtomicU64::new(0));
     let sessions = ClientSessionMemoryCache::new(capacity);
-    let cache = SessionCache { sessions, until_ms: Arc::clone(&until_ms) };
-    (Arc::new(ExpiryRecorder { inner, until_ms }), Resumption::store(Arc::new(cache)))
+    let cache = SessionCache { sessions, expires_at_ms: Arc::clone(&expires_at_ms) };
+    (Arc::new(ExpiryRecorder { inner, expires_at_ms }), Resumption::store(Arc::new(cache)))
 }
 
 struct SessionCache {
     sessions: ClientSessionMemoryCache,
-    until_ms: Arc<AtomicU64>,
+    expires_at_ms: Arc<AtomicU64>,
 }
 
 impl SessionCache {
     fn chain_is_valid(&self) -> bool {
-        time::unix_ms() < self.until_ms.load(Relaxed)
+        time::unix_ms() < self.expires_at_ms.load(Relaxed)
     }
 }
 
@@ -82,7 +82,7 @@ impl ClientSessionStore for SessionCache {
 #[derive(Debug)]
 struct ExpiryRecorder {
     inner: Arc<dyn ServerCertVerifier>,
-    until_ms: Arc<AtomicU64>,
+    expires_at_ms: Arc<AtomicU64>,
 }
 
 impl ServerCertVerifier for ExpiryRecorder {
@@ -96,8 +96,8 @@ impl ServerCertVerifier for ExpiryRecorder {
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
         let expiry = |certificate| CertInfo::of(certificate).map_or(0, |info| info.not_after_ms);
-        let until = intermediates.iter().map(expiry).fold(expiry(end_entity), u64::min);
-        self.until_ms.store(until, Relaxed);
+        let earliest_expiry = intermediates.iter().map(expiry).fold(expiry(end_entity), u64::min);
+        self.expires_at_ms.store(earliest_expiry, Relaxed);
         Ok(verified)
     }
 

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::cert_store::CertificateStore;
 use super::client_verifier::{self, ClientVerifier};
-use super::fault::HandshakeFault;
+use super::handshake_error::HandshakeFault;
 use super::plan::{ServedPlan, TerminatePlan, TlsVersion};
 use super::provider;
 use super::session::Session;
@@ -38,13 +38,13 @@ impl Terminator {
         plan: &TerminatePlan,
         tickets: Arc<dyn ProducesTickets>,
     ) -> Result<Terminator, SetupError> {
-        let clients = plan.clients.as_ref().map(ClientVerifier::new).transpose()?.map(Arc::new);
+        let verifier = plan.clients.as_ref().map(ClientVerifier::new).transpose()?.map(Arc::new);
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider()))
-            .with_protocol_versions(versions(plan.min_version))?;
-        let builder = match &clients {
-            Some(clients) => {
-                let clients: Arc<dyn ClientCertVerifier> = Arc::clone(clients) as _;
-                builder.with_client_cert_verifier(clients)
+            .with_protocol_versions(enabled_versions(plan.min_version))?;
+        let builder = match &verifier {
+            Some(verifier) => {
+                let verifier: Arc<dyn ClientCertVerifier> = Arc::clone(verifier) as _;
+                builder.with_client_cert_verifier(verifier)
             }
             None => builder.with_no_client_auth(),
         };
@@ -60,7 +60,7 @@ impl Terminator {
             config: Arc::new(config),
             full_handshake_config: Arc::new(full_handshake_config),
             certificates,
-            client_verifier: clients,
+            client_verifier: verifier,
             min_version: plan.min_version,
         };
         terminator.replace_certificates(&plan.certificates);
@@ -94,11 +94,11 @@ impl Terminator {
                 Ok(_) => Ok(None),
                 Err(_) => new_connection(&self.full_handshake_config).map(Some),
             };
-            session.handshake_or(stream, buffered, fallback).await?;
+            session.handshake_with_fallback(stream, buffered, fallback).await?;
         } else {
             session.handshake(stream, buffered).await?;
         }
-        let identity = self.identity_of(session.agreed())?;
+        let identity = self.client_identity(session.agreed())?;
         Ok((session, identity))
     }
 
@@ -119,7 +119,7 @@ impl Terminator {
             if self.client_verifier.is_some() { &self.full_handshake_config } else { &self.config };
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
         let stream = acceptor.accept(stream).await?;
-        let identity = self.identity_of(stream.get_ref().1)?;
+        let identity = self.client_identity(stream.get_ref().1)?;
         Ok((stream, identity))
     }
 
@@ -132,48 +132,48 @@ impl Terminator {
     pub(crate) fn verify_established(&self, session: &Session) -> Result<bool, HandshakeFault> {
         let state = session.agreed();
         let client_auth_matches = match (&self.client_verifier, state.peer_certificates()) {
-            (Some(clients), Some([certificate, intermediates @ ..])) => {
+            (Some(verifier), Some([certificate, intermediates @ ..])) => {
                 let now = Duration::from_millis(time::unix_ms());
-                clients.verify_client_cert(
+                verifier.verify_client_cert(
                     certificate,
                     intermediates,
                     UnixTime::since_unix_epoch(now),
                 )?;
                 true
             }
-            (Some(clients), _) => !clients.required,
+            (Some(verifier), _) => !verifier.required,
             (None, chain) => chain.is_none_or(<[_]>::is_empty),
         };
         let negotiated = state.protocol_version();
-        let mut enabled = versions(self.min_version).iter();
+        let mut enabled = enabled_versions(self.min_version).iter();
         Ok(client_auth_matches && enabled.any(|enabled| Some(enabled.version) == negotiated))
     }
 
     /// Returns the client's identity. For a resumed session, verifies the certificate again first.
     fn reverified_identity(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
-        if let Some(clients) = &self.client_verifier
+        if let Some(verifier) = &self.client_verifier
             && let Some([certificate, intermediates @ ..]) = state.peer_certificates()
             && state.handshake_kind() == Some(HandshakeKind::Resumed)
         {
             let now = Duration::from_millis(time::unix_ms());
-            clients.verify_client_cert(
+            verifier.verify_client_cert(
                 certificate,
                 intermediates,
                 UnixTime::since_unix_epoch(now),
             )?;
         }
-        self.identity_of(state)
+        self.client_identity(state)
     }
 
-    fn identity_of(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
-        let Some(clients) = &self.client_verifier else { return Ok(None) };
+    fn client_identity(&self, state: &CommonState) -> Result<Option<Identity>, HandshakeFault> {
+        let Some(verifier) = &self.client_verifier else { return Ok(None) };
         let Some([certificate, ..]) = state.peer_certificates() else {
-            return match clients.required {
+            return match verifier.required {
                 true => Err(HandshakeFault::NoCertificate),
                 false => Ok(None),
             };
         };
-        let identity = client_verifier::identity(certificate).map_err(Error::InvalidCertificate)?;
+        let identity = client_verifier::extract_identity(certificate).map_err(Error::InvalidCertificate)?;
         Ok(Some(identity))
     }
 }
@@ -206,10 +206,10 @@ impl fmt::Debug for Terminator {
     }
 }
 
-fn versions(min_version: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
-    static BOTH: &[&SupportedProtocolVersion] = &[&version::TLS13, &version::TLS12];
+fn enabled_versions(min_version: TlsVersion) -> &'static [&'static SupportedProtocolVersion] {
+    static ALL_VERSIONS: &[&SupportedProtocolVersion] = &[&version::TLS13, &version::TLS12];
     match min_version {
-        TlsVersion::Tls12 => BOTH,
-        TlsVersion::Tls13 => &BOTH[..1],
+        TlsVersion::Tls12 => ALL_VERSIONS,
+        TlsVersion::Tls13 => &ALL_VERSIONS[..1],
     }
 }

@@ -58,7 +58,7 @@ impl TicketSecret {
     /// Creates a secret from 32 random bytes. The same inputs give the same ID on every node.
     pub fn new(epoch: u64, secret: [u8; 32]) -> TicketSecret {
         let mut id = [0; ID_LEN];
-        let filled = root(&secret)
+        let filled = extract_prk(&secret)
             .expand(&[ID_LABEL, &epoch.to_be_bytes()], IdLength)
             .map(|okm| okm.fill(&mut id));
         // 16 bytes is well within the HKDF output limit.
@@ -153,29 +153,29 @@ struct DerivedKeys {
 
 impl DerivedKeys {
     fn new(set: Arc<TicketSet>, context: &[u8]) -> DerivedKeys {
-        let key = |secret: &TicketSecret| (secret.id, derive(&secret.secret, context));
+        let key = |secret: &TicketSecret| (secret.id, derive_key(&secret.secret, context));
         let keys = set.secrets.iter().map(key).collect();
         DerivedKeys { set, keys }
     }
 
     fn key(&self, id: [u8; ID_LEN]) -> Option<&LessSafeKey> {
-        self.keys.iter().find(|(of, _)| *of == id).map(|(_, key)| key)
+        self.keys.iter().find(|(key_id, _)| *key_id == id).map(|(_, key)| key)
     }
 }
 
-fn root(secret: &[u8; 32]) -> Prk {
+fn extract_prk(secret: &[u8; 32]) -> Prk {
     Salt::new(HKDF_SHA256, b"tidegate").extract(secret)
 }
 
-fn derive(secret: &[u8; 32], context: &[u8]) -> LessSafeKey {
+fn derive_key(secret: &[u8; 32], context: &[u8]) -> LessSafeKey {
     let info = [KEY_LABEL, context];
-    let root = root(secret);
-    let key = root.expand(&info, &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
+    let prk = extract_prk(secret);
+    let key = prk.expand(&info, &AES_256_GCM_SIV).expect("HKDF gives up to 8160 bytes");
     LessSafeKey::new(UnboundKey::from(key))
 }
 
 impl Ticketer {
-    fn derived(&self) -> Arc<DerivedKeys> {
+    fn current_keys(&self) -> Arc<DerivedKeys> {
         let set = self.keys.set.load();
         let derived = self.derived.load();
         if Arc::ptr_eq(&derived.set, &set) {
@@ -197,19 +197,19 @@ impl ProducesTickets for Ticketer {
         TICKET_LIFETIME.as_secs() as u32
     }
 
-    fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        if plain.len() > MOST_TICKET - ID_LEN - NONCE_LEN - TAG_LEN {
+    fn encrypt(&self, plaintext: &[u8]) -> Option<Vec<u8>> {
+        if plaintext.len() > MOST_TICKET - ID_LEN - NONCE_LEN - TAG_LEN {
             return None;
         }
-        let derived = self.derived();
+        let derived = self.current_keys();
         let id = derived.set.sealing?;
         let key = derived.key(id)?;
         let mut nonce = [0; NONCE_LEN];
         rand::fill(&mut nonce).ok()?;
-        let mut ticket = Vec::with_capacity(ID_LEN + NONCE_LEN + plain.len() + TAG_LEN);
+        let mut ticket = Vec::with_capacity(ID_LEN + NONCE_LEN + plaintext.len() + TAG_LEN);
         ticket.extend_from_slice(&id);
         ticket.extend_from_slice(&nonce);
-        ticket.extend_from_slice(plain);
+        ticket.extend_from_slice(plaintext);
         let nonce = Nonce::assume_unique_for_key(nonce);
         let payload = &mut ticket[ID_LEN + NONCE_LEN..];
         let tag = key.seal_in_place_separate_tag(nonce, Aad::from(id), payload).ok()?;
@@ -223,13 +223,13 @@ impl ProducesTickets for Ticketer {
         }
         let (id, rest) = ticket.split_first_chunk::<ID_LEN>()?;
         let (nonce, payload) = rest.split_first_chunk::<NONCE_LEN>()?;
-        let derived = self.derived();
+        let derived = self.current_keys();
         let key = derived.key(*id)?;
-        let mut plain = payload.to_vec();
+        let mut plaintext = payload.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let length = key.open_in_place(nonce, Aad::from(id), &mut plain).ok()?.len();
-        plain.truncate(length);
-        Some(plain)
+        let length = key.open_in_place(nonce, Aad::from(id), &mut plaintext).ok()?.len();
+        plaintext.truncate(length);
+        Some(plaintext)
     }
 }
 

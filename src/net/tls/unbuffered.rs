@@ -59,28 +59,28 @@ pub(super) enum Outgoing<'a> {
     /// Application data.
     Bytes(&'a [u8]),
     /// A close_notify alert.
-    End,
+    CloseNotify,
 }
 
-/// Processes the complete records in `bytes`. Passes plaintext to `plain`, and appends output,
-/// including the alert for an error, to `unsent`. Returns the number of bytes consumed and the
-/// resulting stage.
-pub(super) fn advance<M: UnbufferedConnection>(
+/// Processes the complete records in `bytes`. Passes plaintext to `on_plaintext`, and appends
+/// output, including the alert for an error, to `unsent`. Returns the number of bytes consumed and
+/// the resulting stage.
+pub(super) fn process_records<M: UnbufferedConnection>(
     conn: &mut M,
     bytes: &mut [u8],
     unsent: &mut Vec<u8>,
-    peer_ended: &mut bool,
-    plain: &mut dyn FnMut(&[u8]),
+    received_close_notify: &mut bool,
+    on_plaintext: &mut dyn FnMut(&[u8]),
 ) -> Result<(usize, Stage), Error> {
-    let mut used = 0;
+    let mut consumed = 0;
     loop {
-        let UnbufferedStatus { mut discard, state } = conn.process(&mut bytes[used..]);
+        let UnbufferedStatus { mut discard, state } = conn.process(&mut bytes[consumed..]);
         let stage = match state {
             Ok(ConnectionState::ReadTraffic(mut records)) => {
                 while let Some(record) = records.next_record() {
                     let record = record?;
                     discard += record.discard;
-                    plain(record.payload);
+                    on_plaintext(record.payload);
                 }
                 None
             }
@@ -93,7 +93,7 @@ pub(super) fn advance<M: UnbufferedConnection>(
                 None
             }
             Ok(ConnectionState::PeerClosed) => {
-                *peer_ended = true;
+                *received_close_notify = true;
                 None
             }
             Ok(ConnectionState::WriteTraffic(_)) => Some(Stage::Open),
@@ -102,23 +102,23 @@ pub(super) fn advance<M: UnbufferedConnection>(
             // The only other state is for early data, which is disabled.
             Ok(_) => return Err(Error::General("unexpected TLS connection state".to_owned())),
             Err(error) => {
-                take_alert(conn, unsent);
+                queue_alert(conn, unsent);
                 return Err(error);
             }
         };
-        used += discard;
+        consumed += discard;
         if let Some(stage) = stage {
-            return Ok((used, stage));
+            return Ok((consumed, stage));
         }
     }
 }
 
 /// Encrypts `outgoing` into `ciphertext`, which must be large enough, and returns the ciphertext
-/// length. `partial` is the input that could not be decrypted yet. Records that must be sent first
-/// are appended to `unsent`.
+/// length. `partial_input` is the input that could not be decrypted yet. Records that must be sent
+/// first are appended to `unsent`.
 pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
     conn: &mut M,
-    partial: &mut [u8],
+    partial_input: &mut [u8],
     unsent: &mut Vec<u8>,
     outgoing: Outgoing<'_>,
     ciphertext: &mut [u8],
@@ -126,13 +126,13 @@ pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
     let invalid_data = |error: Error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut length = None;
     loop {
-        match conn.process(partial).state.map_err(invalid_data)? {
+        match conn.process(partial_input).state.map_err(invalid_data)? {
             ConnectionState::WriteTraffic(mut traffic) if length.is_none() => {
-                let done = match outgoing {
+                let result = match outgoing {
                     Outgoing::Bytes(bytes) => traffic.encrypt(bytes, ciphertext),
-                    Outgoing::End => traffic.queue_close_notify(ciphertext),
+                    Outgoing::CloseNotify => traffic.queue_close_notify(ciphertext),
                 };
-                length = Some(done.map_err(io::Error::other)?);
+                length = Some(result.map_err(io::Error::other)?);
             }
             ConnectionState::EncodeTlsData(data) => encode(data, unsent).map_err(invalid_data)?,
             ConnectionState::TransmitTlsData(data) => data.done(),
@@ -143,11 +143,11 @@ pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
 }
 
 fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(), Error> {
-    let at = unsent.len();
+    let start = unsent.len();
     // Encoding into an empty buffer returns the required size.
     if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
-        unsent.resize(at + size.required_size, 0);
-        data.encode(&mut unsent[at..])
+        unsent.resize(start + size.required_size, 0);
+        data.encode(&mut unsent[start..])
             .map_err(|error| Error::General(format!("cannot encode TLS record: {error}")))?;
     }
     Ok(())
@@ -155,7 +155,7 @@ fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(),
 
 /// Appends the alert for an error to `unsent`. It must not process further input, because rustls
 /// would resume at an offset into a buffer that no longer exists.
-fn take_alert<M: UnbufferedConnection>(conn: &mut M, unsent: &mut Vec<u8>) {
+fn queue_alert<M: UnbufferedConnection>(conn: &mut M, unsent: &mut Vec<u8>) {
     while conn.wants_write() {
         match conn.process(&mut []).state {
             Ok(ConnectionState::EncodeTlsData(data)) => {

@@ -18,8 +18,8 @@ pub(super) fn view(node: &Node) -> api_types::Backends {
         // A route's pool is named `rule/route`.
         let name = pool.plan().rule.to_string();
         let backends = pool.snapshot().backends.into_iter();
-        let shown = move |of| backend(node, (&name, is_http), of);
-        backends.map(shown).collect::<Vec<_>>()
+        let to_api = move |status| api_backend(node, (&name, is_http), status);
+        backends.map(to_api).collect::<Vec<_>>()
     };
     let pools = snapshot.rules.iter().flat_map(|rule| {
         let pools = rule.pools().chain(rule.authorities());
@@ -28,31 +28,31 @@ pub(super) fn view(node: &Node) -> api_types::Backends {
     api_types::Backends { backends: pools.flat_map(pool_backends).collect() }
 }
 
-fn backend(
+fn api_backend(
     node: &Node,
     (rule, is_http): (&str, bool),
     backend: BackendStatus,
 ) -> api_types::Backend {
     let now = time::now();
-    let mut opinions = BTreeMap::new();
+    let mut check_results = BTreeMap::new();
     for vote in &backend.votes {
         let mut name = vote.observer.to_string();
         // Nodes can share a name, so add the node ID to keep their results apart.
-        if vote.observer == node.name || opinions.contains_key(&name) {
+        if vote.observer == node.name || check_results.contains_key(&name) {
             name = format!("{name} ({})", vote.node);
         }
-        opinions.insert(name, opinion(&vote.report, now));
+        check_results.insert(name, api_check_result(&vote.report, now));
     }
-    let mut checkers: Vec<&str> = opinions.keys().map(String::as_str).collect();
-    checkers.sort_by(|one, other| natural_order(one, other));
+    let mut checkers: Vec<&str> = check_results.keys().map(String::as_str).collect();
+    checkers.sort_by(|left, right| natural_order(left, right));
     let last_check = match backend.checked_here || checkers.is_empty() {
         true => backend.last_check,
         false => format!("by {}", checkers.join(", ")),
     };
-    if let Some(own) = backend.own {
-        opinions.insert(node.name.to_string(), opinion(&own, now));
+    if let Some(local_report) = backend.own {
+        check_results.insert(node.name.to_string(), api_check_result(&local_report, now));
     }
-    let verdicts = opinions.iter().map(|(name, opinion)| (name.clone(), opinion.verdict.clone()));
+    let verdicts = check_results.iter().map(|(name, result)| (name.clone(), result.verdict.clone()));
     let votes = verdicts.collect();
     let name = backend.name.to_string();
     api_types::Backend {
@@ -70,14 +70,14 @@ fn backend(
         requests: is_http.then(|| requests::view(&backend.requests)),
         last_check,
         votes,
-        opinions,
+        opinions: check_results,
         checked_here: backend.checked_here,
-        circuit: backend.circuit.map(|of| circuit(of, now)),
+        circuit: backend.circuit.map(|status| api_circuit(status, now)),
     }
 }
 
-fn circuit(circuit: CircuitStatus, now: Instant) -> api_types::Circuit {
-    match circuit {
+fn api_circuit(api_circuit: CircuitStatus, now: Instant) -> api_types::Circuit {
+    match api_circuit {
         CircuitStatus::Closed => {
             api_types::Circuit { state: "closed".to_owned(), ..api_types::Circuit::default() }
         }
@@ -89,7 +89,7 @@ fn circuit(circuit: CircuitStatus, now: Instant) -> api_types::Circuit {
     }
 }
 
-fn opinion(report: &HealthReport, now: Instant) -> api_types::CheckResult {
+fn api_check_result(report: &HealthReport, now: Instant) -> api_types::CheckResult {
     api_types::CheckResult {
         verdict: report.verdict.label().to_owned(),
         since_s: now.saturating_duration_since(report.since).as_secs_f64(),
@@ -103,6 +103,6 @@ fn opinion(report: &HealthReport, now: Instant) -> api_types::CheckResult {
 fn state_label(state: BackendState) -> &'static str {
     match state {
         BackendState::Unchecked => BackendState::Down.label(),
-        known => known.label(),
+        other => other.label(),
     }
 }

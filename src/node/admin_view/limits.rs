@@ -17,13 +17,13 @@ pub(super) fn view(node: &Node) -> api_types::Limits {
 fn rule_limits(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
     let name = rule.plan.name.to_string();
     let connection_limits =
-        rule.limiter.iter().map(|limiter| limit(&name, "connections", limiter, rates));
+        rule.limiter.iter().map(|limiter| api_limit(&name, "connections", limiter, rates));
     let request_limits = rule.http.iter().flat_map(|http| http.limits());
-    let request_limits = request_limits.map(|of| limit(of.name(), "requests", of.limiter(), rates));
+    let request_limits = request_limits.map(|request_limit| api_limit(request_limit.name(), "requests", request_limit.limiter(), rates));
     connection_limits.chain(request_limits).collect()
 }
 
-fn limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) -> api_types::Limit {
+fn api_limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) -> api_types::Limit {
     let (plan, counts) = (limiter.plan(), limiter.counts());
     let (algorithm, rate, burst) = match plan.algorithm {
         Algorithm::TokenBucket(quota) => ("token_bucket", quota.rate, quota.burst),

@@ -8,13 +8,13 @@ use crate::cluster::MemberView;
 use crate::node::instance::Node;
 
 pub(super) fn view(node: &Node) -> api_types::Members {
-    let own = node.name.to_string();
+    let local_name = node.name.to_string();
     let Some(cluster) = &node.cluster else {
-        return api_types::Members { own, members: Vec::new() };
+        return api_types::Members { own: local_name, members: Vec::new() };
     };
     let now = time::now();
     let members = cluster.members();
-    let active = members.iter().filter(|member| member.state.active());
+    let active = members.iter().filter(|member| member.state.is_active());
     let mut nodes_by_name = HashMap::new();
     for member in active {
         *nodes_by_name.entry(&member.name).or_insert(0) += 1;
@@ -25,14 +25,14 @@ pub(super) fn view(node: &Node) -> api_types::Members {
     // A failed process may have a successor with the same node ID, whose round-trip time is not its
     // own.
     let round_trip = |member: &MemberView| {
-        round_trips.get(&member.node_id).filter(|_| !member.own && member.state.active())
+        round_trips.get(&member.node_id).filter(|_| !member.is_local && member.state.is_active())
     };
-    let api = |member: &MemberView| api_types::Member {
+    let to_api = |member: &MemberView| api_types::Member {
         name: member.name.to_string(),
         address: member.address.to_string(),
         state: member.state.label().to_owned(),
-        own: member.own,
-        config_digest: if member.own {
+        own: member.is_local,
+        config_digest: if member.is_local {
             node.plan().digest.clone()
         } else {
             member.config_digest.clone()
@@ -42,8 +42,8 @@ pub(super) fn view(node: &Node) -> api_types::Members {
         version: member.version.clone(),
         keys: member.keys.clone(),
         since_s: now.saturating_duration_since(member.since).as_secs_f64(),
-        round_trip_ms: round_trip(member).map(|took| took.as_micros() as f64 / 1000.0),
-        duplicate_name: member.state.active() && nodes_by_name[&member.name] > 1,
+        round_trip_ms: round_trip(member).map(|rtt| rtt.as_micros() as f64 / 1000.0),
+        duplicate_name: member.state.is_active() && nodes_by_name[&member.name] > 1,
     };
-    api_types::Members { own, members: members.iter().map(api).collect() }
+    api_types::Members { own: local_name, members: members.iter().map(to_api).collect() }
 }

@@ -27,13 +27,13 @@ fn rule(rule: &Rule) -> api_types::Rule {
     }
     let routes: Vec<_> = rule.http.iter().flat_map(|http| http.counts()).collect();
     let requests = rule.http.as_ref().map(|_| {
-        let mut all = RequestCounts::default();
-        routes.iter().for_each(|(_, counts)| all.add(counts));
-        requests::view(&all)
+        let mut sum = RequestCounts::default();
+        routes.iter().for_each(|(_, counts)| sum.add(counts));
+        requests::view(&sum)
     });
     // The rule's own backends and `#none` follow the configured routes and have no groups.
     let plans = rule.plan.http.iter().flat_map(|http| &http.routes);
-    let groups = plans.map(weights).chain(std::iter::repeat_with(BTreeMap::new));
+    let groups = plans.map(group_weights).chain(std::iter::repeat_with(BTreeMap::new));
     api_types::Rule {
         name: rule.plan.name.to_string(),
         listen: rule.plan.listen.iter().map(ToString::to_string).collect(),
@@ -61,10 +61,10 @@ fn rule(rule: &Rule) -> api_types::Rule {
 }
 
 /// The weights of a route's groups by pool name; empty for a single group.
-fn weights(route: &RoutePlan) -> BTreeMap<String, u32> {
+fn group_weights(route: &RoutePlan) -> BTreeMap<String, u32> {
     match route.action.groups() {
         [_] => BTreeMap::new(),
-        groups => groups.iter().map(|one| (one.pool.rule.to_string(), one.weight)).collect(),
+        groups => groups.iter().map(|group| (group.pool.rule.to_string(), group.weight)).collect(),
     }
 }
 

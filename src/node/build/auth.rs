@@ -7,7 +7,7 @@ use crate::proxy::auth_plan::AuthPlan;
 use crate::proxy::{Authenticator, HttpRule};
 use crate::upstream::{Pool, PoolPlan};
 
-use super::{RuleDeps, start};
+use super::{RuleDeps, start_pool};
 
 /// One authenticator per distinct plan, shared by all routes that use it.
 pub(super) struct Authenticators<'a> {
@@ -19,24 +19,24 @@ pub(super) struct Authenticators<'a> {
 impl<'a> Authenticators<'a> {
     /// `old` is the previous version of the rule.
     pub(super) fn new(old: Option<&'a HttpRule>, deps: &'a RuleDeps) -> Self {
-        let mut all: Vec<&Arc<Authenticator>> = Vec::new();
+        let mut distinct: Vec<&Arc<Authenticator>> = Vec::new();
         for auth in old.into_iter().flat_map(|rule| rule.routes()).flat_map(|r| &r.parts.auth) {
-            if !all.iter().any(|known| Arc::ptr_eq(known, auth)) {
-                all.push(auth);
+            if !distinct.iter().any(|existing| Arc::ptr_eq(existing, auth)) {
+                distinct.push(auth);
             }
         }
-        Authenticators { old: all, new: Vec::new(), deps }
+        Authenticators { old: distinct, new: Vec::new(), deps }
     }
 
     /// Returns the authenticator for `plan`, reusing one if possible.
-    pub(super) fn of(&mut self, plan: Option<&Arc<AuthPlan>>) -> Option<Arc<Authenticator>> {
+    pub(super) fn get_or_create(&mut self, plan: Option<&Arc<AuthPlan>>) -> Option<Arc<Authenticator>> {
         let plan = plan?;
-        let known = self.new.iter().find(|auth| auth.plan() == plan);
-        if let Some(auth) = known {
+        let existing = self.new.iter().find(|auth| auth.plan() == plan);
+        if let Some(auth) = existing {
             return Some(Arc::clone(auth));
         }
-        let kept = self.old.iter().find(|auth| auth.plan() == plan).map(|auth| Arc::clone(auth));
-        let auth = kept.unwrap_or_else(|| {
+        let reused = self.old.iter().find(|auth| auth.plan() == plan).map(|auth| Arc::clone(auth));
+        let auth = reused.unwrap_or_else(|| {
             let (plan, old) = (Arc::clone(plan), self.new.iter().chain(self.old.iter().copied()));
             Authenticator::new(plan, &self.deps.passwords, old, |pool| self.pool(pool))
         });
@@ -46,8 +46,8 @@ impl<'a> Authenticators<'a> {
 
     /// Authenticators that use the same auth service share its pool.
     fn pool(&self, plan: &PoolPlan) -> Arc<Pool> {
-        let all = self.new.iter().chain(self.old.iter().copied());
-        let known = all.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
-        known.map_or_else(|| start(plan, None, self.deps), Arc::clone)
+        let authenticators = self.new.iter().chain(self.old.iter().copied());
+        let existing = authenticators.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
+        existing.map_or_else(|| start_pool(plan, None, self.deps), Arc::clone)
     }
 }

@@ -5,78 +5,78 @@ use std::sync::Arc;
 
 use crate::net::prefetch;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
-use crate::proxy::{HttpFault, HttpRule, Route, RouteParts, Rule, RulePlan};
+use crate::proxy::{HttpPlanError, HttpRule, Route, RouteParts, Rule, RulePlan};
 use crate::traffic::request_limits::{PreviousLimits, RequestLimit, RequestLimitPlan, load_limits};
 use crate::traffic::{ClientPacers, ConnectionCaps, Rates};
 use crate::upstream::{Pool, PoolPlan};
 
 use super::auth::Authenticators;
-use super::{RuleDeps, clock_origin, ipv6_prefix, start};
+use super::{RuleDeps, clock_origin, ipv6_prefix, start_pool};
 
 /// Validates `plan`. Call this before any pool starts its health checks.
-pub(super) fn check(plan: &HttpPlan) -> Result<(), HttpFault> {
+pub(super) fn validate(plan: &HttpPlan) -> Result<(), HttpPlanError> {
     HttpRule::new(plan, None, vec![RouteParts::default(); plan.routes.len()]).map(|_| ())
 }
 
 /// Builds the routes of `plan`. `pool` contains the rule's own backends. Cannot fail after
-/// [`check`] has passed.
+/// [`validate`] has passed.
 pub(super) fn build(
     plan: &RulePlan,
     http: &HttpPlan,
     pool: &Arc<Pool>,
     old: Option<&Rule>,
     deps: &RuleDeps,
-) -> Result<HttpRule, HttpFault> {
-    let before = Before::new(old);
-    let limits = |plans: &[RequestLimitPlan]| before.limits(plans, deps);
-    let mut auth = Authenticators::new(before.rule, deps);
-    let of_rule = limits(&http.rate_limits);
+) -> Result<HttpRule, HttpPlanError> {
+    let previous = PreviousRule::new(old);
+    let limits = |plans: &[RequestLimitPlan]| previous.limits(plans, deps);
+    let mut auth = Authenticators::new(previous.rule, deps);
+    let rule_limits = limits(&http.rate_limits);
     let routes = http.routes.iter().map(|route| RouteParts {
         pools: match &route.action {
             RouteAction::Forward(groups) => {
-                groups.iter().map(|group| before.pool(&group.pool, deps)).collect()
+                groups.iter().map(|group| previous.pool(&group.pool, deps)).collect()
             }
             _ => Vec::new(),
         },
-        limits: of_rule.iter().cloned().chain(limits(&route.rate_limits)).collect(),
-        caps: before.caps(route, ipv6_prefix(plan), deps),
-        client_pacers: before.client_pacers(route, ipv6_prefix(plan), deps),
-        auth: auth.of(route.options.auth.as_ref()),
-        stats: before.stats(&route.name),
+        limits: rule_limits.iter().cloned().chain(limits(&route.rate_limits)).collect(),
+        caps: previous.caps(route, ipv6_prefix(plan), deps),
+        client_pacers: previous.client_pacers(route, ipv6_prefix(plan), deps),
+        auth: auth.get_or_create(route.options.auth.as_ref()),
+        stats: previous.stats(&route.name),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
     let routes = routes.collect();
-    let own = (!plan.pool.backends.is_empty()).then(|| RouteParts {
+    let default_route = (!plan.pool.backends.is_empty()).then(|| RouteParts {
         pools: vec![Arc::clone(pool)],
-        limits: of_rule,
+        limits: rule_limits,
         caps: None,
         client_pacers: None,
-        auth: auth.of(http.options.auth.as_ref()),
-        stats: before.stats(""),
+        auth: auth.get_or_create(http.options.auth.as_ref()),
+        stats: previous.stats(""),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
-    let mut rule = HttpRule::new(http, own, routes)?;
-    if let Some(old) = before.rule {
+    let mut rule = HttpRule::new(http, default_route, routes)?;
+    if let Some(old) = previous.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
     }
     Ok(rule)
 }
 
 /// The reusable parts of the previous version of a rule.
-struct Before<'a> {
+struct PreviousRule<'a> {
     pools: HashMap<&'a str, &'a Arc<Pool>>,
     limits: PreviousLimits<'a>,
     rule: Option<&'a HttpRule>,
     plan: Option<&'a RulePlan>,
 }
 
-impl<'a> Before<'a> {
+impl<'a> PreviousRule<'a> {
     fn new(old: Option<&'a Rule>) -> Self {
         let rule = old.and_then(|old| old.http.as_deref());
         let routes = || rule.into_iter().flat_map(|rule| rule.routes());
         let pools = routes().flat_map(|route| &route.parts.pools);
         let limits = rule.into_iter().flat_map(|rule| rule.limits());
-        Before {
+        PreviousRule {
             pools: pools.map(|pool| (&*pool.plan().rule.0, pool)).collect(),
             limits: limits.collect(),
             rule,
@@ -87,7 +87,7 @@ impl<'a> Before<'a> {
     fn pool(&self, plan: &PoolPlan, deps: &RuleDeps) -> Arc<Pool> {
         match self.pools.get(&*plan.rule.0) {
             Some(old) if old.plan() == plan => Arc::clone(old),
-            old => start(plan, old.map(|old| &***old), deps),
+            old => start_pool(plan, old.map(|old| &***old), deps),
         }
     }
 
@@ -99,7 +99,7 @@ impl<'a> Before<'a> {
 
     fn caps(&self, plan: &RoutePlan, prefix: u8, deps: &RuleDeps) -> Option<Arc<ConnectionCaps>> {
         let old = self.route(&plan.name).and_then(|route| route.parts.caps.as_deref());
-        super::caps(plan.caps, plan.queue, prefix, old, deps)
+        super::build_caps(plan.caps, plan.queue, prefix, old, deps)
     }
 
     /// Reuses the route's pacers, with their debt, if the rates and the client grouping are
@@ -116,14 +116,14 @@ impl<'a> Before<'a> {
         let old = self.plan.filter(|old| ipv6_prefix(old) == prefix);
         let mut routes =
             old.and_then(|old| old.http.as_ref()).into_iter().flat_map(|http| &http.routes);
-        let same = |old: &&RoutePlan| {
+        let is_unchanged = |old: &&RoutePlan| {
             old.name == next.name
                 && old.bandwidth.client == next.bandwidth.client
                 && old.bandwidth.shared == next.bandwidth.shared
         };
-        match routes.find(same) {
+        match routes.find(is_unchanged) {
             Some(_) => self.route(&next.name)?.parts.client_pacers.clone(),
-            None => super::client_pacers(next.bandwidth, prefix, deps),
+            None => super::build_client_pacers(next.bandwidth, prefix, deps),
         }
     }
 

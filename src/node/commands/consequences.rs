@@ -2,11 +2,11 @@
 //! restart would lose.
 
 use super::Node;
-use super::scope::{NamedPool, list};
+use super::scope::{NamedPool, join_truncated};
 use crate::admin::commands::CommandError;
 use crate::base::Endpoint;
 use crate::cluster::Cluster;
-use crate::node::shared_clients::SharedClients;
+use crate::node::pool_group::PoolGroup;
 use crate::upstream::{BackendStatus, Pool};
 
 impl Node {
@@ -14,33 +14,33 @@ impl Node {
     /// overrides across a restart.
     pub(super) fn persistence_warning(&self) -> Option<String> {
         let state_dir = || self.boot_plan.cluster.as_ref()?.state_dir.as_ref();
-        let alone = match &self.cluster {
+        let has_no_peers = match &self.cluster {
             Some(cluster) => {
-                !cluster.members().iter().any(|member| !member.own && member.state.active())
+                !cluster.members().iter().any(|member| !member.is_local && member.state.is_active())
             }
             None => true,
         };
-        let error = self.cluster.as_ref().and_then(Cluster::state_fault);
-        loss_warning(alone, state_dir().is_some(), error.as_deref())
+        let error = self.cluster.as_ref().and_then(Cluster::state_write_error);
+        loss_warning(has_no_peers, state_dir().is_some(), error.as_deref())
     }
 
     /// Returns a warning to append to the response if taking `backend` out of `pools` leaves
     /// clients without a backend.
     ///
     /// # Errors
-    /// It would, and `keep_last` is set.
-    pub(super) fn check_last(
+    /// Clients would be left without a backend, and `keep_last` is set.
+    pub(super) fn check_last_backend(
         &self,
         pools: &[NamedPool<'_>],
         backend: &Endpoint,
         keep_last: bool,
     ) -> Result<String, CommandError> {
-        let last_of = self.last_usable_of(pools, backend);
-        match last_of.is_empty() {
+        let affected = self.pools_left_unserved(pools, backend);
+        match affected.is_empty() {
             true => Ok(String::new()),
-            false if keep_last => Err(CommandError::LastUsable(last_of)),
+            false if keep_last => Err(CommandError::LastUsableBackend(affected)),
             false => {
-                let pools = list(last_of.into_iter());
+                let pools = join_truncated(affected.into_iter());
                 Ok(format!(
                     "; no other backend is available, so clients of {pools} will be rejected"
                 ))
@@ -49,33 +49,33 @@ impl Node {
     }
 
     /// The rules and routes that would have no usable backend if `backend` left `pools`.
-    fn last_usable_of(&self, pools: &[NamedPool<'_>], backend: &Endpoint) -> Vec<String> {
+    fn pools_left_unserved(&self, pools: &[NamedPool<'_>], backend: &Endpoint) -> Vec<String> {
         let snapshot = self.snapshot.current();
-        let scope = |pool: &Pool| pools.iter().any(|p| p.plan.rule == pool.plan().rule);
-        let stays = |pool: &Pool, known: &BackendStatus| {
-            !scope(pool) || known.name != *backend && !is_at(known, backend)
+        let in_scope = |pool: &Pool| pools.iter().any(|p| p.plan.rule == pool.plan().rule);
+        let remains = |pool: &Pool, status: &BackendStatus| {
+            !in_scope(pool) || status.name != *backend && !has_address(status, backend)
         };
-        let all = snapshot.rules.iter().flat_map(|rule| SharedClients::of(rule));
-        let last = all.filter(|all| all.are_served(|_, _| true) && !all.are_served(stays));
-        last.map(|clients| clients.name.to_string()).collect()
+        let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
+        let unserved = groups.filter(|group| group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains));
+        unserved.map(|group| group.name.to_string()).collect()
     }
 }
 
-fn is_at(known: &BackendStatus, address: &Endpoint) -> bool {
-    known.address.is_some_and(|at| Endpoint::from(at.0) == *address)
+fn has_address(status: &BackendStatus, address: &Endpoint) -> bool {
+    status.address.is_some_and(|resolved| Endpoint::from(resolved.0) == *address)
 }
 
 /// Builds the warning about lost overrides. `error` is why the last state write failed.
-fn loss_warning(alone: bool, state_dir: bool, error: Option<&str>) -> Option<String> {
-    let why = match (state_dir, error) {
-        _ if !alone => return None,
+fn loss_warning(has_no_peers: bool, has_state_dir: bool, error: Option<&str>) -> Option<String> {
+    let reason = match (has_state_dir, error) {
+        _ if !has_no_peers => return None,
         (true, None) => return None,
         (true, Some(error)) => {
             format!("it has no peers and cannot write to its `cluster.state_dir`: {error}")
         }
         (false, _) => "it has neither peers nor a `cluster.state_dir`".to_owned(),
     };
-    Some(format!("; this override will be lost if the node restarts: {why}"))
+    Some(format!("; this override will be lost if the node restarts: {reason}"))
 }
 
 #[cfg(test)]
@@ -87,9 +87,9 @@ mod tests {
         assert_eq!(loss_warning(false, false, None), None);
         assert_eq!(loss_warning(false, true, Some("no space")), None);
         assert_eq!(loss_warning(true, true, None), None);
-        let full = loss_warning(true, true, Some("no space")).unwrap();
-        assert!(full.ends_with("cannot write to its `cluster.state_dir`: no space"), "{full}");
-        let none = loss_warning(true, false, None).unwrap();
-        assert!(none.ends_with("neither peers nor a `cluster.state_dir`"), "{none}");
+        let write_failed = loss_warning(true, true, Some("no space")).unwrap();
+        assert!(write_failed.ends_with("cannot write to its `cluster.state_dir`: no space"), "{write_failed}");
+        let no_state_dir = loss_warning(true, false, None).unwrap();
+        assert!(no_state_dir.ends_with("neither peers nor a `cluster.state_dir`"), "{no_state_dir}");
     }
 }

@@ -1,6 +1,6 @@
 //! `tidegate forget`: makes the cluster stop expecting a node that is gone.
 
-use super::LOG;
+use super::LOG_TARGET;
 use crate::admin::commands::CommandError;
 use crate::base::events::EventKind;
 use crate::cluster::MemberView;
@@ -20,14 +20,14 @@ impl Node {
         };
         let members = cluster.members();
         let mut messages = Vec::new();
-        for MemberView { name, address, node_id, .. } in select(&members, node)? {
+        for MemberView { name, address, node_id, .. } in select_departed(&members, node)? {
             if !cluster.forget(*node_id).await {
                 let error = format!("{name} is still a member; check `tidegate members` and retry");
                 return Err(CommandError::Conflict(error));
             }
             let message =
                 format!("{name} ({address}) is forgotten; the cluster no longer expects it");
-            tracing::info!(target: LOG, "command accepted: {message}");
+            tracing::info!(target: LOG_TARGET, "command accepted: {message}");
             self.rule_deps.events.tell(event, name, &message);
             messages.push(message);
         }
@@ -36,16 +36,16 @@ impl Node {
 }
 
 /// Returns the members that `node` refers to and that are gone. Several can share a name.
-fn select<'a>(members: &'a [MemberView], node: &str) -> Result<Vec<&'a MemberView>, CommandError> {
+fn select_departed<'a>(members: &'a [MemberView], node: &str) -> Result<Vec<&'a MemberView>, CommandError> {
     let matches = |member: &&MemberView| {
         [member.name.to_string(), member.address.to_string(), member.node_id.to_string()]
             .iter()
             .any(|text| text == node)
     };
-    let (live, gone): (Vec<_>, Vec<_>) =
-        members.iter().filter(matches).partition(|member| member.own || member.state.active());
+    let (live, departed): (Vec<_>, Vec<_>) =
+        members.iter().filter(matches).partition(|member| member.is_local || member.state.is_active());
     match live.first() {
-        _ if !gone.is_empty() => Ok(gone),
+        _ if !departed.is_empty() => Ok(departed),
         Some(member) => Err(CommandError::Conflict(format!(
             "cannot forget {}: it is {}; stop it with `tidegate leave`, or wait until it has failed",
             member.name,

@@ -13,7 +13,7 @@ use crate::admin::commands::{BackendSelector, CommandError};
 use crate::base::{Endpoint, RuleName};
 use crate::cluster::overrides::BackendRef;
 use crate::config::Plan;
-use crate::node::overlay;
+use crate::node::backend_overrides;
 use crate::proxy::RulePlan;
 use crate::proxy::http_plan::RoutePlan;
 use crate::upstream::{BackendPlan, PoolPlan};
@@ -35,23 +35,23 @@ pub(super) struct NamedPool<'a> {
 /// The rule and route that a command selects.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
-    file: &'a Plan,
+    file_plan: &'a Plan,
     rule: Option<&'a str>,
     route: Option<&'a str>,
 }
 
 impl<'a> NamedPool<'a> {
-    pub(super) fn configured(&self, backend: &Endpoint) -> Option<&'a BackendPlan> {
-        overlay::configured(self.plan, backend)
+    pub(super) fn configured_backend(&self, backend: &Endpoint) -> Option<&'a BackendPlan> {
+        backend_overrides::find_backend(self.plan, backend)
     }
 
     /// The key that identifies the backend in overrides.
-    pub(super) fn target(&self, backend: &Endpoint) -> BackendRef {
+    pub(super) fn backend_ref(&self, backend: &Endpoint) -> BackendRef {
         BackendRef { rule: self.plan.rule.clone(), backend: backend.clone() }
     }
 
     /// The command-line options that select this pool.
-    pub(super) fn options(&self) -> String {
+    pub(super) fn cli_options(&self) -> String {
         match self.route_option() {
             Some(route) => format!("--rule {} --route {route}", self.rule.name),
             None => format!("--rule {}", self.rule.name),
@@ -73,13 +73,13 @@ impl<'a> NamedPool<'a> {
 }
 
 impl<'a> Scope<'a> {
-    pub(super) fn by(selector: &'a BackendSelector, file: &'a Plan) -> Self {
+    pub(super) fn from_selector(selector: &'a BackendSelector, file_plan: &'a Plan) -> Self {
         let (rule, route) = (selector.rule.as_deref(), selector.route.as_deref());
-        let known = |name: &str| file.rules.iter().any(|rule| *rule.name.0 == *name);
-        let full = rule.filter(|rule| route.is_none() && !known(rule));
-        match full.and_then(|full| full.rsplit_once('/')) {
-            Some((rule, route)) => Scope { file, rule: Some(rule), route: Some(route) },
-            None => Scope { file, rule, route },
+        let is_rule_name = |name: &str| file_plan.rules.iter().any(|rule| *rule.name.0 == *name);
+        let combined_name = rule.filter(|rule| route.is_none() && !is_rule_name(rule));
+        match combined_name.and_then(|combined_name| combined_name.rsplit_once('/')) {
+            Some((rule, route)) => Scope { file_plan, rule: Some(rule), route: Some(route) },
+            None => Scope { file_plan, rule, route },
         }
     }
 
@@ -88,17 +88,17 @@ impl<'a> Scope<'a> {
     /// # Errors
     /// There is no such rule or route.
     pub(super) fn pools(&self) -> Result<Vec<NamedPool<'a>>, CommandError> {
-        let of_rules: Vec<_> =
-            all(self.file).filter(|pool| self.has_rule(&pool.rule.name.0)).collect();
-        if let (Some(name), true) = (self.rule, of_rules.is_empty()) {
-            let known = list(self.file.rules.iter().map(|rule| rule.name.to_string()));
-            let problem = format!("unknown rule `{name}`; available: {known}");
+        let rule_pools: Vec<_> =
+            all_pools(self.file_plan).filter(|pool| self.matches_rule(&pool.rule.name.0)).collect();
+        if let (Some(name), true) = (self.rule, rule_pools.is_empty()) {
+            let available = join_truncated(self.file_plan.rules.iter().map(|rule| rule.name.to_string()));
+            let problem = format!("unknown rule `{name}`; available: {available}");
             return Err(CommandError::NotFound(problem));
         }
-        let in_scope = |pool: &&NamedPool<'_>| self.has_route(pool.route_name(), pool.group);
-        let scope: Vec<_> = of_rules.iter().filter(in_scope).copied().collect();
+        let in_scope = |pool: &&NamedPool<'_>| self.matches_route(pool.route_name(), pool.group);
+        let scope: Vec<_> = rule_pools.iter().filter(in_scope).copied().collect();
         match self.route {
-            Some(name) if scope.is_empty() => Err(self.unknown_route(name, &of_rules)),
+            Some(name) if scope.is_empty() => Err(self.unknown_route_error(name, &rule_pools)),
             _ => Ok(scope),
         }
     }
@@ -112,69 +112,69 @@ impl<'a> Scope<'a> {
         let mut rules: Vec<_> = pools.iter().map(|pool| pool.rule.name.to_string()).collect();
         rules.dedup();
         if rules.len() > 1 {
-            let rules = list(rules.into_iter());
+            let rules = join_truncated(rules.into_iter());
             let problem = format!("select a rule with `--rule`; available: {rules}");
             return Err(CommandError::Invalid(problem));
         }
         match &pools[..] {
-            [pool] if self.route.is_none() && serves_by_routes_alone(pool.rule) => {
-                let of_rule = all(self.file).filter(|other| other.rule.name == pool.rule.name);
+            [pool] if self.route.is_none() && has_only_route_backends(pool.rule) => {
+                let rule_pools = all_pools(self.file_plan).filter(|other| other.rule.name == pool.rule.name);
                 Err(CommandError::Invalid(format!(
                     "{} has backends only in its routes; select one with `--route`: {}",
                     pool.rule.name,
-                    routes(of_rule)
+                    list_routes(rule_pools)
                 )))
             }
             [pool] => Ok(*pool),
             groups => Err(CommandError::Invalid(format!(
                 "the route has several groups; select one with `--route`: {}",
-                routes(groups.iter().copied())
+                list_routes(groups.iter().copied())
             ))),
         }
     }
 
     /// Whether the pool called `name` is in this scope, even if it is no longer configured.
     pub(super) fn includes(&self, name: &RuleName) -> bool {
-        if let Some(pool) = all(self.file).find(|pool| pool.plan.rule == *name) {
-            return self.has_rule(&pool.rule.name.0)
-                && self.has_route(pool.route_name(), pool.group);
+        if let Some(pool) = all_pools(self.file_plan).find(|pool| pool.plan.rule == *name) {
+            return self.matches_rule(&pool.rule.name.0)
+                && self.matches_route(pool.route_name(), pool.group);
         }
         let (rule, route) = name.0.rsplit_once('/').unwrap_or((&*name.0, ""));
         let (route, group) = route.split_once('#').unwrap_or((route, "1"));
-        self.has_rule(rule) && self.has_route(route, group.parse().unwrap_or(1))
+        self.matches_rule(rule) && self.matches_route(route, group.parse().unwrap_or(1))
     }
 
-    fn has_rule(&self, name: &str) -> bool {
+    fn matches_rule(&self, name: &str) -> bool {
         self.rule.is_none_or(|scope| scope == name)
     }
 
-    fn has_route(&self, name: &str, group: usize) -> bool {
+    fn matches_route(&self, name: &str, group: usize) -> bool {
         self.route.is_none_or(|scope| match scope.split_once('#') {
             Some((scope, number)) => scope == name && number.parse() == Ok(group),
             None => scope == name,
         })
     }
 
-    fn unknown_route(&self, name: &str, of_rules: &[NamedPool<'_>]) -> CommandError {
-        let rules = self.file.rules.iter().filter(|rule| self.has_rule(&rule.name.0));
-        let mut known = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.routes);
-        let what = match known.any(|route| route.name == name) {
+    fn unknown_route_error(&self, name: &str, rule_pools: &[NamedPool<'_>]) -> CommandError {
+        let rules = self.file_plan.rules.iter().filter(|rule| self.matches_rule(&rule.name.0));
+        let mut configured_routes = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.routes);
+        let problem = match configured_routes.any(|route| route.name == name) {
             true => format!("the route `{name}` has no backends"),
             false => format!("unknown route `{name}`"),
         };
-        CommandError::NotFound(match &*routes(of_rules.iter().copied()) {
-            "" => format!("{what}; no route has backends"),
-            known => format!("{what}; available: {known}"),
+        CommandError::NotFound(match &*list_routes(rule_pools.iter().copied()) {
+            "" => format!("{problem}; no route has backends"),
+            available => format!("{problem}; available: {available}"),
         })
     }
 }
 
-/// All pools of `file`, each rule's own first.
-fn all(file: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
-    file.rules.iter().flat_map(|rule| {
-        let own = NamedPool { rule, route: None, group: 1, plan: &rule.pool };
+/// All pools of `file_plan`. Each rule's own pool precedes the pools of its routes.
+fn all_pools(file_plan: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
+    file_plan.rules.iter().flat_map(|rule| {
+        let rule_pool = NamedPool { rule, route: None, group: 1, plan: &rule.pool };
         let routes = rule.http.iter().flat_map(|http| &http.routes);
-        let of_routes = routes.flat_map(move |route| {
+        let route_pools = routes.flat_map(move |route| {
             let groups = route.action.groups().iter().zip(1..);
             groups.map(move |(group, number)| NamedPool {
                 rule,
@@ -183,26 +183,26 @@ fn all(file: &Plan) -> impl Iterator<Item = NamedPool<'_>> {
                 plan: &group.pool,
             })
         });
-        std::iter::once(own).chain(of_routes)
+        std::iter::once(rule_pool).chain(route_pools)
     })
 }
 
 /// Whether the rule has no backends of its own, so that unrouted requests get a 404.
-fn serves_by_routes_alone(rule: &RulePlan) -> bool {
+fn has_only_route_backends(rule: &RulePlan) -> bool {
     rule.http.is_some() && rule.pool.backends.is_empty()
 }
 
 /// Lists the routes among `pools` as values for `--route`.
-fn routes<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
-    list(pools.filter_map(|pool| Some(format!("{} ({})", pool.route_option()?, pool.rule.name))))
+fn list_routes<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
+    join_truncated(pools.filter_map(|pool| Some(format!("{} ({})", pool.route_option()?, pool.rule.name))))
 }
 
 /// Joins `names` with commas, and truncates a long list.
-pub(super) fn list(names: impl Iterator<Item = String>) -> String {
+pub(super) fn join_truncated(names: impl Iterator<Item = String>) -> String {
     let names: Vec<_> = names.collect();
-    let (shown, more) = names.split_at(names.len().min(MAX_LISTED));
-    let shown = shown.join(", ");
-    if more.is_empty() { shown } else { format!("{shown} and {} more", more.len()) }
+    let (listed, omitted) = names.split_at(names.len().min(MAX_LISTED));
+    let listed = listed.join(", ");
+    if omitted.is_empty() { listed } else { format!("{listed} and {} more", omitted.len()) }
 }
 
 #[cfg(test)]
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
     use crate::config;
 
-    const FILE: &str = r#"
+    const CONFIG: &str = r#"
 rules:
   - name: web
     listen: "127.0.0.1:1"
@@ -238,11 +238,11 @@ rules:
 
     #[test]
     fn rule_and_route_select_the_expected_pools() {
-        let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
-        let all = ["web", "web/a", "web/b", "web/b#2", "site", "site/a", "web/x"];
+        let file = config::parse(CONFIG, "lb.yaml", Path::new("")).unwrap().plan;
+        let all_names = ["web", "web/a", "web/b", "web/b#2", "site", "site/a", "web/x"];
         for (rule, route, expected) in [
-            (None, None, &all[..]),
-            (Some("web"), None, &all[..4]),
+            (None, None, &all_names[..]),
+            (Some("web"), None, &all_names[..4]),
             (Some("web"), Some("a"), &["web/a"][..]),
             (None, Some("a"), &["web/a", "site/a"][..]),
             (Some("web"), Some("b"), &["web/b", "web/b#2"][..]),
@@ -254,22 +254,22 @@ rules:
             (Some("web/x"), None, &["web/x"][..]),
         ] {
             let selector = selector(rule, route);
-            let scope = Scope::by(&selector, &file);
+            let scope = Scope::from_selector(&selector, &file);
             let pools = scope.pools().unwrap();
             let names: Vec<_> = pools.iter().map(|pool| &*pool.plan.rule.0).collect();
             assert_eq!(names, expected, "{rule:?} {route:?}");
-            let included = all.iter().filter(|name| scope.includes(&RuleName::from(**name)));
+            let included = all_names.iter().filter(|name| scope.includes(&RuleName::from(**name)));
             assert_eq!(included.copied().collect::<Vec<_>>(), expected, "{rule:?} {route:?}");
         }
         // A route that is no longer configured.
-        let (gone, other) = (selector(Some("web"), Some("old")), selector(Some("web"), Some("a")));
-        assert!(Scope::by(&gone, &file).includes(&"web/old#2".into()));
-        assert!(!Scope::by(&other, &file).includes(&"web/old".into()));
+        let (removed, other) = (selector(Some("web"), Some("old")), selector(Some("web"), Some("a")));
+        assert!(Scope::from_selector(&removed, &file).includes(&"web/old#2".into()));
+        assert!(!Scope::from_selector(&other, &file).includes(&"web/old".into()));
     }
 
     #[test]
     fn unknown_rule_or_route_error_lists_the_alternatives() {
-        let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
+        let file = config::parse(CONFIG, "lb.yaml", Path::new("")).unwrap().plan;
         for (rule, route, expected) in [
             (Some("wbe"), None, "unknown rule `wbe`; available: web, site, web/x"),
             (Some("wbe/a"), None, "unknown rule `wbe`; available: web, site, web/x"),
@@ -279,23 +279,23 @@ rules:
             (Some("web/x"), Some("a"), "unknown route `a`; no route has backends"),
         ] {
             let selector = selector(rule, route);
-            let refused = Scope::by(&selector, &file).pools().err().unwrap();
-            assert!(refused.text().starts_with(expected), "{refused:?}");
+            let error = Scope::from_selector(&selector, &file).pools().err().unwrap();
+            assert!(error.message().starts_with(expected), "{error:?}");
         }
     }
 
     #[test]
     fn adding_a_backend_requires_exactly_one_pool() {
-        let file = config::parse(FILE, "lb.yaml", Path::new("")).unwrap().plan;
-        let place = |rule, route| {
+        let file = config::parse(CONFIG, "lb.yaml", Path::new("")).unwrap().plan;
+        let add_target = |rule, route| {
             let selector = selector(rule, route);
-            let pool = Scope::by(&selector, &file).pool_to_add_to();
-            pool.map(|pool| pool.options()).map_err(|refused| refused.text().into_owned())
+            let pool = Scope::from_selector(&selector, &file).pool_to_add_to();
+            pool.map(|pool| pool.cli_options()).map_err(|error| error.message().into_owned())
         };
-        assert_eq!(place(Some("web"), None).unwrap(), "--rule web");
-        assert_eq!(place(Some("web"), Some("a")).unwrap(), "--rule web --route a");
-        assert_eq!(place(None, Some("b#2")).unwrap(), "--rule web --route b#2");
-        assert_eq!(place(Some("site"), Some("")).unwrap(), "--rule site");
+        assert_eq!(add_target(Some("web"), None).unwrap(), "--rule web");
+        assert_eq!(add_target(Some("web"), Some("a")).unwrap(), "--rule web --route a");
+        assert_eq!(add_target(None, Some("b#2")).unwrap(), "--rule web --route b#2");
+        assert_eq!(add_target(Some("site"), Some("")).unwrap(), "--rule site");
         for (rule, route, expected) in [
             (None, None, "select a rule with `--rule`; available: web, site, web/x"),
             (None, Some("a"), "select a rule with `--rule`; available: web, site"),
@@ -306,8 +306,8 @@ rules:
             ),
             (Some("site"), None, "only in its routes; select one with `--route`: a (site)"),
         ] {
-            let refused = place(rule, route).unwrap_err();
-            assert!(refused.ends_with(expected), "{refused}");
+            let error = add_target(rule, route).unwrap_err();
+            assert!(error.ends_with(expected), "{error}");
         }
     }
 }

@@ -12,48 +12,48 @@ use std::collections::BTreeSet;
 use crate::base::Endpoint;
 use crate::cluster::overrides::{BackendRef, OverrideKey, OverrideValue};
 use crate::config::Plan;
-use crate::node::overlay::{self, OverrideEntry};
+use crate::node::backend_overrides::{self, OverrideEntry};
 use crate::node::resolved_names::ResolvedNames;
 
 /// The result of undraining a backend.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Undrained {
+pub(super) struct UndrainPlan {
     pub(super) overrides: Vec<(OverrideKey, OverrideValue)>,
     /// The rules and routes that use the backend again.
     pub(super) pools: BTreeSet<String>,
     /// The other addresses of its hostname, which stay drained.
-    pub(super) rest: BTreeSet<String>,
+    pub(super) still_drained: BTreeSet<String>,
 }
 
 /// Lifts the drains in `entries` that cover `backend`.
-pub(super) fn undrained(
+pub(super) fn plan_undrain(
     backend: &Endpoint,
     entries: Vec<OverrideEntry>,
-    file: &Plan,
+    file_plan: &Plan,
     names: &ResolvedNames,
-) -> Undrained {
-    let mut done = Undrained::default();
-    for OverrideEntry { target, value, idle, .. } in entries {
-        let OverrideValue::Drain { cut, .. } = value else { continue };
+) -> UndrainPlan {
+    let mut result = UndrainPlan::default();
+    for OverrideEntry { target, value, inactive_reason: idle, .. } in entries {
+        let OverrideValue::Drain { close_connections: cut, .. } = value else { continue };
         let (rule, drained) = (&target.rule, &target.backend);
-        let by_its_name = names.name_of(rule, backend) == Some(drained);
-        if drained != backend && !by_its_name && !names.has(backend, drained) {
+        let drained_by_hostname = names.hostname_of(rule, backend) == Some(drained);
+        if drained != backend && !drained_by_hostname && !names.resolves_to(backend, drained) {
             continue;
         }
-        if by_its_name && idle.is_none() {
+        if drained_by_hostname && idle.is_none() {
             for other in names.addresses(rule, drained).filter(|other| *other != backend) {
-                let pool = overlay::pool_named(file, rule);
-                let known = pool.and_then(|pool| overlay::configured(pool, other));
-                let value = OverrideValue::Drain { fingerprint: overlay::fingerprint(known), cut };
-                let alone = BackendRef { rule: rule.clone(), backend: other.clone() };
-                done.overrides.push((OverrideKey::Drain(alone), value));
-                done.rest.insert(other.to_string());
+                let pool = backend_overrides::find_pool(file_plan, rule);
+                let configured = pool.and_then(|pool| backend_overrides::find_backend(pool, other));
+                let value = OverrideValue::Drain { fingerprint: backend_overrides::fingerprint(configured), close_connections: cut };
+                let single_address = BackendRef { rule: rule.clone(), backend: other.clone() };
+                result.overrides.push((OverrideKey::Drain(single_address), value));
+                result.still_drained.insert(other.to_string());
             }
         }
-        done.pools.insert(rule.to_string());
-        done.overrides.push((OverrideKey::Drain(target), OverrideValue::Lifted));
+        result.pools.insert(rule.to_string());
+        result.overrides.push((OverrideKey::Drain(target), OverrideValue::Lifted));
     }
-    done
+    result
 }
 
 #[cfg(test)]
@@ -68,12 +68,12 @@ mod tests {
     }
 
     /// Undrains `backend` while `drained` are drained in `web`. `db:1` has three addresses, one of
-    /// which another rule uses as `app:1`.
-    fn after(drained: &[&str], backend: &str) -> (Vec<String>, String) {
+    /// which another rule uses as `app:1`. Returns the overrides and the still-drained addresses.
+    fn run_undrain(drained: &[&str], backend: &str) -> (Vec<String>, String) {
         let text =
             "rules: [{ name: web, listen: \"127.0.0.1:1\", backends: [\"db:1\", \"10.0.0.9:1\"] }]";
-        let file = config::parse(text, "lb.yaml", Path::new("")).unwrap().plan;
-        let names = ResolvedNames::of(&[
+        let file_plan = config::parse(text, "lb.yaml", Path::new("")).unwrap().plan;
+        let names = ResolvedNames::from_triples(&[
             ("web", "db:1", "10.0.0.1:1"),
             ("web", "db:1", "10.0.0.2:1"),
             ("web", "db:1", "10.0.0.3:1"),
@@ -81,40 +81,40 @@ mod tests {
         ]);
         let drain = |drained: &&str| {
             let target = BackendRef { rule: "web".into(), backend: endpoint(drained) };
-            let known = overlay::configured(&file.rules[0].pool, &target.backend);
+            let configured = backend_overrides::find_backend(&file_plan.rules[0].pool, &target.backend);
             let value =
-                OverrideValue::Drain { fingerprint: overlay::fingerprint(known), cut: true };
-            OverrideEntry { target, value, by: String::new(), since_ms: 0, idle: None }
+                OverrideValue::Drain { fingerprint: backend_overrides::fingerprint(configured), close_connections: true };
+            OverrideEntry { target, value, issued_by: String::new(), since_ms: 0, inactive_reason: None }
         };
         let entries = drained.iter().map(drain).collect();
-        let done = undrained(&endpoint(backend), entries, &file, &names);
-        let shown = |(key, value): &(OverrideKey, OverrideValue)| match value {
+        let result = plan_undrain(&endpoint(backend), entries, &file_plan, &names);
+        let describe = |(key, value): &(OverrideKey, OverrideValue)| match value {
             OverrideValue::Lifted => format!("{key} lifted"),
             // A resolved address is not in the file, so its fingerprint is 0.
-            OverrideValue::Drain { fingerprint: 0, cut: true } => key.to_string(),
+            OverrideValue::Drain { fingerprint: 0, close_connections: true } => key.to_string(),
             other => panic!("{other:?}"),
         };
-        (done.overrides.iter().map(shown).collect(), Vec::from_iter(done.rest).join(" "))
+        (result.overrides.iter().map(describe).collect(), Vec::from_iter(result.still_drained).join(" "))
     }
 
     #[test]
     fn undrain_works_by_hostname_or_address() {
-        let all = |lines: &[&str]| -> Vec<String> {
+        let expected_overrides = |lines: &[&str]| -> Vec<String> {
             lines.iter().map(|line| format!("drain web {line}")).collect()
         };
-        assert_eq!(after(&["db:1"], "db:1"), (all(&["db:1 lifted"]), String::new()));
+        assert_eq!(run_undrain(&["db:1"], "db:1"), (expected_overrides(&["db:1 lifted"]), String::new()));
         assert_eq!(
-            after(&["db:1"], "10.0.0.2:1"),
-            (all(&["10.0.0.1:1", "10.0.0.3:1", "db:1 lifted"]), "10.0.0.1:1 10.0.0.3:1".to_owned())
+            run_undrain(&["db:1"], "10.0.0.2:1"),
+            (expected_overrides(&["10.0.0.1:1", "10.0.0.3:1", "db:1 lifted"]), "10.0.0.1:1 10.0.0.3:1".to_owned())
         );
         assert_eq!(
-            after(&["10.0.0.2:1", "10.0.0.9:1"], "db:1"),
-            (all(&["10.0.0.2:1 lifted"]), String::new())
+            run_undrain(&["10.0.0.2:1", "10.0.0.9:1"], "db:1"),
+            (expected_overrides(&["10.0.0.2:1 lifted"]), String::new())
         );
-        assert_eq!(after(&["10.0.0.3:1"], "app:1"), (all(&["10.0.0.3:1 lifted"]), String::new()));
-        assert_eq!(after(&["10.0.0.2:1"], "10.0.0.1:1"), (Vec::new(), String::new()));
+        assert_eq!(run_undrain(&["10.0.0.3:1"], "app:1"), (expected_overrides(&["10.0.0.3:1 lifted"]), String::new()));
+        assert_eq!(run_undrain(&["10.0.0.2:1"], "10.0.0.1:1"), (Vec::new(), String::new()));
         assert_eq!(
-            after(&["10.0.0.2:1", "db:1"], "10.0.0.2:1").0.last().unwrap(),
+            run_undrain(&["10.0.0.2:1", "db:1"], "10.0.0.2:1").0.last().unwrap(),
             "drain web db:1 lifted"
         );
     }

@@ -14,7 +14,7 @@ const MAX_DELIVERED: usize = 24;
 
 /// An event that was delivered to the follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Delivered {
+pub(super) struct DeliveredEvent {
     /// The ring that it came from.
     pub(super) ring: u64,
     /// The event's time, in Unix milliseconds.
@@ -34,7 +34,7 @@ pub(in crate::node) struct Cursor {
     positions: Vec<(u64, u64)>,
     /// Recently delivered events, newest first. They suppress duplicates from other nodes after the
     /// reporting node has stopped.
-    pub(super) delivered: Vec<Delivered>,
+    pub(super) delivered: Vec<DeliveredEvent>,
 }
 
 impl Cursor {
@@ -45,23 +45,23 @@ impl Cursor {
 
     /// The last sequence number read from `ring`.
     pub(super) fn position(&self, ring: u64) -> Option<u64> {
-        self.positions.iter().find(|(of, _)| *of == ring).map(|(_, number)| *number)
+        self.positions.iter().find(|(id, _)| *id == ring).map(|(_, number)| *number)
     }
 
-    /// Returns the cursor after `read`. Nodes that did not respond keep their positions while there
-    /// is room.
-    pub(super) fn advanced(
+    /// Returns the cursor after a read that reached `new_positions`. Nodes that did not respond
+    /// keep their positions while there is room.
+    pub(super) fn advance(
         &self,
         read_ms: u64,
-        read: impl Iterator<Item = (u64, u64)>,
-        mut delivered: Vec<Delivered>,
+        new_positions: impl Iterator<Item = (u64, u64)>,
+        mut delivered: Vec<DeliveredEvent>,
     ) -> Cursor {
         delivered.reverse();
         delivered.extend(&self.delivered);
         delivered
             .retain(|delivered| delivered.unix_ms.saturating_add(2 * MERGE_WINDOW_MS) > read_ms);
         delivered.truncate(MAX_DELIVERED);
-        let mut positions: Vec<(u64, u64)> = read.collect();
+        let mut positions: Vec<(u64, u64)> = new_positions.collect();
         for position in &self.positions {
             if positions.iter().all(|(ring, _)| *ring != position.0) {
                 positions.push(*position);
@@ -76,7 +76,7 @@ impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}.{:x}", self.since_ms, self.read_ms)?;
         self.positions.iter().try_for_each(|(ring, number)| write!(f, "~{ring:x}.{number:x}"))?;
-        self.delivered.iter().try_for_each(|Delivered { ring, unix_ms, hash }| {
+        self.delivered.iter().try_for_each(|DeliveredEvent { ring, unix_ms, hash }| {
             write!(f, "~{ring:x}.{unix_ms:x}.{hash:x}")
         })
     }
@@ -91,19 +91,19 @@ impl FromStr for Cursor {
     type Err = InvalidCursor;
 
     fn from_str(text: &str) -> Result<Cursor, InvalidCursor> {
-        let numbers = |text: &str| -> Result<Vec<u64>, InvalidCursor> {
+        let parse_numbers = |text: &str| -> Result<Vec<u64>, InvalidCursor> {
             text.split('.')
                 .map(|text| u64::from_str_radix(text, 16).map_err(|_| InvalidCursor))
                 .collect()
         };
-        let (first, rest) =
+        let (header, rest) =
             text.split_once('~').map_or((text, None), |(one, rest)| (one, Some(rest)));
-        let &[since_ms, read_ms] = &numbers(first)?[..] else { return Err(InvalidCursor) };
+        let &[since_ms, read_ms] = &parse_numbers(header)?[..] else { return Err(InvalidCursor) };
         let mut cursor = Cursor { read_ms, ..Cursor::since(since_ms) };
         for part in rest.into_iter().flat_map(|rest| rest.split('~')) {
-            match numbers(part)?[..] {
+            match parse_numbers(part)?[..] {
                 [ring, number] => cursor.positions.push((ring, number)),
-                [ring, unix_ms, hash] => cursor.delivered.push(Delivered { ring, unix_ms, hash }),
+                [ring, unix_ms, hash] => cursor.delivered.push(DeliveredEvent { ring, unix_ms, hash }),
                 _ => return Err(InvalidCursor),
             }
             if cursor.positions.len() > MAX_RINGS || cursor.delivered.len() > MAX_DELIVERED {

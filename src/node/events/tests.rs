@@ -1,11 +1,11 @@
-use super::cursor::Delivered;
+use super::cursor::DeliveredEvent;
 use super::*;
-use crate::admin::api_types::{Event as Shown, Events, FromNodes, NodeAnswer};
+use crate::admin::api_types::{Event as Shown, Events, NodeResponses, NodeResponse};
 use crate::base::events::EventKind;
 use crate::base::time;
 
 /// Nodes that share a clock.
-struct Nodes {
+struct TestCluster {
     started: Instant,
     now: Instant,
     rings: Vec<(&'static str, EventRing)>,
@@ -15,18 +15,18 @@ struct Nodes {
 
 const START_MS: u64 = 1_800_000_000_000;
 
-impl Nodes {
-    fn new(names: &[&'static str]) -> Nodes {
+impl TestCluster {
+    fn new(names: &[&'static str]) -> TestCluster {
         let now = time::now();
         let rings = names.iter().zip(1..).map(|(name, id)| (*name, EventRing::new(id << 16)));
-        Nodes { started: now, now, rings: rings.collect(), reachable: names.to_vec() }
+        TestCluster { started: now, now, rings: rings.collect(), reachable: names.to_vec() }
     }
 
     fn unix_ms(&self) -> u64 {
         START_MS + (self.now - self.started).as_millis() as u64
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
     }
 
@@ -43,29 +43,29 @@ impl Nodes {
         *ring = EventRing::new(id << 16);
     }
 
-    /// Reads from the cursor text in `cursor_text` and advances it.
+    /// Reads the events after `cursor_text`, and advances that cursor.
     fn read(&self, cursor_text: &mut String) -> Events {
         let cursor: Cursor = cursor_text.parse().unwrap();
         let reachable = self.rings.iter().filter(|(name, _)| self.reachable.contains(name));
         let nodes = reachable.map(|(name, ring)| {
-            let answer = ring.read(self.now, &cursor);
-            let sent = serde_json::to_string(&answer).unwrap();
-            NodeAnswer { node: (*name).to_owned(), answer: serde_json::from_str(&sent).unwrap() }
+            let response = ring.read(self.now, &cursor);
+            let json = serde_json::to_string(&response).unwrap();
+            NodeResponse { node: (*name).to_owned(), answer: serde_json::from_str(&json).unwrap() }
         });
-        let responses = FromNodes { nodes: nodes.collect(), missing: Vec::new() };
+        let responses = NodeResponses { nodes: nodes.collect(), missing: Vec::new() };
         let events = merge(&responses, &cursor, self.unix_ms());
         cursor_text.clone_from(&events.next);
         events
     }
 }
 
-fn delivered(events: &Events) -> Vec<String> {
-    let delivered =
+fn summaries(events: &Events) -> Vec<String> {
+    let summarize =
         |event: &Shown| format!("{} {} {}", event.kind, event.subject, event.seen_by.join("+"));
-    events.events.iter().map(delivered).collect()
+    events.events.iter().map(summarize).collect()
 }
 
-fn cursor_text() -> String {
+fn initial_cursor() -> String {
     Cursor::since(START_MS - 1).to_string()
 }
 
@@ -73,168 +73,168 @@ use EventKind::{BackendDown, BackendUp, ClientBanned, NodeFailed, NodeStarted};
 
 #[test]
 fn identical_events_are_merged_and_list_their_observers() {
-    let mut nodes = Nodes::new(&["n1", "n2", "n3"]);
-    let mut cursor_text = cursor_text();
+    let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
+    let mut cursor_text = initial_cursor();
     nodes.emit("n2", BackendDown, "web/b");
-    nodes.pass(40);
+    nodes.advance_ms(40);
     nodes.emit("n1", BackendDown, "web/b");
     nodes.emit("n3", BackendDown, "web/other");
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), [""; 0], "not settled");
-    nodes.pass(600);
-    let read = nodes.read(&mut cursor_text);
-    assert_eq!(delivered(&read), ["backend_down web/b n1+n2", "backend_down web/other n3"]);
-    assert_eq!((&*read.events[0].node, &*read.events[0].text), ("n2", "web/b, says n2"));
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), [""; 0], "the events are still held back");
+    nodes.advance_ms(600);
+    let batch = nodes.read(&mut cursor_text);
+    assert_eq!(summaries(&batch), ["backend_down web/b n1+n2", "backend_down web/other n3"]);
+    assert_eq!((&*batch.events[0].node, &*batch.events[0].text), ("n2", "web/b, says n2"));
     // A late observer does not produce a new event.
-    nodes.pass(3000);
+    nodes.advance_ms(3000);
     nodes.emit("n3", BackendDown, "web/b");
-    nodes.pass(600);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), [""; 0]);
+    nodes.advance_ms(600);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), [""; 0]);
     // A later reader gets one event with all three names.
-    let mut other = self::cursor_text();
-    assert_eq!(delivered(&nodes.read(&mut other))[0], "backend_down web/b n1+n2+n3");
+    let mut other = self::initial_cursor();
+    assert_eq!(summaries(&nodes.read(&mut other))[0], "backend_down web/b n1+n2+n3");
 }
 
 /// An event is delivered half a second after its first observation, when the last observation may
 /// be very recent.
 #[test]
-fn event_lists_all_observers_within_the_settle_time() {
+fn event_lists_all_observers_within_hold_back_delay() {
     for (first, second) in [("n1", "n2"), ("n2", "n1")] {
-        let mut nodes = Nodes::new(&["n1", "n2", "n3"]);
-        let mut cursor_text = cursor_text();
+        let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
+        let mut cursor_text = initial_cursor();
         nodes.emit(first, NodeFailed, "n3");
-        nodes.pass(450);
+        nodes.advance_ms(450);
         nodes.emit(second, NodeFailed, "n3");
         nodes.emit(second, BackendDown, "web/b");
-        nodes.pass(60);
-        assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["node_failed n3 n1+n2"]);
-        nodes.pass(600);
-        let want = format!("backend_down web/b {second}");
-        assert_eq!(delivered(&nodes.read(&mut cursor_text)), [want], "the rest, and nothing twice");
+        nodes.advance_ms(60);
+        assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["node_failed n3 n1+n2"]);
+        nodes.advance_ms(600);
+        let expected = format!("backend_down web/b {second}");
+        assert_eq!(summaries(&nodes.read(&mut cursor_text)), [expected], "no duplicates");
     }
 }
 
 #[test]
 fn event_from_a_stopped_node_is_not_repeated_by_others() {
-    let mut nodes = Nodes::new(&["n1", "n2", "n3"]);
-    let mut cursor_text = cursor_text();
+    let mut nodes = TestCluster::new(&["n1", "n2", "n3"]);
+    let mut cursor_text = initial_cursor();
     nodes.emit("n3", BackendDown, "web/b");
-    nodes.pass(600);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["backend_down web/b n3"]);
+    nodes.advance_ms(600);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_down web/b n3"]);
     nodes.reachable = vec!["n1", "n2"];
     nodes.emit("n1", BackendDown, "web/b");
     nodes.emit("n2", BackendDown, "web/other");
-    nodes.pass(600);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["backend_down web/other n2"]);
+    nodes.advance_ms(600);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_down web/other n2"]);
     // Outside the merge window, it is a new event.
-    nodes.pass(20_000);
+    nodes.advance_ms(20_000);
     nodes.emit("n1", BackendDown, "web/b");
-    nodes.pass(600);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["backend_down web/b n1"]);
+    nodes.advance_ms(600);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["backend_down web/b n1"]);
 }
 
 #[test]
 fn flapping_backend_yields_an_event_for_each_change() {
-    let mut nodes = Nodes::new(&["n1", "n2"]);
+    let mut nodes = TestCluster::new(&["n1", "n2"]);
     for _ in 0..3 {
         for kind in [BackendDown, BackendUp] {
             nodes.emit("n1", kind, "web/b");
-            nodes.pass(100);
+            nodes.advance_ms(100);
             nodes.emit("n2", kind, "web/b");
-            nodes.pass(900);
+            nodes.advance_ms(900);
         }
     }
-    let want = ["backend_down web/b n1+n2", "backend_up web/b n1+n2"];
-    assert_eq!(delivered(&nodes.read(&mut cursor_text())), want.repeat(3));
+    let expected = ["backend_down web/b n1+n2", "backend_up web/b n1+n2"];
+    assert_eq!(summaries(&nodes.read(&mut initial_cursor())), expected.repeat(3));
     // The same holds when reading incrementally.
-    let mut nodes = Nodes::new(&["n1", "n2"]);
-    let (mut cursor_text, mut all) = (cursor_text(), Vec::new());
+    let mut nodes = TestCluster::new(&["n1", "n2"]);
+    let (mut cursor_text, mut received) = (initial_cursor(), Vec::new());
     for _ in 0..3 {
         nodes.emit("n1", BackendDown, "web/b");
-        nodes.pass(700);
-        all.extend(delivered(&nodes.read(&mut cursor_text)));
+        nodes.advance_ms(700);
+        received.extend(summaries(&nodes.read(&mut cursor_text)));
         nodes.emit("n2", BackendDown, "web/b");
-        nodes.pass(700);
-        all.extend(delivered(&nodes.read(&mut cursor_text)));
+        nodes.advance_ms(700);
+        received.extend(summaries(&nodes.read(&mut cursor_text)));
     }
-    assert_eq!(all, ["backend_down web/b n1"; 3]);
+    assert_eq!(received, ["backend_down web/b n1"; 3]);
 }
 
 #[test]
 fn follower_misses_nothing_when_a_node_restarts_or_is_unreachable() {
-    let mut nodes = Nodes::new(&["n1", "n2"]);
-    let mut cursor_text = cursor_text();
+    let mut nodes = TestCluster::new(&["n1", "n2"]);
+    let mut cursor_text = initial_cursor();
     nodes.emit("n1", ClientBanned, "10.0.0.1");
-    nodes.pass(1000);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["client_banned 10.0.0.1 n1"]);
+    nodes.advance_ms(1000);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["client_banned 10.0.0.1 n1"]);
     nodes.restart("n1", 77);
     nodes.reachable = vec!["n2"];
     nodes.emit("n1", NodeStarted, "n1");
-    nodes.pass(60_000);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), [""; 0]);
+    nodes.advance_ms(60_000);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), [""; 0]);
     nodes.reachable = vec!["n1", "n2"];
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["node_started n1 n1"]);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["node_started n1 n1"]);
     // The node is unreachable and returns without a restart.
     nodes.reachable = vec!["n2"];
     nodes.emit("n1", NodeFailed, "n2");
-    nodes.pass(60_000);
+    nodes.advance_ms(60_000);
     nodes.emit("n2", NodeFailed, "n1");
-    nodes.pass(1000);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["node_failed n1 n2"]);
+    nodes.advance_ms(1000);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["node_failed n1 n2"]);
     nodes.reachable = vec!["n1", "n2"];
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), ["node_failed n2 n1"]);
-    assert_eq!(delivered(&nodes.read(&mut cursor_text)), [""; 0]);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), ["node_failed n2 n1"]);
+    assert_eq!(summaries(&nodes.read(&mut cursor_text)), [""; 0]);
 }
 
 #[test]
 fn ring_is_bounded_and_reports_omitted_events() {
-    let mut nodes = Nodes::new(&["n1"]);
-    let mut cursor_text = cursor_text();
-    let all = MAX_KEPT + 100;
-    for number in 0..all {
+    let mut nodes = TestCluster::new(&["n1"]);
+    let mut cursor_text = initial_cursor();
+    let total = MAX_STORED_EVENTS + 100;
+    for number in 0..total {
         nodes.emit("n1", ClientBanned, &number.to_string());
     }
-    nodes.pass(1000);
-    let read = nodes.read(&mut cursor_text);
-    assert_eq!((read.events.len(), read.left_off), (MAX_READ, (all - MAX_READ) as u64));
-    assert_eq!(read.events.last().unwrap().subject, (all - 1).to_string());
+    nodes.advance_ms(1000);
+    let batch = nodes.read(&mut cursor_text);
+    assert_eq!((batch.events.len(), batch.left_off), (MAX_EVENTS_PER_READ, (total - MAX_EVENTS_PER_READ) as u64));
+    assert_eq!(batch.events.last().unwrap().subject, (total - 1).to_string());
     nodes.emit("n1", ClientBanned, "one more");
-    nodes.pass(1000);
-    let read = nodes.read(&mut cursor_text);
-    assert_eq!((delivered(&read).len(), read.left_off), (1, 0));
+    nodes.advance_ms(1000);
+    let batch = nodes.read(&mut cursor_text);
+    assert_eq!((summaries(&batch).len(), batch.left_off), (1, 0));
     // A full response fits in a peer call, even with the longest texts.
     let mut ring = EventRing::new(u64::MAX);
     let long = "ä\u{1b}".repeat(MAX_TEXT_BYTES);
-    for _ in 0..MAX_KEPT {
+    for _ in 0..MAX_STORED_EVENTS {
         let (subject, text) = (long.clone(), long.clone());
         ring.add(nodes.now, 1, Event { kind: EventKind::CertificateExpiring, subject, text });
     }
-    let answer = ring.read(nodes.now + SETTLE, &Cursor::since(0));
-    let length = serde_json::to_vec(&answer).unwrap().len();
-    assert!(length < crate::cluster::calls::MOST_ANSWER, "{length} bytes");
+    let response = ring.read(nodes.now + HOLD_BACK_DELAY, &Cursor::since(0));
+    let length = serde_json::to_vec(&response).unwrap().len();
+    assert!(length < crate::cluster::calls::MAX_RESPONSE_SIZE, "{length} bytes");
 }
 
 #[test]
 fn untrusted_text_becomes_one_printable_line() {
-    assert_eq!(line(" a\nb\u{1b}[31m\u{202e} "), "a b\\u{1b}[31m\\u{202e}");
-    let long = line(&"ä".repeat(1000));
+    assert_eq!(sanitize_line(" a\nb\u{1b}[31m\u{202e} "), "a b\\u{1b}[31m\\u{202e}");
+    let long = sanitize_line(&"ä".repeat(1000));
     assert!(long.len() <= MAX_TEXT_BYTES + 3 && long.ends_with('…'));
 }
 
 #[test]
 fn cursor_is_short_and_url_safe() {
-    let read = (0..200).map(|ring| (ring << 40, 300));
-    let delivered = (0..40).map(|hash| Delivered {
+    let positions = (0..200).map(|ring| (ring << 40, 300));
+    let delivered = (0..40).map(|hash| DeliveredEvent {
         ring: u64::MAX >> 16,
         unix_ms: START_MS,
         hash: !hash >> 32,
     });
-    let cursor = Cursor::since(START_MS).advanced(START_MS + 7, read, delivered.collect());
+    let cursor = Cursor::since(START_MS).advance(START_MS + 7, positions, delivered.collect());
     let text = cursor.to_string();
     assert_eq!(text.parse(), Ok(cursor));
-    assert!(text.len() < 4000, "{} bytes: a question has 4 KiB", text.len());
+    assert!(text.len() < 4000, "{} bytes: a query is limited to 4 KiB", text.len());
     assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".~".contains(&byte)));
-    for wrong in ["", "1", "1.x", "1.2~3", "1.2~~3.4"] {
-        assert!(wrong.parse::<Cursor>().is_err(), "{wrong}");
+    for invalid in ["", "1", "1.x", "1.2~3", "1.2~~3.4"] {
+        assert!(invalid.parse::<Cursor>().is_err(), "{invalid}");
     }
     assert!(format!("1.1{}", "~1.1".repeat(1000)).parse::<Cursor>().is_err());
 }

@@ -9,21 +9,21 @@ const MAX_DELAY: Duration = Duration::from_secs(60);
 
 /// The retry schedule.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Retry {
+pub(in crate::node) struct RetrySchedule {
     /// The time of the next attempt and the current delay.
     next: Option<(Instant, Duration)>,
 }
 
-impl Retry {
+impl RetrySchedule {
     /// Records the result of a write that finished at `now`.
-    pub(in crate::node) fn ended(&mut self, now: Instant, succeeded: bool) {
-        let wait = self.next.map_or(INITIAL_DELAY, |(_, wait)| (wait * 2).min(MAX_DELAY));
-        self.next = (!succeeded).then_some((now + wait, wait));
+    pub(in crate::node) fn record_result(&mut self, now: Instant, succeeded: bool) {
+        let delay = self.next.map_or(INITIAL_DELAY, |(_, delay)| (delay * 2).min(MAX_DELAY));
+        self.next = (!succeeded).then_some((now + delay, delay));
     }
 
     /// When to retry, or `None` if the last write succeeded.
-    pub(in crate::node) fn due(&self) -> Option<Instant> {
-        self.next.map(|(due, _)| due)
+    pub(in crate::node) fn next_attempt(&self) -> Option<Instant> {
+        self.next.map(|(retry_at, _)| retry_at)
     }
 }
 
@@ -34,20 +34,20 @@ mod tests {
 
     #[test]
     fn delay_doubles_up_to_the_maximum_and_resets_on_success() {
-        let (began, mut retry) = (time::now(), Retry::default());
-        assert_eq!(retry.due(), None);
-        let mut waits = Vec::new();
-        let mut now = began;
+        let (start, mut retry) = (time::now(), RetrySchedule::default());
+        assert_eq!(retry.next_attempt(), None);
+        let mut delays = Vec::new();
+        let mut now = start;
         for _ in 0..8 {
-            retry.ended(now, false);
-            let due = retry.due().unwrap();
-            waits.push((due - now).as_secs());
-            now = due;
+            retry.record_result(now, false);
+            let retry_at = retry.next_attempt().unwrap();
+            delays.push((retry_at - now).as_secs());
+            now = retry_at;
         }
-        assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
-        retry.ended(now, true);
-        assert_eq!(retry.due(), None);
-        retry.ended(now, false);
-        assert_eq!(retry.due(), Some(now + INITIAL_DELAY));
+        assert_eq!(delays, [1, 2, 4, 8, 16, 32, 60, 60]);
+        retry.record_result(now, true);
+        assert_eq!(retry.next_attempt(), None);
+        retry.record_result(now, false);
+        assert_eq!(retry.next_attempt(), Some(now + INITIAL_DELAY));
     }
 }

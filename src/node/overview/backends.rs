@@ -1,18 +1,18 @@
 //! Per-backend traffic for the overview, read from the counters that the pools already keep.
 
-use crate::admin::overview::history::Totals;
-use crate::admin::overview::history::backends::PoolTotals;
-use crate::admin::overview::joined::Answer;
+use crate::admin::overview::history::TrafficCounters;
+use crate::admin::overview::history::backends::PoolCounters;
+use crate::admin::overview::aggregate::ReportResponse;
 use crate::proxy::Rule;
 use crate::upstream::BackendStatus;
 
 /// The counters of every backend of `rule`, by pool. Unused backends provide a zero baseline.
-pub(super) fn totals(rule: &Rule) -> impl Iterator<Item = (String, PoolTotals)> {
+pub(super) fn pool_counters(rule: &Rule) -> impl Iterator<Item = (String, PoolCounters)> {
     let is_http = rule.http.is_some();
     rule.pools().chain(rule.authorities()).map(move |pool| {
         let backends = pool.snapshot().backends.into_iter();
         let resolved = backends.filter_map(|backend| {
-            let totals = backend_totals(&backend, is_http);
+            let totals = backend_counters(&backend, is_http);
             let address = backend.address?;
             Some((address.to_string(), totals))
         });
@@ -20,25 +20,26 @@ pub(super) fn totals(rule: &Rule) -> impl Iterator<Item = (String, PoolTotals)> 
     })
 }
 
-/// Moves the backend reports of the `previous` poll into `answers`, which were requested without them.
-pub(super) fn carry_over(previous: Vec<Answer>, answers: &mut [Answer]) {
-    for Answer { node, part } in previous {
-        let answer = answers.iter_mut().find(|answer| answer.node == node);
-        if let (Ok(old), Some(Answer { part: Ok(new), .. })) = (part, answer) {
+/// Moves the backend reports of the `previous` poll into `responses`, which were requested without
+/// them.
+pub(super) fn carry_over(previous: Vec<ReportResponse>, responses: &mut [ReportResponse]) {
+    for ReportResponse { node, report: part } in previous {
+        let response = responses.iter_mut().find(|response| response.node == node);
+        if let (Ok(old), Some(ReportResponse { report: Ok(new), .. })) = (part, response) {
             new.backends = old.backends;
         }
     }
 }
 
-/// A failed connection attempt counts as both an attempt and an error.
-fn backend_totals(backend: &BackendStatus, is_http: bool) -> Totals {
+/// The counters of one backend. A failed connection attempt counts as both an attempt and an error.
+fn backend_counters(backend: &BackendStatus, is_http: bool) -> TrafficCounters {
     let requests = &backend.requests;
     let sent = if is_http { requests.requests() } else { backend.connections };
-    Totals {
+    TrafficCounters {
         count: sent + backend.connect_failures,
         errors: requests.errors() + backend.connect_failures,
         statuses: requests.by_class,
-        times: requests.times().clone(),
-        ..Totals::default()
+        times: requests.latencies().clone(),
+        ..TrafficCounters::default()
     }
 }

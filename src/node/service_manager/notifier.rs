@@ -51,7 +51,7 @@ impl Notifier {
         let (queue, jobs) = mpsc::sync_channel(MAX_QUEUED);
         thread::Builder::new()
             .name("notify".to_owned())
-            .spawn(move || deliver(&transport, jobs))?;
+            .spawn(move || run_delivery_loop(&transport, jobs))?;
         Ok(Notifier(queue))
     }
 
@@ -64,14 +64,14 @@ impl Notifier {
 
     /// Waits up to `timeout` for the queued notifications to be sent.
     pub(super) fn flush(&self, timeout: Duration) {
-        let (done, wait) = mpsc::sync_channel(0);
+        let (done, receiver) = mpsc::sync_channel(0);
         if self.0.try_send(Job::Flush(done)).is_ok() {
-            let _ = wait.recv_timeout(timeout);
+            let _ = receiver.recv_timeout(timeout);
         }
     }
 }
 
-fn deliver(transport: &Transport, jobs: Receiver<Job>) {
+fn run_delivery_loop(transport: &Transport, jobs: Receiver<Job>) {
     let mut failing = false;
     for job in jobs {
         match job {

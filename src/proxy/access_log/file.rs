@@ -14,7 +14,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     // reloads and shutdown.
     let is_pipe = fs::metadata(path).is_ok_and(|metadata| metadata.file_type().is_fifo());
     let opened = OpenOptions::new().append(true).create(true).read(is_pipe).open(path);
-    opened.or_else(|error| standard_stream(path).unwrap_or(Err(error))).map_err(|error| {
+    opened.or_else(|error| dup_standard_stream(path).unwrap_or(Err(error))).map_err(|error| {
         let hint = match error.kind() {
             ErrorKind::ReadOnlyFilesystem => {
                 "; under systemd, use /var/log/tidegate or add the directory to `ReadWritePaths=`"
@@ -27,7 +27,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 
 /// Duplicates the standard stream that `path` refers to, if any. Such a path cannot be opened when the
 /// stream is a socket, as under systemd, or a pipe that another user owns.
-fn standard_stream(path: &Path) -> Option<io::Result<File>> {
+fn dup_standard_stream(path: &Path) -> Option<io::Result<File>> {
     let descriptor = match path.to_str()? {
         "/dev/stdout" | "/dev/fd/1" | "/proc/self/fd/1" => {
             io::stdout().as_fd().try_clone_to_owned()

@@ -9,27 +9,27 @@ use super::{Record, RequestDetails, TlsDetails};
 use crate::base::redact::{Syntax, redact_userinfo};
 use crate::base::text::escape_controls;
 use crate::base::time;
-use crate::proxy::http::RequestTexts;
+use crate::proxy::http::RequestStrings;
 use crate::proxy::plan::AccessLogFormat;
 
 /// Appends the line for `record`, including the newline.
-pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
+pub(super) fn write_line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
     let Record { rule, client, listener, wait, connect, total, up, down, attempts, .. } = record;
-    let [handshake, wait, connect, total] = [record.handshake, *wait, *connect, *total].map(Ms);
+    let [handshake, wait, connect, total] = [record.handshake, *wait, *connect, *total].map(FractionalMillis);
     let request = record.request.as_deref();
     let reason = request.map_or(record.outcome.reason.label(), |request| request.reason);
     let side = record.outcome.side.label();
     let backend = OrDash(record.backend);
     let time = time::rfc3339(record.ended_ms);
-    let nothing = TlsDetails::default();
-    let TlsDetails { version, server_name, identity, denied_by, fault } =
-        record.tls.as_deref().unwrap_or(&nothing);
+    let no_tls = TlsDetails::default();
+    let TlsDetails { version, server_name, identity, denied_by, error } =
+        record.tls.as_deref().unwrap_or(&no_tls);
     let identity = request.and_then(|request| request.user.as_deref()).or(identity.as_deref());
     let tls = OrDash(*version);
     // Writing to a Vec cannot fail.
     let _ = match format {
         AccessLogFormat::Json => {
-            let rule = json(Some(&rule.0));
+            let rule = json_string(Some(&rule.0));
             let quote = if record.backend.is_some() { "\"" } else { "" };
             let backend: &dyn Display = if record.backend.is_some() { &backend } else { &"null" };
             writeln!(
@@ -41,11 +41,11 @@ pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) 
                  \"reason\":\"{reason}\",\"side\":\"{side}\",\"tls\":{tls},\
                  \"server_name\":{server_name},\"identity\":{identity},\"denied_by\":{denied_by},\
                  \"fault\":{fault},\"handshake_ms\":{handshake}{request}}}",
-                tls = json(*version),
-                server_name = json(server_name.as_deref()),
-                identity = json(identity),
-                denied_by = json(denied_by.as_deref()),
-                fault = json(fault.as_deref()),
+                tls = json_string(*version),
+                server_name = json_string(server_name.as_deref()),
+                identity = json_string(identity),
+                denied_by = json_string(denied_by.as_deref()),
+                fault = json_string(error.as_deref()),
                 request = JsonRequest(request),
             )
         }
@@ -60,7 +60,7 @@ pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) 
             server_name = Quoted(server_name.as_deref()),
             identity = Quoted(identity),
             denied_by = Quoted(denied_by.as_deref()),
-            fault = Quoted(fault.as_deref()),
+            fault = Quoted(error.as_deref()),
             request = TextRequest(request),
         ),
         AccessLogFormat::Combined => {
@@ -68,8 +68,8 @@ pub(super) fn line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) 
                 out,
                 "{ip} - {user} [{date}] ",
                 ip = client.ip(),
-                user = OneWord(identity),
-                date = Clf(record.ended_ms),
+                user = UnquotedField(identity),
+                date = ClfDate(record.ended_ms),
             )
             .and_then(|()| match request {
                 Some(request) => writeln!(out, "{}", CombinedRequest(request, *down)),
@@ -86,23 +86,23 @@ struct JsonRequest<'a>(Option<&'a RequestDetails>);
 impl Display for JsonRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { texts, version, route, status, first_byte, grpc_status, .. } = details;
+        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } = details;
         let encoding = details.encoding;
         write!(
             f,
             ",\"method\":{},\"host\":{},\"path\":{},\"status\":{status},\"route\":{},\
              \"request_id\":{},\"user_agent\":{},\"referer\":{},\"first_byte_ms\":{},\
              \"protocol\":\"HTTP/{}\",\"grpc_status\":{}",
-            json(some(texts.method())),
-            json(some(&redact_userinfo(texts.host(), Syntax::Malformed))),
-            json(some(&target(texts))),
-            json(route.as_deref()),
-            json(some(texts.request_id())),
-            json(some(texts.user_agent())),
-            json(some(&referer(texts))),
-            Ms(*first_byte),
+            json_string(non_empty(strings.method())),
+            json_string(non_empty(&redact_userinfo(strings.host(), Syntax::Malformed))),
+            json_string(non_empty(&redacted_target(strings))),
+            json_string(route.as_deref()),
+            json_string(non_empty(strings.request_id())),
+            json_string(non_empty(strings.user_agent())),
+            json_string(non_empty(&redacted_referer(strings))),
+            FractionalMillis(*first_byte),
             version.number(),
-            json(*grpc_status),
+            json_string(*grpc_status),
         )?;
         // Omitted when absent, because few responses are compressed.
         encoding.map_or(Ok(()), |encoding| write!(f, ",\"encoding\":\"{encoding}\""))
@@ -115,20 +115,20 @@ struct TextRequest<'a>(Option<&'a RequestDetails>);
 impl Display for TextRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { texts, version, route, status, first_byte, grpc_status, .. } = details;
+        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } = details;
         let encoding = details.encoding;
         write!(
             f,
             " method={} host={} path={} status={status} route={} request_id={} user_agent={} \
              referer={} first_byte_ms={} protocol=HTTP/{} grpc_status={}",
-            Quoted(some(texts.method())),
-            Quoted(some(&redact_userinfo(texts.host(), Syntax::Malformed))),
-            Quoted(some(&target(texts))),
+            Quoted(non_empty(strings.method())),
+            Quoted(non_empty(&redact_userinfo(strings.host(), Syntax::Malformed))),
+            Quoted(non_empty(&redacted_target(strings))),
             Quoted(route.as_deref()),
-            Quoted(some(texts.request_id())),
-            Quoted(some(texts.user_agent())),
-            Quoted(some(&referer(texts))),
-            Ms(*first_byte),
+            Quoted(non_empty(strings.request_id())),
+            Quoted(non_empty(strings.user_agent())),
+            Quoted(non_empty(&redacted_referer(strings))),
+            FractionalMillis(*first_byte),
             version.number(),
             OrDash(*grpc_status),
         )?;
@@ -141,15 +141,15 @@ struct CombinedRequest<'a>(&'a RequestDetails, u64);
 
 impl Display for CombinedRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let RequestDetails { texts, status, version, .. } = self.0;
-        let (target, referer) = (target(texts), referer(texts));
-        let line = [texts.method(), " ", &target, " HTTP/", version.number()].concat();
-        let line = if texts.method().is_empty() { None } else { Some(&*line) };
-        let (referer, user_agent) = (some(&referer), some(texts.user_agent()));
-        let [line, referer, user_agent] = [line, referer, user_agent].map(Escaped);
+        let RequestDetails { strings, status, version, .. } = self.0;
+        let (target, referer) = (redacted_target(strings), redacted_referer(strings));
+        let request_line = [strings.method(), " ", &target, " HTTP/", version.number()].concat();
+        let request_line = if strings.method().is_empty() { None } else { Some(&*request_line) };
+        let (referer, user_agent) = (non_empty(&referer), non_empty(strings.user_agent()));
+        let [request_line, referer, user_agent] = [request_line, referer, user_agent].map(Escaped);
         // Without a response, log nginx's 499 (client closed request), which log tools recognize.
         let status = if *status == 0 { 499 } else { *status };
-        write!(f, "\"{line}\" {status} {} \"{referer}\" \"{user_agent}\"", self.1)
+        write!(f, "\"{request_line}\" {status} {} \"{referer}\" \"{user_agent}\"", self.1)
     }
 }
 
@@ -167,10 +167,11 @@ impl Display for Escaped<'_> {
 }
 
 /// `None` if `text` is empty.
-fn some(text: &str) -> Option<&str> {
+fn non_empty(text: &str) -> Option<&str> {
     Some(text).filter(|text| !text.is_empty())
 }
 
+/// Displays the value, or a dash if there is none.
 struct OrDash<T>(Option<T>);
 
 impl<T: Display> Display for OrDash<T> {
@@ -182,9 +183,9 @@ impl<T: Display> Display for OrDash<T> {
     }
 }
 
-/// A text or `null`, as JSON. JSON itself permits DEL, C1 controls and bidirectional overrides in a
-/// string, but logs are read in terminals.
-fn json(text: Option<&str>) -> String {
+/// Encodes `text` as a JSON string, or `null`. JSON permits DEL, C1 controls and bidirectional
+/// overrides in a string, but they are escaped too, because logs are read in terminals.
+fn json_string(text: Option<&str>) -> String {
     let json = serde_json::to_string(&text).unwrap_or_default();
     match escape_controls(&json) {
         Cow::Borrowed(_) => json,
@@ -192,9 +193,9 @@ fn json(text: Option<&str>) -> String {
     }
 }
 
-/// The request target. One that was rejected may be a complete URL with a password.
-fn target(texts: &RequestTexts) -> String {
-    let target = texts.target();
+/// The request target without userinfo. A rejected target may be a full URL with a password.
+fn redacted_target(strings: &RequestStrings) -> String {
+    let target = strings.target();
     if target.starts_with('/') {
         target
     } else {
@@ -203,8 +204,8 @@ fn target(texts: &RequestTexts) -> String {
 }
 
 /// The `Referer` without the userinfo that some clients leave in it (RFC 9110, section 10.1.3).
-fn referer(texts: &RequestTexts) -> Cow<'_, str> {
-    let url = texts.referer();
+fn redacted_referer(strings: &RequestStrings) -> Cow<'_, str> {
+    let url = strings.referer();
     redact_userinfo(url, if url.contains("://") { Syntax::Valid } else { Syntax::Malformed })
 }
 
@@ -221,39 +222,39 @@ impl Display for Quoted<'_> {
 }
 
 /// Text with spaces, quotes and brackets replaced so that it stays one field, or a dash.
-struct OneWord<'a>(Option<&'a str>);
+struct UnquotedField<'a>(Option<&'a str>);
 
-impl Display for OneWord<'_> {
+impl Display for UnquotedField<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let safe = |c: char| if c.is_ascii_graphic() && !"\"[]".contains(c) { c } else { '_' };
+        let sanitize = |c: char| if c.is_ascii_graphic() && !"\"[]".contains(c) { c } else { '_' };
         match self.0 {
-            Some(text) => text.chars().try_for_each(|c| f.write_char(safe(c))),
+            Some(text) => text.chars().try_for_each(|c| f.write_char(sanitize(c))),
             None => f.write_str("-"),
         }
     }
 }
 
 /// Formats milliseconds with three decimals.
-struct Ms(Duration);
+struct FractionalMillis(Duration);
 
-impl Display for Ms {
+impl Display for FractionalMillis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let us = self.0.as_micros();
-        write!(f, "{}.{:03}", us / 1000, us % 1000)
+        let micros = self.0.as_micros();
+        write!(f, "{}.{:03}", micros / 1000, micros % 1000)
     }
 }
 
 /// Formats Unix milliseconds as `21/Nov/2026:04:00:00 +0000`.
-struct Clf(u64);
+struct ClfDate(u64);
 
-impl Display for Clf {
+impl Display for ClfDate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const MONTHS: [&str; 12] =
             ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
         // 2026-11-21T04:00:00.000Z
         let time = time::rfc3339(self.0);
         let month: usize = time[5..7].parse().map_err(|_| fmt::Error)?;
-        let (year, day, clock) = (&time[..4], &time[8..10], &time[11..19]);
-        write!(f, "{day}/{}/{year}:{clock} +0000", MONTHS[month - 1])
+        let (year, day, time_of_day) = (&time[..4], &time[8..10], &time[11..19]);
+        write!(f, "{day}/{}/{year}:{time_of_day} +0000", MONTHS[month - 1])
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 use crate::base::{BackendAddr, ClientAddr, ListenAddr, RuleName};
 use crate::http::message::Version;
 use crate::proxy::Outcome;
-use crate::proxy::http::RequestTexts;
+use crate::proxy::http::RequestStrings;
 
 /// A finished session or request.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Record {
 /// The additional fields of an HTTP request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RequestDetails {
-    pub(crate) texts: RequestTexts,
+    pub(crate) strings: RequestStrings,
     /// `None` if no route matched, and empty for the rule's own backends.
     pub(crate) route: Option<Arc<str>>,
     /// The user name. The status shows whether authentication succeeded.
@@ -64,5 +64,5 @@ pub(crate) struct TlsDetails {
     /// The `authorization` entry that denied the client, or `default`.
     pub(crate) denied_by: Option<Box<str>>,
     /// The error in the PROXY header, the TLS session or the backend connect.
-    pub(crate) fault: Option<Box<str>>,
+    pub(crate) error: Option<Box<str>>,
 }

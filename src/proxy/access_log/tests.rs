@@ -5,7 +5,7 @@ use crate::base::{BackendAddr, ClientAddr, ListenAddr};
 use crate::proxy::plan::AccessLogFormat;
 use crate::proxy::{Outcome, Reason, Side};
 
-fn record(reason: Reason, backend: Option<&str>) -> Record {
+fn sample_record(reason: Reason, backend: Option<&str>) -> Record {
     Record {
         ended_ms: 1_795_233_600_123,
         rule: "we\"b".into(),
@@ -25,26 +25,26 @@ fn record(reason: Reason, backend: Option<&str>) -> Record {
     }
 }
 
-fn denied() -> Record {
+fn denied_record() -> Record {
     let tls = TlsDetails {
         version: Some("TLSv1.3"),
         server_name: Some("db.example.com".into()),
         identity: Some("client \"a\"".into()),
         denied_by: Some("client*-deny-10.0.0.1:81".into()),
-        fault: None,
+        error: None,
     };
-    Record { tls: Some(Box::new(tls)), ..record(Reason::NotAuthorized, None) }
+    Record { tls: Some(Box::new(tls)), ..sample_record(Reason::NotAuthorized, None) }
 }
 
-fn text(format: AccessLogFormat, record: &Record) -> String {
+fn format_line(format: AccessLogFormat, record: &Record) -> String {
     let mut out = Vec::new();
-    format::line(format, record, &mut out);
+    format::write_line(format, record, &mut out);
     String::from_utf8(out).unwrap()
 }
 
 #[test]
-fn a_json_line_says_everything_and_is_json() {
-    let line = text(AccessLogFormat::Json, &record(Reason::Ok, Some("10.0.0.1:81")));
+fn json_line_is_valid_and_has_all_fields() {
+    let line = format_line(AccessLogFormat::Json, &sample_record(Reason::Ok, Some("10.0.0.1:81")));
     assert!(line.ends_with("}\n"));
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let expected = serde_json::json!({
@@ -55,13 +55,13 @@ fn a_json_line_says_everything_and_is_json() {
         "fault": null, "handshake_ms": 2.5,
     });
     assert_eq!(line, expected);
-    let none = text(AccessLogFormat::Json, &record(Reason::NoBackend, None));
-    assert!(serde_json::from_str::<serde_json::Value>(&none).unwrap()["backend"].is_null());
+    let without_backend = format_line(AccessLogFormat::Json, &sample_record(Reason::NoBackend, None));
+    assert!(serde_json::from_str::<serde_json::Value>(&without_backend).unwrap()["backend"].is_null());
 }
 
 #[test]
-fn a_text_line_is_read_by_people_and_cut() {
-    let line = text(AccessLogFormat::Text, &record(Reason::RateLimited, None));
+fn text_line_has_key_value_fields() {
+    let line = format_line(AccessLogFormat::Text, &sample_record(Reason::RateLimited, None));
     assert_eq!(
         line,
         "time=2026-11-21T04:00:00.123Z rule=\"we\\\"b\" client=192.0.2.7:5000 \
@@ -71,24 +71,24 @@ fn a_text_line_is_read_by_people_and_cut() {
 }
 
 #[test]
-fn a_line_says_who_was_denied_what_and_by_which_rule() {
-    let line = text(AccessLogFormat::Json, &denied());
+fn denied_session_logs_identity_and_denying_entry() {
+    let line = format_line(AccessLogFormat::Json, &denied_record());
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(line["tls"], "TLSv1.3");
     assert_eq!(line["server_name"], "db.example.com");
     assert_eq!(line["identity"], "client \"a\"");
     assert_eq!(line["denied_by"], "client*-deny-10.0.0.1:81");
-    let line = text(AccessLogFormat::Text, &denied());
+    let line = format_line(AccessLogFormat::Text, &denied_record());
     let expected = "tls=TLSv1.3 server_name=\"db.example.com\" identity=\"client \\\"a\\\"\" \
                   denied_by=\"client*-deny-10.0.0.1:81\" fault=- handshake_ms=2.500\n";
     assert!(line.ends_with(expected), "{line}");
-    let line = text(AccessLogFormat::Combined, &denied());
+    let line = format_line(AccessLogFormat::Combined, &denied_record());
     assert!(line.contains(" - client__a_ [21/Nov/2026:04:00:00 +0000] "), "{line}");
 }
 
 #[test]
-fn a_session_has_no_status_in_a_combined_log() {
-    let line = text(AccessLogFormat::Combined, &record(Reason::RateLimited, None));
+fn combined_format_omits_status_for_tcp_session() {
+    let line = format_line(AccessLogFormat::Combined, &sample_record(Reason::RateLimited, None));
     assert_eq!(
         line,
         "192.0.2.7 - - [21/Nov/2026:04:00:00 +0000] \"TCP [::1]:8080 -\" - 3456 \"-\" \
@@ -97,7 +97,7 @@ fn a_session_has_no_status_in_a_combined_log() {
 }
 
 #[test]
-fn dates_are_right_around_leap_days_and_years() {
+fn formats_dates_around_leap_days_and_year_ends() {
     for (days, expected) in [
         (0, "1970-01-01"),
         (11_016, "2000-02-29"),
@@ -106,9 +106,9 @@ fn dates_are_right_around_leap_days_and_years() {
         (19_723, "2024-01-01"),
         (19_782, "2024-02-29"),
     ] {
-        let mut record = record(Reason::Ok, None);
+        let mut record = sample_record(Reason::Ok, None);
         record.ended_ms = days * 86_400_000;
-        let line = text(AccessLogFormat::Text, &record);
+        let line = format_line(AccessLogFormat::Text, &record);
         assert!(line.starts_with(&format!("time={expected}T00:00:00.000Z ")), "{line}");
     }
 }
@@ -123,31 +123,31 @@ fn file_log(dir: &tempfile::TempDir) -> (Arc<AccessLog>, std::path::PathBuf) {
 }
 
 #[test]
-fn closing_waits_until_everything_is_written() {
+fn drop_flushes_queued_lines() {
     let dir = tempfile::tempdir().unwrap();
     let (log, path) = file_log(&dir);
     for _ in 0..1000 {
-        log.push(record(Reason::Ok, None));
+        log.push(sample_record(Reason::Ok, None));
     }
     drop(log);
     assert_eq!(fs::read_to_string(path).unwrap().lines().count(), 1000);
 }
 
 #[test]
-fn a_rotated_file_is_reopened_on_request() {
+fn reopen_switches_to_new_file_after_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let (log, path) = file_log(&dir);
-    let moved = dir.path().join("access.log.1");
-    fs::rename(&path, &moved).unwrap();
+    let rotated_path = dir.path().join("access.log.1");
+    fs::rename(&path, &rotated_path).unwrap();
     log.reopen();
-    log.push(record(Reason::Ok, None));
+    log.push(sample_record(Reason::Ok, None));
     drop(log);
     assert_eq!(fs::read_to_string(path).unwrap().lines().count(), 1);
-    assert_eq!(fs::read_to_string(moved).unwrap().lines().count(), 0);
+    assert_eq!(fs::read_to_string(rotated_path).unwrap().lines().count(), 0);
 }
 
 #[test]
-fn a_writer_that_cannot_keep_up_costs_lines_and_not_time() {
+fn slow_writer_drops_lines_instead_of_blocking() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
     let (read, write) = io::pipe().unwrap();
@@ -159,7 +159,7 @@ fn a_writer_that_cannot_keep_up_costs_lines_and_not_time() {
     let log = AccessLog { plan, queue, writer: Mutex::new(Some(writer)) };
     const PUSHED: u64 = 3 * MAX_QUEUED as u64;
     for _ in 0..PUSHED {
-        log.push(record(Reason::Ok, None));
+        log.push(sample_record(Reason::Ok, None));
     }
     let dropped = log.dropped();
     assert!(dropped >= PUSHED - 2 * MAX_QUEUED as u64 && dropped < PUSHED, "{dropped} dropped");
@@ -169,28 +169,28 @@ fn a_writer_that_cannot_keep_up_costs_lines_and_not_time() {
 }
 
 #[test]
-fn an_output_that_nobody_reads_holds_up_neither_start_nor_end() {
+fn unread_fifo_does_not_block_open_or_close() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
-    assert!(made.success());
-    let (done, finished) = mpsc::channel();
+    let mkfifo_status = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
+    assert!(mkfifo_status.success());
+    let (done_tx, done_rx) = mpsc::channel();
     thread::spawn(move || {
         let output = AccessLogOutput::File(path);
         let log = AccessLog::open(&AccessLogPlan { output, format: AccessLogFormat::Json });
         let log = log.unwrap();
         // More than the pipe's capacity.
         for _ in 0..10_000 {
-            log.push(record(Reason::Ok, None));
+            log.push(sample_record(Reason::Ok, None));
         }
         drop(log);
-        done.send(()).unwrap();
+        done_tx.send(()).unwrap();
     });
-    finished.recv_timeout(CLOSE_TIMEOUT * 10).unwrap();
+    done_rx.recv_timeout(CLOSE_TIMEOUT * 10).unwrap();
 }
 
 #[test]
-fn a_file_that_cannot_be_opened_is_named() {
+fn open_error_includes_path() {
     let plan = AccessLogPlan {
         output: AccessLogOutput::File("/nowhere/at/all.log".into()),
         format: AccessLogFormat::Json,

@@ -131,8 +131,8 @@ impl BalancerBuilder {
     }
 
     /// Limits the concurrent connections per backend.
-    pub fn backend_connection_limit(mut self, most: NonZeroU32) -> Self {
-        self.pool.connection_limit = Some(most);
+    pub fn backend_connection_limit(mut self, max: NonZeroU32) -> Self {
+        self.pool.connection_limit = Some(max);
         self
     }
 
@@ -174,8 +174,8 @@ impl BalancerBuilder {
     /// [`StartError`]: the settings are invalid, or there is no runtime.
     pub fn start(self) -> Result<Balancer, StartError> {
         Handle::try_current().map_err(|_| StartError::NoRuntime)?;
-        self.check_backends()?;
-        let limiter = self.limiter()?.map(Arc::new);
+        self.validate_backends()?;
+        let limiter = self.build_limiter()?.map(Arc::new);
         let BalancerBuilder { pool, client_bandwidth: rates, idle_timeout, .. } = self;
         let deps = PoolDeps {
             resolver: Resolver::from_system()?,
@@ -187,33 +187,33 @@ impl BalancerBuilder {
             circuits: Arc::default(),
             events: EventSink::default(),
         };
-        let paced = rates.upload.is_some() || rates.download.is_some();
+        let has_bandwidth_limit = rates.upload.is_some() || rates.download.is_some();
         Ok(Balancer {
             // The seed's upper 32 bits are zero, so round robin starts with the first backend.
             pool: Pool::start(pool, deps, None, rand::random::<u32>().into()),
             limiter,
-            pacers: paced.then(|| Arc::new(ClientPacers::new(rates, IPV6_PREFIX))),
+            pacers: has_bandwidth_limit.then(|| Arc::new(ClientPacers::new(rates, IPV6_PREFIX))),
             idle_timeout,
             lingering: AtomicU32::new(0),
         })
     }
 
-    fn check_backends(&self) -> Result<(), StartError> {
-        let mut addresses: Vec<_> = self.pool.backends.iter().map(|one| &one.address).collect();
+    fn validate_backends(&self) -> Result<(), StartError> {
+        let mut addresses: Vec<_> = self.pool.backends.iter().map(|backend| &backend.address).collect();
         if addresses.is_empty() {
             return Err(StartError::NoBackend);
         }
-        if let Some(nowhere) = addresses.iter().find(|address| address.port == 0) {
-            return Err(StartError::NoPort((*nowhere).clone()));
+        if let Some(without_port) = addresses.iter().find(|address| address.port == 0) {
+            return Err(StartError::NoPort((*without_port).clone()));
         }
         addresses.sort();
-        match addresses.windows(2).find(|two| two[0] == two[1]) {
-            Some(two) => Err(StartError::Twice(two[0].clone())),
+        match addresses.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(pair) => Err(StartError::Twice(pair[0].clone())),
             None => Ok(()),
         }
     }
 
-    fn limiter(&self) -> Result<Option<Limiter>, StartError> {
+    fn build_limiter(&self) -> Result<Option<Limiter>, StartError> {
         let Some((rate, burst)) = self.rate else { return Ok(None) };
         let quota = Quota::new(rate, burst).ok_or(StartError::NoQuota { rate, burst })?;
         let plan = LimitPlan {

@@ -4,22 +4,22 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use crate::http::client::{Connection, Scheme};
 use crate::net::{HeaderVersion, MaybeTlsStream, MessageStream};
-use crate::proxy::http::{ClientFacts, ClientProtocol, HttpClient, ProxyFacts};
+use crate::proxy::http::{ClientInfo, ClientProtocol, HttpClient, ProxyProtocolInfo};
 use crate::proxy::listener::client::{Admitted, Authenticated, Client};
 use crate::proxy::session_record::SessionRecord;
 use crate::upstream::PrivateConnections;
 
 impl Authenticated {
-    /// Converts the client of an HTTP rule after its handshake.
+    /// Converts the client of an HTTP rule into an [`HttpClient`] after its handshake.
     pub(super) fn into_http(self, record: &SessionRecord) -> HttpClient {
-        let sends_headers = record.rule.http.as_ref().is_some_and(|http| http.sends_proxy());
+        let sends_proxy_headers = record.rule.http.as_ref().is_some_and(|http| http.sends_proxy_header());
         let protocol = self.protocol();
         // The PROXY header names the protocol of the backend connection, not the client's.
-        let spoken = (protocol == ClientProtocol::Http2).then_some(&b"http/1.1"[..]);
-        let header = |version| self.proxy_header(version, spoken);
+        let alpn_override = (protocol == ClientProtocol::Http2).then_some(&b"http/1.1"[..]);
+        let header = |version| self.proxy_header(version, alpn_override);
         let headers = || [HeaderVersion::V1, HeaderVersion::V2].map(header);
         let sender = record.rule.plan.proxy_from.is_some().then(|| self.socket_peer());
-        let proxy = ProxyFacts::new(sender, sends_headers.then(headers));
+        let proxy = ProxyProtocolInfo::new(sender, sends_proxy_headers.then(headers));
         let identity = self.identity().cloned().map(Box::new);
         // The pacer is looked up per request, because a proxy may send requests of many clients.
         let Admitted { client: Client { peer, peeked, address, .. }, permit, .. } = self.admitted;
@@ -27,10 +27,10 @@ impl Authenticated {
         let scheme = if session.is_some() { Scheme::Https } else { Scheme::Http };
         let connection =
             Connection { peer: address.ip(), scheme, port: record.listener.address.0.port() };
-        let private = PrivateConnections::default();
-        let facts = ClientFacts { connection, identity, _permit: permit, proxy, private };
-        let stream = MaybeTlsStream::over(peer.0.stream, session);
-        HttpClient { stream: MessageStream::new(stream, peeked), facts, protocol }
+        let private_connections = PrivateConnections::default();
+        let info = ClientInfo { connection, identity, _permit: permit, proxy, private_connections };
+        let stream = MaybeTlsStream::with_optional_tls(peer.0.stream, session);
+        HttpClient { stream: MessageStream::new(stream, peeked), info, protocol }
     }
 
     /// The address of the socket's peer. After a reset it is the unspecified address, which is never
@@ -44,7 +44,7 @@ impl Authenticated {
     fn protocol(&self) -> ClientProtocol {
         let session = self.client_tls.as_ref().and_then(|client_tls| client_tls.session.as_ref());
         match session.map(|session| session.agreed().alpn_protocol()) {
-            None => ClientProtocol::Either,
+            None => ClientProtocol::Detect,
             Some(Some(b"h2")) => ClientProtocol::Http2,
             Some(_) => ClientProtocol::Http1,
         }

@@ -11,7 +11,7 @@ pub(super) struct ClientBandwidth([Option<ClientPacer>; 2]);
 
 impl ClientBandwidth {
     /// The bandwidth of `client` under the rule's and the route's `limits`, or `None` without any.
-    pub(super) fn of(limits: [Option<&Arc<ClientPacers>>; 2], client: IpAddr) -> Option<Arc<Self>> {
+    pub(super) fn for_client(limits: [Option<&Arc<ClientPacers>>; 2], client: IpAddr) -> Option<Arc<Self>> {
         limits.iter().flatten().next()?;
         let now = time::now();
         let pacers = limits.map(|pacers| pacers.map(|pacers| pacers.for_address(client, now)));

@@ -9,24 +9,24 @@ use crate::http::partial::read_partial;
 use crate::net::MessageStream;
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::refusal::Refusal;
+use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
 
 use super::connection_access;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::exchange;
-use super::facts::ClientFacts;
+use super::client_info::ClientInfo;
 use super::filter::RequestContext;
 use super::h2;
 use super::record::RequestRecord;
-use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, follow_reload, readmit, replacement};
-use super::request::{Read, Request, RequestReader};
+use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, follow_reload, readmit, find_replacement};
+use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
 use super::timer::Timer;
 
-/// What a client sends next.
-enum Next {
+/// The next message from a client.
+enum NextMessage {
     Request(Box<Request>),
     /// The HTTP/2 connection preface.
     Http2,
@@ -38,50 +38,50 @@ pub(in crate::proxy) enum ClientProtocol {
     /// HTTP/1.1 or HTTP/1.0.
     Http1,
     Http2,
-    /// The first bytes decide.
-    Either,
+    /// The protocol is detected from the first bytes.
+    Detect,
 }
 
 /// An admitted connection of an HTTP rule.
 pub(in crate::proxy) struct HttpClient {
     pub(in crate::proxy) stream: MessageStream,
-    pub(in crate::proxy) facts: ClientFacts,
+    pub(in crate::proxy) info: ClientInfo,
     pub(in crate::proxy) protocol: ClientProtocol,
 }
 
 impl HttpClient {
-    /// Serves its requests, each under the configuration in force when it arrives.
+    /// Serves the client's requests, each under the configuration in force when it arrives.
     ///
     /// This is not an `async fn`, which would store `self` twice.
     #[expect(clippy::manual_async_fn, reason = "memory per connection")]
     pub(in crate::proxy) fn serve(
         mut self,
         session: &mut SessionRecord,
-    ) -> impl Future<Output = Result<Outcome, Refusal>> {
+    ) -> impl Future<Output = Result<Outcome, PendingClose>> {
         async move {
             let Some(mut http) = session.rule.http.clone() else {
                 return Ok(Outcome::new(Reason::NoBackend, Side::Proxy));
             };
             session.serves_requests = true;
             if self.protocol == ClientProtocol::Http2 {
-                // Boxed, as below.
-                return Box::pin(h2::serve(self.stream, self.facts, session, http)).await;
+                // Boxed, because HTTP/1 connections should not pay for its size.
+                return Box::pin(h2::serve(self.stream, self.info, session, http)).await;
             }
             let mut timer = Timer::new(time::now() + http.options.header_timeout);
-            let mut accepts_http2 = self.protocol == ClientProtocol::Either;
+            let mut accepts_http2 = self.protocol == ClientProtocol::Detect;
             loop {
                 let next = self.next_request(session, &mut http, &mut timer, accepts_http2).await;
                 accepts_http2 = false;
                 let mut request = match next {
-                    Ok(Next::Request(request)) => request,
+                    Ok(NextMessage::Request(request)) => request,
                     // Boxed, because HTTP/1 connections should not pay for its size.
-                    Ok(Next::Http2) => {
-                        let serving = h2::serve(self.stream, self.facts, session, http);
+                    Ok(NextMessage::Http2) => {
+                        let serving = h2::serve(self.stream, self.info, session, http);
                         return Box::pin(serving).await;
                     }
                     Err(outcome) => {
                         poll_fn(|cx| {
-                            self.stream.announce_end(cx);
+                            self.stream.try_signal_eof(cx);
                             Poll::Ready(())
                         })
                         .await;
@@ -91,7 +91,7 @@ impl HttpClient {
                 // Boxed, so that an idle connection needs no room for it.
                 let serving = Box::pin(exchange::run(RequestContext {
                     client: &mut self.stream,
-                    facts: &self.facts,
+                    info: &self.info,
                     session,
                     rule: &session.rule,
                     http: &http,
@@ -100,12 +100,12 @@ impl HttpClient {
                     request: &mut request,
                     permit: None,
                 }));
-                let disposition = session.during(Activity::Waiting, serving).await;
+                let disposition = session.with_activity(Activity::Waiting, serving).await;
                 drop(request);
                 match disposition {
                     // The client has pipelined a request but cannot receive its response.
                     Disposition::KeepAlive(_)
-                        if self.stream.has_ahead() && self.stream.is_broken() =>
+                        if self.stream.has_read_ahead() && self.stream.has_write_failed() =>
                     {
                         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
                     }
@@ -116,11 +116,11 @@ impl HttpClient {
                             _ => Outcome::new(Reason::Ok, Side::Proxy),
                         };
                         let closing = Box::pin(self.close(&http, &mut timer, outcome));
-                        return session.during(Activity::Closing, closing).await;
+                        return session.with_activity(Activity::Closing, closing).await;
                     }
                     Disposition::Reset(outcome) => {
                         return match self.stream.into_connection() {
-                            Some((stream, _)) => Err(Refusal::reset(stream, outcome)),
+                            Some((stream, _)) => Err(PendingClose::reset(stream, outcome)),
                             None => Ok(outcome),
                         };
                     }
@@ -137,95 +137,95 @@ impl HttpClient {
         http: &mut Arc<HttpRule>,
         timer: &mut Timer,
         accepts_http2: bool,
-    ) -> impl Future<Output = Result<Next, Outcome>> {
-        let (stream, facts) = (&mut self.stream, &self.facts);
-        let (mut seen, mut is_last, mut is_served, mut woken) = (0, false, true, false);
+    ) -> impl Future<Output = Result<NextMessage, Outcome>> {
+        let (stream, info) = (&mut self.stream, &self.info);
+        let (mut bytes_seen, mut is_last_request, mut has_rule, mut was_polled) = (0, false, true, false);
         poll_fn(move |cx| {
-            let activity = if seen == 0 { Activity::Idle } else { Activity::Reading };
-            session.tell(activity, |_| ());
+            let activity = if bytes_seen == 0 { Activity::Idle } else { Activity::Reading };
+            session.report(activity, |_| ());
             loop {
                 let polled = stream.poll_head(cx, |cx, bytes, _| {
                     let snapshot = session.listener.worker.snapshot.load();
                     let address = session.listener.address;
-                    is_served = follow_reload(&snapshot, address, &mut session.rule, http);
-                    let next = match is_served {
+                    has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
+                    let replacement_rule = match has_rule {
                         true => None,
-                        false => replacement(&snapshot, address, &session.rule),
+                        false => find_replacement(&snapshot, address, &session.rule),
                     };
-                    let (rule, http) = next
+                    let (rule, http) = replacement_rule
                         .as_ref()
                         .map_or((&session.rule, &*http), |next| (&next.rule, &next.http));
                     let reader = RequestReader {
-                        connection: facts.connection,
+                        connection: info.connection,
                         client: session.client,
-                        identity: facts.identity(),
+                        identity: info.identity(),
                         rule,
                         http,
                         worker: &session.listener.worker,
                         snapshot: &snapshot,
                         accepts_http2,
                     };
-                    let first = seen == 0;
-                    let (used, read) = reader.read_http1(cx, bytes, &mut seen);
-                    (used, (first, read, next, snapshot))
+                    let is_first_read = bytes_seen == 0;
+                    let (used, read) = reader.read_http1(cx, bytes, &mut bytes_seen);
+                    (used, (is_first_read, read, replacement_rule, snapshot))
                 });
                 match polled {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(Some((_, Read::Request(mut request), next, snapshot)))) => {
+                    Poll::Ready(Ok(Some((_, ReadOutcome::Request(mut request), replacement_rule, snapshot)))) => {
                         request.set_default_host(|| stream.local_address());
-                        if !is_served {
+                        if !has_rule {
                             request.is_last = true;
-                            match readmit(next, stream.tls_session()) {
+                            match readmit(replacement_rule, stream.tls_session()) {
                                 Ok(next) => switch_rule(session, http, next),
                                 Err(revoked) => request.rejection = Some(revoked.error()),
                             }
                         }
-                        connection_access::enforce(&mut request, facts, &session.rule, &snapshot);
-                        return Poll::Ready(Ok(Next::Request(request)));
+                        connection_access::enforce(&mut request, info, &session.rule, &snapshot);
+                        return Poll::Ready(Ok(NextMessage::Request(request)));
                     }
-                    Poll::Ready(Ok(Some((_, Read::Http2, ..)))) => {
-                        return Poll::Ready(Ok(Next::Http2));
+                    Poll::Ready(Ok(Some((_, ReadOutcome::Http2, ..)))) => {
+                        return Poll::Ready(Ok(NextMessage::Http2));
                     }
-                    Poll::Ready(Ok(Some((first, Read::Partial, ..)))) => {
-                        if first {
+                    Poll::Ready(Ok(Some((is_first_read, ReadOutcome::Partial, ..)))) => {
+                        if is_first_read {
                             timer.set(time::now() + http.options.header_timeout);
                         }
                     }
                     Poll::Ready(Ok(None)) => {
                         let reason =
-                            if stream.has_ahead() { Reason::ClientGone } else { Reason::Ok };
+                            if stream.has_read_ahead() { Reason::ClientGone } else { Reason::Ok };
                         return Poll::Ready(Err(Outcome::new(reason, Side::Client)));
                     }
                     Poll::Ready(Err(_)) => {
-                        let reason = if seen > 0 { Reason::ClientGone } else { Reason::Ok };
+                        let reason = if bytes_seen > 0 { Reason::ClientGone } else { Reason::Ok };
                         return Poll::Ready(Err(Outcome::new(reason, Side::Client)));
                     }
                 }
             }
             // A wakeup without data may mean that the rule was removed.
-            if std::mem::replace(&mut woken, true) && seen == 0 && !is_last {
+            if std::mem::replace(&mut was_polled, true) && bytes_seen == 0 && !is_last_request {
                 let (snapshot, address) =
                     (session.listener.worker.snapshot.load(), session.listener.address);
-                is_served = follow_reload(&snapshot, address, &mut session.rule, http);
+                has_rule = follow_reload(&snapshot, address, &mut session.rule, http);
             }
-            let is_over = !is_served || session.listener.worker.is_draining();
-            if seen == 0 && !is_last && is_over {
+            let should_close = !has_rule || session.listener.worker.is_draining();
+            if bytes_seen == 0 && !is_last_request && should_close {
                 // The next request may already be in transit. Closing now would lose it, and a
                 // client cannot safely repeat a POST.
-                is_last = true;
+                is_last_request = true;
                 timer.set(time::now() + LAST_REQUEST_TIMEOUT);
             }
-            timer.poll(cx).map(|()| match seen {
+            timer.poll(cx).map(|()| match bytes_seen {
                 0 => Err(Outcome::new(Reason::Ok, Side::Proxy)),
                 _ => {
                     let error = ProxyError::client(408, RequestReason::HeaderTimeout);
                     let (head, peer) =
-                        (read_partial(stream.ahead()), (session.client, facts.connection));
+                        (read_partial(stream.read_ahead()), (session.client, info.connection));
                     let mut request =
                         Request::malformed(error, &head, peer, &session.listener.worker);
                     // The request started with its first byte.
-                    request.started -= http.options.header_timeout;
-                    Ok(Next::Request(request))
+                    request.started_at -= http.options.header_timeout;
+                    Ok(NextMessage::Request(request))
                 }
             })
         })
@@ -238,7 +238,7 @@ impl HttpClient {
         http: &HttpRule,
         timer: &mut Timer,
         outcome: Outcome,
-    ) -> Result<Outcome, Refusal> {
+    ) -> Result<Outcome, PendingClose> {
         timer.set(time::now() + http.options.header_timeout);
         let guard = ResetIfUnsent(&mut self.stream);
         poll_fn(|cx| match guard.0.poll_flush(cx) {
@@ -246,25 +246,25 @@ impl HttpClient {
             Poll::Pending => timer.poll(cx),
         })
         .await;
-        let is_flushed = guard.0.has_sent_all();
+        let is_flushed = guard.0.is_flushed();
         drop(guard);
         match self.stream.into_connection() {
-            Some((stream, _)) if is_flushed => Err(Refusal::answered(stream, outcome)),
-            Some((stream, _)) => Err(Refusal::reset(stream, outcome)),
+            Some((stream, _)) if is_flushed => Err(PendingClose::after_response(stream, outcome)),
+            Some((stream, _)) => Err(PendingClose::reset(stream, outcome)),
             None => Ok(outcome),
         }
     }
 }
 
 /// Moves the connection to the rule that serves its last request.
-fn switch_rule(session: &mut SessionRecord, http: &mut Arc<HttpRule>, next: Replacement) {
-    if !Arc::ptr_eq(&session.rule.stats, &next.rule.stats) {
+fn switch_rule(session: &mut SessionRecord, http: &mut Arc<HttpRule>, replacement_rule: Replacement) {
+    if !Arc::ptr_eq(&session.rule.stats, &replacement_rule.rule.stats) {
         // Each rule must count the end of every connection that it counts as open.
         let worker = session.listener.worker.index;
-        session.rule.stats.shard(worker).ended(Reason::Ok);
-        next.rule.stats.shard(worker).begun();
+        session.rule.stats.shard(worker).record_close(Reason::Ok);
+        replacement_rule.rule.stats.shard(worker).record_open();
     }
-    (session.rule, *http) = (next.rule, next.http);
+    (session.rule, *http) = (replacement_rule.rule, replacement_rule.http);
 }
 
 /// Resets the connection on drop if the last response was not sent completely.
@@ -272,7 +272,7 @@ struct ResetIfUnsent<'a>(&'a mut MessageStream);
 
 impl Drop for ResetIfUnsent<'_> {
     fn drop(&mut self) {
-        if !self.0.has_sent_all() {
+        if !self.0.is_flushed() {
             self.0.reset_on_close();
         }
     }
@@ -291,13 +291,13 @@ mod tests {
     /// With 1024 bytes for the connection's own future and 256 for each of two sockets, the total is
     /// 2 KiB.
     #[test]
-    fn an_idle_connection_is_small() {
+    fn idle_connection_future_is_small() {
         let size = future_size(HttpClient::serve) + size_of::<Sleep>();
         println!(
             "serve {size}, client {}, stream {}, facts {}",
             size_of::<HttpClient>(),
             size_of::<MessageStream>(),
-            size_of::<ClientFacts>()
+            size_of::<ClientInfo>()
         );
         assert!(size <= 512, "{size} bytes");
     }

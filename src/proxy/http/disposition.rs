@@ -1,4 +1,4 @@
-//! What happens to a client's connection after a request.
+//! The action to take on a client's connection after a request.
 
 use std::time::Instant;
 

@@ -55,13 +55,13 @@ impl ProxyError {
         ProxyError { retry_after: Some(seconds), ..self }
     }
 
-    pub(super) fn is(&self, reason: Reason) -> bool {
+    pub(super) fn has_reason(&self, reason: Reason) -> bool {
         self.reason == reason.into()
     }
 
     /// Whether the request was aborted because its backend went down or was drained with `--cut`.
     pub(super) fn is_cut(&self) -> bool {
-        self.is(Reason::DownCut) || self.is(Reason::DrainCut)
+        self.has_reason(Reason::DownCut) || self.has_reason(Reason::DrainCut)
     }
 
     /// The outcome of a client connection that closes because of this error.
@@ -100,7 +100,7 @@ macro_rules! request_reasons {
         /// Why a request ended: the `reason` of the access log and of error responses.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(super) enum RequestReason {
-            /// A reason that connections have as well.
+            /// A reason that also applies to connections.
             Connection(Reason),
             /// The head of the request or the response is invalid.
             Head(HeadError),
@@ -132,7 +132,7 @@ request_reasons! {
     /// The `h2` crate rejected a malformed request.
     StreamRefused = "stream_refused",
     BadPath = "bad_path",
-    /// A backend could read the path as that of a route with stricter protection.
+    /// A backend could interpret the path as belonging to a route with stricter protection.
     AmbiguousPath = "ambiguous_path",
     MethodNotAllowed = "method_not_allowed",
     MaxForwards = "max_forwards",

@@ -13,12 +13,12 @@ use super::error::{ProxyError, RequestReason};
 use super::filter::{RequestContext, ResponseSource};
 use super::forward::forward;
 use super::reply::Reply;
-use super::respond::{Outgoing, send_response};
+use super::respond::{OutgoingResponse, send_response};
 use super::route::Action;
 
 /// Maximum size of an unwanted request body that is read to keep the connection open. Sending more
 /// costs a client more than reconnecting.
-const MAX_DISCARDED: u64 = 64 * 1024;
+const MAX_DISCARD_BYTES: u64 = 64 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves the request of `cx`.
@@ -70,9 +70,9 @@ async fn dispatch(cx: &mut RequestContext<'_>) -> Result<Disposition, Reply> {
             ProxyError::client(501, RequestReason::NoWebSocket).into()
         }
         Action::Respond(fixed) => Reply::Fixed(Arc::clone(fixed)),
-        Action::Redirect { to, status } => {
+        Action::Redirect { to: target, status } => {
             let mut location = Vec::new();
-            to.write(&mut location, &cx.request.values(cx.facts.identity()));
+            target.write(&mut location, &cx.request.template_values(cx.info.identity()));
             Reply::Redirect { status: *status, location: location.into() }
         }
     })
@@ -88,17 +88,17 @@ fn continue_empty_upload(cx: &mut RequestContext<'_>) -> impl Future<Output = ()
         fields: &[],
         body: Framing::None,
         keep_alive: true,
-        rest: 0,
+        max_idle_secs: 0,
         length: 0,
     };
     poll_fn(move |task| {
         if cx.request.awaits_continue && cx.request.head.body == Framing::None {
             cx.request.awaits_continue = false;
-            // A write error shows again when the final response is sent.
+            // A write error recurs when the final response is sent.
             let _ = send_response(
                 task,
                 cx,
-                Outgoing::without_body(ResponseSource::Backend(&CONTINUE), true),
+                OutgoingResponse::without_body(ResponseSource::Backend(&CONTINUE), true),
             );
         }
         Poll::Ready(())
@@ -115,29 +115,29 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
         }
         _ => {}
     }
-    let unread = cx.request.body.as_ref().filter(|body| !body.reader.has_ended());
-    let has_unread_body = unread.is_some();
+    let unread_body = cx.request.body.as_ref().filter(|body| !body.reader.has_ended());
+    let has_unread_body = unread_body.is_some();
     let keep_alive = cx.may_keep_alive()
-        && unread.is_none_or(|body| {
+        && unread_body.is_none_or(|body| {
             // A client that expected a 100 and got another response may never send its body.
-            body.reader.remaining().is_some_and(|length| length <= MAX_DISCARDED)
+            body.reader.remaining().is_some_and(|length| length <= MAX_DISCARD_BYTES)
                 && !cx.request.awaits_continue
         });
     let is_written = poll_fn(|task| {
-        let outgoing = Outgoing::without_body(ResponseSource::Local(&reply), keep_alive);
+        let outgoing = OutgoingResponse::without_body(ResponseSource::Local(&reply), keep_alive);
         Poll::Ready(send_response(task, cx, outgoing).is_ok_and(|sent| sent.is_written))
     })
     .await;
     let (status, reason, side) = reply.outcome();
     if !is_written {
-        let gone = ProxyError::CLIENT_GONE;
-        cx.record.finish(status, gone.reason, gone.side);
-        return Disposition::Ended(gone.outcome());
+        let disconnect = ProxyError::CLIENT_GONE;
+        cx.record.finish(status, disconnect.reason, disconnect.side);
+        return Disposition::Ended(disconnect.outcome());
     }
     cx.record.finish(status, reason, side);
     match (keep_alive, has_unread_body) {
         (true, true) => discard_body(cx).await,
-        (true, false) => Disposition::KeepAlive(cx.record.ended()),
+        (true, false) => Disposition::KeepAlive(cx.record.ended_at()),
         (false, _) => Disposition::Close,
     }
 }
@@ -146,7 +146,7 @@ async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
 fn discard_body(cx: &mut RequestContext<'_>) -> impl Future<Output = Disposition> {
     cx.timer.set(time::now() + DISCARD_TIMEOUT);
     poll_fn(move |task| {
-        // A write error shows again when the client is read.
+        // A write error recurs on the next read from the client.
         let _ = cx.client.poll_flush(task);
         match cx.request.body.as_mut().map(|body| body.reader.poll_discard(task, cx.client)) {
             None | Some(Poll::Ready(Ok(()))) => Poll::Ready(Disposition::KeepAlive(time::now())),
@@ -166,7 +166,7 @@ mod tests {
 
     /// The future is written for each request, and a larger one causes more cache misses.
     #[test]
-    fn a_request_in_flight_is_small() {
+    fn request_future_is_small() {
         let size = future_size(run);
         println!("run {size}, context {}", size_of::<RequestContext<'_>>());
         assert!(size <= 1376, "{size} bytes");

@@ -28,10 +28,10 @@ use crate::upstream::Pool;
 
 use super::error::ProxyError;
 pub(super) use caller::{
-    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, Connections, Event, FetchRequest, Received,
+    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest, ReceivedResponse,
 };
-use state::{Connection, Fetch, Step};
-pub(super) use state::{Fetched, RetryPolicy};
+use state::{BackendConnection, Fetch, Step};
+pub(super) use state::{FetchOutcome, RetryPolicy};
 pub(super) use upload::UploadError;
 
 /// Sends the request of `caller` to a backend of `pool`, and passes the response to `caller`.
@@ -42,25 +42,25 @@ pub(super) fn fetch<'f, C: Caller>(
     pool: &'f Arc<Pool>,
     caller: &'f mut C,
     policy: RetryPolicy<'f>,
-) -> impl Future<Output = Result<Fetched, ProxyError>> {
+) -> impl Future<Output = Result<FetchOutcome, ProxyError>> {
     // This is not an `async fn`, which would store the arguments twice.
     let mut fetch = Fetch::new(pool, caller, policy);
     async move {
         fetch.count_request();
         let mut step = Step::Select;
         loop {
-            let mut connection: Connection = match step {
+            let mut connection: BackendConnection = match step {
                 Step::Fail(error) => return Err(error),
                 Step::Resume => match fetch.resume_parked() {
                     Ok(connection) => connection,
                     Err(error) => return Err(error),
                 },
                 Step::Select | Step::BackOff => {
-                    let backs_off = matches!(step, Step::BackOff);
-                    match fetch.select(backs_off).await {
-                        Ok(reached) => fetch.start_connection(reached),
+                    let with_backoff = matches!(step, Step::BackOff);
+                    match fetch.select(with_backoff).await {
+                        Ok(acquired) => fetch.start_connection(acquired),
                         Err(error) => {
-                            step = fetch.after_select_error(error, backs_off);
+                            step = fetch.after_select_error(error, with_backoff);
                             continue;
                         }
                     }

@@ -12,17 +12,17 @@ use crate::net::{ByteCounter as _, HeaderVersion, MessageStream};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
-use crate::upstream::{Choice, Lease, Owner, Pool, PrivateScope};
+use crate::upstream::{SelectionParams, Lease, ConnectionOwner, Pool, PrivateScope};
 
 use super::bandwidth::ClientBandwidth;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::{
-    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, Connections, Event, FetchRequest, Fetched,
-    Received, RetryPolicy, fetch,
+    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest, FetchOutcome,
+    ReceivedResponse, RetryPolicy, fetch,
 };
 use super::filter::{RequestContext, ResponseSource, sticky_pool};
-use super::respond::{Download, Outgoing, send_response};
+use super::respond::{Download, OutgoingResponse, send_response};
 use super::route::{Action, Groups, Route};
 use super::stream::OutgoingHead;
 
@@ -35,94 +35,94 @@ pub(super) async fn forward(
     route: &Route,
     groups: &Groups,
 ) -> Result<Disposition, ProxyError> {
-    let mut proxied = Proxied::new(cx, route, groups);
+    let mut proxied = ProxiedRequest::new(cx, route, groups);
     let pool = proxied.select_pool(route, groups);
     let pool = pool.ok_or_else(|| ProxyError::upstream(503, Reason::NoBackend))?;
     let policy =
         route.options.retries.as_deref().map_or(RetryPolicy::Never, RetryPolicy::Configured);
     let result = fetch(pool, &mut proxied, policy).await;
     match (proxied.progress, result) {
-        (Progress::TunnelEnded(disposition), _) => Ok(disposition),
-        (Progress::Responding(framing), Ok(fetched)) => Ok(proxied.finish(framing, fetched)),
-        (Progress::Responding(framing), Err(error)) => Ok(proxied.abort(framing, error)),
-        (Progress::Waiting, result) => {
+        (ResponseProgress::TunnelEnded(disposition), _) => Ok(disposition),
+        (ResponseProgress::Responding(framing), Ok(outcome)) => Ok(proxied.finish(framing, outcome)),
+        (ResponseProgress::Responding(framing), Err(error)) => Ok(proxied.abort(framing, error)),
+        (ResponseProgress::Waiting, result) => {
             Err(result.err().unwrap_or(ProxyError::upstream(502, RequestReason::NoResponse)))
         }
     }
 }
 
 /// The [`Caller`] for a client's request.
-struct Proxied<'a, 'c> {
+struct ProxiedRequest<'a, 'c> {
     cx: &'a mut RequestContext<'c>,
     route: &'a Route,
     groups: &'a Groups,
     /// Set if the request must not use connections that other clients share.
-    scope: Option<Box<PrivateScope>>,
+    private_scope: Option<Box<PrivateScope>>,
     bandwidth: Option<Arc<ClientBandwidth>>,
     /// The rule and the route that replaced the request's own while it was queued.
     reloaded: Option<(Arc<Rule>, Arc<Route>)>,
-    progress: Progress,
+    progress: ResponseProgress,
 }
 
 /// How much of a response the client has received.
 #[derive(Clone, Copy)]
-enum Progress {
+enum ResponseProgress {
     Waiting,
     Responding(ClientFraming),
     TunnelEnded(Disposition),
 }
 
-/// What follows the head of a response.
-enum Rest {
+/// The part of a response that follows its head.
+enum ResponseRemainder {
     Body(Box<Download>),
     /// Another protocol, after a 101.
     Tunnel,
 }
 
-impl<'a, 'c> Proxied<'a, 'c> {
+impl<'a, 'c> ProxiedRequest<'a, 'c> {
     fn new(cx: &'a mut RequestContext<'c>, route: &'a Route, groups: &'a Groups) -> Self {
         let request = &*cx.request;
-        let has_login = request.sends_login(route, |out| {
-            request.write_backend_head(out, route, cx.facts.identity(), true);
+        let has_connection_auth = request.sends_connection_auth(route, |out| {
+            request.write_backend_head(out, route, cx.info.identity(), true);
         });
-        let scope = cx.facts.private.scope_for(owner(cx), has_login, || groups.pools());
+        let private_scope = cx.info.private_connections.scope_for(connection_owner(cx), has_connection_auth, || groups.pools());
         let limits = [cx.rule.client_pacers.as_ref(), route.parts.client_pacers.as_ref()];
         // A load balancer's own health check uses no client's bandwidth.
-        let limits = if cx.session.local { [None; 2] } else { limits };
-        let bandwidth = ClientBandwidth::of(limits, request.client.ip());
-        Proxied { cx, route, groups, scope, bandwidth, reloaded: None, progress: Progress::Waiting }
+        let limits = if cx.session.is_health_check { [None; 2] } else { limits };
+        let bandwidth = ClientBandwidth::for_client(limits, request.client.ip());
+        ProxiedRequest { cx, route, groups, private_scope, bandwidth, reloaded: None, progress: ResponseProgress::Waiting }
     }
 
     /// The pool that has the client's login or sticky session, or else one chosen by weight.
     fn select_pool<'g>(&self, route: &Route, groups: &'g Groups) -> Option<&'g Arc<Pool>> {
-        let login = self.scope.as_ref().and_then(|scope| scope.backend.as_ref());
+        let login_backend = self.private_scope.as_ref().and_then(|private_scope| private_scope.backend.as_ref());
         let binding = self.cx.request.binding.as_ref().filter(|_| groups.pools().len() > 1);
-        login
-            .and_then(|backend| groups.pools().find(|pool| pool.has(backend) && pool.has_hope()))
+        login_backend
+            .and_then(|backend| groups.pools().find(|pool| pool.contains(backend) && pool.has_available_backend()))
             .or_else(|| sticky_pool(binding?, route, groups))
             .or_else(|| groups.pick(|bound| self.random_below(bound)))
     }
 
     fn random_below(&self, bound: u32) -> u32 {
-        self.cx.session.listener.worker.http.lock().below(bound)
+        self.cx.session.listener.worker.http.lock().random_below(bound)
     }
 
     /// Ties the client's sticky session to the backend of `lease`, which is in `pool`.
-    fn bind(&mut self, pool: &Pool, lease: &Lease) {
+    fn bind_sticky_session(&mut self, pool: &Pool, lease: &Lease) {
         if let Some(binding) = &mut self.cx.request.binding {
             let has_groups = self.route.parts.pools.len() > 1;
-            binding.bind(lease, has_groups.then(|| self.route.group_of(pool)));
+            binding.bind(lease, has_groups.then(|| self.route.group_index(pool)));
         }
     }
 
     /// Validates the response to a request that may have offered an upgrade.
-    fn check_upgrade(&self, response: &Received<'_, '_>) -> Result<(), RequestReason> {
+    fn check_upgrade(&self, response: &ReceivedResponse<'_, '_>) -> Result<(), RequestReason> {
         let (request, head) = (&*self.cx.request, response.head);
         let is_offered = || request.upgrade.as_ref().is_some_and(|offer| offer.allows(head));
         if head.status == 101 && !(response.is_request_sent && is_offered()) {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
-        // This proxy made the handshake for an HTTP/2 client, which takes any success as acceptance.
+        // This proxy generated the handshake for an HTTP/2 client, which treats any 2xx as acceptance.
         let Some(expected) = request.websocket_accept.as_deref() else { return Ok(()) };
         let mut fields = head.fields.iter();
         let accept = fields.find(|field| field.name.eq_ignore_ascii_case("sec-websocket-accept"));
@@ -136,15 +136,15 @@ impl<'a, 'c> Proxied<'a, 'c> {
     }
 
     /// Records a response that was sent completely.
-    fn finish(&mut self, framing: ClientFraming, fetched: Fetched) -> Disposition {
+    fn finish(&mut self, framing: ClientFraming, outcome: FetchOutcome) -> Disposition {
         let cx = &mut *self.cx;
-        match fetched.last_failure {
-            None => cx.record.finish_as(Reason::Ok.into(), Side::Client),
-            Some(reason) => cx.record.finish_as(reason, Side::Upstream),
+        match outcome.last_failure {
+            None => cx.record.finish_with_sent_status(Reason::Ok.into(), Side::Client),
+            Some(reason) => cx.record.finish_with_sent_status(reason, Side::Upstream),
         }
-        if fetched.is_request_sent && framing.keep_alive {
-            Disposition::KeepAlive(cx.record.ended())
-        } else if fetched.is_request_sent && !cx.request.keep_alive && cx.client.may_close() {
+        if outcome.is_request_sent && framing.keep_alive {
+            Disposition::KeepAlive(cx.record.ended_at())
+        } else if outcome.is_request_sent && !cx.request.keep_alive && cx.client.can_close_cleanly() {
             // The client sends nothing more, so closing immediately cannot discard the response.
             Disposition::Ended(Outcome::new(Reason::Ok, Side::Proxy))
         } else {
@@ -157,11 +157,11 @@ impl<'a, 'c> Proxied<'a, 'c> {
         let cx = &mut *self.cx;
         if error == ProxyError::CLIENT_GONE {
             let reason = cx.stream_error().unwrap_or(error.reason);
-            cx.record.finish_as(reason, error.side);
+            cx.record.finish_with_sent_status(reason, error.side);
             return Disposition::Ended(error.outcome());
         }
-        cx.record.finish_as(error.reason, error.side);
-        let shows_truncation = error.is(Reason::AnswerTruncated)
+        cx.record.finish_with_sent_status(error.reason, error.side);
+        let shows_truncation = error.has_reason(Reason::AnswerTruncated)
             && framing.framing != Framing::UntilClose
             && cx.request.head.version != Version::Http2;
         match shows_truncation {
@@ -171,20 +171,20 @@ impl<'a, 'c> Proxied<'a, 'c> {
     }
 }
 
-impl Caller for Proxied<'_, '_> {
-    type Body = Rest;
+impl Caller for ProxiedRequest<'_, '_> {
+    type Body = ResponseRemainder;
 
     #[inline]
     fn request(&self) -> FetchRequest<'_> {
         let (cx, request) = (&*self.cx, &*self.cx.request);
         FetchRequest {
             worker: &cx.session.listener.worker,
-            connections: Connections {
+            connections: ConnectionPolicy {
                 may_reuse: self.route.options.reuse_backends,
                 keeps_alive: self.route.keeps_connections,
-                scope: self.scope.as_deref(),
-                private: &cx.facts.private,
-                owner: owner(cx),
+                private_scope: self.private_scope.as_deref(),
+                private_connections: &cx.info.private_connections,
+                owner: connection_owner(cx),
             },
             timeouts: cx.timeouts(),
             response_limits: HeadLimits::for_responses(cx.http.options.max_header),
@@ -209,12 +209,12 @@ impl Caller for Proxied<'_, '_> {
 
     fn write_head(&self, out: &mut OutgoingHead) {
         // A login needs its connection to stay open.
-        let keep_alive = self.route.keeps_connections || self.scope.is_some();
-        self.cx.request.write_backend_head(out, self.route, self.cx.facts.identity(), keep_alive);
+        let keep_alive = self.route.keeps_connections || self.private_scope.is_some();
+        self.cx.request.write_backend_head(out, self.route, self.cx.info.identity(), keep_alive);
     }
 
-    fn choice(&self, pool: &Pool) -> Choice<'_> {
-        let choice = pool.any_for(self.cx.request.client);
+    fn choice(&self, pool: &Pool) -> SelectionParams<'_> {
+        let choice = pool.selection_params(self.cx.request.client);
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
             None => choice,
@@ -227,8 +227,8 @@ impl Caller for Proxied<'_, '_> {
             _ => self.cx.request.head.version >= Version::Http11,
         };
         if is_wanted {
-            // A write error shows again when the final response is sent.
-            let outgoing = Outgoing::without_body(ResponseSource::Backend(head), true);
+            // A write error recurs when the final response is sent.
+            let outgoing = OutgoingResponse::without_body(ResponseSource::Backend(head), true);
             let _ = send_response(task, self.cx, outgoing);
         }
     }
@@ -236,55 +236,55 @@ impl Caller for Proxied<'_, '_> {
     fn on_response(
         &mut self,
         task: &mut Context<'_>,
-        response: Received<'_, '_>,
-    ) -> Result<Option<Rest>, RequestReason> {
+        response: ReceivedResponse<'_, '_>,
+    ) -> Result<Option<ResponseRemainder>, RequestReason> {
         self.check_upgrade(&response)?;
-        let Received { head, body, at, is_paced, is_request_sent, finishes_upload } = response;
+        let ReceivedResponse { head, body, received_at, is_paced, is_request_sent, finishes_upload } = response;
         // After an early response, the client may or may not send the rest of its body.
         let keep_alive = (is_request_sent || finishes_upload) && self.cx.may_keep_alive();
         let source = ResponseSource::Backend(head);
         let sent =
-            send_response(task, self.cx, Outgoing { source, body, is_paced, keep_alive, at })?;
-        self.progress = Progress::Responding(sent.framing);
+            send_response(task, self.cx, OutgoingResponse { source, body, is_paced, keep_alive, ready_at: received_at })?;
+        self.progress = ResponseProgress::Responding(sent.framing);
         let client = &mut *self.cx.client;
-        let rest = match sent.download {
-            _ if head.status == 101 => Rest::Tunnel,
+        let remainder = match sent.download {
+            _ if head.status == 101 => ResponseRemainder::Tunnel,
             None => return Ok(None),
-            // Usually the whole body arrived, and left, with the head.
+            // Usually the complete body arrived with the head and was sent with it.
             Some(download)
                 if download.reader.has_ended()
                     && is_request_sent
-                    && (client.has_sent_all()
-                        || client.is_shared() && client.unsent_len() == 0) =>
+                    && (client.is_flushed()
+                        || client.is_multiplexed() && client.unsent_len() == 0) =>
             {
                 return Ok(None);
             }
-            Some(download) => Rest::Body(Box::new(download)),
+            Some(download) => ResponseRemainder::Body(Box::new(download)),
         };
-        // The rest may take hours, and the request will not be sent again.
+        // The remainder may take hours, and the request will not be sent again.
         self.cx.request.head.release_fields();
         if let Some(body) = &mut self.cx.request.body {
             body.release_buffer();
         }
-        Ok(Some(rest))
+        Ok(Some(remainder))
     }
 
     #[expect(clippy::manual_async_fn, reason = "the signature has to state `Send`")]
     fn receive_body(
         &mut self,
-        rest: Rest,
+        remainder: ResponseRemainder,
         attempt: &mut Attempt<'_>,
     ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send {
         async move {
-            match rest {
-                Rest::Body(mut download) => {
+            match remainder {
+                ResponseRemainder::Body(mut download) => {
                     relay::stream_bodies(self.cx, attempt, &mut download).await?;
                     Ok(BodyEnd::Complete)
                 }
-                Rest::Tunnel => {
+                ResponseRemainder::Tunnel => {
                     // Boxed, because it is much larger than the state of a body.
                     let disposition = Box::pin(relay::tunnel(self.cx, attempt)).await;
-                    self.progress = Progress::TunnelEnded(disposition);
+                    self.progress = ResponseProgress::TunnelEnded(disposition);
                     Ok(BodyEnd::Abandoned)
                 }
             }
@@ -292,28 +292,28 @@ impl Caller for Proxied<'_, '_> {
     }
 
     #[inline]
-    fn observe(&mut self, event: Event<'_>) {
+    fn observe(&mut self, event: FetchEvent<'_>) {
         let record = &mut self.cx.record;
         match event {
-            Event::Connected { pool, reached } => {
-                record.connected(reached);
-                self.bind(pool, &reached.lease);
+            FetchEvent::Connected { pool, reached: acquired } => {
+                record.record_connect(acquired);
+                self.bind_sticky_session(pool, &acquired.lease);
             }
-            Event::Resumed { pool, lease } => {
+            FetchEvent::Resumed { pool, lease } => {
                 record.set_backend(lease.address());
-                self.bind(pool, lease);
+                self.bind_sticky_session(pool, lease);
             }
-            Event::ConnectFailed(error) => record.connect_failed(error),
-            Event::Waiting { is_request_sent: true } => record.report(Activity::Answering, |_| ()),
-            Event::Waiting { is_request_sent: false } => record.report(Activity::Relaying, |_| ()),
-            Event::Uploaded(0) => {}
-            Event::Uploaded(bytes) => record.moved(bytes, 0),
-            Event::AttemptEnded => record.attempt_ended(),
-            // What the client still sends belongs to this request.
-            Event::BodyAbandoned => {
+            FetchEvent::ConnectFailed(error) => record.record_connect_failure(error),
+            FetchEvent::Waiting { is_request_sent: true } => record.report(Activity::Answering, |_| ()),
+            FetchEvent::Waiting { is_request_sent: false } => record.report(Activity::Relaying, |_| ()),
+            FetchEvent::Uploaded(0) => {}
+            FetchEvent::Uploaded(bytes) => record.moved(bytes, 0),
+            FetchEvent::AttemptEnded => record.record_attempt_end(),
+            // Further bytes from the client belong to this body, so the connection cannot be reused.
+            FetchEvent::BodyAbandoned => {
                 (self.cx.request.body, self.cx.request.keep_alive) = (None, false)
             }
-            Event::Retried(result) => self.cx.rule.stats.retries.count(result),
+            FetchEvent::Retried(result) => self.cx.rule.stats.retries.record(result),
         }
     }
 
@@ -332,13 +332,13 @@ impl Caller for Proxied<'_, '_> {
         };
         BackendPolicy {
             authorizations: [rule.authorization.as_deref(), route.authorization.as_ref()],
-            identity: self.cx.facts.identity.as_deref(),
+            identity: self.cx.info.identity.as_deref(),
             route: Some(&*route.name).filter(|name| !name.is_empty()),
         }
     }
 
     fn proxy_header(&self, version: HeaderVersion) -> Vec<u8> {
-        self.cx.facts.proxy_header(version)
+        self.cx.info.proxy_header(version)
     }
 
     fn fallback_pool(&self, tried: &[Arc<Pool>]) -> Option<Arc<Pool>> {
@@ -351,7 +351,7 @@ impl Caller for Proxied<'_, '_> {
     }
 
     fn follow_reload(&mut self) -> Option<Arc<Pool>> {
-        let rule = self.cx.session.next_rule(self.cx.rule)?;
+        let rule = self.cx.session.reloaded_rule(self.cx.rule)?;
         let route = Arc::clone(rule.http.as_ref()?.route(&self.route.name)?);
         let Action::Forward(groups) = &route.action else { return None };
         let pool = self.select_pool(&route, groups).cloned()?;
@@ -360,6 +360,6 @@ impl Caller for Proxied<'_, '_> {
     }
 }
 
-fn owner(cx: &RequestContext<'_>) -> Owner {
-    Owner { client: cx.request.client.ip(), is_auth_service: false }
+fn connection_owner(cx: &RequestContext<'_>) -> ConnectionOwner {
+    ConnectionOwner { client: cx.request.client.ip(), is_auth_service: false }
 }

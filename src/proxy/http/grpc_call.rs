@@ -24,7 +24,7 @@ pub(super) struct GrpcCall {
 
 impl GrpcCall {
     pub(super) fn new(fields: &[Field<'_>]) -> Self {
-        GrpcCall { call: Call::by(fields), status: Arc::new(AtomicU8::new(NO_STATUS)) }
+        GrpcCall { call: Call::from_fields(fields), status: Arc::new(AtomicU8::new(NO_STATUS)) }
     }
 
     pub(super) fn status(&self) -> Option<GrpcStatus> {
@@ -32,25 +32,25 @@ impl GrpcCall {
     }
 
     pub(super) fn set_status(&self, status: GrpcStatus) {
-        self.status.store(status.number(), Relaxed);
+        self.status.store(status.code(), Relaxed);
     }
 
     /// Takes the status from the headers or trailers of the response, if they have one.
     pub(super) fn set_status_from<'f>(&self, mut fields: impl Iterator<Item = Field<'f>>) {
-        if let Some(status) = fields.find_map(|field| GrpcStatus::by(&[field])) {
+        if let Some(status) = fields.find_map(|field| GrpcStatus::from_fields(&[field])) {
             self.set_status(status);
         }
     }
 
     /// The HTTP status by which to evaluate a backend whose response had `http_status`.
     pub(super) fn health_status(&self, http_status: u16) -> u16 {
-        self.status().map_or(http_status, |status| self.call.judge(status))
+        self.status().map_or(http_status, |status| self.call.health_status(status))
     }
 
-    /// The status of a call that took `total`, and is logged with `status`, `reason` and `side`.
-    pub(super) fn outcome(
+    /// The status of a call that took `elapsed`, and is logged with `status`, `reason` and `side`.
+    pub(super) fn final_status(
         &self,
-        total: Duration,
+        elapsed: Duration,
         status: u16,
         reason: RequestReason,
         side: Side,
@@ -58,10 +58,10 @@ impl GrpcCall {
         use Reason::{GrpcTimeout, IdleTimeout, RequestTimeout};
         self.status().unwrap_or_else(|| match (reason, side) {
             // The response is not gRPC, so this is what the client derives from it.
-            _ if !matches!(status, 0 | 200 | 499) => GrpcStatus::of_http(status),
+            _ if !matches!(status, 0 | 200 | 499) => GrpcStatus::from_http(status),
             (RequestReason::Connection(Reason::Ok), _) => GrpcStatus::Unknown,
             // Most clients cancel a call themselves when its deadline passes.
-            _ if self.call.has_run_out(total) => GrpcStatus::DeadlineExceeded,
+            _ if self.call.is_expired(elapsed) => GrpcStatus::DeadlineExceeded,
             (RequestReason::Connection(RequestTimeout | IdleTimeout | GrpcTimeout), _) => {
                 GrpcStatus::DeadlineExceeded
             }
@@ -70,11 +70,11 @@ impl GrpcCall {
         })
     }
 
-    /// The trailers for a response that was aborted with `outcome` after `total`.
-    pub(super) fn abort_trailers(&self, total: Duration, outcome: Outcome) -> HeaderMap {
-        let status = self.outcome(total, 0, outcome.reason.into(), outcome.side);
+    /// The trailers for a response that was aborted with `outcome` after `elapsed`.
+    pub(super) fn abort_trailers(&self, elapsed: Duration, outcome: Outcome) -> HeaderMap {
+        let status = self.final_status(elapsed, 0, outcome.reason.into(), outcome.side);
         let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", u16::from(status.number()).into());
+        trailers.insert("grpc-status", u16::from(status.code()).into());
         trailers.insert("grpc-message", HeaderValue::from_static("the response was truncated"));
         trailers
     }
@@ -85,17 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_status_is_derived_from_how_the_call_ended() {
+    fn missing_status_is_derived_from_call_outcome() {
         let call = GrpcCall::new(&[Field { name: "grpc-timeout", value: b"10S" }]);
-        let ended = |seconds, status, reason: Reason, side| {
-            call.outcome(Duration::from_secs(seconds), status, reason.into(), side)
+        let final_status = |seconds, status, reason: Reason, side| {
+            call.final_status(Duration::from_secs(seconds), status, reason.into(), side)
         };
-        assert_eq!(ended(1, 200, Reason::Ok, Side::Client), GrpcStatus::Unknown);
-        assert_eq!(ended(1, 502, Reason::Ok, Side::Client), GrpcStatus::Unavailable);
-        assert_eq!(ended(1, 200, Reason::ClientGone, Side::Client), GrpcStatus::Cancelled);
-        assert_eq!(ended(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::DeadlineExceeded);
-        assert_eq!(ended(1, 200, Reason::AnswerTruncated, Side::Upstream), GrpcStatus::Unavailable);
+        assert_eq!(final_status(1, 200, Reason::Ok, Side::Client), GrpcStatus::Unknown);
+        assert_eq!(final_status(1, 502, Reason::Ok, Side::Client), GrpcStatus::Unavailable);
+        assert_eq!(final_status(1, 200, Reason::ClientGone, Side::Client), GrpcStatus::Cancelled);
+        assert_eq!(final_status(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::DeadlineExceeded);
+        assert_eq!(final_status(1, 200, Reason::AnswerTruncated, Side::Upstream), GrpcStatus::Unavailable);
         call.set_status(GrpcStatus::NotFound);
-        assert_eq!(ended(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::NotFound);
+        assert_eq!(final_status(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::NotFound);
     }
 }

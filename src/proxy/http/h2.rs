@@ -15,18 +15,18 @@ use bytes::Bytes;
 use h2::server::{Builder, Connection};
 
 use crate::base::time;
-use crate::http::h2::flood::Allowance;
+use crate::http::h2::flood::FrameBudget;
 use crate::net::MessageStream;
-use crate::net::h2::{Link, LinkIo};
+use crate::net::h2::{ClientTransport, ClientTransportIo};
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::live_connection::{Activity, Protocol};
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::refusal::Refusal;
+use crate::proxy::pending_close::PendingClose;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
-use super::facts::ClientFacts;
-use super::reload::{LAST_REQUEST_TIMEOUT, Revoked, follow_reload, readmit, replacement};
+use super::client_info::ClientInfo;
+use super::reload::{LAST_REQUEST_TIMEOUT, RevocationReason, follow_reload, readmit, find_replacement};
 use super::rule::HttpRule;
 use super::timer::Timer;
 use scheduler::Scheduler;
@@ -47,22 +47,22 @@ const DATA_FRAME_BUDGET: usize = 16 * 1024 * 1024;
 /// read first, so this must be at least what the flood allowance lets a client send.
 const MAX_PENDING_RESETS: usize = 1000;
 /// Bytes of a response that may wait for the connection.
-const SEND_BUFFER: usize = 64 * 1024;
+const MAX_SEND_BUFFER: usize = 64 * 1024;
 /// Timers kept for later requests, because moving a timer is cheaper than creating one.
-const SPARE_TIMERS: usize = 8;
-/// What a rapid reset costs from the flood allowance, and what a served request earns.
+const MAX_SPARE_TIMERS: usize = 8;
+/// The cost of a rapid reset to the flood allowance. A served request earns the same amount.
 const RAPID_RESET_COST: u32 = 2;
 
 /// A connection, and the rule for its next request.
 struct Http2Client<'c> {
     session: &'c SessionRecord,
-    facts: &'c ClientFacts,
+    info: &'c ClientInfo,
     rule: Arc<Rule>,
     http: Arc<HttpRule>,
     /// Whether `rule` replaced the rule that accepted the connection.
     replaced: bool,
     /// Set once the connection may send no more requests.
-    revoked: Option<Revoked>,
+    revoked: Option<RevocationReason>,
 }
 
 /// The phase of a connection.
@@ -78,31 +78,31 @@ enum Phase {
 /// Serves the requests of an HTTP/2 client, each under the configuration in force when it arrives.
 pub(super) async fn serve(
     stream: MessageStream,
-    facts: ClientFacts,
+    info: ClientInfo,
     session: &SessionRecord,
     http: Arc<HttpRule>,
-) -> Result<Outcome, Refusal> {
-    let Some((stream, ahead)) = stream.into_connection() else {
+) -> Result<Outcome, PendingClose> {
+    let Some((stream, read_ahead)) = stream.into_connection() else {
         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
     };
-    let _counted = session.rule.stats.shard(session.listener.worker.index).speaks_http2();
-    let link = Link::new(stream, ahead);
+    let _http2_guard = session.rule.stats.shard(session.listener.worker.index).track_http2_connection();
+    let link = ClientTransport::new(stream, read_ahead);
     let mut timer = Timer::new(time::now() + http.options.header_timeout);
     // The future and its result are boxed, so that an idle connection has no room for both.
     let handshaking = Box::pin(handshake(&link, &http.options, &mut timer));
-    let outcome = match session.during(Activity::Handshake, handshaking).await {
+    let outcome = match session.with_activity(Activity::Handshake, handshaking).await {
         Err(outcome) => outcome,
         Ok(connection) => {
             let rule = Arc::clone(&session.rule);
             let client =
-                Http2Client { session, facts: &facts, rule, http, replaced: false, revoked: None };
+                Http2Client { session, info: &info, rule, http, replaced: false, revoked: None };
             client.run(connection, &link, &mut timer).await
         }
     };
     match link.into_stream() {
         // The client may still be sending, and a reset would discard the last frames.
         Some(stream) if outcome.side == Side::Proxy || outcome.reason != Reason::Ok => {
-            Err(Refusal::answered(stream, outcome))
+            Err(PendingClose::after_response(stream, outcome))
         }
         _ => Ok(outcome),
     }
@@ -110,10 +110,10 @@ pub(super) async fn serve(
 
 /// Reads the connection preface and sends the settings.
 async fn handshake(
-    link: &Link,
+    link: &ClientTransport,
     options: &HttpOptions,
     timer: &mut Timer,
-) -> Result<Box<Connection<LinkIo, Bytes>>, Outcome> {
+) -> Result<Box<Connection<ClientTransportIo, Bytes>>, Outcome> {
     // The `h2` crate counts more per field and would respond itself, so its limit is above ours.
     let max_header_list = u32::try_from(2 * options.max_header).unwrap_or(u32::MAX);
     let mut builder = Builder::new();
@@ -125,17 +125,17 @@ async fn handshake(
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .data_frame_budget(DATA_FRAME_BUDGET)
-        .max_send_buffer_size(SEND_BUFFER)
+        .max_send_buffer_size(MAX_SEND_BUFFER)
         .max_header_list_size(max_header_list)
         .enable_connect_protocol();
     let mut pending = pin!(builder.handshake(link.io()));
     poll_fn(|cx| {
         let polled = pending.as_mut().poll(cx);
-        // A write error shows again on the next read.
+        // A write error recurs on the next read.
         let _ = link.poll_flush(cx);
         match polled {
             Poll::Ready(Ok(connection)) => Poll::Ready(Ok(Box::new(connection))),
-            Poll::Ready(Err(error)) => Poll::Ready(Err(outcome_of(&error))),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(h2_error_outcome(&error))),
             Poll::Pending => {
                 timer.poll(cx).map(|()| Err(Outcome::new(Reason::ClientGone, Side::Client)))
             }
@@ -145,61 +145,62 @@ async fn handshake(
 }
 
 impl Http2Client<'_> {
+    /// Accepts and serves streams until the connection ends, and returns its outcome.
     async fn run(
         mut self,
-        mut connection: Box<Connection<LinkIo, Bytes>>,
-        link: &Link,
+        mut connection: Box<Connection<ClientTransportIo, Bytes>>,
+        link: &ClientTransport,
         timer: &mut Timer,
     ) -> Outcome {
-        let (mut requests, mut timers) = (Scheduler::new(), Vec::new());
-        let mut allowance = Allowance::new(time::now());
-        let (mut phase, mut is_idle, mut widened) = (Phase::Serving, true, false);
-        let first = self.http.options.header_timeout.max(self.http.options.keep_alive);
+        let (mut requests, mut spare_timers) = (Scheduler::new(), Vec::new());
+        let mut allowance = FrameBudget::new(time::now());
+        let (mut phase, mut is_idle, mut is_window_enlarged) = (Phase::Serving, true, false);
+        let first_request_timeout = self.http.options.header_timeout.max(self.http.options.keep_alive);
         // A new timer, because moving the old one would wake every idle connection once more.
-        *timer = Timer::new(time::now() + first);
+        *timer = Timer::new(time::now() + first_request_timeout);
         let waker = requests.waker();
         let registry = &self.session.listener.worker.registry;
-        let mut calls = registry.calls();
-        let mut last_request = None;
+        let mut wake_count = registry.wake_count();
+        let mut request_cutoff = None;
         // The highest stream ID accepted in earlier turns, and the IDs accepted in this turn.
-        let (mut last_taken, mut taken) = (0, Vec::new());
+        let (mut last_accepted_id, mut accepted_ids) = (0, Vec::new());
         let outcome = poll_fn(|cx| {
-            requests.begin_turn();
-            if std::mem::replace(&mut calls, registry.calls()) != calls {
+            requests.reset_budget();
+            if std::mem::replace(&mut wake_count, registry.wake_count()) != wake_count {
                 requests.wake_all();
             }
-            if self.session.is_asked() {
+            if self.session.is_report_requested() {
                 // All requests run in this turn, because each reports its backend.
                 requests.wake_all();
-                requests.begin_full_turn();
+                requests.reset_budget_for_all();
                 let idle = requests.is_empty();
                 let activity = if idle { Activity::Idle } else { Activity::Waiting };
-                self.session.tell(activity, |live| {
+                self.session.report(activity, |live| {
                     (live.protocol, live.requests) = (Protocol::Http2, Some(requests.len()));
                 });
             }
             let mut flooded = false;
             let mut new_streams = Vec::new();
             loop {
-                while let Poll::Ready(Some((ended, timer))) = requests.poll_next(cx) {
-                    if timers.len() < SPARE_TIMERS {
-                        timers.push(timer);
+                while let Poll::Ready(Some((stream_end, timer))) = requests.poll_next(cx) {
+                    if spare_timers.len() < MAX_SPARE_TIMERS {
+                        spare_timers.push(timer);
                     }
-                    match ended {
-                        StreamEnd::Served => allowance.earn(RAPID_RESET_COST),
+                    match stream_end {
+                        StreamEnd::Served => allowance.credit(RAPID_RESET_COST),
                         StreamEnd::RapidReset => {
-                            flooded |= !allowance.spend(RAPID_RESET_COST, time::now)
+                            flooded |= !allowance.try_spend(RAPID_RESET_COST, time::now)
                         }
                     }
                 }
                 match connection.poll_accept(&mut Context::from_waker(&waker)) {
                     Poll::Ready(Some(Ok(accepted))) => {
-                        taken.push(accepted.1.stream_id().as_u32());
+                        accepted_ids.push(accepted.1.stream_id().as_u32());
                         new_streams.push(accepted);
                     }
                     Poll::Ready(Some(Err(error))) => {
                         let _ = link.poll_flush(cx);
-                        return Poll::Ready(outcome_of(&error));
+                        return Poll::Ready(h2_error_outcome(&error));
                     }
                     Poll::Ready(None) => {
                         let outcome = match phase {
@@ -212,7 +213,7 @@ impl Http2Client<'_> {
                         }
                         // Keep flushing as long as the client reads its last responses.
                         while timer.poll(cx).is_ready() {
-                            if phase == Phase::Flooded || !link.take_moved() {
+                            if phase == Phase::Flooded || !link.take_write_activity() {
                                 return Poll::Ready(outcome);
                             }
                             timer.set(time::now() + self.drain_timeout());
@@ -224,33 +225,33 @@ impl Http2Client<'_> {
                     Poll::Pending => {
                         self.select_rule(link);
                         // After this time, the client must have received the GOAWAY.
-                        let late = last_request.is_some_and(|last| last <= time::now());
+                        let is_past_cutoff = request_cutoff.is_some_and(|cutoff| cutoff <= time::now());
                         for mut accepted in new_streams.drain(..) {
-                            if late {
+                            if is_past_cutoff {
                                 accepted.1.send_reset(h2::Reason::REFUSED_STREAM);
                                 continue;
                             }
-                            requests.push(stream::accept(cx, accepted, &self, link, timers.pop()));
+                            requests.push(stream::accept(cx, accepted, &self, link, spare_timers.pop()));
                         }
                     }
                 }
             }
-            self.record_rejections(link, &mut last_taken, &mut taken);
+            self.record_rejections(link, &mut last_accepted_id, &mut accepted_ids);
             if let Poll::Ready(Err(_)) = link.poll_flush(cx) {
-                let gone = if requests.is_empty() { Reason::Ok } else { Reason::ClientGone };
-                return Poll::Ready(Outcome::new(gone, Side::Client));
+                let reason = if requests.is_empty() { Reason::Ok } else { Reason::ClientGone };
+                return Poll::Ready(Outcome::new(reason, Side::Client));
             }
-            let seen = link.seen();
+            let observed = link.behavior();
             // This fails until the client has acknowledged the initial settings.
-            if seen.uploads
-                && !widened
+            if observed.has_large_upload
+                && !is_window_enlarged
                 && connection.set_initial_window_size(LARGE_STREAM_WINDOW).is_ok()
             {
-                widened = true;
+                is_window_enlarged = true;
                 connection.set_target_window_size(2 * CONNECTION_WINDOW);
                 cx.waker().wake_by_ref();
             }
-            if phase != Phase::Flooded && (flooded || seen.flooded) {
+            if phase != Phase::Flooded && (flooded || observed.flooded) {
                 phase = Phase::Flooded;
                 connection.abrupt_shutdown(h2::Reason::ENHANCE_YOUR_CALM);
                 timer.set(time::now() + LAST_REQUEST_TIMEOUT);
@@ -270,7 +271,7 @@ impl Http2Client<'_> {
                     // client can retry later ones on another connection.
                     phase = Phase::Draining;
                     connection.graceful_shutdown();
-                    last_request = Some(time::now() + self.drain_timeout());
+                    request_cutoff = Some(time::now() + self.drain_timeout());
                     timer.set(time::now() + LAST_REQUEST_TIMEOUT);
                     cx.waker().wake_by_ref();
                     Poll::Pending
@@ -280,8 +281,8 @@ impl Http2Client<'_> {
                         timer.set(time::now() + LAST_REQUEST_TIMEOUT);
                     }
                     while is_idle && timer.poll(cx).is_ready() {
-                        let unsent = connection.has_streams() || link.has_unsent();
-                        if !unsent || !link.take_moved() {
+                        let has_unsent = connection.has_streams() || link.has_unsent();
+                        if !has_unsent || !link.take_write_activity() {
                             return Poll::Ready(Outcome::new(Reason::Ok, Side::Proxy));
                         }
                         // The client is still reading its last responses.
@@ -295,27 +296,27 @@ impl Http2Client<'_> {
             }
         })
         .await;
-        self.record_rejections(link, &mut last_taken, &mut taken);
+        self.record_rejections(link, &mut last_accepted_id, &mut accepted_ids);
         // The remaining requests see their streams fail, and end.
         link.close();
         drop(connection);
-        let mut next = |cx: &mut Context<'_>| {
-            requests.begin_turn();
+        let mut poll_next_request = |cx: &mut Context<'_>| {
+            requests.reset_budget();
             requests.poll_next(cx)
         };
-        while poll_fn(&mut next).await.is_some() {}
+        while poll_fn(&mut poll_next_request).await.is_some() {}
         outcome
     }
 
     /// Records the requests that the `h2` crate rejected itself in this turn.
-    fn record_rejections(&self, link: &Link, last_taken: &mut u32, taken: &mut Vec<u32>) {
-        for (stream, rejection) in link.take_rejections() {
-            if stream > *last_taken && !taken.contains(&stream) {
-                taken.push(stream);
+    fn record_rejections(&self, link: &ClientTransport, last_accepted_id: &mut u32, accepted_ids: &mut Vec<u32>) {
+        for (stream_id, rejection) in link.take_rejections() {
+            if stream_id > *last_accepted_id && !accepted_ids.contains(&stream_id) {
+                accepted_ids.push(stream_id);
                 stream::record_rejection(self, rejection);
             }
         }
-        *last_taken = std::mem::take(taken).into_iter().fold(*last_taken, u32::max);
+        *last_accepted_id = std::mem::take(accepted_ids).into_iter().fold(*last_accepted_id, u32::max);
     }
 
     /// Switches to the current version of the rule. Returns `false` if there is none.
@@ -326,18 +327,18 @@ impl Http2Client<'_> {
     }
 
     /// Selects the rule for new requests. These can still arrive after a GOAWAY was sent.
-    fn select_rule(&mut self, link: &Link) {
+    fn select_rule(&mut self, link: &ClientTransport) {
         if self.revoked.is_some() || self.follow_reload() {
             return;
         }
         self.replaced = true;
         let listener = &self.session.listener;
-        let next = replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
-        if next.as_ref().is_some_and(|next| Arc::ptr_eq(&next.rule, &self.rule)) {
+        let replacement_rule = find_replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
+        if replacement_rule.as_ref().is_some_and(|replacement_rule| Arc::ptr_eq(&replacement_rule.rule, &self.rule)) {
             return;
         }
-        match link.with_tls_session(|session| readmit(next, session)) {
-            Ok(next) => (self.rule, self.http) = (next.rule, next.http),
+        match link.with_tls_session(|session| readmit(replacement_rule, session)) {
+            Ok(replacement_rule) => (self.rule, self.http) = (replacement_rule.rule, replacement_rule.http),
             Err(revoked) => self.revoked = Some(revoked),
         }
     }
@@ -354,7 +355,7 @@ impl Http2Client<'_> {
 }
 
 /// The outcome of a connection that the `h2` crate ended with `error`.
-fn outcome_of(error: &h2::Error) -> Outcome {
+fn h2_error_outcome(error: &h2::Error) -> Outcome {
     let reason = match error.reason() {
         Some(h2::Reason::ENHANCE_YOUR_CALM) if error.is_library() => Reason::Http2Flood,
         Some(_) if error.is_library() => Reason::Http2Broken,
@@ -368,15 +369,15 @@ mod tests {
     use super::*;
 
     fn future_size<'s, F: Future>(
-        _: impl FnOnce(MessageStream, ClientFacts, &'s SessionRecord, Arc<HttpRule>) -> F,
+        _: impl FnOnce(MessageStream, ClientInfo, &'s SessionRecord, Arc<HttpRule>) -> F,
     ) -> usize {
         size_of::<F>()
     }
 
     /// The `h2` crate also holds three buffers, of 28 KiB in total.
     #[test]
-    fn an_idle_connection_is_small() {
-        let (future, connection) = (future_size(serve), size_of::<Connection<LinkIo, Bytes>>());
+    fn idle_connection_state_is_small() {
+        let (future, connection) = (future_size(serve), size_of::<Connection<ClientTransportIo, Bytes>>());
         println!("serve {future}, connection {connection}");
         assert!(future + connection <= 3072, "{future} and {connection} bytes");
     }

@@ -1,11 +1,11 @@
-//! The request headers through which a rule tells its backends who the client is.
+//! The request headers through which a rule reports the client's identity to its backends.
 //!
 //! A backend cannot tell which route a request took, so a header that carries an identity on one
 //! route is reserved on all routes of the rule. A client's own copy does not reach backends, the auth
 //! service, `match.headers` or a rate limit key.
 
 use crate::http::client::Origin;
-use crate::http::field_name::{Role, is_alias, same};
+use crate::http::field_name::{Role, is_alias, names_equal};
 use crate::proxy::auth_plan::AuthMethod;
 use crate::proxy::http_plan::HttpPlan;
 
@@ -39,28 +39,28 @@ const CLIENT_HEADERS: [&str; 6] =
 #[derive(Debug, Default)]
 pub(super) struct IdentityHeaders {
     names: Vec<String>,
-    /// The subset that states a user. The others state only the client address.
+    /// The subset that identifies a user. The others carry only the client address.
     user_names: Vec<String>,
 }
 
 impl IdentityHeaders {
-    pub(super) fn of(plan: &HttpPlan) -> Self {
+    pub(super) fn from_plan(plan: &HttpPlan) -> Self {
         let routes = plan.routes.iter().map(|route| (&route.request_headers, &route.options));
         let (mut names, mut address_names) = (Vec::<&String>::new(), Vec::<&String>::new());
         for (edits, options) in routes.chain([(&plan.request_headers, &plan.options)]) {
             let written = edits.set.iter().chain(&edits.add);
-            let identities = written.filter(|(_, value)| has_identity(value));
+            let identities = written.filter(|(_, value)| has_identity_placeholder(value));
             let addresses = edits.set.iter().filter(|(_, value)| value == "{client}");
             names.extend(identities.map(|(name, _)| name));
             address_names.extend(addresses.map(|(name, _)| name));
             if let Some(AuthMethod::Forward(forward)) = options.auth.as_ref().map(|auth| &auth.by) {
                 names.extend(&forward.user_header);
-                names.extend(forward.backend_headers.iter().filter(|name| names_user(name)));
+                names.extend(forward.backend_headers.iter().filter(|name| is_user_header(name)));
             }
         }
-        let user_names = reservable(names.clone());
+        let user_names = reservable_names(names.clone());
         names.extend(address_names);
-        Self { names: reservable(names), user_names }
+        Self { names: reservable_names(names), user_names }
     }
 
     pub(super) fn names(&self) -> &[String] {
@@ -76,7 +76,7 @@ impl IdentityHeaders {
     /// client address.
     pub(super) fn is_valid_limit_key(&self, name: &str, origin: &Origin<'_>) -> bool {
         if !origin.trusted {
-            return !self.needs_trust(name);
+            return !self.requires_trusted_proxy(name);
         }
         match Role::of(name) {
             // A proxy appends to these lists, so the client controls their start.
@@ -88,25 +88,26 @@ impl IdentityHeaders {
     }
 
     /// Whether decisions must ignore the header `name` from a peer that is not a trusted proxy.
-    pub(super) fn needs_trust(&self, name: &str) -> bool {
+    pub(super) fn requires_trusted_proxy(&self, name: &str) -> bool {
         let role = Role::of(name);
-        role.tells_of_client()
+        role.describes_client()
             || role == Role::Alias
             || self.names.iter().any(|known| is_alias(name, known))
     }
 }
 
-fn reservable(mut names: Vec<&String>) -> Vec<String> {
+fn reservable_names(mut names: Vec<&String>) -> Vec<String> {
     names.sort();
     names.dedup();
     names.into_iter().filter(|name| can_be_reserved(name)).cloned().collect()
 }
 
-fn has_identity(template: &str) -> bool {
+fn has_identity_placeholder(template: &str) -> bool {
     template.replace("{{", "").contains("{identity}")
 }
 
-fn names_user(name: &str) -> bool {
+/// Whether the header name contains one of the [`IDENTITY_WORDS`].
+fn is_user_header(name: &str) -> bool {
     let mut words = name.split(|character: char| !character.is_ascii_alphanumeric());
     words.any(|word| IDENTITY_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
 }
@@ -114,5 +115,5 @@ fn names_user(name: &str) -> bool {
 /// Headers such as `X-Forwarded-For` have rules of their own.
 fn can_be_reserved(name: &str) -> bool {
     matches!(Role::of(name), Role::EndToEnd | Role::ForwardedOther | Role::ClientCert)
-        && !CLIENT_HEADERS.iter().any(|known| same(name, known))
+        && !CLIENT_HEADERS.iter().any(|known| names_equal(name, known))
 }

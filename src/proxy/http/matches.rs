@@ -2,65 +2,65 @@
 
 use std::collections::BTreeMap;
 
-use super::fault::HttpFault;
+use super::plan_error::HttpPlanError;
 use crate::http::route::{
-    HostPattern, MatchFault, MatchPlan, PathPattern, Unreachable, header, method, unreachable,
+    HostPattern, MatchError, MatchPlan, PathPattern, Unreachable, header, method, unreachable,
 };
 use crate::proxy::http_plan::{PathMatch, RouteMatch};
 
 /// A route, or part of a route, that another route shadows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hidden {
+pub struct ShadowedRoute {
     /// The index of the shadowed route.
     pub route: usize,
     /// The index of the route that gets its requests.
-    pub behind: usize,
+    pub shadowed_by: usize,
     /// The first shadowed host and path, or `None` if the whole route is shadowed.
     pub part: Option<String>,
 }
 
-/// One plan for each host with each path.
-pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpFault> {
+/// Expands a `match` into one plan per combination of host and path.
+pub(crate) fn match_plans(plan: &RouteMatch) -> Result<Vec<MatchPlan>, HttpPlanError> {
     let hosts = plan.hosts.iter().map(|host| HostPattern::parse(host).map(Some));
-    let hosts = or_any(hosts.collect::<Result<Vec<_>, _>>()?);
-    let paths = or_any(plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>()?);
+    let hosts = or_wildcard(hosts.collect::<Result<Vec<_>, _>>()?);
+    let paths = or_wildcard(plan.paths.iter().map(path_pattern).collect::<Result<Vec<_>, _>>()?);
     let methods: Vec<_> = plan.methods.iter().map(|text| method(text)).collect::<Result<_, _>>()?;
     let mut headers = Vec::with_capacity(plan.headers.len());
     for (name, values) in &plan.headers {
-        let all = values.iter().map(|value| header(name, value).map(|(_, value)| value));
-        headers.push((name.to_ascii_lowercase(), all.collect::<Result<_, _>>()?));
+        let parsed_values = values.iter().map(|value| header(name, value).map(|(_, value)| value));
+        headers.push((name.to_ascii_lowercase(), parsed_values.collect::<Result<_, _>>()?));
     }
-    let with_paths = |host: &Option<HostPattern>| {
-        let of_path = |path: &PathPattern| MatchPlan {
+    let plans_for_host = |host: &Option<HostPattern>| {
+        let plan_for_path = |path: &PathPattern| MatchPlan {
             host: host.clone(),
             path: path.clone(),
             methods: methods.clone(),
             headers: headers.clone(),
         };
-        paths.iter().map(of_path).collect::<Vec<_>>()
+        paths.iter().map(plan_for_path).collect::<Vec<_>>()
     };
-    Ok(hosts.iter().flat_map(with_paths).collect())
+    Ok(hosts.iter().flat_map(plans_for_host).collect())
 }
 
 /// Finds the routes that other routes shadow.
-pub(super) fn hidden(matches: &[RouteMatch]) -> Vec<Hidden> {
-    let (mut routes, mut plans, mut sizes) = (Vec::new(), Vec::new(), Vec::new());
+pub(super) fn find_shadowed(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
+    let (mut route_indices, mut plans, mut plan_counts) = (Vec::new(), Vec::new(), Vec::new());
     for (route, matches) in matches.iter().enumerate() {
         // An invalid match is reported elsewhere.
-        let Ok(own) = match_plans(matches) else { return Vec::new() };
-        sizes.push(own.len());
-        routes.resize(routes.len() + own.len(), route);
-        plans.extend(own);
+        let Ok(route_plans) = match_plans(matches) else { return Vec::new() };
+        plan_counts.push(route_plans.len());
+        route_indices.resize(route_indices.len() + route_plans.len(), route);
+        plans.extend(route_plans);
     }
     let mut by_route: BTreeMap<usize, Vec<Unreachable>> = BTreeMap::new();
-    for found in unreachable(&plans) {
-        by_route.entry(routes[found.route]).or_default().push(found);
+    for entry in unreachable(&plans) {
+        by_route.entry(route_indices[entry.route]).or_default().push(entry);
     }
-    let describe = |(route, found): (usize, Vec<Unreachable>)| {
+    let describe = |(route, entries): (usize, Vec<Unreachable>)| {
         // A duplicate value is shadowed by its own route, which does not count.
-        let first = found.iter().find(|found| routes[found.behind] != route)?;
-        let part = (found.len() < sizes[route]).then(|| plans[first.route].label());
-        Some(Hidden { route, behind: routes[first.behind], part })
+        let first = entries.iter().find(|entry| route_indices[entry.shadowed_by] != route)?;
+        let part = (entries.len() < plan_counts[route]).then(|| plans[first.route].label());
+        Some(ShadowedRoute { route, shadowed_by: route_indices[first.shadowed_by], part })
     };
     by_route.into_iter().filter_map(describe).collect()
 }
@@ -75,7 +75,7 @@ pub(super) fn matches_delimiter(matches: &RouteMatch) -> bool {
     })
 }
 
-fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchFault> {
+fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchError> {
     match path {
         PathMatch::Exact(path) => PathPattern::exact(path),
         PathMatch::Prefix(path) => PathPattern::prefix(path),
@@ -83,12 +83,12 @@ fn path_pattern(path: &PathMatch) -> Result<PathPattern, MatchFault> {
     }
 }
 
-/// An empty list matches anything.
-fn or_any<T: Default>(mut all: Vec<T>) -> Vec<T> {
-    if all.is_empty() {
-        all.push(T::default());
+/// Replaces an empty list with the default pattern, which matches anything.
+fn or_wildcard<T: Default>(mut patterns: Vec<T>) -> Vec<T> {
+    if patterns.is_empty() {
+        patterns.push(T::default());
     }
-    all
+    patterns
 }
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
 
-    fn matches(hosts: &[&str], prefixes: &[&str]) -> RouteMatch {
+    fn route_match(hosts: &[&str], prefixes: &[&str]) -> RouteMatch {
         RouteMatch {
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
             paths: prefixes.iter().map(|path| PathMatch::Prefix((*path).to_owned())).collect(),
@@ -106,26 +106,26 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_hidden_only_when_all_of_it_is() {
-        let both = matches(&["a.example", "b.example"], &["/x", "/y"]);
-        let hidden = |others: &[RouteMatch]| hidden(&[others, slice::from_ref(&both)].concat());
-        let found = |behind, route, part: Option<&str>| {
-            vec![Hidden { route, behind, part: part.map(str::to_owned) }]
+    fn detects_fully_and_partly_shadowed_routes() {
+        let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
+        let shadowed_after = |others: &[RouteMatch]| find_shadowed(&[others, slice::from_ref(&target)].concat());
+        let shadowed = |shadowed_by, route, part: Option<&str>| {
+            vec![ShadowedRoute { route, shadowed_by, part: part.map(str::to_owned) }]
         };
-        assert_eq!(hidden(&[]), []);
-        assert_eq!(hidden(&[matches(&[], &["/x", "/y"]), matches(&["a.example"], &[])]), []);
-        let one = matches(&["A.example."], &["/y/"]);
-        assert_eq!(hidden(&[one]), found(0, 1, Some("a.example/y")));
+        assert_eq!(shadowed_after(&[]), []);
+        assert_eq!(shadowed_after(&[route_match(&[], &["/x", "/y"]), route_match(&["a.example"], &[])]), []);
+        let partial_overlap = route_match(&["A.example."], &["/y/"]);
+        assert_eq!(shadowed_after(&[partial_overlap]), shadowed(0, 1, Some("a.example/y")));
         let halves =
-            [matches(&["a.example"], &["/y", "/x"]), matches(&["b.example"], &["/x", "/y"])];
-        assert_eq!(hidden(&halves), found(0, 2, None));
-        let twice = matches(&["a.example", "A.example"], &["/x"]);
-        assert_eq!(super::hidden(slice::from_ref(&twice)), []);
-        assert_eq!(super::hidden(&[both.clone(), twice]), found(0, 1, None));
+            [route_match(&["a.example"], &["/y", "/x"]), route_match(&["b.example"], &["/x", "/y"])];
+        assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
+        let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
+        assert_eq!(super::find_shadowed(slice::from_ref(&duplicate_host)), []);
+        assert_eq!(super::find_shadowed(&[target.clone(), duplicate_host]), shadowed(0, 1, None));
     }
 
     #[test]
-    fn a_header_without_values_matches_no_request() {
+    fn header_without_values_matches_no_request() {
         let headers = vec![("x-canary".to_owned(), Vec::new())];
         let plans = match_plans(&RouteMatch { headers, ..RouteMatch::default() }).unwrap();
         assert_eq!(plans[0].headers, [("x-canary".to_owned(), Vec::new())]);

@@ -8,7 +8,7 @@
 //!                           Filter::on_response
 //! ```
 //!
-//! An idle connection holds no buffer and no future but its own.
+//! An idle connection holds only its own future, and no buffer.
 
 mod auth;
 mod bandwidth;
@@ -17,8 +17,8 @@ mod connection_access;
 mod disposition;
 mod error;
 mod exchange;
-mod facts;
-mod fault;
+mod client_info;
+mod plan_error;
 mod fetch;
 mod filter;
 mod forward;
@@ -35,19 +35,19 @@ mod route;
 mod rule;
 mod sticky;
 mod stream;
-mod texts;
+mod request_strings;
 mod timeouts;
 mod timer;
 mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};
 pub(super) use client::{ClientProtocol, HttpClient};
-pub(super) use facts::{ClientFacts, ProxyFacts};
-pub use fault::HttpFault;
-pub use matches::Hidden;
+pub(super) use client_info::{ClientInfo, ProxyProtocolInfo};
+pub use plan_error::HttpPlanError;
+pub use matches::ShadowedRoute;
 #[cfg(feature = "node")]
 pub(crate) use matches::match_plans;
 pub use route::{Route, RouteParts};
 pub use rule::HttpRule;
-pub(super) use texts::RequestTexts;
+pub(super) use request_strings::RequestStrings;
 pub(super) use worker::HttpWorker;

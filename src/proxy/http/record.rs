@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::base::{BackendAddr, ClientAddr, time};
-use crate::http::compression::Coding;
+use crate::http::compression::ContentEncoding;
 use crate::http::grpc::GrpcStatus;
 use crate::net::ByteCounter;
 use crate::proxy::access_log::{Record, RequestDetails};
@@ -13,13 +13,13 @@ use crate::proxy::live_connection::{Activity, LiveConnection};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::{DialError, Reached};
+use crate::upstream::{DialError, AcquiredConnection};
 
 use super::error::RequestReason;
 use super::grpc_call::GrpcCall;
 use super::request::Request;
 use super::route::Route;
-use super::texts::RequestTexts;
+use super::request_strings::RequestStrings;
 
 /// The timings and the outcome of one request. Dropping it unfinished records that the request was
 /// cut with its connection.
@@ -28,10 +28,10 @@ pub(super) struct RequestRecord<'c> {
     rule: &'c Rule,
     route: Option<Arc<Route>>,
     grpc: Option<GrpcCall>,
-    started: Instant,
+    started_at: Instant,
     backend: Option<BackendAddr>,
     /// `None` without an access log.
-    logged: Option<Box<Logged>>,
+    log_fields: Option<Box<LogFields>>,
     /// When the current wait for a backend started. A failed attempt does not count as waiting.
     waiting_since: Instant,
     wait: Duration,
@@ -40,11 +40,11 @@ pub(super) struct RequestRecord<'c> {
     /// 0 until a response is sent.
     status: u16,
     is_finished: bool,
-    ended: Instant,
+    ended_at: Instant,
 }
 
 /// The details that only the access log needs.
-struct Logged {
+struct LogFields {
     details: RequestDetails,
     client: ClientAddr,
     attempts: u32,
@@ -55,12 +55,12 @@ struct Logged {
 
 impl<'c> RequestRecord<'c> {
     pub(super) fn new(session: &'c SessionRecord, rule: &'c Rule, request: &Request) -> Self {
-        let logged = request.is_logged.then(|| {
+        let log_fields = request.is_logged.then(|| {
             let route = request.route.as_ref().map(|route| Arc::clone(&route.name));
-            let texts = RequestTexts::new(&request.head, request.host());
+            let strings = RequestStrings::new(&request.head, request.host());
             let version = request.head.version;
-            Box::new(Logged {
-                details: RequestDetails { texts, version, route, ..Default::default() },
+            Box::new(LogFields {
+                details: RequestDetails { strings, version, route, ..Default::default() },
                 client: request.client,
                 attempts: 0,
                 up: AtomicU64::new(0),
@@ -72,23 +72,23 @@ impl<'c> RequestRecord<'c> {
             rule,
             route: request.route.clone(),
             grpc: request.grpc.clone(),
-            started: request.started,
+            started_at: request.started_at,
             backend: None,
-            logged,
-            waiting_since: request.started,
+            log_fields,
+            waiting_since: request.started_at,
             wait: Duration::ZERO,
             connect: Duration::ZERO,
             first_byte: Duration::ZERO,
             status: 0,
             is_finished: false,
-            ended: request.started,
+            ended_at: request.started_at,
         }
     }
 
     /// Sets the user that the request names, whether or not it is verified.
     pub(super) fn set_user(&mut self, name: &str) {
-        if let Some(logged) = &mut self.logged {
-            logged.details.user = Some(name.into());
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.details.user = Some(name.into());
         }
     }
 
@@ -96,66 +96,66 @@ impl<'c> RequestRecord<'c> {
         self.backend = Some(address);
     }
 
-    pub(super) fn connected(&mut self, reached: &Reached) {
-        self.backend = Some(reached.lease.address());
-        if let Some(logged) = &mut self.logged {
-            logged.attempts += reached.attempts;
+    pub(super) fn record_connect(&mut self, acquired: &AcquiredConnection) {
+        self.backend = Some(acquired.lease.address());
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.attempts += acquired.attempts;
         }
-        self.connect += reached.connect;
-        self.wait += reached.at.duration_since(self.waiting_since).saturating_sub(reached.connect);
+        self.connect += acquired.connect_time;
+        self.wait += acquired.acquired_at.duration_since(self.waiting_since).saturating_sub(acquired.connect_time);
     }
 
-    pub(super) fn connect_failed(&mut self, error: &DialError) {
+    pub(super) fn record_connect_failure(&mut self, error: &DialError) {
         if let DialError::Connect { address, .. } | DialError::Timeout { address, .. } = error {
             self.backend = Some(*address);
         }
-        if let Some(logged) = &mut self.logged {
-            logged.attempts += error.attempts();
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.attempts += error.attempts();
         }
-        let since = self.waiting_since;
-        self.attempt_ended();
-        self.connect += error.took();
-        self.wait += self.waiting_since.duration_since(since).saturating_sub(error.took());
+        let wait_start = self.waiting_since;
+        self.record_attempt_end();
+        self.connect += error.connect_time();
+        self.wait += self.waiting_since.duration_since(wait_start).saturating_sub(error.connect_time());
     }
 
     /// Starts the wait for the next attempt.
-    pub(super) fn attempt_ended(&mut self) {
+    pub(super) fn record_attempt_end(&mut self) {
         self.waiting_since = time::now();
     }
 
     /// Records the head of the final response. `coding` is set if this node compresses its body.
-    pub(super) fn response_started(&mut self, status: u16, at: Instant, coding: Option<Coding>) {
+    pub(super) fn record_response_start(&mut self, status: u16, at: Instant, coding: Option<ContentEncoding>) {
         self.status = status;
-        self.first_byte = at.duration_since(self.started);
-        if let Some(logged) = &mut self.logged {
-            logged.details.encoding = coding.map(Coding::name);
+        self.first_byte = at.duration_since(self.started_at);
+        if let Some(log_fields) = &mut self.log_fields {
+            log_fields.details.encoding = coding.map(ContentEncoding::name);
         }
     }
 
     /// When the request was finished.
-    pub(super) fn ended(&self) -> Instant {
-        self.ended
+    pub(super) fn ended_at(&self) -> Instant {
+        self.ended_at
     }
 
-    /// Adds the request's `activity` and backend to a query for live connections, if one is running.
-    /// `extend` adds what is not known here.
-    pub(super) fn report(&self, activity: Activity, extend: impl FnOnce(&mut LiveConnection)) {
+    /// Adds the request's `activity` and backend to the connection's report, if a survey is running.
+    /// `add_details` fills in details that the record lacks.
+    pub(super) fn report(&self, activity: Activity, add_details: impl FnOnce(&mut LiveConnection)) {
         let registry = &self.session.listener.worker.registry;
-        if !registry.is_asking() {
+        if !registry.is_report_requested() {
             return;
         }
-        registry.tell(|live| {
+        registry.update_report(|live| {
             let Some(live) = live else { return };
             live.activity = live.activity.max(activity);
             let backend = self.backend.filter(|backend| !live.backends.contains(backend));
             live.backends.extend(backend);
             (live.up, live.down) = self.session.bytes();
-            extend(live);
+            add_details(live);
         });
     }
 
     /// Like [`RequestRecord::finish`], with the status that was sent.
-    pub(super) fn finish_as(&mut self, reason: RequestReason, side: Side) {
+    pub(super) fn finish_with_sent_status(&mut self, reason: RequestReason, side: Side) {
         self.finish(self.status, reason, side);
     }
 
@@ -164,18 +164,18 @@ impl<'c> RequestRecord<'c> {
         if std::mem::replace(&mut self.is_finished, true) {
             return;
         }
-        self.ended = time::now();
-        let total = self.ended.duration_since(self.started);
-        let grpc = self.grpc.as_ref().map(|call| call.outcome(total, status, reason, side));
+        self.ended_at = time::now();
+        let total = self.ended_at.duration_since(self.started_at);
+        let grpc = self.grpc.as_ref().map(|call| call.final_status(total, status, reason, side));
         let worker = &self.session.listener.worker;
         let unrouted = || self.rule.http.as_ref().map(|http| &http.unrouted);
         let stats = self.route.as_ref().map(|route| &route.parts.stats).or_else(unrouted);
         if let Some(stats) = stats {
             // A tunnel may have been open for hours.
-            let took = if status == 101 { self.first_byte } else { total };
-            stats.observe(worker.index, status, took);
+            let latency = if status == 101 { self.first_byte } else { total };
+            stats.observe(worker.index, status, latency);
             if grpc.is_none() && reason == Reason::AnswerTruncated.into() {
-                stats.observe_cut(worker.index, status);
+                stats.observe_truncated(worker.index, status);
             }
             if let Some(call) = grpc {
                 stats.observe_call(worker.index, call, status);
@@ -185,10 +185,10 @@ impl<'c> RequestRecord<'c> {
         shard.observe_request([self.wait, self.connect, self.first_byte, total]);
         if reason == Reason::NoLocalPort.into() {
             // This is a failure of the host, so one series and one alert cover TCP and HTTP rules.
-            shard.request_failed(Reason::NoLocalPort);
+            shard.record_request_failure(Reason::NoLocalPort);
         }
-        let Some(logged) = self.logged.take() else { return };
-        let Logged { mut details, client, attempts, up, down } = *logged;
+        let Some(log_fields) = self.log_fields.take() else { return };
+        let LogFields { mut details, client, attempts, up, down } = *log_fields;
         (details.status, details.reason, details.first_byte) =
             (status, reason.label(), self.first_byte);
         details.grpc_status = grpc.map(GrpcStatus::name);
@@ -216,19 +216,19 @@ impl<'c> RequestRecord<'c> {
 
 impl ByteCounter for RequestRecord<'_> {
     fn moved(&self, up: u64, down: u64) {
-        if let Some(logged) = &self.logged {
-            logged.up.store(logged.up.load(Relaxed) + up, Relaxed);
-            logged.down.store(logged.down.load(Relaxed) + down, Relaxed);
+        if let Some(log_fields) = &self.log_fields {
+            log_fields.up.store(log_fields.up.load(Relaxed) + up, Relaxed);
+            log_fields.down.store(log_fields.down.load(Relaxed) + down, Relaxed);
         }
         self.session.moved(up, down);
     }
 
     fn wants_progress(&self) -> bool {
-        self.session.is_asked()
+        self.session.is_report_requested()
     }
 
-    fn progress(&self, last_moved: Instant) {
-        let idle = || time::now().saturating_duration_since(last_moved);
+    fn progress(&self, last_transfer: Instant) {
+        let idle = || time::now().saturating_duration_since(last_transfer);
         self.report(Activity::Relaying, |live| live.idle = Some(idle()));
     }
 }
@@ -238,15 +238,15 @@ impl Drop for RequestRecord<'_> {
         if self.is_finished {
             return;
         }
-        let cut = || self.session.listener.worker.registry.cutting();
+        let cut_reason = || self.session.listener.worker.registry.cut_reason();
         let reason = match std::thread::panicking() {
             true => Reason::Panic,
-            false => cut().map_or(Reason::ShutdownCut, |cut| Outcome::from(cut).reason),
+            false => cut_reason().map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
         };
         // An operator disconnected the client, which is not a failure of this node or a backend.
         if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {
             self.status = 499;
         }
-        self.finish_as(reason.into(), Side::Proxy);
+        self.finish_with_sent_status(reason.into(), Side::Proxy);
     }
 }

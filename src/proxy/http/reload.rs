@@ -17,25 +17,25 @@ pub(super) const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection may send no more requests after a reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Revoked {
+pub(super) enum RevocationReason {
     /// No current rule can serve this connection, but a new connection may succeed.
     Stale,
     /// The client certificate is no longer valid.
     Certificate(Reason),
 }
 
-impl Revoked {
+impl RevocationReason {
     pub(super) fn error(self) -> ProxyError {
         match self {
             // 421 lets the client repeat any request on a new connection (RFC 9110, section 15.5.20).
-            Revoked::Stale => ProxyError::proxy(421, RequestReason::Reloaded),
-            Revoked::Certificate(reason) => ProxyError::client(403, reason),
+            RevocationReason::Stale => ProxyError::proxy(421, RequestReason::Reloaded),
+            RevocationReason::Certificate(reason) => ProxyError::client(403, reason),
         }
     }
 }
 
 /// Switches to the current version of the rule. Returns `false` if there is none: the connection
-/// must then close, and its remaining requests go to the [`replacement`].
+/// must then close, and its remaining requests go to the rule from [`find_replacement`].
 pub(super) fn follow_reload(
     snapshot: &Snapshot,
     address: ListenAddr,
@@ -61,13 +61,13 @@ pub(super) struct Replacement {
 
 /// Finds the rule that now listens on `address`, or else `rule` at its new address. The caller must
 /// pass the result to [`readmit`] before it serves a request.
-pub(super) fn replacement(
+pub(super) fn find_replacement(
     snapshot: &Snapshot,
     address: ListenAddr,
     rule: &Rule,
 ) -> Option<Replacement> {
     let next = snapshot.by_listener.get(&address).or_else(|| snapshot.rule(&rule.plan.name))?;
-    let http = next.http.as_ref().filter(|_| next.has_transport_of(rule))?;
+    let http = next.http.as_ref().filter(|_| next.has_same_transport(rule))?;
     Some(Replacement { rule: Arc::clone(next), http: Arc::clone(http) })
 }
 
@@ -75,15 +75,15 @@ pub(super) fn replacement(
 pub(super) fn readmit(
     replacement: Option<Replacement>,
     session: Option<&Session>,
-) -> Result<Replacement, Revoked> {
-    let next = replacement.ok_or(Revoked::Stale)?;
+) -> Result<Replacement, RevocationReason> {
+    let next = replacement.ok_or(RevocationReason::Stale)?;
     let terminator = next.rule.tls.as_ref().and_then(|tls| tls.terminator.as_ref());
     let Some((terminator, session)) = terminator.zip(session) else { return Ok(next) };
     match terminator.verify_established(session) {
         Ok(true) => Ok(next),
-        Ok(false) => Err(Revoked::Stale),
-        Err(HandshakeFault::Revoked) => Err(Revoked::Certificate(Reason::TlsRevoked)),
-        Err(HandshakeFault::Expired) => Err(Revoked::Certificate(Reason::TlsExpired)),
-        Err(_) => Err(Revoked::Certificate(Reason::TlsUntrusted)),
+        Ok(false) => Err(RevocationReason::Stale),
+        Err(HandshakeFault::Revoked) => Err(RevocationReason::Certificate(Reason::TlsRevoked)),
+        Err(HandshakeFault::Expired) => Err(RevocationReason::Certificate(Reason::TlsExpired)),
+        Err(_) => Err(RevocationReason::Certificate(Reason::TlsUntrusted)),
     }
 }

@@ -32,11 +32,11 @@ pub(super) struct FixedResponse {
 /// A complete response in memory.
 #[derive(Debug)]
 pub(super) struct BufferedResponse {
-    /// Its status, and the reason and side for the access log.
+    /// The response status, and the reason and side for the access log.
     pub(super) cause: ProxyError,
-    pub(super) phrase: String,
+    pub(super) reason_phrase: String,
     pub(super) fields: HeaderList,
-    /// `None` if its head says that no body follows.
+    /// `None` if the headers indicate that no body follows.
     pub(super) body: Option<Vec<u8>>,
 }
 

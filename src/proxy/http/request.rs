@@ -1,4 +1,4 @@
-//! A client's request, and what routing and filters have determined about it.
+//! A client's request, and the results of routing and filtering it.
 
 mod backend_head;
 mod reader;
@@ -10,13 +10,13 @@ use std::time::Instant;
 use crate::auth::Credentials;
 use crate::base::{ClientAddr, time};
 use crate::http::client::{Connection, Origin};
-use crate::http::compression::Coding;
+use crate::http::compression::ContentEncoding;
 use crate::http::header_list::HeaderList;
 use crate::http::message::RequestHead;
 use crate::http::owned_head::OwnedRequestHead;
 use crate::http::retry::is_idempotent;
 use crate::http::template::Values;
-use crate::http::upgrade::Offer;
+use crate::http::upgrade::UpgradeOffer;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::request_limits::RequestKeys;
 
@@ -25,16 +25,16 @@ use super::grpc_call::GrpcCall;
 use super::route::Route;
 use super::sticky::Binding;
 use super::stream::RequestBody;
-pub(super) use reader::{Read, RequestReader};
+pub(super) use reader::{ReadOutcome, RequestReader};
 
 /// One request.
 pub(super) struct Request {
     /// The head as the client sent it.
     pub(super) head: OwnedRequestHead,
-    /// What filters change for the backend. It is applied to `head` on each attempt.
+    /// The filters' changes for the backend. They are applied to `head` on each attempt.
     pub(super) edits: BackendEdits,
     pub(super) body: Option<RequestBody>,
-    pub(super) started: Instant,
+    pub(super) started_at: Instant,
     /// Whether there is an access log.
     pub(super) is_logged: bool,
     /// The client's address. Behind a trusted proxy, its port is 0.
@@ -54,7 +54,7 @@ pub(super) struct Request {
     pub(super) is_last: bool,
     /// The client is still waiting for a 100 response.
     pub(super) awaits_continue: bool,
-    pub(super) upgrade: Option<Offer>,
+    pub(super) upgrade: Option<UpgradeOffer>,
     /// The `Sec-WebSocket-Accept` to expect, if this proxy generated the key for an HTTP/2 client.
     pub(super) websocket_accept: Option<Box<str>>,
     pub(super) grpc: Option<GrpcCall>,
@@ -66,7 +66,7 @@ pub(super) struct Request {
     /// Set by the sticky session filter.
     pub(super) binding: Option<Binding>,
     /// The client's preferred content encoding. Set by the compression filter.
-    pub(super) coding: Option<Coding>,
+    pub(super) coding: Option<ContentEncoding>,
     /// Set by the auth filter.
     pub(super) auth: Option<Box<AuthState>>,
 }
@@ -77,10 +77,10 @@ pub(super) struct BackendEdits {
     /// The path, if it differs from the client's.
     pub(super) path: Option<String>,
     /// Headers to append.
-    pub(super) added: HeaderList,
+    pub(super) added_headers: HeaderList,
 }
 
-/// What a request presented for authentication, and the result.
+/// The credentials that a request presented, and the result of authenticating it.
 #[derive(Default)]
 pub(super) struct AuthState {
     /// The request is a CORS preflight that needs no credentials.
@@ -88,7 +88,7 @@ pub(super) struct AuthState {
     /// The basic auth credentials, which may not be verified yet.
     pub(super) credentials: Option<Credentials>,
     /// The auth service's headers for the client.
-    pub(super) client_fields: HeaderList,
+    pub(super) client_headers: HeaderList,
 }
 
 impl Request {
@@ -103,7 +103,7 @@ impl Request {
             head: OwnedRequestHead::new(head, request_id, origin.host),
             edits: BackendEdits::default(),
             body: None,
-            started: time::now(),
+            started_at: time::now(),
             is_logged,
             client,
             origin: origin.with_host(None),
@@ -114,7 +114,7 @@ impl Request {
             keep_alive: head.keep_alive,
             is_last: false,
             awaits_continue: head.expects_continue,
-            upgrade: Offer::of(head),
+            upgrade: UpgradeOffer::from_request(head),
             websocket_accept: None,
             grpc: head.is_grpc.then(|| GrpcCall::new(head.fields)),
             route: None,
@@ -126,14 +126,14 @@ impl Request {
         })
     }
 
-    /// A request whose head is invalid or incomplete. `partial` is what could be read of it.
+    /// Creates a request whose head is invalid or incomplete. `partial` is the readable part of it.
     pub(super) fn malformed(
         error: ProxyError,
         partial: &RequestHead<'_>,
         (client, connection): (ClientAddr, Connection),
         worker: &WorkerContext,
     ) -> Box<Request> {
-        let id = worker.http.lock().request_id();
+        let id = worker.http.lock().new_request_id();
         let is_logged = worker.snapshot.load().access_log.is_some();
         let origin = Origin::new(connection, partial, &[]);
         let mut request = Request::new(partial, &origin, id.as_str(), client, is_logged);
@@ -170,15 +170,15 @@ impl Request {
         Some(self.auth.as_ref()?.credentials.as_ref()?.user())
     }
 
-    /// The values for templates. `certificate` is the identity in the client's certificate.
-    pub(super) fn values<'v>(&'v self, certificate: Option<&'v str>) -> Values<'v> {
+    /// The values for templates. `cert_identity` is the identity in the client's certificate.
+    pub(super) fn template_values<'v>(&'v self, cert_identity: Option<&'v str>) -> Values<'v> {
         Values {
             scheme: self.origin.scheme.as_str(),
             host: self.host(),
             path: self.head.path(),
             query: self.head.query(),
             client: self.client.ip(),
-            identity: self.user().or(certificate).unwrap_or_default(),
+            identity: self.user().or(cert_identity).unwrap_or_default(),
             request_id: self.head.request_id(),
         }
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::base::time;
 use crate::http::accept::Accept;
 use crate::http::body::Frame;
-use crate::http::edits::Values;
+use crate::http::edits::ValueWriter;
 use crate::http::forward::{ClientFraming, ResponseHop, write_response};
 use crate::http::head::HeadLimits;
 use crate::http::local::{LocalHop, LocalResponse};
@@ -25,7 +25,7 @@ use super::stream::{BodyError, BodyReader, BodyRules, BodyStart, BodyWriter, Out
 const ALLOWED_METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
 /// A response to send.
-pub(super) struct Outgoing<'r, 'b> {
+pub(super) struct OutgoingResponse<'r, 'b> {
     pub(super) source: ResponseSource<'r>,
     /// Where the body of a backend's response starts.
     pub(super) body: BodyStart<'b>,
@@ -34,18 +34,18 @@ pub(super) struct Outgoing<'r, 'b> {
     /// The client may send another request, unless the framing of the response prevents it.
     pub(super) keep_alive: bool,
     /// When the response became available.
-    pub(super) at: Instant,
+    pub(super) ready_at: Instant,
 }
 
-impl<'r> Outgoing<'r, '_> {
+impl<'r> OutgoingResponse<'r, '_> {
     /// An interim or local response, which has no body to read from a backend.
     pub(super) fn without_body(source: ResponseSource<'r>, keep_alive: bool) -> Self {
-        Outgoing { source, body: BodyStart::None, is_paced: false, keep_alive, at: time::now() }
+        OutgoingResponse { source, body: BodyStart::None, is_paced: false, keep_alive, ready_at: time::now() }
     }
 }
 
 /// A response whose head was passed to the client's stream.
-pub(super) struct Sent {
+pub(super) struct SentHead {
     pub(super) framing: ClientFraming,
     /// The body of a backend's response, of which the first frame was sent.
     pub(super) download: Option<Download>,
@@ -58,15 +58,15 @@ pub(super) struct Download {
     pub(super) reader: BodyReader,
     pub(super) writer: BodyWriter,
     /// Bytes of content that were recorded.
-    recorded: u64,
+    recorded_bytes: u64,
 }
 
 impl Download {
     /// Records the content that was sent since the last call, and the gRPC status in the trailers.
     pub(super) fn record(&mut self, record: &RequestRecord<'_>, request: &Request) {
         let length = self.writer.filtered_length().unwrap_or(self.reader.length());
-        if length > self.recorded {
-            record.moved(0, length - std::mem::replace(&mut self.recorded, length));
+        if length > self.recorded_bytes {
+            record.moved(0, length - std::mem::replace(&mut self.recorded_bytes, length));
         }
         if let (Some(call), Some(trailers)) = (&request.grpc, self.reader.trailers()) {
             call.set_status_from(trailers.iter());
@@ -82,8 +82,8 @@ impl Download {
 pub(super) fn send_response(
     task: &mut Context<'_>,
     cx: &mut RequestContext<'_>,
-    Outgoing { source, body, is_paced, keep_alive, at }: Outgoing<'_, '_>,
-) -> Result<Sent, RequestReason> {
+    OutgoingResponse { source, body, is_paced, keep_alive, ready_at }: OutgoingResponse<'_, '_>,
+) -> Result<SentHead, RequestReason> {
     let request = &*cx.request;
     let (filters, edits) = match request.route.as_deref() {
         Some(route) => (&*route.filters, &route.response_edits),
@@ -100,15 +100,15 @@ pub(super) fn send_response(
     }
 
     let values = |out: &mut Vec<u8>, index: usize| {
-        edits.write(out, index, &request.values(cx.facts.identity()));
+        edits.write(out, index, &request.template_values(cx.info.identity()));
     };
-    let encoder = Encoder { cx, response: &response, values: &values, keep_alive };
+    let encoder = HeadEncoder { cx, response: &response, values: &values, keep_alive };
     let mut head = OutgoingHead::for_stream(cx.client);
     let (framing, local_body) = encoder.encode(&mut head);
 
     let filter = response.body_filter.take();
     let coding = response.encoding.as_ref().filter(|_| filter.is_some());
-    let coding = coding.and_then(|change| change.coding);
+    let coding = coding.and_then(|change| change.encoding);
     let mut reader = match source {
         ResponseSource::Backend(head) => {
             let rules = BodyRules {
@@ -141,28 +141,28 @@ pub(super) fn send_response(
     };
 
     if is_final {
-        cx.record.response_started(status, at, coding);
+        cx.record.record_response_start(status, ready_at, coding);
     }
     if written.is_ok() && !local_body.is_empty() {
         cx.record.moved(0, local_body.len() as u64);
     }
-    let mut download = reader.map(|reader| Download { reader, writer, recorded: 0 });
+    let mut download = reader.map(|reader| Download { reader, writer, recorded_bytes: 0 });
     if let Some(download) = &mut download {
         download.record(&cx.record, request);
     }
-    Ok(Sent { framing, download, is_written: written.is_ok() })
+    Ok(SentHead { framing, download, is_written: written.is_ok() })
 }
 
 /// Encodes the head of a filtered response.
-struct Encoder<'a, 'c, 'r> {
+struct HeadEncoder<'a, 'c, 'r> {
     cx: &'a RequestContext<'c>,
     response: &'a Response<'r>,
     /// Writes the values of the route's `response_headers`.
-    values: Values<'a>,
+    values: ValueWriter<'a>,
     keep_alive: bool,
 }
 
-impl<'r> Encoder<'_, '_, 'r> {
+impl<'r> HeadEncoder<'_, '_, 'r> {
     /// Returns the framing toward the client, and the body of a local response.
     fn encode(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
         let response = self.response;
@@ -170,9 +170,9 @@ impl<'r> Encoder<'_, '_, 'r> {
             ResponseSource::Backend(head) => {
                 let framing = match &response.encoding {
                     Some(change) => {
-                        self.forward(out, &change.head(head, &change.fields(head.fields)))
+                        self.encode_forwarded(out, &change.head(head, &change.fields(head.fields)))
                     }
-                    None => self.forward(out, head),
+                    None => self.encode_forwarded(out, head),
                 };
                 return (framing, Cow::Borrowed(&[]));
             }
@@ -180,16 +180,16 @@ impl<'r> Encoder<'_, '_, 'r> {
                 let body = relayed.body.as_deref();
                 let head = ResponseHead {
                     status: relayed.cause.status,
-                    reason: &relayed.phrase,
+                    reason: &relayed.reason_phrase,
                     version: Version::Http11,
                     fields: &Vec::from_iter(relayed.fields.iter()),
                     body: body.map_or(Framing::None, |body| Framing::Length(body.len() as u64)),
                     keep_alive: true,
-                    rest: 0,
+                    max_idle_secs: 0,
                     length: 0,
                 };
                 let body = body.filter(|_| !self.cx.request.is_head).unwrap_or_default();
-                return (self.forward(out, &head), Cow::Borrowed(body));
+                return (self.encode_forwarded(out, &head), Cow::Borrowed(body));
             }
             ResponseSource::Local(Reply::Error(error)) => {
                 let local = LocalResponse::error(error.status, error.reason.label());
@@ -203,20 +203,20 @@ impl<'r> Encoder<'_, '_, 'r> {
                 LocalResponse::fixed(fixed.status, &fixed.content_type, &fixed.body)
             }
         };
-        let body = self.generate(out, local);
+        let body = self.encode_local(out, local);
         let framing = Framing::Length(body.len() as u64);
         (ClientFraming { framing, keep_alive: self.keep_alive }, body)
     }
 
     /// Encodes a head that another server sent.
-    fn forward(&self, out: &mut OutgoingHead, head: &ResponseHead<'_>) -> ClientFraming {
+    fn encode_forwarded(&self, out: &mut OutgoingHead, head: &ResponseHead<'_>) -> ClientFraming {
         let worker = self.response.worker;
         let hop = ResponseHop {
             version: self.cx.request.head.version,
             keep_alive: self.keep_alive,
             date: &|out| out.extend_from_slice(worker.http.lock().date(time::unix_ms()).as_bytes()),
             via: false,
-            added_fields: &self.response.added,
+            added_fields: &self.response.added_headers,
             edits: &self.response.edits,
             values: self.values,
         };
@@ -224,11 +224,11 @@ impl<'r> Encoder<'_, '_, 'r> {
     }
 
     /// Encodes a response of this proxy, and returns its body.
-    fn generate(&self, out: &mut OutgoingHead, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
+    fn encode_local(&self, out: &mut OutgoingHead, local: LocalResponse<'r>) -> Cow<'r, [u8]> {
         let (request, response) = (&*self.cx.request, self.response);
-        let (mut accept, mut page) = (Accept::ANYTHING, None);
+        let (mut accept, mut page) = (Accept::ANY, None);
         if let ResponseSource::Local(Reply::Error(error)) = response.source {
-            accept = request.head.with_head(|head| Accept::by(head.fields));
+            accept = request.head.with_head(|head| Accept::from_fields(head.fields));
             page = self.cx.options().error_pages.choose(error.status, accept);
         }
         let mut worker = response.worker.http.lock();
@@ -244,7 +244,7 @@ impl<'r> Encoder<'_, '_, 'r> {
             limits: &response.limits,
             edits: &response.edits,
             values: self.values,
-            added_fields: &response.added,
+            added_fields: &response.added_headers,
         };
         local.write(out, &hop)
     }

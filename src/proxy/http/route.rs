@@ -15,27 +15,27 @@ use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
 use crate::traffic::Authorization;
 use crate::upstream::Pool;
 
-use super::fault::HttpFault;
+use super::plan_error::HttpPlanError;
 use super::filter::Filter;
 use super::identity_headers::IdentityHeaders;
 use super::matches::matches_delimiter;
 use super::reply::FixedResponse;
-use super::sticky::Sticky;
-pub(super) use edits::{PrefixChange, RouteEdits};
+use super::sticky::StickySessions;
+pub(super) use edits::{PrefixRewrite, RouteEdits};
 pub(super) use groups::Groups;
 pub use parts::RouteParts;
 use protection::Protection;
 
 /// One route of an HTTP rule.
 pub struct Route {
-    /// Its name in limits, metrics and commands. It is empty for the rule's default backends.
+    /// The route's name in limits, metrics and commands. It is empty for the rule's default backends.
     pub name: Arc<str>,
-    /// Its pools, limits and counters.
+    /// The route's pools, limits and counters.
     pub parts: RouteParts,
     pub(super) options: HttpOptions,
     pub(super) action: Action,
     pub(super) filters: Box<[Filter]>,
-    pub(super) prefix: Option<PrefixChange>,
+    pub(super) prefix: Option<PrefixRewrite>,
     pub(super) request_edits: RouteEdits,
     /// The edits for a request from a trusted proxy, which may report the client address in a header
     /// that another route sets to `{client}`.
@@ -43,7 +43,7 @@ pub struct Route {
     pub(super) response_edits: RouteEdits,
     /// Restricts the backends by client identity, in addition to the rule's policy.
     pub(super) authorization: Option<Authorization>,
-    pub(super) sticky: Option<Sticky>,
+    pub(super) sticky: Option<StickySessions>,
     protections: Vec<Protection>,
     /// Whether a path pattern contains `;` or an encoded slash.
     pub(super) matches_delimiter: bool,
@@ -55,7 +55,7 @@ pub struct Route {
     pub(super) paces_uploads: bool,
 }
 
-/// What a route does with the requests that its filters admit.
+/// The action that a route applies to the requests that its filters admit.
 pub(super) enum Action {
     Forward(Groups),
     Redirect { to: Template, status: u16 },
@@ -69,7 +69,7 @@ impl Route {
         plan: &RoutePlan,
         parts: RouteParts,
         identity_headers: &IdentityHeaders,
-    ) -> Result<Route, HttpFault> {
+    ) -> Result<Route, HttpPlanError> {
         let (options, pools) = (&plan.options, &parts.pools);
         let action = match &plan.action {
             RouteAction::Forward(groups) => {
@@ -89,24 +89,24 @@ impl Route {
         };
         let mut request_edits = RouteEdits::for_requests(&plan.request_headers, options)?;
         let mut trusted_edits = Edits::clone(&request_edits.edits);
-        trusted_edits.withhold(identity_headers.user_names().iter().map(String::as_str));
+        trusted_edits.also_remove(identity_headers.user_names().iter().map(String::as_str));
         let reserved = identity_headers.names().iter().map(String::as_str);
-        Arc::make_mut(&mut request_edits.edits).withhold(reserved);
+        Arc::make_mut(&mut request_edits.edits).also_remove(reserved);
         let sticky = options.sticky.as_ref().zip(pools.first());
         Ok(Route {
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
             filters: Filter::for_route(plan, &parts),
-            prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
+            prefix: PrefixRewrite::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             sets_authorization: request_edits.edits.writes("Authorization"),
             request_edits,
             trusted_edits,
             response_edits: RouteEdits::new(&plan.response_headers)?,
             authorization: plan.authorization.as_ref().map(Authorization::new),
             sticky: sticky
-                .map(|(plan, pool)| Sticky::new(plan, &pool.plan().rule.0, &parts.cookie_keys)),
-            protections: Protection::of(plan, &parts.limits),
+                .map(|(plan, pool)| StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)),
+            protections: Protection::for_route(plan, &parts.limits),
             matches_delimiter: matches_delimiter(&plan.matches),
             // A connection that starts with a PROXY header is for a single client.
             keeps_connections: options.reuse_backends
@@ -117,7 +117,7 @@ impl Route {
         })
     }
 
-    pub(super) fn forwards(&self) -> bool {
+    pub(super) fn is_forwarding(&self) -> bool {
         matches!(self.action, Action::Forward(_))
     }
 
@@ -126,9 +126,9 @@ impl Route {
     }
 
     /// The index of `pool` among the groups, in the order of the configuration.
-    pub(super) fn group_of(&self, pool: &Pool) -> usize {
+    pub(super) fn group_index(&self, pool: &Pool) -> usize {
         let name = &pool.plan().rule;
-        self.parts.pools.iter().position(|own| own.plan().rule == *name).unwrap_or(0)
+        self.parts.pools.iter().position(|candidate| candidate.plan().rule == *name).unwrap_or(0)
     }
 
     /// Whether the route enforces something that another route of its rule may lack.

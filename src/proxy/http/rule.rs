@@ -14,9 +14,9 @@ use crate::proxy::http_plan::{
 };
 use crate::traffic::request_limits::RequestLimit;
 
-use super::fault::HttpFault;
+use super::plan_error::HttpPlanError;
 use super::identity_headers::IdentityHeaders;
-use super::matches::{Hidden, hidden, match_plans};
+use super::matches::{ShadowedRoute, find_shadowed, match_plans};
 use super::route::{Route, RouteEdits, RouteParts};
 
 /// The name under which requests without a route are counted. No route can have it.
@@ -26,7 +26,7 @@ const NO_ROUTE: &str = "#none";
 pub struct HttpRule {
     pub(super) options: HttpOptions,
     /// The proxies whose forwarded headers are trusted.
-    pub(super) trusted: Vec<IpNet>,
+    pub(super) trusted_proxies: Vec<IpNet>,
     pub(super) router: Router,
     pub(super) alternatives: Alternatives,
     pub(super) identity_headers: IdentityHeaders,
@@ -43,32 +43,32 @@ pub struct HttpRule {
 }
 
 impl HttpRule {
-    /// Builds the routes of `plan`, each from its element of `parts`. `own` holds the rule's default
-    /// backends, if it has any.
+    /// Builds the routes of `plan`, each from its element of `parts`. `default_parts` holds the rule's
+    /// default backends, if it has any.
     ///
     /// # Errors
     /// The plan has an invalid pattern, template or header edit.
     pub fn new(
         plan: &HttpPlan,
-        own: Option<RouteParts>,
+        default_parts: Option<RouteParts>,
         parts: Vec<RouteParts>,
-    ) -> Result<HttpRule, HttpFault> {
+    ) -> Result<HttpRule, HttpPlanError> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
             matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
         }
-        let router = Router::of_routes(matches.iter().cloned())?;
-        let identity_headers = IdentityHeaders::of(plan);
-        let mut matched = plan.routes.iter().flat_map(|route| &route.matches.headers);
-        let matches_trusted_header = matched.any(|(name, _)| identity_headers.needs_trust(name));
+        let router = Router::from_indexed(matches.iter().cloned())?;
+        let identity_headers = IdentityHeaders::from_plan(plan);
+        let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
+        let matches_trusted_header = matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
         let build =
             |plan: &RoutePlan, parts| Route::new(plan, parts, &identity_headers).map(Arc::new);
         let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback = own.map(|parts| build(&fallback_plan(plan), parts)).transpose()?;
+        let fallback = default_parts.map(|parts| build(&fallback_plan(plan), parts)).transpose()?;
         Ok(HttpRule {
             options: plan.options.clone(),
-            trusted: plan.trusted_proxies.clone(),
+            trusted_proxies: plan.trusted_proxies.clone(),
             router,
             alternatives: Alternatives::new(
                 &matches,
@@ -86,8 +86,8 @@ impl HttpRule {
     /// Validates `route`.
     ///
     /// # Errors
-    /// It has an invalid pattern, template or header edit.
-    pub fn check(route: &RoutePlan) -> Result<(), HttpFault> {
+    /// The route has an invalid pattern, template or header edit.
+    pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
         match_plans(&route.matches)?;
         Route::new(route, RouteParts::default(), &IdentityHeaders::default()).map(drop)
     }
@@ -96,20 +96,20 @@ impl HttpRule {
     ///
     /// # Errors
     /// A header cannot be edited, or a value is invalid.
-    pub fn check_edits(edits: &HeaderEdits) -> Result<(), HttpFault> {
+    pub fn validate_edits(edits: &HeaderEdits) -> Result<(), HttpPlanError> {
         RouteEdits::new(edits).map(drop)
     }
 
     /// The routes, or parts of routes, that are unreachable because another route shadows them.
-    pub fn hidden(matches: &[RouteMatch]) -> Vec<Hidden> {
-        hidden(matches)
+    pub fn shadowed_routes(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
+        find_shadowed(matches)
     }
 
     /// The rate limits of all routes, each once, although the rule's limits apply to every route.
     pub fn limits(&self) -> impl Iterator<Item = &Arc<RequestLimit>> {
         let mut seen = HashSet::new();
-        let all = self.routes().flat_map(|route| &route.parts.limits);
-        all.filter(move |limit| seen.insert(Arc::as_ptr(limit)))
+        let all_limits = self.routes().flat_map(|route| &route.parts.limits);
+        all_limits.filter(move |limit| seen.insert(Arc::as_ptr(limit)))
     }
 
     /// The counts of all routes by name, followed by `#none` if any request had no route.
@@ -125,13 +125,13 @@ impl HttpRule {
     }
 
     /// Whether `peer` is a trusted proxy.
-    pub(in crate::proxy) fn trusts(&self, peer: IpAddr) -> bool {
+    pub(in crate::proxy) fn is_trusted_proxy(&self, peer: IpAddr) -> bool {
         let peer = peer.to_canonical();
-        self.trusted.iter().any(|network| network.contains(&peer))
+        self.trusted_proxies.iter().any(|network| network.contains(&peer))
     }
 
     /// Whether any backend receives a PROXY header.
-    pub(in crate::proxy) fn sends_proxy(&self) -> bool {
+    pub(in crate::proxy) fn sends_proxy_header(&self) -> bool {
         let mut pools = self.routes().flat_map(|route| &route.parts.pools);
         pools.any(|pool| pool.plan().send_proxy.is_some())
     }

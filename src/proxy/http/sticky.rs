@@ -13,20 +13,20 @@ use crate::http::message::Field;
 use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
 use crate::proxy::http_plan::{CookiePlan, StickyPlan};
-use crate::upstream::{Choice, KeptBackend, Lease};
+use crate::upstream::{SelectionParams, StickyBackend, Lease};
 
 /// Maximum number of cookies decrypted per request. Few hosts have more applications than this.
 const MAX_COOKIES: usize = 16;
 
 /// The sticky session settings of a route.
-pub(super) struct Sticky {
+pub(super) struct StickySessions {
     plan: StickyPlan,
     keys: Arc<CookieKeys>,
     /// The number in the name of this route's cookie.
     scope: u32,
 }
 
-/// What binds one request to a backend.
+/// The hash or cookie that binds one request to a backend.
 #[derive(Debug)]
 pub(super) enum Binding {
     /// Requests with the same hash go to the same backend.
@@ -37,7 +37,7 @@ pub(super) enum Binding {
 /// The client's cookie, and its next value.
 #[derive(Debug)]
 pub(super) struct CookieBinding {
-    found: Option<Found>,
+    current: Option<ParsedCookie>,
     /// The current Unix time, in seconds.
     now: u32,
     /// The placement to set in the response, if it changes.
@@ -46,79 +46,79 @@ pub(super) struct CookieBinding {
 
 /// A valid cookie.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct ParsedCookie {
     scope: u32,
     placement: Placement,
-    kept: KeptBackend,
-    /// It names one of the route's backends, healthy or not.
-    known: bool,
-    /// Half of its lifetime has passed, so it is renewed.
-    is_due: bool,
+    backend: StickyBackend,
+    /// The cookie names one of the route's backends, healthy or not.
+    is_route_backend: bool,
+    /// Half of the cookie's lifetime has passed, so it must be renewed.
+    needs_renewal: bool,
 }
 
-impl Sticky {
-    /// `owner` is the name of the route's first pool.
-    pub(super) fn new(plan: &StickyPlan, owner: &str, keys: &Arc<CookieKeys>) -> Sticky {
-        Sticky { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(owner) }
+impl StickySessions {
+    /// `pool_name` is the name of the route's first pool.
+    pub(super) fn new(plan: &StickyPlan, pool_name: &str, keys: &Arc<CookieKeys>) -> StickySessions {
+        StickySessions { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(pool_name) }
     }
 
-    /// The binding of a request with these `fields` at Unix time `now`. `choice` has the hash of the
-    /// client's address, and `is_own` says whether a backend belongs to the route.
-    pub(super) fn read(
+    /// Reads the binding of a request with these `fields` at Unix time `now`. `choice` has the hash of
+    /// the client's address, and `has_backend` tests whether a backend belongs to the route.
+    pub(super) fn read_binding(
         &self,
         fields: &[Field<'_>],
-        choice: &Choice<'_>,
+        choice: &SelectionParams<'_>,
         now: u32,
-        is_own: impl Fn(&KeptBackend) -> bool,
+        has_backend: impl Fn(&StickyBackend) -> bool,
     ) -> Binding {
         match &self.plan {
-            StickyPlan::Client => Binding::Hash(choice.key),
+            StickyPlan::Client => Binding::Hash(choice.hash_key),
             StickyPlan::Header(name) => {
-                let named = fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
-                let value = named.map(|field| field.value).filter(|value| !value.is_empty());
-                Binding::Hash(value.map_or(choice.key, |value| stable_hash(0, value)))
+                let header = fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
+                let value = header.map(|field| field.value).filter(|value| !value.is_empty());
+                Binding::Hash(value.map_or(choice.hash_key, |value| stable_hash(0, value)))
             }
             StickyPlan::Cookie(plan) => {
-                let found = self.find(plan, fields, now, is_own);
-                Binding::Cookie(Box::new(CookieBinding { found, now, next: None }))
+                let current = self.find_cookie(plan, fields, now, has_backend);
+                Binding::Cookie(Box::new(CookieBinding { current, now, next: None }))
             }
         }
     }
 
     /// Finds the newest cookie that names one of the route's backends, so that all routes with these
     /// backends agree. Without one, it returns the route's own cookie, whose backend is gone.
-    fn find(
+    fn find_cookie(
         &self,
         plan: &CookiePlan,
         fields: &[Field<'_>],
         now: u32,
-        is_own: impl Fn(&KeptBackend) -> bool,
-    ) -> Option<Found> {
-        let ttl = seconds(plan.ttl);
-        let ours = cookies(fields)
-            .filter_map(|(name, value)| Some((plan.scope_of(name)?, name, value)))
+        has_backend: impl Fn(&StickyBackend) -> bool,
+    ) -> Option<ParsedCookie> {
+        let ttl = ttl_seconds(plan.ttl);
+        let sticky_cookies = cookies(fields)
+            .filter_map(|(name, value)| Some((plan.parse_scope(name)?, name, value)))
             .take(MAX_COOKIES);
-        let found = ours.filter_map(|(scope, name, value)| {
+        let candidates = sticky_cookies.filter_map(|(scope, name, value)| {
             let placement = self.keys.read(name, value)?;
             // The cookie may come from a node whose clock is ahead.
-            let age = now.abs_diff(placement.since);
-            let kept = KeptBackend { address: placement.address, name: placement.name };
-            let known = is_own(&kept);
-            let is_due = ttl > 0 && age >= ttl / 2;
-            let counts = (known || scope == self.scope) && (ttl == 0 || age <= ttl);
-            counts.then_some(Found { scope, placement, kept, known, is_due })
+            let age = now.abs_diff(placement.issued_at);
+            let backend = StickyBackend { address_hash: placement.address, name_hash: placement.name };
+            let is_route_backend = has_backend(&backend);
+            let needs_renewal = ttl > 0 && age >= ttl / 2;
+            let is_usable = (is_route_backend || scope == self.scope) && (ttl == 0 || age <= ttl);
+            is_usable.then_some(ParsedCookie { scope, placement, backend, is_route_backend, needs_renewal })
         });
-        found.max_by_key(|found| (found.known, found.placement.since, found.placement.address))
+        candidates.max_by_key(|found| (found.is_route_backend, found.placement.issued_at, found.placement.address))
     }
 
     /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
     /// it or would be stored in it.
-    pub(super) fn hides(&self, name: &[u8], binding: &Binding) -> bool {
+    pub(super) fn hides_cookie(&self, name: &[u8], binding: &Binding) -> bool {
         let (StickyPlan::Cookie(plan), Binding::Cookie(cookie)) = (&self.plan, binding) else {
             return false;
         };
-        let found = cookie.found.map_or(self.scope, |found| found.scope);
-        plan.scope_of(name).is_some_and(|scope| scope == self.scope || scope == found)
+        let bound_scope = cookie.current.map_or(self.scope, |bound_scope| bound_scope.scope);
+        plan.parse_scope(name).is_some_and(|scope| scope == self.scope || scope == bound_scope)
     }
 
     /// Adds a `Set-Cookie` header if the client's cookie is missing or outdated, and returns whether
@@ -136,12 +136,12 @@ impl Sticky {
         };
         // Do not bind a client to a backend that cannot serve it.
         let Some(next) = cookie.next.filter(|_| !matches!(status, 502..=504)) else { return false };
-        let scope = cookie.found.map_or(self.scope, |found| found.scope);
+        let scope = cookie.current.map_or(self.scope, |found| found.scope);
         let name = format!("{}-{scope:08x}", plan.name);
         let attributes = Attributes {
             path: &plan.path,
             domain: plan.domain.as_deref(),
-            max_age: Some(seconds(plan.ttl).into()).filter(|seconds| *seconds > 0),
+            max_age: Some(ttl_seconds(plan.ttl).into()).filter(|seconds| *seconds > 0),
             secure: plan.secure.unwrap_or(secure),
             same_site: plan.same_site,
         };
@@ -153,21 +153,21 @@ impl Sticky {
 
 impl Binding {
     /// Adds the binding to `choice`.
-    pub(super) fn apply<'a>(&'a self, choice: Choice<'a>) -> Choice<'a> {
+    pub(super) fn apply<'a>(&'a self, choice: SelectionParams<'a>) -> SelectionParams<'a> {
         match self {
-            Binding::Hash(key) => Choice { key: *key, ..choice },
+            Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
             Binding::Cookie(cookie) => {
-                Choice { kept: cookie.found.as_ref().map(|found| &found.kept), ..choice }
+                SelectionParams { sticky: cookie.current.as_ref().map(|found| &found.backend), ..choice }
             }
         }
     }
 
     /// The backend and the group that the client's cookie names.
-    pub(super) fn placement(&self) -> Option<(&KeptBackend, usize)> {
+    pub(super) fn placement(&self) -> Option<(&StickyBackend, usize)> {
         match self {
             Binding::Hash(_) => None,
             Binding::Cookie(cookie) => {
-                cookie.found.as_ref().map(|found| (&found.kept, found.placement.group.into()))
+                cookie.current.as_ref().map(|found| (&found.backend, found.placement.group.into()))
             }
         }
     }
@@ -176,35 +176,35 @@ impl Binding {
     /// passes `None`, which preserves the group that another route stored in the cookie.
     pub(super) fn bind(&mut self, lease: &Lease, group: Option<usize>) {
         let Binding::Cookie(cookie) = self else { return };
-        let same = cookie.found.filter(|found| lease.is_at(&found.kept));
+        let matching_cookie = cookie.current.filter(|found| lease.is_for_backend(&found.backend));
         let group = group.map(|group| u8::try_from(group).unwrap_or(u8::MAX));
-        let group = group.or(same.map(|found| found.placement.group)).unwrap_or(0);
+        let group = group.or(matching_cookie.map(|found| found.placement.group)).unwrap_or(0);
         // The cookie of a draining backend is not renewed, but stays valid until it expires.
-        let renews = lease.takes_new_clients();
-        let stays =
-            same.is_some_and(|found| found.placement.group == group && !(found.is_due && renews));
-        cookie.next = (!stays).then(|| {
-            let KeptBackend { address, name } = lease.kept();
-            let since = same.filter(|_| !renews).map_or(cookie.now, |found| found.placement.since);
-            Placement { address, name, group, since }
+        let may_renew = lease.accepts_new_clients();
+        let is_unchanged =
+            matching_cookie.is_some_and(|found| found.placement.group == group && !(found.needs_renewal && may_renew));
+        cookie.next = (!is_unchanged).then(|| {
+            let StickyBackend { address_hash: address, name_hash: name } = lease.sticky_backend();
+            let since = matching_cookie.filter(|_| !may_renew).map_or(cookie.now, |found| found.placement.issued_at);
+            Placement { address, name, group, issued_at: since }
         });
     }
 }
 
 impl CookiePlan {
-    /// The number in the name of a cookie of this kind.
-    fn scope_of(&self, name: &[u8]) -> Option<u32> {
+    /// Parses the 8 lowercase hex digits that follow the prefix in a sticky cookie's name.
+    fn parse_scope(&self, name: &[u8]) -> Option<u32> {
         let digits = name.strip_prefix(self.name.as_bytes())?.strip_prefix(b"-")?;
-        let lower = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+        let is_lower_hex = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
         let digits = std::str::from_utf8(digits).ok()?;
-        let whole = digits.len() == 8 && digits.as_bytes().iter().all(lower);
-        whole.then(|| u32::from_str_radix(digits, 16).ok())?
+        let is_valid = digits.len() == 8 && digits.as_bytes().iter().all(is_lower_hex);
+        is_valid.then(|| u32::from_str_radix(digits, 16).ok())?
     }
 }
 
-fn seconds(time: Duration) -> u32 {
+fn ttl_seconds(ttl: Duration) -> u32 {
     // Zero means "no expiry", so a shorter lifetime is rounded up.
-    let rounded = if time.is_zero() { 0 } else { time.as_secs().max(1) };
+    let rounded = if ttl.is_zero() { 0 } else { ttl.as_secs().max(1) };
     u32::try_from(rounded).unwrap_or(u32::MAX)
 }
 

@@ -21,5 +21,5 @@ pub(super) use outgoing_head::OutgoingHead;
 pub(super) use pump::Pump;
 pub(super) use reader::{BodyError, BodyReader, BodyRules, BodyStart};
 pub(super) use request_body::RequestBody;
-pub(super) use response::{Handled, Polled, poll_response};
+pub(super) use response::{HandledHead, PolledHead, poll_response};
 pub(super) use writer::BodyWriter;

@@ -9,14 +9,14 @@ use super::error::RequestReason;
 /// Stands in for "no timeout", so that callers always have a deadline.
 const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
-/// Minimum silence allowed in a gRPC call that has a deadline. Its client may be waiting for an
-/// event, but a deadline of years must not keep an abandoned call open.
-const MIN_GRPC_SILENCE: Duration = Duration::from_secs(3600);
+/// Minimum idle timeout of a gRPC call that has a deadline. Its client may be waiting for an event,
+/// but a deadline of years must not keep an abandoned call open.
+const MIN_GRPC_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The timeouts that apply to a request. Zero disables one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
-    pub(super) started: Instant,
+    pub(super) started_at: Instant,
     /// For the whole request, including the response body.
     pub(super) request: Duration,
     /// The client's `grpc-timeout`.
@@ -27,30 +27,30 @@ pub(super) struct Timeouts {
 
 impl Timeouts {
     /// No timeouts, for a caller that enforces its own.
-    pub(super) fn none(started: Instant) -> Self {
+    pub(super) fn none(started_at: Instant) -> Self {
         let zero = Duration::ZERO;
-        Timeouts { started, request: zero, grpc: None, first_byte: zero, idle: zero }
+        Timeouts { started_at, request: zero, grpc: None, first_byte: zero, idle: zero }
     }
 
     /// When the whole request must end.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let request = Some(self.request).filter(|timeout| !timeout.is_zero());
         let timeout = request.into_iter().chain(self.grpc).min()?;
-        Some(self.started + timeout.min(NO_TIMEOUT))
+        Some(self.started_at + timeout.min(NO_TIMEOUT))
     }
 
     /// Which deadline of the whole request has passed at `now`, if any.
-    pub(super) fn expiry(&self, now: Instant) -> Option<Reason> {
+    pub(super) fn expired_reason(&self, now: Instant) -> Option<Reason> {
         self.deadline().filter(|deadline| *deadline <= now)?;
         Some(match self.grpc {
-            Some(timeout) if self.started + timeout.min(NO_TIMEOUT) <= now => Reason::GrpcTimeout,
+            Some(timeout) if self.started_at + timeout.min(NO_TIMEOUT) <= now => Reason::GrpcTimeout,
             _ => Reason::RequestTimeout,
         })
     }
 
-    /// The reason for a timeout at `now`: the expired deadline of the request, or else `other`.
-    pub(super) fn reason(&self, now: Instant, other: impl Into<RequestReason>) -> RequestReason {
-        self.expiry(now).map_or(other.into(), RequestReason::from)
+    /// The reason for a timeout at `now`: the request's expired deadline, or else `default_reason`.
+    pub(super) fn timeout_reason(&self, now: Instant, default_reason: impl Into<RequestReason>) -> RequestReason {
+        self.expired_reason(now).map_or(default_reason.into(), RequestReason::from)
     }
 
     /// How long to wait for the head of the response.
@@ -63,15 +63,15 @@ impl Timeouts {
         self.extend_for_grpc(self.idle)
     }
 
-    /// When a wait of at most `timeout` that starts at `from` ends.
-    pub(super) fn due(&self, from: Instant, timeout: Duration) -> Instant {
-        let due = from + if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };
-        self.deadline().map_or(due, |deadline| deadline.min(due))
+    /// The deadline of a wait of `timeout` from `start`, capped at the request's deadline.
+    pub(super) fn deadline_after(&self, start: Instant, timeout: Duration) -> Instant {
+        let wait_deadline = start + if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };
+        self.deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline))
     }
 
     fn extend_for_grpc(&self, timeout: Duration) -> Duration {
         match self.grpc {
-            Some(_) if !timeout.is_zero() => timeout.max(MIN_GRPC_SILENCE),
+            Some(_) if !timeout.is_zero() => timeout.max(MIN_GRPC_IDLE_TIMEOUT),
             _ => timeout,
         }
     }
@@ -82,14 +82,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earlier_deadline_ends_the_request_and_names_the_reason() {
-        let (started, seconds) = (Instant::now(), Duration::from_secs);
-        let plain = Timeouts { request: seconds(5), idle: seconds(1), ..Timeouts::none(started) };
-        let call = Timeouts { grpc: Some(seconds(2)), ..plain };
-        assert_eq!(plain.expiry(started + seconds(2)), None);
-        assert_eq!(plain.expiry(started + seconds(5)), Some(Reason::RequestTimeout));
-        assert_eq!(call.expiry(started + seconds(2)), Some(Reason::GrpcTimeout));
-        assert_eq!((plain.idle(), call.idle()), (seconds(1), MIN_GRPC_SILENCE));
-        assert_eq!(call.due(started, Duration::ZERO), started + seconds(2));
+    fn earliest_deadline_determines_timeout_reason() {
+        let (started_at, seconds) = (Instant::now(), Duration::from_secs);
+        let plain = Timeouts { request: seconds(5), idle: seconds(1), ..Timeouts::none(started_at) };
+        let grpc_call = Timeouts { grpc: Some(seconds(2)), ..plain };
+        assert_eq!(plain.expired_reason(started_at + seconds(2)), None);
+        assert_eq!(plain.expired_reason(started_at + seconds(5)), Some(Reason::RequestTimeout));
+        assert_eq!(grpc_call.expired_reason(started_at + seconds(2)), Some(Reason::GrpcTimeout));
+        assert_eq!((plain.idle(), grpc_call.idle()), (seconds(1), MIN_GRPC_IDLE_TIMEOUT));
+        assert_eq!(grpc_call.deadline_after(started_at, Duration::ZERO), started_at + seconds(2));
     }
 }

@@ -11,28 +11,28 @@ use tokio::time::{Sleep, sleep_until};
 #[derive(Debug)]
 pub(super) struct Timer {
     sleep: Pin<Box<Sleep>>,
-    at: Instant,
+    deadline: Instant,
     /// The timer holds the waker of the task that polls it.
     armed: bool,
 }
 
 impl Timer {
-    pub(super) fn new(at: Instant) -> Self {
-        Timer { sleep: Box::pin(sleep_until(at.into())), at, armed: false }
+    pub(super) fn new(deadline: Instant) -> Self {
+        Timer { sleep: Box::pin(sleep_until(deadline.into())), deadline, armed: false }
     }
 
     /// Prepares the timer for another task, with a new deadline.
-    pub(super) fn reuse(mut self, at: Instant) -> Self {
-        self.set(at);
+    pub(super) fn reuse(mut self, deadline: Instant) -> Self {
+        self.set(deadline);
         self.armed = false;
         self
     }
 
     /// Sets the deadline.
-    pub(super) fn set(&mut self, at: Instant) {
-        self.at = at;
-        if at < self.sleep.deadline().into_std() {
-            self.sleep.as_mut().reset(at.into());
+    pub(super) fn set(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+        if deadline < self.sleep.deadline().into_std() {
+            self.sleep.as_mut().reset(deadline.into());
             self.armed = false;
         }
     }
@@ -44,10 +44,10 @@ impl Timer {
         }
         loop {
             ready!(self.sleep.as_mut().poll(cx));
-            if self.at <= self.sleep.deadline().into_std() {
+            if self.deadline <= self.sleep.deadline().into_std() {
                 return Poll::Ready(());
             }
-            self.sleep.as_mut().reset(self.at.into());
+            self.sleep.as_mut().reset(self.deadline.into());
         }
     }
 }
@@ -60,20 +60,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_deadline_applies_however_it_was_moved() {
+    async fn timer_fires_at_last_deadline_set() {
         let started = tokio::time::Instant::now().into_std();
-        let at = |seconds| started + Duration::from_secs(seconds);
-        let mut timer = Timer::new(at(10));
+        let after_secs = |seconds| started + Duration::from_secs(seconds);
+        let mut timer = Timer::new(after_secs(10));
         assert!(poll_fn(|cx| Poll::Ready(timer.poll(cx).is_pending())).await);
-        for (moves, due) in [(&[5][..], 5), (&[60, 20], 20), (&[90, 30, 40], 40)] {
-            moves.iter().for_each(|seconds| timer.set(at(*seconds)));
+        for (deadlines, expected_secs) in [(&[5][..], 5), (&[60, 20], 20), (&[90, 30, 40], 40)] {
+            deadlines.iter().for_each(|seconds| timer.set(after_secs(*seconds)));
             poll_fn(|cx| timer.poll(cx)).await;
-            assert_eq!(started.elapsed_since_start(), Duration::from_secs(due));
+            assert_eq!(started.elapsed_since_start(), Duration::from_secs(expected_secs));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_reused_timer_wakes_its_new_task() {
+    async fn reused_timer_wakes_new_task() {
         let started = tokio::time::Instant::now().into_std();
         let mut timer = Timer::new(started + Duration::from_secs(5));
         let first = tokio::spawn(async move {

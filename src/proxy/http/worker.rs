@@ -15,46 +15,46 @@ use crate::upstream::WorkerConnections;
 #[derive(Debug)]
 pub(in crate::proxy) struct HttpWorker {
     pub(in crate::proxy) connections: WorkerConnections,
-    random: StdRng,
+    rng: StdRng,
     date: String,
     /// The second that `date` names.
-    second: u64,
+    date_second: u64,
 }
 
 impl Default for HttpWorker {
     fn default() -> Self {
         HttpWorker {
             connections: WorkerConnections::default(),
-            random: StdRng::from_rng(&mut rand::rng()),
+            rng: StdRng::from_rng(&mut rand::rng()),
             date: String::new(),
-            second: 0,
+            date_second: 0,
         }
     }
 }
 
 impl HttpWorker {
-    pub(super) fn request_id(&mut self) -> RequestId {
-        RequestId::new(&mut self.random)
+    pub(super) fn new_request_id(&mut self) -> RequestId {
+        RequestId::new(&mut self.rng)
     }
 
     /// A random number below `bound`, which must not be 0.
-    pub(super) fn below(&mut self, bound: u32) -> u32 {
-        rand::RngExt::random_range(&mut self.random, 0..bound)
+    pub(super) fn random_below(&mut self, bound: u32) -> u32 {
+        rand::RngExt::random_range(&mut self.rng, 0..bound)
     }
 
-    pub(super) fn nonce(&mut self) -> CookieNonce {
-        rand::RngExt::random(&mut self.random)
+    pub(super) fn new_cookie_nonce(&mut self) -> CookieNonce {
+        rand::RngExt::random(&mut self.rng)
     }
 
     /// A WebSocket handshake on behalf of an HTTP/2 client.
-    pub(super) fn websocket(&mut self) -> websocket::Handshake {
-        websocket::Handshake::new(rand::RngExt::random(&mut self.random))
+    pub(super) fn new_websocket_handshake(&mut self) -> websocket::Handshake {
+        websocket::Handshake::new(rand::RngExt::random(&mut self.rng))
     }
 
     /// The value of the `Date` header at `unix_ms`.
     pub(super) fn date(&mut self, unix_ms: u64) -> &str {
         let second = unix_ms / 1000;
-        if std::mem::replace(&mut self.second, second) != second || self.date.is_empty() {
+        if std::mem::replace(&mut self.date_second, second) != second || self.date.is_empty() {
             self.date = time::http_date(unix_ms);
         }
         &self.date
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_date_changes_with_each_second() {
+    fn cached_date_updates_every_second() {
         let mut worker = HttpWorker::default();
         assert_eq!(worker.date(784_111_777_999), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(worker.date(784_111_778_000), "Sun, 06 Nov 1994 08:49:38 GMT");

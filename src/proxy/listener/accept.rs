@@ -26,17 +26,17 @@ use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
 /// Connections accepted per wakeup before the loop yields to them.
-const BATCH: usize = 32;
+const ACCEPT_BATCH_SIZE: usize = 32;
 
 /// Maximum number of connections accepted from the backlog before a listener closes.
-const MOST_IN_QUEUE: u32 = 65_536;
+const MAX_BACKLOG_DRAIN: u32 = 65_536;
 /// Retries, 10 ms apart, if file descriptors run out while the backlog is drained.
 const MAX_DRAIN_RETRIES: u32 = 200;
 
 /// Why accepting is interrupted.
-enum Event {
+enum Interruption {
     Stop,
-    Full,
+    HandshakeLimit,
     Pause(PauseCause),
 }
 
@@ -46,20 +46,20 @@ pub(in crate::proxy) async fn accept(
     context: Arc<ListenerContext>,
     mut stop: oneshot::Receiver<()>,
 ) {
-    let mut accepting = AcceptLoop { context, rule: None };
+    let mut accept_loop = AcceptLoop { context, rule: None };
     loop {
-        let event = poll_fn(|cx| accepting.poll(cx, &listener, &mut stop)).await;
-        let pauses = &accepting.context.worker.pauses;
-        match event {
-            Event::Stop => break,
-            Event::Full => {
+        let interruption = poll_fn(|cx| accept_loop.poll(cx, &listener, &mut stop)).await;
+        let pauses = &accept_loop.context.worker.pauses;
+        match interruption {
+            Interruption::Stop => break,
+            Interruption::HandshakeLimit => {
                 pauses.count(PauseCause::Handshakes);
                 tokio::select! {
-                    () = accepting.wait_for_room() => {}
+                    () = accept_loop.wait_for_free_slot() => {}
                     _ = &mut stop => break,
                 }
             }
-            Event::Pause(cause) => {
+            Interruption::Pause(cause) => {
                 pauses.count(cause);
                 tokio::select! {
                     () = sleep(PauseCause::WAIT) => {}
@@ -68,7 +68,7 @@ pub(in crate::proxy) async fn accept(
             }
         }
     }
-    accepting.drain_and_close(listener).await;
+    accept_loop.drain_and_close(listener).await;
 }
 
 struct AcceptLoop {
@@ -83,34 +83,34 @@ impl AcceptLoop {
         cx: &mut Context<'_>,
         listener: &TcpListener,
         stop: &mut oneshot::Receiver<()>,
-    ) -> Poll<Event> {
+    ) -> Poll<Interruption> {
         if Pin::new(stop).poll(cx).is_ready() {
-            return Poll::Ready(Event::Stop);
+            return Poll::Ready(Interruption::Stop);
         }
-        for _ in 0..BATCH {
-            if !self.has_room() {
-                return Poll::Ready(Event::Full);
+        for _ in 0..ACCEPT_BATCH_SIZE {
+            if !self.has_free_slot() {
+                return Poll::Ready(Interruption::HandshakeLimit);
             }
             match ready!(net::poll_accept(listener, cx)) {
                 Ok((stream, peer)) => self.spawn_connection(stream, ClientAddr(peer)),
-                Err(cause) => return Poll::Ready(Event::Pause(cause)),
+                Err(cause) => return Poll::Ready(Interruption::Pause(cause)),
             }
         }
         cx.waker().wake_by_ref();
         Poll::Pending
     }
 
-    fn has_room(&self) -> bool {
-        self.context.has_room(self.context.worker.snapshot.load().tcp.max_handshakes)
+    fn has_free_slot(&self) -> bool {
+        self.context.has_free_slot(self.context.worker.snapshot.load().tcp.max_handshakes)
     }
 
     /// Waits for a free handshake slot, evicting silent clients in the meantime.
-    async fn wait_for_room(&self) {
-        while !self.has_room() {
-            let next = self.context.evict_silent(time::now());
+    async fn wait_for_free_slot(&self) {
+        while !self.has_free_slot() {
+            let retry_delay = self.context.evict_silent(time::now());
             tokio::select! {
-                () = self.context.slot_freed() => {}
-                () = sleep(next) => {}
+                () = self.context.wait_for_slot_release() => {}
+                () = sleep(retry_delay) => {}
             }
         }
     }
@@ -118,14 +118,14 @@ impl AcceptLoop {
     fn spawn_connection(&mut self, stream: TcpStream, client: ClientAddr) {
         if let Some(rule) =
             self.context.worker.snapshot.load().by_listener.get(&self.context.address)
-            && !self.rule.as_ref().is_some_and(|known| Arc::ptr_eq(known, rule))
+            && !self.rule.as_ref().is_some_and(|cached| Arc::ptr_eq(cached, rule))
         {
             self.rule = Some(Arc::clone(rule));
         }
         // No rule was ever published for this address, so close the connection.
         let Some(rule) = &self.rule else { return };
         let handshake = self.context.take_slot();
-        let record = SessionRecord::begin(Arc::clone(&self.context), Arc::clone(rule), client);
+        let record = SessionRecord::start(Arc::clone(&self.context), Arc::clone(rule), client);
         // Boxed, because the runtime would otherwise copy the whole future about ten times.
         tokio::spawn(Box::pin(serve(Accepted::new(stream, handshake), record)));
     }
@@ -134,11 +134,11 @@ impl AcceptLoop {
     async fn drain_and_close(&mut self, listener: TcpListener) {
         let Ok(listener) = listener.into_std() else { return };
         // Bounded, so that reconnecting clients cannot keep the listener open.
-        let mut left = MOST_IN_QUEUE;
-        while left > 0 {
+        let mut remaining = MAX_BACKLOG_DRAIN;
+        while remaining > 0 {
             match listener.accept() {
                 Ok((stream, peer)) => {
-                    left -= 1;
+                    remaining -= 1;
                     if stream.set_nonblocking(true).is_ok()
                         && let Ok(stream) = TcpStream::from_std(stream)
                     {
@@ -146,13 +146,13 @@ impl AcceptLoop {
                     }
                 }
                 Err(error) => match net::listener::pause(&error) {
-                    None => left -= 1,
+                    None => remaining -= 1,
                     // The queue is empty (or the socket unusable).
                     Some(PauseCause::Other) => return,
                     // Out of file descriptors. Closing connections may release some soon.
                     Some(cause) => {
                         self.context.worker.pauses.count(cause);
-                        left = left.min(MAX_DRAIN_RETRIES) - 1;
+                        remaining = remaining.min(MAX_DRAIN_RETRIES) - 1;
                         sleep(Duration::from_millis(10)).await;
                     }
                 },

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::base::time;
 use crate::net::ClientWatch;
 use crate::traffic::request_limits::{
-    LimitExceeded, RequestDecision, RequestKeys, RequestLimits, ShadowRefusals,
+    LimitExceeded, RequestDecision, RequestKeys, RequestLimits, ShadowRejections,
 };
 use crate::traffic::{
     Action, CapDenial, CapReached, ConnectionCaps, Decision, LimitSubject, Limiter, OwnerReply,
@@ -20,19 +20,20 @@ use crate::traffic::{
 
 use super::context::HandshakeSlot;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::refusal::CloseMode;
+use crate::proxy::pending_close::CloseMode;
 use crate::proxy::session_record::SessionRecord;
 
 /// The outcome for a client that disconnected while waiting.
-pub(in crate::proxy) const ABORTED: Outcome =
+pub(in crate::proxy) const CLIENT_DISCONNECTED: Outcome =
     Outcome { reason: Reason::ClientGone, side: Side::Client };
 
-/// The limiter's decision. A strict limiter may first query another node, which takes milliseconds.
-pub(in crate::proxy) async fn decide(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
+/// Returns the limiter's decision. A strict limiter may first query another node, which takes
+/// milliseconds.
+pub(in crate::proxy) async fn check_rate_limit(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
     match limiter.admit(client, time::now()) {
-        Decision::Ask(ask) => {
-            let answer = limiter.asker().ask(ask).await;
-            limiter.answered(ask, answer, time::now())
+        Decision::Ask(query) => {
+            let reply = limiter.asker().ask(query).await;
+            limiter.answered(query, reply, time::now())
         }
         decision => decision,
     }
@@ -47,19 +48,19 @@ pub(in crate::proxy) async fn admit_request(
     limits: &RequestLimits,
     keys: &RequestKeys,
     client: Option<ClientWatch<'_>>,
-) -> Result<ShadowRefusals, Option<LimitExceeded>> {
-    let mut shadowed = ShadowRefusals::default();
-    match limits.admit_noting(keys, time::now(), &mut shadowed) {
-        RequestDecision::Admit => Ok(shadowed),
-        RequestDecision::Refuse(exceeded) if max_delay(limits, exceeded).is_none() => {
+) -> Result<ShadowRejections, Option<LimitExceeded>> {
+    let mut shadow_rejections = ShadowRejections::default();
+    match limits.admit_recording_shadows(keys, time::now(), &mut shadow_rejections) {
+        RequestDecision::Admit => Ok(shadow_rejections),
+        RequestDecision::Reject(exceeded) if max_delay(limits, exceeded).is_none() => {
             Err(Some(exceeded))
         }
         decision => {
-            let waiting = wait_for_admission(limits, keys, (decision, shadowed));
+            let admission = wait_for_admission(limits, keys, (decision, shadow_rejections));
             let admitted = Box::pin(async {
                 match client {
-                    None => Some(waiting.await),
-                    Some(client) => client.unless_gone(waiting).await,
+                    None => Some(admission.await),
+                    Some(client) => client.run_until_disconnect(admission).await,
                 }
             });
             admitted.await.ok_or(None)?.map_err(Some)
@@ -72,55 +73,55 @@ pub(in crate::proxy) async fn admit_request(
 async fn wait_for_admission(
     limits: &RequestLimits,
     keys: &RequestKeys,
-    (mut decision, mut shadowed): (RequestDecision, ShadowRefusals),
-) -> Result<ShadowRefusals, LimitExceeded> {
-    let mut place: Option<(usize, QueuePlace)> = None;
-    let mut until = None;
+    (mut decision, mut shadow_rejections): (RequestDecision, ShadowRejections),
+) -> Result<ShadowRejections, LimitExceeded> {
+    let mut queue_slot: Option<(usize, QueuePlace)> = None;
+    let mut deadline = None;
     loop {
-        let exceeded = match ask_owners(limits, keys, (decision, shadowed)).await {
+        let exceeded = match query_owners(limits, keys, (decision, shadow_rejections)).await {
             Err(exceeded) => exceeded,
-            Ok(shadowed) => {
-                if let Some((_, place)) = place {
-                    place.leave();
+            Ok(shadow_rejections) => {
+                if let Some((_, queue_slot)) = queue_slot {
+                    queue_slot.leave();
                 }
-                return Ok(shadowed);
+                return Ok(shadow_rejections);
             }
         };
-        let max = max_delay(limits, exceeded).ok_or(exceeded)?;
+        let max_wait = max_delay(limits, exceeded).ok_or(exceeded)?;
         let now = time::now();
-        let left = until.get_or_insert(now + max).saturating_duration_since(now);
-        let waits_here = |(limit, _): &(usize, QueuePlace)| *limit == exceeded.limit;
-        if !place.as_ref().is_some_and(waits_here) {
+        let remaining = deadline.get_or_insert(now + max_wait).saturating_duration_since(now);
+        let is_same_limit = |(limit, _): &(usize, QueuePlace)| *limit == exceeded.limit;
+        if !queue_slot.as_ref().is_some_and(is_same_limit) {
             let limiter = limits.get(exceeded.limit).limiter();
-            let next = limiter.enter_queue().ok_or(exceeded)?;
-            if let Some((_, before)) = place.replace((exceeded.limit, next)) {
-                before.leave();
+            let new_slot = limiter.enter_queue().ok_or(exceeded)?;
+            if let Some((_, previous_slot)) = queue_slot.replace((exceeded.limit, new_slot)) {
+                previous_slot.leave();
             }
         }
-        if exceeded.retry_after > left {
+        if exceeded.retry_after > remaining {
             return Err(exceeded);
         }
         // Sleep at least one timer tick, because another request may have taken the expected token.
         sleep(exceeded.retry_after.max(Duration::from_millis(1))).await;
-        decision = limits.admit_noting(keys, time::now(), &mut shadowed);
+        decision = limits.admit_recording_shadows(keys, time::now(), &mut shadow_rejections);
     }
 }
 
 /// Queries the owners of the request's keys one by one until there is a decision.
-async fn ask_owners(
+async fn query_owners(
     limits: &RequestLimits,
     keys: &RequestKeys,
-    (mut decision, mut shadowed): (RequestDecision, ShadowRefusals),
-) -> Result<ShadowRefusals, LimitExceeded> {
-    let mut waiting = limits.wait(keys, time::now());
+    (mut decision, mut shadow_rejections): (RequestDecision, ShadowRejections),
+) -> Result<ShadowRejections, LimitExceeded> {
+    let mut pending = limits.wait_for_owners(keys, time::now());
     loop {
         match decision {
-            RequestDecision::Admit => return Ok(shadowed),
-            RequestDecision::Refuse(exceeded) => return Err(exceeded),
-            RequestDecision::Ask { limit, request } => {
+            RequestDecision::Admit => return Ok(shadow_rejections),
+            RequestDecision::Reject(exceeded) => return Err(exceeded),
+            RequestDecision::QueryOwner { limit, request } => {
                 let reply = limits.get(limit).limiter().asker().ask(request).await;
-                decision = waiting.answered(limit, request, reply, time::now());
-                shadowed = waiting.shadowed();
+                decision = pending.apply_reply(limit, request, reply, time::now());
+                shadow_rejections = pending.shadow_rejections();
             }
         }
     }
@@ -129,14 +130,14 @@ async fn ask_owners(
 /// How long a request may wait for a token of the exceeded limit; `None` if it may not wait.
 fn max_delay(limits: &RequestLimits, exceeded: LimitExceeded) -> Option<Duration> {
     match limits.get(exceeded.limit).limiter().plan().action {
-        Action::Delay { max, .. } => Some(max),
+        Action::Delay { max: max_wait, .. } => Some(max_wait),
         Action::Reject | Action::Drop => None,
     }
 }
 
 /// A client that exceeded a rate limit.
 #[derive(Clone, Copy)]
-pub(in crate::proxy) struct Refused<'a> {
+pub(in crate::proxy) struct RateLimitedClient<'a> {
     pub(in crate::proxy) limiter: &'a Arc<Limiter>,
     pub(in crate::proxy) client: LimitSubject<'a>,
     pub(in crate::proxy) retry_after: Duration,
@@ -145,55 +146,55 @@ pub(in crate::proxy) struct Refused<'a> {
 /// Applies the limit's action to a rate-limited client. A delayed client releases its `handshake`
 /// slot while it waits. `Err` says how to close a client that was rejected or has disconnected.
 pub(in crate::proxy) async fn apply_limit_action(
-    refused: Refused<'_>,
+    limited: RateLimitedClient<'_>,
     record: &SessionRecord,
     handshake: &mut Option<HandshakeSlot>,
     watch: ClientWatch<'_>,
 ) -> Result<(), (CloseMode, Outcome)> {
-    let (mode, served) = match refused.limiter.plan().action {
-        Action::Reject => (CloseMode::Close, Some(false)),
+    let (mode, admitted) = match limited.limiter.plan().action {
+        Action::Reject => (CloseMode::Graceful, Some(false)),
         Action::Drop => (CloseMode::Reset, Some(false)),
-        Action::Delay { max, .. } => {
+        Action::Delay { max: max_wait, .. } => {
             drop(handshake.take());
-            let waiting = wait_across_reloads(refused, record, time::now() + max);
-            (CloseMode::Close, watch.unless_gone(waiting).await)
+            let token_wait = wait_across_reloads(limited, record, time::now() + max_wait);
+            (CloseMode::Graceful, watch.run_until_disconnect(token_wait).await)
         }
     };
-    match served {
+    match admitted {
         Some(true) => Ok(()),
         Some(false) => {
-            refused.limiter.record_refusal(refused.client, time::now());
+            limited.limiter.record_refusal(limited.client, time::now());
             Err((mode, Outcome::new(Reason::RateLimited, Side::Client)))
         }
-        None => Err((mode, ABORTED)),
+        None => Err((mode, CLIENT_DISCONNECTED)),
     }
 }
 
 /// Like [`wait_for_token`], but follows reloads that change or remove the rule's limit.
-async fn wait_across_reloads(refused: Refused<'_>, record: &SessionRecord, until: Instant) -> bool {
-    let (client, mut retry_after) = (refused.client, refused.retry_after);
-    let mut limiter = Arc::clone(refused.limiter);
+async fn wait_across_reloads(limited: RateLimitedClient<'_>, record: &SessionRecord, deadline: Instant) -> bool {
+    let (client, mut retry_after) = (limited.client, limited.retry_after);
+    let mut limiter = Arc::clone(limited.limiter);
     loop {
-        let next = tokio::select! {
+        let new_limiter = tokio::select! {
             biased;
-            served = wait_for_token(&limiter, client, retry_after, until) => return served,
-            next = changed_limiter(record, &limiter) => next,
+            admitted = wait_for_token(&limiter, client, retry_after, deadline) => return admitted,
+            new_limiter = wait_for_new_limiter(record, &limiter) => new_limiter,
         };
-        let Some(next) = next else { return true };
-        let Decision::Refuse { retry_after: again } = decide(&next, client).await else {
+        let Some(new_limiter) = new_limiter else { return true };
+        let Decision::Refuse { retry_after: next_retry_after } = check_rate_limit(&new_limiter, client).await else {
             return true;
         };
-        (limiter, retry_after) = (next, again);
+        (limiter, retry_after) = (new_limiter, next_retry_after);
     }
 }
 
 /// Resolves to the rule's new limiter, if any, once a reload replaces `limiter`.
-async fn changed_limiter(record: &SessionRecord, limiter: &Arc<Limiter>) -> Option<Arc<Limiter>> {
+async fn wait_for_new_limiter(record: &SessionRecord, limiter: &Arc<Limiter>) -> Option<Arc<Limiter>> {
     loop {
         // Subscribe before reading the rule, so that no reload is missed.
         let reloaded = record.listener.worker.reloaded.notified();
-        if let Some(rule) = record.next_rule(&record.rule)
-            && rule.limiter.as_ref().is_none_or(|now| !Arc::ptr_eq(now, limiter))
+        if let Some(rule) = record.reloaded_rule(&record.rule)
+            && rule.limiter.as_ref().is_none_or(|current| !Arc::ptr_eq(current, limiter))
         {
             return rule.limiter.clone();
         }
@@ -207,25 +208,25 @@ async fn wait_for_token(
     limiter: &Arc<Limiter>,
     client: LimitSubject<'_>,
     mut retry_after: Duration,
-    until: Instant,
+    deadline: Instant,
 ) -> bool {
     let Some(mut waiter) = limiter.enter_queue() else { return false };
     loop {
-        let left = until.saturating_duration_since(time::now());
-        if retry_after > left {
+        let remaining = deadline.saturating_duration_since(time::now());
+        if retry_after > remaining {
             return false;
         }
         // Sleep at least one timer tick, because another waiter may have taken the expected token.
         sleep(retry_after.max(Duration::from_millis(1))).await;
         let decision = match waiter.admit(client, time::now()) {
-            Decision::Ask(ask) => {
-                let answer = limiter.asker().ask(ask).await;
-                waiter.answered(ask, answer, time::now())
+            Decision::Ask(query) => {
+                let reply = limiter.asker().ask(query).await;
+                waiter.answered(query, reply, time::now())
             }
             decision => decision,
         };
         match decision {
-            Decision::Refuse { retry_after: again } => retry_after = again,
+            Decision::Refuse { retry_after: next_retry_after } => retry_after = next_retry_after,
             Decision::Admit | Decision::Ask(_) => return true,
         }
     }
@@ -236,17 +237,17 @@ async fn wait_for_token(
 pub(in crate::proxy) async fn request_permit(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
-    denied: CapDenial,
+    denial: CapDenial,
     watch: ClientWatch<'_>,
 ) -> Result<Permit, Outcome> {
-    match watch.unless_gone(request_until_granted(caps, ip, denied)).await {
-        Some(requested) => requested.map_err(Outcome::from),
-        None => Err(ABORTED),
+    match watch.run_until_disconnect(request_until_granted(caps, ip, denial)).await {
+        Some(result) => result.map_err(Outcome::from),
+        None => Err(CLIENT_DISCONNECTED),
     }
 }
 
 /// Records the rejection of `client`, if `reason` comes from `caps` or their queue.
-pub(in crate::proxy) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
+pub(in crate::proxy) fn record_cap_rejection(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
     let cap = match reason {
         Reason::ClientCap => CapReached::PerClient,
         Reason::RuleCap | Reason::QueueFull | Reason::QueueTimeout => CapReached::Total,
@@ -260,21 +261,21 @@ pub(in crate::proxy) fn record_cap_refusal(caps: &ConnectionCaps, client: IpAddr
 async fn request_until_granted(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
-    mut denied: CapDenial,
+    mut denial: CapDenial,
 ) -> Result<Permit, CapReached> {
     const MAX_REQUESTS: u32 = 50;
     for _ in 0..MAX_REQUESTS {
-        let Some(reply) = caps.request_permits(denied) else { break };
+        let Some(reply) = caps.request_permits(denial) else { break };
         match reply.await {
             OwnerReply::Granted { .. } => match caps.acquire(ip) {
                 Ok(permit) => return Ok(permit),
-                Err(again) => denied = again,
+                Err(next_denial) => denial = next_denial,
             },
             OwnerReply::Refused { .. } => break,
             OwnerReply::Nobody => return caps.acquire_unconfirmed(ip),
         }
     }
-    Err(denied.cap)
+    Err(denial.cap)
 }
 
 #[cfg(test)]
@@ -305,33 +306,33 @@ mod tests {
                 limit,
                 header: None,
                 per_user: false,
-                told: false,
+                advertise_quota: false,
             };
             Arc::new(RequestLimit::new(plan, (1, 2), time::now(), |_| {}))
         }))
     }
 
-    fn refused(limits: &RequestLimits) -> u64 {
+    fn rejected_count(limits: &RequestLimits) -> u64 {
         (0..2).map(|limit| limits.get(limit).limiter().counts().refused).sum()
     }
 
     #[tokio::test]
-    async fn a_request_over_a_limit_is_refused_at_once_or_waits_for_its_token() {
+    async fn request_over_limit_is_rejected_or_delayed() {
         let client = IpAddr::from([192, 0, 2, 1]);
         let bucket = |rate| Algorithm::TokenBucket(Quota { rate, burst: 1.0 });
         let hour = Duration::from_secs(3600);
-        let slow =
+        let hourly_window =
             Algorithm::FixedWindow { limit: NonZeroU32::MIN.saturating_add(1), window: hour };
         let delay = Action::Delay { queue: 1, max: Duration::from_secs(10) };
         for (action, rate, admitted) in [(Action::Reject, 0.001, 1), (delay, 50.0, 2)] {
-            let limits = limits([bucket(rate), slow], action);
+            let limits = limits([bucket(rate), hourly_window], action);
             let keys = limits.keys(client.into(), |_| None);
             assert!(admit_request(&limits, &keys, None).await.is_ok());
             assert_eq!(admit_request(&limits, &keys, None).await.is_ok(), admitted == 2);
-            assert_eq!(refused(&limits), 2 - admitted);
+            assert_eq!(rejected_count(&limits), 2 - admitted);
             // Now the window is exhausted too, or the bucket is still empty.
             assert!(admit_request(&limits, &keys, None).await.is_err());
-            assert_eq!(refused(&limits), 3 - admitted);
+            assert_eq!(rejected_count(&limits), 3 - admitted);
         }
     }
 }

@@ -10,16 +10,16 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 
 use crate::base::{ClientAddr, time};
-use crate::net::{ClientWatch, MaybeTlsStream, Received};
+use crate::net::{ClientWatch, MaybeTlsStream, ReceivedData};
 use crate::traffic::{ClientPacer, Decision, LimitKey, LimitSubject, Limiter, Permit};
 
-use super::admission::{self, Refused};
+use super::admission::{self, RateLimitedClient};
 use super::context::{EvictionNotice, HandshakeSlot};
-use super::handshake::{self, ClientTls, HEADER_TIMEOUT, PartialHandshake};
+use super::handshake::{self, ClientTls, PROXY_HEADER_TIMEOUT, PartialHandshake};
 use crate::proxy::access_log::TlsDetails;
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::refusal::Refusal;
+use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
 
 mod backend_access;
@@ -66,36 +66,37 @@ impl Accepted {
     /// Checks bans and access lists before anything is read, when rejecting is cheapest. A proxy
     /// that connects on behalf of clients only has to pass the deny list. Its clients are checked
     /// individually later.
-    pub(in crate::proxy) fn admit_peer(self, record: &SessionRecord) -> Result<Peer, Refusal> {
+    pub(in crate::proxy) fn admit_peer(self, record: &SessionRecord) -> Result<Peer, PendingClose> {
         let (ip, access) = (record.client.ip(), &record.rule.access);
-        let for_others = match (&record.rule.plan.proxy_from, &record.rule.http) {
-            (None, Some(http)) => http.trusts(ip),
+        let is_proxy = match (&record.rule.plan.proxy_from, &record.rule.http) {
+            (None, Some(http)) => http.is_trusted_proxy(ip),
             (proxy_from, _) => proxy_from.is_some(),
         };
-        let allowed = if for_others { !access.denies(ip) } else { access.allows(ip) };
+        let allowed = if is_proxy { !access.denies(ip) } else { access.allows(ip) };
         self.admit_address(record, allowed)
     }
 
     /// Admits the client if its address is `allowed` by the access lists and not banned.
-    fn admit_address(self, record: &SessionRecord, allowed: bool) -> Result<Peer, Refusal> {
+    fn admit_address(self, record: &SessionRecord, allowed: bool) -> Result<Peer, PendingClose> {
         let banned = record.listener.worker.snapshot.load().bans.load().refuses(record.client.ip());
         if banned {
             // Reset, because a graceful close would spend resources on lingering.
             let outcome = Outcome::new(Reason::Banned, Side::Client);
-            return Err(Refusal::reset(self.stream, outcome));
+            return Err(PendingClose::reset(self.stream, outcome));
         }
         if allowed {
             Ok(Peer(self))
         } else {
-            Err(self.refuse(Outcome::new(Reason::AccessDenied, Side::Client)))
+            Err(self.reject(Outcome::new(Reason::AccessDenied, Side::Client)))
         }
     }
 
-    fn refuse(self, outcome: Outcome) -> Refusal {
+    /// Rejects the connection. An evicted client is reset, and any other is closed gracefully.
+    fn reject(self, outcome: Outcome) -> PendingClose {
         match outcome.reason {
             // The slot is needed now, and a graceful close would linger.
-            Reason::CrowdedOut => Refusal::reset(self.stream, outcome),
-            _ => Refusal::close(self.stream, outcome),
+            Reason::CrowdedOut => PendingClose::reset(self.stream, outcome),
+            _ => PendingClose::graceful(self.stream, outcome),
         }
     }
 }
@@ -105,44 +106,44 @@ impl Peer {
     pub(in crate::proxy) async fn resolve_client(
         self,
         record: &mut SessionRecord,
-    ) -> Result<Client, Refusal> {
+    ) -> Result<Client, PendingClose> {
         if record.rule.plan.proxy_from.is_none() {
             let (destination, peeked) = (None, Vec::new());
             return Ok(Client { address: record.client, peer: self, destination, peeked });
         }
         // Boxed, because most rules read no PROXY header.
-        Box::pin(self.read_header(record)).await
+        Box::pin(self.read_proxy_header(record)).await
     }
 
-    async fn read_header(mut self, record: &mut SessionRecord) -> Result<Client, Refusal> {
+    async fn read_proxy_header(mut self, record: &mut SessionRecord) -> Result<Client, PendingClose> {
         let ip = record.client.ip();
         let trusted = record.rule.plan.proxy_from.iter().flatten().any(|net| net.contains(&ip));
         if !trusted {
-            return Err(self.0.refuse(Outcome::new(Reason::ProxyUntrusted, Side::Client)));
+            return Err(self.0.reject(Outcome::new(Reason::ProxyUntrusted, Side::Client)));
         }
         let mut peeked = Vec::new();
-        let longest = record.rule.tls.as_ref().map_or(HEADER_TIMEOUT, |tls| tls.handshake_timeout);
-        let eviction = EvictionNotice::of(self.0.handshake.as_ref());
-        let began = record.age();
-        let read = handshake::read_header(&mut self.0.stream, &mut peeked, longest, eviction);
-        let read = record.during(Activity::Handshake, pin!(read)).await;
-        record.add_handshake(began);
+        let header_timeout = record.rule.tls.as_ref().map_or(PROXY_HEADER_TIMEOUT, |tls| tls.handshake_timeout);
+        let eviction = EvictionNotice::for_slot(self.0.handshake.as_ref());
+        let started_at = record.age();
+        let read = handshake::read_proxy_header(&mut self.0.stream, &mut peeked, header_timeout, eviction);
+        let read = record.with_activity(Activity::Handshake, pin!(read)).await;
+        record.add_handshake_time(started_at);
         let header = match read {
             Ok(header) => header,
-            Err((outcome, fault)) => {
-                let fault = fault.map(|fault| fault.to_string());
-                record.tls = PartialHandshake { server_name: None, fault }.into_tls_details();
-                return Err(self.0.refuse(outcome));
+            Err((outcome, error)) => {
+                let error = error.map(|error| error.to_string());
+                record.tls = PartialHandshake { server_name: None, error }.into_tls_details();
+                return Err(self.0.reject(outcome));
             }
         };
         let mut peer = self;
-        record.local = header.local
+        record.is_health_check = header.local
             || header.source.is_some_and(|source| same_address(source, record.client.0));
         if let Some(source) = header.source {
             record.client = ClientAddr(source);
             record.listener.worker.registry.set_client(record.registry_index, record.client.ip());
         }
-        if !record.local {
+        if !record.is_health_check {
             // Bans and access lists also apply to the address in the header.
             let allowed = record.rule.access.allows(record.client.ip());
             peer = peer.0.admit_address(record, allowed)?;
@@ -152,12 +153,12 @@ impl Peer {
 }
 
 impl Client {
-    /// What has been read from the client so far. `tls` means that a handshake is still to come.
-    fn received(&self, tls: bool) -> Received {
+    /// Classifies the bytes read from the client so far. `tls` means that a handshake is pending.
+    fn received(&self, tls: bool) -> ReceivedData {
         match (tls, self.peeked.is_empty()) {
-            (true, _) => Received::Hello,
-            (false, true) => Received::Nothing,
-            (false, false) => Received::Request,
+            (true, _) => ReceivedData::ClientHello,
+            (false, true) => ReceivedData::Nothing,
+            (false, false) => ReceivedData::Request,
         }
     }
 
@@ -166,31 +167,31 @@ impl Client {
     pub(in crate::proxy) async fn admit_client(
         mut self,
         record: &SessionRecord,
-    ) -> Result<Admitted, Refusal> {
-        if record.local {
+    ) -> Result<Admitted, PendingClose> {
+        if record.is_health_check {
             return Ok(Admitted { client: self, permit: None, pacer: None });
         }
         let (rule, ip) = (&record.rule, self.address.ip());
         let permit = match &rule.caps {
             None => None,
             Some(caps) => {
-                let entered = match caps.acquire(ip) {
+                let acquired = match caps.acquire(ip) {
                     Ok(permit) => Ok(permit),
-                    Err(denied) => {
+                    Err(denial) => {
                         let watch = ClientWatch::new(
                             &self.peer.0.stream,
                             self.received(rule.tls.is_some()),
                         );
-                        let permit = Box::pin(admission::request_permit(caps, ip, denied, watch));
-                        record.during(Activity::Waiting, permit).await
+                        let permit = Box::pin(admission::request_permit(caps, ip, denial, watch));
+                        record.with_activity(Activity::Waiting, permit).await
                     }
                 };
-                match entered {
+                match acquired {
                     // Boxed, because most rules have no connection limit and need no permit.
                     Ok(permit) => Some(Box::new(permit)),
                     Err(outcome) => {
-                        admission::record_cap_refusal(caps, ip, outcome.reason);
-                        return Err(self.peer.0.refuse(outcome));
+                        admission::record_cap_rejection(caps, ip, outcome.reason);
+                        return Err(self.peer.0.reject(outcome));
                     }
                 }
             }
@@ -198,16 +199,16 @@ impl Client {
         if let Some(limiter) = &rule.limiter
             && rule.http.is_none()
             && limiter.plan().key != LimitKey::Identity
-            && let Decision::Refuse { retry_after } = admission::decide(limiter, ip.into()).await
+            && let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, ip.into()).await
         {
             let received = self.received(rule.tls.is_some());
             let Accepted { stream, handshake } = &mut self.peer.0;
             let (watch, client) = (ClientWatch::new(stream, received), ip.into());
-            let refused = Refused { limiter, client, retry_after };
-            let waiting = admission::apply_limit_action(refused, record, handshake, watch);
-            if let Err((mode, outcome)) = record.during(Activity::Waiting, Box::pin(waiting)).await
+            let limited = RateLimitedClient { limiter, client, retry_after };
+            let waiting = admission::apply_limit_action(limited, record, handshake, watch);
+            if let Err((mode, outcome)) = record.with_activity(Activity::Waiting, Box::pin(waiting)).await
             {
-                return Err(Refusal::new(self.peer.0.stream, mode, outcome));
+                return Err(PendingClose::new(self.peer.0.stream, mode, outcome));
             }
         }
         let pacers = rule.client_pacers.as_ref().filter(|_| rule.http.is_none());
@@ -222,7 +223,7 @@ impl Admitted {
     pub(in crate::proxy) async fn authenticate(
         self,
         record: &mut SessionRecord,
-    ) -> Result<Authenticated, Refusal> {
+    ) -> Result<Authenticated, PendingClose> {
         if record.rule.tls.is_none() {
             return Ok(Authenticated { admitted: self, client_tls: None });
         }
@@ -230,7 +231,7 @@ impl Admitted {
         Box::pin(self.tls_handshake(record)).await
     }
 
-    async fn tls_handshake(mut self, record: &mut SessionRecord) -> Result<Authenticated, Refusal> {
+    async fn tls_handshake(mut self, record: &mut SessionRecord) -> Result<Authenticated, PendingClose> {
         let rule = Arc::clone(&record.rule);
         let Some(tls) = &rule.tls else {
             return Ok(Authenticated { admitted: self, client_tls: None });
@@ -238,24 +239,24 @@ impl Admitted {
         let Client { peer, peeked, .. } = &mut self.client;
         // A client that was delayed by a rate limit takes a slot again.
         let handshake = peer.0.handshake.get_or_insert_with(|| record.listener.take_slot());
-        let eviction = EvictionNotice::of(Some(handshake));
+        let eviction = EvictionNotice::for_slot(Some(handshake));
         let mut partial = PartialHandshake::default();
         let stream = &mut peer.0.stream;
-        let began = record.age();
+        let started_at = record.age();
         let result = handshake::tls_handshake(tls, stream, peeked, eviction, &mut partial);
-        let result = record.during(Activity::Handshake, pin!(result)).await;
-        record.add_handshake(began);
+        let result = record.with_activity(Activity::Handshake, pin!(result)).await;
+        record.add_handshake_time(started_at);
         let client_tls = match result {
             Ok(client_tls) => Box::new(client_tls),
             Err(outcome) => {
                 record.tls = partial.into_tls_details();
                 let Client { peer, peeked, .. } = self.client;
-                let answered = outcome.reason == Reason::NotTls
+                let responded = outcome.reason == Reason::NotTls
                     && rule.http.is_some()
-                    && handshake::answer_plain_request(&peer.0.stream, &peeked);
-                return Err(match answered {
-                    true => Refusal::answered(peer.0.stream, outcome),
-                    false => peer.0.refuse(outcome),
+                    && handshake::respond_to_plaintext_http(&peer.0.stream, &peeked);
+                return Err(match responded {
+                    true => PendingClose::after_response(peer.0.stream, outcome),
+                    false => peer.0.reject(outcome),
                 });
             }
         };
@@ -269,7 +270,7 @@ impl Admitted {
         if let Some(limiter) = &rule.limiter
             && rule.http.is_none()
             && limiter.plan().key == LimitKey::Identity
-            && !record.local
+            && !record.is_health_check
         {
             authenticated = authenticated.admit_identity(limiter, record).await?;
         }
@@ -283,25 +284,26 @@ impl Authenticated {
         mut self,
         limiter: &Arc<Limiter>,
         record: &SessionRecord,
-    ) -> Result<Authenticated, Refusal> {
+    ) -> Result<Authenticated, PendingClose> {
         let subject = LimitSubject { address: record.client.ip(), identity: record.identity() };
-        let Decision::Refuse { retry_after } = admission::decide(limiter, subject).await else {
+        let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, subject).await else {
             return Ok(self);
         };
         let received = self.received();
         let Accepted { stream, handshake } = &mut self.admitted.client.peer.0;
         let watch = ClientWatch::new(stream, received);
-        let refused = Refused { limiter, client: subject, retry_after };
-        let waiting = Box::pin(admission::apply_limit_action(refused, record, handshake, watch));
-        match record.during(Activity::Waiting, waiting).await {
+        let limited = RateLimitedClient { limiter, client: subject, retry_after };
+        let waiting = Box::pin(admission::apply_limit_action(limited, record, handshake, watch));
+        match record.with_activity(Activity::Waiting, waiting).await {
             Ok(()) => Ok(self),
-            Err((mode, outcome)) => Err(Refusal::new(self.into_stream(), mode, outcome)),
+            Err((mode, outcome)) => Err(PendingClose::new(self.into_stream(), mode, outcome)),
         }
     }
 
-    fn received(&self) -> Received {
+    /// Classifies the bytes read from the client so far.
+    fn received(&self) -> ReceivedData {
         match self.client_tls.as_deref() {
-            Some(ClientTls { session: Some(session), .. }) => session.received(),
+            Some(ClientTls { session: Some(session), .. }) => session.received_data(),
             // With passthrough, the ClientHello is forwarded.
             client_tls => self.admitted.client.received(client_tls.is_some()),
         }
@@ -312,19 +314,19 @@ impl Authenticated {
     }
 
     fn into_stream(self) -> MaybeTlsStream {
-        MaybeTlsStream::over(
+        MaybeTlsStream::with_optional_tls(
             self.admitted.client.peer.0.stream,
             self.client_tls.and_then(|client_tls| client_tls.session),
         )
     }
 
-    pub(in crate::proxy) fn refuse(self, outcome: Outcome) -> Refusal {
-        Refusal::close(self.into_stream(), outcome)
+    pub(in crate::proxy) fn reject(self, outcome: Outcome) -> PendingClose {
+        PendingClose::graceful(self.into_stream(), outcome)
     }
 }
 
 /// Compares addresses, ignoring IPv4-mapped notation. In PROXY protocol version 1, a health check
 /// names its own address as the source.
-fn same_address(one: SocketAddr, other: SocketAddr) -> bool {
-    (one.ip().to_canonical(), one.port()) == (other.ip().to_canonical(), other.port())
+fn same_address(a: SocketAddr, b: SocketAddr) -> bool {
+    (a.ip().to_canonical(), a.port()) == (b.ip().to_canonical(), b.port())
 }

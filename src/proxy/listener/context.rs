@@ -3,8 +3,8 @@
 //! A client that connects and sends nothing holds a slot until its timeout. A few thousand of them
 //! would block all other clients, so the oldest are evicted, as a kernel drops half-open
 //! connections from its backlog. A client is never evicted once it has sent its header or
-//! ClientHello, nor within [`GRACE`] of connecting. A burst of legitimate clients therefore waits
-//! instead of evicting itself.
+//! ClientHello, nor within [`EVICTION_GRACE_PERIOD`] of connecting. A burst of legitimate clients
+//! therefore waits instead of evicting itself.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use crate::base::{ListenAddr, time};
 use crate::proxy::worker_context::WorkerContext;
 
 /// Enough time for most clients on slow networks to send their first bytes.
-const GRACE: Duration = Duration::from_millis(500);
+const EVICTION_GRACE_PERIOD: Duration = Duration::from_millis(500);
 /// Maximum number of clients evicted in one pass.
-const BATCH: usize = 32;
+const EVICTION_BATCH_SIZE: usize = 32;
 /// How many stale entries the silent list may gain, beyond twice the slots in use, before a
 /// cleanup.
-const CLEARED: usize = 64;
+const MAX_STALE_ENTRIES: usize = 64;
 
 /// An open listener of one worker.
 #[derive(Debug)]
 pub(in crate::proxy) struct ListenerContext {
     pub(in crate::proxy) worker: Arc<WorkerContext>,
     pub(in crate::proxy) address: ListenAddr,
-    pub(in crate::proxy) opened: Instant,
+    pub(in crate::proxy) opened_at: Instant,
     handshakes: AtomicU32,
-    waiting: AtomicBool,
+    has_waiter: AtomicBool,
     slot_freed: Notify,
     /// Clients that have not sent their PROXY header or ClientHello, oldest first.
-    silent: Mutex<VecDeque<SilentClient>>,
+    silent_clients: Mutex<VecDeque<SilentClient>>,
 }
 
 #[derive(Debug)]
@@ -57,17 +57,17 @@ impl ListenerContext {
         ListenerContext {
             worker,
             address,
-            opened: time::now(),
+            opened_at: time::now(),
             handshakes: AtomicU32::new(0),
-            waiting: AtomicBool::new(false),
+            has_waiter: AtomicBool::new(false),
             slot_freed: Notify::new(),
-            silent: Mutex::default(),
+            silent_clients: Mutex::default(),
         }
     }
 
-    /// Whether fewer than `most` handshakes are in progress.
-    pub(in crate::proxy) fn has_room(&self, most: u32) -> bool {
-        self.handshakes.load(Ordering::Relaxed) < most.max(1)
+    /// Whether fewer than `max` handshakes are in progress.
+    pub(in crate::proxy) fn has_free_slot(&self, max: u32) -> bool {
+        self.handshakes.load(Ordering::Relaxed) < max.max(1)
     }
 
     pub(in crate::proxy) fn take_slot(self: &Arc<Self>) -> HandshakeSlot {
@@ -76,40 +76,41 @@ impl ListenerContext {
     }
 
     /// Waits until a slot is released.
-    pub(in crate::proxy) async fn slot_freed(&self) {
-        self.waiting.store(true, Ordering::Relaxed);
+    pub(in crate::proxy) async fn wait_for_slot_release(&self) {
+        self.has_waiter.store(true, Ordering::Relaxed);
         self.slot_freed.notified().await;
     }
 
-    /// Evicts a batch of silent clients and returns when to try again. With no silent clients that
-    /// is [`GRACE`], because some slot holders may not have been registered yet.
+    /// Evicts a batch of silent clients and returns the delay before the next pass. With no silent
+    /// clients that is [`EVICTION_GRACE_PERIOD`], because some slot holders may not have been
+    /// registered yet.
     pub(in crate::proxy) fn evict_silent(&self, now: Instant) -> Duration {
-        let mut silent = self.silent.lock();
+        let mut silent_clients = self.silent_clients.lock();
         let mut evicted = 0;
-        while let Some(oldest) = silent.front() {
+        while let Some(oldest) = silent_clients.front() {
             let age = now.saturating_duration_since(oldest.since);
             if oldest.evict.is_closed() {
-                silent.pop_front();
-            } else if age < GRACE || evicted == BATCH {
-                return GRACE.saturating_sub(age);
-            } else if let Some(oldest) = silent.pop_front() {
+                silent_clients.pop_front();
+            } else if age < EVICTION_GRACE_PERIOD || evicted == EVICTION_BATCH_SIZE {
+                return EVICTION_GRACE_PERIOD.saturating_sub(age);
+            } else if let Some(oldest) = silent_clients.pop_front() {
                 // The client may have just sent data, in which case the next one is evicted.
                 evicted += usize::from(oldest.evict.send(()).is_ok());
             }
         }
-        GRACE
+        EVICTION_GRACE_PERIOD
     }
 }
 
 impl HandshakeSlot {
     /// Tracks the slot's client as silent from `now` until the notice is dropped.
     fn track_silence(&self, now: Instant) -> EvictionNotice {
-        let mut silent = self.0.silent.lock();
-        if silent.len() >= CLEARED + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize {
-            silent.retain(|one| !one.evict.is_closed());
+        let mut silent_clients = self.0.silent_clients.lock();
+        if silent_clients.len() >= MAX_STALE_ENTRIES + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize {
+            silent_clients.retain(|client| !client.evict.is_closed());
         }
         let (evict, evicted) = oneshot::channel();
-        silent.push_back(SilentClient { since: now, evict });
+        silent_clients.push_back(SilentClient { since: now, evict });
         EvictionNotice(Some(evicted))
     }
 }
@@ -118,8 +119,8 @@ impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         // The listener and its slots belong to one thread, so these accesses cannot race.
         self.0.handshakes.fetch_sub(1, Ordering::Relaxed);
-        if self.0.waiting.load(Ordering::Relaxed) {
-            self.0.waiting.store(false, Ordering::Relaxed);
+        if self.0.has_waiter.load(Ordering::Relaxed) {
+            self.0.has_waiter.store(false, Ordering::Relaxed);
             self.0.slot_freed.notify_one();
         }
     }
@@ -127,12 +128,12 @@ impl Drop for HandshakeSlot {
 
 impl EvictionNotice {
     /// The notice for the holder of `handshake`. A client without a slot is never evicted.
-    pub(in crate::proxy) fn of(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
+    pub(in crate::proxy) fn for_slot(handshake: Option<&HandshakeSlot>) -> EvictionNotice {
         handshake.map_or(EvictionNotice(None), |handshake| handshake.track_silence(time::now()))
     }
 
     /// Waits until the client is evicted. Cancel safe.
-    pub(in crate::proxy) async fn received(&mut self) {
+    pub(in crate::proxy) async fn wait_for_eviction(&mut self) {
         if let Some(evicted) = &mut self.0 {
             if evicted.await.is_ok() {
                 return;
@@ -161,36 +162,36 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_silent_clients_are_evicted_and_none_that_spoke_or_has_just_come() {
+    fn evicts_oldest_silent_clients_after_grace_period() {
         let listener = listener();
         let now = time::now();
-        assert_eq!(listener.evict_silent(now), GRACE, "no client is silent");
+        assert_eq!(listener.evict_silent(now), EVICTION_GRACE_PERIOD, "no client is silent");
         let slots: Vec<_> = (0..4).map(|_| listener.take_slot()).collect();
         let at = |ms| now + Duration::from_millis(ms);
-        let mut spoke = slots[0].track_silence(at(0));
+        let mut active = slots[0].track_silence(at(0));
         let mut oldest = slots[1].track_silence(at(100));
-        let mut next = slots[2].track_silence(at(300));
+        let mut second_oldest = slots[2].track_silence(at(300));
         assert_eq!(
             listener.evict_silent(at(400)),
             Duration::from_millis(100),
-            "the first may still send"
+            "the first client is within its grace period"
         );
-        assert!(!is_evicted(&mut spoke));
-        drop(spoke);
+        assert!(!is_evicted(&mut active));
+        drop(active);
         assert_eq!(listener.evict_silent(at(600)), Duration::from_millis(200));
-        assert!(is_evicted(&mut oldest) && !is_evicted(&mut next));
-        assert_eq!(listener.evict_silent(at(800)), GRACE);
-        assert!(is_evicted(&mut next));
+        assert!(is_evicted(&mut oldest) && !is_evicted(&mut second_oldest));
+        assert_eq!(listener.evict_silent(at(800)), EVICTION_GRACE_PERIOD);
+        assert!(is_evicted(&mut second_oldest));
     }
 
     #[test]
-    fn clients_that_have_spoken_take_no_memory_for_long() {
+    fn stale_silent_client_entries_are_pruned() {
         let listener = listener();
         let now = time::now();
-        let one = listener.take_slot();
+        let slot = listener.take_slot();
         for _ in 0..1_000 {
-            drop(one.track_silence(now));
-            assert!(listener.silent.lock().len() <= CLEARED + 3);
+            drop(slot.track_silence(now));
+            assert!(listener.silent_clients.lock().len() <= MAX_STALE_ENTRIES + 3);
         }
     }
 }

@@ -20,21 +20,21 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::RuleTls;
 
 /// Rules without TLS wait this long for a PROXY header.
-pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Read size, enough for a typical ClientHello and the data after it.
-const READ: usize = 4096;
+const READ_SIZE: usize = 4096;
 
 /// The prefix of an unencrypted fatal TLS alert. The description byte follows.
-const ALERT: [u8; 6] = [21, 3, 1, 0, 2, 2];
+const ALERT_PREFIX: [u8; 6] = [21, 3, 1, 0, 2, 2];
 const DECODE_ERROR: u8 = 50;
 const UNRECOGNIZED_NAME: u8 = 112;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// Reads a PROXY header, and leaves any bytes after it in `peeked`.
-pub(super) async fn read_header(
+pub(super) async fn read_proxy_header(
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
-    longest: Duration,
+    header_timeout: Duration,
     mut eviction: EvictionNotice,
 ) -> Result<Header, (Outcome, Option<HeaderFault>)> {
     let reading = async {
@@ -49,35 +49,35 @@ pub(super) async fn read_header(
                         .await
                         .map_err(|outcome| (outcome, None))?;
                 }
-                Err(fault) => {
-                    return Err((Outcome::new(Reason::ProxyHeader, Side::Client), Some(fault)));
+                Err(error) => {
+                    return Err((Outcome::new(Reason::ProxyHeader, Side::Client), Some(error)));
                 }
             }
         }
     };
-    match timeout(longest, reading).await {
-        Ok(read) => read,
+    match timeout(header_timeout, reading).await {
+        Ok(result) => result,
         Err(_) => Err((Outcome::new(Reason::ProxyTimeout, Side::Client), None)),
     }
 }
 
 /// The response to plaintext HTTP on a TLS port, usually from a user who typed `http://`.
-const ASK_BY_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
+const HTTPS_REQUIRED_RESPONSE: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\
     Content-Length: 56\r\nConnection: close\r\n\r\n\
     This port speaks HTTPS: begin the address with https://\n";
 
-/// Sends a 400 response if `came`, which is not TLS, looks like an HTTP request. Returns
+/// Sends a 400 response if `received`, which is not TLS, looks like an HTTP request. Returns
 /// whether it was sent.
-pub(super) fn answer_plain_request(stream: &TcpStream, came: &[u8]) -> bool {
-    let method = came.split(|byte| *byte == b' ').next().unwrap_or_default();
+pub(super) fn respond_to_plaintext_http(stream: &TcpStream, received: &[u8]) -> bool {
+    let method = received.split(|byte| *byte == b' ').next().unwrap_or_default();
     let is_request = (3..=7).contains(&method.len())
-        && method.len() < came.len()
+        && method.len() < received.len()
         && method.iter().all(u8::is_ascii_uppercase);
     // Writing fails only if the client is gone.
-    is_request && stream.try_write(ASK_BY_HTTPS.as_bytes()).is_ok()
+    is_request && stream.try_write(HTTPS_REQUIRED_RESPONSE.as_bytes()).is_ok()
 }
 
-/// What the TLS handshake revealed about a client.
+/// The client's details from the TLS handshake.
 #[derive(Default)]
 pub(in crate::proxy) struct ClientTls {
     pub(in crate::proxy) server_name: Option<String>,
@@ -88,19 +88,19 @@ pub(in crate::proxy) struct ClientTls {
     pub(in crate::proxy) session: Option<Box<Session>>,
 }
 
-/// What to log about a failed handshake.
+/// The details to log for a failed handshake.
 #[derive(Default)]
 pub(super) struct PartialHandshake {
     pub(in crate::proxy) server_name: Option<String>,
-    pub(in crate::proxy) fault: Option<String>,
+    pub(in crate::proxy) error: Option<String>,
 }
 
 impl PartialHandshake {
     pub(super) fn into_tls_details(self) -> Option<Box<TlsDetails>> {
-        let PartialHandshake { server_name, fault } = self;
-        let known = server_name.is_some() || fault.is_some();
-        let (server_name, fault) = (server_name.map(Into::into), fault.map(Into::into));
-        known.then(|| Box::new(TlsDetails { server_name, fault, ..TlsDetails::default() }))
+        let PartialHandshake { server_name, error } = self;
+        let has_details = server_name.is_some() || error.is_some();
+        let (server_name, error) = (server_name.map(Into::into), error.map(Into::into));
+        has_details.then(|| Box::new(TlsDetails { server_name, error, ..TlsDetails::default() }))
     }
 }
 
@@ -115,14 +115,14 @@ pub(super) async fn tls_handshake(
     partial: &mut PartialHandshake,
 ) -> Result<ClientTls, Outcome> {
     let handshake = async {
-        let hello = receive_hello(stream, peeked, eviction).await?;
+        let hello = read_client_hello(stream, peeked, eviction).await?;
         match &hello {
             Ok(hello) => partial.server_name.clone_from(&hello.server_name),
-            Err(fault) => partial.fault = Some(fault.to_string()),
+            Err(error) => partial.error = Some(error.to_string()),
         }
         match &tls.terminator {
-            None => passthrough(hello, stream),
-            Some(terminator) => terminate(terminator, hello, stream, peeked, partial).await,
+            None => accept_passthrough(hello, stream),
+            Some(terminator) => terminate_tls(terminator, hello, stream, peeked, partial).await,
         }
     };
     match timeout(tls.handshake_timeout, handshake).await {
@@ -132,7 +132,7 @@ pub(super) async fn tls_handshake(
 }
 
 /// Reads the ClientHello. The inner error means that it is invalid.
-async fn receive_hello(
+async fn read_client_hello(
     stream: &mut TcpStream,
     peeked: &mut Vec<u8>,
     mut eviction: EvictionNotice,
@@ -141,12 +141,12 @@ async fn receive_hello(
         match read_hello(peeked) {
             Ok(Some(hello)) => return Ok(Ok(hello)),
             Ok(None) => read_more(stream, peeked, &mut eviction).await?,
-            Err(fault) => return Ok(Err(fault)),
+            Err(error) => return Ok(Err(error)),
         }
     }
 }
 
-fn passthrough(
+fn accept_passthrough(
     hello: Result<ClientHello, ClientHelloError>,
     stream: &TcpStream,
 ) -> Result<ClientTls, Outcome> {
@@ -154,13 +154,13 @@ fn passthrough(
         Ok(ClientHello { server_name, alpn }) => {
             Ok(ClientTls { server_name, alpn, ..ClientTls::default() })
         }
-        Err(fault) => Err(reject_hello(&fault, stream)),
+        Err(error) => Err(reject_client_hello(&error, stream)),
     }
 }
 
-/// The outcome for an invalid ClientHello. A TLS client is sent an alert.
-fn reject_hello(fault: &ClientHelloError, stream: &TcpStream) -> Outcome {
-    let reason = match fault {
+/// Returns the outcome for an invalid ClientHello, and sends an alert if the client uses TLS.
+fn reject_client_hello(error: &ClientHelloError, stream: &TcpStream) -> Outcome {
+    let reason = match error {
         ClientHelloError::NotTls => Reason::NotTls,
         _ => {
             send_alert(stream, DECODE_ERROR);
@@ -170,7 +170,7 @@ fn reject_hello(fault: &ClientHelloError, stream: &TcpStream) -> Outcome {
     Outcome::new(reason, Side::Client)
 }
 
-async fn terminate(
+async fn terminate_tls(
     terminator: &Terminator,
     hello: Result<ClientHello, ClientHelloError>,
     stream: &mut TcpStream,
@@ -180,29 +180,29 @@ async fn terminate(
     let server_name = match hello {
         Ok(hello) => hello.server_name,
         // rustls would close on an oversized ClientHello without sending an alert.
-        Err(fault @ (ClientHelloError::NotTls | ClientHelloError::TooLarge)) => {
-            return Err(reject_hello(&fault, stream));
+        Err(error @ (ClientHelloError::NotTls | ClientHelloError::TooLarge)) => {
+            return Err(reject_client_hello(&error, stream));
         }
         // rustls detects the other errors itself and sends the alert.
         Err(_) => None,
     };
     let accepted = terminator.accept(stream, std::mem::take(peeked)).await;
-    let (session, identity) = accepted.map_err(|fault| {
-        partial.fault = Some(fault.to_string());
-        outcome_of(&fault)
+    let (session, identity) = accepted.map_err(|error| {
+        partial.error = Some(error.to_string());
+        handshake_error_outcome(&error)
     })?;
     let alpn = session.agreed().alpn_protocol().map(<[u8]>::to_vec).into_iter().collect();
     Ok(ClientTls { server_name, alpn, identity, session: Some(session) })
 }
 
-/// Sends the alert for a passthrough client without a route. `known` means that the SNI name
-/// matched but none of the ALPN protocols did.
-pub(super) fn send_no_route_alert(stream: &TcpStream, known: bool) {
-    send_alert(stream, if known { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME });
+/// Sends the alert for a passthrough client without a route. `server_name_matched` means that the
+/// SNI name matched a route but none of the ALPN protocols did.
+pub(super) fn send_no_route_alert(stream: &TcpStream, server_name_matched: bool) {
+    send_alert(stream, if server_name_matched { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME });
 }
 
 fn send_alert(stream: &TcpStream, description: u8) {
-    let [a, b, c, d, e, f] = ALERT;
+    let [a, b, c, d, e, f] = ALERT_PREFIX;
     // Writing fails only if the client is gone.
     let _ = stream.try_write(&[a, b, c, d, e, f, description]);
 }
@@ -213,7 +213,7 @@ async fn read_more(
     peeked: &mut Vec<u8>,
     eviction: &mut EvictionNotice,
 ) -> Result<(), Outcome> {
-    peeked.reserve(READ);
+    peeked.reserve(READ_SIZE);
     tokio::select! {
         // Available bytes take priority over an eviction.
         biased;
@@ -221,12 +221,12 @@ async fn read_more(
             Ok(0) | Err(_) => Err(Outcome::new(Reason::ClientGone, Side::Client)),
             Ok(_) => Ok(()),
         },
-        () = eviction.received() => Err(Outcome::new(Reason::CrowdedOut, Side::Client)),
+        () = eviction.wait_for_eviction() => Err(Outcome::new(Reason::CrowdedOut, Side::Client)),
     }
 }
 
-fn outcome_of(fault: &HandshakeFault) -> Outcome {
-    let reason = match fault {
+fn handshake_error_outcome(error: &HandshakeFault) -> Outcome {
+    let reason = match error {
         HandshakeFault::Gone(_) => Reason::ClientGone,
         HandshakeFault::Incompatible(_) => Reason::TlsIncompatible,
         HandshakeFault::NoCertificate => Reason::TlsNoCertificate,

@@ -8,116 +8,116 @@ use std::task::Waker;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{AT_ONCE, CUT, ConnectionRegistry, Slots, Survey, VACANT};
+use super::{MAX_SCAN_SLOTS, CUT_MARKER, ConnectionRegistry, Slots, Survey, VACANT_MARKER};
 
 /// Maximum number of sessions woken per round.
-const MOST_WOKEN: usize = 1024;
+const MAX_WAKEUPS_PER_ROUND: usize = 1024;
 
 /// One batch of sessions being queried.
 #[derive(Debug)]
 pub(super) struct Round {
     survey: Arc<Survey>,
     /// The first slot of the batch.
-    first: usize,
-    /// For each slot from `first` on, whether its report is outstanding.
-    open: Vec<bool>,
-    left: usize,
+    first_slot: usize,
+    /// For each slot from `first_slot` on, whether its report is outstanding.
+    pending: Vec<bool>,
+    pending_count: usize,
     /// Dropped with the round when all sessions have reported.
     _done: oneshot::Sender<()>,
 }
 
 impl ConnectionRegistry {
     /// Queries all open sessions that may match. Returns how many were not reached by `deadline`.
-    pub(in crate::proxy) async fn ask(&self, survey: &Arc<Survey>, deadline: Instant) -> u64 {
-        let Ok(_turn) = timeout_at(deadline, self.turn.lock()).await else {
-            return self.slots.lock().matching(survey, 0);
+    pub(in crate::proxy) async fn run_survey(&self, survey: &Arc<Survey>, deadline: Instant) -> u64 {
+        let Ok(_survey_guard) = timeout_at(deadline, self.survey_lock.lock()).await else {
+            return self.slots.lock().count_candidates(survey, 0);
         };
-        let _over = CloseRound(self);
-        let mut from = 0;
-        while let Some(Woken { until, wakers, answered }) = self.open_round(survey, from) {
+        let _round_guard = RoundGuard(self);
+        let mut start = 0;
+        while let Some(RoundWakeups { next_slot, wakers, completed }) = self.start_round(survey, start) {
             if !wakers.is_empty() {
-                self.next_generation();
+                self.advance_generation();
             }
             wakers.into_iter().for_each(Waker::wake);
             // The sender is dropped rather than used.
-            if timeout_at(deadline, answered).await.is_err() {
+            if timeout_at(deadline, completed).await.is_err() {
                 let slots = self.slots.lock();
-                let open = slots.round.as_ref().map_or(0, |round| round.left as u64);
-                return open + slots.matching(survey, until);
+                let pending = slots.round.as_ref().map_or(0, |round| round.pending_count as u64);
+                return pending + slots.count_candidates(survey, next_slot);
             }
-            from = until;
+            start = next_slot;
         }
         0
     }
 
-    /// Starts a round with the sessions from slot `from` on. Returns `None` if there are no more.
-    fn open_round(&self, survey: &Arc<Survey>, from: usize) -> Option<Woken> {
+    /// Starts a round with the sessions from slot `start` on. Returns `None` if there are no more.
+    fn start_round(&self, survey: &Arc<Survey>, start: usize) -> Option<RoundWakeups> {
         let mut slots = self.slots.lock();
-        let last = slots.sessions.len().min(from + AT_ONCE);
-        if from >= last {
+        let end = slots.sessions.len().min(start + MAX_SCAN_SLOTS);
+        if start >= end {
             return None;
         }
-        let (mut open, mut wakers) = (Vec::new(), Vec::new());
-        for slot in from..last {
+        let (mut pending, mut wakers) = (Vec::new(), Vec::new());
+        for slot in start..end {
             // A session without a waker has only just started.
             let waker = slots.sessions[slot].waker.as_ref();
             let waker = waker.filter(|_| slots.may_match(survey, slot));
-            open.push(waker.is_some());
+            pending.push(waker.is_some());
             wakers.extend(waker.cloned());
-            if wakers.len() == MOST_WOKEN {
+            if wakers.len() == MAX_WAKEUPS_PER_ROUND {
                 break;
             }
         }
-        let (until, left) = (from + open.len(), wakers.len());
-        let (done, answered) = oneshot::channel();
-        if left > 0 {
+        let (next_slot, pending_count) = (start + pending.len(), wakers.len());
+        let (done, completed) = oneshot::channel();
+        if pending_count > 0 {
             let survey = Arc::clone(survey);
-            slots.round = Some(Round { survey, first: from, open, left, _done: done });
+            slots.round = Some(Round { survey, first_slot: start, pending, pending_count, _done: done });
         }
-        Some(Woken { until, wakers, answered })
+        Some(RoundWakeups { next_slot, wakers, completed })
     }
 }
 
 /// The sessions of a round, to be woken.
-struct Woken {
+struct RoundWakeups {
     /// The slot after the last one in the round.
-    until: usize,
+    next_slot: usize,
     wakers: Vec<Waker>,
     /// Resolves when all sessions have reported.
-    answered: oneshot::Receiver<()>,
+    completed: oneshot::Receiver<()>,
 }
 
 impl Slots {
-    /// Counts the sessions from slot `from` on that may match.
-    fn matching(&self, survey: &Survey, from: usize) -> u64 {
-        (from..self.sessions.len()).filter(|slot| self.may_match(survey, *slot)).count() as u64
+    /// Counts the sessions from slot `start` on that may match.
+    fn count_candidates(&self, survey: &Survey, start: usize) -> u64 {
+        (start..self.sessions.len()).filter(|slot| self.may_match(survey, *slot)).count() as u64
     }
 
     fn may_match(&self, survey: &Survey, slot: usize) -> bool {
         let client = self.sessions[slot].client;
-        client != CUT
-            && client != VACANT
+        client != CUT_MARKER
+            && client != VACANT_MARKER
             && survey.may_match(slot as u32, Ipv6Addr::from(client).into())
     }
 
     /// The survey that the session in `slot` still has to report to.
-    pub(super) fn asked(&self, slot: u32) -> Option<Arc<Survey>> {
+    pub(super) fn pending_survey(&self, slot: u32) -> Option<Arc<Survey>> {
         let round = self.round.as_ref()?;
-        let open = round.open.get((slot as usize).checked_sub(round.first)?)?;
-        open.then(|| Arc::clone(&round.survey))
+        let is_pending = round.pending.get((slot as usize).checked_sub(round.first_slot)?)?;
+        is_pending.then(|| Arc::clone(&round.survey))
     }
 
     /// Records that the session in `slot` has reported to `survey`, or has ended if that is `None`.
-    pub(super) fn answered(&mut self, slot: u32, survey: Option<&Arc<Survey>>) {
+    pub(super) fn mark_reported(&mut self, slot: u32, survey: Option<&Arc<Survey>>) {
         let Some(round) = &mut self.round else { return };
         // The report may be a late one for an abandoned survey.
         if survey.is_some_and(|survey| !Arc::ptr_eq(survey, &round.survey)) {
             return;
         }
-        let open = (slot as usize).checked_sub(round.first).and_then(|at| round.open.get_mut(at));
-        if open.is_some_and(std::mem::take) {
-            round.left -= 1;
-            if round.left == 0 {
+        let is_pending = (slot as usize).checked_sub(round.first_slot).and_then(|offset| round.pending.get_mut(offset));
+        if is_pending.is_some_and(std::mem::take) {
+            round.pending_count -= 1;
+            if round.pending_count == 0 {
                 self.round = None;
             }
         }
@@ -125,9 +125,9 @@ impl Slots {
 }
 
 /// Ends the round if the survey is cancelled before all sessions have reported.
-struct CloseRound<'a>(&'a ConnectionRegistry);
+struct RoundGuard<'a>(&'a ConnectionRegistry);
 
-impl Drop for CloseRound<'_> {
+impl Drop for RoundGuard<'_> {
     fn drop(&mut self) {
         self.0.slots.lock().round = None;
     }
@@ -154,84 +154,84 @@ mod tests {
         std::net::Ipv4Addr::from(0x0a00_0000 + number).into()
     }
 
-    /// A session of `client` that counts its polls.
-    fn session(
+    /// Spawns a session of `client` that counts its polls.
+    fn spawn_session(
         registry: &Arc<ConnectionRegistry>,
         client: IpAddr,
-        looks: &Arc<AtomicUsize>,
+        polls: &Arc<AtomicUsize>,
     ) -> JoinHandle<CloseReason> {
-        let (registry, looks) = (Arc::clone(registry), Arc::clone(looks));
+        let (registry, polls) = (Arc::clone(registry), Arc::clone(polls));
         tokio::spawn(async move {
-            let mut handle = registry.enter(client);
+            let mut handle = registry.register(client);
             let slot = handle.index();
-            let telling = poll_fn(|_| {
-                looks.fetch_add(1, Relaxed);
-                if registry.is_asking() {
-                    registry.tell(|told| *told = Some(LiveConnection::sample(slot, client)));
+            let reporting = poll_fn(|_| {
+                polls.fetch_add(1, Relaxed);
+                if registry.is_report_requested() {
+                    registry.update_report(|report| *report = Some(LiveConnection::sample(slot, client)));
                 }
                 Poll::<()>::Pending
             });
-            handle.unless_closed(pin!(telling)).await.unwrap_err()
+            handle.run_until_closed(pin!(reporting)).await.unwrap_err()
         })
     }
 
-    fn list(client: &str) -> Arc<Survey> {
+    fn list_survey(client: &str) -> Arc<Survey> {
         let client = Some(client.parse().unwrap());
         let filter = ConnectionFilter { client, ..Default::default() };
         Arc::new(Survey::new(filter, SurveyAim::List(ConnectionOrder::Bytes, 10)))
     }
 
-    fn soon() -> Instant {
+    fn generous_deadline() -> Instant {
         Instant::now() + Duration::from_secs(60)
     }
 
     #[tokio::test]
-    async fn each_of_many_is_looked_at_once_and_who_has_other_things_to_do_never_waits_for_all() {
-        const MANY: u32 = 100_000;
-        let (registry, looks) = (Arc::new(ConnectionRegistry::default()), Arc::default());
+    async fn survey_polls_each_session_once_without_starving_other_tasks() {
+        const SESSION_COUNT: u32 = 100_000;
+        let (registry, polls) = (Arc::new(ConnectionRegistry::default()), Arc::default());
         let sessions: Vec<_> =
-            (0..MANY).map(|number| session(&registry, ip(number), &looks)).collect();
-        while looks.load(Relaxed) < MANY as usize {
+            (0..SESSION_COUNT).map(|number| spawn_session(&registry, ip(number), &polls)).collect();
+        while polls.load(Relaxed) < SESSION_COUNT as usize {
             tokio::task::yield_now().await;
         }
-        looks.store(0, Relaxed);
+        polls.store(0, Relaxed);
 
         // Another connection on the worker that is always runnable.
-        let longest = Arc::new(AtomicUsize::new(0));
-        let busy = tokio::spawn({
-            let (looks, longest) = (Arc::clone(&looks), Arc::clone(&longest));
+        let max_polls_between_yields = Arc::new(AtomicUsize::new(0));
+        let busy_task = tokio::spawn({
+            let (polls, max_polls_between_yields) = (Arc::clone(&polls), Arc::clone(&max_polls_between_yields));
             async move {
                 loop {
-                    let before = looks.load(Relaxed);
+                    let polls_before = polls.load(Relaxed);
                     tokio::task::yield_now().await;
-                    longest.fetch_max(looks.load(Relaxed).saturating_sub(before), Relaxed);
+                    max_polls_between_yields.fetch_max(polls.load(Relaxed).saturating_sub(polls_before), Relaxed);
                 }
             }
         });
-        let survey = list("10.0.0.0/8");
-        assert_eq!(registry.ask(&survey, soon()).await, 0);
-        let found = survey.finish(0);
-        assert_eq!((found.matched, found.connections.len()), (MANY.into(), 10));
-        assert_eq!(looks.swap(0, Relaxed), MANY as usize, "looked at more than once");
-        assert!((1..2 * MOST_WOKEN).contains(&longest.load(Relaxed)), "{longest:?}");
+        let survey = list_survey("10.0.0.0/8");
+        assert_eq!(registry.run_survey(&survey, generous_deadline()).await, 0);
+        let result = survey.finish(0);
+        assert_eq!((result.matched, result.connections.len()), (SESSION_COUNT.into(), 10));
+        assert_eq!(polls.swap(0, Relaxed), SESSION_COUNT as usize, "a session was polled more than once");
+        assert!((1..2 * MAX_WAKEUPS_PER_ROUND).contains(&max_polls_between_yields.load(Relaxed)), "{max_polls_between_yields:?}");
 
         // Filtering by client wakes only that client's sessions.
-        let survey = list("10.0.0.7/32");
-        registry.ask(&survey, soon()).await;
-        assert_eq!((survey.finish(0).matched, looks.load(Relaxed)), (1, 1));
-        busy.abort();
+        let survey = list_survey("10.0.0.7/32");
+        registry.run_survey(&survey, generous_deadline()).await;
+        assert_eq!((survey.finish(0).matched, polls.load(Relaxed)), (1, 1));
+        busy_task.abort();
         sessions.iter().for_each(JoinHandle::abort);
     }
 
     #[tokio::test]
-    async fn who_is_to_end_does_and_the_others_live_on() {
-        let (registry, looks) = (Arc::new(ConnectionRegistry::default()), Arc::default());
+    async fn kill_survey_closes_only_matching_sessions() {
+        let (registry, polls) = (Arc::new(ConnectionRegistry::default()), Arc::default());
         let sessions: Vec<_> =
-            (0..40).map(|number| session(&registry, ip(number % 4), &looks)).collect();
+            (0..40).map(|number| spawn_session(&registry, ip(number % 4), &polls)).collect();
         tokio::task::yield_now().await;
         let filter = ConnectionFilter { client: Some(ip(1).into()), ..Default::default() };
         let survey = Arc::new(Survey::new(filter, SurveyAim::Kill));
-        assert_eq!(registry.ask(&survey, soon()).await, 0);
+        assert_eq!(registry.run_survey(&survey, generous_deadline()).await, 0);
         assert_eq!(survey.finish(0).matched, 10);
         for (number, session) in sessions.into_iter().enumerate() {
             match number % 4 {
@@ -242,52 +242,52 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_session_that_panics_while_it_is_asked_keeps_nobody_else_telling() {
+    async fn panic_during_survey_clears_report_request() {
         let registry = Arc::new(ConnectionRegistry::default());
         let session = tokio::spawn({
             let registry = Arc::clone(&registry);
             async move {
-                let faulty = poll_fn(|_| {
-                    assert!(!registry.is_asking(), "a fault in what it tells");
+                let panicking = poll_fn(|_| {
+                    assert!(!registry.is_report_requested(), "simulated panic while reporting");
                     Poll::<()>::Pending
                 });
-                registry.enter(ip(1)).unless_closed(pin!(faulty)).await
+                registry.register(ip(1)).run_until_closed(pin!(panicking)).await
             }
         });
         tokio::task::yield_now().await;
-        registry.ask(&list("10.0.0.0/8"), soon()).await;
+        registry.run_survey(&list_survey("10.0.0.0/8"), generous_deadline()).await;
         assert!(session.await.unwrap_err().is_panic());
-        assert!(!registry.is_asking());
+        assert!(!registry.is_report_requested());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_worker_that_has_no_time_is_not_waited_for_for_ever_and_may_be_asked_again() {
+    async fn survey_of_stalled_worker_times_out_and_can_be_repeated() {
         let registry = Arc::new(ConnectionRegistry::default());
-        let mut handles = [registry.enter(ip(1)), registry.enter(ip(2))];
-        let mut nobody = Context::from_waker(Waker::noop());
+        let mut handles = [registry.register(ip(1)), registry.register(ip(2))];
+        let mut noop_cx = Context::from_waker(Waker::noop());
         let mut first = pin!(pending::<()>());
         let mut second = pin!(pending::<()>());
-        let [one, two] = &mut handles;
-        let mut one = Box::pin(one.unless_closed(first.as_mut()));
-        let mut two = Box::pin(two.unless_closed(second.as_mut()));
+        let [first_session, second_session] = &mut handles;
+        let mut first_session = Box::pin(first_session.run_until_closed(first.as_mut()));
+        let mut second_session = Box::pin(second_session.run_until_closed(second.as_mut()));
         assert!(
-            one.poll_unpin(&mut nobody).is_pending() && two.poll_unpin(&mut nobody).is_pending()
+            first_session.poll_unpin(&mut noop_cx).is_pending() && second_session.poll_unpin(&mut noop_cx).is_pending()
         );
 
-        let later = Instant::now() + Duration::from_secs(1);
-        assert_eq!(registry.ask(&list("10.0.0.0/8"), later).await, 2);
-        assert_eq!(registry.ask(&list("10.0.0.2/32"), later).await, 1);
+        let deadline = Instant::now() + Duration::from_secs(1);
+        assert_eq!(registry.run_survey(&list_survey("10.0.0.0/8"), deadline).await, 2);
+        assert_eq!(registry.run_survey(&list_survey("10.0.0.2/32"), deadline).await, 1);
 
         // One session is polled but reports nothing, and the other ends.
-        let survey = list("10.0.0.0/8");
-        let mut asking = Box::pin(registry.ask(&survey, soon()));
-        assert!(asking.as_mut().now_or_never().is_none());
-        assert!(one.poll_unpin(&mut nobody).is_pending());
-        assert!(asking.as_mut().now_or_never().is_none());
-        drop((one, two));
+        let survey = list_survey("10.0.0.0/8");
+        let mut running_survey = Box::pin(registry.run_survey(&survey, generous_deadline()));
+        assert!(running_survey.as_mut().now_or_never().is_none());
+        assert!(first_session.poll_unpin(&mut noop_cx).is_pending());
+        assert!(running_survey.as_mut().now_or_never().is_none());
+        drop((first_session, second_session));
         drop(handles);
-        assert_eq!(asking.await, 0);
-        let found = survey.finish(0);
-        assert_eq!((found.matched, found.unasked), (0, 1));
+        assert_eq!(running_survey.await, 0);
+        let result = survey.finish(0);
+        assert_eq!((result.matched, result.unasked), (0, 1));
     }
 }

@@ -9,32 +9,32 @@ use super::SessionRecord;
 
 impl SessionRecord {
     /// Whether a survey is querying this session now.
-    pub(in crate::proxy) fn is_asked(&self) -> bool {
-        self.listener.worker.registry.is_asking()
+    pub(in crate::proxy) fn is_report_requested(&self) -> bool {
+        self.listener.worker.registry.is_report_requested()
     }
 
-    /// Reports `activity` if a survey is querying this session. `more` fills in details that the
-    /// record lacks. The last report of a poll wins.
-    pub(in crate::proxy) fn tell(
+    /// Reports `activity` if a survey is querying this session. `add_details` fills in details that
+    /// the record lacks. The last report of a poll wins.
+    pub(in crate::proxy) fn report(
         &self,
         activity: Activity,
-        more: impl FnOnce(&mut LiveConnection),
+        add_details: impl FnOnce(&mut LiveConnection),
     ) {
-        if self.is_asked() {
+        if self.is_report_requested() {
             let mut connection = self.live_connection(activity);
-            more(&mut connection);
-            self.listener.worker.registry.tell(|told| *told = Some(connection));
+            add_details(&mut connection);
+            self.listener.worker.registry.update_report(|report| *report = Some(connection));
         }
     }
 
     /// Runs `step`, and reports `activity` to any survey in the meantime.
-    pub(in crate::proxy) async fn during<F: Future + Unpin>(
+    pub(in crate::proxy) async fn with_activity<F: Future + Unpin>(
         &self,
         activity: Activity,
         mut step: F,
     ) -> F::Output {
         poll_fn(|cx| {
-            self.tell(activity, |_| ());
+            self.report(activity, |_| ());
             Pin::new(&mut step).poll(cx)
         })
         .await
@@ -50,7 +50,7 @@ impl SessionRecord {
                 self.listener.worker.registry.salt,
                 slot,
                 listener,
-                self.began_us,
+                self.started_us,
             ),
             rule: self.rule.plan.name.clone(),
             listener,

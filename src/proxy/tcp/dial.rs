@@ -10,9 +10,9 @@ use crate::proxy::listener::admission;
 use crate::proxy::listener::client::{Admitted, Authenticated};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::Outcome;
-use crate::proxy::refusal::Refusal;
+use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, Waiting, WaitingDialError};
+use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, WaitContext, WaitingDialError};
 
 use super::Connected;
 
@@ -21,37 +21,37 @@ impl Authenticated {
     pub(in crate::proxy) async fn dial(
         mut self,
         record: &mut SessionRecord,
-    ) -> Result<Connected, Refusal> {
-        let before = record.age();
+    ) -> Result<Connected, PendingClose> {
+        let age_before_dial = record.age();
         if record.rule.plan.pool.queue.size > 0 {
             drop(self.admitted.client.peer.0.handshake.take());
         }
         // Boxed, so that the long-lived relay does not keep the dial's memory.
-        let dialed = Box::pin(self.dial_and_wait(record)).await;
+        let dialed = Box::pin(self.dial_across_reloads(record)).await;
         match dialed {
             Ok(dialed) => {
-                record.set_phases(before, dialed.queued, dialed.connect);
+                record.set_phase_times(age_before_dial, dialed.queued, dialed.connect);
                 record.attempts = u8::try_from(dialed.attempts).unwrap_or(u8::MAX);
                 record.backend = Some(dialed.lease.address());
-                let upstream = MaybeTlsStream::over(dialed.stream, dialed.session);
+                let upstream = MaybeTlsStream::with_optional_tls(dialed.stream, dialed.session);
                 let Admitted { client, permit, pacer } = self.admitted;
                 let stream = client.peer.0.stream;
-                let client = MaybeTlsStream::over(
+                let client = MaybeTlsStream::with_optional_tls(
                     stream,
                     self.client_tls.and_then(|client_tls| client_tls.session),
                 );
                 Ok(Connected { client, upstream, lease: dialed.lease, pacer, _permit: permit })
             }
             Err(WaitingDialError::ClientGone | WaitingDialError::PoolReplaced(_)) => {
-                Err(self.refuse(admission::ABORTED))
+                Err(self.reject(admission::CLIENT_DISCONNECTED))
             }
             Err(WaitingDialError::Failed(error)) => {
                 record.attempts = u8::try_from(error.attempts()).unwrap_or(u8::MAX);
-                let dialing = record.age().saturating_sub(before);
+                let dial_time = record.age().saturating_sub(age_before_dial);
                 if let DialError::Connect { error, .. } = &error {
-                    record.tls.get_or_insert_default().fault = Some(error.to_string().into());
+                    record.tls.get_or_insert_default().error = Some(error.to_string().into());
                 }
-                let connecting = match &error {
+                let connect_time = match &error {
                     DialError::Connect { address, took_us, .. }
                     | DialError::Timeout { address, took_us, .. } => {
                         record.backend = Some(*address);
@@ -59,55 +59,55 @@ impl Authenticated {
                     }
                     _ => Duration::ZERO,
                 };
-                record.set_phases(before, dialing.saturating_sub(connecting), connecting);
+                record.set_phase_times(age_before_dial, dial_time.saturating_sub(connect_time), connect_time);
                 if matches!(error, DialError::NotAllowed) {
-                    return Err(self.refuse_without_backend(record));
+                    return Err(self.reject_without_backend(record));
                 }
-                Err(self.refuse(Outcome::from(&error)))
+                Err(self.reject(Outcome::from(&error)))
             }
         }
     }
 
     /// Dials under the connection's rule, and under its replacement after a reload.
-    async fn dial_and_wait(&self, record: &mut SessionRecord) -> Result<Dialed, WaitingDialError> {
+    async fn dial_across_reloads(&self, record: &mut SessionRecord) -> Result<Dialed, WaitingDialError> {
         let client = &self.admitted.client;
-        let plain = self.client_tls.is_none()
+        let is_plain_tcp = self.client_tls.is_none()
             && client.peeked.is_empty()
             && record.rule.plan.pool.send_proxy.is_none()
-            && !record.local;
-        let dialed = if plain {
-            let waiting = Waiting { client: Some(self.client_watch()), entry: None };
+            && !record.is_health_check;
+        let dialed = if is_plain_tcp {
+            let waiting = WaitContext { client: Some(self.client_watch()), entry: None };
             let preamble = Preamble::default();
             let dialing = record.rule.pool.dial_waiting(client.address, None, preamble, waiting);
-            record.during(Activity::Waiting, pin!(dialing)).await
-        } else if record.local {
+            record.with_activity(Activity::Waiting, pin!(dialing)).await
+        } else if record.is_health_check {
             // A health check may disconnect right after its PROXY header.
-            let dialing = self.client_watch().unless_gone(self.dial_allowed(record, None));
-            let dialed = record.during(Activity::Waiting, Box::pin(dialing)).await;
+            let dialing = self.client_watch().run_until_disconnect(self.dial_allowed_backends(record, None));
+            let dialed = record.with_activity(Activity::Waiting, Box::pin(dialing)).await;
             dialed.unwrap_or(Err(WaitingDialError::ClientGone))
         } else {
-            record.during(Activity::Waiting, Box::pin(self.dial_allowed(record, None))).await
+            record.with_activity(Activity::Waiting, Box::pin(self.dial_allowed_backends(record, None))).await
         };
         match dialed {
             Err(WaitingDialError::PoolReplaced(entry)) => {
-                Box::pin(self.dial_by_next_rule(record, entry)).await
+                Box::pin(self.dial_with_reloaded_rule(record, entry)).await
             }
             dialed => dialed,
         }
     }
 
     /// Dials with the backends and authorization of the rule that replaced the connection's own.
-    async fn dial_by_next_rule(
+    async fn dial_with_reloaded_rule(
         &self,
         record: &mut SessionRecord,
         mut entry: Box<QueueEntry>,
     ) -> Result<Dialed, WaitingDialError> {
         loop {
             // There is no next rule if a further reload has removed it.
-            record.rule = record.next_rule(&record.rule).ok_or(DialError::NoBackend)?;
-            let dialing = pin!(self.dial_allowed(record, Some(entry)));
-            match record.during(Activity::Waiting, dialing).await {
-                Err(WaitingDialError::PoolReplaced(again)) => entry = again,
+            record.rule = record.reloaded_rule(&record.rule).ok_or(DialError::NoBackend)?;
+            let dialing = pin!(self.dial_allowed_backends(record, Some(entry)));
+            match record.with_activity(Activity::Waiting, dialing).await {
+                Err(WaitingDialError::PoolReplaced(next_entry)) => entry = next_entry,
                 dialed => return dialed,
             }
         }
@@ -115,25 +115,25 @@ impl Authenticated {
 
     /// Dials among the backends that the client's route and identity allow. The backend first
     /// receives the PROXY header, then the bytes that were read ahead.
-    async fn dial_allowed(
+    async fn dial_allowed_backends(
         &self,
         record: &SessionRecord,
         entry: Option<Box<QueueEntry>>,
     ) -> Result<Dialed, WaitingDialError> {
         let (rule, client) = (&record.rule, &self.admitted.client);
-        let waiting = Waiting { client: Some(self.client_watch()), entry };
+        let waiting = WaitContext { client: Some(self.client_watch()), entry };
         let header = match rule.plan.pool.send_proxy {
             None => Vec::new(),
             // Version 1 has no form of LOCAL that all backends accept.
-            Some(HeaderVersion::V2) if record.local => write_local(HeaderVersion::V2),
+            Some(HeaderVersion::V2) if record.is_health_check => write_local(HeaderVersion::V2),
             Some(version) => self.proxy_header(version, None),
         };
         let preamble = Preamble { header: &header, first: &client.peeked };
-        let routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
-        let dialed: Result<_, WaitingDialError> = if routes || rule.authorization.is_some() {
+        let has_routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
+        let dialed: Result<_, WaitingDialError> = if has_routes || rule.authorization.is_some() {
             let route = self.route(record);
-            let only = |name: &Endpoint, address| self.may_use(record, route, name, address);
-            rule.pool.dial_waiting(client.address, Some(&only), preamble, waiting).await
+            let is_allowed = |name: &Endpoint, address| self.may_use_backend(record, route, name, address);
+            rule.pool.dial_waiting(client.address, Some(&is_allowed), preamble, waiting).await
         } else {
             rule.pool.dial_waiting(client.address, None, preamble, waiting).await
         };

@@ -13,7 +13,7 @@ use super::session_watch::SessionWatch;
 
 /// The resources of a relay. They are kept in one struct because separately movable parts would
 /// each need a drop flag in the future.
-struct Relaying<'a> {
+struct RelayState<'a> {
     client: MaybeTlsStream,
     upstream: MaybeTlsStream,
     session: SessionWatch<'a>,
@@ -21,9 +21,9 @@ struct Relaying<'a> {
     permit: Option<Box<Permit>>,
 }
 
-impl Relaying<'_> {
+impl RelayState<'_> {
     async fn close(self, end: RelayEnd) -> RelayEnd {
-        let Relaying { client, upstream, session, permit, .. } = self;
+        let RelayState { client, upstream, session, permit, .. } = self;
         net::close_both(end, (client, permit), (upstream, session.lease)).await
     }
 }
@@ -37,12 +37,12 @@ impl Connected {
     ) -> impl Future<Output = Result<RelayEnd, CutReason>> {
         let Connected { client, upstream, lease, pacer, _permit: permit } = self;
         let session = SessionWatch { record, lease };
-        let mut relaying = Relaying { client, upstream, session, pacer, permit };
+        let mut state = RelayState { client, upstream, session, pacer, permit };
         async move {
             // Borrow the whole struct. Otherwise the block captures only the fields that it uses,
             // and the permit is released before the relay starts.
-            let whole = &mut relaying;
-            let Relaying { client, upstream, session, pacer, .. } = whole;
+            let borrowed = &mut state;
+            let RelayState { client, upstream, session, pacer, .. } = borrowed;
             let session = &*session;
             let pacer = pacer.as_deref();
             let upload = pacer.and_then(|pacer| pacer.upload()).map(Arc::as_ref);
@@ -64,16 +64,16 @@ impl Connected {
                     Box::pin(net::relay_or_reset(client, upstream, options, session)).await
                 }
             };
-            let session = &relaying.session;
+            let session = &state.session;
             if let (RelayEnd::Idle, Some(reason)) = (&end, session.cut_reason()) {
                 return Err(reason);
             }
-            session.report(&end, &relaying.client);
+            session.report_early_close(&end, &state.client);
             let record = session.record;
             Ok(match end {
                 // The remaining side may need a long time to read what was already sent.
                 RelayEnd::Failed { .. } => {
-                    record.during(Activity::Closing, Box::pin(relaying.close(end))).await
+                    record.with_activity(Activity::Closing, Box::pin(state.close(end))).await
                 }
                 end => end,
             })

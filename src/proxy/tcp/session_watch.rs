@@ -11,7 +11,7 @@ use crate::proxy::live_connection::Activity;
 use crate::proxy::session_record::SessionRecord;
 
 /// A session that the backend closes within this time without sending data counts as a failure.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const EARLY_CLOSE_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A session and its backend slot.
 pub(super) struct SessionWatch<'a> {
@@ -20,18 +20,18 @@ pub(super) struct SessionWatch<'a> {
 }
 
 impl SessionWatch<'_> {
-    /// Why it was cut, if it was.
+    /// Why the session was cut, if it was.
     pub(super) fn cut_reason(&self) -> Option<CutReason> {
         self.lease.cut_reason(|| self.record.dialed_at())
     }
 
     /// Reports the session to the pool if the backend closed it without sending data. Health checks
     /// from a proxy in front are exempt, because they may legitimately get no data.
-    pub(super) fn report(&self, end: &RelayEnd, client: &MaybeTlsStream) {
+    pub(super) fn report_early_close(&self, end: &RelayEnd, client: &MaybeTlsStream) {
         let record = self.record;
-        let silent = !record.local && record.bytes().1 == 0;
-        if silent && ended_silently(end, client, record.relayed()) {
-            self.lease.report_silent_end(record.client.ip());
+        let sent_no_data = !record.is_health_check && record.bytes().1 == 0;
+        if sent_no_data && is_early_backend_close(end, client, record.relay_duration()) {
+            self.lease.report_silent_close(record.client.ip());
         }
     }
 }
@@ -40,7 +40,7 @@ impl ByteCounter for SessionWatch<'_> {
     fn moved(&self, up: u64, down: u64) {
         self.record.moved(up, down);
         if down > 0 {
-            self.lease.report_answer(self.record.bytes().1 == down);
+            self.lease.report_data_received(self.record.bytes().1 == down);
         }
     }
 
@@ -49,21 +49,21 @@ impl ByteCounter for SessionWatch<'_> {
     }
 
     fn wants_progress(&self) -> bool {
-        self.record.is_asked()
+        self.record.is_report_requested()
     }
 
-    fn progress(&self, last_moved: Instant) {
-        let idle = || time::now().saturating_duration_since(last_moved);
-        self.record.tell(Activity::Relaying, |told| told.idle = Some(idle()));
+    fn progress(&self, last_transfer: Instant) {
+        let idle = || time::now().saturating_duration_since(last_transfer);
+        self.record.report(Activity::Relaying, |report| report.idle = Some(idle()));
     }
 }
 
 /// Whether the backend closed a session immediately and before `client` did, as a backend does when
 /// it cannot serve anyone. The caller checks that no data was received.
-pub(in crate::proxy) fn ended_silently(
+pub(in crate::proxy) fn is_early_backend_close(
     end: &RelayEnd,
     client: &MaybeTlsStream,
-    lasted: Duration,
+    duration: Duration,
 ) -> bool {
-    lasted < AT_ONCE && end.is_by_backend(client)
+    duration < EARLY_CLOSE_THRESHOLD && end.was_ended_by_backend(client)
 }

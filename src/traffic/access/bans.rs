@@ -10,30 +10,30 @@ use super::networks::Networks;
 /// An immutable snapshot of the active bans. Lookups do not lock or allocate.
 #[derive(Clone, Debug, Default)]
 pub struct Bans {
-    all: Networks<()>,
+    banned: Networks<()>,
     /// The bans that also close existing connections.
-    cutting: Networks<()>,
+    disconnecting: Networks<()>,
 }
 
 impl Bans {
-    /// Builds the snapshot. Each network has a flag that says whether its ban closes existing
+    /// Builds the snapshot. Each network has a flag that is set if its ban closes existing
     /// connections.
     pub fn new(bans: impl IntoIterator<Item = (IpNet, bool)> + Clone) -> Self {
-        let cutting = bans.clone().into_iter().filter(|(_, cut)| *cut);
+        let disconnecting = bans.clone().into_iter().filter(|(_, disconnects)| *disconnects);
         Bans {
-            cutting: Networks::new(cutting.map(|(network, _)| (network, ()))),
-            all: Networks::new(bans.into_iter().map(|(network, _)| (network, ()))),
+            disconnecting: Networks::new(disconnecting.map(|(network, _)| (network, ()))),
+            banned: Networks::new(bans.into_iter().map(|(network, _)| (network, ()))),
         }
     }
 
     /// Whether `client` is banned.
     pub fn refuses(&self, client: IpAddr) -> bool {
-        self.all.find(client).is_some()
+        self.banned.find(client).is_some()
     }
 
     /// Whether the existing connections of `client` must be closed.
     pub fn cuts(&self, client: IpAddr) -> bool {
-        self.cutting.find(client).is_some()
+        self.disconnecting.find(client).is_some()
     }
 }
 
@@ -41,10 +41,10 @@ impl Bans {
 mod tests {
     use super::*;
 
-    fn bans(all: &[(&str, bool)]) -> Bans {
-        let all: Vec<(IpNet, bool)> =
-            all.iter().map(|(net, cut)| (net.parse().unwrap(), *cut)).collect();
-        Bans::new(all)
+    fn bans(entries: &[(&str, bool)]) -> Bans {
+        let networks: Vec<(IpNet, bool)> =
+            entries.iter().map(|(net, disconnects)| (net.parse().unwrap(), *disconnects)).collect();
+        Bans::new(networks)
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn narrow_ban_does_not_override_a_wider_ban_that_closes_connections() {
+    fn narrow_ban_does_not_override_wider_disconnecting_ban() {
         let bans = bans(&[("10.0.0.0/8", true), ("10.0.0.1/32", false), ("9.9.9.9/32", false)]);
         assert!(bans.cuts(ip("10.0.0.1")) && bans.refuses(ip("10.0.0.1")));
         assert!(!bans.cuts(ip("9.9.9.9")) && bans.refuses(ip("9.9.9.9")));

@@ -39,10 +39,10 @@ impl<T: Copy> Networks<T> {
             };
             let host_bits = u32::from(host_bits);
             let table = match tables.binary_search_by_key(&host_bits, |table| table.host_bits) {
-                Ok(at) => &mut tables[at].networks,
-                Err(at) => {
-                    tables.insert(at, PrefixTable { host_bits, networks: Vec::new() });
-                    &mut tables[at].networks
+                Ok(index) => &mut tables[index].networks,
+                Err(index) => {
+                    tables.insert(index, PrefixTable { host_bits, networks: Vec::new() });
+                    &mut tables[index].networks
                 }
             };
             table.push((prefix_bits(bits, host_bits), value));
@@ -63,8 +63,8 @@ impl<T: Copy> Networks<T> {
         };
         tables.iter().find_map(|table| {
             let bits = prefix_bits(bits, table.host_bits);
-            let at = table.networks.binary_search_by_key(&bits, |(bits, _)| *bits).ok()?;
-            Some(table.networks[at].1)
+            let index = table.networks.binary_search_by_key(&bits, |(bits, _)| *bits).ok()?;
+            Some(table.networks[index].1)
         })
     }
 }
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_network_is_found() {
+    fn finds_most_specific_network() {
         let networks =
             [("0.0.0.0/0", 0), ("10.0.0.0/8", 8), ("10.1.0.0/16", 16), ("10.1.2.3/32", 32)];
         assert_eq!(find(&networks, "9.9.9.9"), Some(0));

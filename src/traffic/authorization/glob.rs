@@ -50,7 +50,7 @@ mod tests {
             ([b'*', rest @ ..], _) => {
                 (0..=text.len()).any(|skip| reference_matches(rest, &text[skip..]))
             }
-            ([one, rest @ ..], [other, more @ ..]) => one == other && reference_matches(rest, more),
+            ([pattern_byte, rest @ ..], [text_byte, text_rest @ ..]) => pattern_byte == text_byte && reference_matches(rest, text_rest),
             _ => false,
         }
     }

@@ -48,10 +48,10 @@ pub fn check_name(text: &str) -> Result<(), NameFault> {
 fn is_wrapped(text: &str) -> bool {
     let is_invisible =
         |c: char| c.is_whitespace() || c.is_control() || "\u{200b}\u{2060}\u{feff}".contains(c);
-    let quoted = |quote| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
+    let is_quoted_with = |quote| text.len() > 1 && text.starts_with(quote) && text.ends_with(quote);
     text.is_empty()
         || text.trim_matches(is_invisible) != text
-        || ['"', '\'', '`'].into_iter().any(quoted)
+        || ['"', '\'', '`'].into_iter().any(is_quoted_with)
 }
 
 /// Detects `DNS:a.test`, `/O=Acme/CN=client.a` and `O = Acme, CN = client.a`. A common name may
@@ -81,8 +81,8 @@ fn pattern_syntax(text: &str) -> Option<&'static str> {
     if variable.is_some() || text.contains(' ') {
         return variable;
     }
-    let first = PREFIXES.into_iter().find(|token| text.starts_with(token));
-    first.or_else(|| ANYWHERE.into_iter().find(|token| text.contains(token)))
+    let prefix = PREFIXES.into_iter().find(|token| text.starts_with(token));
+    prefix.or_else(|| ANYWHERE.into_iter().find(|token| text.contains(token)))
 }
 
 /// Returns a token that is probably unsupported pattern syntax, so that the caller can warn. Such
@@ -94,12 +94,12 @@ pub fn doubtful_sign(text: &str) -> Option<&'static str> {
     }
     let between = |open, close| Some(text.split_once(open)?.1.split_once(close)?.0);
     // The host of a URI may be `[::1]`; a SPIFFE ID has neither that nor a query.
-    let uri = text.contains("://") && !text.starts_with("spiffe:");
-    let first = ["~", "!", "/"].into_iter().find(|token| text.starts_with(token));
-    first
+    let is_uri = text.contains("://") && !text.starts_with("spiffe:");
+    let prefix = ["~", "!", "/"].into_iter().find(|token| text.starts_with(token));
+    prefix
         .or_else(|| text.contains('|').then_some("|"))
-        .or_else(|| (!uri && text.contains('?')).then_some("?"))
-        .or_else(|| between('[', ']').filter(|_| !uri).map(|_| "[…]"))
+        .or_else(|| (!is_uri && text.contains('?')).then_some("?"))
+        .or_else(|| between('[', ']').filter(|_| !is_uri).map(|_| "[…]"))
         .or_else(|| between('{', '}').filter(|inner| inner.contains(',')).map(|_| "{…}"))
 }
 
@@ -138,9 +138,9 @@ mod tests {
         let patterns = "^client .* .*.internal client-.* client.+ client\\.a ${CLIENT} {{client}} spiffe://prod/.*";
         let patterns: Vec<_> = patterns.split(' ').chain(["{{ client }}"]).collect();
         assert_rejected(&patterns, |error| matches!(error, NameFault::Sign(..)));
-        let doubtful = "client.? client.[ab] client.{a,b} ~client !client.a /client/ client.a|client.b \
+        let suspicious = "client.? client.[ab] client.{a,b} ~client !client.a /client/ client.a|client.b \
                         spiffe://prod/web-?";
-        for text in doubtful.split(' ') {
+        for text in suspicious.split(' ') {
             assert!(check_name(text).is_ok() && doubtful_sign(text).is_some(), "{text}");
         }
     }

@@ -64,39 +64,39 @@ const ACTIONS: [(&str, Permission); 2] =
 pub fn parse_short(text: &str) -> Result<AuthorizationRule, ShorthandError> {
     let mut candidates = Vec::new();
     let mut error = None;
-    for (at, word, action) in actions(text) {
-        match parse_at(text, at, word, action) {
+    for (offset, separator, action) in find_actions(text) {
+        match parse_at(text, offset, separator, action) {
             Ok(rule) => candidates.push(rule),
             // Keep the last error, because a typo is usually near the end of the backend.
-            Err(why) => error = Some(why),
+            Err(parse_error) => error = Some(parse_error),
         }
     }
     match (candidates.pop(), candidates.pop()) {
         (Some(rule), None) => Ok(rule),
-        (Some(other), Some(one)) => Err(ShorthandError::Ambiguous {
+        (Some(longer), Some(shorter)) => Err(ShorthandError::Ambiguous {
             text: text.to_owned(),
-            one: one.identity,
-            other: other.identity,
+            one: shorter.identity,
+            other: longer.identity,
         }),
         (None, _) => Err(error.unwrap_or_else(|| ShorthandError::NoAction(text.to_owned()))),
     }
 }
 
 /// Returns every occurrence of an action, from left to right.
-fn actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permission)> {
-    text.match_indices('-').filter_map(|(at, _)| {
-        let found = ACTIONS.iter().find(|(word, _)| text[at..].starts_with(word));
-        found.map(|&(word, action)| (at, word, action))
+fn find_actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permission)> {
+    text.match_indices('-').filter_map(|(offset, _)| {
+        let found = ACTIONS.iter().find(|(separator, _)| text[offset..].starts_with(separator));
+        found.map(|&(separator, action)| (offset, separator, action))
     })
 }
 
 fn parse_at(
     text: &str,
-    at: usize,
-    word: &str,
+    offset: usize,
+    separator: &str,
     action: Permission,
 ) -> Result<AuthorizationRule, ShorthandError> {
-    let (identity, backend) = (&text[..at], &text[at + word.len()..]);
+    let (identity, backend) = (&text[..offset], &text[offset + separator.len()..]);
     let backend: Endpoint =
         backend.parse().map_err(|why| ShorthandError::NoBackend { text: text.to_owned(), why })?;
     if backend.port == 0 {
@@ -166,8 +166,8 @@ mod tests {
 
     #[test]
     fn errors_name_the_invalid_part() {
-        type Is = fn(&ShorthandError) -> bool;
-        let cases: [(&str, Is); 9] = [
+        type ErrorMatcher = fn(&ShorthandError) -> bool;
+        let cases: [(&str, ErrorMatcher); 9] = [
             ("CN=client.a-deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoIdentity(_))),
             (" client.a-deny-1.1.1.1:1", |error| matches!(error, ShorthandError::NoIdentity(_))),
             ("client.a", |error| matches!(error, ShorthandError::NoAction(_))),
@@ -178,9 +178,9 @@ mod tests {
             ("a-deny-", |error| matches!(error, ShorthandError::NoBackend { .. })),
             ("a-deny-1.1.1.1:0", |error| matches!(error, ShorthandError::NoPort(_))),
         ];
-        for (text, is) in cases {
+        for (text, is_expected) in cases {
             let error = parse_short(text).unwrap_err();
-            assert!(is(&error), "{text}: {error}");
+            assert!(is_expected(&error), "{text}: {error}");
             assert!(!error.remedy().is_empty());
         }
     }

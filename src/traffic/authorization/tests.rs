@@ -10,7 +10,7 @@ fn rule(identity: &str, action: Permission, backend: Option<&str>) -> Authorizat
     }
 }
 
-fn named(name: &str) -> Identity {
+fn with_common_name(name: &str) -> Identity {
     Identity { common_name: Some(name.to_owned()), ..Identity::default() }
 }
 
@@ -22,13 +22,13 @@ fn decide(
     identity: Option<&Identity>,
 ) -> (Permission, Option<usize>) {
     let plan = AuthorizationPlan { default, rules: rules.to_vec() };
-    let all = Authorization::new(&plan);
+    let authorization = Authorization::new(&plan);
     let backend = "app.internal:80".parse().unwrap();
     let address = "10.0.0.1:80".parse().unwrap();
     let decision =
-        all.judge(identity, Destination { name: &backend, address, route: Some("*.db") });
-    let at = decision.rule.map(|rule| rules.iter().position(|one| one == rule).unwrap());
-    (decision.permission, at)
+        authorization.judge(identity, Destination { name: &backend, address, route: Some("*.db") });
+    let index = decision.rule.map(|rule| rules.iter().position(|candidate| candidate == rule).unwrap());
+    (decision.permission, index)
 }
 
 use Permission::{Allow, Deny};
@@ -41,16 +41,16 @@ fn first_matching_rule_wins() {
         rule("client.*", Allow, None),
         rule("client.a", Deny, None),
     ];
-    assert_eq!(decide(Deny, &rules, Some(&named("client.a"))), (Allow, Some(2)));
-    assert_eq!(decide(Allow, &rules, Some(&named("client.b"))), (Deny, Some(1)));
+    assert_eq!(decide(Deny, &rules, Some(&with_common_name("client.a"))), (Allow, Some(2)));
+    assert_eq!(decide(Allow, &rules, Some(&with_common_name("client.b"))), (Deny, Some(1)));
 }
 
 #[test]
 fn default_applies_when_no_rule_matches() {
     let rules = [rule("client.a", Allow, None)];
-    assert_eq!(decide(Deny, &rules, Some(&named("client.A"))), (Deny, None));
-    assert_eq!(decide(Allow, &rules, Some(&named("other"))), (Allow, None));
-    assert_eq!(decide(Deny, &[], Some(&named("other"))), (Deny, None));
+    assert_eq!(decide(Deny, &rules, Some(&with_common_name("client.A"))), (Deny, None));
+    assert_eq!(decide(Allow, &rules, Some(&with_common_name("other"))), (Allow, None));
+    assert_eq!(decide(Deny, &[], Some(&with_common_name("other"))), (Deny, None));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn client_without_a_certificate_does_not_match_a_wildcard() {
     let (allow, deny) = ([rule("*", Allow, None)], [rule("*", Deny, None)]);
     assert_eq!(decide(Deny, &allow, None), (Deny, None));
     assert_eq!(decide(Allow, &deny, None), (Allow, None));
-    assert_eq!(decide(Deny, &allow, Some(&named("x"))), (Allow, Some(0)));
+    assert_eq!(decide(Deny, &allow, Some(&with_common_name("x"))), (Allow, Some(0)));
     // A certificate without a name identifies no client.
     assert_eq!(decide(Deny, &allow, Some(&Identity::default())), (Deny, None));
 }
@@ -79,34 +79,34 @@ fn any_name_in_the_certificate_can_match() {
 #[test]
 fn whitespace_around_a_common_name_is_ignored() {
     for name in ["client.a", " client.a", "client.a "] {
-        assert_eq!(decide(Allow, &[rule("client.a", Deny, None)], Some(&named(name))).0, Deny);
+        assert_eq!(decide(Allow, &[rule("client.a", Deny, None)], Some(&with_common_name(name))).0, Deny);
     }
 }
 
 #[test]
 fn covers_detects_shadowed_rules() {
-    let at = |identity, backend| rule(identity, Deny, backend);
-    let by = |identity, route: &str| AuthorizationRule {
+    let backend_rule = |identity, backend| rule(identity, Deny, backend);
+    let route_rule = |identity, route: &str| AuthorizationRule {
         route: Some(route.to_owned()),
         ..rule(identity, Deny, None)
     };
-    for (one, other, covers) in [
-        (at("*", None), at("client.*", Some("a:1")), true),
-        (at("client.*", None), at("client.a*b", None), true),
-        (at("client.a", Some("a:1")), at("client.a", Some("a:1")), true),
-        (at("client.a", None), at("client.*", None), false),
-        (at("client.a", Some("a:1")), at("client.a", None), false),
-        (at("client.a", Some("a:1")), at("client.a", Some("b:1")), false),
-        (at("*", None), by("*", "a.test"), true),
-        (by("*", "a.test"), at("*", None), false),
+    for (earlier, later, covers) in [
+        (backend_rule("*", None), backend_rule("client.*", Some("a:1")), true),
+        (backend_rule("client.*", None), backend_rule("client.a*b", None), true),
+        (backend_rule("client.a", Some("a:1")), backend_rule("client.a", Some("a:1")), true),
+        (backend_rule("client.a", None), backend_rule("client.*", None), false),
+        (backend_rule("client.a", Some("a:1")), backend_rule("client.a", None), false),
+        (backend_rule("client.a", Some("a:1")), backend_rule("client.a", Some("b:1")), false),
+        (backend_rule("*", None), route_rule("*", "a.test"), true),
+        (route_rule("*", "a.test"), backend_rule("*", None), false),
     ] {
-        assert_eq!(one.covers(&other), covers, "{one:?} {other:?}");
+        assert_eq!(earlier.covers(&later), covers, "{earlier:?} {later:?}");
     }
 }
 
 #[test]
 fn backend_matches_by_name_or_address() {
-    let identity = named("a");
+    let identity = with_common_name("a");
     for backend in ["app.internal:80", "APP.internal:80", "10.0.0.1:80"] {
         let rules = [rule("a", Allow, Some(backend))];
         assert_eq!(decide(Deny, &rules, Some(&identity)), (Allow, Some(0)), "{backend}");
@@ -119,12 +119,12 @@ fn backend_matches_by_name_or_address() {
 
 #[test]
 fn rule_with_a_route_matches_only_that_route() {
-    let by = |route: &str| AuthorizationRule {
+    let route_rule = |route: &str| AuthorizationRule {
         route: Some(route.to_owned()),
         ..rule("a", Allow, Some("app.internal:80"))
     };
-    assert_eq!(decide(Deny, &[by("*.db")], Some(&named("a"))), (Allow, Some(0)));
-    assert_eq!(decide(Deny, &[by("other")], Some(&named("a"))), (Deny, None));
+    assert_eq!(decide(Deny, &[route_rule("*.db")], Some(&with_common_name("a"))), (Allow, Some(0)));
+    assert_eq!(decide(Deny, &[route_rule("other")], Some(&with_common_name("a"))), (Deny, None));
 }
 
 #[test]
@@ -136,8 +136,8 @@ fn only_dns_names_are_case_insensitive() {
         (&by_dns, "DB.EXAMPLE.*", true),
         (&by_uri, "spiffe://Prod/*", true),
         (&by_uri, "spiffe://prod/*", false),
-        (&named("client.A"), "client.A", true),
-        (&named("client.A"), "client.a", false),
+        (&with_common_name("client.A"), "client.A", true),
+        (&with_common_name("client.A"), "client.a", false),
     ] {
         let plan = AuthorizationPlan {
             default: Permission::Allow,
@@ -146,8 +146,8 @@ fn only_dns_names_are_case_insensitive() {
         let name = Endpoint::from("127.0.0.1:1".parse::<SocketAddr>().unwrap());
         let destination =
             Destination { name: &name, address: "127.0.0.1:1".parse().unwrap(), route: None };
-        let decision = Authorization::new(&plan);
-        let denied = decision.judge(Some(identity), destination).permission == Permission::Deny;
+        let authorization = Authorization::new(&plan);
+        let denied = authorization.judge(Some(identity), destination).permission == Permission::Deny;
         assert_eq!(denied, matches, "{pattern}");
     }
 }

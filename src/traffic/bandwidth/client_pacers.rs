@@ -32,7 +32,7 @@ pub struct ClientPacers {
     shared: Option<(Arc<SharedPacers>, LimitId, u64)>,
     ipv6_prefix: u8,
     clients: Box<[Mutex<Shard>]>,
-    hash: RandomState,
+    hasher: RandomState,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +78,7 @@ struct PacerPair {
 }
 
 impl PacerPair {
-    fn both(&self) -> impl Iterator<Item = &Arc<Pacer>> {
+    fn iter(&self) -> impl Iterator<Item = &Arc<Pacer>> {
         self.upload.iter().chain(&self.download)
     }
 }
@@ -91,7 +91,7 @@ impl Shard {
             let Some(entry) = self.clients.get_mut(&client) else { continue };
             if entry.connections > 0 {
                 entry.awaits_eviction = false;
-            } else if entry.pacers.both().any(|pacer| !pacer.wait(now).is_zero()) {
+            } else if entry.pacers.iter().any(|pacer| !pacer.wait(now).is_zero()) {
                 self.disconnected.push_back(client);
             } else {
                 self.clients.remove(&client);
@@ -128,7 +128,7 @@ pub struct HeldBack {
 pub struct ClientPacer {
     pacers: PacerPair,
     client: PacedClient,
-    all: Arc<ClientPacers>,
+    registry: Arc<ClientPacers>,
 }
 
 impl ClientPacers {
@@ -139,13 +139,13 @@ impl ClientPacers {
             shared: None,
             ipv6_prefix,
             clients: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            hash: RandomState::new(),
+            hasher: RandomState::new(),
         }
     }
 
     /// Makes the limits cluster-wide. `rule` is the rule's ID, and `salt` is used to hash keys.
-    pub fn with_shared(mut self, all: &Arc<SharedPacers>, rule: LimitId, salt: u64) -> Self {
-        self.shared = Some((Arc::clone(all), rule, salt));
+    pub fn with_shared(mut self, shared_pacers: &Arc<SharedPacers>, rule: LimitId, salt: u64) -> Self {
+        self.shared = Some((Arc::clone(shared_pacers), rule, salt));
         self
     }
 
@@ -159,9 +159,9 @@ impl ClientPacers {
         let rate = rate?;
         Some(match &self.shared {
             None => Arc::new(Pacer::new(rate, now)),
-            Some((all, rule, salt)) => {
+            Some((shared_pacers, rule, salt)) => {
                 let limit = rule.part("client").part(direction);
-                all.pacer(CapKey { limit, key: client.hash(*salt) }, rate, now)
+                shared_pacers.pacer(CapKey { limit, key: client.hash(*salt) }, rate, now)
             }
         })
     }
@@ -187,33 +187,33 @@ impl ClientPacers {
             Entry { pacers, connections: 0, awaits_eviction: false }
         });
         entry.connections += 1;
-        ClientPacer { pacers: entry.pacers.clone(), client, all: Arc::clone(self) }
+        ClientPacer { pacers: entry.pacers.clone(), client, registry: Arc::clone(self) }
     }
 
     /// Returns the connected clients whose next read is delayed at `now`.
     pub fn held_back(&self, now: Instant) -> HeldBackClients {
-        let mut held = HeldBackClients::default();
+        let mut throttled = HeldBackClients::default();
         for shard in &self.clients {
             for (client, Entry { pacers, connections, .. }) in &shard.lock().clients {
-                let both = [("upload", &pacers.upload), ("download", &pacers.download)];
-                for (direction, pacer) in both {
+                let directions = [("upload", &pacers.upload), ("download", &pacers.download)];
+                for (direction, pacer) in directions {
                     let Some(pacer) = pacer else { continue };
                     if *connections == 0 || pacer.wait(now).is_zero() {
                         continue;
                     }
-                    if held.named.len() == MAX_LISTED {
-                        held.others += 1;
+                    if throttled.named.len() == MAX_LISTED {
+                        throttled.others += 1;
                         continue;
                     }
                     let name = match client {
                         PacedClient::Address(ip) => ClientName::address(*ip, self.ipv6_prefix),
                         PacedClient::Name(name) => ClientName::identity(name),
                     };
-                    held.named.push(HeldBack { name, direction, rate: pacer.rate() });
+                    throttled.named.push(HeldBack { name, direction, rate: pacer.rate() });
                 }
             }
         }
-        held
+        throttled
     }
 
     /// Whether the limits are cluster-wide.
@@ -223,14 +223,14 @@ impl ClientPacers {
 
     /// Returns the number of clients with at least one connection.
     pub fn clients(&self) -> usize {
-        let live = |shard: &Mutex<Shard>| {
+        let count_connected = |shard: &Mutex<Shard>| {
             shard.lock().clients.values().filter(|client| client.connections > 0).count()
         };
-        self.clients.iter().map(live).sum()
+        self.clients.iter().map(count_connected).sum()
     }
 
     fn shard(&self, client: &PacedClient) -> &Mutex<Shard> {
-        &self.clients[self.hash.hash_one(client) as usize % SHARDS]
+        &self.clients[self.hasher.hash_one(client) as usize % SHARDS]
     }
 }
 
@@ -248,14 +248,14 @@ impl ClientPacer {
 
 impl Drop for ClientPacer {
     fn drop(&mut self) {
-        let mut shard = self.all.shard(&self.client).lock();
+        let mut shard = self.registry.shard(&self.client).lock();
         let Shard { clients, disconnected } = &mut *shard;
         let Some(entry) = clients.get_mut(&self.client) else { return };
         entry.connections -= 1;
         if entry.connections > 0 || entry.awaits_eviction {
             return;
         }
-        if entry.pacers.both().any(|pacer| pacer.was_used()) {
+        if entry.pacers.iter().any(|pacer| pacer.was_used()) {
             entry.awaits_eviction = true;
             disconnected.push_back(self.client.clone());
         } else {
@@ -279,25 +279,25 @@ mod tests {
     #[test]
     fn connections_from_one_address_share_a_pacer() {
         let (pacers, now) = (pacers(), now());
-        let one = pacers.for_address("192.0.2.1".parse().unwrap(), now);
+        let first = pacers.for_address("192.0.2.1".parse().unwrap(), now);
         let same = pacers.for_address("::ffff:192.0.2.1".parse().unwrap(), now);
         let other = pacers.for_address("192.0.2.2".parse().unwrap(), now);
-        one.upload().unwrap().charge(1000, now);
+        first.upload().unwrap().charge(1000, now);
         assert_eq!(same.upload().unwrap().wait(now), Duration::from_secs(1));
         assert_eq!(other.upload().unwrap().wait(now), Duration::ZERO);
-        assert!(one.download().is_none());
+        assert!(first.download().is_none());
     }
 
     #[test]
     fn connections_with_one_identity_share_a_pacer() {
         let (pacers, now) = (pacers(), now());
-        let one = pacers.for_identity("client.a", now);
+        let first = pacers.for_identity("client.a", now);
         let (same, other) =
             (pacers.for_identity("client.a", now), pacers.for_identity("client.b", now));
-        one.upload().unwrap().charge(1000, now);
+        first.upload().unwrap().charge(1000, now);
         assert_eq!(same.upload().unwrap().wait(now), Duration::from_secs(1));
         assert_eq!(other.upload().unwrap().wait(now), Duration::ZERO);
-        drop((one, same, other));
+        drop((first, same, other));
         assert_eq!(pacers.clients(), 0);
     }
 
@@ -306,22 +306,22 @@ mod tests {
         let (pacers, now) = (pacers(), now());
         let address = "192.0.2.1".parse().unwrap();
         pacers.for_address(address, now).upload().unwrap().charge(1000, now);
-        let again = pacers.for_address(address, now);
-        assert_eq!(again.upload().unwrap().wait(now), Duration::from_secs(1));
-        drop(again);
+        let reconnected = pacers.for_address(address, now);
+        assert_eq!(reconnected.upload().unwrap().wait(now), Duration::from_secs(1));
+        drop(reconnected);
         assert_eq!(pacers.clients(), 0, "disconnected clients are not counted");
     }
 
     #[test]
     fn list_of_throttled_clients_is_bounded() {
         let (pacers, now) = (pacers(), now());
-        let of = |host: u32| pacers.for_address(IpAddr::V4((0x0a00_0000 + host).into()), now);
-        let clients: Vec<_> = (0..1500).map(of).collect();
+        let pacer_for = |host: u32| pacers.for_address(IpAddr::V4((0x0a00_0000 + host).into()), now);
+        let clients: Vec<_> = (0..1500).map(pacer_for).collect();
         for client in &clients[..1200] {
             client.upload().unwrap().charge(1000, now);
         }
-        let held = pacers.held_back(now);
-        assert_eq!((held.named.len(), held.others), (1000, 200));
+        let throttled = pacers.held_back(now);
+        assert_eq!((throttled.named.len(), throttled.others), (1000, 200));
         drop(clients);
         assert_eq!(pacers.held_back(now), HeldBackClients::default());
     }
@@ -334,20 +334,20 @@ mod tests {
             let address = IpAddr::V4((0x0a00_0000 + host).into());
             pacers.for_address(address, now).upload().unwrap().charge(1000, now);
         }
-        let kept = || pacers.clients.iter().map(|shard| shard.lock().clients.len()).sum::<usize>();
-        assert_eq!(kept(), 1000);
+        let entry_count = || pacers.clients.iter().map(|shard| shard.lock().clients.len()).sum::<usize>();
+        assert_eq!(entry_count(), 1000);
         for host in 0..2000_u32 {
             drop(pacers.for_address(IpAddr::V4((0x0b00_0000 + host).into()), later));
         }
-        assert_eq!(kept(), 0);
+        assert_eq!(entry_count(), 0);
     }
 
     #[test]
     fn entry_is_removed_with_the_last_connection() {
         let (pacers, now) = (pacers(), now());
-        let one = pacers.for_address("2001:db8::1".parse().unwrap(), now);
+        let first = pacers.for_address("2001:db8::1".parse().unwrap(), now);
         let same = pacers.for_address("2001:db8::2".parse().unwrap(), now);
-        drop(one);
+        drop(first);
         assert_eq!(pacers.clients(), 1);
         drop(same);
         assert_eq!(pacers.clients(), 0);

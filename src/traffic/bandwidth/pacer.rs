@@ -28,20 +28,20 @@ pub struct Pacer {
     start: Instant,
     /// Nanoseconds after `start`.
     paid_at: AtomicU64,
-    shared: Option<Box<Shared>>,
+    shared: Option<Box<ClusterState>>,
 }
 
 /// Additional state for a cluster-wide limit.
-struct Shared {
+struct ClusterState {
     key: CapKey,
     /// Bytes charged since the last sample.
-    moved: AtomicU64,
+    bytes_charged: AtomicU64,
     /// Whether `on_active` has been called since the pacer was last idle.
     active: AtomicBool,
     on_active: Box<dyn Fn() + Send + Sync>,
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for ClusterState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shared").field("key", &self.key).finish_non_exhaustive()
     }
@@ -67,8 +67,8 @@ impl Pacer {
         key: CapKey,
         on_active: Box<dyn Fn() + Send + Sync>,
     ) -> Self {
-        let (moved, active) = (AtomicU64::new(0), AtomicBool::new(false));
-        let shared = Some(Box::new(Shared { key, moved, active, on_active }));
+        let (bytes_charged, active) = (AtomicU64::new(0), AtomicBool::new(false));
+        let shared = Some(Box::new(ClusterState { key, bytes_charged, active, on_active }));
         Pacer { shared, ..Pacer::new(rate, now) }
     }
 
@@ -99,8 +99,8 @@ impl Pacer {
     }
 
     /// Returns and resets the number of bytes charged since the last call.
-    pub(in crate::traffic) fn take_moved(&self) -> u64 {
-        self.shared.as_ref().map_or(0, |shared| shared.moved.swap(0, Ordering::Relaxed))
+    pub(in crate::traffic) fn take_bytes_charged(&self) -> u64 {
+        self.shared.as_ref().map_or(0, |shared| shared.bytes_charged.swap(0, Ordering::Relaxed))
     }
 
     /// Marks the pacer as idle, so that the next charge calls `on_active`.
@@ -123,22 +123,22 @@ impl Pacer {
         let now = self.since_start(now);
         let cost = (bytes as f64 * (1e9 / self.current_rate() as f64)).round() as u64;
         if let Some(shared) = &self.shared {
-            shared.moved.fetch_add(bytes as u64, Ordering::Relaxed);
+            shared.bytes_charged.fetch_add(bytes as u64, Ordering::Relaxed);
             if !shared.active.load(Ordering::Relaxed) && !shared.active.swap(true, Ordering::SeqCst)
             {
                 (shared.on_active)();
             }
         }
         let earliest = now.saturating_sub(MAX_CREDIT.as_nanos() as u64);
-        let pay = |paid_at: u64| paid_at.max(earliest).saturating_add(cost);
-        let before =
+        let add_cost = |paid_at: u64| paid_at.max(earliest).saturating_add(cost);
+        let previous =
             match self
                 .paid_at
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |paid_at| Some(pay(paid_at)))
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |paid_at| Some(add_cost(paid_at)))
             {
-                Ok(before) | Err(before) => before,
+                Ok(previous) | Err(previous) => previous,
             };
-        Duration::from_nanos(pay(before).saturating_sub(now))
+        Duration::from_nanos(add_cost(previous).saturating_sub(now))
     }
 
     /// Returns the delay before the next read, without charging.
@@ -171,38 +171,38 @@ mod tests {
         Pacer::new(NonZeroU64::new(rate).unwrap(), now)
     }
 
-    /// Simulates `readers` that share a pacer for `time`, with maximum-size reads and timers that
-    /// fire `late`. Returns the bytes transferred.
-    fn moved(rate: u64, readers: usize, time: Duration, late: Duration) -> u64 {
+    /// Simulates `readers` that share a pacer for `duration`, with maximum-size reads and timers
+    /// that fire `timer_delay` late. Returns the bytes transferred.
+    fn simulate_transfer(rate: u64, readers: usize, duration: Duration, timer_delay: Duration) -> u64 {
         let start = time::now();
         let pacer = pacer(rate, start);
-        let mut next = vec![start; readers];
-        let mut moved = 0;
+        let mut next_read = vec![start; readers];
+        let mut transferred = 0;
         loop {
-            let reader = (0..readers).min_by_key(|n| next[*n]).unwrap();
-            let now = next[reader];
-            if now >= start + time {
-                return moved;
+            let reader = (0..readers).min_by_key(|n| next_read[*n]).unwrap();
+            let now = next_read[reader];
+            if now >= start + duration {
+                return transferred;
             }
-            moved += pacer.quantum() as u64;
+            transferred += pacer.quantum() as u64;
             let wait = pacer.charge(pacer.quantum(), now);
-            let late = if wait.is_zero() { Duration::from_micros(20) } else { late };
-            next[reader] = now + wait + late;
+            let timer_delay = if wait.is_zero() { Duration::from_micros(20) } else { timer_delay };
+            next_read[reader] = now + wait + timer_delay;
         }
     }
 
     #[test]
     fn rate_is_accurate_to_five_percent_with_late_timers() {
-        let time = Duration::from_secs(5);
+        let duration = Duration::from_secs(5);
         for rate in [64 * KIB, 512 * KIB, 10 * MIB, 100 * MIB, 1024 * MIB] {
-            for (readers, late) in [(1, 0), (1, 1_500), (4, 1_500), (50, 3_000)] {
-                let late = Duration::from_micros(late);
-                let share = moved(rate, readers, time, late) as f64 / (5 * rate) as f64;
+            for (readers, timer_delay) in [(1, 0), (1, 1_500), (4, 1_500), (50, 3_000)] {
+                let timer_delay = Duration::from_micros(timer_delay);
+                let share = simulate_transfer(rate, readers, duration, timer_delay) as f64 / (5 * rate) as f64;
                 // Each reader's first read is not delayed, so allow one extra quantum per reader.
-                let first = (readers as u64 * pacer(rate, time::now()).quantum() as u64) as f64
+                let first_read_allowance = (readers as u64 * pacer(rate, time::now()).quantum() as u64) as f64
                     / (5 * rate) as f64;
                 assert!(
-                    (0.95..1.05 + first).contains(&share),
+                    (0.95..1.05 + first_read_allowance).contains(&share),
                     "{rate} B/s, {readers} readers: {share}"
                 );
             }
@@ -231,12 +231,12 @@ mod tests {
             while pacer.charge(pacer.quantum(), later).is_zero() {
                 burst += pacer.quantum() as u64;
             }
-            assert!(burst * 50 <= 5 * rate, "{rate} B/s: {burst} B at once");
+            assert!(burst * 50 <= 5 * rate, "{rate} B/s: {burst} B in one burst");
         }
     }
 
     #[test]
-    fn the_quantum_follows_the_rate() {
+    fn quantum_scales_with_rate() {
         let quantum = |rate| pacer(rate, time::now()).quantum();
         assert_eq!(quantum(64 * KIB), 1024);
         assert_eq!(quantum(100 * MIB), 256 * 1024);
@@ -259,8 +259,8 @@ mod tests {
                 });
             }
         });
-        let owed = pacer.wait(start).as_secs_f64();
-        assert!((owed - 40_000.0 / 1024.0).abs() < 0.001, "{owed}");
+        let debt_seconds = pacer.wait(start).as_secs_f64();
+        assert!((debt_seconds - 40_000.0 / 1024.0).abs() < 0.001, "{debt_seconds}");
     }
 
     #[test]

@@ -71,12 +71,12 @@ pub struct SharedPacers {
     nodes: AtomicUsize,
     /// Pacers that became active since the last sample.
     active: Mutex<Vec<Weak<Pacer>>>,
-    sampled: Mutex<Sampled>,
+    sampler: Mutex<SamplerState>,
 }
 
 #[derive(Default)]
-struct Sampled {
-    at: Option<Instant>,
+struct SamplerState {
+    sampled_at: Option<Instant>,
     tracked: HashMap<CapKey, TrackedPacer>,
 }
 
@@ -91,7 +91,7 @@ impl Default for SharedPacers {
         SharedPacers {
             nodes: AtomicUsize::new(1),
             active: Mutex::default(),
-            sampled: Mutex::default(),
+            sampler: Mutex::default(),
         }
     }
 }
@@ -100,9 +100,9 @@ impl SharedPacers {
     /// Creates a pacer for `key` with a cluster-wide limit of `rate` bytes per second.
     pub fn pacer(self: &Arc<Self>, key: CapKey, rate: NonZeroU64, now: Instant) -> Arc<Pacer> {
         let pacer = Arc::new_cyclic(|weak| {
-            let all = Arc::clone(self);
+            let pacers = Arc::clone(self);
             let weak = Weak::clone(weak);
-            Pacer::shared(rate, now, key, Box::new(move || all.active.lock().push(weak.clone())))
+            Pacer::shared(rate, now, key, Box::new(move || pacers.active.lock().push(weak.clone())))
         });
         pacer.set_rate(self.initial_rate(rate.get()));
         pacer
@@ -112,37 +112,37 @@ impl SharedPacers {
         self.nodes.load(Ordering::Relaxed).max(1) as u64
     }
 
-    fn even_share(&self, rate: u64) -> u64 {
+    fn equal_share(&self, rate: u64) -> u64 {
         rate.div_ceil(self.nodes())
     }
 
     fn initial_rate(&self, rate: u64) -> u64 {
         match self.nodes() {
             1 => rate,
-            _ => self.even_share(rate).div_ceil(INITIAL_SHARE_DIVISOR),
+            _ => self.equal_share(rate).div_ceil(INITIAL_SHARE_DIVISOR),
         }
     }
 }
 
 impl PacerControl for SharedPacers {
     fn sample(&self, now: Instant, out: &mut Vec<BandwidthDemand>) {
-        let mut sampled = self.sampled.lock();
+        let mut sampler = self.sampler.lock();
         for pacer in std::mem::take(&mut *self.active.lock()) {
             let Some(key) = pacer.upgrade().and_then(|pacer| pacer.key()) else { continue };
-            sampled.tracked.insert(key, TrackedPacer { pacer, last_reply: now });
+            sampler.tracked.insert(key, TrackedPacer { pacer, last_reply: now });
         }
-        let since = sampled.at.replace(now).map(|at| now.saturating_duration_since(at));
-        let Some(seconds) = since.map(|since| since.as_secs_f64()).filter(|s| *s > 0.0) else {
+        let elapsed = sampler.sampled_at.replace(now).map(|at| now.saturating_duration_since(at));
+        let Some(seconds) = elapsed.map(|elapsed| elapsed.as_secs_f64()).filter(|s| *s > 0.0) else {
             return;
         };
-        sampled.tracked.retain(|key, tracked| {
+        sampler.tracked.retain(|key, tracked| {
             let Some(pacer) = tracked.pacer.upgrade() else { return false };
             let rate = pacer.rate().get();
-            let moved = pacer.take_moved() as f64 / seconds;
-            if moved < self.even_share(rate) as f64 / IDLE_DIVISOR {
+            let throughput = pacer.take_bytes_charged() as f64 / seconds;
+            if throughput < self.equal_share(rate) as f64 / IDLE_DIVISOR {
                 // The pacer is almost idle, so reset it to the initial share.
                 pacer.set_rate(self.initial_rate(rate));
-                if moved == 0.0 {
+                if throughput == 0.0 {
                     pacer.set_idle();
                     return false;
                 }
@@ -150,17 +150,17 @@ impl PacerControl for SharedPacers {
                 return true;
             }
             if now.saturating_duration_since(tracked.last_reply) >= OWNER_TIMEOUT {
-                pacer.set_rate(self.even_share(rate));
+                pacer.set_rate(self.equal_share(rate));
             }
-            let hungry = moved >= pacer.current_rate() as f64 * SATURATION;
-            out.push(BandwidthDemand { key: *key, rate, moved: moved as u64, hungry });
+            let is_saturated = throughput >= pacer.current_rate() as f64 * SATURATION;
+            out.push(BandwidthDemand { key: *key, rate, moved: throughput as u64, hungry: is_saturated });
             true
         });
     }
 
     fn set_share(&self, now: Instant, key: CapKey, rate: u64) {
-        let mut sampled = self.sampled.lock();
-        let Some(tracked) = sampled.tracked.get_mut(&key) else { return };
+        let mut sampler = self.sampler.lock();
+        let Some(tracked) = sampler.tracked.get_mut(&key) else { return };
         tracked.last_reply = now;
         if let Some(pacer) = tracked.pacer.upgrade() {
             pacer.set_rate(rate.min(pacer.rate().get()));
@@ -187,73 +187,73 @@ mod tests {
     const RATE: NonZeroU64 = NonZeroU64::new(1_000_000).unwrap();
     const TICK: Duration = Duration::from_millis(100);
 
-    fn shared(nodes: usize) -> (Arc<SharedPacers>, Arc<Pacer>, Instant) {
-        let (all, now) = (Arc::new(SharedPacers::default()), time::now());
-        PacerControl::set_nodes(&*all, nodes);
-        let pacer = all.pacer(KEY, RATE, now);
-        (all, pacer, now)
+    fn setup(nodes: usize) -> (Arc<SharedPacers>, Arc<Pacer>, Instant) {
+        let (pacers, now) = (Arc::new(SharedPacers::default()), time::now());
+        PacerControl::set_nodes(&*pacers, nodes);
+        let pacer = pacers.pacer(KEY, RATE, now);
+        (pacers, pacer, now)
     }
 
-    fn sample(all: &SharedPacers, now: Instant) -> Vec<BandwidthDemand> {
+    fn sample(pacers: &SharedPacers, now: Instant) -> Vec<BandwidthDemand> {
         let mut out = Vec::new();
-        all.sample(now, &mut out);
+        pacers.sample(now, &mut out);
         out
     }
 
     #[test]
     fn only_significant_traffic_is_reported() {
-        let (all, pacer, now) = shared(4);
+        let (pacers, pacer, now) = setup(4);
         assert_eq!(pacer.current_rate(), 125_000);
-        assert_eq!(sample(&all, now), []);
+        assert_eq!(sample(&pacers, now), []);
         pacer.charge(20_000, now);
-        let demands = sample(&all, now + TICK);
+        let demands = sample(&pacers, now + TICK);
         let demand = BandwidthDemand { key: KEY, rate: 1_000_000, moved: 200_000, hungry: true };
         assert_eq!(demands, [demand]);
-        all.set_share(now + TICK, KEY, 700_000);
+        pacers.set_share(now + TICK, KEY, 700_000);
         assert_eq!(pacer.current_rate(), 700_000);
         pacer.charge(20_000, now);
-        assert!(!sample(&all, now + 2 * TICK)[0].hungry);
+        assert!(!sample(&pacers, now + 2 * TICK)[0].hungry);
         pacer.charge(100, now);
-        assert_eq!(sample(&all, now + 3 * TICK), []);
+        assert_eq!(sample(&pacers, now + 3 * TICK), []);
         assert_eq!(pacer.current_rate(), 125_000, "reset to the initial share");
     }
 
     #[test]
     fn falls_back_to_an_equal_share_without_an_owner() {
-        let (all, pacer, started) = shared(4);
+        let (pacers, pacer, started) = setup(4);
         let mut now = started;
-        sample(&all, now);
+        sample(&pacers, now);
         for _ in 0..12 {
             now += TICK;
             pacer.charge(50_000, now);
-            sample(&all, now);
+            sample(&pacers, now);
         }
         assert_eq!(pacer.current_rate(), 250_000);
-        all.set_share(now, KEY, u64::MAX);
-        assert_eq!(pacer.current_rate(), 1_000_000, "never more than the whole");
+        pacers.set_share(now, KEY, u64::MAX);
+        assert_eq!(pacer.current_rate(), 1_000_000, "capped at the configured rate");
     }
 
     #[test]
     fn single_node_gets_the_full_rate_and_dropped_pacers_are_removed() {
-        let (all, pacer, now) = shared(1);
+        let (pacers, pacer, now) = setup(1);
         assert_eq!(pacer.current_rate(), 1_000_000);
-        sample(&all, now);
+        sample(&pacers, now);
         pacer.charge(50_000, now);
-        assert_eq!(sample(&all, now + TICK).len(), 1);
+        assert_eq!(sample(&pacers, now + TICK).len(), 1);
         drop(pacer);
-        assert_eq!(sample(&all, now + 2 * TICK), []);
-        assert!(all.sampled.lock().tracked.is_empty());
+        assert_eq!(sample(&pacers, now + 2 * TICK), []);
+        assert!(pacers.sampler.lock().tracked.is_empty());
     }
 
     #[test]
     fn idle_pacer_is_reported_again_when_traffic_resumes() {
-        let (all, pacer, now) = shared(2);
-        sample(&all, now);
+        let (pacers, pacer, now) = setup(2);
+        sample(&pacers, now);
         pacer.charge(50_000, now);
-        assert_eq!(sample(&all, now + TICK).len(), 1);
-        assert_eq!(sample(&all, now + 2 * TICK), []);
-        assert!(all.sampled.lock().tracked.is_empty());
+        assert_eq!(sample(&pacers, now + TICK).len(), 1);
+        assert_eq!(sample(&pacers, now + 2 * TICK), []);
+        assert!(pacers.sampler.lock().tracked.is_empty());
         pacer.charge(50_000, now);
-        assert_eq!(sample(&all, now + 3 * TICK).len(), 1);
+        assert_eq!(sample(&pacers, now + 3 * TICK).len(), 1);
     }
 }

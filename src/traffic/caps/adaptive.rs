@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::gradient::{Gradient, Load};
+use super::gradient::{Gradient, RequestCounts};
 use super::window::Ending;
 
 /// A concurrency limit that adapts to a backend's latency. Reading it is one atomic load, and
@@ -43,13 +43,13 @@ impl AdaptiveCap {
     }
 
     /// Records that a response has started or a request has ended without one. `in_flight` and
-    /// `remote_in_flight` are the in-flight requests of this node and of other nodes. Returns whether the
-    /// limit increased.
+    /// `remote_in_flight` are the in-flight requests of this node and of other nodes. Returns
+    /// whether the limit increased.
     pub fn end(&self, now: Instant, ending: Ending, in_flight: u32, remote_in_flight: u32) -> bool {
         let load =
-            Load { started: self.started.load(Ordering::Relaxed), in_flight, remote_in_flight };
+            RequestCounts { started: self.started.load(Ordering::Relaxed), in_flight, remote_in_flight };
         let mut gradient = self.gradient.lock();
-        gradient.ended(now, ending, load) && self.publish(&gradient)
+        gradient.record_completion(now, ending, load) && self.publish(&gradient)
     }
 
     /// Call this when a request finds the limit reached. If no response has arrived for a long
@@ -57,7 +57,7 @@ impl AdaptiveCap {
     /// it was.
     pub fn has_room_after_all(&self, now: Instant) -> bool {
         let mut gradient = self.gradient.lock();
-        gradient.has_room_after_all(now) && self.publish(&gradient)
+        gradient.raise_limit_if_stalled(now) && self.publish(&gradient)
     }
 
     fn publish(&self, gradient: &Gradient) -> bool {

@@ -38,23 +38,24 @@ const INITIAL_LIMIT: u32 = 20;
 /// The acceptable latency, as a multiple of the baseline.
 const TOLERANCE: f64 = 2.0;
 /// Additional acceptable latency in microseconds, for the network and this node.
-const SLACK: f64 = 1000.0;
+const SLACK_MICROS: f64 = 1000.0;
 /// The length of a round. Probes are scheduled in rounds.
-const ROUND: Duration = Duration::from_millis(500);
+const ROUND_DURATION: Duration = Duration::from_millis(500);
 /// After a probe finds a lower latency, the next one waits for a round that is a multiple of this.
 const SHORT_PROBE_INTERVAL: u64 = 4;
 /// The same interval after a probe that found no lower latency.
 const LONG_PROBE_INTERVAL: u64 = 20;
 /// After a probe finds less than this fraction of the baseline, the next one runs in the next
 /// round.
-const MUCH_LOWER: f64 = 0.8;
+const REPROBE_THRESHOLD: f64 = 0.8;
 /// If more than this fraction of the latency remains at zero load, the backend itself has become
 /// slower. Windows are small, so a lower fraction may be noise.
 const INTRINSIC_FRACTION: f64 = 0.7;
 /// If no response arrives for this long, the limit is raised, because the in-flight requests may be
 /// long polls.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A request is long-running if it exceeds both this time and `LONG_RUNNING_FACTOR` times the median.
+/// A request is long-running if it exceeds both this time and `LONG_RUNNING_FACTOR` times the
+/// median.
 const LONG_RUNNING_MIN: Duration = Duration::from_millis(200);
 const LONG_RUNNING_FACTOR: f64 = 8.0;
 /// This many consecutive windows with excessive latency indicate real overload.
@@ -92,7 +93,7 @@ pub(super) struct Gradient {
 
 /// A backend's request counts.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(super) struct RequestCounts {
     /// The total number of requests that this node has sent.
     pub(super) started: u64,
     /// This node's in-flight requests.
@@ -104,10 +105,10 @@ pub(super) struct Load {
 /// The measurements from one window.
 struct Sample {
     /// This node's in-flight requests at the end of the window, excluding long-running ones.
-    busy: f64,
+    active: f64,
     /// The peak number of in-flight requests.
     peak: f64,
-    /// `busy` plus the in-flight requests of other nodes.
+    /// `active` plus the in-flight requests of other nodes.
     total: f64,
     /// The median latency.
     latency: f64,
@@ -118,16 +119,17 @@ struct Sample {
 /// A period with a reduced limit, and the measurements from before it.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    since: Instant,
+    started_at: Instant,
     /// The limit to use after the probe.
     limit: f64,
     total: f64,
     latency: f64,
     /// Whether this is an overload probe, which uses a quarter of the limit instead of a third.
     is_overloaded: bool,
-    /// The number of windows remaining. The window in which it equals `measured` is evaluated.
+    /// The number of windows remaining. The window in which it equals `measured_window` is
+    /// evaluated.
     windows_left: u32,
-    measured: u32,
+    measured_window: u32,
 }
 
 impl Probe {
@@ -140,7 +142,7 @@ impl Probe {
 /// Request counts relative to a point in time.
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
-    since: Instant,
+    started_at: Instant,
     /// Requests started before the checkpoint.
     started: u64,
     /// Requests that started after the checkpoint and have ended.
@@ -152,7 +154,7 @@ impl Gradient {
     /// probe together.
     pub(super) fn new(max: u32, now: Instant, phase: Duration) -> Self {
         // Round numbers only need to agree modulo the longest probe interval.
-        let phase = phase.as_nanos() % (ROUND.as_nanos() * u128::from(LONG_PROBE_INTERVAL));
+        let phase = phase.as_nanos() % (ROUND_DURATION.as_nanos() * u128::from(LONG_PROBE_INTERVAL));
         let phase = Duration::from_nanos(phase as u64);
         Gradient {
             max: max.into(),
@@ -161,7 +163,7 @@ impl Gradient {
             baseline: 0.0,
             latency: 0.0,
             window: Window::new(now, 0),
-            checkpoints: [Checkpoint { since: now, started: 0, ended: 0 }; 2],
+            checkpoints: [Checkpoint { started_at: now, started: 0, ended: 0 }; 2],
             slow_windows: 0,
             probe: None,
             origin: now.checked_sub(phase).unwrap_or(now),
@@ -178,10 +180,10 @@ impl Gradient {
 
     /// Records that a response has started or a request has ended without one. Returns whether the
     /// limit may have changed.
-    pub(super) fn ended(&mut self, now: Instant, mut ending: Ending, load: Load) -> bool {
-        let Load { started, in_flight, remote_in_flight } = load;
+    pub(super) fn record_completion(&mut self, now: Instant, mut ending: Ending, counts: RequestCounts) -> bool {
+        let RequestCounts { started, in_flight, remote_in_flight } = counts;
         // A request that was abandoned within the acceptable latency carries no information.
-        if ending.tells == Tells::AtLeast && ending.took.as_secs_f64() * 1e6 < self.acceptable() {
+        if ending.tells == Tells::AtLeast && ending.took.as_secs_f64() * 1e6 < self.acceptable_latency() {
             ending.tells = Tells::Nothing;
         }
         if ending.took <= self.stall_timeout() {
@@ -190,8 +192,8 @@ impl Gradient {
         let start = now.checked_sub(ending.took).unwrap_or(now);
         self.checkpoints
             .iter_mut()
-            .for_each(|checkpoint| checkpoint.ended += u64::from(start >= checkpoint.since));
-        if self.probe.is_some_and(|probe| now < probe.since + probe.latency())
+            .for_each(|checkpoint| checkpoint.ended += u64::from(start >= checkpoint.started_at));
+        if self.probe.is_some_and(|probe| now < probe.started_at + probe.latency())
             && in_flight > self.limit()
         {
             // Requests from before the probe are still in flight and would distort it, so restart
@@ -199,38 +201,38 @@ impl Gradient {
             self.window = Window::new(now, started);
             return false;
         }
-        let Some(median) = self.window.ended(now, ending, started, in_flight) else {
+        let Some(median) = self.window.record_completion(now, ending, started, in_flight) else {
             return self.cap_if_overloaded(now, in_flight);
         };
         self.latency = median;
         let (in_flight, peak) = (f64::from(in_flight), f64::from(self.window.peak_in_flight()));
         let long_running = self.count_long_running(started, in_flight);
         // When all requests are slow, do not mistake them for long polls.
-        if median <= self.acceptable() || long_running < self.long_running {
+        if median <= self.acceptable_latency() || long_running < self.long_running {
             self.long_running = long_running;
         }
         let long_running_threshold =
             LONG_RUNNING_MIN.max(Duration::from_secs_f64(median * LONG_RUNNING_FACTOR / 1e6));
-        if now.saturating_duration_since(self.checkpoints[1].since) >= long_running_threshold {
-            self.checkpoints = [self.checkpoints[1], Checkpoint { since: now, started, ended: 0 }];
+        if now.saturating_duration_since(self.checkpoints[1].started_at) >= long_running_threshold {
+            self.checkpoints = [self.checkpoints[1], Checkpoint { started_at: now, started, ended: 0 }];
         }
-        let busy = (in_flight - self.long_running).max(1.0);
+        let active = (in_flight - self.long_running).max(1.0);
         let (total, mostly_timed_out) =
-            (busy + f64::from(remote_in_flight), self.window.mostly_timed_out());
-        self.adapt(now, &Sample { busy, peak, total, latency: median, mostly_timed_out });
+            (active + f64::from(remote_in_flight), self.window.mostly_timed_out());
+        self.adapt(now, &Sample { active, peak, total, latency: median, mostly_timed_out });
         self.window = Window::new(now, started);
         true
     }
 
     /// Returns the number of in-flight requests that started before the older checkpoint.
     fn count_long_running(&self, started: u64, in_flight: f64) -> f64 {
-        let Checkpoint { started: before, ended, .. } = self.checkpoints[0];
-        let younger = started.saturating_sub(before).saturating_sub(ended);
-        (in_flight - younger as f64).max(0.0)
+        let Checkpoint { started: started_before, ended, .. } = self.checkpoints[0];
+        let recent_in_flight = started.saturating_sub(started_before).saturating_sub(ended);
+        (in_flight - recent_in_flight as f64).max(0.0)
     }
 
-    /// Returns the latency above which a response may be a long poll, and so says nothing about
-    /// other requests.
+    /// Returns the latency above which a response may be a long poll, and so is not representative
+    /// of other requests.
     fn stall_timeout(&self) -> Duration {
         let micros = (self.baseline * LONG_RUNNING_FACTOR).max(self.latency * 2.0);
         STALL_TIMEOUT.max(Duration::from_secs_f64(micros / 1e6))
@@ -238,7 +240,7 @@ impl Gradient {
 
     /// Called when a request finds the limit reached. Raises the limit if responses have stalled,
     /// and returns whether it did.
-    pub(super) fn has_room_after_all(&mut self, now: Instant) -> bool {
+    pub(super) fn raise_limit_if_stalled(&mut self, now: Instant) -> bool {
         let stalled = now.saturating_duration_since(self.last_response) >= self.stall_timeout();
         if stalled && f64::from(self.limit()) < self.max {
             self.last_response = now;
@@ -251,12 +253,12 @@ impl Gradient {
     /// Caps the limit at the current concurrency as soon as the window is certain to show overload.
     /// Returns whether it did.
     fn cap_if_overloaded(&mut self, now: Instant, in_flight: u32) -> bool {
-        let busy = f64::from(in_flight) - self.long_running;
+        let active = f64::from(in_flight) - self.long_running;
         let is_overloaded =
-            self.baseline > 0.0 && self.window.median_lower_bound(now) > 2.0 * self.acceptable();
-        let should_cap = is_overloaded && busy >= MIN_LIMIT && busy < self.limit;
+            self.baseline > 0.0 && self.window.median_lower_bound(now) > 2.0 * self.acceptable_latency();
+        let should_cap = is_overloaded && active >= MIN_LIMIT && active < self.limit;
         if should_cap {
-            self.limit = busy;
+            self.limit = active;
         }
         should_cap
     }
@@ -264,37 +266,37 @@ impl Gradient {
     /// Adjusts the limit at the end of a window.
     fn adapt(&mut self, now: Instant, sample: &Sample) {
         let round =
-            (now.saturating_duration_since(self.origin).as_nanos() / ROUND.as_nanos()) as u64;
+            (now.saturating_duration_since(self.origin).as_nanos() / ROUND_DURATION.as_nanos()) as u64;
         if let Some(probe) = self.probe.take() {
             return self.continue_probe(probe, round, sample);
         }
         self.update_baseline(sample);
-        let (latency, acceptable) = (sample.latency, self.acceptable());
-        let is_loaded = latency > self.baseline * 1.25 + SLACK;
+        let (latency, acceptable) = (sample.latency, self.acceptable_latency());
+        let is_loaded = latency > self.baseline * 1.25 + SLACK_MICROS;
         self.slow_windows = if latency > acceptable { self.slow_windows + 1 } else { 0 };
         let is_overloaded = latency > 2.0 * acceptable || self.slow_windows >= OVERLOAD_WINDOWS;
-        let is_limiting = is_loaded && sample.busy >= self.limit * 0.8;
+        let is_limiting = is_loaded && sample.active >= self.limit * 0.8;
         let is_due = is_overloaded && round >= self.next_overload_probe
             || is_limiting && round >= self.next_probe;
         if is_due && !sample.mostly_timed_out {
             let limit = self.limit.min(sample.peak);
             // Other nodes start slightly earlier or later, so measure only the middle of three
             // windows.
-            let (windows_left, measured) = if sample.total > sample.busy { (3, 2) } else { (1, 1) };
+            let (windows_left, measured_window) = if sample.total > sample.active { (3, 2) } else { (1, 1) };
             let (total, latency) = (sample.total.max(sample.peak), sample.latency);
             self.probe = Some(Probe {
-                since: now,
+                started_at: now,
                 limit,
                 total,
                 latency,
                 is_overloaded,
                 windows_left,
-                measured,
+                measured_window,
             });
             self.limit = limit / if is_overloaded { 4.0 } else { 3.0 };
         } else if latency <= acceptable {
-            let more = if is_loaded { 0.0 } else { self.limit };
-            self.limit += self.limit.sqrt().max(more);
+            let doubling_step = if is_loaded { 0.0 } else { self.limit };
+            self.limit += self.limit.sqrt().max(doubling_step);
         } else if self.slow_windows == 1 {
             // A single slow window may be noise.
             self.limit = self.limit.min(2.0 * sample.peak);
@@ -305,7 +307,7 @@ impl Gradient {
     }
 
     fn continue_probe(&mut self, mut probe: Probe, round: u64, sample: &Sample) {
-        if probe.windows_left == probe.measured && !sample.mostly_timed_out {
+        if probe.windows_left == probe.measured_window && !sample.mostly_timed_out {
             self.evaluate_probe(&mut probe, round, sample);
         }
         probe.windows_left -= 1;
@@ -325,14 +327,14 @@ impl Gradient {
         self.slow_windows = 0;
         self.next_overload_probe = round + 1;
         if !probe.is_overloaded {
-            let wait = match latency / self.baseline {
-                ..MUCH_LOWER => 1,
+            let interval = match latency / self.baseline {
+                ..REPROBE_THRESHOLD => 1,
                 ..1.0 => SHORT_PROBE_INTERVAL,
                 _ => LONG_PROBE_INTERVAL,
             };
-            self.next_probe = (round / wait + 1) * wait;
+            self.next_probe = (round / interval + 1) * interval;
             self.baseline = self.baseline.min(latency);
-            probe.limit *= (self.acceptable() / probe.latency).clamp(0.5, 1.0);
+            probe.limit *= (self.acceptable_latency() / probe.latency).clamp(0.5, 1.0);
         } else if total > probe.total / 2.0 {
             // The total load barely fell, because other nodes did not reduce theirs.
             probe.limit /= 2.0;
@@ -345,8 +347,8 @@ impl Gradient {
                 self.baseline = self.baseline.max(zero_load_latency);
                 self.next_probe = round + 1;
             }
-            let acceptable = total + (self.acceptable() - latency) / slope.max(1e-6);
-            probe.limit *= (acceptable / probe.total).clamp(0.0, 1.0);
+            let acceptable_concurrency = total + (self.acceptable_latency() - latency) / slope.max(1e-6);
+            probe.limit *= (acceptable_concurrency / probe.total).clamp(0.0, 1.0);
         }
     }
 
@@ -364,8 +366,8 @@ impl Gradient {
         }
     }
 
-    fn acceptable(&self) -> f64 {
-        self.baseline * TOLERANCE + SLACK
+    fn acceptable_latency(&self) -> f64 {
+        self.baseline * TOLERANCE + SLACK_MICROS
     }
 }
 

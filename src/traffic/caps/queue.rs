@@ -44,7 +44,7 @@ struct QueueState {
 #[derive(Debug)]
 struct Waiter {
     id: u64,
-    since: Instant,
+    enqueued_at: Instant,
     /// Whether this waiter should try to acquire a permit once it is first.
     notified: bool,
     waker: Option<Waker>,
@@ -66,18 +66,18 @@ impl CapQueue {
 
     /// Returns the time at which the first waiter joined.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.state.lock().waiters.front().map(|waiter| waiter.since)
+        self.state.lock().waiters.front().map(|waiter| waiter.enqueued_at)
     }
 
     /// Joins the queue, or returns `None` if it already has `size` waiters.
-    pub(super) fn enter(self: &Arc<Self>, size: u32, since: Instant) -> Option<CapQueueEntry> {
+    pub(super) fn enter(self: &Arc<Self>, size: u32, enqueued_at: Instant) -> Option<CapQueueEntry> {
         let mut state = self.state.lock();
         if state.waiters.len() as u64 >= u64::from(size) {
             return None;
         }
         let id = state.next_id;
         state.next_id += 1;
-        state.waiters.push_back(Waiter { id, since, notified: true, waker: None });
+        state.waiters.push_back(Waiter { id, enqueued_at, notified: true, waker: None });
         self.waiting.fetch_add(1, Ordering::SeqCst);
         Some(CapQueueEntry { queue: Arc::clone(self), id })
     }
@@ -137,9 +137,9 @@ impl CapQueueEntry {
 impl Drop for CapQueueEntry {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
-        let before = state.waiters.len();
+        let previous_len = state.waiters.len();
         state.waiters.retain(|waiter| waiter.id != self.id);
-        if state.waiters.len() < before {
+        if state.waiters.len() < previous_len {
             self.queue.waiting.fetch_sub(1, Ordering::SeqCst);
         }
         // More permits may be free, or this waiter may have been woken without using its turn.
@@ -155,15 +155,15 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Woken(AtomicBool);
+    struct WakeFlag(AtomicBool);
 
-    impl Wake for Woken {
+    impl Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
 
-    fn is_due(entry: &mut CapQueueEntry, woken: &Arc<Woken>) -> bool {
+    fn poll_is_ready(entry: &mut CapQueueEntry, woken: &Arc<WakeFlag>) -> bool {
         woken.0.store(false, Ordering::Relaxed);
         let waker = Waker::from(Arc::clone(woken));
         entry.poll_turn(&mut Context::from_waker(&waker)).is_ready()
@@ -172,25 +172,25 @@ mod tests {
     #[test]
     fn only_the_first_waiter_is_woken() {
         let queue = Arc::new(CapQueue::default());
-        let woken = [(); 3].map(|()| Arc::new(Woken::default()));
+        let woken = [(); 3].map(|()| Arc::new(WakeFlag::default()));
         let now = Instant::now();
         let mut entries =
-            [0, 1, 2].map(|after| Some(queue.enter(3, now + Duration::from_secs(after)).unwrap()));
-        assert!(queue.enter(3, now).is_none(), "it is full");
+            [0, 1, 2].map(|seconds| Some(queue.enter(3, now + Duration::from_secs(seconds)).unwrap()));
+        assert!(queue.enter(3, now).is_none(), "the queue is full");
         assert_eq!(queue.oldest(), Some(now));
         let [first, second, third] = &mut entries;
         // A new waiter tries once immediately.
-        assert!(is_due(first.as_mut().unwrap(), &woken[0]));
-        assert!(!is_due(first.as_mut().unwrap(), &woken[0]));
-        assert!(!is_due(second.as_mut().unwrap(), &woken[1]));
+        assert!(poll_is_ready(first.as_mut().unwrap(), &woken[0]));
+        assert!(!poll_is_ready(first.as_mut().unwrap(), &woken[0]));
+        assert!(!poll_is_ready(second.as_mut().unwrap(), &woken[1]));
         queue.notify_available();
         assert!(woken[0].0.load(Ordering::Relaxed) && !woken[1].0.load(Ordering::Relaxed));
-        assert!(is_due(first.as_mut().unwrap(), &woken[0]));
+        assert!(poll_is_ready(first.as_mut().unwrap(), &woken[0]));
         // The middle waiter leaves, then the first.
         drop(second.take());
-        assert!(!is_due(third.as_mut().unwrap(), &woken[2]));
+        assert!(!poll_is_ready(third.as_mut().unwrap(), &woken[2]));
         drop(first.take());
-        assert!(woken[2].0.load(Ordering::Relaxed) && is_due(third.as_mut().unwrap(), &woken[2]));
+        assert!(woken[2].0.load(Ordering::Relaxed) && poll_is_ready(third.as_mut().unwrap(), &woken[2]));
         assert_eq!(queue.oldest(), Some(now + Duration::from_secs(2)));
         third.take().unwrap().served(Instant::now());
         assert_eq!((queue.waiting(), queue.oldest()), (0, None));

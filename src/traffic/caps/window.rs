@@ -37,9 +37,9 @@ pub enum Tells {
 /// The latency histogram of one window.
 #[derive(Debug)]
 pub(super) struct Window {
-    since: Instant,
+    started_at: Instant,
     /// The number of requests that started before the window.
-    before: u64,
+    started_before: u64,
     /// The end time and request count, once the window has enough requests.
     closed: Option<(Instant, u64)>,
     ended: u64,
@@ -47,16 +47,17 @@ pub(super) struct Window {
     timed_out: u64,
     /// The peak number of in-flight requests.
     peak_in_flight: u32,
-    /// A logarithmic histogram of latencies in microseconds, with [`BUCKETS_PER_DOUBLING`] buckets per doubling.
+    /// A logarithmic histogram of latencies in microseconds, with [`BUCKETS_PER_DOUBLING`] buckets
+    /// per doubling.
     latencies: [u32; BUCKETS],
 }
 
 impl Window {
-    /// Starts a window at `now`, when `before` requests have been started in total.
-    pub(super) fn new(now: Instant, before: u64) -> Self {
+    /// Starts a window at `now`, when `started_before` requests have been started in total.
+    pub(super) fn new(now: Instant, started_before: u64) -> Self {
         Window {
-            since: now,
-            before,
+            started_at: now,
+            started_before,
             closed: None,
             ended: 0,
             timed_out: 0,
@@ -67,7 +68,7 @@ impl Window {
 
     /// Records the end of a request, given the total number of requests started and the number in
     /// flight. Returns the median in microseconds once it is known.
-    pub(super) fn ended(
+    pub(super) fn record_completion(
         &mut self,
         now: Instant,
         ending: Ending,
@@ -75,25 +76,25 @@ impl Window {
         in_flight: u32,
     ) -> Option<f64> {
         self.peak_in_flight = self.peak_in_flight.max(in_flight);
-        let length = now.saturating_duration_since(self.since);
-        let size = started.saturating_sub(self.before);
+        let length = now.saturating_duration_since(self.started_at);
+        let size = started.saturating_sub(self.started_before);
         if self.closed.is_none() && length >= MIN_LENGTH && size >= MIN_REQUESTS {
             self.closed = Some((now, size));
         }
-        let took = ending.took;
+        let latency = ending.took;
         // The minimum age of any request that belongs to this window.
         let min_age =
             self.closed.map_or(Duration::ZERO, |(end, _)| now.saturating_duration_since(end));
-        if took <= length && took >= min_age {
+        if latency <= length && latency >= min_age {
             match ending.tells {
                 Tells::Latency | Tells::AtLeast => {
-                    let bucket = micros(took).max(1.0).log2() * BUCKETS_PER_DOUBLING;
+                    let bucket = micros(latency).max(1.0).log2() * BUCKETS_PER_DOUBLING;
                     self.latencies[(bucket as usize).min(BUCKETS - 1)] += 1;
                     self.ended += 1;
                     self.timed_out += u64::from(ending.tells == Tells::AtLeast);
                 }
                 // Exclude the request from the window.
-                Tells::Nothing => self.before += 1,
+                Tells::Nothing => self.started_before += 1,
             }
         }
         let (_, size) = self.closed?;
@@ -121,15 +122,15 @@ impl Window {
 
     /// Returns the latency with the given rank in ascending order.
     fn quantile(&self, rank: u64) -> f64 {
-        let mut below = 0;
+        let mut cumulative = 0;
         for (bucket, &count) in self.latencies.iter().enumerate() {
             let count = u64::from(count);
-            if below + count > rank {
+            if cumulative + count > rank {
                 // Assume an even distribution within the bucket.
-                let part = ((rank - below) as f64 + 0.5) / count as f64;
-                return ((bucket as f64 + part) / BUCKETS_PER_DOUBLING).exp2();
+                let fraction = ((rank - cumulative) as f64 + 0.5) / count as f64;
+                return ((bucket as f64 + fraction) / BUCKETS_PER_DOUBLING).exp2();
             }
-            below += count;
+            cumulative += count;
         }
         0.0
     }

@@ -30,26 +30,26 @@ pub struct LimitCounts {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::traffic) struct Counts([Stripe; STRIPES]);
+pub(in crate::traffic) struct StripedCounters([Stripe; STRIPES]);
 
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(in crate::traffic) struct Stripe {
     pub(in crate::traffic) admitted: AtomicU64,
-    pub(in crate::traffic) refused: AtomicU64,
+    pub(in crate::traffic) rejected: AtomicU64,
     pub(in crate::traffic) delayed: AtomicU64,
     pub(in crate::traffic) untracked: AtomicU64,
-    pub(in crate::traffic) spent_elsewhere: AtomicU64,
-    pub(in crate::traffic) untold: AtomicU64,
-    pub(in crate::traffic) told: AtomicU64,
+    pub(in crate::traffic) remote_tokens: AtomicU64,
+    pub(in crate::traffic) unreported: AtomicU64,
+    pub(in crate::traffic) levels_received: AtomicU64,
     pub(in crate::traffic) level_error: AtomicU64,
     pub(in crate::traffic) unsynced: AtomicU64,
 }
 
-impl Counts {
-    /// The stripe for `place`, the index of a table shard.
-    pub(in crate::traffic) fn at(&self, place: usize) -> &Stripe {
-        &self.0[place % STRIPES]
+impl StripedCounters {
+    /// The stripe for the table shard with index `shard`.
+    pub(in crate::traffic) fn stripe(&self, shard: usize) -> &Stripe {
+        &self.0[shard % STRIPES]
     }
 
     /// Sums the stripes. `keys` is left at 0, because the table tracks it.
@@ -58,21 +58,21 @@ impl Counts {
             self.0.iter().map(|stripe| field(stripe).load(Ordering::Relaxed)).sum()
         };
         LimitCounts {
-            admitted: sum(|s| &s.admitted),
-            refused: sum(|s| &s.refused),
-            delayed: sum(|s| &s.delayed),
+            admitted: sum(|stripe| &stripe.admitted),
+            refused: sum(|stripe| &stripe.rejected),
+            delayed: sum(|stripe| &stripe.delayed),
             keys: 0,
-            untracked: sum(|s| &s.untracked),
-            spent_elsewhere: sum(|s| &s.spent_elsewhere),
-            untold: sum(|s| &s.untold),
-            told: sum(|s| &s.told),
-            level_error: sum(|s| &s.level_error),
-            unsynced: sum(|s| &s.unsynced),
+            untracked: sum(|stripe| &stripe.untracked),
+            spent_elsewhere: sum(|stripe| &stripe.remote_tokens),
+            untold: sum(|stripe| &stripe.unreported),
+            told: sum(|stripe| &stripe.levels_received),
+            level_error: sum(|stripe| &stripe.level_error),
+            unsynced: sum(|stripe| &stripe.unsynced),
         }
     }
 }
 
-/// Adds `n` to a count.
-pub(in crate::traffic) fn add(count: &AtomicU64, n: u64) {
-    count.fetch_add(n, Ordering::Relaxed);
+/// Adds `n` to `counter`.
+pub(in crate::traffic) fn add(counter: &AtomicU64, n: u64) {
+    counter.fetch_add(n, Ordering::Relaxed);
 }

@@ -1,8 +1,8 @@
 //! The decision of one limit about one client.
 //!
-//! An optimistic limit decides from its local table. An exact limit asks the key's owner to reserve
-//! a token, and then reports whether the request used it. For an exact limit, the local table is
-//! only a cache: it supplies response headers, repeats a recent denial, and decides if no owner
+//! An optimistic limit decides from its local table. An exact limit has the key's owner reserve a
+//! token, and then reports whether the request used it. For an exact limit, the local table is only
+//! a cache: it supplies response headers, repeats a recent denial, and decides if no owner
 //! responds.
 
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use super::counts::add;
 use super::meter::{BucketState, Meter};
 use super::owner_client::{OwnerReply, OwnerRequest};
 use super::subject::LimitSubject;
-use super::table::{Entry, Insertion, Shard, Spot, TableKey};
+use super::table::{Entry, Insertion, Shard, Location, TableKey};
 use super::ticks::{Ticks, duration};
-use super::usage_sync::milliseconds;
+use super::usage_sync::wrapping_millis;
 use super::{Limiter, optimistic};
 use crate::base::KeyHash;
 use crate::traffic::cluster_api::{TokenOutcome, TokenUse, UsageReport};
@@ -23,7 +23,7 @@ use crate::traffic::plan::Consistency;
 
 /// How long an owner's denial is repeated without another query, in milliseconds. The cached level
 /// can be too low, for example after a partition heals, so it is not trusted for a whole window.
-const DENIAL_TTL: u32 = 1000;
+const DENIAL_TTL_MS: u32 = 1000;
 
 /// The decision while `on_isolated: deny` applies.
 const DENIED: Decision = Decision::Refuse { retry_after: Duration::from_secs(1) };
@@ -39,7 +39,7 @@ pub enum Decision {
         retry_after: Duration,
     },
     /// The key's owner must grant a token. Pass the request to
-    /// [`OwnerClient::ask`](crate::traffic::OwnerClient::ask), and the reply to
+    /// [`OwnerClient::query_owner`](crate::traffic::OwnerClient::query_owner), and the reply to
     /// [`Limiter::answered`].
     Ask(OwnerRequest),
 }
@@ -58,7 +58,7 @@ enum Mode {
 pub(in crate::traffic) struct LockedKey<'a> {
     limiter: &'a Limiter,
     shard: MutexGuard<'a, Shard>,
-    at: Spot,
+    location: Location,
     key: TableKey,
     mode: Mode,
     now: Ticks,
@@ -95,24 +95,24 @@ impl Limiter {
                 let grant = key.grant(level);
                 key.take_granted(&grant)
             }
-            OwnerReply::Refused { level } => key.denied(level),
+            OwnerReply::Refused { level } => key.apply_denial(level),
             OwnerReply::Nobody => key.without_owner().take(),
         }
     }
 
     /// Prefetches the memory that a decision about `key` will read.
     pub(in crate::traffic) fn prefetch(&self, key: TableKey) {
-        self.state.table.prefetch(self.state.table.spot(key));
+        self.state.table.prefetch(self.state.table.locate(key));
     }
 
     /// Locks the shard of `key` for a decision at `now`.
     pub(in crate::traffic) fn lock(&self, key: TableKey, now: Instant) -> LockedKey<'_> {
         let table = &self.state.table;
-        let at = table.spot(key);
-        table.prefetch(at);
+        let location = table.locate(key);
+        table.prefetch(location);
         let now = self.ticks(now);
         let mode = if self.is_exact() { Mode::Exact } else { Mode::Optimistic };
-        LockedKey { limiter: self, shard: table.lock(at), at, key, mode, now }
+        LockedKey { limiter: self, shard: table.lock(location), location, key, mode, now }
     }
 
     /// Sort key for the owner queries of one request. The limit that refills fastest goes first,
@@ -132,7 +132,7 @@ impl Limiter {
         nodes > 1
             && !self.plan.shadow
             && match self.plan.sharing.consistency {
-                Consistency::Auto => !optimistic::bound_holds(&self.spec.meter, nodes),
+                Consistency::Auto => !optimistic::is_accurate_enough(&self.spec.meter, nodes),
                 Consistency::Optimistic => false,
                 Consistency::Strict => true,
             }
@@ -150,39 +150,39 @@ impl Limiter {
         token: TokenUse,
         (key, mut entry): (TableKey, Entry<'_>),
         meter: &Meter,
-        (at, now): (Spot, Ticks),
+        (location, now): (Location, Ticks),
     ) {
-        entry.slot.own = meter.add_own(entry.slot.own, now, self.nodes());
-        entry.count();
+        entry.slot.local_usage = meter.add_local_usage(entry.slot.local_usage, now, self.nodes());
+        entry.record_admission();
         let Entry { slot, reports } = entry;
         reports.ack(slot, 0);
-        if self.report_outcome(token, self.report_of(key, slot, reports, meter, now)) {
-            slot.mark_reported(milliseconds(now));
+        if self.report_outcome(token, self.build_report(key, slot, reports, meter, now)) {
+            slot.mark_reported(wrapping_millis(now));
         } else {
-            self.state.dirty.mark(at.mark());
+            self.state.dirty.mark(location.dirty_bit());
         }
     }
 }
 
 impl LockedKey<'_> {
-    /// Returns what [`LockedKey::take`] would decide, without taking a token.
+    /// Returns the decision that [`LockedKey::take`] would make, without taking a token.
     pub(in crate::traffic) fn check(&mut self) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let (limiter, key, now) = (self.limiter, self.key, self.now);
-        let exact = self.mode == Mode::Exact;
-        let Some(Entry { slot, reports }) = self.shard.find(self.at, key) else {
-            let ask = || Decision::Ask(OwnerRequest::Token(self.empty_report()));
-            return if exact { ask() } else { Decision::Admit };
+        let is_exact = self.mode == Mode::Exact;
+        let Some(Entry { slot, reports }) = self.shard.find(self.location, key) else {
+            let query_owner = || Decision::Ask(OwnerRequest::Token(self.empty_report()));
+            return if is_exact { query_owner() } else { Decision::Admit };
         };
         let recently_denied = || {
-            reports.denied_at != 0 && timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL
+            reports.denied_at != 0 && denial_timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL_MS
         };
         match meter.take(slot.used, now) {
-            Err(early) if !exact || recently_denied() => {
-                Decision::Refuse { retry_after: duration(early) }
+            Err(wait) if !is_exact || recently_denied() => {
+                Decision::Refuse { retry_after: duration(wait) }
             }
-            _ if exact => Decision::Ask(OwnerRequest::Token(
-                limiter.report_of(key, slot, reports, &meter, now),
+            _ if is_exact => Decision::Ask(OwnerRequest::Token(
+                limiter.build_report(key, slot, reports, &meter, now),
             )),
             _ => Decision::Admit,
         }
@@ -195,7 +195,7 @@ impl LockedKey<'_> {
         }
         let Some(meter) = self.meter() else { return DENIED };
         let decision = self.take_from_table(&meter);
-        self.count(decision)
+        self.finish(decision)
     }
 
     /// Records the time of a grant that has just arrived.
@@ -209,19 +209,19 @@ impl LockedKey<'_> {
             self.release();
             return DENIED;
         };
-        let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
-        let mut used = meter.at_level(finite(grant.level), grant.granted_at);
+        let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
+        let mut used = meter.at_level(finite_or_zero(grant.level), grant.granted_at);
         if grant.granted_at < now
-            && let Some(entry) = self.shard.find(at, key)
+            && let Some(entry) = self.shard.find(location, key)
         {
             // A later reply may have arrived while this request waited for another limit.
             used = used.max(entry.slot.used);
         }
         match self.cache_level(&meter, used) {
-            Some(entry) => limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (at, now)),
+            Some(entry) => limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (location, now)),
             None => self.record_untracked(TokenUse::Taken),
         }
-        self.count(Decision::Admit)
+        self.finish(Decision::Admit)
     }
 
     /// Returns a reserved token to the owner, because the request was rejected or canceled.
@@ -230,12 +230,12 @@ impl LockedKey<'_> {
     }
 
     /// Applies the owner's denial, which reported `level` tokens left.
-    pub(in crate::traffic) fn denied(mut self, level: f64) -> Decision {
+    pub(in crate::traffic) fn apply_denial(mut self, level: f64) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let now = self.now;
-        let used = meter.at_level(finite(level), now);
+        let used = meter.at_level(finite_or_zero(level), now);
         if let Some(entry) = self.cache_level(&meter, used) {
-            entry.reports.denied_at = timestamp(now);
+            entry.reports.denied_at = denial_timestamp(now);
         }
         // The owner can deny a token that this node sees, if their limits or windows differ.
         let retry_after = meter.take(used, now).map_or_else(duration, |_| Duration::from_millis(1));
@@ -250,26 +250,26 @@ impl LockedKey<'_> {
 
     /// The table's meter, or `None` while all requests are rejected.
     fn meter(&self) -> Option<Meter> {
-        self.limiter.meter(self.shard.meter())
+        self.limiter.active_meter(self.shard.meter())
     }
 
     /// Unlocks the shard and counts an admission.
-    fn count(self, decision: Decision) -> Decision {
-        let LockedKey { limiter, shard, at, .. } = self;
+    fn finish(self, decision: Decision) -> Decision {
+        let LockedKey { limiter, shard, location, .. } = self;
         drop(shard);
         if decision == Decision::Admit {
-            add(&limiter.state.counts.at(at.shard).admitted, 1);
+            add(&limiter.state.counts.stripe(location.shard).admitted, 1);
         }
         decision
     }
 
     fn take_from_table(&mut self, meter: &Meter) -> Decision {
-        let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
-        let entry = match self.shard.find(at, key) {
+        let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
+        let entry = match self.shard.find(location, key) {
             Some(entry) => {
                 match meter.take(entry.slot.used, now) {
                     Ok(used) => entry.slot.used = used,
-                    Err(early) => return Decision::Refuse { retry_after: duration(early) },
+                    Err(wait) => return Decision::Refuse { retry_after: duration(wait) },
                 }
                 entry
             }
@@ -279,18 +279,18 @@ impl LockedKey<'_> {
                 let used = meter.take(full, now).unwrap_or(full);
                 let table = &limiter.state.table;
                 let Some((entry, evicted)) =
-                    table.make_room(&mut self.shard, (at, key), used, full)
+                    table.insert(&mut self.shard, (location, key), used, full)
                 else {
                     self.record_untracked(TokenUse::Unreserved);
                     return Decision::Admit;
                 };
-                limiter.init_slot(entry.slot, evicted, meter, at, now);
+                limiter.init_slot(entry.slot, evicted, meter, location, now);
                 entry
             }
         };
         match self.mode {
-            Mode::Optimistic => limiter.record_admission(entry, meter, at, now),
-            _ => limiter.record_exact(TokenUse::Unreserved, (key, entry), meter, (at, now)),
+            Mode::Optimistic => limiter.record_admission(entry, meter, location, now),
+            _ => limiter.record_exact(TokenUse::Unreserved, (key, entry), meter, (location, now)),
         }
         Decision::Admit
     }
@@ -298,7 +298,7 @@ impl LockedKey<'_> {
     /// Counts an admission for which the table has no room. An exact limit still reports it.
     fn record_untracked(&mut self, token: TokenUse) {
         let state = &self.limiter.state;
-        add(&state.counts.at(self.at.shard).untracked, 1);
+        add(&state.counts.stripe(self.location.shard).untracked, 1);
         if self.mode != Mode::Optimistic {
             let total = state.table.count_untracked(&mut self.shard);
             let report = UsageReport { total, tenure: 1, recent: 1, ..self.empty_report() };
@@ -312,7 +312,7 @@ impl LockedKey<'_> {
         UsageReport {
             limit: self.limiter.plan.id,
             key: KeyHash(self.key.hash()),
-            total: self.limiter.state.table.first_total(&self.shard),
+            total: self.limiter.state.table.initial_total(&self.shard),
             tenure: 0,
             recent: 0,
             level: None,
@@ -321,30 +321,30 @@ impl LockedKey<'_> {
 
     /// Stores the owner's level for the key. Returns `None` if the table has no room for it.
     fn cache_level(&mut self, meter: &Meter, used: BucketState) -> Option<Entry<'_>> {
-        let (limiter, at, key, now) = (self.limiter, self.at, self.key, self.now);
+        let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
         let (table, full) = (&limiter.state.table, meter.full(now));
-        let entry = match table.find_or_insert(&mut self.shard, (at, key), used, full) {
+        let entry = match table.find_or_insert(&mut self.shard, (location, key), used, full) {
             Insertion::Found(entry) => entry,
             Insertion::New(entry, evicted) => {
-                limiter.init_slot(entry.slot, evicted, meter, at, now);
+                limiter.init_slot(entry.slot, evicted, meter, location, now);
                 entry
             }
             Insertion::NoRoom => return None,
         };
-        let counts = limiter.state.counts.at(at.shard);
-        let spent_elsewhere = meter.level(entry.slot.used, now) - meter.level(used, now) - 1.0;
-        add(&counts.told, 1);
-        add(&counts.spent_elsewhere, spent_elsewhere.max(0.0).round() as u64);
+        let counts = limiter.state.counts.stripe(location.shard);
+        let remote_tokens = meter.level(entry.slot.used, now) - meter.level(used, now) - 1.0;
+        add(&counts.levels_received, 1);
+        add(&counts.remote_tokens, remote_tokens.max(0.0).round() as u64);
         entry.slot.used = used;
         Some(entry)
     }
 }
 
 /// Wrapping milliseconds, never 0.
-fn timestamp(now: Ticks) -> u32 {
+fn denial_timestamp(now: Ticks) -> u32 {
     (duration(now).as_millis() as u32).max(1)
 }
 
-fn finite(level: f64) -> f64 {
+fn finite_or_zero(level: f64) -> f64 {
     if level.is_finite() { level } else { 0.0 }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 pub(in crate::traffic) struct DirtyBits {
     words: Box<[AtomicU64]>,
     /// Where the next scan starts, so that interrupted scans do not starve any set.
-    next: AtomicUsize,
+    next_word: AtomicUsize,
 }
 
 /// The result of visiting a set, which decides whether it stays marked.
@@ -16,15 +16,15 @@ pub(in crate::traffic) enum Visit {
     /// The set is finished, and its mark is cleared.
     Done,
     /// The set stays marked for a later visit.
-    Again,
-    /// Like [`Visit::Again`], and the scan stops.
+    Revisit,
+    /// Like [`Visit::Revisit`], and the scan stops.
     Stop,
 }
 
 impl DirtyBits {
     pub(in crate::traffic) fn new(sets: usize) -> Self {
         let words = (0..sets.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
-        DirtyBits { words, next: AtomicUsize::new(0) }
+        DirtyBits { words, next_word: AtomicUsize::new(0) }
     }
 
     /// Marks a set. Call it after the change, while holding the set's lock.
@@ -39,29 +39,29 @@ impl DirtyBits {
     /// Visits each marked set once. The mark is cleared before the visit takes the set's lock, so a
     /// concurrent change is never missed.
     pub(in crate::traffic) fn visit(&self, mut visit: impl FnMut(usize) -> Visit) {
-        let first = self.next.load(Ordering::Relaxed);
+        let first = self.next_word.load(Ordering::Relaxed);
         for step in 0..self.words.len() {
-            let at = (first + step) % self.words.len();
-            if self.words[at].load(Ordering::Relaxed) == 0 {
+            let index = (first + step) % self.words.len();
+            if self.words[index].load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            let mut marked = self.words[at].swap(0, Ordering::AcqRel);
-            let mut again = 0;
+            let mut marked = self.words[index].swap(0, Ordering::AcqRel);
+            let mut revisit = 0;
             while marked != 0 {
                 let bit = marked & marked.wrapping_neg();
-                match visit(at * 64 + bit.trailing_zeros() as usize) {
+                match visit(index * 64 + bit.trailing_zeros() as usize) {
                     Visit::Done => {}
-                    Visit::Again => again |= bit,
+                    Visit::Revisit => revisit |= bit,
                     Visit::Stop => {
-                        self.words[at].fetch_or(again | marked, Ordering::Relaxed);
-                        self.next.store(at, Ordering::Relaxed);
+                        self.words[index].fetch_or(revisit | marked, Ordering::Relaxed);
+                        self.next_word.store(index, Ordering::Relaxed);
                         return;
                     }
                 }
                 marked &= marked - 1;
             }
-            if again != 0 {
-                self.words[at].fetch_or(again, Ordering::Relaxed);
+            if revisit != 0 {
+                self.words[index].fetch_or(revisit, Ordering::Relaxed);
             }
         }
     }
@@ -71,56 +71,56 @@ impl DirtyBits {
 mod tests {
     use super::*;
 
-    fn visited(marks: &DirtyBits, mut answer: impl FnMut(usize) -> Visit) -> Vec<usize> {
+    fn collect_visited(bits: &DirtyBits, mut on_visit: impl FnMut(usize) -> Visit) -> Vec<usize> {
         let mut seen = Vec::new();
-        marks.visit(|set| {
+        bits.visit(|set| {
             seen.push(set);
-            answer(set)
+            on_visit(set)
         });
         seen
     }
 
     #[test]
     fn each_marked_set_is_visited_once() {
-        let marks = DirtyBits::new(200);
+        let bits = DirtyBits::new(200);
         for set in [0, 63, 64, 199, 63] {
-            marks.mark(set);
+            bits.mark(set);
         }
-        assert_eq!(visited(&marks, |_| Visit::Done), [0, 63, 64, 199]);
-        assert!(visited(&marks, |_| Visit::Done).is_empty());
+        assert_eq!(collect_visited(&bits, |_| Visit::Done), [0, 63, 64, 199]);
+        assert!(collect_visited(&bits, |_| Visit::Done).is_empty());
     }
 
     #[test]
-    fn what_is_left_is_visited_again() {
-        let marks = DirtyBits::new(200);
+    fn revisit_keeps_set_marked() {
+        let bits = DirtyBits::new(200);
         for set in [1, 2, 150] {
-            marks.mark(set);
+            bits.mark(set);
         }
-        let keep_2 = |set| if set == 2 { Visit::Again } else { Visit::Done };
-        assert_eq!(visited(&marks, keep_2), [1, 2, 150]);
-        assert_eq!(visited(&marks, |_| Visit::Done), [2]);
+        let keep_2 = |set| if set == 2 { Visit::Revisit } else { Visit::Done };
+        assert_eq!(collect_visited(&bits, keep_2), [1, 2, 150]);
+        assert_eq!(collect_visited(&bits, |_| Visit::Done), [2]);
     }
 
     #[test]
-    fn a_visit_cut_short_goes_on_where_it_stopped() {
-        let marks = DirtyBits::new(200);
+    fn stopped_scan_resumes_at_same_word() {
+        let bits = DirtyBits::new(200);
         for set in [1, 100, 150] {
-            marks.mark(set);
+            bits.mark(set);
         }
         let stop = |set| if set == 100 { Visit::Stop } else { Visit::Done };
-        assert_eq!(visited(&marks, stop), [1, 100]);
-        marks.mark(1);
-        assert_eq!(visited(&marks, |_| Visit::Done), [100, 150, 1]);
+        assert_eq!(collect_visited(&bits, stop), [1, 100]);
+        bits.mark(1);
+        assert_eq!(collect_visited(&bits, |_| Visit::Done), [100, 150, 1]);
     }
 
     #[test]
-    fn a_mark_made_during_the_visit_is_kept() {
-        let marks = DirtyBits::new(64);
-        marks.mark(5);
-        visited(&marks, |set| {
-            marks.mark(set);
+    fn mark_set_during_visit_is_kept() {
+        let bits = DirtyBits::new(64);
+        bits.mark(5);
+        collect_visited(&bits, |set| {
+            bits.mark(set);
             Visit::Done
         });
-        assert_eq!(visited(&marks, |_| Visit::Done), [5]);
+        assert_eq!(collect_visited(&bits, |_| Visit::Done), [5]);
     }
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::traffic::cluster_api::TokenOutcome;
 use crate::traffic::wakeup::CoalescedWakeup;
 
-/// Outcomes that can wait for the cluster thread. The queue fills only if that thread is stuck.
+/// Maximum number of queued outcomes. The queue fills only if the cluster thread is stuck.
 const MAX_OUTCOMES: usize = 1 << 16;
 
 #[derive(Debug, Default)]

@@ -17,18 +17,18 @@
 
 use std::time::Duration;
 
-use super::ticks::PER_NANOSECOND;
+use super::ticks::TICKS_PER_NANOSECOND;
 use crate::traffic::plan::{Algorithm, Quota};
 
 pub use super::ticks::{Ticks, duration, ticks, ticks_of};
 
-const PER_SECOND: f64 = 1e9 * PER_NANOSECOND as f64;
+const TICKS_PER_SECOND: f64 = 1e9 * TICKS_PER_NANOSECOND as f64;
 /// Maximum refill time of a bucket, which also caps its burst. It keeps sums of ticks far from
 /// overflow.
-const LONGEST: f64 = 3.0 * 366.0 * 86_400.0 * PER_SECOND;
+const MAX_REFILL_TICKS: f64 = 3.0 * 366.0 * 86_400.0 * TICKS_PER_SECOND;
 /// A bucket's debt is capped at the tokens that refill in this time. Otherwise, a late report of
 /// heavy usage would cause a long period of rejections.
-const DEBT: Duration = Duration::from_millis(500);
+const MAX_DEBT: Duration = Duration::from_millis(500);
 
 /// A key's usage. A smaller value is a fuller bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,13 +50,13 @@ struct Bucket {
     /// The configured burst. Usage up to this amount is remembered while `burst` is reduced.
     full_burst: f64,
     /// Refill time of one token, at least 1.
-    token: Ticks,
-    /// Refill time of an empty bucket, at least `token`.
+    ticks_per_token: Ticks,
+    /// Refill time of an empty bucket, at least `ticks_per_token`.
     capacity: Ticks,
     /// Refill time of a bucket at its maximum debt.
-    lowest: Ticks,
-    /// Maximum time for one token to leak from a node's own usage.
-    leak: Ticks,
+    max_debt_ticks: Ticks,
+    /// Maximum time for one token to leak from a node's local usage.
+    max_leak_ticks: Ticks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,7 +66,7 @@ struct Window {
     /// The position within a window at tick 0.
     offset: Ticks,
     /// The number of bits in [`BucketState`] that hold the count, enough for the limit.
-    bits: u32,
+    count_bits: u32,
 }
 
 impl Meter {
@@ -84,7 +84,7 @@ impl Meter {
     /// and a window's limit all shrink; the last two never fall below one token.
     pub fn slowed(self, share: f64) -> Self {
         Meter(match self.0 {
-            Kind::Bucket(bucket) => Kind::Bucket(bucket.slowed(share)),
+            Kind::Bucket(bucket) => Kind::Bucket(bucket.scaled(share)),
             Kind::Window(window) => {
                 let limit = share_of(window.limit as f64, share) as u64;
                 Kind::Window(Window { limit, ..window })
@@ -92,7 +92,7 @@ impl Meter {
         })
     }
 
-    /// Tokens of a full bucket.
+    /// The number of tokens in a full bucket.
     pub fn burst(&self) -> f64 {
         match &self.0 {
             Kind::Bucket(bucket) => bucket.burst,
@@ -103,7 +103,7 @@ impl Meter {
     /// The refill rate in tokens per second. It is 0 for a fixed window, which resets instead.
     pub fn rate(&self) -> f64 {
         match &self.0 {
-            Kind::Bucket(bucket) => PER_SECOND / bucket.token as f64,
+            Kind::Bucket(bucket) => TICKS_PER_SECOND / bucket.ticks_per_token as f64,
             Kind::Window(_) => 0.0,
         }
     }
@@ -120,8 +120,8 @@ impl Meter {
 
     /// Time left in the current fixed window, at least 1 ms. Zero means a token bucket.
     pub fn window_left(&self, now: Ticks) -> Duration {
-        let left = duration(self.until_full(self.full(now), now));
-        if self.refills() { left } else { left.max(Duration::from_millis(1)) }
+        let remaining = duration(self.until_full(self.full(now), now));
+        if self.refills() { remaining } else { remaining.max(Duration::from_millis(1)) }
     }
 
     /// Whether a peer that has `window_left` in its current window is in the same window as this
@@ -136,7 +136,7 @@ impl Meter {
     pub fn full(&self, now: Ticks) -> BucketState {
         match &self.0 {
             Kind::Bucket(_) => BucketState(now),
-            Kind::Window(window) => window.pack(window.number(now), 0),
+            Kind::Window(window) => window.pack(window.window_number(now), 0),
         }
     }
 
@@ -149,10 +149,10 @@ impl Meter {
     pub fn take(&self, used: BucketState, now: Ticks) -> Result<BucketState, Ticks> {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                let next = used.0.max(now).saturating_add(bucket.token);
+                let next = used.0.max(now).saturating_add(bucket.ticks_per_token);
                 match (next - now).checked_sub(bucket.capacity) {
                     None | Some(0) => Ok(BucketState(next)),
-                    Some(early) => Err(early),
+                    Some(wait) => Err(wait),
                 }
             }
             Kind::Window(window) => {
@@ -160,7 +160,7 @@ impl Meter {
                 if count < window.limit {
                     Ok(window.pack(number, count + 1))
                 } else {
-                    Err(window.left_of(number, now))
+                    Err(window.ticks_until_end(number, now))
                 }
             }
         }
@@ -171,9 +171,9 @@ impl Meter {
         let tokens = tokens.max(0.0);
         match &self.0 {
             Kind::Bucket(bucket) => {
-                let span = (bucket.token as f64 * tokens) as Ticks;
-                let next = used.0.max(now).saturating_add(span);
-                BucketState(next.min(now.saturating_add(bucket.lowest)))
+                let cost = (bucket.ticks_per_token as f64 * tokens) as Ticks;
+                let next = used.0.max(now).saturating_add(cost);
+                BucketState(next.min(now.saturating_add(bucket.max_debt_ticks)))
             }
             Kind::Window(window) => {
                 let (number, count) = window.unpack(used, now);
@@ -186,7 +186,7 @@ impl Meter {
     pub fn level(&self, used: BucketState, now: Ticks) -> f64 {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                bucket.burst - used.0.saturating_sub(now) as f64 / bucket.token as f64
+                bucket.burst - used.0.saturating_sub(now) as f64 / bucket.ticks_per_token as f64
             }
             Kind::Window(window) => window.limit as f64 - window.unpack(used, now).1 as f64,
         }
@@ -196,7 +196,7 @@ impl Meter {
     pub(in crate::traffic) fn tokens_left(&self, used: BucketState, now: Ticks) -> u64 {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                bucket.capacity.saturating_sub(used.0.saturating_sub(now)) / bucket.token
+                bucket.capacity.saturating_sub(used.0.saturating_sub(now)) / bucket.ticks_per_token
             }
             Kind::Window(window) => window.limit.saturating_sub(window.unpack(used, now).1),
         }
@@ -214,67 +214,66 @@ impl Meter {
     pub(in crate::traffic) fn until_full(&self, used: BucketState, now: Ticks) -> Ticks {
         match &self.0 {
             Kind::Bucket(_) => used.0.saturating_sub(now),
-            Kind::Window(window) => window.left_of(window.unpack(used, now).0, now),
+            Kind::Window(window) => window.ticks_until_end(window.unpack(used, now).0, now),
         }
     }
 
-    /// Adds one token to this node's own use, which leaks at this node's even share of the rate.
-    pub(in crate::traffic) fn add_own(
+    /// Adds one token to the local usage, which leaks at this node's equal share of the rate.
+    pub(in crate::traffic) fn add_local_usage(
         &self,
-        own: BucketState,
+        local: BucketState,
         now: Ticks,
         nodes: u32,
     ) -> BucketState {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                let next = own.0.max(now).saturating_add(bucket.leaks_in(nodes));
-                let most = bucket.capacity.saturating_mul(u64::from(nodes.max(1)));
-                BucketState(next.min(now.saturating_add(most)))
+                let next = local.0.max(now).saturating_add(bucket.leak_interval(nodes));
+                let max_ticks = bucket.capacity.saturating_mul(u64::from(nodes.max(1)));
+                BucketState(next.min(now.saturating_add(max_ticks)))
             }
             Kind::Window(window) => {
-                let (number, count) = window.unpack(own, now);
+                let (number, count) = window.unpack(local, now);
                 window.pack(number, count + 1)
             }
         }
     }
 
-    /// This node's own use that has not leaked yet, in tokens.
-    pub(in crate::traffic) fn own(&self, own: BucketState, now: Ticks, nodes: u32) -> f64 {
+    /// The local usage that has not leaked yet, in tokens.
+    pub(in crate::traffic) fn local_usage(&self, local_usage: BucketState, now: Ticks, nodes: u32) -> f64 {
         match &self.0 {
             Kind::Bucket(bucket) => {
-                own.0.saturating_sub(now) as f64 / bucket.leaks_in(nodes) as f64
+                local_usage.0.saturating_sub(now) as f64 / bucket.leak_interval(nodes) as f64
             }
-            Kind::Window(window) => window.unpack(own, now).1 as f64,
+            Kind::Window(window) => window.unpack(local_usage, now).1 as f64,
         }
     }
 
-    /// Converts a state from the meter `before`, preserving the tokens used at `at`. A bucket caps
-    /// them at its burst. A window keeps the full count, because its limit may rise again before it
-    /// ends.
-    pub fn rewrite(&self, before: &Meter, used: BucketState, at: Ticks) -> BucketState {
-        let tokens = before.burst() - before.level(used, at);
-        let most = match &self.0 {
+    /// Converts a state from `old_meter`, preserving the tokens used at `at`. A bucket caps them at
+    /// its burst. A window keeps the full count, because its limit may rise again before it ends.
+    pub fn rewrite(&self, old_meter: &Meter, used: BucketState, at: Ticks) -> BucketState {
+        let tokens = old_meter.burst() - old_meter.level(used, at);
+        let max_tokens = match &self.0 {
             Kind::Bucket(bucket) => bucket.full_burst,
             Kind::Window(_) => f64::INFINITY,
         };
-        self.debit(self.full(at), at, tokens.min(most))
+        self.debit(self.full(at), at, tokens.min(max_tokens))
     }
 
-    /// Like [`Meter::rewrite`], for this node's own usage.
-    pub(in crate::traffic) fn rewrite_own(
+    /// Like [`Meter::rewrite`], for the local usage.
+    pub(in crate::traffic) fn convert_local_usage(
         &self,
-        before: &Meter,
-        own: BucketState,
+        old_meter: &Meter,
+        local: BucketState,
         at: Ticks,
         nodes: u32,
     ) -> BucketState {
-        let tokens = before.own(own, at, nodes);
+        let tokens = old_meter.local_usage(local, at, nodes);
         match &self.0 {
             Kind::Bucket(bucket) => {
                 let tokens = tokens.min(bucket.burst);
-                BucketState(at.saturating_add((bucket.leaks_in(nodes) as f64 * tokens) as Ticks))
+                BucketState(at.saturating_add((bucket.leak_interval(nodes) as f64 * tokens) as Ticks))
             }
-            Kind::Window(window) => window.pack(window.number(at), tokens.round() as u64),
+            Kind::Window(window) => window.pack(window.window_number(at), tokens.round() as u64),
         }
     }
 }
@@ -282,39 +281,39 @@ impl Meter {
 impl Bucket {
     /// Clamps the quota to a rate of at least one token in three years and a burst of at least 1.
     fn new(quota: Quota) -> Self {
-        Bucket::refilled(PER_SECOND / quota.rate.max(0.0), quota.burst)
+        Bucket::with_token_interval(TICKS_PER_SECOND / quota.rate.max(0.0), quota.burst)
     }
 
-    /// Creates a bucket that refills one token every `token` ticks.
-    fn refilled(token: f64, burst: f64) -> Self {
-        let token = token.clamp(1.0, LONGEST).round();
-        let most = LONGEST / token;
-        let burst = if burst.is_finite() { burst.clamp(1.0, most) } else { 1.0 };
+    /// Creates a bucket that refills one token every `ticks_per_token` ticks.
+    fn with_token_interval(ticks_per_token: f64, burst: f64) -> Self {
+        let ticks_per_token = ticks_per_token.clamp(1.0, MAX_REFILL_TICKS).round();
+        let max_burst = MAX_REFILL_TICKS / ticks_per_token;
+        let burst = if burst.is_finite() { burst.clamp(1.0, max_burst) } else { 1.0 };
         // Multiply as integers, because float rounding could make the last token unavailable.
-        let whole = (token as Ticks).saturating_mul(burst as u64);
-        let capacity = whole + (token * burst.fract()) as Ticks;
-        let token = token as Ticks;
-        let lowest = capacity + ticks_of(DEBT).max(token);
+        let whole_ticks = (ticks_per_token as Ticks).saturating_mul(burst as u64);
+        let capacity = whole_ticks + (ticks_per_token * burst.fract()) as Ticks;
+        let ticks_per_token = ticks_per_token as Ticks;
+        let max_debt_ticks = capacity + ticks_of(MAX_DEBT).max(ticks_per_token);
         Bucket {
             burst,
             full_burst: burst,
-            token,
+            ticks_per_token,
             capacity,
-            lowest,
-            leak: (LONGEST / burst) as Ticks,
+            max_debt_ticks,
+            max_leak_ticks: (MAX_REFILL_TICKS / burst) as Ticks,
         }
     }
 
-    fn slowed(self, share: f64) -> Self {
+    fn scaled(self, share: f64) -> Self {
         let share = if share.is_finite() { share.clamp(1e-6, 1.0) } else { 1.0 };
-        let token = self.token as f64 / share;
-        let Bucket { full_burst, lowest, leak, .. } = Bucket::refilled(token, self.burst);
-        Bucket { full_burst, lowest, leak, ..Bucket::refilled(token, share_of(self.burst, share)) }
+        let ticks_per_token = self.ticks_per_token as f64 / share;
+        let Bucket { full_burst, max_debt_ticks, max_leak_ticks, .. } = Bucket::with_token_interval(ticks_per_token, self.burst);
+        Bucket { full_burst, max_debt_ticks, max_leak_ticks, ..Bucket::with_token_interval(ticks_per_token, share_of(self.burst, share)) }
     }
 
-    /// How long a token of one node's own use takes to leak, at its even share of the rate.
-    fn leaks_in(&self, nodes: u32) -> Ticks {
-        self.token.saturating_mul(u64::from(nodes.max(1))).min(self.leak)
+    /// How long one token of local usage takes to leak, at the node's equal share of the rate.
+    fn leak_interval(&self, nodes: u32) -> Ticks {
+        self.ticks_per_token.saturating_mul(u64::from(nodes.max(1))).min(self.max_leak_ticks)
     }
 }
 
@@ -327,35 +326,35 @@ fn share_of(tokens: f64, share: f64) -> f64 {
 impl Window {
     fn new(limit: u64, length: Duration, unix_ms: u64) -> Self {
         let length = length.max(Duration::from_millis(1));
-        let into = u128::from(unix_ms) * 1_000_000 % length.as_nanos();
-        let offset = ticks_of(Duration::from_nanos(u64::try_from(into).unwrap_or(0)));
+        let elapsed_nanos = u128::from(unix_ms) * 1_000_000 % length.as_nanos();
+        let offset = ticks_of(Duration::from_nanos(u64::try_from(elapsed_nanos).unwrap_or(0)));
         let length = ticks_of(length);
         // The count gets at most the bits that window numbers do not need. That is 26 bits for a 1
         // ms window, which caps its limit at about 67 million.
-        let most = (u64::MAX / length).leading_zeros();
-        let bits = (64 - limit.saturating_mul(4).leading_zeros()).min(32).min(most);
-        Window { limit: limit.min((1 << bits) - 1), length, offset, bits }
+        let max_bits = (u64::MAX / length).leading_zeros();
+        let count_bits = (64 - limit.saturating_mul(4).leading_zeros()).min(32).min(max_bits);
+        Window { limit: limit.min((1 << count_bits) - 1), length, offset, count_bits }
     }
 
-    fn number(&self, now: Ticks) -> u64 {
+    fn window_number(&self, now: Ticks) -> u64 {
         now.saturating_add(self.offset) / self.length
     }
 
     /// Ticks until window `number` ends.
-    fn left_of(&self, number: u64, now: Ticks) -> Ticks {
+    fn ticks_until_end(&self, number: u64, now: Ticks) -> Ticks {
         let end = (number + 1).saturating_mul(self.length);
         end.saturating_sub(now.saturating_add(self.offset))
     }
 
     fn pack(&self, number: u64, count: u64) -> BucketState {
-        BucketState(number << self.bits | count.min((1 << self.bits) - 1))
+        BucketState(number << self.count_bits | count.min((1 << self.count_bits) - 1))
     }
 
     /// Returns the effective window number and its admissions. A thread with a slightly stale `now`
     /// still counts in the newest window.
     fn unpack(&self, used: BucketState, now: Ticks) -> (u64, u64) {
-        let (number, current) = (used.0 >> self.bits, self.number(now));
-        if number < current { (current, 0) } else { (number, used.0 & ((1 << self.bits) - 1)) }
+        let (number, current) = (used.0 >> self.count_bits, self.window_number(now));
+        if number < current { (current, 0) } else { (number, used.0 & ((1 << self.count_bits) - 1)) }
     }
 }
 
@@ -365,7 +364,7 @@ mod tests {
 
     use super::*;
 
-    const SECOND: Ticks = PER_SECOND as u64;
+    const SECOND: Ticks = TICKS_PER_SECOND as u64;
 
     fn bucket(rate: f64, burst: f64) -> Meter {
         Meter::new(Algorithm::TokenBucket(Quota { rate, burst }), 0)
@@ -377,7 +376,7 @@ mod tests {
     }
 
     /// Counts the admissions of `offered` evenly spaced requests per second over `seconds`.
-    fn admitted(meter: Meter, offered: u64, seconds: u64) -> u64 {
+    fn count_admitted(meter: Meter, offered: u64, seconds: u64) -> u64 {
         let mut used = meter.full(0);
         let mut admitted = 0;
         for n in 0..offered * seconds {
@@ -392,31 +391,31 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_admits_its_burst_and_then_its_rate() {
-        assert_eq!(admitted(bucket(100.0, 20.0), 10_000, 10), 1000 + 20 - 1);
-        assert_eq!(admitted(bucket(0.5, 1.0), 10, 10), 5);
-        let fast = admitted(bucket(3e5, 10.0), 1_000_000, 1);
+    fn bucket_admits_burst_then_rate() {
+        assert_eq!(count_admitted(bucket(100.0, 20.0), 10_000, 10), 1000 + 20 - 1);
+        assert_eq!(count_admitted(bucket(0.5, 1.0), 10, 10), 5);
+        let fast = count_admitted(bucket(3e5, 10.0), 1_000_000, 1);
         assert!((300_000..=300_010).contains(&fast), "{fast}");
     }
 
     #[test]
-    fn demand_below_the_rate_is_never_refused() {
-        assert_eq!(admitted(bucket(1000.0, 1.0), 1000, 5), 5000);
-        assert_eq!(admitted(bucket(7.0, 1.0), 6, 60), 360);
+    fn demand_below_rate_is_never_rejected() {
+        assert_eq!(count_admitted(bucket(1000.0, 1.0), 1000, 5), 5000);
+        assert_eq!(count_admitted(bucket(7.0, 1.0), 6, 60), 360);
     }
 
     #[test]
-    fn a_refusal_says_when_a_token_comes_and_not_earlier() {
+    fn rejection_returns_exact_wait_for_next_token() {
         let meter = bucket(10.0, 2.0);
         let used = meter.take(meter.take(meter.full(5), 5).unwrap(), 5).unwrap();
-        let early = meter.take(used, 5).unwrap_err();
-        assert_eq!(early, SECOND / 10);
-        assert!(meter.take(used, 5 + early - 1).is_err());
-        assert!(meter.take(used, 5 + early).is_ok());
+        let wait = meter.take(used, 5).unwrap_err();
+        assert_eq!(wait, SECOND / 10);
+        assert!(meter.take(used, 5 + wait - 1).is_err());
+        assert!(meter.take(used, 5 + wait).is_ok());
     }
 
     #[test]
-    fn a_window_admits_its_limit_and_forgets_it_at_its_end() {
+    fn window_admits_limit_then_resets() {
         let meter = window(3, Duration::from_secs(10));
         let mut used = meter.full(0);
         for n in 0..3 {
@@ -427,14 +426,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_a_little_behind_does_not_reopen_an_old_window() {
+    fn stale_clock_does_not_reopen_old_window() {
         let meter = window(1, Duration::from_secs(1));
         let used = meter.take(meter.full(SECOND), SECOND).unwrap();
         assert!(meter.take(used, SECOND - 1).is_err());
     }
 
     #[test]
-    fn debits_stop_at_a_floor_and_are_gone_half_a_second_after_it_is_empty() {
+    fn debt_is_capped_at_half_a_second_of_refill() {
         let meter = bucket(100.0, 10.0);
         let used = meter.debit(meter.full(0), 0, 1_000_000.0);
         assert_eq!(meter.level(used, 0), -50.0);
@@ -444,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_windows_debit_counts_into_the_current_window_only() {
+    fn debit_affects_only_current_window() {
         let meter = window(100, Duration::from_secs(1));
         let used = meter.debit(meter.full(0), 0, 1_000_000.0);
         assert!(meter.take(used, 0).is_err());
@@ -452,10 +451,10 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_cut_where_the_wall_clock_says() {
+    fn windows_align_to_wall_clock() {
         let limit = NonZeroU32::new(1).unwrap();
         let algorithm = Algorithm::FixedWindow { limit, window: Duration::from_secs(60) };
-        // Ticks began 50 s into a minute.
+        // Tick 0 is 50 s into a minute.
         let meter = Meter::new(algorithm, 120_050_000);
         let used = meter.take(meter.full(0), 0).unwrap();
         assert_eq!(meter.take(used, 4 * SECOND), Err(6 * SECOND));
@@ -463,15 +462,15 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_was_set_is_the_level_that_is_read() {
+    fn level_round_trips_and_is_clamped() {
         let now = 100 * SECOND;
         for (meter, levels) in [
             (bucket(100.0, 20.0), [20.0, 7.5, 0.0, -30.0]),
             (window(20, Duration::from_secs(1)), [20.0, 7.0, 0.0, -30.0]),
         ] {
             for level in levels {
-                let read = meter.level(meter.at_level(level, now), now);
-                assert!((read - level).abs() < 1e-6, "{meter:?} {level} {read}");
+                let actual = meter.level(meter.at_level(level, now), now);
+                assert!((actual - level).abs() < 1e-6, "{meter:?} {level} {actual}");
             }
             assert_eq!(meter.level(meter.at_level(1e9, now), now), 20.0);
         }
@@ -479,47 +478,47 @@ mod tests {
     }
 
     #[test]
-    fn a_slowed_bucket_has_a_share_of_its_burst_and_rate() {
-        let slow = bucket(100.0, 20.0).slowed(0.25);
-        assert_eq!(admitted(slow, 10_000, 10), 250 + 5 - 1);
-        let slow = window(20, Duration::from_secs(1)).slowed(0.25);
-        assert_eq!(slow.burst(), 5.0);
+    fn slowed_meter_scales_burst_and_rate() {
+        let scaled = bucket(100.0, 20.0).slowed(0.25);
+        assert_eq!(count_admitted(scaled, 10_000, 10), 250 + 5 - 1);
+        let scaled = window(20, Duration::from_secs(1)).slowed(0.25);
+        assert_eq!(scaled.burst(), 5.0);
     }
 
     #[test]
-    fn the_last_instant_of_a_window_is_not_mistaken_for_the_next_window() {
+    fn same_window_is_correct_at_window_boundary() {
         let meter = window(20, Duration::from_secs(1));
         let left = Duration::from_millis(meter.window_left(SECOND - 1).as_millis() as u64);
         assert!(meter.same_window(SECOND - 1, left) && !meter.same_window(SECOND + 1, left));
     }
 
     #[test]
-    fn a_fuller_bucket_has_used_less() {
+    fn fuller_bucket_has_smaller_state() {
         for meter in [bucket(10.0, 5.0), window(5, Duration::from_secs(1))] {
             let now = 10 * SECOND;
             let full = meter.full(now);
-            let one = meter.take(full, now).unwrap();
-            let two = meter.take(one, now).unwrap();
-            let long_ago = meter.take(meter.full(0), 0).unwrap();
-            assert!(full < one && one < two && long_ago < full, "{meter:?}");
+            let one_taken = meter.take(full, now).unwrap();
+            let two_taken = meter.take(one_taken, now).unwrap();
+            let expired = meter.take(meter.full(0), 0).unwrap();
+            assert!(full < one_taken && one_taken < two_taken && expired < full, "{meter:?}");
         }
     }
 
     #[test]
-    fn own_use_leaks_at_the_nodes_share_of_the_rate() {
+    fn local_usage_leaks_at_node_share_of_rate() {
         let meter = bucket(90.0, 30.0);
-        let mut own = BucketState::default();
+        let mut local = BucketState::default();
         for _ in 0..20 {
-            own = meter.add_own(own, 0, 3);
+            local = meter.add_local_usage(local, 0, 3);
         }
-        assert!((meter.own(own, 0, 3) - 20.0).abs() < 1e-6);
-        assert!((meter.own(own, SECOND / 3, 3) - 10.0).abs() < 1e-6);
-        assert_eq!(meter.own(own, SECOND, 3), 0.0);
+        assert!((meter.local_usage(local, 0, 3) - 20.0).abs() < 1e-6);
+        assert!((meter.local_usage(local, SECOND / 3, 3) - 10.0).abs() < 1e-6);
+        assert_eq!(meter.local_usage(local, SECOND, 3), 0.0);
     }
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn taken(meter: Meter, now: Ticks, attempts: u32) -> (u32, BucketState) {
+    fn take_repeatedly(meter: Meter, now: Ticks, attempts: u32) -> (u32, BucketState) {
         let (mut used, mut taken) = (meter.full(now), 0);
         for _ in 0..attempts {
             if let Ok(next) = meter.take(used, now) {
@@ -530,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_and_the_fastest_limits_hold_after_years() {
+    fn extreme_limits_stay_accurate_after_years_of_uptime() {
         for (limit, window) in [
             (1, 30 * DAY),
             (1, 366 * DAY),
@@ -540,42 +539,42 @@ mod tests {
             (100_000_000, DAY),
         ] {
             let rate = f64::from(limit) / window.as_secs_f64();
-            let cut = Algorithm::FixedWindow { limit: NonZeroU32::new(limit).unwrap(), window };
-            for meter in [bucket(rate, f64::from(limit)), Meter::new(cut, 0)] {
+            let fixed_window = Algorithm::FixedWindow { limit: NonZeroU32::new(limit).unwrap(), window };
+            for meter in [bucket(rate, f64::from(limit)), Meter::new(fixed_window, 0)] {
                 for now in [0, ticks_of(400 * DAY), ticks_of(5 * 365 * DAY)] {
                     let attempts = limit.min(5_000) + 5;
-                    let (taken, used) = taken(meter, now, attempts);
+                    let (taken, used) = take_repeatedly(meter, now, attempts);
                     assert_eq!(taken, limit.min(attempts), "{meter:?} at {now}");
-                    let left = f64::from(limit - taken);
-                    assert!((meter.level(used, now) - left).abs() < 1e-3, "{meter:?} at {now}");
-                    let back = meter.level(used, now + ticks_of(window));
-                    assert!((back - f64::from(limit)).abs() < 1e-3, "{meter:?} at {now}: {back}");
+                    let expected_level = f64::from(limit - taken);
+                    assert!((meter.level(used, now) - expected_level).abs() < 1e-3, "{meter:?} at {now}");
+                    let refilled_level = meter.level(used, now + ticks_of(window));
+                    assert!((refilled_level - f64::from(limit)).abs() < 1e-3, "{meter:?} at {now}: {refilled_level}");
                 }
             }
         }
     }
 
     #[test]
-    fn a_bucket_that_would_take_ages_to_fill_is_empty_when_it_refuses() {
-        let month = 1.0 / (30.0 * 86_400.0);
-        let alone = bucket(month, 1e6);
-        for (meter, most) in [(alone, 36), (alone.slowed(0.1), 3), (alone.slowed(1e-6), 1)] {
-            let (taken, used) = taken(meter, 7, 100);
-            assert_eq!(taken, most);
+    fn burst_is_capped_by_max_refill_time() {
+        let one_per_month = 1.0 / (30.0 * 86_400.0);
+        let unscaled = bucket(one_per_month, 1e6);
+        for (meter, expected) in [(unscaled, 36), (unscaled.slowed(0.1), 3), (unscaled.slowed(1e-6), 1)] {
+            let (taken, used) = take_repeatedly(meter, 7, 100);
+            assert_eq!(taken, expected);
             assert!(meter.level(used, 7) < 1.0, "{meter:?}");
         }
     }
 
     #[test]
-    fn own_use_of_a_slow_limit_is_counted_among_many_nodes() {
+    fn local_usage_of_slow_limit_is_accurate_in_large_cluster() {
         let meter = bucket(10.0 / (30.0 * 86_400.0), 10.0);
         let now = ticks_of(365 * DAY);
-        let own = (0..10).fold(BucketState::default(), |own, _| meter.add_own(own, now, 1000));
-        assert!((meter.own(own, now, 1000) - 10.0).abs() < 1e-3);
+        let local = (0..10).fold(BucketState::default(), |local, _| meter.add_local_usage(local, now, 1000));
+        assert!((meter.local_usage(local, now, 1000) - 10.0).abs() < 1e-3);
     }
 
     #[test]
-    fn windows_too_short_to_count_in_hold_millions() {
+    fn millisecond_window_counts_millions() {
         let meter = window(u32::MAX, Duration::from_millis(1));
         let now = ticks_of(5 * 365 * DAY);
         let used = meter.debit(meter.full(now), now, 1e6);
@@ -585,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn quotas_out_of_bounds_are_brought_into_them() {
+    fn out_of_range_quotas_are_clamped() {
         for (rate, burst) in [(0.0, 0.0), (-1.0, -5.0), (f64::NAN, f64::NAN), (1e300, 1e300)] {
             let meter = bucket(rate, burst);
             let used = meter.take(meter.full(7), 7).expect("a full bucket has a token");

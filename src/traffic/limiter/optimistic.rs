@@ -10,27 +10,27 @@
 
 use super::meter::Meter;
 
-/// The most connections expected before nodes learn of each other's usage, unless the rate is far
-/// higher.
-const AT_ONCE: f64 = 50.0;
+/// Maximum number of connections expected before nodes learn of each other's usage, unless the rate
+/// is far higher.
+const MAX_UNSYNCED_ARRIVALS: f64 = 50.0;
 /// Above this rate per second, querying the owner for each connection costs too much.
-const BUSY: f64 = 100.0;
+const MAX_EXACT_RATE: f64 = 100.0;
 /// A bucket is slow if it takes at least this many seconds to refill.
-const SLOW: f64 = 10.0;
+const SLOW_REFILL_SECS: f64 = 10.0;
 /// With a burst this large, 10 ms of traffic is a negligible part of a slow limit.
-const AMPLE: f64 = 5000.0;
+const LARGE_BURST: f64 = 5000.0;
 
 /// Whether `nodes` nodes keep a limit's accuracy bound in optimistic mode.
-pub(in crate::traffic) fn bound_holds(meter: &Meter, nodes: u32) -> bool {
+pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32) -> bool {
     let (rate, burst, nodes) = (meter.rate(), meter.burst(), f64::from(nodes));
-    if rate > BUSY {
+    if rate > MAX_EXACT_RATE {
         return true;
     }
-    if burst >= SLOW * rate {
-        return burst >= AMPLE;
+    if burst >= SLOW_REFILL_SECS * rate {
+        return burst >= LARGE_BURST;
     }
-    let made_good = rate / 2.0 + (rate + burst) / 12.0;
-    burst >= 4.0 * nodes && (burst >= AT_ONCE || (nodes - 1.0) * burst <= made_good)
+    let allowed_excess = rate / 2.0 + (rate + burst) / 12.0;
+    burst >= 4.0 * nodes && (burst >= MAX_UNSYNCED_ARRIVALS || (nodes - 1.0) * burst <= allowed_excess)
 }
 
 #[cfg(test)]
@@ -39,21 +39,21 @@ mod tests {
     use crate::traffic::plan::{Algorithm, Quota};
 
     #[test]
-    fn small_bursts_need_their_owner_and_ordinary_limits_do_not() {
-        let holds = |rate, burst, nodes| {
+    fn only_small_or_slow_limits_need_exact_mode() {
+        let is_accurate = |rate, burst, nodes| {
             let meter = Meter::new(Algorithm::TokenBucket(Quota { rate, burst }), 0);
-            bound_holds(&meter, nodes)
+            is_accurate_enough(&meter, nodes)
         };
         for burst in [1.0, 49.0, 100.0, 1000.0] {
             for seconds in [10.0, 60.0, 86_400.0] {
-                assert!([2, 3, 10].iter().all(|nodes| !holds(burst / seconds, burst, *nodes)));
+                assert!([2, 3, 10].iter().all(|nodes| !is_accurate(burst / seconds, burst, *nodes)));
             }
         }
-        assert!(holds(10_000.0 / 86_400.0, 10_000.0, 3));
+        assert!(is_accurate(10_000.0 / 86_400.0, 10_000.0, 3));
         // The excess from simultaneous bursts on both nodes is refilled in half a second.
-        assert!(holds(100.0, 20.0, 2) && !holds(20.0, 20.0, 2));
+        assert!(is_accurate(100.0, 20.0, 2) && !is_accurate(20.0, 20.0, 2));
         for (rate, burst) in [(50.0, 50.0), (100.0, 200.0), (1000.0, 10.0), (1000.0, 200.0)] {
-            assert!([2, 3, 10].iter().all(|nodes| holds(rate, burst, *nodes)), "{rate} {burst}");
+            assert!([2, 3, 10].iter().all(|nodes| is_accurate(rate, burst, *nodes)), "{rate} {burst}");
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{Decision, Limiter};
 /// The occupancy of one limiter's queue.
 #[derive(Debug)]
 pub(in crate::traffic) struct Queue {
-    most: u32,
+    capacity: u32,
     waiting: AtomicU32,
 }
 
@@ -24,13 +24,13 @@ pub struct QueuePlace {
 }
 
 impl Queue {
-    pub(in crate::traffic) fn new(most: u32) -> Self {
-        Queue { most, waiting: AtomicU32::new(0) }
+    pub(in crate::traffic) fn new(capacity: u32) -> Self {
+        Queue { capacity, waiting: AtomicU32::new(0) }
     }
 
-    pub(in crate::traffic) fn enter(&self) -> bool {
-        let more = |waiting| (waiting < self.most).then_some(waiting + 1);
-        self.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+    pub(in crate::traffic) fn try_enter(&self) -> bool {
+        let increment = |waiting| (waiting < self.capacity).then_some(waiting + 1);
+        self.waiting.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).is_ok()
     }
 
     fn leave(&self) {
@@ -51,7 +51,7 @@ impl QueuePlace {
         decision
     }
 
-    /// As [`Limiter::answered`], after [`Decision::Ask`].
+    /// Like [`Limiter::answered`], for a [`Decision::Ask`] returned while queued.
     pub fn answered(&mut self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
         let decision = self.limiter.apply_reply(request, reply, now);
         self.admitted |= decision == Decision::Admit;
@@ -70,7 +70,7 @@ impl Drop for QueuePlace {
         let limiter = &self.limiter;
         limiter.queue().leave();
         if !self.admitted {
-            limiter.count_refused();
+            limiter.count_rejection();
         }
     }
 }

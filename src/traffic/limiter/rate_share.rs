@@ -17,29 +17,29 @@ pub(super) const FULL_RATE: u32 = 1 << 16;
 impl Limiter {
     /// Switches the table to this limiter's plan.
     pub(super) fn activate(&self) {
-        self.apply_spec(self.spec.since);
+        self.apply_spec(self.spec.effective_at);
     }
 
     /// Applies the plan and the current rate share to the table, effective from `since`.
     fn apply_spec(&self, since: Ticks) {
-        let spec = TableSpec { meter: self.slowed(self.spec.meter), since, ..self.spec };
-        let mut counted = self.state.spec.lock();
-        if (counted.meter, counted.keys) != (spec.meter, spec.keys) {
-            *counted = spec;
+        let spec = TableSpec { meter: self.scale_to_share(self.spec.meter), effective_at: since, ..self.spec };
+        let mut current_spec = self.state.spec.lock();
+        if (current_spec.meter, current_spec.max_keys) != (spec.meter, spec.max_keys) {
+            *current_spec = spec;
             self.state.table.set_spec(&spec, self.nodes());
         }
     }
 
     /// Returns a shard's meter, or `None` while all requests are rejected.
-    pub(super) fn meter(&self, table: &Meter) -> Option<Meter> {
-        (self.rate_share.load(Ordering::Relaxed) != 0).then_some(*table)
+    pub(super) fn active_meter(&self, table_meter: &Meter) -> Option<Meter> {
+        (self.rate_share.load(Ordering::Relaxed) != 0).then_some(*table_meter)
     }
 
-    /// Scales `whole` to the current share. A share of 0 leaves the meter unscaled.
-    fn slowed(&self, whole: Meter) -> Meter {
+    /// Scales `full_meter` to the current share. A share of 0 leaves the meter unscaled.
+    fn scale_to_share(&self, full_meter: Meter) -> Meter {
         match self.rate_share.load(Ordering::Relaxed) {
-            0 | FULL_RATE => whole,
-            share => whole.slowed(f64::from(share) / f64::from(FULL_RATE)),
+            0 | FULL_RATE => full_meter,
+            share => full_meter.slowed(f64::from(share) / f64::from(FULL_RATE)),
         }
     }
 
@@ -48,7 +48,7 @@ impl Limiter {
         let ClockOrigin { at, unix_ms } = self.state.origin;
         let later = start.saturating_duration_since(at).as_millis() as u64;
         let earlier = at.saturating_duration_since(start).as_millis() as u64;
-        self.slowed(Meter::new(self.plan.algorithm, (unix_ms + later).saturating_sub(earlier)))
+        self.scale_to_share(Meter::new(self.plan.algorithm, (unix_ms + later).saturating_sub(earlier)))
     }
 
     /// The number of live nodes that share the limit, including this one.

@@ -20,18 +20,18 @@ use crate::traffic::plan::LimitScope;
 use crate::traffic::wakeup::CoalescedWakeup;
 
 /// Allowance for admissions by a replaced limiter until every worker has switched to its successor.
-const MARGIN: u64 = 1 << 20;
+const TOTAL_MARGIN: u64 = 1 << 20;
 
 /// The limiters that a node shares with its peers, by id.
 pub struct LimiterRegistry {
     shared: Publisher<HashMap<LimitId, Arc<Limiter>>>,
     /// The limiters of either scope.
-    all: Mutex<Vec<Arc<Limiter>>>,
+    all_limiters: Mutex<Vec<Arc<Limiter>>>,
     /// `None` until the limits are first loaded.
     catalog: Mutex<Option<Arc<LimitCatalog>>>,
     exact: Arc<ExactChannel>,
-    /// Which limiter is drained first next time.
-    turn: AtomicUsize,
+    /// Selects the limiter that the next drain starts with.
+    drain_rotation: AtomicUsize,
     initial: Mutex<InitialState>,
     wakeup: Arc<CoalescedWakeup>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
@@ -47,7 +47,7 @@ impl fmt::Debug for LimiterRegistry {
 #[derive(Debug)]
 struct InitialState {
     /// Higher than every total that a removed limiter has reported.
-    floor: u64,
+    total_floor: u64,
     cluster_size: ClusterSize,
     /// Buckets that were restored before the limits were loaded.
     saved: Vec<SavedBuckets>,
@@ -65,12 +65,12 @@ impl LimiterRegistry {
         let (shared, _) = publish_and_view(HashMap::new());
         LimiterRegistry {
             shared,
-            all: Mutex::default(),
+            all_limiters: Mutex::default(),
             catalog: Mutex::default(),
             exact: Arc::default(),
-            turn: AtomicUsize::new(0),
+            drain_rotation: AtomicUsize::new(0),
             initial: Mutex::new(InitialState {
-                floor: 0,
+                total_floor: 0,
                 cluster_size: ClusterSize::ALONE,
                 saved: Vec::new(),
             }),
@@ -79,7 +79,7 @@ impl LimiterRegistry {
         }
     }
 
-    /// Replaces the node's limiters with `limiters`. Those with node scope are not shared with
+    /// Replaces the node's limiters with `limiters`. Limiters with node scope are not shared with
     /// peers. A limiter keeps its state if it is the same `Arc` as before or
     /// [succeeds](Limiter::succeed) an earlier one. Removed limiters are no longer drained.
     ///
@@ -87,22 +87,22 @@ impl LimiterRegistry {
     /// has reported, so new totals must start above those of the removed limiters.
     pub fn replace(&self, limiters: Vec<Arc<Limiter>>) {
         let mut initial = self.initial.lock();
-        let before = self.shared.current();
+        let previous = self.shared.current();
         let shared: HashMap<_, _> = limiters
             .iter()
             .filter(|limiter| limiter.plan().scope == LimitScope::Cluster)
             .map(|limiter| (limiter.plan().id, Arc::clone(limiter)))
             .collect();
-        let stays = |limiter: &Arc<Limiter>| {
-            shared.get(&limiter.plan().id).is_some_and(|now| now.shares_state_with(limiter))
+        let is_retained = |limiter: &Arc<Limiter>| {
+            shared.get(&limiter.plan().id).is_some_and(|successor| successor.shares_state_with(limiter))
         };
-        for removed in before.values().filter(|limiter| !stays(limiter)) {
-            initial.floor = initial.floor.max(removed.highest_total().saturating_add(MARGIN));
+        for removed in previous.values().filter(|limiter| !is_retained(limiter)) {
+            initial.total_floor = initial.total_floor.max(removed.highest_total().saturating_add(TOTAL_MARGIN));
         }
         for limiter in shared.values() {
-            let is_new = !before.get(&limiter.plan().id).is_some_and(|b| Arc::ptr_eq(b, limiter));
+            let is_new = !previous.get(&limiter.plan().id).is_some_and(|existing| Arc::ptr_eq(existing, limiter));
             if is_new {
-                limiter.raise_total_floor(initial.floor);
+                limiter.raise_total_floor(initial.total_floor);
                 limiter.set_wakeup(&self.wakeup);
                 let _ = limiter.exact.set(Arc::clone(&self.exact));
                 if let Some(owner_client) = self.owner_client.get() {
@@ -115,10 +115,10 @@ impl LimiterRegistry {
         for saved in std::mem::take(&mut initial.saved) {
             restore(&limiters, &saved);
         }
-        let catalog = Arc::new(catalog(&shared));
+        let catalog = Arc::new(build_catalog(&shared));
         self.shared.publish(shared);
         *self.catalog.lock() = Some(catalog);
-        *self.all.lock() = limiters;
+        *self.all_limiters.lock() = limiters;
         self.exact.wakeup.notify();
     }
 
@@ -134,20 +134,20 @@ impl LimiterRegistry {
 }
 
 impl UsageSource for LimiterRegistry {
-    fn drain(&self, now: Instant, all: bool, most: usize, out: &mut Vec<UsageReport>) {
+    fn drain(&self, now: Instant, include_all: bool, max: usize, out: &mut Vec<UsageReport>) {
         let shared = self.shared.current();
         if shared.is_empty() {
             return;
         }
         self.wakeup.rearm();
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let begin = out.len();
+        let drain_rotation = self.drain_rotation.fetch_add(1, Ordering::Relaxed);
+        let start_len = out.len();
         // The first pass gives each limiter an equal share, so that a flood on one cannot starve
         // the others. The second pass fills the remaining space.
-        for share in [(most / shared.len()).max(1), most] {
-            for limiter in shared.values().cycle().skip(turn % shared.len()).take(shared.len()) {
-                let end = (out.len() + share).min(begin + most);
-                limiter.drain(now, all, end, out);
+        for share in [(max / shared.len()).max(1), max] {
+            for limiter in shared.values().cycle().skip(drain_rotation % shared.len()).take(shared.len()) {
+                let end = (out.len() + share).min(start_len + max);
+                limiter.drain(now, include_all, end, out);
             }
         }
     }
@@ -169,14 +169,14 @@ impl UsageSource for LimiterRegistry {
     }
 
     fn admissions(&self) -> u64 {
-        self.all.lock().iter().map(|limiter| limiter.counts().admitted).fold(0, u64::wrapping_add)
+        self.all_limiters.lock().iter().map(|limiter| limiter.counts().admitted).fold(0, u64::wrapping_add)
     }
 
     fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
-        let limiters = self.all.lock().clone();
+        let limiters = self.all_limiters.lock().clone();
         limiters.iter().for_each(|limiter| limiter.save(now, save));
-        let unloaded = self.initial.lock().saved.clone();
-        unloaded.into_iter().for_each(save);
+        let pending = self.initial.lock().saved.clone();
+        pending.into_iter().for_each(save);
     }
 }
 
@@ -193,9 +193,9 @@ impl LevelSink for LimiterRegistry {
         }
     }
 
-    fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, during: Duration) {
+    fn apply_owner_silence(&self, now: Instant, limit: LimitId, key: KeyHash, duration: Duration) {
         if let Some(limiter) = self.shared.current().get(&limit) {
-            limiter.apply_owner_silence(now, key, during);
+            limiter.apply_owner_silence(now, key, duration);
         }
     }
 
@@ -214,7 +214,7 @@ impl LevelSink for LimiterRegistry {
         Some(LimitSpec {
             algorithm: limiter.plan().algorithm,
             meter: limiter.meter_since(start),
-            keys: limiter.keys(),
+            keys: limiter.max_keys(),
         })
     }
 
@@ -229,7 +229,7 @@ impl LevelSink for LimiterRegistry {
     fn restore_buckets(&self, saved: SavedBuckets) {
         let mut initial = self.initial.lock();
         match self.catalog() {
-            Some(_) => restore(&self.all.lock(), &saved),
+            Some(_) => restore(&self.all_limiters.lock(), &saved),
             None => initial.saved.push(saved),
         }
     }
@@ -241,12 +241,12 @@ fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
     }
 }
 
-fn catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
+fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
     let mut catalog = LimitCatalog::default();
     for (id, limiter) in shared {
-        let other = limiter.other_ids();
-        catalog.positional.insert(*id, other.map_or(*id, |other| other.positional));
-        let aliases = other.into_iter().flat_map(|other| [Some(other.positional), other.previous]);
+        let alternate = limiter.alternate_ids();
+        catalog.positional.insert(*id, alternate.map_or(*id, |alternate| alternate.positional));
+        let aliases = alternate.into_iter().flat_map(|alternate| [Some(alternate.positional), alternate.previous]);
         let aliases = aliases.flatten().filter(|alias| !shared.contains_key(alias));
         catalog.aliases.extend(aliases.map(|alias| (alias, *id)));
     }

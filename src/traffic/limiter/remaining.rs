@@ -6,10 +6,10 @@ use super::Limiter;
 use super::table::TableKey;
 use super::ticks::duration;
 
-/// What a key has left of a limit.
+/// A key's remaining quota under a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::traffic) struct Remaining {
-    /// Tokens of a full bucket, or of a window.
+    /// The number of tokens in a full bucket or window.
     pub(in crate::traffic) quota: u64,
     /// The refill time of an empty bucket, or the length of a window.
     pub(in crate::traffic) window: Duration,
@@ -20,19 +20,19 @@ pub(in crate::traffic) struct Remaining {
 }
 
 impl Limiter {
-    /// What `key` has left, as this node knows it.
+    /// The remaining quota of `key` according to the local table.
     pub(in crate::traffic) fn remaining(&self, key: TableKey, now: Instant) -> Remaining {
         let (now, table) = (self.ticks(now), &self.state.table);
-        let at = table.spot(key);
-        let mut shard = table.lock(at);
+        let location = table.locate(key);
+        let mut shard = table.lock(location);
         let meter = *shard.meter();
-        let used = shard.find(at, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
+        let used = shard.find(location, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
         drop(shard);
-        let none = self.meter(&meter).is_none();
+        let rejects_all = self.active_meter(&meter).is_none();
         Remaining {
             quota: meter.tokens_left(meter.full(now), now),
             window: duration(meter.period()),
-            tokens: if none { 0 } else { meter.tokens_left(used, now) },
+            tokens: if rejects_all { 0 } else { meter.tokens_left(used, now) },
             reset: duration(meter.until_full(used, now)),
         }
     }

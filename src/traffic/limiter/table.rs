@@ -1,7 +1,7 @@
 //! The local table of a limit's keys. It grows on demand, up to a bound.
 //!
 //! ```text
-//!   key ─ spread by the node's secret ─▶ shard, under one small lock ─▶ one of its sets ─▶ slot
+//!   key ─ hashed with the node's secret ─▶ shard, under one small lock ─▶ one of its sets ─▶ slot
 //! ```
 //!
 //! A shard starts with no sets. If a new key's set is full, the key reuses the slot of a refilled
@@ -16,9 +16,9 @@
 //! is close to its limit stays tracked. If all buckets in the set are emptier, the new key is not
 //! tracked.
 //!
-//! Totals never decrease, even across evictions. A shard remembers the highest evicted total
-//! (`base`), and new keys start from it. A returning key always maps to the same shard, so it
-//! starts at or above any total that was reported for it.
+//! Totals never decrease, even across evictions. A shard remembers the highest evicted total, and
+//! new keys start from it. A returning key always maps to the same shard, so it starts at or above
+//! any total that was reported for it.
 
 mod overflow;
 mod set;
@@ -31,7 +31,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::overflow::Overflow;
-use self::set::{DECISION, Set, WAYS};
+use self::set::{PREFETCH_BYTES, Set, WAYS};
 pub(in crate::traffic) use self::set::{Entry, KeyState, ReportState, Slot};
 use super::meter::{BucketState, Meter};
 use super::ticks::{Ticks, ticks_of};
@@ -42,9 +42,9 @@ use crate::base::id::stable_hash;
 const SHARDS: usize = 64;
 /// Sets per shard in the largest tables. Larger shards would take too long to copy, and smaller
 /// ones would be too numerous to stay in the CPU cache.
-const MOST_SETS: usize = 1024;
+const MAX_SETS_PER_SHARD: usize = 1024;
 /// Dirty bits per shard, regardless of its size.
-const MARKS: usize = 256;
+const DIRTY_BITS_PER_SHARD: usize = 256;
 /// Neighboring sets that a full table searches for a refilled bucket before it evicts a key.
 const NEARBY_SETS: usize = 4;
 /// Limits that refill faster evict from a crowded set instead of using the overflow map. They lose
@@ -70,13 +70,13 @@ pub type Fetch = fn(Range<usize>);
 
 #[derive(Debug)]
 pub(in crate::traffic) struct Table {
-    shards: Box<[Aligned]>,
-    spread: Spread,
-    fetch: Fetch,
+    shards: Box<[AlignedShard]>,
+    hasher: KeyHasher,
+    prefetch_fn: Fetch,
     /// The minimum initial total of a new key.
-    floor: AtomicU64,
+    total_floor: AtomicU64,
     /// Keys in all shards.
-    held: AtomicUsize,
+    key_count: AtomicUsize,
     max_keys: AtomicUsize,
     /// Maximum number of sets in one shard.
     max_sets: AtomicUsize,
@@ -88,28 +88,28 @@ pub(in crate::traffic) struct TableSpec {
     /// The meter that encodes the bucket states.
     pub(in crate::traffic) meter: Meter,
     /// When the meter took effect.
-    pub(in crate::traffic) since: Ticks,
+    pub(in crate::traffic) effective_at: Ticks,
     /// Maximum number of keys.
-    pub(in crate::traffic) keys: usize,
+    pub(in crate::traffic) max_keys: usize,
 }
 
 /// A key's position in the table, which other nodes cannot predict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::traffic) struct Spot {
+pub(in crate::traffic) struct Location {
     pub(in crate::traffic) shard: usize,
-    /// How far into the shard, as a fraction of 2⁶⁴.
-    within: u64,
+    /// The position within the shard, as a fraction of 2⁶⁴.
+    offset: u64,
 }
 
-impl Spot {
+impl Location {
     /// The index of the key's set in a shard of `sets` sets.
-    fn of(self, sets: usize) -> usize {
-        ((u128::from(self.within) * sets as u128) >> 64) as usize
+    fn set_index(self, sets: usize) -> usize {
+        ((u128::from(self.offset) * sets as u128) >> 64) as usize
     }
 
     /// The index of the key's dirty bit, which is independent of the shard's size.
-    pub(in crate::traffic) fn mark(self) -> usize {
-        self.shard * MARKS + self.of(MARKS)
+    pub(in crate::traffic) fn dirty_bit(self) -> usize {
+        self.shard * DIRTY_BITS_PER_SHARD + self.set_index(DIRTY_BITS_PER_SHARD)
     }
 }
 
@@ -118,19 +118,19 @@ impl Spot {
 /// the secret factors, nobody can find keys that share a set more often than by chance. Keys are
 /// already SipHashes, so this matters only if a client knows the cluster's salt.
 #[derive(Debug)]
-struct Spread {
-    factor: u128,
-    summand: u128,
+struct KeyHasher {
+    multiplier: u128,
+    addend: u128,
 }
 
-impl Spread {
+impl KeyHasher {
     fn new(secret: u64) -> Self {
         let half = |n: u8| u128::from(stable_hash(secret, &[n]));
-        Spread { factor: half(0) << 64 | half(1), summand: half(2) << 64 | half(3) }
+        KeyHasher { multiplier: half(0) << 64 | half(1), addend: half(2) << 64 | half(3) }
     }
 
-    fn of(&self, key: TableKey) -> u64 {
-        let sum = u128::from(key.0).wrapping_mul(self.factor).wrapping_add(self.summand);
+    fn hash(&self, key: TableKey) -> u64 {
+        let sum = u128::from(key.0).wrapping_mul(self.multiplier).wrapping_add(self.addend);
         (sum >> 64) as u64
     }
 }
@@ -138,21 +138,21 @@ impl Spread {
 /// A shard aligned to its own cache line.
 #[derive(Debug)]
 #[repr(align(64))]
-struct Aligned {
+struct AlignedShard {
     shard: Mutex<Shard>,
     /// The address and number of the shard's sets, for prefetching before the lock is taken.
-    start: AtomicUsize,
-    sets: AtomicUsize,
+    sets_addr: AtomicUsize,
+    set_count: AtomicUsize,
 }
 
-const _: () = assert!(size_of::<Aligned>() == 64);
+const _: () = assert!(size_of::<AlignedShard>() == 64);
 
 #[derive(Debug)]
 pub(in crate::traffic) struct Shard {
     sets: Box<[Set]>,
     overflow: Option<Box<Overflow>>,
     /// An upper bound on the totals of all evicted and untracked keys.
-    base: u64,
+    max_evicted_total: u64,
     meter: Arc<Meter>,
 }
 
@@ -169,69 +169,70 @@ pub(in crate::traffic) enum Insertion<'a> {
 impl Table {
     /// Creates an empty table. `secret` is a hash seed private to this node.
     pub(in crate::traffic) fn new(spec: &TableSpec, secret: u64) -> Self {
-        let sets = spec.keys.div_ceil(WAYS).max(1);
-        let shards = sets.min(SHARDS).max(sets.div_ceil(MOST_SETS));
+        let sets = spec.max_keys.div_ceil(WAYS).max(1);
+        let shards = sets.min(SHARDS).max(sets.div_ceil(MAX_SETS_PER_SHARD));
         let meter = Arc::new(spec.meter);
         let shard = |_| {
             let shard =
-                Shard { sets: [].into(), overflow: None, base: 0, meter: Arc::clone(&meter) };
-            Aligned { shard: Mutex::new(shard), start: 0.into(), sets: 0.into() }
+                Shard { sets: [].into(), overflow: None, max_evicted_total: 0, meter: Arc::clone(&meter) };
+            AlignedShard { shard: Mutex::new(shard), sets_addr: 0.into(), set_count: 0.into() }
         };
         Table {
             shards: (0..shards).map(shard).collect(),
-            spread: Spread::new(secret),
-            fetch: |_| {},
-            floor: AtomicU64::new(0),
-            held: AtomicUsize::new(0),
-            max_keys: AtomicUsize::new(spec.keys),
-            max_sets: AtomicUsize::new(max_sets(spec.keys, shards)),
+            hasher: KeyHasher::new(secret),
+            prefetch_fn: |_| {},
+            total_floor: AtomicU64::new(0),
+            key_count: AtomicUsize::new(0),
+            max_keys: AtomicUsize::new(spec.max_keys),
+            max_sets: AtomicUsize::new(max_sets(spec.max_keys, shards)),
         }
     }
 
     /// Sets the function that prefetches sets.
-    pub(in crate::traffic) fn fetch_by(&mut self, fetch: Fetch) {
-        self.fetch = fetch;
+    pub(in crate::traffic) fn set_prefetch_fn(&mut self, fetch: Fetch) {
+        self.prefetch_fn = fetch;
     }
 
-    pub(in crate::traffic) fn fetch(&self) -> Fetch {
-        self.fetch
+    pub(in crate::traffic) fn prefetch_fn(&self) -> Fetch {
+        self.prefetch_fn
     }
 
     /// The number of dirty bits that the table needs.
-    pub(in crate::traffic) fn marks(&self) -> usize {
-        self.shards.len() * MARKS
+    pub(in crate::traffic) fn dirty_bit_count(&self) -> usize {
+        self.shards.len() * DIRTY_BITS_PER_SHARD
     }
 
-    pub(in crate::traffic) fn spot(&self, key: TableKey) -> Spot {
-        let product = u128::from(self.spread.of(key)) * self.shards.len() as u128;
-        Spot { shard: (product >> 64) as usize, within: product as u64 }
+    pub(in crate::traffic) fn locate(&self, key: TableKey) -> Location {
+        let product = u128::from(self.hasher.hash(key)) * self.shards.len() as u128;
+        Location { shard: (product >> 64) as usize, offset: product as u64 }
     }
 
     /// Prefetches the set that a decision is about to read.
-    pub(in crate::traffic) fn prefetch(&self, at: Spot) {
-        let Aligned { start, sets, .. } = &self.shards[at.shard];
-        let number = at.of(sets.load(Ordering::Relaxed));
-        let start = start.load(Ordering::Relaxed) + number * size_of::<Set>();
-        (self.fetch)(start..start + DECISION);
+    pub(in crate::traffic) fn prefetch(&self, location: Location) {
+        let AlignedShard { sets_addr, set_count: sets, .. } = &self.shards[location.shard];
+        let set_index = location.set_index(sets.load(Ordering::Relaxed));
+        let start = sets_addr.load(Ordering::Relaxed) + set_index * size_of::<Set>();
+        (self.prefetch_fn)(start..start + PREFETCH_BYTES);
     }
 
     /// Locks the shard of a key.
-    pub(in crate::traffic) fn lock(&self, at: Spot) -> MutexGuard<'_, Shard> {
-        self.shards[at.shard].shard.lock()
+    pub(in crate::traffic) fn lock(&self, location: Location) -> MutexGuard<'_, Shard> {
+        self.shards[location.shard].shard.lock()
     }
 
-    /// Finds or inserts `key`. `used` is the state for a new key, and `full` that of a full bucket.
+    /// Finds or inserts `key`. `used` is the state for a new key, and `full` is the state of a full
+    /// bucket.
     pub(in crate::traffic) fn find_or_insert<'a>(
         &self,
         shard: &'a mut Shard,
-        (at, key): (Spot, TableKey),
+        (location, key): (Location, TableKey),
         used: BucketState,
         full: BucketState,
     ) -> Insertion<'a> {
-        if shard.find(at, key).is_some() {
-            return shard.find(at, key).map_or(Insertion::NoRoom, Insertion::Found);
+        if shard.find(location, key).is_some() {
+            return shard.find(location, key).map_or(Insertion::NoRoom, Insertion::Found);
         }
-        match self.make_room(shard, (at, key), used, full) {
+        match self.insert(shard, (location, key), used, full) {
             Some((entry, evicted)) => Insertion::New(entry, evicted),
             None => Insertion::NoRoom,
         }
@@ -239,44 +240,44 @@ impl Table {
 
     /// Inserts a key that is not in the table, and returns its entry and the key that it evicted.
     /// Returns `None` if the table is full and every candidate for eviction is emptier.
-    pub(in crate::traffic) fn make_room<'a>(
+    pub(in crate::traffic) fn insert<'a>(
         &self,
         shard: &'a mut Shard,
-        (at, key): (Spot, TableKey),
+        (location, key): (Location, TableKey),
         used: BucketState,
         full: BucketState,
     ) -> Option<(Entry<'a>, Option<KeyState>)> {
-        let (way, occupant) = self.slot_for(shard, (at, key), full);
+        let (way, occupant) = self.slot_for(shard, (location, key), full);
         let table_full = self.is_full();
         let (way, evicted) = match occupant {
             Some(occupant) if !shard.uses_overflow() && occupant.slot.used > used => return None,
             occupant if !shard.uses_overflow() => (Some(way), occupant),
             // Filling a free slot of a full table moves it back toward having no overflow.
             None if table_full => {
-                let refilled = shard.evict_refilled(at, full);
-                let number = at.of(shard.sets.len());
-                let evicted = refilled.or_else(|| shard.evict_overflow(at, used));
-                (Some(way), Some(evicted.or_else(|| shard.sets[number].remove_fullest(used))?))
+                let refilled = shard.evict_refilled(location, full);
+                let set_index = location.set_index(shard.sets.len());
+                let evicted = refilled.or_else(|| shard.evict_overflow(location, used));
+                (Some(way), Some(evicted.or_else(|| shard.sets[set_index].remove_fullest(used))?))
             }
             None => (Some(way), None),
             Some(occupant) if occupant.slot.used <= full => (Some(way), Some(occupant)),
             Some(_) if !table_full => (None, None),
-            Some(occupant) => match shard.evict_refilled(at, full) {
+            Some(occupant) => match shard.evict_refilled(location, full) {
                 Some(refilled) => (None, Some(refilled)),
                 None if occupant.slot.used > used => return None,
                 None => (Some(way), Some(occupant)),
             },
         };
         match &evicted {
-            None => _ = self.held.fetch_add(1, Ordering::Relaxed),
-            Some(evicted) => shard.base = shard.base.max(evicted.slot.total),
+            None => _ = self.key_count.fetch_add(1, Ordering::Relaxed),
+            Some(evicted) => shard.max_evicted_total = shard.max_evicted_total.max(evicted.slot.total),
         }
-        let state = KeyState::new(key, used, self.first_total(shard));
+        let state = KeyState::new(key, used, self.initial_total(shard));
         let Some(way) = way else {
-            return Some((shard.overflow.get_or_insert_default().insert(at, state), evicted));
+            return Some((shard.overflow.get_or_insert_default().insert(location, state), evicted));
         };
-        let number = at.of(shard.sets.len());
-        let set = &mut shard.sets[number];
+        let set_index = location.set_index(shard.sets.len());
+        let set = &mut shard.sets[set_index];
         set.put(way, state);
         Some((set.entry(way), evicted))
     }
@@ -286,53 +287,53 @@ impl Table {
     fn slot_for(
         &self,
         shard: &mut Shard,
-        (at, key): (Spot, TableKey),
+        (location, key): (Location, TableKey),
         full: BucketState,
     ) -> (usize, Option<KeyState>) {
         let max_sets = self.max_sets.load(Ordering::Relaxed);
         loop {
-            if let Some(set) = shard.sets.get(at.of(shard.sets.len())) {
-                let way = set.way_for(key);
+            if let Some(set) = shard.sets.get(location.set_index(shard.sets.len())) {
+                let way = set.choose_way(key);
                 let occupant = set.key_state(way);
                 let usable = occupant.is_none_or(|occupant| occupant.slot.used <= full);
                 if usable || shard.sets.len() >= max_sets {
                     return (way, occupant);
                 }
             }
-            self.resize(at.shard, shard, (2 * shard.sets.len()).clamp(1, max_sets), full);
+            self.resize(location.shard, shard, (2 * shard.sets.len()).clamp(1, max_sets), full);
         }
     }
 
     fn is_full(&self) -> bool {
-        self.held.load(Ordering::Relaxed) >= self.max_keys.load(Ordering::Relaxed)
+        self.key_count.load(Ordering::Relaxed) >= self.max_keys.load(Ordering::Relaxed)
     }
 
     /// Counts an admission of a key that has no entry, and returns the total to report for it. Each
     /// such total is higher than the last, so the key's owner counts every admission.
     pub(in crate::traffic) fn count_untracked(&self, shard: &mut Shard) -> u64 {
-        shard.base = self.first_total(shard) + 1;
-        shard.base
+        shard.max_evicted_total = self.initial_total(shard) + 1;
+        shard.max_evicted_total
     }
 
     /// The initial total of a new key.
-    pub(in crate::traffic) fn first_total(&self, shard: &Shard) -> u64 {
-        shard.base.max(self.floor.load(Ordering::Relaxed))
+    pub(in crate::traffic) fn initial_total(&self, shard: &Shard) -> u64 {
+        shard.max_evicted_total.max(self.total_floor.load(Ordering::Relaxed))
     }
 
     /// Visits the keys that a dirty bit stands for, under their lock, until `visit` returns
     /// `false`.
     pub(in crate::traffic) fn visit(
         &self,
-        mark: usize,
+        dirty_bit: usize,
         mut visit: impl FnMut(&Meter, TableKey, Entry<'_>) -> bool,
     ) {
-        let Shard { sets, overflow, meter, .. } = &mut *self.shards[mark / MARKS].shard.lock();
-        let mark = mark % MARKS;
-        let marked = mark * sets.len() / MARKS..((mark + 1) * sets.len()).div_ceil(MARKS);
-        let width = u64::MAX / MARKS as u64;
-        let first = mark as u64 * (width + 1);
+        let Shard { sets, overflow, meter, .. } = &mut *self.shards[dirty_bit / DIRTY_BITS_PER_SHARD].shard.lock();
+        let dirty_bit = dirty_bit % DIRTY_BITS_PER_SHARD;
+        let set_range = dirty_bit * sets.len() / DIRTY_BITS_PER_SHARD..((dirty_bit + 1) * sets.len()).div_ceil(DIRTY_BITS_PER_SHARD);
+        let width = u64::MAX / DIRTY_BITS_PER_SHARD as u64;
+        let first = dirty_bit as u64 * (width + 1);
         let overflow = overflow.iter_mut().flat_map(|keys| keys.entries(first..=first + width));
-        let mut entries = sets[marked].iter_mut().flat_map(Set::entries).chain(overflow);
+        let mut entries = sets[set_range].iter_mut().flat_map(Set::entries).chain(overflow);
         entries.all(|(key, entry)| visit(meter, key, entry));
     }
 
@@ -343,20 +344,20 @@ impl Table {
 
     /// Switches to another meter and size. Usage is preserved.
     pub(in crate::traffic) fn set_spec(&self, spec: &TableSpec, nodes: u32) {
-        let (meter, max_sets) = (Arc::new(spec.meter), max_sets(spec.keys, self.shards.len()));
-        let shrinks = self.max_keys.swap(spec.keys, Ordering::Relaxed) > spec.keys;
+        let (meter, max_sets) = (Arc::new(spec.meter), max_sets(spec.max_keys, self.shards.len()));
+        let shrinks = self.max_keys.swap(spec.max_keys, Ordering::Relaxed) > spec.max_keys;
         self.max_sets.store(max_sets, Ordering::Relaxed);
-        for (number, mut shard) in self.shards().enumerate() {
-            let before = std::mem::replace(&mut shard.meter, Arc::clone(&meter));
-            if *before != *meter {
+        for (shard_index, mut shard) in self.shards().enumerate() {
+            let old_meter = std::mem::replace(&mut shard.meter, Arc::clone(&meter));
+            if *old_meter != *meter {
                 for (_, Entry { slot, .. }) in shard.entries() {
-                    slot.used = meter.rewrite(&before, slot.used, spec.since);
-                    slot.own = meter.rewrite_own(&before, slot.own, spec.since, nodes);
+                    slot.used = meter.rewrite(&old_meter, slot.used, spec.effective_at);
+                    slot.local_usage = meter.convert_local_usage(&old_meter, slot.local_usage, spec.effective_at, nodes);
                 }
             }
             if shrinks && !shard.sets.is_empty() {
                 let sets = shard.sets.len().min(max_sets);
-                self.resize(number, &mut shard, sets, meter.full(spec.since));
+                self.resize(shard_index, &mut shard, sets, meter.full(spec.effective_at));
             }
         }
     }
@@ -364,55 +365,55 @@ impl Table {
     /// Rebuilds a shard with `sets` sets, and drops the buckets that have refilled. If the table is
     /// full, the fullest buckets of crowded sets are dropped too.
     #[cold]
-    fn resize(&self, number: usize, shard: &mut Shard, sets: usize, full: BucketState) {
-        let before = std::mem::replace(&mut shard.sets, vec![Set::default(); sets].into());
-        self.shards[number].start.store(shard.sets.as_ptr().addr(), Ordering::Relaxed);
-        self.shards[number].sets.store(sets, Ordering::Relaxed);
+    fn resize(&self, shard_index: usize, shard: &mut Shard, sets: usize, full: BucketState) {
+        let old_sets = std::mem::replace(&mut shard.sets, vec![Set::default(); sets].into());
+        self.shards[shard_index].sets_addr.store(shard.sets.as_ptr().addr(), Ordering::Relaxed);
+        self.shards[shard_index].set_count.store(sets, Ordering::Relaxed);
         let overflow = shard.overflow.take().into_iter().flat_map(|keys| keys.into_states());
-        let states = before.iter().flat_map(|set| (0..WAYS).filter_map(|way| set.key_state(way)));
+        let states = old_sets.iter().flat_map(|set| (0..WAYS).filter_map(|way| set.key_state(way)));
         for state in states.chain(overflow) {
-            let set = &mut shard.sets[self.spot(state.key).of(sets)];
-            let way = set.way_for(state.key);
-            let other = set.key_state(way);
+            let set = &mut shard.sets[self.locate(state.key).set_index(sets)];
+            let way = set.choose_way(state.key);
+            let occupant = set.key_state(way);
             let fits = state.slot.used > full
-                && other.is_none_or(|other| other.slot.used <= state.slot.used);
+                && occupant.is_none_or(|occupant| occupant.slot.used <= state.slot.used);
             if fits {
                 set.put(way, state);
             }
-            let Some(displaced) = (if fits { other } else { Some(state) }) else { continue };
+            let Some(displaced) = (if fits { occupant } else { Some(state) }) else { continue };
             if displaced.slot.used > full && shard.uses_overflow() && !self.is_full() {
-                shard.overflow.get_or_insert_default().insert(self.spot(displaced.key), displaced);
+                shard.overflow.get_or_insert_default().insert(self.locate(displaced.key), displaced);
             } else {
-                shard.base = shard.base.max(displaced.slot.total);
-                self.held.fetch_sub(1, Ordering::Relaxed);
+                shard.max_evicted_total = shard.max_evicted_total.max(displaced.slot.total);
+                self.key_count.fetch_sub(1, Ordering::Relaxed);
             }
         }
     }
 
     /// Makes the totals of new keys start at `floor` or above.
-    pub(in crate::traffic) fn raise_floor(&self, floor: u64) {
-        self.floor.fetch_max(floor, Ordering::Relaxed);
+    pub(in crate::traffic) fn raise_total_floor(&self, floor: u64) {
+        self.total_floor.fetch_max(floor, Ordering::Relaxed);
     }
 
     /// An upper bound on every total that any key has had.
     pub(in crate::traffic) fn highest_total(&self) -> u64 {
         let highest = self.shards().map(|mut shard| {
-            let base = shard.base;
-            shard.entries().map(|(_, entry)| entry.slot.total).fold(base, u64::max)
+            let max_evicted_total = shard.max_evicted_total;
+            shard.entries().map(|(_, entry)| entry.slot.total).fold(max_evicted_total, u64::max)
         });
-        highest.fold(self.floor.load(Ordering::Relaxed), u64::max)
+        highest.fold(self.total_floor.load(Ordering::Relaxed), u64::max)
     }
 
     /// The number of keys.
-    pub(in crate::traffic) fn held(&self) -> u64 {
-        self.held.load(Ordering::Relaxed) as u64
+    pub(in crate::traffic) fn key_count(&self) -> u64 {
+        self.key_count.load(Ordering::Relaxed) as u64
     }
 
     /// Memory usage in bytes.
     pub(in crate::traffic) fn bytes(&self) -> usize {
         let bytes = |shard: MutexGuard<'_, Shard>| {
             let overflow = shard.overflow.as_ref().map_or(0, |keys| keys.bytes());
-            size_of::<Aligned>() + shard.sets.len() * size_of::<Set>() + overflow
+            size_of::<AlignedShard>() + shard.sets.len() * size_of::<Set>() + overflow
         };
         self.shards().map(bytes).sum()
     }
@@ -429,13 +430,13 @@ impl Shard {
         &self.meter
     }
 
-    /// The entry of `key`, when it has one.
-    pub(in crate::traffic) fn find(&mut self, at: Spot, key: TableKey) -> Option<Entry<'_>> {
-        let number = at.of(self.sets.len());
-        let set = self.sets.get_mut(number)?;
-        match set.way_of(key) {
+    /// The entry of `key`, if it has one.
+    pub(in crate::traffic) fn find(&mut self, location: Location, key: TableKey) -> Option<Entry<'_>> {
+        let set_index = location.set_index(self.sets.len());
+        let set = self.sets.get_mut(set_index)?;
+        match set.find_way(key) {
             Some(way) => Some(set.entry(way)),
-            None => self.overflow.as_mut()?.find(at, key),
+            None => self.overflow.as_mut()?.find(location, key),
         }
     }
 
@@ -449,16 +450,16 @@ impl Shard {
         self.meter.period() >= ticks_of(MIN_OVERFLOW_PERIOD)
     }
 
-    fn evict_overflow(&mut self, at: Spot, max_used: BucketState) -> Option<KeyState> {
-        self.overflow.as_mut()?.evict_near(at, max_used)
+    fn evict_overflow(&mut self, location: Location, max_used: BucketState) -> Option<KeyState> {
+        self.overflow.as_mut()?.evict_near(location, max_used)
     }
 
-    /// Evicts a refilled bucket near `at`. Refilled buckets count toward `max_keys` until they are
-    /// replaced, so a table that looks full may still have room.
-    fn evict_refilled(&mut self, at: Spot, full: BucketState) -> Option<KeyState> {
-        let (number, sets) = (at.of(self.sets.len()), self.sets.len());
-        self.evict_overflow(at, full).or_else(|| {
-            (0..=NEARBY_SETS).find_map(|n| self.sets[(number + n) % sets].remove_fullest(full))
+    /// Evicts a refilled bucket near `location`. Refilled buckets count toward `max_keys` until
+    /// they are replaced, so a table that looks full may still have room.
+    fn evict_refilled(&mut self, location: Location, full: BucketState) -> Option<KeyState> {
+        let (set_index, sets) = (location.set_index(self.sets.len()), self.sets.len());
+        self.evict_overflow(location, full).or_else(|| {
+            (0..=NEARBY_SETS).find_map(|n| self.sets[(set_index + n) % sets].remove_fullest(full))
         })
     }
 }

@@ -6,24 +6,24 @@ use std::time::{Duration, Instant};
 /// last for nine years.
 pub type Ticks = u64;
 
-pub(super) const PER_NANOSECOND: u64 = 64;
+pub(super) const TICKS_PER_NANOSECOND: u64 = 64;
 
 /// Ticks from `start` to `now`.
 pub fn ticks(start: Instant, now: Instant) -> Ticks {
-    let since = now.saturating_duration_since(start);
-    since
+    let elapsed = now.saturating_duration_since(start);
+    elapsed
         .as_secs()
         .saturating_mul(1_000_000_000)
-        .saturating_add(u64::from(since.subsec_nanos()))
-        .saturating_mul(PER_NANOSECOND)
+        .saturating_add(u64::from(elapsed.subsec_nanos()))
+        .saturating_mul(TICKS_PER_NANOSECOND)
 }
 
 /// Converts `ticks` to a duration, rounded up so that a wait is never too short.
 pub fn duration(ticks: Ticks) -> Duration {
-    Duration::from_nanos(ticks.div_ceil(PER_NANOSECOND))
+    Duration::from_nanos(ticks.div_ceil(TICKS_PER_NANOSECOND))
 }
 
 /// Converts `span` to ticks, saturating for very long durations.
 pub fn ticks_of(span: Duration) -> Ticks {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128) * PER_NANOSECOND
+    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128) * TICKS_PER_NANOSECOND
 }

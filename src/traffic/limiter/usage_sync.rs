@@ -2,22 +2,23 @@
 //!
 //! ```text
 //!   admit ───────▶ the key's slot: take a token, total += 1, unreported += 1
-//!                    └▶ dirty bits: dirty (something unreported), urgent (a threshold unreported)
+//!                    └▶ dirty bits: dirty (any unreported usage), urgent (usage past a threshold)
 //!   drain ◀─────── the agent, every few milliseconds: reports of marked sets, newest totals
-//!   apply_level ─▶ the owner's level, less what it does not include yet, is the bucket from now on
+//!   apply_level ─▶ the bucket is set to the owner's level minus unacknowledged local usage
 //! ```
 //!
 //! Quiet keys are not reported, because their usage does not affect other nodes. A key is quiet if
-//! no owner says that it runs low, its bucket is at least half full and refills within 10 s, and
+//! no owner reports that it runs low, its bucket is at least half full and refills within 10 s, and
 //! this node's recent usage is below a quarter of its share of the burst. Once the key stops being
 //! quiet, its cumulative total is reported.
 //!
 //! A level excludes admissions after the total that it acknowledges. Those are subtracted, but only
 //! up to this node's recent usage, because the rest has already refilled.
 //!
-//! An evicted key's bucket is at least as full as that of the new key, so it rarely has usage worth
-//! reporting. If it does, its report goes to a small list that the next drain takes first. When
-//! that list is full, the lost tokens are counted in `untold`, and no decision is blocked.
+//! An evicted key's bucket is at least as full as the new key's bucket, so it rarely has usage
+//! worth reporting. If it does, its report goes to a small list that the next drain takes first.
+//! When that list is full, the lost tokens are counted in `LimitCounts::untold`, and no decision is
+//! blocked.
 
 use std::time::{Duration, Instant};
 
@@ -26,16 +27,16 @@ use super::Limiter;
 use super::counts::add;
 use super::dirty_bits::Visit;
 use super::meter::Meter;
-use super::table::{Entry, Insertion, KeyState, ReportState, Slot, Spot, TableKey};
+use super::table::{Entry, Insertion, KeyState, ReportState, Slot, Location, TableKey};
 use super::ticks::{Ticks, duration, ticks_of};
 use crate::base::KeyHash;
 
 /// Minimum interval between urgent reports of one key, in milliseconds.
-const PAUSE: u16 = 5;
+const MIN_REPORT_INTERVAL_MS: u16 = 5;
 /// Maximum number of evicted keys' reports that wait for the next drain.
-const MAX_EVICTED: usize = 256;
+const MAX_EVICTED_REPORTS: usize = 256;
 /// How long a key counts as low after its owner has reported so, in tenths of a second.
-const LOW_FOR: u16 = 20;
+const LOW_LEVEL_TTL_TENTHS: u16 = 20;
 /// Usage that takes longer than this to refill is always reported, however small, because this node
 /// may be gone by then.
 const SLOW_REFILL: Duration = Duration::from_secs(10);
@@ -46,14 +47,14 @@ impl Limiter {
         &self,
         mut entry: Entry<'_>,
         meter: &Meter,
-        at: Spot,
+        location: Location,
         now: Ticks,
     ) {
-        entry.slot.own = meter.add_own(entry.slot.own, now, self.nodes());
-        entry.count();
-        self.state.dirty.mark(at.mark());
-        if f64::from(entry.slot.unreported()) >= self.threshold(entry.slot, meter, now) {
-            self.state.urgent.mark(at.mark());
+        entry.slot.local_usage = meter.add_local_usage(entry.slot.local_usage, now, self.nodes());
+        entry.record_admission();
+        self.state.dirty.mark(location.dirty_bit());
+        if f64::from(entry.slot.unreported()) >= self.urgent_threshold(entry.slot, meter, now) {
+            self.state.urgent.mark(location.dirty_bit());
             if let Some(wakeup) = self.wakeup.get() {
                 wakeup.notify();
             }
@@ -63,11 +64,11 @@ impl Limiter {
     /// Applies a level from the owner of `key`.
     pub(in crate::traffic) fn apply_level(&self, now: Instant, key: KeyHash, update: LevelUpdate) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let at = self.state.table.spot(key);
-        let mut shard = self.state.table.lock(at);
-        let Some(meter) = self.meter(shard.meter()) else { return };
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let Some(meter) = self.active_meter(shard.meter()) else { return };
         // A key that has been evicted meanwhile had little usage.
-        let Some(Entry { slot, reports }) = shard.find(at, key) else { return };
+        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
         let unsynced = match (slot.total as u32).wrapping_sub(update.acked) {
             // The owner already counts tokens that it granted and this node has not taken.
             ahead if ahead > i32::MAX as u32 => 0,
@@ -78,131 +79,131 @@ impl Limiter {
             return;
         }
         reports.ack(slot, unsynced);
-        reports.remote = update.remote;
-        let unknown = f64::from(unsynced).min(meter.own(slot.own, now, self.nodes()));
-        let (held, level) = (meter.level(slot.used, now), f64::from(update.level) - unknown);
+        reports.remote_rate = update.remote;
+        let unacked_usage = f64::from(unsynced).min(meter.local_usage(slot.local_usage, now, self.nodes()));
+        let (local_level, level) = (meter.level(slot.used, now), f64::from(update.level) - unacked_usage);
         slot.used = meter.at_level(level, now);
         if f64::from(update.level) < meter.burst() / 2.0 {
-            slot.low_at = tenths(now);
+            slot.low_level_at = wrapping_tenths(now);
             if slot.unreported() > 0 {
                 // The key may have been quiet until now.
-                self.state.dirty.mark(at.mark());
+                self.state.dirty.mark(location.dirty_bit());
             }
         }
         drop(shard);
-        let counts = self.state.counts.at(at.shard);
-        add(&counts.told, 1);
+        let counts = self.state.counts.stripe(location.shard);
+        add(&counts.levels_received, 1);
         add(&counts.unsynced, u64::from(unsynced));
-        add(&counts.level_error, (held - level).abs().round() as u64);
-        add(&counts.spent_elsewhere, (held - level).max(0.0).round() as u64);
+        add(&counts.level_error, (local_level - level).abs().round() as u64);
+        add(&counts.remote_tokens, (local_level - level).max(0.0).round() as u64);
     }
 
     /// Applies a warning that `key` runs low, tracking the key if necessary. Never raises its
     /// level.
     pub(in crate::traffic) fn apply_low_level(&self, now: Instant, key: KeyHash, level: f32) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let at = self.state.table.spot(key);
-        let mut shard = self.state.table.lock(at);
-        let Some(meter) = self.meter(shard.meter()).filter(|_| level.is_finite()) else { return };
-        let newcomer = meter.at_level(level.into(), now);
-        let mut held = meter.burst();
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let Some(meter) = self.active_meter(shard.meter()).filter(|_| level.is_finite()) else { return };
+        let initial_state = meter.at_level(level.into(), now);
+        let mut local_level = meter.burst();
         let slot =
-            match self.state.table.find_or_insert(&mut shard, (at, key), newcomer, meter.full(now))
+            match self.state.table.find_or_insert(&mut shard, (location, key), initial_state, meter.full(now))
             {
                 Insertion::Found(Entry { slot, reports }) => {
                     // The owner's level does not include unacknowledged local usage.
-                    let unknown = f64::from(reports.unacked(slot)).min(meter.own(
-                        slot.own,
+                    let unacked_usage = f64::from(reports.unacked(slot)).min(meter.local_usage(
+                        slot.local_usage,
                         now,
                         self.nodes(),
                     ));
-                    let used = meter.at_level(f64::from(level) - unknown, now);
-                    held = meter.level(slot.used, now);
+                    let used = meter.at_level(f64::from(level) - unacked_usage, now);
+                    local_level = meter.level(slot.used, now);
                     slot.used = slot.used.max(used);
                     slot
                 }
                 Insertion::New(entry, evicted) => {
-                    self.init_slot(entry.slot, evicted, &meter, at, now);
+                    self.init_slot(entry.slot, evicted, &meter, location, now);
                     entry.slot
                 }
                 Insertion::NoRoom => return,
             };
-        slot.low_at = tenths(now);
+        slot.low_level_at = wrapping_tenths(now);
         if slot.unreported() > 0 {
-            self.state.dirty.mark(at.mark());
+            self.state.dirty.mark(location.dirty_bit());
         }
-        let fell = held - meter.level(slot.used, now);
+        let level_drop = local_level - meter.level(slot.used, now);
         drop(shard);
-        add(&self.state.counts.at(at.shard).spent_elsewhere, fell.max(0.0).round() as u64);
+        add(&self.state.counts.stripe(location.shard).remote_tokens, level_drop.max(0.0).round() as u64);
     }
 
-    /// Deducts other nodes' estimated usage for a further `during` of owner silence.
+    /// Deducts other nodes' estimated usage for a further period of `silence` from the owner.
     pub(in crate::traffic) fn apply_owner_silence(
         &self,
         now: Instant,
         key: KeyHash,
-        during: Duration,
+        silence: Duration,
     ) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let at = self.state.table.spot(key);
-        let mut shard = self.state.table.lock(at);
-        let Some(meter) = self.meter(shard.meter()) else { return };
-        let Some(Entry { slot, reports }) = shard.find(at, key) else { return };
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let Some(meter) = self.active_meter(shard.meter()) else { return };
+        let Some(Entry { slot, reports }) = shard.find(location, key) else { return };
         // Other nodes cannot sustain more than the refill rate.
-        let tokens = f64::from(reports.remote).min(meter.rate()) * during.as_secs_f64();
+        let tokens = f64::from(reports.remote_rate).min(meter.rate()) * silence.as_secs_f64();
         slot.used = meter.debit(slot.used, now, tokens);
     }
 
-    /// The report of `key` as it is now.
+    /// Returns the current report of `key`, and marks its usage as reported.
     pub(in crate::traffic) fn report(&self, now: Instant, key: KeyHash) -> Option<UsageReport> {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
-        let at = self.state.table.spot(key);
-        let mut shard = self.state.table.lock(at);
-        let meter = self.meter(shard.meter())?;
-        let Entry { slot, reports } = shard.find(at, key)?;
-        slot.mark_reported(milliseconds(now));
-        Some(self.report_of(key, slot, reports, &meter, now))
+        let location = self.state.table.locate(key);
+        let mut shard = self.state.table.lock(location);
+        let meter = self.active_meter(shard.meter())?;
+        let Entry { slot, reports } = shard.find(location, key)?;
+        slot.mark_reported(wrapping_millis(now));
+        Some(self.build_report(key, slot, reports, &meter, now))
     }
 
-    /// Appends reports to `out` until it holds `most`. With `all`, it covers every key with
+    /// Appends reports to `out` until it holds `max`. With `include_all`, it covers every key with
     /// unreported usage, and otherwise only keys past their threshold. Quiet keys are skipped.
     pub(in crate::traffic) fn drain(
         &self,
         now: Instant,
-        all: bool,
-        most: usize,
+        include_all: bool,
+        max: usize,
         out: &mut Vec<UsageReport>,
     ) {
         let state = &*self.state;
         {
             let mut evicted = state.evicted.lock();
-            let room = most.saturating_sub(out.len()).min(evicted.len());
+            let room = max.saturating_sub(out.len()).min(evicted.len());
             out.extend(evicted.drain(..room));
         }
         let now = self.ticks(now);
-        let marks = if all { &state.dirty } else { &state.urgent };
-        marks.visit(|mark| {
-            if out.len() >= most {
+        let dirty_bits = if include_all { &state.dirty } else { &state.urgent };
+        dirty_bits.visit(|dirty_bit| {
+            if out.len() >= max {
                 return Visit::Stop;
             }
-            let mut left = Visit::Done;
-            state.table.visit(mark, |whole, key, Entry { slot, reports }| {
-                let Some(meter) = self.meter(whole) else { return false };
-                let threshold = if all { 1.0 } else { self.threshold(slot, &meter, now) };
+            let mut outcome = Visit::Done;
+            state.table.visit(dirty_bit, |table_meter, key, Entry { slot, reports }| {
+                let Some(meter) = self.active_meter(table_meter) else { return false };
+                let threshold = if include_all { 1.0 } else { self.urgent_threshold(slot, &meter, now) };
                 if f64::from(slot.unreported()) < threshold || self.is_quiet(slot, &meter, now) {
                     return true;
                 }
-                if !all && milliseconds(now).wrapping_sub(slot.reported_at) < PAUSE {
-                    left = Visit::Again;
-                } else if out.len() >= most {
-                    left = Visit::Stop;
+                if !include_all && wrapping_millis(now).wrapping_sub(slot.reported_at) < MIN_REPORT_INTERVAL_MS {
+                    outcome = Visit::Revisit;
+                } else if out.len() >= max {
+                    outcome = Visit::Stop;
                 } else {
-                    out.push(self.report_of(key, slot, reports, &meter, now));
-                    slot.mark_reported(milliseconds(now));
+                    out.push(self.build_report(key, slot, reports, &meter, now));
+                    slot.mark_reported(wrapping_millis(now));
                 }
-                left != Visit::Stop
+                outcome != Visit::Stop
             });
-            left
+            outcome
         });
     }
 
@@ -213,28 +214,28 @@ impl Limiter {
         slot: &mut Slot,
         evicted: Option<KeyState>,
         meter: &Meter,
-        at: Spot,
+        location: Location,
         now: Ticks,
     ) {
-        slot.reported_at = milliseconds(now).wrapping_sub(PAUSE);
-        slot.low_at = tenths(now).wrapping_sub(LOW_FOR);
+        slot.reported_at = wrapping_millis(now).wrapping_sub(MIN_REPORT_INTERVAL_MS);
+        slot.low_level_at = wrapping_tenths(now).wrapping_sub(LOW_LEVEL_TTL_TENTHS);
         let Some(KeyState { key, slot, reports }) = evicted else { return };
         if slot.unreported() == 0 || slot.used <= meter.full(now) {
             return;
         }
         // A decision must not wait for this lock, so contention drops the report.
         match self.state.evicted.try_lock() {
-            Some(mut evicted) if evicted.len() < MAX_EVICTED => {
+            Some(mut evicted) if evicted.len() < MAX_EVICTED_REPORTS => {
                 if evicted.capacity() == 0 {
-                    evicted.reserve_exact(MAX_EVICTED);
+                    evicted.reserve_exact(MAX_EVICTED_REPORTS);
                 }
-                evicted.push(self.report_of(key, &slot, &reports, meter, now));
+                evicted.push(self.build_report(key, &slot, &reports, meter, now));
             }
-            _ => add(&self.state.counts.at(at.shard).untold, u64::from(slot.unreported())),
+            _ => add(&self.state.counts.stripe(location.shard).unreported, u64::from(slot.unreported())),
         }
     }
 
-    pub(super) fn report_of(
+    pub(super) fn build_report(
         &self,
         key: TableKey,
         slot: &Slot,
@@ -242,44 +243,44 @@ impl Limiter {
         meter: &Meter,
         now: Ticks,
     ) -> UsageReport {
-        let answered = reports.unacked(slot) < reports.tenure(slot);
+        let is_acked = reports.unacked(slot) < reports.tenure(slot);
         UsageReport {
             limit: self.plan.id,
             key: KeyHash(key.hash()),
             total: slot.total,
             tenure: reports.tenure(slot),
-            recent: meter.own(slot.own, now, self.nodes()).round() as u32,
-            level: answered.then(|| meter.level(slot.used, now) as f32),
+            recent: meter.local_usage(slot.local_usage, now, self.nodes()).round() as u32,
+            level: is_acked.then(|| meter.level(slot.used, now) as f32),
         }
     }
 
     /// Whether the key's usage is too small to matter to other nodes.
     fn is_quiet(&self, slot: &Slot, meter: &Meter, now: Ticks) -> bool {
         let (burst, nodes) = (meter.burst(), self.nodes());
-        tenths(now).wrapping_sub(slot.low_at) >= LOW_FOR
+        wrapping_tenths(now).wrapping_sub(slot.low_level_at) >= LOW_LEVEL_TTL_TENTHS
             && meter.level(slot.used, now) >= burst / 2.0
             && slot.used <= meter.full(now.saturating_add(ticks_of(SLOW_REFILL)))
-            && meter.own(slot.own, now, nodes) < (burst / 4.0 / f64::from(nodes)).max(1.0)
+            && meter.local_usage(slot.local_usage, now, nodes) < (burst / 4.0 / f64::from(nodes)).max(1.0)
     }
 
     /// The number of unreported tokens that triggers an urgent report. A fixed window cannot make
     /// up for an excess by refilling, so it reports more often as its quota runs out.
-    fn threshold(&self, slot: &Slot, meter: &Meter, now: Ticks) -> f64 {
+    fn urgent_threshold(&self, slot: &Slot, meter: &Meter, now: Ticks) -> f64 {
         let (burst, nodes) = (meter.burst(), f64::from(self.nodes()));
-        let worth = (burst / 2.0 / nodes).min(burst / 20.0);
+        let base_threshold = (burst / 2.0 / nodes).min(burst / 20.0);
         match meter.refills() {
-            true => worth.max(1.0),
-            false => worth.min(meter.level(slot.used, now) / 4.0 / nodes).max(1.0),
+            true => base_threshold.max(1.0),
+            false => base_threshold.min(meter.level(slot.used, now) / 4.0 / nodes).max(1.0),
         }
     }
 }
 
 /// Wraps every 65 s. At worst, a wrap delays a report by 5 ms.
-pub(super) fn milliseconds(now: Ticks) -> u16 {
+pub(super) fn wrapping_millis(now: Ticks) -> u16 {
     (duration(now).as_millis() & 0xffff) as u16
 }
 
 /// Wraps every 6,553 s. At worst, a wrap makes a key count as low for 2 s.
-fn tenths(now: Ticks) -> u16 {
+fn wrapping_tenths(now: Ticks) -> u16 {
     (duration(now).as_millis() / 100) as u16
 }

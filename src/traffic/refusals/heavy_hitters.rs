@@ -37,26 +37,26 @@ impl<T> HeavyHitters<T> {
         }
     }
 
-    /// Counts an event for `key` in the second `now` and returns the key's value. `new` creates the
+    /// Counts an event for `key` in the second `now` and returns the key's value. `create_value` creates the
     /// value if the key is not in the table.
-    pub(super) fn add(&mut self, key: u64, now: u32, new: impl FnOnce() -> T) -> &mut T {
+    pub(super) fn add(&mut self, key: u64, now: u32, create_value: impl FnOnce() -> T) -> &mut T {
         self.advance(now);
-        let at = match self.keys.iter().position(|known| *known == key) {
-            Some(at) => at,
+        let index = match self.keys.iter().position(|candidate| *candidate == key) {
+            Some(index) => index,
             None if self.keys.len() < CAPACITY => {
                 self.keys.push(key);
                 self.weights.push(0.0);
-                self.values.push(new());
+                self.values.push(create_value());
                 self.keys.len() - 1
             }
             None => {
-                let at = self.lightest();
-                (self.keys[at], self.values[at]) = (key, new());
-                at
+                let index = self.min_weight_index();
+                (self.keys[index], self.values[index]) = (key, create_value());
+                index
             }
         };
-        self.weights[at] += self.gain;
-        &mut self.values[at]
+        self.weights[index] += self.gain;
+        &mut self.values[index]
     }
 
     /// Iterates over the tracked keys and their values.
@@ -80,16 +80,16 @@ impl<T> HeavyHitters<T> {
 
     /// Returns the index of the lowest weight. Four independent lanes avoid a serial chain of
     /// comparisons.
-    fn lightest(&self) -> usize {
+    fn min_weight_index(&self) -> usize {
         let mut min = [(f64::INFINITY, 0); 4];
-        for (at, chunk) in self.weights.chunks_exact(4).enumerate() {
+        for (chunk_index, chunk) in self.weights.chunks_exact(4).enumerate() {
             for (lane, (min, weight)) in min.iter_mut().zip(chunk).enumerate() {
                 if *weight < min.0 {
-                    *min = (*weight, 4 * at + lane);
+                    *min = (*weight, 4 * chunk_index + lane);
                 }
             }
         }
-        min.into_iter().min_by(|a, b| a.0.total_cmp(&b.0)).map_or(0, |(_, at)| at)
+        min.into_iter().min_by(|a, b| a.0.total_cmp(&b.0)).map_or(0, |(_, index)| index)
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     fn count(table: &HeavyHitters<u32>, key: u64) -> Option<u32> {
-        table.iter().find(|(known, _)| *known == key).map(|(_, count)| *count)
+        table.iter().find(|(candidate, _)| *candidate == key).map(|(_, count)| *count)
     }
 
     #[test]

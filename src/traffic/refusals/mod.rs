@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use heavy_hitters::HeavyHitters;
-use recent::Recent;
+use recent::SlidingCounter;
 
 pub use name::ClientName;
 
@@ -29,13 +29,13 @@ const RATE_WINDOW: f64 = 10.0;
 /// The recent rejections of one limit. It allocates on the first rejection and uses at most 30 kB.
 #[derive(Debug, Default)]
 pub struct Refusals {
-    record: Mutex<Option<Box<Record>>>,
+    log: Mutex<Option<Box<RejectionLog>>>,
     /// Rejections that found the lock held.
     missed: AtomicU32,
 }
 
 /// One rejection, as reported by the limiter.
-pub(in crate::traffic) struct Refused<'a> {
+pub(in crate::traffic) struct Rejection<'a> {
     /// The client's key hash.
     pub(in crate::traffic) key: u64,
     /// Builds the client's name. Called only if the client is not tracked yet.
@@ -45,25 +45,25 @@ pub(in crate::traffic) struct Refused<'a> {
 }
 
 #[derive(Debug)]
-struct Record {
-    /// The reference point for all times in the record.
+struct RejectionLog {
+    /// The reference point for all times in the log.
     origin: Instant,
-    clients: HeavyHitters<Client>,
-    all: Counts,
+    clients: HeavyHitters<TrackedClient>,
+    totals: WindowCounts,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Counts {
-    short: Recent<SHORT_WINDOW>,
-    long: Recent<{ LONG_WINDOW.0 }>,
+struct WindowCounts {
+    short: SlidingCounter<SHORT_WINDOW>,
+    long: SlidingCounter<{ LONG_WINDOW.0 }>,
 }
 
 #[derive(Debug)]
-struct Client {
+struct TrackedClient {
     name: ClientName,
-    counts: Counts,
-    last: Duration,
-    refused: u64,
+    counts: WindowCounts,
+    last_rejected_at: Duration,
+    rejections: u64,
     /// Checkpoints for the request rate. It is measured from the older one, 10 to 20 seconds ago.
     checkpoints: [Checkpoint; 2],
 }
@@ -71,7 +71,7 @@ struct Client {
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
     at: Duration,
-    refused: u64,
+    rejections: u64,
     admitted: Option<u64>,
 }
 
@@ -98,27 +98,27 @@ pub struct RefusedCounts {
 pub struct RefusedClient {
     /// The client's name.
     pub name: ClientName,
-    /// Its rejections since tracking started.
+    /// The client's rejections since tracking started.
     pub refused: RefusedCounts,
-    /// The time since its last rejection.
+    /// The time since the client's last rejection.
     pub last: Duration,
-    /// Its request rate at this node, per second. `None` if it has not been rejected recently or
-    /// its admissions are unknown.
+    /// The client's request rate at this node, per second. `None` if it has not been rejected
+    /// recently or its admissions are unknown.
     pub asked: Option<f64>,
 }
 
 impl Refusals {
     /// Records one rejection without blocking.
-    pub(in crate::traffic) fn add(&self, refused: &Refused<'_>, now: Instant) {
-        let Some(mut record) = self.record.try_lock() else {
+    pub(in crate::traffic) fn add(&self, rejection: &Rejection<'_>, now: Instant) {
+        let Some(mut log) = self.log.try_lock() else {
             self.missed.fetch_add(1, Ordering::Relaxed);
             return;
         };
-        let record = record.get_or_insert_with(|| Box::new(Record::new(now)));
-        let at = now.saturating_duration_since(record.origin);
-        record.all.add(at, 1 + self.take_missed());
-        let new = || Client::new((refused.name)(), at, (refused.admitted)());
-        record.clients.add(refused.key, second(at), new).record_rejection(at, refused.admitted);
+        let log = log.get_or_insert_with(|| Box::new(RejectionLog::new(now)));
+        let at = now.saturating_duration_since(log.origin);
+        log.totals.add(at, 1 + self.take_missed());
+        let create_client = || TrackedClient::new((rejection.name)(), at, (rejection.admitted)());
+        log.clients.add(rejection.key, whole_seconds(at), create_client).record_rejection(at, rejection.admitted);
     }
 
     /// Returns the recently rejected clients. `admitted` returns this node's admission count for a
@@ -128,22 +128,22 @@ impl Refusals {
         now: Instant,
         admitted: impl Fn(u64) -> Option<u64>,
     ) -> RefusedClients {
-        let mut record = self.record.lock();
-        let Some(record) = &mut *record else { return RefusedClients::default() };
-        let at = now.saturating_duration_since(record.origin);
-        record.all.add(at, self.take_missed());
-        let clients = record.clients.iter().filter_map(|(key, client)| {
+        let mut log = self.log.lock();
+        let Some(log) = &mut *log else { return RefusedClients::default() };
+        let at = now.saturating_duration_since(log.origin);
+        log.totals.add(at, self.take_missed());
+        let clients = log.clients.iter().filter_map(|(key, client)| {
             let refused = client.counts.sum(at);
-            let (last, is_recent) = (at.saturating_sub(client.last), refused.long > 0);
-            let asked = || client.request_rate(at, admitted(key));
+            let (last, is_recent) = (at.saturating_sub(client.last_rejected_at), refused.long > 0);
+            let request_rate = || client.request_rate(at, admitted(key));
             is_recent.then(|| RefusedClient {
                 name: client.name.clone(),
                 refused,
                 last,
-                asked: asked(),
+                asked: request_rate(),
             })
         });
-        RefusedClients { clients: clients.collect(), all: record.all.sum(at) }
+        RefusedClients { clients: clients.collect(), all: log.totals.sum(at) }
     }
 
     /// Returns and resets the number of rejections that found the lock held.
@@ -156,62 +156,62 @@ impl Refusals {
     }
 }
 
-impl Record {
+impl RejectionLog {
     fn new(now: Instant) -> Self {
-        Record { origin: now, clients: HeavyHitters::new(), all: Counts::new() }
+        RejectionLog { origin: now, clients: HeavyHitters::new(), totals: WindowCounts::new() }
     }
 }
 
-impl Counts {
+impl WindowCounts {
     fn new() -> Self {
-        Counts { short: Recent::new(), long: Recent::new() }
+        WindowCounts { short: SlidingCounter::new(), long: SlidingCounter::new() }
     }
 
-    fn add(&mut self, at: Duration, refusals: u32) {
-        self.short.add(second(at), refusals);
-        self.long.add(second(at) / LONG_WINDOW.1, refusals);
+    fn add(&mut self, at: Duration, rejections: u32) {
+        self.short.add(whole_seconds(at), rejections);
+        self.long.add(whole_seconds(at) / LONG_WINDOW.1, rejections);
     }
 
     fn sum(&self, at: Duration) -> RefusedCounts {
         RefusedCounts {
-            short: self.short.sum(second(at)),
-            long: self.long.sum(second(at) / LONG_WINDOW.1),
+            short: self.short.sum(whole_seconds(at)),
+            long: self.long.sum(whole_seconds(at) / LONG_WINDOW.1),
         }
     }
 }
 
-impl Client {
+impl TrackedClient {
     fn new(name: ClientName, at: Duration, admitted: Option<u64>) -> Self {
-        let checkpoint = Checkpoint { at, refused: 0, admitted };
-        Client { name, counts: Counts::new(), last: at, refused: 0, checkpoints: [checkpoint; 2] }
+        let checkpoint = Checkpoint { at, rejections: 0, admitted };
+        TrackedClient { name, counts: WindowCounts::new(), last_rejected_at: at, rejections: 0, checkpoints: [checkpoint; 2] }
     }
 
     fn record_rejection(&mut self, at: Duration, admitted: &dyn Fn() -> Option<u64>) {
         let newest = self.checkpoints[1];
         if at.saturating_sub(newest.at).as_secs_f64() >= RATE_WINDOW {
             self.checkpoints =
-                [newest, Checkpoint { at, refused: self.refused, admitted: admitted() }];
+                [newest, Checkpoint { at, rejections: self.rejections, admitted: admitted() }];
         }
         self.counts.add(at, 1);
-        (self.last, self.refused) = (at, self.refused + 1);
+        (self.last_rejected_at, self.rejections) = (at, self.rejections + 1);
     }
 
     /// Returns the client's requests per second, given its current `admitted` count.
     fn request_rate(&self, at: Duration, admitted: Option<u64>) -> Option<f64> {
-        if at.saturating_sub(self.last).as_secs_f64() >= RATE_WINDOW {
+        if at.saturating_sub(self.last_rejected_at).as_secs_f64() >= RATE_WINDOW {
             return None;
         }
         let [older, newer] = self.checkpoints;
         // After a pause, an average that includes the pause would be misleading.
         let paused = newer.at.saturating_sub(older.at).as_secs_f64() >= 2.0 * RATE_WINDOW;
-        let since = if paused { newer } else { older };
-        let admitted = admitted?.checked_sub(since.admitted?)?;
-        let seconds = at.saturating_sub(since.at).as_secs_f64().max(1.0);
-        Some((admitted + self.refused - since.refused) as f64 / seconds)
+        let baseline = if paused { newer } else { older };
+        let admitted = admitted?.checked_sub(baseline.admitted?)?;
+        let seconds = at.saturating_sub(baseline.at).as_secs_f64().max(1.0);
+        Some((admitted + self.rejections - baseline.rejections) as f64 / seconds)
     }
 }
 
-fn second(at: Duration) -> u32 {
+fn whole_seconds(at: Duration) -> u32 {
     u32::try_from(at.as_secs()).unwrap_or(u32::MAX)
 }
 

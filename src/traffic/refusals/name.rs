@@ -50,8 +50,8 @@ impl ClientName {
         } else {
             let hint = if text.chars().count() >= HINT.1 { HINT.0 } else { 0 };
             let hint: String = text.chars().take(hint).collect();
-            let dots = if hint.is_empty() { "" } else { "…" };
-            format!("{}{dots}#{:08x}", printable(&hint, HINT.0), key >> 32)
+            let ellipsis = if hint.is_empty() { "" } else { "…" };
+            format!("{}{ellipsis}#{:08x}", printable(&hint, HINT.0), key >> 32)
         };
         ClientName::Header { name: name.into(), value: value.into() }
     }

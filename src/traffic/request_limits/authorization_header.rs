@@ -14,19 +14,19 @@ const SCHEMES: [&str; 7] =
 
 /// Returns `value` with the conventional spelling of its scheme, one space, and padded base64 for
 /// `Basic`. A value without a scheme is a bare key, and is returned unchanged.
-pub(super) fn canonical(value: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn canonicalize(value: &[u8]) -> Cow<'_, [u8]> {
     let parts = str::from_utf8(value).ok().and_then(|text| text.split_once([' ', '\t']));
     let Some((scheme, rest)) = parts else { return Cow::Borrowed(value) };
-    let known = SCHEMES.into_iter().find(|known| known.eq_ignore_ascii_case(scheme));
+    let known_scheme = SCHEMES.into_iter().find(|known_scheme| known_scheme.eq_ignore_ascii_case(scheme));
     // Basic authentication ignores Unicode whitespace too, and any amount of padding.
-    let (credentials, padding) = if known == Some("Basic") {
+    let (credentials, padding) = if known_scheme == Some("Basic") {
         let unpadded = rest.trim().trim_end_matches('=');
         (unpadded, unpadded.len().next_multiple_of(4) - unpadded.len())
     } else {
         (rest.trim(), 0)
     };
-    let scheme = known.unwrap_or(scheme).bytes().enumerate().map(|(index, byte)| match index {
-        _ if known.is_some() => byte,
+    let scheme = known_scheme.unwrap_or(scheme).bytes().enumerate().map(|(index, byte)| match index {
+        _ if known_scheme.is_some() => byte,
         0 => byte.to_ascii_uppercase(),
         _ => byte.to_ascii_lowercase(),
     });
@@ -53,7 +53,7 @@ mod tests {
             ("apikey aB", "ApiKey aB"),
             ("tOKEN aB", "Token aB"),
         ] {
-            assert_eq!(&*canonical(spelling.as_bytes()), expected.as_bytes(), "{spelling}");
+            assert_eq!(&*canonicalize(spelling.as_bytes()), expected.as_bytes(), "{spelling}");
         }
     }
 
@@ -62,7 +62,7 @@ mod tests {
         let values: [&[u8]; 6] =
             [b"Basic YTpiYw==", b"Basic YTpi", b"Bearer aB", b"NTLM aB==", b"bareKey", b"a \xff"];
         for value in values {
-            assert!(matches!(canonical(value), Cow::Borrowed(same) if same == value), "{value:?}");
+            assert!(matches!(canonicalize(value), Cow::Borrowed(borrowed) if borrowed == value), "{value:?}");
         }
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{RequestLimit, RequestLimitPlan};
 use crate::base::LimitId;
-use crate::traffic::limiter::OtherIds;
+use crate::traffic::limiter::AlternateIds;
 use crate::traffic::{Algorithm, ClockOrigin, LimitKey, Quota};
 
 /// The periods, in seconds, that separate limits per second, minute, hour, day, week and month.
@@ -24,7 +24,7 @@ pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<&'a Arc<RequestLimit>>>);
 impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
     fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
         let mut lists = PreviousLimits::default();
-        for (limit, ids) in limits.into_iter().filter_map(|limit| Some((limit, ids_of(limit)?))) {
+        for (limit, ids) in limits.into_iter().filter_map(|limit| Some((limit, alternate_ids_of(limit)?))) {
             lists.0.entry(ids.list).or_default().push(limit);
         }
         lists
@@ -43,36 +43,36 @@ pub fn load_limits(
 ) -> Vec<Arc<RequestLimit>> {
     let Some(list) = plans.first().map(|first| first.limit.id) else { return Vec::new() };
     let previous = previous.0.get(&list).cloned().unwrap_or_default();
-    let mut identified = plans.to_vec();
-    for (index, plan) in identified.iter_mut().enumerate() {
+    let mut plans_with_ids = plans.to_vec();
+    for (index, plan) in plans_with_ids.iter_mut().enumerate() {
         plan.limit.id = stable_id(list, plans, index);
     }
-    let counterparts = counterparts(&identified, previous);
-    let limits = identified.into_iter().zip(counterparts).zip(plans);
+    let counterparts = find_counterparts(&plans_with_ids, previous);
+    let limits = plans_with_ids.into_iter().zip(counterparts).zip(plans);
     let limits = limits.map(|((plan, old), configured)| {
         let previous = old.and_then(|old| match old.plan().limit.id {
-            id if id == plan.limit.id => ids_of(old)?.previous,
+            id if id == plan.limit.id => alternate_ids_of(old)?.previous,
             id => Some(id),
         });
-        let ids = OtherIds { list, positional: configured.limit.id, previous };
+        let ids = AlternateIds { list, positional: configured.limit.id, previous };
         let limit = match old {
-            Some(old) if *old.plan() == plan && ids_of(old) == Some(ids) => return Arc::clone(old),
-            Some(old) => old.succeed(plan, origin),
+            Some(old) if *old.plan() == plan && alternate_ids_of(old) == Some(ids) => return Arc::clone(old),
+            Some(old) => old.successor(plan, origin),
             None => create(plan),
         };
-        limit.limiter().set_other_ids(ids);
+        limit.limiter().set_alternate_ids(ids);
         Arc::new(limit)
     });
     limits.collect()
 }
 
-fn ids_of(limit: &RequestLimit) -> Option<OtherIds> {
-    limit.limiter().other_ids()
+fn alternate_ids_of(limit: &RequestLimit) -> Option<AlternateIds> {
+    limit.limiter().alternate_ids()
 }
 
 /// Pairs each plan with the previous limit that has the same ID, or else the same key and
 /// algorithm, or else the same key.
-fn counterparts<'a>(
+fn find_counterparts<'a>(
     plans: &[RequestLimitPlan],
     mut previous: Vec<&'a Arc<RequestLimit>>,
 ) -> Vec<Option<&'a Arc<RequestLimit>>> {
@@ -93,19 +93,19 @@ fn counterparts<'a>(
 
 /// Returns the ID of `plans[index]`. This is part of the wire protocol and of the usage file.
 fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
-    let coarse = |plan: &RequestLimitPlan| {
+    let coarse_name = |plan: &RequestLimitPlan| {
         let (_, period) = size_and_period(plan);
         let class = PERIOD_CLASSES.iter().filter(|bound| period >= **bound).count();
         format!("limit {} {class} {}", key_name(plan), plan.limit.shadow)
     };
     let plan = &plans[index];
-    let name = coarse(plan);
-    if plans.iter().filter(|other| coarse(other) == name).count() == 1 {
+    let name = coarse_name(plan);
+    if plans.iter().filter(|other| coarse_name(other) == name).count() == 1 {
         return list.part(&name);
     }
     let (size, period) = size_and_period(plan);
     let identical = |other: &&RequestLimitPlan| {
-        coarse(other) == name && size_and_period(other) == (size, period)
+        coarse_name(other) == name && size_and_period(other) == (size, period)
     };
     let ordinal = plans[..index].iter().filter(identical).count();
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
@@ -136,7 +136,7 @@ mod tests {
 
     use super::*;
     use crate::base::time;
-    use crate::traffic::{Decision, LimitPlan, textbook};
+    use crate::traffic::{Decision, LimitPlan, test_support};
 
     const SECOND: f64 = 1.0;
     const HOUR: f64 = 3600.0;
@@ -150,9 +150,9 @@ mod tests {
     ) -> Vec<Arc<RequestLimit>> {
         let plan = |(position, &(size, period)): (usize, &(f64, f64))| {
             let algorithm = Algorithm::TokenBucket(Quota { rate: size / period, burst: size });
-            let limit = LimitPlan { id: LimitId(position as u64), ..textbook::plan(algorithm) };
+            let limit = LimitPlan { id: LimitId(position as u64), ..test_support::plan(algorithm) };
             let name = position.to_string().into();
-            RequestLimitPlan { name, limit, header: None, per_user: false, told: false }
+            RequestLimitPlan { name, limit, header: None, per_user: false, advertise_quota: false }
         };
         let plans: Vec<_> = limits.iter().enumerate().map(plan).collect();
         let create = |plan| RequestLimit::new(plan, (1, 2), now, |_| {});
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_id_does_not_depend_on_position_neighbors_or_rate() {
+    fn id_does_not_depend_on_position_neighbors_or_rate() {
         let daily = ids(&[(100.0, DAY)])[0];
         assert_eq!(ids(&[(5.0, SECOND), (100.0, DAY)])[1], daily);
         assert_eq!(ids(&[(200.0, DAY), (20.0, HOUR), (5.0, SECOND)])[0], daily);
@@ -172,9 +172,9 @@ mod tests {
 
     #[test]
     fn similar_and_identical_limits_have_different_ids() {
-        let all = ids(&[(100.0, DAY), (50.0, DAY), (100.0, DAY)]);
-        assert!(all[0] != all[1] && all[0] != all[2] && all[1] != all[2]);
-        assert_eq!(ids(&[(50.0, DAY), (100.0, DAY)]), [all[1], all[0]]);
+        let limit_ids = ids(&[(100.0, DAY), (50.0, DAY), (100.0, DAY)]);
+        assert!(limit_ids[0] != limit_ids[1] && limit_ids[0] != limit_ids[2] && limit_ids[1] != limit_ids[2]);
+        assert_eq!(ids(&[(50.0, DAY), (100.0, DAY)]), [limit_ids[1], limit_ids[0]]);
     }
 
     #[test]
@@ -188,13 +188,13 @@ mod tests {
             (&[(1.0, DAY)], 0),
             (&[(1.0, HOUR)], 0),
         ];
-        for (edit, used) in edits {
+        for (edit, exhausted_index) in edits {
             limits = load(edit, &limits, now);
             for (index, limit) in limits.iter().enumerate() {
                 let admitted = limit.limiter().admit(client, now) == Decision::Admit;
-                assert_eq!(admitted, index != used, "limit {index} of {edit:?}");
+                assert_eq!(admitted, index != exhausted_index, "limit {index} of {edit:?}");
             }
         }
-        assert_eq!(ids_of(&limits[0]).unwrap().previous, Some(ids(&[(1.0, DAY)])[0]));
+        assert_eq!(alternate_ids_of(&limits[0]).unwrap().previous, Some(ids(&[(1.0, DAY)])[0]));
     }
 }

@@ -16,12 +16,12 @@ pub struct RequestLimitPlan {
     /// The underlying limit. Its ID is unique within the node.
     pub limit: LimitPlan,
     /// The lowercase name of the header whose value is the key. A request without the header is
-    /// keyed by identity if `limit.key` says so, and by address otherwise.
+    /// keyed by identity if `limit.key` is `Identity`, and by address otherwise.
     pub header: Option<Arc<str>>,
     /// Whether requests count by their authenticated user. Without a user, `limit.key` applies.
     pub per_user: bool,
     /// Whether responses to admitted requests advertise the remaining quota. Rejections always do.
-    pub told: bool,
+    pub advertise_quota: bool,
 }
 
 impl RequestLimitPlan {
@@ -54,7 +54,7 @@ impl fmt::Debug for RequestLimit {
 }
 
 impl RequestLimit {
-    /// As [`Limiter::new`] and [`Limiter::fetching`].
+    /// Creates a limit. See [`Limiter::new`] and [`Limiter::fetching`] for the arguments.
     pub fn new(
         plan: RequestLimitPlan,
         (salt, secret): (u64, u64),
@@ -62,27 +62,27 @@ impl RequestLimit {
         fetch: Fetch,
     ) -> Self {
         let limiter = Limiter::new(plan.limiter_plan(), salt, secret, origin).fetching(fetch);
-        RequestLimit::with(plan, limiter)
+        RequestLimit::with_limiter(plan, limiter)
     }
 
     /// Creates this limit's replacement after a reload, like [`Limiter::succeed`]. Usage is
     /// preserved unless the key has changed.
-    pub fn succeed(&self, plan: RequestLimitPlan, origin: impl Into<ClockOrigin>) -> Self {
+    pub fn successor(&self, plan: RequestLimitPlan, origin: impl Into<ClockOrigin>) -> Self {
         let limiter = if plan.header == self.plan.header && plan.per_user == self.plan.per_user {
             self.limiter.succeed(plan.limiter_plan(), origin)
         } else {
-            self.limiter.begin_anew(plan.limiter_plan(), origin)
+            self.limiter.successor_without_usage(plan.limiter_plan(), origin)
         };
-        RequestLimit::with(plan, limiter)
+        RequestLimit::with_limiter(plan, limiter)
     }
 
-    fn with(plan: RequestLimitPlan, limiter: Limiter) -> Self {
+    fn with_limiter(plan: RequestLimitPlan, limiter: Limiter) -> Self {
         let header = plan.header.as_deref().unwrap_or_default();
         let header_salt = limiter.salt_for(&format!("header:{header}"));
         RequestLimit { plan, header_salt, limiter: Arc::new(limiter) }
     }
 
-    /// The limit as planned.
+    /// The limit's configuration.
     pub fn plan(&self) -> &RequestLimitPlan {
         &self.plan
     }
@@ -108,7 +108,7 @@ impl RequestLimit {
     /// The key of requests whose header has this `value`.
     pub(super) fn key_of_value(&self, value: &[u8]) -> TableKey {
         if self.plan.header.as_deref() == Some("authorization") {
-            let value = authorization_header::canonical(value);
+            let value = authorization_header::canonicalize(value);
             return self.limiter.key_of_value(self.header_salt, &value);
         }
         self.limiter.key_of_value(self.header_salt, value)

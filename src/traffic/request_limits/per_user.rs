@@ -28,8 +28,8 @@ impl RequestLimits {
     /// Returns the keys of a failed login. User limits count it by client IP address, unless
     /// another limit already does that.
     pub fn keys_for_failed_login(&self, anonymous: &RequestKeys) -> RequestKeys {
-        let limits_ip = |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
-        if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(limits_ip) {
+        let is_active_ip_limit = |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
+        if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(is_active_ip_limit) {
             return self.keys_without_user_limits(anonymous);
         }
         self.map_user_keys(anonymous, |limit, ip_key| {
@@ -66,15 +66,15 @@ impl RequestLimits {
         let Some(exceeded) = exhausted.max_by_key(|exceeded| exceeded.retry_after) else {
             return Ok(());
         };
-        self.get(exceeded.limit).limiter().count_refused();
+        self.get(exceeded.limit).limiter().count_rejection();
         Err(exceeded)
     }
 
     /// Records that the user limit at `index` rejected a request of `user`.
-    pub fn record_user_refusal(&self, index: usize, user: &str, now: Instant) {
+    pub fn record_user_rejection(&self, index: usize, user: &str, now: Instant) {
         let (limit, user) = (self.get(index), user.as_bytes());
         let Some(name) = limit.plan().value_name() else { return };
-        limit.limiter().record_refused_value(limit.key_of_value(user), (name, Some(user)), now);
+        limit.limiter().record_rejected_value(limit.key_of_value(user), (name, Some(user)), now);
     }
 
     /// Replaces the key of each user limit. An exempt client stays exempt.

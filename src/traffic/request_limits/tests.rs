@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::{KeyHash, LimitId, time};
-use crate::traffic::textbook::{self, Central};
+use crate::traffic::test_support::{self, ReferenceBucket};
 use crate::traffic::{
     Algorithm, ClusterSize, LevelSink, LimitKey, LimitPlan, LimiterRegistry, OwnerReply, Quota,
     UsageSource,
@@ -25,17 +25,17 @@ fn window(limit: u32, window: Duration) -> Algorithm {
 }
 
 fn plan(id: u64, key: LimitKey, algorithm: Algorithm) -> RequestLimitPlan {
-    let limit = LimitPlan { id: LimitId(id), key, ..textbook::plan(algorithm) };
+    let limit = LimitPlan { id: LimitId(id), key, ..test_support::plan(algorithm) };
     RequestLimitPlan {
         name: format!("limit {id}").into(),
         limit,
         header: None,
         per_user: false,
-        told: false,
+        advertise_quota: false,
     }
 }
 
-fn by_header(id: u64, algorithm: Algorithm) -> RequestLimitPlan {
+fn header_plan(id: u64, algorithm: Algorithm) -> RequestLimitPlan {
     RequestLimitPlan { header: Some("x-api-key".into()), ..plan(id, LimitKey::Client, algorithm) }
 }
 
@@ -53,47 +53,47 @@ fn keys(limits: &RequestLimits, n: u32, value: Option<&'static str>) -> RequestK
     limits.keys(IpAddr::V4(n.into()).into(), lookup)
 }
 
-fn admitted(limits: &RequestLimits, keys: &RequestKeys, attempts: u32, now: Instant) -> u32 {
+fn count_admitted(limits: &RequestLimits, keys: &RequestKeys, attempts: u32, now: Instant) -> u32 {
     let admits = |_| u32::from(limits.admit(keys, now) == RequestDecision::Admit);
     (0..attempts).map(admits).sum()
 }
 
-fn refused(decision: RequestDecision) -> LimitExceeded {
+fn expect_rejection(decision: RequestDecision) -> LimitExceeded {
     match decision {
-        RequestDecision::Refuse(exceeded) => exceeded,
+        RequestDecision::Reject(exceeded) => exceeded,
         decision => panic!("{decision:?}"),
     }
 }
 
 /// The position of the limit with this id.
 fn position(limits: &RequestLimits, id: u64) -> usize {
-    (0..limits.limits.len()).find(|at| limits.get(*at).plan().limit.id == LimitId(id)).unwrap()
+    (0..limits.limits.len()).find(|index| limits.get(*index).plan().limit.id == LimitId(id)).unwrap()
 }
 
-fn total(limits: &RequestLimits, id: u64) -> u64 {
+fn admitted_total(limits: &RequestLimits, id: u64) -> u64 {
     limits.get(position(limits, id)).limiter().counts().admitted
 }
 
 #[test]
-fn a_request_that_one_limit_refuses_takes_from_none() {
+fn rejected_request_takes_no_token_from_any_limit() {
     let start = time::now();
-    let (all, each) = (plan(1, LimitKey::Rule, bucket(0.001, 5.0)), bucket(0.001, 2.0));
-    let limits = limits([all, plan(2, LimitKey::Client, each)], start);
-    let (one, two, three) =
+    let (rule_wide, per_client) = (plan(1, LimitKey::Rule, bucket(0.001, 5.0)), bucket(0.001, 2.0));
+    let limits = limits([rule_wide, plan(2, LimitKey::Client, per_client)], start);
+    let (client_1, client_2, client_3) =
         (keys(&limits, 1, None), keys(&limits, 2, None), keys(&limits, 3, None));
-    assert_eq!(admitted(&limits, &one, 100, start), 2);
-    assert_eq!(refused(limits.admit(&one, start)).limit, position(&limits, 2));
-    assert_eq!(admitted(&limits, &two, 100, start), 2);
-    assert_eq!(admitted(&limits, &three, 100, start), 1);
+    assert_eq!(count_admitted(&limits, &client_1, 100, start), 2);
+    assert_eq!(expect_rejection(limits.admit(&client_1, start)).limit, position(&limits, 2));
+    assert_eq!(count_admitted(&limits, &client_2, 100, start), 2);
+    assert_eq!(count_admitted(&limits, &client_3, 100, start), 1);
     // The third client still has its second token, so the rule-wide limit is the one that rejects.
-    assert_eq!(refused(limits.admit(&three, start)).limit, position(&limits, 1));
-    assert_eq!((total(&limits, 1), total(&limits, 2)), (5, 5));
-    let left: Vec<_> = limits.quotas(&three, start).map(|quota| quota.remaining).collect();
-    assert_eq!(left, [1, 0]);
+    assert_eq!(expect_rejection(limits.admit(&client_3, start)).limit, position(&limits, 1));
+    assert_eq!((admitted_total(&limits, 1), admitted_total(&limits, 2)), (5, 5));
+    let remaining: Vec<_> = limits.quotas(&client_3, start).map(|quota| quota.remaining).collect();
+    assert_eq!(remaining, [1, 0]);
 }
 
 #[test]
-fn a_refusal_waits_for_all_limits_and_names_the_slowest() {
+fn rejection_reports_limit_with_longest_wait() {
     let start = time::now();
     let plans = [
         plan(1, LimitKey::Client, bucket(1.0, 1.0)),
@@ -103,7 +103,7 @@ fn a_refusal_waits_for_all_limits_and_names_the_slowest() {
     let limits = limits(plans, start);
     let keys = keys(&limits, 1, None);
     assert_eq!(limits.admit(&keys, start), RequestDecision::Admit);
-    let exceeded = refused(limits.admit(&keys, start + 100 * MS));
+    let exceeded = expect_rejection(limits.admit(&keys, start + 100 * MS));
     assert_eq!((exceeded.limit, exceeded.retry_after), (position(&limits, 2), 9900 * MS));
     assert_eq!(exceeded.retry_after_seconds(), 10);
     assert_eq!(limits.get(exceeded.limit).name(), "limit 2");
@@ -112,73 +112,73 @@ fn a_refusal_waits_for_all_limits_and_names_the_slowest() {
 }
 
 #[test]
-fn a_header_counts_wherever_it_comes_from_and_clients_without_it_by_address() {
+fn header_key_ignores_address_and_falls_back_to_it_when_absent() {
     let start = time::now();
-    let limits = limits([by_header(1, bucket(0.001, 2.0))], start);
-    let of = |n, value| keys(&limits, n, value);
-    assert_eq!(admitted(&limits, &of(1, Some("a")), 1, start), 1);
-    assert_eq!(admitted(&limits, &of(2, Some("a")), 9, start), 1);
-    assert_eq!(admitted(&limits, &of(1, Some("b")), 9, start), 2);
-    assert_eq!(admitted(&limits, &of(1, None), 9, start), 2);
-    assert_eq!(admitted(&limits, &of(1, Some("")), 9, start), 0, "an empty one is none");
-    assert_eq!(admitted(&limits, &of(2, None), 9, start), 2);
+    let limits = limits([header_plan(1, bucket(0.001, 2.0))], start);
+    let keys_of = |n, value| keys(&limits, n, value);
+    assert_eq!(count_admitted(&limits, &keys_of(1, Some("a")), 1, start), 1);
+    assert_eq!(count_admitted(&limits, &keys_of(2, Some("a")), 9, start), 1);
+    assert_eq!(count_admitted(&limits, &keys_of(1, Some("b")), 9, start), 2);
+    assert_eq!(count_admitted(&limits, &keys_of(1, None), 9, start), 2);
+    assert_eq!(count_admitted(&limits, &keys_of(1, Some("")), 9, start), 0, "an empty value counts as absent");
+    assert_eq!(count_admitted(&limits, &keys_of(2, None), 9, start), 2);
 }
 
 #[test]
-fn a_value_is_never_taken_for_an_address_an_identity_or_another_header() {
+fn header_key_never_collides_with_other_key_kinds() {
     let start = time::now();
     let by_identity = RequestLimitPlan {
         limit: plan(1, LimitKey::Identity, bucket(1.0, 1.0)).limit,
-        ..by_header(1, bucket(1.0, 1.0))
+        ..header_plan(1, bucket(1.0, 1.0))
     };
     let other = RequestLimitPlan { header: Some("x-other".into()), ..by_identity.clone() };
     let (address, value) = (IpAddr::from(*b"abcd"), Some(&b"abcd"[..]));
     let client = LimitSubject { address, identity: Some("abcd") };
     let [limits, other] = [by_identity, other].map(|plan| limits([plan], start));
-    let all = [
+    let all_keys = [
         limits.keys(client, |_| value),
         limits.keys(client, |_| None),
         limits.keys(address.into(), |_| None),
         other.keys(client, |_| value),
     ];
-    for (n, key) in all.iter().enumerate() {
-        assert!(!all[..n].contains(key), "{n}");
+    for (n, key) in all_keys.iter().enumerate() {
+        assert!(!all_keys[..n].contains(key), "{n}");
     }
 }
 
 #[test]
-fn an_address_has_the_key_that_limits_on_connections_give_it() {
-    let limits = limits([by_header(1, bucket(1.0, 1.0))], time::now());
+fn address_key_matches_connection_limit_key() {
+    let limits = limits([header_plan(1, bucket(1.0, 1.0))], time::now());
     let client = IpAddr::V4(7.into());
     let key = limits.get(0).limiter().key(client).unwrap();
     assert_eq!(keys(&limits, 7, None).0[0], Some(TableKey::new(key.0)));
 }
 
 #[test]
-fn a_reload_keeps_what_was_used_unless_requests_count_by_another_header() {
-    let (start, before) = (time::now(), by_header(1, bucket(0.001, 3.0)));
-    let old = limit(before.clone(), start);
-    let first = RequestLimits::new([Arc::clone(&old)]);
-    assert_eq!(admitted(&first, &keys(&first, 1, Some("a")), 2, start), 2);
-    let more = RequestLimitPlan { name: "renamed".into(), ..before.clone() };
-    let same = RequestLimits::new([Arc::new(old.succeed(more, start))]);
-    assert_eq!(admitted(&same, &keys(&same, 1, Some("a")), 9, start), 1);
-    let other = RequestLimitPlan { header: None, ..before };
-    let other = RequestLimits::new([Arc::new(old.succeed(other, start))]);
-    assert_eq!(admitted(&other, &keys(&other, 1, Some("a")), 9, start), 3);
+fn reload_keeps_usage_unless_key_header_changes() {
+    let (start, old_plan) = (time::now(), header_plan(1, bucket(0.001, 3.0)));
+    let old = limit(old_plan.clone(), start);
+    let original = RequestLimits::new([Arc::clone(&old)]);
+    assert_eq!(count_admitted(&original, &keys(&original, 1, Some("a")), 2, start), 2);
+    let renamed_plan = RequestLimitPlan { name: "renamed".into(), ..old_plan.clone() };
+    let renamed = RequestLimits::new([Arc::new(old.successor(renamed_plan, start))]);
+    assert_eq!(count_admitted(&renamed, &keys(&renamed, 1, Some("a")), 9, start), 1);
+    let other = RequestLimitPlan { header: None, ..old_plan };
+    let other = RequestLimits::new([Arc::new(old.successor(other, start))]);
+    assert_eq!(count_admitted(&other, &keys(&other, 1, Some("a")), 9, start), 3);
 }
 
 #[test]
-fn exempt_clients_and_shadows_hold_up_no_request() {
+fn exemptions_and_shadow_limits_do_not_reject() {
     let start = time::now();
     let mut exempting = plan(1, LimitKey::Client, bucket(0.001, 1.0));
     exempting.limit.exempt = vec!["0.0.0.1/32".parse().unwrap()];
     let mut shadow = plan(2, LimitKey::Client, bucket(0.001, 2.0));
     shadow.limit.shadow = true;
     let limits = limits([exempting, shadow], start);
-    assert_eq!(admitted(&limits, &keys(&limits, 1, None), 10, start), 10);
+    assert_eq!(count_admitted(&limits, &keys(&limits, 1, None), 10, start), 10);
     assert_eq!(limits.quotas(&keys(&limits, 1, None), start).count(), 1);
-    assert_eq!(admitted(&limits, &keys(&limits, 2, None), 10, start), 1);
+    assert_eq!(count_admitted(&limits, &keys(&limits, 2, None), 10, start), 1);
     let shadow = limits.get(position(&limits, 2)).limiter().counts();
     assert_eq!((shadow.admitted, shadow.refused), (3, 8));
     assert_eq!(
@@ -188,7 +188,7 @@ fn exempt_clients_and_shadows_hold_up_no_request() {
 }
 
 #[test]
-fn quotas_are_those_of_the_ratelimit_fields() {
+fn quotas_match_ratelimit_header_fields() {
     let start = time::now();
     let minute = Duration::from_secs(60);
     let plans = [
@@ -197,46 +197,46 @@ fn quotas_are_those_of_the_ratelimit_fields() {
     ];
     let limits = limits(plans, start);
     let keys = keys(&limits, 1, None);
-    assert_eq!(admitted(&limits, &keys, 4, start), 4);
-    let at = start + 500 * MS;
-    let (one, two) = (position(&limits, 1), position(&limits, 2));
-    let of = |limit| limits.quotas(&keys, at).find(|quota| quota.limit == limit).unwrap();
+    assert_eq!(count_admitted(&limits, &keys, 4, start), 4);
+    let now = start + 500 * MS;
+    let (bucket_index, window_index) = (position(&limits, 1), position(&limits, 2));
+    let quota_of = |limit| limits.quotas(&keys, now).find(|quota| quota.limit == limit).unwrap();
     // Four tokens take 2.4 s, of which half a second has passed.
-    assert_eq!(of(one), QuotaLeft { limit: one, quota: 100, window: 60, remaining: 96, reset: 2 });
-    assert_eq!(of(two), QuotaLeft { limit: two, quota: 10, window: 60, remaining: 6, reset: 60 });
+    assert_eq!(quota_of(bucket_index), RemainingQuota { limit: bucket_index, quota: 100, window: 60, remaining: 96, reset: 2 });
+    assert_eq!(quota_of(window_index), RemainingQuota { limit: window_index, quota: 10, window: 60, remaining: 6, reset: 60 });
 }
 
 #[test]
-fn the_same_limit_twice_counts_once() {
+fn duplicate_limit_counts_once() {
     let start = time::now();
-    let one = limit(plan(1, LimitKey::Client, bucket(0.001, 4.0)), start);
-    let successor = Arc::new(one.succeed(one.plan().clone(), start));
-    let limits = RequestLimits::new([Arc::clone(&one), one, successor]);
-    assert_eq!(admitted(&limits, &keys(&limits, 1, None), 9, start), 4);
+    let original = limit(plan(1, LimitKey::Client, bucket(0.001, 4.0)), start);
+    let successor = Arc::new(original.successor(original.plan().clone(), start));
+    let limits = RequestLimits::new([Arc::clone(&original), original, successor]);
+    assert_eq!(count_admitted(&limits, &keys(&limits, 1, None), 9, start), 4);
 }
 
 #[test]
-fn threads_over_two_routes_that_share_limits_lose_no_token_and_never_lock_each_other_out() {
+fn routes_sharing_limits_neither_deadlock_nor_lose_tokens() {
     let start = time::now();
     let shared = [
         limit(plan(1, LimitKey::Client, bucket(0.0001, 3000.0)), start),
         limit(plan(2, LimitKey::Client, bucket(0.0001, 2000.0)), start),
         limit(plan(3, LimitKey::Rule, bucket(0.0001, 2500.0)), start),
     ];
-    let there = RequestLimits::new(shared.iter().cloned());
-    let back = RequestLimits::new(shared.iter().rev().cloned());
-    let all: u32 = std::thread::scope(|scope| {
-        let asking = [&there, &back, &there, &back].map(|limits| {
-            scope.spawn(move || admitted(limits, &keys(limits, 1, None), 2000, start))
+    let forward = RequestLimits::new(shared.iter().cloned());
+    let reversed = RequestLimits::new(shared.iter().rev().cloned());
+    let total_admitted: u32 = std::thread::scope(|scope| {
+        let threads = [&forward, &reversed, &forward, &reversed].map(|limits| {
+            scope.spawn(move || count_admitted(limits, &keys(limits, 1, None), 2000, start))
         });
-        asking.into_iter().map(|thread| thread.join().unwrap()).sum()
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
     });
-    assert_eq!(all, 2000);
+    assert_eq!(total_admitted, 2000);
     assert!(shared.iter().all(|limit| limit.limiter().counts().admitted == 2000));
 }
 
 fn algorithm() -> impl Strategy<Value = Algorithm> {
-    (1..60u64, 1..12u32, any::<bool>()).prop_map(|(seconds, limit, cut)| match cut {
+    (1..60u64, 1..12u32, any::<bool>()).prop_map(|(seconds, limit, is_fixed_window)| match is_fixed_window {
         true => window(limit, Duration::from_secs(seconds)),
         false => bucket(f64::from(limit) / seconds as f64, f64::from(limit)),
     })
@@ -250,7 +250,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn several_limits_admit_what_central_ones_would_and_report_it_once(
+    fn multiple_limits_match_reference_buckets_and_report_once(
         plans in vec(any_plan(), 1..5),
         steps in vec((0..3u32, 0..3usize, 1..8u32, 0..5_000_000u32, any::<bool>()), 1..80),
     ) {
@@ -258,63 +258,63 @@ proptest! {
         let plans: Vec<_> = (1..).zip(plans).map(|(id, (key, algorithm))| match key {
             0 => plan(id, LimitKey::Client, algorithm),
             1 => plan(id, LimitKey::Rule, algorithm),
-            _ => by_header(id, algorithm),
+            _ => header_plan(id, algorithm),
         }).collect();
         let limits = limits(plans, start);
         let registry = LimiterRegistry::new();
         registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
         registry.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
-        let mut central: HashMap<(usize, u64), Central> = HashMap::new();
+        let mut reference: HashMap<(usize, u64), ReferenceBucket> = HashMap::new();
         let mut now = Duration::ZERO;
-        let mut sum = 0;
-        for (client, value, attempts, rest, patient) in steps {
-            now += Duration::from_micros(rest.into());
+        let mut admitted_sum = 0;
+        for (client, value, attempts, idle_micros, waits_for_retry) in steps {
+            now += Duration::from_micros(idle_micros.into());
             let keys = keys(&limits, client, [None, Some("a"), Some("b")][value]);
-            let mut promised = false;
+            let mut must_admit = false;
             for _ in 0..attempts {
                 let decision = limits.admit(&keys, start + now);
-                let (mut expected, mut close) = (true, false);
-                for (at, limit) in limits.limits.iter().enumerate() {
-                    let central = central.entry((at, keys.0[at].unwrap().hash())).or_default();
-                    let left = central.left(limit.plan().limit.algorithm, now);
-                    expected &= left > 1.0 - 1e-6;
+                let (mut expected, mut is_borderline) = (true, false);
+                for (index, limit) in limits.limits.iter().enumerate() {
+                    let reference = reference.entry((index, keys.0[index].unwrap().hash())).or_default();
+                    let tokens_left = reference.tokens_left(limit.plan().limit.algorithm, now);
+                    expected &= tokens_left > 1.0 - 1e-6;
                     // Rounding can go either way for a token that refills at exactly this time.
-                    close |= left != 1.0 && (left - 1.0).abs() < 1e-6;
-                    central.spent += f64::from(u8::from(decision == RequestDecision::Admit));
+                    is_borderline |= tokens_left != 1.0 && (tokens_left - 1.0).abs() < 1e-6;
+                    reference.spent += f64::from(u8::from(decision == RequestDecision::Admit));
                 }
-                prop_assert!(close || expected == (decision == RequestDecision::Admit), "{now:?}");
-                prop_assert!(!promised || decision == RequestDecision::Admit, "{now:?}");
-                promised = false;
+                prop_assert!(is_borderline || expected == (decision == RequestDecision::Admit), "{now:?}");
+                prop_assert!(!must_admit || decision == RequestDecision::Admit, "{now:?}");
+                must_admit = false;
                 match decision {
-                    RequestDecision::Refuse(LimitExceeded { retry_after, .. }) if patient => {
+                    RequestDecision::Reject(LimitExceeded { retry_after, .. }) if waits_for_retry => {
                         // The request is rejected just before `retry_after`, and admitted at that
                         // time.
                         let early = now + retry_after - Duration::from_nanos(2);
                         let early = limits.admit(&keys, start + early);
                         prop_assert_ne!(early, RequestDecision::Admit);
                         now += retry_after;
-                        promised = true;
+                        must_admit = true;
                     }
-                    RequestDecision::Admit => sum += 1,
+                    RequestDecision::Admit => admitted_sum += 1,
                     _ => break,
                 }
             }
         }
         let mut reported: HashMap<LimitId, u64> = HashMap::new();
         for limit in &limits.limits {
-            for key in central.keys().filter(|(at, _)| Arc::ptr_eq(&limits.limits[*at], limit)) {
+            for key in reference.keys().filter(|(index, _)| Arc::ptr_eq(&limits.limits[*index], limit)) {
                 let id = limit.plan().limit.id;
                 let report = registry.report(start + now, id, KeyHash(key.1));
                 *reported.entry(id).or_default() += report.map_or(0, |report| report.total);
             }
         }
-        prop_assert!(reported.values().all(|total| *total == sum), "{reported:?}, {sum} admitted");
+        prop_assert!(reported.values().all(|total| *total == admitted_sum), "{reported:?}, {admitted_sum} admitted");
     }
 }
 
 /// A client that waits exactly `retry_after` is admitted, regardless of other requests.
 #[test]
-fn after_retry_after_the_request_is_admitted() {
+fn request_is_admitted_after_waiting_retry_after() {
     let start = time::now();
     for algorithm in
         [bucket(3.0, 2.0), bucket(10.0 / 86_400.0, 10.0), window(3, 7 * MS), window(5, DAY)]
@@ -322,9 +322,9 @@ fn after_retry_after_the_request_is_admitted() {
         let limits = limits([plan(1, LimitKey::Client, algorithm)], start);
         let keys = keys(&limits, 1, None);
         let mut now = start + 3 * MS;
-        admitted(&limits, &keys, 20, now);
+        count_admitted(&limits, &keys, 20, now);
         for _ in 0..20 {
-            if let RequestDecision::Refuse(exceeded) = limits.admit(&keys, now) {
+            if let RequestDecision::Reject(exceeded) = limits.admit(&keys, now) {
                 let seconds = exceeded.retry_after_seconds();
                 assert!(Duration::from_secs(seconds) >= exceeded.retry_after);
                 assert!(Duration::from_secs(seconds - 1) < exceeded.retry_after);

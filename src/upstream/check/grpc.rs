@@ -9,18 +9,18 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, header};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{FAREWELL, MAX_BODY, MAX_HEAD, ProbeResult};
+use super::{CLOSE_TIMEOUT, MAX_BODY_BYTES, MAX_HEADER_BYTES, CheckOutcome};
 use crate::health::{Finding, grpc_health_request, read_grpc_health, shown};
 use crate::http::grpc::{GrpcStatus, is_grpc, read_message};
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
 
 /// Queries the health of `service`, with `host` as the `:authority`.
-pub(super) async fn probe(
+pub(super) async fn run_check(
     service: &str,
     (scheme, host): (&str, &str),
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    found: &mut Option<ProbeResult>,
+    outcome: &mut Option<CheckOutcome>,
 ) {
     let request = Request::post(format!("{scheme}://{host}{METHOD}"))
         .header(header::CONTENT_TYPE, "application/grpc")
@@ -30,41 +30,41 @@ pub(super) async fn probe(
     let request = match request {
         Ok(request) => request,
         Err(error) => {
-            return *found =
-                Some(ProbeResult::Bad(format!("cannot build the request for `{host}`: {error}")));
+            return *outcome =
+                Some(CheckOutcome::Unhealthy(format!("cannot build the request for `{host}`: {error}")));
         }
     };
     let handshake = Builder::new()
         .enable_push(false)
-        .max_header_list_size(MAX_HEAD as u32)
+        .max_header_list_size(MAX_HEADER_BYTES as u32)
         .handshake::<_, Bytes>(stream)
         .await;
     let (sender, connection) = match handshake {
         Ok(connected) => connected,
-        Err(error) => return *found = Some(ProbeResult::Bad(format!("http/2: {error}"))),
+        Err(error) => return *outcome = Some(CheckOutcome::Unhealthy(format!("http/2: {error}"))),
     };
-    let mut exchange = pin!(ask(sender, request, service));
+    let mut exchange = pin!(call_health_check(sender, request, service));
     let mut connection = pin!(connection);
     // Drive the connection here, so that a check leaves no task behind.
     let finding = tokio::select! {
         biased;
         finding = &mut exchange => finding,
         // A response that arrived before the close is ready now, and nothing more will arrive.
-        ended = &mut connection => match (exchange.as_mut().now_or_never(), ended) {
+        closed = &mut connection => match (exchange.as_mut().now_or_never(), closed) {
             (Some(finding), _) => finding,
             (None, Err(error)) => Err(error),
             (None, Ok(())) => Ok(Finding::Down("http/2: connection closed without a response".to_owned())),
         },
     };
-    *found = Some(match finding {
+    *outcome = Some(match finding {
         Ok(finding) => finding.into(),
-        Err(error) => ProbeResult::Bad(format!("http/2: {error}")),
+        Err(error) => CheckOutcome::Unhealthy(format!("http/2: {error}")),
     });
     // The sender has been dropped, so the connection shuts down gracefully.
-    let _ = tokio::time::timeout(FAREWELL, connection).await;
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection).await;
 }
 
-async fn ask(
+async fn call_health_check(
     sender: SendRequest<Bytes>,
     request: Request<()>,
     service: &str,
@@ -78,36 +78,36 @@ async fn ask(
         let status = head.status.as_u16();
         return Ok(Finding::Down(format!("status {status}, not a gRPC response")));
     }
-    if let Some(failure) = failure(&head.headers) {
+    if let Some(failure) = status_failure(&head.headers) {
         return Ok(failure);
     }
-    let (message, trailers) = read(body).await?;
-    Ok(trailers.as_ref().and_then(failure).unwrap_or_else(|| read_grpc_health(&message)))
+    let (message, trailers) = read_body(body).await?;
+    Ok(trailers.as_ref().and_then(status_failure).unwrap_or_else(|| read_grpc_health(&message)))
 }
 
 /// The failure that a `grpc-status` other than OK describes.
-fn failure(fields: &HeaderMap) -> Option<Finding> {
-    let status = GrpcStatus::parse(fields.get("grpc-status")?.as_bytes());
-    let message = fields.get("grpc-message").map(|value| read_message(value.as_bytes()));
-    let words = match (status, message.unwrap_or_default()) {
+fn status_failure(headers: &HeaderMap) -> Option<Finding> {
+    let status = GrpcStatus::parse(headers.get("grpc-status")?.as_bytes());
+    let message = headers.get("grpc-message").map(|value| read_message(value.as_bytes()));
+    let detail = match (status, message.unwrap_or_default()) {
         (GrpcStatus::Ok, _) => return None,
         (GrpcStatus::Unimplemented, message) if message.is_empty() => {
             "the server does not implement grpc.health.v1.Health".to_owned()
         }
         (_, message) => shown(message.as_bytes()),
     };
-    let colon = if words.is_empty() { "" } else { ": " };
-    Some(Finding::Down(format!("{}{colon}{words}", status.name())))
+    let separator = if detail.is_empty() { "" } else { ": " };
+    Some(Finding::Down(format!("{}{separator}{detail}", status.name())))
 }
 
-/// Reads the body up to about [`MAX_BODY`] bytes, and the trailers if it ends by then.
-async fn read(mut body: RecvStream) -> Result<(Vec<u8>, Option<HeaderMap>), h2::Error> {
+/// Reads the body up to about [`MAX_BODY_BYTES`] bytes, and the trailers if it ends by then.
+async fn read_body(mut body: RecvStream) -> Result<(Vec<u8>, Option<HeaderMap>), h2::Error> {
     let mut message = Vec::new();
-    while let Some(piece) = body.data().await {
-        let piece = piece?;
-        body.flow_control().release_capacity(piece.len())?;
-        message.extend_from_slice(&piece);
-        if message.len() > MAX_BODY {
+    while let Some(chunk) = body.data().await {
+        let chunk = chunk?;
+        body.flow_control().release_capacity(chunk.len())?;
+        message.extend_from_slice(&chunk);
+        if message.len() > MAX_BODY_BYTES {
             return Ok((message, None));
         }
     }

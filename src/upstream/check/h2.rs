@@ -10,11 +10,11 @@ use http::{Request, header};
 use hyper::body::{Body, Frame};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{FAREWELL, HttpProbe, MAX_HEAD};
+use super::{CLOSE_TIMEOUT, HttpCheck, MAX_HEADER_BYTES};
 
-impl HttpProbe<'_> {
-    /// Like [`HttpProbe::run`], over HTTP/2.
-    pub(super) async fn run_by_h2(
+impl HttpCheck<'_> {
+    /// Like [`HttpCheck::run`], over HTTP/2.
+    pub(super) async fn run_http2(
         &self,
         scheme: &str,
         stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -26,35 +26,35 @@ impl HttpProbe<'_> {
             .map_err(|error| format!("invalid `host` or `path` in the health check: {error}"))?;
         let (sender, connection) = Builder::new()
             .enable_push(false)
-            .max_header_list_size(MAX_HEAD as u32)
+            .max_header_list_size(MAX_HEADER_BYTES as u32)
             .handshake::<_, Bytes>(stream)
             .await
-            .map_err(in_words)?;
+            .map_err(describe_error)?;
         let mut exchange = Box::pin(async {
             let (response, _) = sender
                 .ready()
                 .await
-                .map_err(in_words)?
+                .map_err(describe_error)?
                 .send_request(request, true)
-                .map_err(in_words)?;
-            self.evaluate(response.await.map_err(in_words)?.map(Answer)).await
+                .map_err(describe_error)?;
+            self.evaluate(response.await.map_err(describe_error)?.map(ResponseBody)).await
         });
         let mut connection = pin!(connection);
         // Drive the connection here, so that a check leaves no task behind.
-        let found = tokio::select! {
+        let result = tokio::select! {
             biased;
-            found = &mut exchange => found,
+            result = &mut exchange => result,
             // The exchange now completes immediately, with a buffered response or an error.
             _ = &mut connection => return exchange.await,
         };
         drop(exchange);
         // The sender has been dropped, so the connection shuts down gracefully.
-        let _ = tokio::time::timeout(FAREWELL, connection).await;
-        found
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection).await;
+        result
     }
 }
 
-fn in_words(error: ::h2::Error) -> String {
+fn describe_error(error: ::h2::Error) -> String {
     match error.reason() {
         // The debug data of a GOAWAY frame may echo the request, whose query may contain a token.
         Some(reason) if error.is_go_away() && error.is_remote() => {
@@ -65,9 +65,9 @@ fn in_words(error: ::h2::Error) -> String {
 }
 
 /// Adapts an HTTP/2 response stream to [`Body`].
-struct Answer(RecvStream);
+struct ResponseBody(RecvStream);
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = ::h2::Error;
 

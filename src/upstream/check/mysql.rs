@@ -5,7 +5,7 @@
 
 use tokio::io::AsyncWriteExt as _;
 
-use super::{ProbeResult, Target, connect, converse, run_dialogue};
+use super::{CheckOutcome, CheckTarget, connect, exchange_messages, run_dialogue};
 use crate::base::Endpoint;
 use crate::health::{Finding, MysqlLogin, MysqlTlsRequest};
 use crate::net::tls::{OriginatePlan, Originator, Trust};
@@ -24,40 +24,40 @@ pub(in crate::upstream) enum MysqlTransport {
     TlsFailed,
 }
 
-/// Checks once. `found` always contains the result so far, because the caller may time out.
-pub(super) async fn probe(
+/// Checks once. `outcome` always contains the result so far, because the caller may time out.
+pub(super) async fn run_check(
     user: &str,
-    target: Target<'_>,
+    target: CheckTarget<'_>,
     transport: &mut MysqlTransport,
-    found: &mut Option<ProbeResult>,
+    outcome: &mut Option<CheckOutcome>,
 ) {
-    let before = std::mem::take(transport);
-    if before == MysqlTransport::Tls && probe_over_tls(user, target, transport, found).await {
+    let previous = std::mem::take(transport);
+    if previous == MysqlTransport::Tls && check_over_tls(user, target, transport, outcome).await {
         return;
     }
     let mut login = MysqlLogin::new(user);
     match connect(target).await {
-        Ok(stream) => run_dialogue(&mut login, stream, found).await,
-        Err(error) => *found = Some(error.into()),
+        Ok(stream) => run_dialogue(&mut login, stream, outcome).await,
+        Err(error) => *outcome = Some(error.into()),
     }
     if !login.should_retry_with_tls() {
         *transport = MysqlTransport::Plaintext;
-    } else if before == MysqlTransport::TlsFailed {
-        *transport = before;
-    } else if before == MysqlTransport::Plaintext {
-        probe_over_tls(user, target, transport, found).await;
+    } else if previous == MysqlTransport::TlsFailed {
+        *transport = previous;
+    } else if previous == MysqlTransport::Plaintext {
+        check_over_tls(user, target, transport, outcome).await;
     }
 }
 
-/// Returns whether the TLS handshake succeeded. If it did not, `found` is unchanged.
-async fn probe_over_tls(
+/// Returns whether the TLS handshake succeeded. If it did not, `outcome` is unchanged.
+async fn check_over_tls(
     user: &str,
-    target: Target<'_>,
+    target: CheckTarget<'_>,
     transport: &mut MysqlTransport,
-    found: &mut Option<ProbeResult>,
+    outcome: &mut Option<CheckOutcome>,
 ) -> bool {
     let Ok(mut stream) = connect(target).await else { return false };
-    let Ok((Finding::Up(version), request)) = converse(&mut MysqlTlsRequest, &mut stream).await
+    let Ok((Finding::Up(version), request)) = exchange_messages(&mut MysqlTlsRequest, &mut stream).await
     else {
         return false;
     };
@@ -68,12 +68,12 @@ async fn probe_over_tls(
     let name = target.name.parse().unwrap_or_else(|_| Endpoint::from(target.address));
     let Ok(stream) = Originator::new(&plan, &name).connect_plainly(stream).await else {
         // After a working handshake, one failure is more likely a restart than an incompatibility.
-        if found.is_some() {
+        if outcome.is_some() {
             *transport = MysqlTransport::TlsFailed;
         }
         return false;
     };
-    (*transport, *found) = (MysqlTransport::Tls, None);
-    run_dialogue(&mut MysqlLogin::over_tls(user, version), stream, found).await;
+    (*transport, *outcome) = (MysqlTransport::Tls, None);
+    run_dialogue(&mut MysqlLogin::over_tls(user, version), stream, outcome).await;
     true
 }

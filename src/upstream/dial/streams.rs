@@ -7,87 +7,87 @@ use crate::base::time;
 use crate::net::h2::SharedConnection;
 use crate::net::{MessageStream, SharedStream};
 use crate::upstream::backend::{Lease, PoolBackend};
-use crate::upstream::connections::Found;
+use crate::upstream::connections::ConnectionLookup;
 use crate::upstream::error::DialError;
 use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};
-use crate::upstream::shared::{Given, Opened, SharedBackend, open};
+use crate::upstream::shared::{StreamGrant, OpenedConnection, SharedBackend, open_connection};
 
 /// The lease, the stream, whether its connection was reused, and the time spent connecting.
-pub(super) type Asked = (Lease, MessageStream, bool, Duration);
+pub(super) type AcquiredStream = (Lease, MessageStream, bool, Duration);
 
 impl Pool {
     /// Tries the backends of `selection` until one provides a stream. The stream belongs to a
     /// connection that `find` supplies, or to a new dedicated connection that starts with `header`.
-    pub(super) async fn ask_any(
+    pub(super) async fn acquire_stream(
         self: &Arc<Self>,
         selection: &mut Selection<'_>,
         header: &[u8],
         deadline: Instant,
-        mut find: impl FnMut(&Lease, Instant) -> Found,
-    ) -> Result<Asked, WaitingDialError> {
-        let mut connecting = Duration::ZERO;
+        mut find: impl FnMut(&Lease, Instant) -> ConnectionLookup,
+    ) -> Result<AcquiredStream, WaitingDialError> {
+        let mut connect_time = Duration::ZERO;
         let mut last_error = None;
-        while selection.failures() < self.plan().connect_attempts.max(1) {
+        while selection.failure_count() < self.plan().connect_attempts.max(1) {
             let lease = match selection.next().await {
                 Ok(lease) => lease,
-                Err(error) => return Err(error.or_last(last_error)),
+                Err(error) => return Err(error.or_last_error(last_error)),
             };
-            let began = time::now();
-            let given = match find(&lease, began) {
-                Found::Ready { stream, reused } => return Ok((lease, stream, reused, connecting)),
-                Found::Shared(shared) => match shared.stream(deadline).await {
-                    Ok(Given::Nothing) => {
-                        self.open_own(lease.backend(), header, deadline, drop).await
+            let started_at = time::now();
+            let grant = match find(&lease, started_at) {
+                ConnectionLookup::Ready { stream, reused } => return Ok((lease, stream, reused, connect_time)),
+                ConnectionLookup::Shared(shared) => match shared.wait_for_stream(deadline).await {
+                    Ok(StreamGrant::NeedsNew) => {
+                        self.open_dedicated(lease.backend(), header, deadline, drop).await
                     }
-                    given => given,
+                    grant => grant,
                 },
-                Found::NothingByHttp1 if self.plan().protocol == BackendProtocol::Auto => {
-                    self.open_own(&lease.backend().by_http1(), header, deadline, drop).await
+                ConnectionLookup::NeedsNewHttp1 if self.plan().protocol == BackendProtocol::Auto => {
+                    self.open_dedicated(&lease.backend().clone_for_http1(), header, deadline, drop).await
                 }
-                Found::Nothing | Found::NothingByHttp1 => {
-                    self.open_own(lease.backend(), header, deadline, drop).await
+                ConnectionLookup::NeedsNew | ConnectionLookup::NeedsNewHttp1 => {
+                    self.open_dedicated(lease.backend(), header, deadline, drop).await
                 }
-                Found::Private(scope) => {
-                    let keep = |connection| scope.put_http2(&lease, connection);
-                    self.open_own(lease.backend(), header, deadline, keep).await
+                ConnectionLookup::NeedsNewPrivate(scope) => {
+                    let store_connection = |connection| scope.put_http2(&lease, connection);
+                    self.open_dedicated(lease.backend(), header, deadline, store_connection).await
                 }
             };
-            connecting += time::now().saturating_duration_since(began);
-            match given {
-                Ok(Given::Stream(stream, reused)) => {
+            connect_time += time::now().saturating_duration_since(started_at);
+            match grant {
+                Ok(StreamGrant::Stream(stream, reused)) => {
                     let stream: Box<dyn SharedStream> = Box::new(stream);
-                    return Ok((lease, stream.into(), reused, connecting));
+                    return Ok((lease, stream.into(), reused, connect_time));
                 }
-                Ok(Given::Own(stream)) => return Ok((lease, stream.into(), false, connecting)),
-                Ok(Given::Nothing) => return Err(DialError::Deadline.into()),
+                Ok(StreamGrant::Http1(stream)) => return Ok((lease, stream.into(), false, connect_time)),
+                Ok(StreamGrant::NeedsNew) => return Err(DialError::Deadline.into()),
                 Err(error) => {
-                    last_error = Some(selection.pass_over(lease, error, connecting, last_error)?);
+                    last_error = Some(selection.skip_failed_backend(lease, error, connect_time, last_error)?);
                 }
             }
         }
         Err(last_error.unwrap_or(DialError::NoBackend).into())
     }
 
-    /// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and passes
-    /// the connection to `keep`; a dropped connection closes after that stream.
-    async fn open_own(
+    /// Opens a connection that no other client uses. For HTTP/2 it returns the first stream and
+    /// passes the connection to `store_connection`; a dropped connection closes after that stream.
+    async fn open_dedicated(
         &self,
         backend: &PoolBackend,
         header: &[u8],
         deadline: Instant,
-        keep: impl FnOnce(SharedConnection),
-    ) -> Result<Given, DialError> {
-        let nobody = Weak::<SharedBackend>::new();
-        Ok(match open(self, backend, header, deadline, nobody).await? {
-            Opened::Own(stream) => Given::Own(stream),
-            Opened::Shared(mut connection) => match connection.take_stream() {
+        store_connection: impl FnOnce(SharedConnection),
+    ) -> Result<StreamGrant, DialError> {
+        let no_observer = Weak::<SharedBackend>::new();
+        Ok(match open_connection(self, backend, header, deadline, no_observer).await? {
+            OpenedConnection::Http1(stream) => StreamGrant::Http1(stream),
+            OpenedConnection::Http2(mut connection) => match connection.try_open_stream() {
                 Some(stream) => {
-                    keep(connection);
-                    Given::Stream(stream, false)
+                    store_connection(connection);
+                    StreamGrant::Stream(stream, false)
                 }
-                None => Given::Nothing,
+                None => StreamGrant::NeedsNew,
             },
         })
     }

@@ -9,23 +9,23 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::{LOG, PoolInner, checker, dns};
+use super::{LOG_TARGET, PoolInner, checker, dns};
 use crate::balance::Policy;
 use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time};
 use crate::health::BreakerPlan;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
-use crate::upstream::backend::{BackendCounters, PlaceObserver as _, PoolBackend};
+use crate::upstream::backend::{BackendCounters, SlotObserver as _, PoolBackend};
 use crate::upstream::plan::BackendPlan;
 use crate::upstream::source::Source;
 use crate::upstream::state::{
-    BackendEntry, BackendHealth, Inherited, InheritedBackend, ListedBackend, PoolState, Task,
+    BackendEntry, BackendHealth, InheritedState, InheritedBackend, ListedBackend, PoolState, AbortOnDropTask,
 };
 use crate::upstream::verdict_entry::VerdictEntry;
 
 impl PoolInner {
     /// Creates the backends of the plan, and those that the previous pool had from other sources.
-    pub(in crate::upstream) fn populate(self: &Arc<Self>, inherited: Inherited, now: Instant) {
+    pub(in crate::upstream) fn populate(self: &Arc<Self>, inherited: InheritedState, now: Instant) {
         let mut state = self.state.lock();
         state.sources = inherited.sources;
         state.sources.set(Source::Config, self.plan.backends.clone());
@@ -47,7 +47,7 @@ impl PoolInner {
         state.is_running |= is_repeat;
         self.reconcile(&mut state, HashMap::new(), time::now());
         drop(state);
-        self.wake_keeper.notify_one();
+        self.wake_maintenance.notify_one();
     }
 
     /// Records that `source` could not be refreshed; its backends stay in the pool. Returns whether
@@ -94,7 +94,7 @@ impl PoolInner {
                         entries.push(entry);
                         continue;
                     }
-                    Some((_, entry)) => Some(entry.inherited()),
+                    Some((_, entry)) => Some(entry.inherited_state()),
                     None => inherited.remove(&address),
                 };
                 entries.push(self.new_entry(&plan, address, previous, state.is_running, now));
@@ -114,21 +114,23 @@ impl PoolInner {
         state.dns_tasks.retain(|name, _| names.contains(name));
         for name in names {
             state.dns_tasks.entry(name).or_insert_with_key(|name| {
-                let work = dns::run(Arc::clone(self), name.clone());
-                Task(spawn_supervised("backend DNS refresh", work))
+                let task = dns::run(Arc::clone(self), name.clone());
+                AbortOnDropTask(spawn_supervised("backend DNS refresh", task))
             });
         }
     }
 
+    /// Builds the backend at `address` and starts its health checks. It takes over the health and
+    /// the unchanged limits of `previous`.
     fn new_entry(
         self: &Arc<Self>,
         configured: &BackendPlan,
         address: SocketAddr,
         previous: Option<InheritedBackend>,
-        late: bool,
+        added_at_runtime: bool,
         now: Instant,
     ) -> BackendEntry {
-        let before = previous.as_ref().map(|previous| &previous.backend);
+        let previous_backend = previous.as_ref().map(|previous| &previous.backend);
         let rates = &self.plan.bandwidth;
         let cap = configured.max_connections.or(self.plan.connection_limit);
         let stable_id = id::stable_hash(0, address.to_string().as_bytes());
@@ -136,29 +138,29 @@ impl PoolInner {
             let key = CapKey { limit: rule.part("backend"), key: KeyHash(stable_id) };
             let shared_cap = self.deps.permits.shared_cap(key, cap.get());
             let queue = Arc::clone(&self.queue);
-            shared_cap.on_more(Box::new(move || queue.place_freed()));
+            shared_cap.on_more(Box::new(move || queue.slot_released()));
             shared_cap
         });
         // Reuse the previous pacer if its rate and key are unchanged.
-        let pacer = |way: &str, rate: Option<NonZeroU64>, before: Option<&Arc<Pacer>>| {
+        let pacer = |direction: &str, rate: Option<NonZeroU64>, previous_pacer: Option<&Arc<Pacer>>| {
             let rate = rate?;
-            let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(way));
+            let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(direction));
             let key = limit.map(|limit| CapKey { limit, key: KeyHash(stable_id) });
-            let same = before.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
-            Some(same.unwrap_or_else(|| match key {
+            let reusable = previous_pacer.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
+            Some(reusable.unwrap_or_else(|| match key {
                 Some(key) => self.deps.shared_pacers.pacer(key, rate, now),
                 None => Arc::new(Pacer::new(rate, now)),
             }))
         };
         let adaptive = cap.filter(|_| self.plan.adaptive).map(|cap| {
-            let before = before.and_then(|backend| backend.adaptive.as_ref());
-            let same = before.filter(|before| before.most() == cap.get()).cloned();
+            let previous_cap = previous_backend.and_then(|backend| backend.adaptive.as_ref());
+            let reusable = previous_cap.filter(|previous_cap| previous_cap.most() == cap.get()).cloned();
             // All nodes measure a backend at the same moment, and each backend at a different one.
             let phase = Duration::from_millis(time::unix_ms()) + Duration::from_nanos(stable_id);
-            same.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
+            reusable.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))
         });
         let backend = Arc::new(PoolBackend {
-            counters: self.counters(address),
+            counters: self.counters_with_circuit(address),
             pool: Arc::<PoolInner>::downgrade(self),
             name: configured.address.clone(),
             id: stable_id,
@@ -168,11 +170,11 @@ impl PoolInner {
             adaptive,
             measures_latency: self.plan.policy == Policy::PeakEwma,
             shared_cap,
-            names_clients: self.plan.send_proxy.is_some(),
+            sends_proxy_header: self.plan.send_proxy.is_some(),
             in_use: AtomicBool::new(false),
             tls: configured.tls.as_ref().map(|tls| {
-                let originator = originator(tls, &configured.address);
-                Arc::new(match self.plan.protocol.offered() {
+                let originator = new_originator(tls, &configured.address);
+                Arc::new(match self.plan.protocol.alpn_protocols() {
                     [] => originator,
                     offered => originator.offering(offered),
                 })
@@ -185,45 +187,45 @@ impl PoolInner {
             upload: pacer(
                 "upload",
                 rates.upload,
-                before.and_then(|backend| backend.upload.as_ref()),
+                previous_backend.and_then(|backend| backend.upload.as_ref()),
             ),
             download: pacer(
                 "download",
                 rates.download,
-                before.and_then(|backend| backend.download.as_ref()),
+                previous_backend.and_then(|backend| backend.download.as_ref()),
             ),
         });
-        let unchecked = self.plan.check.kind.is_none();
-        let (before, health) = match previous {
+        let checks_disabled = self.plan.check.kind.is_none();
+        let (previous_verdict, health) = match previous {
             Some(previous) => (Some(previous.verdict), previous.health),
             None => {
-                let mut health = BackendHealth { late, ..BackendHealth::default() };
-                if late && unchecked {
+                let mut health = BackendHealth { added_at_runtime, ..BackendHealth::default() };
+                if added_at_runtime && checks_disabled {
                     health.slow_start.begin(now);
                 }
                 (None, health)
             }
         };
         // Without checks, an inherited verdict would never be corrected.
-        let verdict = before.filter(|_| !unchecked).unwrap_or_else(|| {
+        let verdict = previous_verdict.filter(|_| !checks_disabled).unwrap_or_else(|| {
             let key = BackendKey { rule: self.plan.rule.clone(), address };
             Arc::new(VerdictEntry::new(Arc::clone(&self.deps.verdicts), key))
         });
-        if !unchecked {
-            verdict.enroll();
+        if !checks_disabled {
+            verdict.register();
         }
-        let poke = Arc::new(Notify::new());
+        let check_now = Arc::new(Notify::new());
         let checker = self.plan.check.kind.is_some().then(|| {
-            let work = checker::run(Arc::clone(self), Arc::clone(&backend), Arc::clone(&poke));
-            Task(spawn_supervised("backend checker", work))
+            let task = checker::run(Arc::clone(self), Arc::clone(&backend), Arc::clone(&check_now));
+            AbortOnDropTask(spawn_supervised("backend checker", task))
         });
-        let mut entry = BackendEntry { backend, verdict, health, poke, _checker: checker };
+        let mut entry = BackendEntry { backend, verdict, health, check_now, _checker: checker };
         entry.inherit_circuit(self.plan.breaker.as_ref());
         entry
     }
 
-    fn counters(&self, address: SocketAddr) -> Arc<BackendCounters> {
-        let counters = self.counters_of(address);
+    fn counters_with_circuit(&self, address: SocketAddr) -> Arc<BackendCounters> {
+        let counters = self.get_or_create_counters(address);
         if self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
             let key = BackendKey { rule: self.plan.rule.clone(), address };
             counters.set_circuit(self.deps.circuits.circuit(&key));
@@ -231,7 +233,7 @@ impl PoolInner {
         counters
     }
 
-    fn counters_of(&self, address: SocketAddr) -> Arc<BackendCounters> {
+    fn get_or_create_counters(&self, address: SocketAddr) -> Arc<BackendCounters> {
         let mut counters_by_address = self.counters_by_address.lock();
         if let Some(counters) = counters_by_address.get(&address).and_then(Weak::upgrade) {
             return counters;
@@ -246,10 +248,10 @@ impl PoolInner {
     }
 }
 
-fn originator(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
+fn new_originator(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
     let tls = Originator::new(plan, backend);
-    if let Some(fault) = tls.fault() {
-        tracing::error!(target: LOG, %backend, %fault, "cannot set up TLS to the backend");
+    if let Some(error) = tls.fault() {
+        tracing::error!(target: LOG_TARGET, %backend, fault = %error, "cannot set up TLS to the backend");
     }
     tls
 }

@@ -12,18 +12,18 @@ use tokio::time::sleep_until;
 use super::PoolInner;
 use crate::base::time;
 use crate::upstream::backend::PoolBackend;
-use crate::upstream::check::{MysqlTransport, Target, check};
+use crate::upstream::check::{MysqlTransport, CheckTarget, run_check};
 
 /// Minimum time between two checks of a backend, whatever the configuration.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Checks a backend immediately, then at every interval unless other nodes check it, and whenever
-/// `poke` is notified.
-pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: Arc<Notify>) {
+/// `check_now` is notified.
+pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, check_now: Arc<Notify>) {
     let plan = &inner.plan;
     let address = backend.counters.address;
     let name = backend.name.to_string();
-    let target = Target {
+    let target = CheckTarget {
         address,
         name: &name,
         tcp: &plan.tcp,
@@ -34,25 +34,25 @@ pub(super) async fn run(inner: Arc<PoolInner>, backend: Arc<PoolBackend>, poke: 
     let mut rng = StdRng::seed_from_u64(inner.seed ^ backend.id);
     let mut transport = MysqlTransport::default();
     loop {
-        let began = time::now();
-        let found = check(&plan.check, target, &mut transport).await;
+        let started_at = time::now();
+        let outcome = run_check(&plan.check, target, &mut transport).await;
         let now = time::now();
-        inner.apply_check(address, found, now.saturating_duration_since(began), now);
+        inner.apply_check(address, outcome, now.saturating_duration_since(started_at), now);
         // Jitter of up to 10%, always early: nodes that started together drift apart, and a dead
         // backend is still detected within the documented time.
-        let pause = plan.check.interval.mul_f64(rng.random_range(0.9..=1.0));
+        let delay = plan.check.interval.mul_f64(rng.random_range(0.9..=1.0));
         tokio::select! {
-            () = next_check(&inner, address, began + pause.max(MIN_INTERVAL)) => {}
-            () = poke.notified() => {}
+            () = wait_for_next_check(&inner, address, started_at + delay.max(MIN_INTERVAL)) => {}
+            () = check_now.notified() => {}
         }
     }
 }
 
 /// Waits until `at`, or indefinitely if the check is then delegated to other nodes. The caller is
 /// notified when it has to take over.
-async fn next_check(inner: &PoolInner, address: SocketAddr, at: Instant) {
+async fn wait_for_next_check(inner: &PoolInner, address: SocketAddr, at: Instant) {
     sleep_until(at.into()).await;
-    if inner.delegated(address) {
+    if inner.is_delegated(address) {
         std::future::pending().await
     }
 }

@@ -19,32 +19,32 @@ use crate::upstream::state::{BackendEntry, PoolState};
 use crate::upstream::subset::BackendFilter;
 
 /// The log target, which `log.level` filters can name.
-const LOG: &str = "tidegate::upstream::circuits";
+const LOG_TARGET: &str = "tidegate::upstream::circuits";
 
 /// How often circuits are evaluated while one is open or an error rate is configured.
-const LOOK: Duration = Duration::from_secs(1);
+const EVALUATION_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a due probe waits for a retryable request. It does not wait if there was none for this
 /// long.
-const UNREPEATABLE: Duration = Duration::from_secs(1);
+const RETRYABLE_REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// With consistent hashing, how long a due probe waits for a client that hashes to the backend.
-const STRANGER: Duration = Duration::from_secs(10);
+const HASH_MATCH_WAIT: Duration = Duration::from_secs(10);
 
 /// A request that could serve as a probe.
 #[derive(Clone, Copy)]
 pub(in crate::upstream) struct ProbeRequest<'a> {
-    /// The backends that it may use; `None` allows all.
-    pub(in crate::upstream) only: Option<BackendFilter<'a>>,
-    /// Its key for consistent hashing.
-    pub(in crate::upstream) key: u64,
-    /// It can be retried if it fails.
-    pub(in crate::upstream) repeatable: bool,
+    /// The backends that the request may use; `None` allows all.
+    pub(in crate::upstream) filter: Option<BackendFilter<'a>>,
+    /// The request's key for consistent hashing.
+    pub(in crate::upstream) hash_key: u64,
+    /// The request can be retried if it fails.
+    pub(in crate::upstream) retryable: bool,
 }
 
 /// A probe that the backend's circuit has admitted.
 pub(in crate::upstream) struct StartedProbe {
     pub(in crate::upstream) backend: Arc<PoolBackend>,
     /// Identifies the probe to the circuit.
-    pub(in crate::upstream) number: u64,
+    pub(in crate::upstream) id: u64,
     pub(in crate::upstream) open_for: Duration,
 }
 
@@ -55,7 +55,7 @@ impl PoolInner {
     }
 
     /// The number of consecutive failures that opens the circuit or ejects the backend.
-    pub(in crate::upstream) fn failures_allowed(&self) -> u32 {
+    pub(in crate::upstream) fn failure_threshold(&self) -> u32 {
         let breaker = self.breaker().map(|breaker| breaker.failures);
         breaker.filter(|failures| *failures > 0).unwrap_or(self.plan.outlier.failures)
     }
@@ -63,35 +63,35 @@ impl PoolInner {
     /// Opens the backend's circuit after enough consecutive failures, unless it must stay in
     /// service. Returns whether the breaker handles consecutive failures instead of outlier
     /// ejection.
-    pub(in crate::upstream) fn open_failing(
+    pub(in crate::upstream) fn open_circuit_if_failing(
         &self,
         counters: &BackendCounters,
         reason: &str,
-        in_a_row: u32,
+        consecutive_failures: u32,
         now: Instant,
     ) -> bool {
         let Some(breaker) = self.breaker().filter(|breaker| breaker.failures > 0) else {
             return false;
         };
-        if in_a_row >= breaker.failures && !counters.circuit().with(|circuit| circuit.is_open()) {
+        if consecutive_failures >= breaker.failures && !counters.circuit().with(|circuit| circuit.is_open()) {
             let mut state = self.state.lock();
-            if !state.closed && state.may_open(counters, self) {
-                let reason = format!("{reason}, {in_a_row} in a row");
+            if !state.closed && state.may_open_circuit(counters, self) {
+                let reason = format!("{reason}, {consecutive_failures} in a row");
                 let open_for = breaker.open_for;
                 counters.circuit().with(|circuit| circuit.trip(now, reason, open_for));
                 self.apply_circuits(&mut state, now);
                 drop(state);
-                self.wake_keeper.notify_one();
+                self.wake_maintenance.notify_one();
             }
         }
         true
     }
 
     /// The cluster-wide permit to probe a backend, if this node can have peers.
-    pub(in crate::upstream) fn probe_cap(&self, backend: u64) -> Option<Arc<SharedCap>> {
+    pub(in crate::upstream) fn probe_cap(&self, backend_id: u64) -> Option<Arc<SharedCap>> {
         self.breaker().filter(|_| !self.deps.peers.alone())?;
         let limit = LimitId::of_rule(&self.plan.rule).part("probe");
-        Some(self.deps.permits.shared_cap(CapKey { limit, key: KeyHash(backend) }, 1))
+        Some(self.deps.permits.shared_cap(CapKey { limit, key: KeyHash(backend_id) }, 1))
     }
 
     /// Applies a change that a probe has made to a circuit.
@@ -100,41 +100,41 @@ impl PoolInner {
         if !state.closed {
             self.apply_circuits(&mut state, now);
             drop(state);
-            self.wake_keeper.notify_one();
+            self.wake_maintenance.notify_one();
         }
     }
 
     /// Applies timers, error rates and the peers' reports.
     pub(in crate::upstream) fn tick_circuits(&self, state: &mut PoolState, now: Instant) {
         let Some(breaker) = self.breaker() else { return };
-        if self.repeatable_came.swap(false, Ordering::Relaxed) {
-            state.repeatable_at = Some(now);
+        if self.retryable_seen.swap(false, Ordering::Relaxed) {
+            state.last_retryable_at = Some(now);
         }
         let mut failing = Vec::new();
         for entry in state.backends_mut() {
             let counters = Arc::clone(&entry.backend.counters);
             let totals = counters.request_totals();
-            if totals != std::mem::replace(&mut entry.health.judged, totals)
+            if totals != std::mem::replace(&mut entry.health.last_totals, totals)
                 || counters.active() > 0
             {
                 counters.circuit().with(|circuit| circuit.record_use(now));
             }
-            counters.probe_right.lock().expire(now);
-            let too_many = entry.health.error_rate.check(now, totals, breaker);
-            let too_many = too_many.map(|RequestTotals { requests, failures }| {
+            counters.probe_permit.lock().expire(now);
+            let exceeded = entry.health.error_rate.check(now, totals, breaker);
+            let rate_reason = exceeded.map(|RequestTotals { requests, failures }| {
                 format!("{failures} of {requests} requests failed")
             });
             // Covers a backend that had to stay in service when it started to fail.
-            let in_a_row = counters.failures_in_a_row.load(Ordering::Relaxed);
-            let goes_on = (breaker.failures > 0 && in_a_row >= breaker.failures)
-                .then(|| format!("requests keep failing, {in_a_row} in a row"));
-            let reason = too_many.or(goes_on);
+            let consecutive_failures = counters.consecutive_failures.load(Ordering::Relaxed);
+            let streak_reason = (breaker.failures > 0 && consecutive_failures >= breaker.failures)
+                .then(|| format!("requests keep failing, {consecutive_failures} in a row"));
+            let reason = rate_reason.or(streak_reason);
             if counters.circuit().apply_peers(now, breaker.open_for) || reason.is_some() {
                 failing.push((counters, reason));
             }
         }
         for (counters, reason) in failing {
-            if !state.may_open(&counters, self) {
+            if !state.may_open_circuit(&counters, self) {
                 continue;
             }
             match reason {
@@ -157,30 +157,30 @@ impl PoolInner {
             let opened = entry.backend.counters.circuit().with(|circuit| circuit.state(now));
             match (std::mem::replace(&mut entry.health.circuit_open, opened.is_some()), opened) {
                 (false, Some(opened)) => {
-                    let what =
+                    let description =
                         format!("has an open circuit and receives no requests: {}", opened.reason);
-                    self.tell(EventKind::CircuitOpened, address, &what);
-                    tracing::warn!(target: LOG, %rule, %address, reason = opened.reason, "backend circuit opened");
+                    self.emit_event(EventKind::CircuitOpened, address, &description);
+                    tracing::warn!(target: LOG_TARGET, %rule, %address, reason = opened.reason, "backend circuit opened");
                 }
                 (true, None) => {
                     entry.health.slow_start.begin(now);
                     entry.health.error_rate.reset();
                     entry.backend.counters.circuit_closed(now);
-                    let what = "receives requests again: a probe succeeded and its circuit closed";
-                    self.tell(EventKind::CircuitClosed, address, what);
-                    tracing::info!(target: LOG, %rule, %address, "backend circuit closed after a successful probe");
+                    let description = "receives requests again: a probe succeeded and its circuit closed";
+                    self.emit_event(EventKind::CircuitClosed, address, description);
+                    tracing::info!(target: LOG_TARGET, %rule, %address, "backend circuit closed after a successful probe");
                 }
                 _ => {}
             }
         }
-        let open = state.backends().filter(|entry| entry.health.circuit_open).count();
-        self.open_circuits.store(open as u32, Ordering::Relaxed);
-        let due = state.to_probe(self, now).next().is_some();
-        self.probe_due.store(due, Ordering::Relaxed);
+        let open_count = state.backends().filter(|entry| entry.health.circuit_open).count();
+        self.open_circuits.store(open_count as u32, Ordering::Relaxed);
+        let is_due = state.backends_due_for_probe(self, now).next().is_some();
+        self.probe_due.store(is_due, Ordering::Relaxed);
         self.refresh(state, now, false);
     }
 
-    /// When the circuits next need to be evaluated.
+    /// The next time at which the circuits must be evaluated.
     pub(in crate::upstream) fn next_circuit_change(
         &self,
         state: &PoolState,
@@ -188,17 +188,17 @@ impl PoolInner {
     ) -> Option<Instant> {
         let breaker = self.breaker()?;
         let mut open = state.backends().filter(|entry| entry.health.circuit_open).peekable();
-        let look = (breaker.error_rate.is_some() || open.peek().is_some()).then(|| now + LOOK);
+        let next_evaluation = (breaker.error_rate.is_some() || open.peek().is_some()).then(|| now + EVALUATION_INTERVAL);
         let probes = open.filter_map(|entry| {
             let next = entry.backend.counters.circuit().with(|circuit| circuit.next_probe());
             next.filter(|at| *at > now)
         });
-        probes.chain(look).min()
+        probes.chain(next_evaluation).min()
     }
 
     /// Starts a probe with `request` if one is due. This node starts no other probe of that backend
     /// until this one ends or times out.
-    pub(in crate::upstream) fn begin_probe(
+    pub(in crate::upstream) fn start_probe(
         &self,
         now: Instant,
         request: ProbeRequest<'_>,
@@ -206,39 +206,39 @@ impl PoolInner {
         let open_for = self.breaker()?.open_for;
         // If the lock is held, another request may be starting the probe.
         let mut state = self.state.try_lock()?;
-        let suits = |entry: &&BackendEntry| state.suits(entry, &request, self, now);
-        let entry = state.to_probe(self, now).find(suits)?;
+        let is_suitable = |entry: &&BackendEntry| state.is_suitable_probe(entry, &request, self, now);
+        let entry = state.backends_due_for_probe(self, now).find(is_suitable)?;
         let backend = Arc::clone(&entry.backend);
-        let number = backend.counters.circuit().with(|circuit| circuit.begin_probe(now))?;
+        let id = backend.counters.circuit().with(|circuit| circuit.begin_probe(now))?;
         self.apply_circuits(&mut state, now);
-        Some(StartedProbe { backend, number, open_for })
+        Some(StartedProbe { backend, id, open_for })
     }
 }
 
 impl PoolState {
     /// Whether one more circuit may open. `max_ejected` applies, and the last usable backend stays
     /// in service unless that limit is 100%.
-    fn may_open(&self, counters: &BackendCounters, pool: &PoolInner) -> bool {
+    fn may_open_circuit(&self, counters: &BackendCounters, pool: &PoolInner) -> bool {
         let plan = &pool.plan;
-        let takes = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
-        let is_out = |entry: &BackendEntry| {
+        let accepts_traffic = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let is_excluded = |entry: &BackendEntry| {
             entry.health.circuit_open || entry.health.ejection.until().is_some()
         };
-        let all = || self.backends().filter(takes);
-        let total = all().count();
-        let most = most_out(&plan.outlier, total);
+        let candidates = || self.backends().filter(accepts_traffic);
+        let total = candidates().count();
+        let max_excluded = most_out(&plan.outlier, total);
         let in_use = |entry: &BackendEntry| {
-            !is_out(entry) && entry.combined_verdict(plan) != CombinedVerdict::Bad
+            !is_excluded(entry) && entry.combined_verdict(plan) != CombinedVerdict::Bad
         };
-        all().any(|entry| entry.address() == counters.address && !is_out(entry))
-            && all().filter(|entry| is_out(entry)).count() < most
-            && (most == total
-                || all().any(|entry| entry.address() != counters.address && in_use(entry)))
+        candidates().any(|entry| entry.address() == counters.address && !is_excluded(entry))
+            && candidates().filter(|entry| is_excluded(entry)).count() < max_excluded
+            && (max_excluded == total
+                || candidates().any(|entry| entry.address() != counters.address && in_use(entry)))
     }
 
     /// Whether `request` is suitable as a probe. A request that cannot be retried, or whose client
     /// hashes to another backend, is used only after waiting for a better one.
-    fn suits(
+    fn is_suitable_probe(
         &self,
         entry: &BackendEntry,
         request: &ProbeRequest<'_>,
@@ -246,33 +246,33 @@ impl PoolState {
         now: Instant,
     ) -> bool {
         let backend = &entry.backend;
-        let due = backend.counters.circuit().with(|circuit| circuit.next_probe());
-        let waited = due.map_or(Duration::ZERO, |due| now.saturating_duration_since(due));
+        let due_at = backend.counters.circuit().with(|circuit| circuit.next_probe());
+        let waited = due_at.map_or(Duration::ZERO, |due_at| now.saturating_duration_since(due_at));
         let weighted =
             |backend: &PoolBackend| WeightedBackend { id: backend.id, weight: backend.weight };
-        let belongs = || {
+        let hashes_to_backend = || {
             let others = self.backends().filter(|other| !other.health.circuit_open);
             let others = others.filter(|other| other.backend.weight > 0 && !self.is_drained(other));
             let others = others.map(|other| weighted(&other.backend));
-            belongs_to(request.key, &weighted(backend), others)
+            belongs_to(request.hash_key, &weighted(backend), others)
         };
-        let has_better = || {
-            pool.repeatable_came.load(Ordering::Relaxed)
-                || self.repeatable_at.is_some_and(|at| now < at + UNREPEATABLE)
+        let retryable_expected = || {
+            pool.retryable_seen.load(Ordering::Relaxed)
+                || self.last_retryable_at.is_some_and(|at| now < at + RETRYABLE_REQUEST_WAIT)
         };
-        request.only.is_none_or(|only| only(&backend.name, entry.address()))
-            && (request.repeatable || waited >= UNREPEATABLE || !has_better())
-            && (pool.plan.policy != Policy::ConsistentHash || waited >= STRANGER || belongs())
+        request.filter.is_none_or(|filter| filter(&backend.name, entry.address()))
+            && (request.retryable || waited >= RETRYABLE_REQUEST_WAIT || !retryable_expected())
+            && (pool.plan.policy != Policy::ConsistentHash || waited >= HASH_MATCH_WAIT || hashes_to_backend())
     }
 
     /// The backends with a due probe. Excludes those that fail their health checks, and backups
     /// while a primary is usable.
-    fn to_probe<'a>(
+    fn backends_due_for_probe<'a>(
         &'a self,
         pool: &'a PoolInner,
         now: Instant,
     ) -> impl Iterator<Item = &'a BackendEntry> {
-        let primary = self.backends().any(|entry| {
+        let has_usable_primary = self.backends().any(|entry| {
             !entry.backend.backup
                 && entry.backend.weight > 0
                 && !entry.health.circuit_open
@@ -280,13 +280,13 @@ impl PoolState {
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
         });
         self.backends().filter(move |entry| {
-            let due = |at: Instant| at <= now;
+            let is_due = |at: Instant| at <= now;
             entry.health.circuit_open
                 && entry.backend.weight > 0
-                && !(entry.backend.backup && primary)
+                && !(entry.backend.backup && has_usable_primary)
                 && !self.is_drained(entry)
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
-                && entry.backend.counters.circuit().with(|c| c.next_probe()).is_some_and(due)
+                && entry.backend.counters.circuit().with(|circuit| circuit.next_probe()).is_some_and(is_due)
         })
     }
 }

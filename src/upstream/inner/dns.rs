@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{LOG, PoolInner};
+use super::{LOG_TARGET, PoolInner};
 use crate::base::Endpoint;
 use crate::upstream::plan::BackendPlan;
 use crate::upstream::source::Source;
@@ -20,26 +20,26 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 pub(super) async fn run(pool: Arc<PoolInner>, name: Endpoint) {
     let (rule, source) = (&pool.plan.rule, Source::Dns(name.clone()));
     let inherited = pool.state.lock().sources.addresses(&name);
-    let mut known: Vec<IpAddr> = inherited.iter().map(SocketAddr::ip).collect();
+    let mut known_ips: Vec<IpAddr> = inherited.iter().map(SocketAddr::ip).collect();
     let mut backoff = MIN_TTL;
     loop {
         let delay = match pool.deps.resolver.resolve(&name.host).await {
             Ok(resolved) => {
-                let ips = resolved.with_known(&known);
+                let ips = resolved.with_known(&known_ips);
                 let addresses: Vec<_> =
                     ips.iter().map(|ip| SocketAddr::new(*ip, name.port)).collect();
-                if ips != known {
-                    tracing::info!(target: LOG, %rule, %name, ?addresses, "backend name resolved");
+                if ips != known_ips {
+                    tracing::info!(target: LOG_TARGET, %rule, %name, ?addresses, "backend name resolved");
                 }
-                known = ips;
+                known_ips = ips;
                 pool.update(source.clone(), addresses.into_iter().map(BackendPlan::new).collect());
                 backoff = MIN_TTL;
                 resolved.valid_for.clamp(MIN_TTL, MAX_TTL)
             }
             Err(error) => {
-                let (kept, reason) = (known.len(), error.to_string());
+                let (kept, reason) = (known_ips.len(), error.to_string());
                 if pool.source_failed(source.clone(), reason.clone()) {
-                    tracing::warn!(target: LOG, %rule, %name, kept, reason, "cannot resolve backend name");
+                    tracing::warn!(target: LOG_TARGET, %rule, %name, kept, reason, "cannot resolve backend name");
                 }
                 let delay = backoff;
                 backoff = (backoff * 2).min(MAX_BACKOFF);

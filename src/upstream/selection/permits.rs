@@ -6,16 +6,16 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Selection;
-use super::waiting::{WaitingDialError, aborted};
+use super::waiting::{WaitingDialError, wait_for_disconnect};
 use crate::balance::PickSeed;
 use crate::traffic::OwnerReply;
-use crate::upstream::backend::{Lease, PlaceObserver as _, PoolBackend};
+use crate::upstream::backend::{Lease, SlotObserver as _, PoolBackend};
 use crate::upstream::pool::Pool;
-use crate::upstream::selection_order::PlaceResult;
+use crate::upstream::selection_order::SlotResult;
 use crate::upstream::subset::Subset;
 
 /// Maximum number of backends for which one connection requests permits.
-const MAX_REQUESTS: usize = 4;
+const MAX_BACKENDS: usize = 4;
 /// Maximum number of requests for one backend while other connections keep taking the permit first.
 const MAX_LOST_RACES: usize = 50;
 /// The delay between permit requests on behalf of the queue.
@@ -32,23 +32,23 @@ impl Pool {
 
     /// Requests permits on behalf of the whole queue, then sleeps briefly. Only one waiter does
     /// this at a time, and granted permits are handed out in queue order.
-    pub(super) async fn request_for_queue(
+    pub(super) async fn request_permits_for_queue(
         &self,
-        pick: PickSeed,
-        failed: &[SocketAddr],
+        seed: PickSeed,
+        excluded: &[SocketAddr],
         subset: Option<&Subset>,
     ) {
-        if let Some(_requesting) = self.queue().begin_request(subset) {
+        if let Some(_requesting) = self.queue().try_start_permit_request(subset) {
             // A subset of an older set gets nothing. The change is about to wake its dial.
             let set = self.view().load();
-            let backends = set.order_of(subset).map(|order| order.with_shared_caps(pick, failed));
+            let backends = set.order_for(subset).map(|order| order.backends_with_shared_caps(seed, excluded));
             drop(set);
-            for backend in backends.into_iter().flatten().take(MAX_REQUESTS) {
+            for backend in backends.into_iter().flatten().take(MAX_BACKENDS) {
                 self.request_permit(&backend).await;
             }
             // Connections of an earlier rule with the same name also release permits, but do not
             // notify this queue.
-            self.queue().place_freed();
+            self.queue().slot_released();
             sleep(REQUEST_INTERVAL).await;
         } else {
             sleep(2 * REQUEST_INTERVAL).await;
@@ -58,16 +58,16 @@ impl Pool {
 
 impl Selection<'_> {
     /// Requests another permit for a backend that has only used up this node's permits.
-    pub(super) async fn request_place(&mut self) -> Result<Option<Lease>, WaitingDialError> {
+    pub(super) async fn request_slot_from_cluster(&mut self) -> Result<Option<Lease>, WaitingDialError> {
         if self.pool.plan().shared_caps.is_none() {
             return Ok(None);
         }
-        let client = self.waiting.client;
+        let client = self.wait_context.client;
         // Boxed, so that this rare case does not enlarge every dial future.
         Box::pin(async {
             tokio::select! {
                 biased;
-                () = aborted(client) => Err(WaitingDialError::ClientGone),
+                () = wait_for_disconnect(client) => Err(WaitingDialError::ClientGone),
                 lease = self.request_permits() => Ok(lease),
             }
         })
@@ -76,18 +76,18 @@ impl Selection<'_> {
 
     /// Requests a permit for each backend in selection order until a slot is available.
     async fn request_permits(&mut self) -> Option<Lease> {
-        for backend in self.with_shared_caps().into_iter().take(MAX_REQUESTS) {
+        for backend in self.backends_with_shared_caps().into_iter().take(MAX_BACKENDS) {
             for _ in 0..MAX_LOST_RACES {
                 match self.pool.request_permit(&backend).await {
                     OwnerReply::Granted { .. } => {
                         // Another connection may have taken the permit, so accept any free slot.
-                        if let PlaceResult::Place(lease) = self.take_place() {
+                        if let SlotResult::Acquired(lease) = self.try_acquire_slot() {
                             return Some(lease);
                         }
                     }
                     OwnerReply::Refused { .. } => break,
                     OwnerReply::Nobody => {
-                        match backend.take_place_without_owner(self.pool.permits()) {
+                        match backend.try_acquire_slot_without_owner(self.pool.permits()) {
                             None => break,
                             lease => return lease,
                         }

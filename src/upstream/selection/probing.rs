@@ -11,31 +11,31 @@ use crate::upstream::probe::Probe;
 
 impl Selection<'_> {
     /// Takes a slot at a backend whose probe is due, if this request is suitable.
-    pub(super) async fn probe(&mut self) -> Option<Lease> {
-        let Selection { pool, only, pick, repeatable, .. } = *self;
-        let request = ProbeRequest { only, key: pick.client, repeatable };
-        let StartedProbe { backend, number, open_for } =
-            pool.shared().begin_probe(time::now(), request)?;
-        let probe = Probe::new(Arc::downgrade(pool.shared()), &backend.counters, number, open_for);
+    pub(super) async fn try_probe(&mut self) -> Option<Lease> {
+        let Selection { pool, filter, seed, retryable, .. } = *self;
+        let request = ProbeRequest { filter, hash_key: seed.client, retryable };
+        let StartedProbe { backend, id, open_for } =
+            pool.inner().start_probe(time::now(), request)?;
+        let probe = Probe::new(Arc::downgrade(pool.inner()), &backend.counters, id, open_for);
         let (rule, address) = (&pool.plan().rule, backend.counters.address);
         if let Some(cap) = &backend.probe_cap
-            && !probe.acquire_right(pool.permits(), cap).await
+            && !probe.acquire_permit(pool.permits(), cap).await
         {
             tracing::debug!(%rule, %address, "probe postponed: permit not available");
             probe.postpone();
             return None;
         }
         tracing::debug!(%rule, %address, "sending a probe request to the backend");
-        let probed = backend.probed(Box::new(probe));
-        let lease = probed.take_place();
-        if lease.is_some() || probed.shared_cap.is_none() {
+        let probe_backend = backend.clone_for_probe(Box::new(probe));
+        let lease = probe_backend.try_acquire_slot();
+        if lease.is_some() || probe_backend.shared_cap.is_none() {
             return lease;
         }
         // This node holds no permits for a backend that receives no requests.
-        match pool.request_permit(&probed).await {
-            OwnerReply::Granted { .. } => probed.take_place(),
+        match pool.request_permit(&probe_backend).await {
+            OwnerReply::Granted { .. } => probe_backend.try_acquire_slot(),
             OwnerReply::Refused { .. } => None,
-            OwnerReply::Nobody => probed.take_place_without_owner(pool.permits()),
+            OwnerReply::Nobody => probe_backend.try_acquire_slot_without_owner(pool.permits()),
         }
     }
 }

@@ -1,53 +1,53 @@
-//! Sticky sessions: a client's own backend is preferred for as long as it is usable.
+//! Sticky sessions: a client's sticky backend is preferred for as long as it is usable.
 //!
-//! | it is | its clients |
+//! | Backend state | Sticky clients |
 //! | --- | --- |
-//! | healthy, or not checked yet | stay |
-//! | drained, or without weight | stay: so their sessions can end, and nobody new comes |
-//! | full | wait for it where there is a queue, then go elsewhere |
-//! | a backup | stay while backups serve |
-//! | down, ejected, drained with a cut, tried before, or not allowed | go elsewhere |
+//! | Healthy, or not checked yet | Stay |
+//! | Drained, or weight 0 | Stay, so that their sessions can end; no new clients are added |
+//! | Full | Wait if there is a queue, then move to another backend |
+//! | Backup | Stay while backups are in use |
+//! | Down, ejected, drained with a cut, already tried, or not allowed | Move to another backend |
 
 use std::mem;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use super::{Selection, Waiting, WaitingDialError};
+use super::{Selection, WaitContext, WaitingDialError};
 use crate::base::{Endpoint, time};
 use crate::health::{Condition, Eligibility};
 use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
 use crate::upstream::pool::Pool;
-use crate::upstream::sticky::KeptBackend;
+use crate::upstream::sticky::StickyBackend;
 use crate::upstream::subset::SetInputs;
 
 /// The availability of a client's sticky backend.
-enum OwnPlace {
+enum StickySlot {
     Free(Lease),
-    /// The client may queue for it.
+    /// The backend is full, and the client may queue for it.
     Full(SocketAddr),
-    Lost,
+    Unavailable,
 }
 
 impl Pool {
-    /// Whether `kept` is one of the pool's backends, in any state.
-    pub(crate) fn has(&self, kept: &KeptBackend) -> bool {
-        self.view().load().find(kept).is_some()
+    /// Whether `sticky` is one of the pool's backends, in any state.
+    pub(crate) fn contains(&self, sticky: &StickyBackend) -> bool {
+        self.view().load().find(sticky).is_some()
     }
 
-    /// Resolves when the backend at `own` is no longer usable.
-    async fn loses(&self, own: SocketAddr) {
+    /// Resolves when the backend at `sticky_address` is no longer usable.
+    async fn wait_until_unusable(&self, sticky_address: SocketAddr) {
         loop {
             // Subscribe before reading the set, so that no change is missed.
             let changed = self.queue().changed();
-            let used = {
+            let usable = {
                 let set = self.view().load();
                 let SetInputs { backends, eligibility, .. } = &**set.inputs();
-                let index = backends.iter().position(|backend| backend.counters.address == own);
+                let index = backends.iter().position(|backend| backend.counters.address == sticky_address);
                 index.is_some_and(|index| eligibility[index].condition != Condition::Out)
-                    || set.order().begins_with(own)
+                    || set.order().is_in_first_tier(sticky_address)
             };
-            if !used {
+            if !usable {
                 return;
             }
             changed.await;
@@ -58,88 +58,88 @@ impl Pool {
 impl Selection<'_> {
     /// Takes a slot at the sticky backend, which is tried only once. Returns `None` if there is
     /// none or it is unavailable.
-    pub(super) async fn next_kept(&mut self) -> Result<Option<Lease>, WaitingDialError> {
-        let Some(kept) = self.kept.take() else { return Ok(None) };
-        match self.own_place(kept) {
-            OwnPlace::Free(lease) => Ok(Some(lease)),
+    pub(super) async fn next_sticky(&mut self) -> Result<Option<Lease>, WaitingDialError> {
+        let Some(sticky) = self.sticky.take() else { return Ok(None) };
+        match self.sticky_slot(sticky) {
+            StickySlot::Free(lease) => Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
-            OwnPlace::Full(own) => Box::pin(self.wait_for(own)).await,
-            OwnPlace::Lost => Ok(None),
+            StickySlot::Full(sticky_address) => Box::pin(self.wait_for_sticky_slot(sticky_address)).await,
+            StickySlot::Unavailable => Ok(None),
         }
     }
 
     /// Takes a slot at the sticky backend if one is free now.
-    pub(super) fn try_kept(&mut self, kept: &KeptBackend) -> Option<Lease> {
-        match self.own_place(kept) {
-            OwnPlace::Free(lease) => Some(lease),
-            OwnPlace::Full(_) | OwnPlace::Lost => None,
+    pub(super) fn try_sticky(&mut self, sticky: &StickyBackend) -> Option<Lease> {
+        match self.sticky_slot(sticky) {
+            StickySlot::Free(lease) => Some(lease),
+            StickySlot::Full(_) | StickySlot::Unavailable => None,
         }
     }
 
-    fn own_place(&mut self, kept: &KeptBackend) -> OwnPlace {
+    fn sticky_slot(&mut self, sticky: &StickyBackend) -> StickySlot {
         let pool = self.pool;
         let set = pool.view().load();
-        let Some(index) = set.find(kept) else { return OwnPlace::Lost };
+        let Some(index) = set.find(sticky) else { return StickySlot::Unavailable };
         let backend = &set.inputs().backends[index];
         let address = backend.counters.address;
-        let allowed = self.only.is_none_or(|only| only(&backend.name, address));
+        let allowed = self.filter.is_none_or(|filter| filter(&backend.name, address));
         let Eligibility { backup, condition, .. } = set.inputs().eligibility[index];
         // A backup or unhealthy backend qualifies only while it is in the first tier.
         let healthy = !backup && condition != Condition::Out;
-        let used = healthy || self.with_order(|order, _, _| order.begins_with(address));
-        if !allowed || !used || self.failed.contains(&address) {
-            return OwnPlace::Lost;
+        let usable = healthy || self.with_order(|order, _, _| order.is_in_first_tier(address));
+        if !allowed || !usable || self.excluded.contains(&address) {
+            return StickySlot::Unavailable;
         }
-        let queued = pool.plan().queue.size > 0;
+        let has_queue = pool.plan().queue.size > 0;
         // Released slots belong to the queued connections.
-        let others_wait = self.waiting.entry.is_some() || (queued && pool.queue().waiting() > 0);
-        if !others_wait && let Some(lease) = backend.take_place() {
+        let has_waiters = self.wait_context.entry.is_some() || (has_queue && pool.queue().waiter_count() > 0);
+        if !has_waiters && let Some(lease) = backend.try_acquire_slot() {
             // Keep idle connections to it, or every sticky request would open a new one.
-            if !lease.takes_new_clients() {
-                backend.counters.is_kept.store(true, Ordering::Relaxed);
+            if !lease.accepts_new_clients() {
+                backend.counters.has_sticky_clients.store(true, Ordering::Relaxed);
             }
-            return OwnPlace::Free(lease);
+            return StickySlot::Free(lease);
         }
-        match queued || pool.plan().shared_caps.is_some() {
-            true => OwnPlace::Full(address),
-            false => OwnPlace::Lost,
+        match has_queue || pool.plan().shared_caps.is_some() {
+            true => StickySlot::Full(address),
+            false => StickySlot::Unavailable,
         }
     }
 
     /// Queues for a slot at one backend only. Returns `None` if the wait times out or the backend
     /// becomes unusable.
-    async fn wait_for(&mut self, own: SocketAddr) -> Result<Option<Lease>, WaitingDialError> {
-        let allowed = self.only;
-        let only = |name: &Endpoint, address: SocketAddr| {
-            address == own && allowed.is_none_or(|only| only(name, address))
+    async fn wait_for_sticky_slot(&mut self, sticky_address: SocketAddr) -> Result<Option<Lease>, WaitingDialError> {
+        let client_filter = self.filter;
+        let sticky_filter = |name: &Endpoint, address: SocketAddr| {
+            address == sticky_address && client_filter.is_none_or(|filter| filter(name, address))
         };
-        let waiting = Waiting { client: self.waiting.client, entry: self.waiting.entry.take() };
-        let mut alone = Selection {
+        let wait_context = WaitContext { client: self.wait_context.client, entry: self.wait_context.entry.take() };
+        let mut sticky_selection = Selection {
             pool: self.pool,
-            waiting,
-            kept: None,
-            pick: self.pick,
-            only: Some(&only),
+            wait_context,
+            sticky: None,
+            seed: self.seed,
+            filter: Some(&sticky_filter),
             subset: None,
-            failed: mem::take(&mut self.failed),
-            tried: self.tried,
-            waits: self.waits,
+            excluded: mem::take(&mut self.excluded),
+            tried_count: self.tried_count,
+            may_queue: self.may_queue,
             queued_ms: self.queued_ms,
-            repeatable: self.repeatable,
+            retryable: self.retryable,
         };
-        let since = time::now();
-        let next = tokio::select! {
+        let started_at = time::now();
+        let result = tokio::select! {
             biased;
-            next = alone.next_by_policy() => next,
-            () = self.pool.loses(own) => {
-                let waited = time::now().saturating_duration_since(since).as_millis() as u32;
-                alone.queued_ms = alone.queued_ms.saturating_add(waited);
+            result = sticky_selection.next_by_policy() => result,
+            () = self.pool.wait_until_unusable(sticky_address) => {
+                let waited_ms = time::now().saturating_duration_since(started_at).as_millis() as u32;
+                sticky_selection.queued_ms = sticky_selection.queued_ms.saturating_add(waited_ms);
                 Err(DialError::NoBackend.into())
             }
         };
-        let Selection { failed, queued_ms, .. } = alone;
-        (self.failed, self.queued_ms) = (failed, queued_ms);
-        match next {
+        let Selection { excluded, queued_ms, .. } = sticky_selection;
+        (self.excluded, self.queued_ms) = (excluded, queued_ms);
+        match result {
             Ok(lease) => Ok(Some(lease)),
             Err(WaitingDialError::Failed(_)) => Ok(None),
             Err(error) => Err(error),

@@ -12,20 +12,20 @@ use crate::net::ClientWatch;
 use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
 use crate::upstream::plan::QueuePlan;
-use crate::upstream::queue::{PlaceRequest, QueueEntry, QueueFull, QueueReply};
-use crate::upstream::selection_order::PlaceResult;
+use crate::upstream::queue::{SlotRequest, QueueEntry, QueueFull, QueueReply};
+use crate::upstream::selection_order::SlotResult;
 use crate::upstream::subset::Subset;
 
 /// How often waiters recheck an adaptive limit. The limit also rises when no responses arrive,
 /// because all requests in flight may be long polls, but it does so only when it is queried.
-const SILENCE: Duration = Duration::from_secs(1);
+const ADAPTIVE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The queuing state of a dial.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting<'a> {
+pub(crate) struct WaitContext<'a> {
     /// The client, which is watched for a disconnect. If set, the dial moves to a replacement pool.
     pub(crate) client: Option<ClientWatch<'a>>,
-    /// Its existing queue entry, if it comes from a replaced pool.
+    /// The dial's existing queue entry, if it comes from a replaced pool.
     pub(crate) entry: Option<Box<QueueEntry>>,
 }
 
@@ -41,10 +41,10 @@ pub(crate) enum WaitingDialError {
 }
 
 impl WaitingDialError {
-    /// Prefers the `last` attempt's error, which is more informative than "no backend".
-    pub(crate) fn or_last(self, last: Option<DialError>) -> Self {
-        match (self, last) {
-            (WaitingDialError::Failed(_), Some(last)) => WaitingDialError::Failed(last),
+    /// Prefers the last attempt's error, which is more informative than "no backend".
+    pub(crate) fn or_last_error(self, last_error: Option<DialError>) -> Self {
+        match (self, last_error) {
+            (WaitingDialError::Failed(_), Some(last_error)) => WaitingDialError::Failed(last_error),
             (error, _) => error,
         }
     }
@@ -69,65 +69,66 @@ impl From<WaitingDialError> for DialError {
 }
 
 impl Selection<'_> {
-    /// Continues when all backends are full on this node and the queue is empty.
-    pub(super) async fn next_of_full(&mut self) -> Result<Lease, WaitingDialError> {
-        if let Some(lease) = self.request_place().await? {
+    /// Requests a permit or joins the queue, when all backends are full on this node and the queue
+    /// is empty.
+    pub(super) async fn next_when_full(&mut self) -> Result<Lease, WaitingDialError> {
+        if let Some(lease) = self.request_slot_from_cluster().await? {
             return Ok(lease);
         }
-        if self.pool.plan().queue.size == 0 || !self.waits {
+        if self.pool.plan().queue.size == 0 || !self.may_queue {
             return Err(DialError::Full.into());
         }
         // Boxed, so that rare queuing does not enlarge every dial future.
-        Box::pin(self.wait()).await
+        Box::pin(self.wait_in_queue()).await
     }
 
-    /// Continues when this or another connection is already queued.
-    pub(super) async fn next_of_queue(&mut self) -> Result<Lease, WaitingDialError> {
-        if (self.waiting.entry.is_some() || self.only.is_some() || self.tried > 0)
-            && self.with_order(|order, _, failed| order.is_exhausted(failed))
+    /// Waits in the queue, when this or another connection is already queued.
+    pub(super) async fn next_from_queue(&mut self) -> Result<Lease, WaitingDialError> {
+        if (self.wait_context.entry.is_some() || self.filter.is_some() || self.tried_count > 0)
+            && self.with_order(|order, _, excluded| order.is_exhausted(excluded))
         {
             // The queue is waiting for backends that this connection cannot use.
             return Err(DialError::NoBackend.into());
         }
-        if !self.waits {
+        if !self.may_queue {
             return Err(DialError::Full.into());
         }
-        Box::pin(self.wait()).await
+        Box::pin(self.wait_in_queue()).await
     }
 
     /// Waits for a slot at an allowed backend. The allowed subset is recomputed whenever the
     /// backend set changes.
-    async fn wait(&mut self) -> Result<Lease, WaitingDialError> {
+    async fn wait_in_queue(&mut self) -> Result<Lease, WaitingDialError> {
         let pool = self.pool;
         // Subscribe before reading the set, so that no change is missed.
         let mut changed = pin!(pool.queue().changed());
         let subset = self.current_subset();
         let mut entry = match self.enqueue(subset) {
             Ok(entry) => entry,
-            Err(full) => return Ok(self.bypass(full)?),
+            Err(full) => return Ok(self.bypass_full_queue(full)?),
         };
-        let mut late = pin!(sleep_until(entry.until.into()));
-        let mut aborted = pin!(aborted(self.waiting.client));
+        let mut timed_out = pin!(sleep_until(entry.deadline.into()));
+        let mut disconnected = pin!(wait_for_disconnect(self.wait_context.client));
         let reply = loop {
             tokio::select! {
                 // A disconnect takes priority over a slot that is granted at the same moment.
                 biased;
-                () = &mut aborted => return Err(WaitingDialError::ClientGone),
-                reply = entry.reply() => break reply,
-                () = &mut late => break None,
-                () = &mut changed, if self.only.is_some() => {
+                () = &mut disconnected => return Err(WaitingDialError::ClientGone),
+                reply = entry.wait_for_reply() => break reply,
+                () = &mut timed_out => break None,
+                () = &mut changed, if self.filter.is_some() => {
                     changed.set(pool.queue().changed());
                     if let Some(subset) = self.current_subset() {
                         entry.set_subset(subset);
                     }
                 }
-                () = pool.request_for_queue(self.pick, &self.failed, self.subset.as_ref()),
+                () = pool.request_permits_for_queue(self.seed, &self.excluded, self.subset.as_ref()),
                     if pool.plan().shared_caps.is_some() => {}
-                () = sleep(SILENCE), if pool.plan().adaptive => pool.queue().serve(),
+                () = sleep(ADAPTIVE_RECHECK_INTERVAL), if pool.plan().adaptive => pool.queue().dispatch_slots(),
             }
         };
-        let waited = time::now().saturating_duration_since(entry.since).as_millis() as u32;
-        self.queued_ms = self.queued_ms.saturating_add(waited);
+        let waited_ms = time::now().saturating_duration_since(entry.enqueued_at).as_millis() as u32;
+        self.queued_ms = self.queued_ms.saturating_add(waited_ms);
         match reply {
             Some(QueueReply::Lease(lease)) => Ok(lease),
             Some(QueueReply::PoolReplaced) => Err(WaitingDialError::PoolReplaced(Box::new(entry))),
@@ -137,30 +138,30 @@ impl Selection<'_> {
 
     fn enqueue(&mut self, subset: Option<Subset>) -> Result<QueueEntry, QueueFull> {
         let pool = self.pool;
-        let request = PlaceRequest {
+        let request = SlotRequest {
             generation: pool.generation(),
             view: pool.view().clone(),
-            pick: self.pick,
-            failed: self.failed.as_slice().into(),
+            seed: self.seed,
+            excluded: self.excluded.as_slice().into(),
             subset,
-            outlives_pool: self.waiting.client.is_some(),
+            follows_reload: self.wait_context.client.is_some(),
         };
-        if let Some(mut entry) = self.waiting.entry.take() {
-            entry.renew(request);
+        if let Some(mut entry) = self.wait_context.entry.take() {
+            entry.move_to_new_pool(request);
             return Ok(*entry);
         }
         let QueuePlan { size, timeout } = pool.plan().queue;
         let now = time::now();
-        let until = now.checked_add(timeout.saturating_sub(self.queued())).unwrap_or(now);
-        pool.queue().enqueue(size, now..until, request)
+        let deadline = now.checked_add(timeout.saturating_sub(self.queue_time())).unwrap_or(now);
+        pool.queue().enqueue(size, now..deadline, request)
     }
 
     /// Takes a slot although the queue is full. This succeeds if the waiters are restricted to
     /// other backends.
-    fn bypass(&mut self, full: QueueFull) -> Result<Lease, DialError> {
-        if full.mixed {
-            self.pool.queue().serve();
-            if let PlaceResult::Place(lease) = self.take_place() {
+    fn bypass_full_queue(&mut self, full: QueueFull) -> Result<Lease, DialError> {
+        if full.has_subsets {
+            self.pool.queue().dispatch_slots();
+            if let SlotResult::Acquired(lease) = self.try_acquire_slot() {
                 return Ok(lease);
             }
         }
@@ -169,9 +170,9 @@ impl Selection<'_> {
 }
 
 /// Resolves when the watched client disconnects, or never if there is none.
-pub(super) async fn aborted(client: Option<ClientWatch<'_>>) {
+pub(super) async fn wait_for_disconnect(client: Option<ClientWatch<'_>>) {
     match client {
-        Some(client) => client.gone().await,
+        Some(client) => client.wait_for_disconnect().await,
         None => pending().await,
     }
 }

@@ -1,27 +1,27 @@
 use super::*;
 use crate::health::BreakerPlan;
 
-const LONG: Duration = Duration::from_secs(3600);
-const SOON: Duration = Duration::from_millis(50);
+const HOUR: Duration = Duration::from_secs(3600);
+const SHORT_DELAY: Duration = Duration::from_millis(50);
 
-fn breaking(addresses: &[SocketAddr], breaker: BreakerPlan) -> PoolPlan {
+fn breaker_plan(addresses: &[SocketAddr], breaker: BreakerPlan) -> PoolPlan {
     PoolPlan { breaker: Some(breaker), ..plan(addresses) }
 }
 
-fn after(failures: u32, open_for: Duration) -> BreakerPlan {
+fn opens_after(failures: u32, open_for: Duration) -> BreakerPlan {
     BreakerPlan { failures, open_for, ..BreakerPlan::default() }
 }
 
 /// Takes a slot for one request.
-async fn place(pool: &Pool) -> Result<Lease, DialError> {
-    let mut selection = pool.select(Choice::of(client()), Waiting::default())?;
+async fn acquire_lease(pool: &Pool) -> Result<Lease, DialError> {
+    let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default())?;
     selection.next().await.map_err(DialError::from)
 }
 
 /// Takes a slot at the backend at `address`.
-async fn place_at(pool: &Pool, address: SocketAddr) -> Lease {
+async fn acquire_lease_at(pool: &Pool, address: SocketAddr) -> Lease {
     for _ in 0..100 {
-        let lease = place(pool).await.unwrap();
+        let lease = acquire_lease(pool).await.unwrap();
         if lease.address().0 == address {
             return lease;
         }
@@ -29,357 +29,357 @@ async fn place_at(pool: &Pool, address: SocketAddr) -> Lease {
     panic!("{address} gets no requests")
 }
 
-fn answer(lease: &Lease, status: u16) {
+fn report_status(lease: &Lease, status: u16) {
     lease.report_request((0, time::now()), Ok((status, Duration::ZERO)));
 }
 
 /// Sends `count` successful requests and counts them per backend.
-async fn went(pool: &Pool, count: usize) -> HashMap<SocketAddr, usize> {
-    let mut went = HashMap::new();
+async fn request_counts(pool: &Pool, count: usize) -> HashMap<SocketAddr, usize> {
+    let mut counts = HashMap::new();
     for _ in 0..count {
-        let lease = place(pool).await.unwrap();
-        answer(&lease, 200);
-        *went.entry(lease.address().0).or_default() += 1;
+        let lease = acquire_lease(pool).await.unwrap();
+        report_status(&lease, 200);
+        *counts.entry(lease.address().0).or_default() += 1;
     }
-    went
+    counts
 }
 
-fn open(pool: &Pool, address: SocketAddr) -> bool {
-    matches!(of(pool, address).circuit, Some(CircuitStatus::Open(_)))
+fn is_circuit_open(pool: &Pool, address: SocketAddr) -> bool {
+    matches!(backend_status(pool, address).circuit, Some(CircuitStatus::Open(_)))
 }
 
 #[tokio::test]
-async fn errors_in_a_row_open_the_circuit_and_one_request_at_a_time_tries_it_again() {
-    let (bad, good) = (dead(), dead());
-    let pool = start(breaking(&[bad.1, good.1], after(3, SOON)));
-    let lease = place_at(&pool, bad.1).await;
+async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let pool = start_pool(breaker_plan(&[failing.1, healthy.1], opens_after(3, SHORT_DELAY)));
+    let lease = acquire_lease_at(&pool, failing.1).await;
     for status in [500, 502, 404, 500, 429, 503, 504] {
-        answer(&lease, status);
+        report_status(&lease, status);
     }
-    assert!(!open(&pool, bad.1), "answers between them");
-    answer(&lease, 500);
-    assert!(open(&pool, bad.1));
-    assert_eq!((state(&pool, bad.1), pool.snapshot().usable), (BackendState::Ejected, 1));
-    let Some(CircuitStatus::Open(circuit)) = of(&pool, bad.1).circuit else { panic!() };
+    assert!(!is_circuit_open(&pool, failing.1), "4xx responses reset the streak");
+    report_status(&lease, 500);
+    assert!(is_circuit_open(&pool, failing.1));
+    assert_eq!((backend_state(&pool, failing.1), pool.snapshot().usable), (BackendState::Ejected, 1));
+    let Some(CircuitStatus::Open(circuit)) = backend_status(&pool, failing.1).circuit else { panic!() };
     assert_eq!(circuit.reason, "requests failed (status 500), 3 in a row");
 
-    until("a probe is due", || pool.is_probe_due()).await;
-    let probe = place(&pool).await.unwrap();
-    assert_eq!(probe.address().0, bad.1);
-    tokio::time::sleep(2 * SOON).await;
-    assert_eq!(went(&pool, 20).await, HashMap::from([(good.1, 20)]), "one at a time");
-    answer(&probe, 500);
-    assert!(open(&pool, bad.1));
-    assert_eq!(went(&pool, 3).await, HashMap::from([(good.1, 3)]), "not at once");
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    let probe = acquire_lease(&pool).await.unwrap();
+    assert_eq!(probe.address().0, failing.1);
+    tokio::time::sleep(2 * SHORT_DELAY).await;
+    assert_eq!(request_counts(&pool, 20).await, HashMap::from([(healthy.1, 20)]), "one at a time");
+    report_status(&probe, 500);
+    assert!(is_circuit_open(&pool, failing.1));
+    assert_eq!(request_counts(&pool, 3).await, HashMap::from([(healthy.1, 3)]), "the next probe is not due yet");
 
-    until("the next probe is due", || pool.is_probe_due()).await;
-    let probe = place(&pool).await.unwrap();
+    wait_until("the next probe is due", || pool.is_probe_due()).await;
+    let probe = acquire_lease(&pool).await.unwrap();
     drop(probe);
-    let probe = place(&pool).await.unwrap();
-    assert_eq!(probe.address().0, bad.1, "its client went away: the next one tries");
-    answer(&probe, 200);
-    assert!(!open(&pool, bad.1));
-    assert_eq!(went(&pool, 4).await, HashMap::from([(bad.1, 2), (good.1, 2)]));
+    let probe = acquire_lease(&pool).await.unwrap();
+    assert_eq!(probe.address().0, failing.1, "the next request replaces an abandoned probe");
+    report_status(&probe, 200);
+    assert!(!is_circuit_open(&pool, failing.1));
+    assert_eq!(request_counts(&pool, 4).await, HashMap::from([(failing.1, 2), (healthy.1, 2)]));
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_one_failure_whatever_it_was_before() {
-    let (bad, good) = (dead(), dead());
-    for (status, took) in [(500, Duration::ZERO), (200, LONG), (200, Duration::ZERO)] {
-        let breaker = BreakerPlan { max_latency: Some(SOON), ..after(2, LONG) };
-        let pool = start(breaking(&[bad.1, good.1], breaker));
-        for opens in [false, true] {
-            let (lease, began) = (place_at(&pool, bad.1).await, time::now());
-            let has_failed = lease.report_request((0, began), Ok((status, took)));
-            lease.report_cut_answer((0, began), (status, has_failed), &"answer_truncated");
-            assert_eq!(open(&pool, bad.1), opens, "{status} {took:?}");
+async fn truncated_response_counts_as_exactly_one_failure() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    for (status, latency) in [(500, Duration::ZERO), (200, HOUR), (200, Duration::ZERO)] {
+        let breaker = BreakerPlan { max_latency: Some(SHORT_DELAY), ..opens_after(2, HOUR) };
+        let pool = start_pool(breaker_plan(&[failing.1, healthy.1], breaker));
+        for expect_open in [false, true] {
+            let (lease, started_at) = (acquire_lease_at(&pool, failing.1).await, time::now());
+            let counted_as_failure = lease.report_request((0, started_at), Ok((status, latency)));
+            lease.report_truncated_response((0, started_at), (status, counted_as_failure), &"answer_truncated");
+            assert_eq!(is_circuit_open(&pool, failing.1), expect_open, "{status} {latency:?}");
         }
     }
 }
 
 /// For example, a probe whose client stalls in its upload.
 #[tokio::test]
-async fn a_probe_that_tells_nothing_does_not_keep_a_good_backend_out() {
-    let (bad, good) = (dead(), dead());
-    let pool = start(breaking(&[bad.1, good.1], after(1, SOON)));
-    answer(&place_at(&pool, bad.1).await, 500);
-    until("a probe is due", || pool.is_probe_due()).await;
-    let stalled = place(&pool).await.unwrap();
-    assert_eq!(stalled.address().0, bad.1);
-    until("the next probe is due", || pool.is_probe_due()).await;
-    answer(&place(&pool).await.unwrap(), 200);
-    assert!(!open(&pool, bad.1));
+async fn stalled_probe_does_not_block_next_probe() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let pool = start_pool(breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY)));
+    report_status(&acquire_lease_at(&pool, failing.1).await, 500);
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    let stalled = acquire_lease(&pool).await.unwrap();
+    assert_eq!(stalled.address().0, failing.1);
+    wait_until("the next probe is due", || pool.is_probe_due()).await;
+    report_status(&acquire_lease(&pool).await.unwrap(), 200);
+    assert!(!is_circuit_open(&pool, failing.1));
 }
 
 #[tokio::test]
-async fn a_probe_is_rather_a_request_that_may_be_sent_again_and_a_client_that_belongs_there() {
-    let addresses = [dead(), dead(), dead()].map(|dead| (dead.1, dead));
+async fn probe_prefers_retryable_request_that_hashes_to_backend() {
+    let addresses = [dead_backend(), dead_backend(), dead_backend()].map(|dead| (dead.1, dead));
     let all = addresses.each_ref().map(|(address, _)| *address);
-    let mut plan = breaking(&all, after(1, SOON));
+    let mut plan = breaker_plan(&all, opens_after(1, SHORT_DELAY));
     plan.policy = Policy::ConsistentHash;
-    let pool = start(plan);
-    let choice = |key: u64, repeatable| Choice { key, repeatable, ..Choice::of(client()) };
-    let of_key = async |choice: Choice<'_>| {
-        pool.select(choice, Waiting::default()).unwrap().next().await.unwrap()
+    let pool = start_pool(plan);
+    let params_for = |key: u64, retryable| SelectionParams { hash_key: key, retryable, ..SelectionParams::for_client(client()) };
+    let select = async |params: SelectionParams<'_>| {
+        pool.select(params, WaitContext::default()).unwrap().next().await.unwrap()
     };
-    let (mut own, mut strangers) = (Vec::new(), Vec::new());
+    let (mut matching_keys, mut other_keys) = (Vec::new(), Vec::new());
     for key in 0..40 {
-        let at = of_key(choice(key, true)).await.address().0;
-        if at == all[0] { own.push(key) } else { strangers.push(key) }
+        let address = select(params_for(key, true)).await.address().0;
+        if address == all[0] { matching_keys.push(key) } else { other_keys.push(key) }
     }
-    answer(&of_key(choice(own[0], true)).await, 500);
-    assert!(open(&pool, all[0]));
-    until("a probe is due", || pool.is_probe_due()).await;
-    for key in strangers {
-        assert_ne!(of_key(choice(key, true)).await.address().0, all[0]);
+    report_status(&select(params_for(matching_keys[0], true)).await, 500);
+    assert!(is_circuit_open(&pool, all[0]));
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    for key in other_keys {
+        assert_ne!(select(params_for(key, true)).await.address().0, all[0]);
     }
-    assert_ne!(of_key(choice(own[1], false)).await.address().0, all[0], "a POST");
-    assert_eq!(of_key(choice(own[1], true)).await.address().0, all[0]);
-    until("there are only POSTs", || pool.is_probe_due()).await;
-    let began = time::now();
-    while of_key(choice(own[2], false)).await.address().0 != all[0] {
-        assert!(began.elapsed() < Duration::from_secs(10));
-        tokio::time::sleep(SOON).await;
+    assert_ne!(select(params_for(matching_keys[1], false)).await.address().0, all[0], "a POST");
+    assert_eq!(select(params_for(matching_keys[1], true)).await.address().0, all[0]);
+    wait_until("there are only POSTs", || pool.is_probe_due()).await;
+    let started_at = time::now();
+    while select(params_for(matching_keys[2], false)).await.address().0 != all[0] {
+        assert!(started_at.elapsed() < Duration::from_secs(10));
+        tokio::time::sleep(SHORT_DELAY).await;
     }
 }
 
 /// A probe must not wait for a retryable request if there never are any, as with gRPC.
 #[tokio::test]
-async fn where_no_request_may_be_sent_again_the_circuit_is_open_no_longer_than_it_should() {
-    let (bad, good) = (dead(), dead());
-    let open_for = 4 * SOON;
-    let pool = start(breaking(&[bad.1, good.1], after(1, open_for)));
-    let post = async || {
-        let choice = Choice { repeatable: false, ..Choice::of(client()) };
-        pool.select(choice, Waiting::default()).unwrap().next().await.unwrap()
+async fn probe_is_not_delayed_without_retryable_requests() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let open_for = 4 * SHORT_DELAY;
+    let pool = start_pool(breaker_plan(&[failing.1, healthy.1], opens_after(1, open_for)));
+    let select_for_post = async || {
+        let params = SelectionParams { retryable: false, ..SelectionParams::for_client(client()) };
+        pool.select(params, WaitContext::default()).unwrap().next().await.unwrap()
     };
-    while !open(&pool, bad.1) {
-        let lease = post().await;
-        answer(&lease, if lease.address().0 == bad.1 { 500 } else { 200 });
+    while !is_circuit_open(&pool, failing.1) {
+        let lease = select_for_post().await;
+        report_status(&lease, if lease.address().0 == failing.1 { 500 } else { 200 });
     }
-    let began = time::now();
-    while post().await.address().0 != bad.1 {
-        tokio::time::sleep(SOON / 10).await;
+    let started_at = time::now();
+    while select_for_post().await.address().0 != failing.1 {
+        tokio::time::sleep(SHORT_DELAY / 10).await;
     }
-    let took = began.elapsed();
-    assert!(took >= open_for - SOON && took < open_for + 10 * SOON, "{took:?}");
+    let latency = started_at.elapsed();
+    assert!(latency >= open_for - SHORT_DELAY && latency < open_for + 10 * SHORT_DELAY, "{latency:?}");
 }
 
 #[tokio::test]
-async fn failed_connects_open_it_in_place_of_an_ejection() {
-    let (dead, live) = (dead(), Server::start().await);
-    let mut plan = breaking(&[dead.1, live.address], after(2, SOON));
+async fn failed_connects_open_circuit_instead_of_ejecting() {
+    let (dead, live) = (dead_backend(), Server::start().await);
+    let mut plan = breaker_plan(&[dead.1, live.address], opens_after(2, SHORT_DELAY));
     plan.outlier = OutlierPlan { failures: 1, ..OutlierPlan::default() };
-    let pool = start(plan);
-    spread(&pool, 20).await;
-    assert!(open(&pool, dead.1));
-    let tried = || of(&pool, dead.1).connect_failures;
-    assert_eq!(tried(), 2);
-    until("a probe is due", || pool.is_probe_due()).await;
-    spread(&pool, 20).await;
-    assert_eq!(tried(), 3, "one connect was the probe, and its client went elsewhere");
-    assert!(open(&pool, dead.1));
+    let pool = start_pool(plan);
+    dial_counts(&pool, 20).await;
+    assert!(is_circuit_open(&pool, dead.1));
+    let connect_failures = || backend_status(&pool, dead.1).connect_failures;
+    assert_eq!(connect_failures(), 2);
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    dial_counts(&pool, 20).await;
+    assert_eq!(connect_failures(), 3, "one connect was the probe, and its client went elsewhere");
+    assert!(is_circuit_open(&pool, dead.1));
 }
 
 #[tokio::test]
-async fn the_last_backend_stays_in_use_unless_all_may_be_out() {
-    let (one, other) = (dead(), dead());
+async fn last_backend_stays_in_service_unless_max_ejected_allows_all() {
+    let (a, b) = (dead_backend(), dead_backend());
     let fail_all = async |pool: &Pool| {
         for _ in 0..20 {
-            match place(pool).await {
-                Ok(lease) => answer(&lease, 500),
+            match acquire_lease(pool).await {
+                Ok(lease) => report_status(&lease, 500),
                 Err(error) => return Some(error.label()),
             }
         }
         None
     };
-    let pool = start(breaking(&[one.1, other.1], after(2, LONG)));
+    let pool = start_pool(breaker_plan(&[a.1, b.1], opens_after(2, HOUR)));
     assert_eq!(fail_all(&pool).await, None);
-    let (out, kept) = match open(&pool, one.1) {
-        true => (one.1, other.1),
-        false => (other.1, one.1),
+    let (opened, in_service) = match is_circuit_open(&pool, a.1) {
+        true => (a.1, b.1),
+        false => (b.1, a.1),
     };
-    assert!(open(&pool, out) && !open(&pool, kept), "half of two is one");
-    let counters = pool.shared().state.lock().find(out).unwrap().backend.counters.clone();
+    assert!(is_circuit_open(&pool, opened) && !is_circuit_open(&pool, in_service), "only 50% may be open");
+    let counters = pool.inner().state.lock().find(opened).unwrap().backend.counters.clone();
     counters.circuit().with(|circuit| circuit.hasten_probe(time::now()));
-    until("a probe is due", || pool.is_probe_due()).await;
-    answer(&place(&pool).await.unwrap(), 200);
-    until("the other one may be out now, and has failed long enough", || open(&pool, kept)).await;
-    let alone = start(breaking(&[one.1], after(2, LONG)));
-    assert_eq!(fail_all(&alone).await, None);
-    assert!(!open(&alone, one.1));
-    let mut plan = breaking(&[one.1, other.1], after(2, LONG));
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    report_status(&acquire_lease(&pool).await.unwrap(), 200);
+    wait_until("the other backend's circuit opens", || is_circuit_open(&pool, in_service)).await;
+    let single = start_pool(breaker_plan(&[a.1], opens_after(2, HOUR)));
+    assert_eq!(fail_all(&single).await, None);
+    assert!(!is_circuit_open(&single, a.1));
+    let mut plan = breaker_plan(&[a.1, b.1], opens_after(2, HOUR));
     plan.outlier.max_ejected = Ratio::percent(100.0);
-    assert_eq!(fail_all(&start(plan)).await, Some("circuit_open"));
+    assert_eq!(fail_all(&start_pool(plan)).await, Some("circuit_open"));
 }
 
 #[tokio::test]
-async fn a_share_of_errors_opens_it_too() {
-    let (bad, good) = (dead(), dead());
+async fn error_rate_opens_circuit() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
     let breaker = BreakerPlan {
         failures: 0,
         error_rate: Some(Ratio::percent(30.0)),
         min_requests: 10,
-        open_for: LONG,
+        open_for: HOUR,
         ..BreakerPlan::default()
     };
-    let pool = start(breaking(&[bad.1, good.1], breaker));
-    let lease = place_at(&pool, bad.1).await;
-    until("every third is an error", || {
+    let pool = start_pool(breaker_plan(&[failing.1, healthy.1], breaker));
+    let lease = acquire_lease_at(&pool, failing.1).await;
+    wait_until("a 33% error rate opens the circuit", || {
         for status in [200, 200, 500] {
-            answer(&lease, status);
+            report_status(&lease, status);
         }
-        open(&pool, bad.1)
+        is_circuit_open(&pool, failing.1)
     })
     .await;
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_circuit_closed_does_not_open_it_again() {
-    let (bad, good) = (dead(), dead());
-    let pool = start(breaking(&[bad.1, good.1], after(2, SOON)));
-    let (lease, began) = (place_at(&pool, bad.1).await, time::now());
-    let timeout = |began| lease.report_request((0, began), Err(&"first_byte_timeout"));
-    timeout(began);
-    timeout(began);
-    assert!(open(&pool, bad.1));
-    until("a probe is due", || pool.is_probe_due()).await;
-    answer(&place(&pool).await.unwrap(), 200);
-    assert!(!open(&pool, bad.1));
+async fn requests_sent_before_circuit_closed_do_not_reopen_it() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let pool = start_pool(breaker_plan(&[failing.1, healthy.1], opens_after(2, SHORT_DELAY)));
+    let (lease, started_at) = (acquire_lease_at(&pool, failing.1).await, time::now());
+    let report_timeout = |started_at| lease.report_request((0, started_at), Err(&"first_byte_timeout"));
+    report_timeout(started_at);
+    report_timeout(started_at);
+    assert!(is_circuit_open(&pool, failing.1));
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    report_status(&acquire_lease(&pool).await.unwrap(), 200);
+    assert!(!is_circuit_open(&pool, failing.1));
     for _ in 0..10 {
-        timeout(began);
+        report_timeout(started_at);
     }
-    assert!(!open(&pool, bad.1), "they waited all the while");
+    assert!(!is_circuit_open(&pool, failing.1), "these requests predate the close");
     let later = time::now();
-    timeout(later);
-    timeout(later);
-    assert!(open(&pool, bad.1));
+    report_timeout(later);
+    report_timeout(later);
+    assert!(is_circuit_open(&pool, failing.1));
 }
 
 #[tokio::test]
-async fn a_reload_keeps_the_circuit_and_hears_of_the_probe_under_way() {
-    let (bad, good) = (dead(), dead());
-    let plan = breaking(&[bad.1, good.1], after(1, SOON));
-    let old = start(plan.clone());
-    answer(&place_at(&old, bad.1).await, 500);
-    until("a probe is due", || old.is_probe_due()).await;
-    let probe = place(&old).await.unwrap();
-    assert_eq!(probe.address().0, bad.1);
+async fn reload_keeps_circuit_and_applies_in_flight_probe() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let plan = breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY));
+    let old = start_pool(plan.clone());
+    report_status(&acquire_lease_at(&old, failing.1).await, 500);
+    wait_until("a probe is due", || old.is_probe_due()).await;
+    let probe = acquire_lease(&old).await.unwrap();
+    assert_eq!(probe.address().0, failing.1);
     let new =
-        Pool::start(PoolPlan { slow_start: SOON, ..plan.clone() }, old_deps(&old), Some(&old), 1);
+        Pool::start(PoolPlan { slow_start: SHORT_DELAY, ..plan.clone() }, old_deps(&old), Some(&old), 1);
     old.close();
-    assert!(open(&new, bad.1));
-    assert_eq!(went(&new, 4).await, HashMap::from([(good.1, 4)]));
-    answer(&probe, 200);
-    until("the new pool knows", || state(&new, bad.1) == BackendState::Up).await;
-    let off = Pool::start(PoolPlan { breaker: None, ..plan }, old_deps(&old), Some(&new), 1);
-    assert_eq!(of(&off, bad.1).circuit, None);
+    assert!(is_circuit_open(&new, failing.1));
+    assert_eq!(request_counts(&new, 4).await, HashMap::from([(healthy.1, 4)]));
+    report_status(&probe, 200);
+    wait_until("the new pool sees the probe's result", || backend_state(&new, failing.1) == BackendState::Up).await;
+    let disabled = Pool::start(PoolPlan { breaker: None, ..plan }, old_deps(&old), Some(&new), 1);
+    assert_eq!(backend_status(&disabled, failing.1).circuit, None);
 }
 
 /// The dependencies for a pool that replaces `old`.
 fn old_deps(old: &Pool) -> PoolDeps {
-    old.shared().deps.clone()
+    old.inner().deps.clone()
 }
 
 #[tokio::test]
-async fn a_backend_that_was_probed_well_gets_its_requests_back_by_slow_start() {
-    let (bad, good) = (dead(), dead());
-    let pool = start(PoolPlan { slow_start: LONG, ..breaking(&[bad.1, good.1], after(1, SOON)) });
-    answer(&place_at(&pool, bad.1).await, 500);
-    until("a probe is due", || pool.is_probe_due()).await;
-    answer(&place(&pool).await.unwrap(), 200);
-    assert!(!open(&pool, bad.1));
-    let went = went(&pool, 110).await;
-    assert_eq!((went[&bad.1], went[&good.1]), (10, 100), "a tenth of its weight");
+async fn successful_probe_begins_slow_start() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let pool = start_pool(PoolPlan { slow_start: HOUR, ..breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY)) });
+    report_status(&acquire_lease_at(&pool, failing.1).await, 500);
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    report_status(&acquire_lease(&pool).await.unwrap(), 200);
+    assert!(!is_circuit_open(&pool, failing.1));
+    let counts = request_counts(&pool, 110).await;
+    assert_eq!((counts[&failing.1], counts[&healthy.1]), (10, 100), "10% of its weight");
 }
 
 #[tokio::test]
-async fn requests_at_once_have_a_limit_of_their_own() {
-    let (one, other) = (dead(), dead());
-    let most = NonZeroU32::new(3);
-    let breaker = BreakerPlan { failures: 0, max_requests: most, ..BreakerPlan::default() };
-    let mut plan = breaking(&[one.1, other.1], breaker);
-    plan.queue = QueuePlan { size: 10, timeout: LONG };
-    let pool = start(plan.clone());
+async fn max_requests_limits_concurrent_requests() {
+    let (a, b) = (dead_backend(), dead_backend());
+    let max_requests = NonZeroU32::new(3);
+    let breaker = BreakerPlan { failures: 0, max_requests, ..BreakerPlan::default() };
+    let mut plan = breaker_plan(&[a.1, b.1], breaker);
+    plan.queue = QueuePlan { size: 10, timeout: HOUR };
+    let pool = start_pool(plan.clone());
     let mut held = Vec::new();
     for _ in 0..3 {
-        held.push(place(&pool).await.unwrap());
+        held.push(acquire_lease(&pool).await.unwrap());
     }
-    assert_eq!(place(&pool).await.unwrap_err().label(), "max_requests", "nobody waits for that");
-    assert_eq!(of(&pool, one.1).circuit, None);
+    assert_eq!(acquire_lease(&pool).await.unwrap_err().label(), "max_requests", "the request is not queued");
+    assert_eq!(backend_status(&pool, a.1).circuit, None);
     let new = Pool::start(plan, old_deps(&pool), Some(&pool), 1);
-    assert_eq!(place(&new).await.unwrap_err().label(), "max_requests", "a reload counts on");
+    assert_eq!(acquire_lease(&new).await.unwrap_err().label(), "max_requests", "the count persists");
     held.pop();
-    held.push(place(&new).await.unwrap());
-    assert!(place(&new).await.is_err());
+    held.push(acquire_lease(&new).await.unwrap());
+    assert!(acquire_lease(&new).await.is_err());
     drop(held);
-    assert!(place(&new).await.is_ok());
+    assert!(acquire_lease(&new).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_backend_that_comes_back_by_its_checks_is_probed_first() {
+async fn recovered_backend_is_probed_before_circuit_closes() {
     let (a, b) = (Server::start().await, Server::start().await);
     let address = a.address;
-    let pool = start(PoolPlan { breaker: Some(after(2, LONG)), ..checked(&[address, b.address]) });
+    let pool = start_pool(PoolPlan { breaker: Some(opens_after(2, HOUR)), ..checked_plan(&[address, b.address]) });
     pool.first_checks().await;
     a.stop().await;
-    spread(&pool, 6).await;
-    assert!(open(&pool, address));
-    let down = || of(&pool, address).own.is_some_and(|own| own.verdict == Verdict::Down);
-    until("its checks have noticed", down).await;
-    assert!(!pool.is_probe_due(), "what is down is not probed");
-    let again = Server::at(address).await;
-    until("a probe is due", || pool.is_probe_due()).await;
-    assert!(open(&pool, address), "a check alone does not close it");
-    assert_eq!(went(&pool, 1).await, HashMap::from([(again.address, 1)]));
-    assert_eq!(went(&pool, 4).await, HashMap::from([(again.address, 2), (b.address, 2)]));
+    dial_counts(&pool, 6).await;
+    assert!(is_circuit_open(&pool, address));
+    let is_down_locally = || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
+    wait_until("its checks have noticed", is_down_locally).await;
+    assert!(!pool.is_probe_due(), "a down backend is not probed");
+    let restarted = Server::start_at(address).await;
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    assert!(is_circuit_open(&pool, address), "a check alone does not close it");
+    assert_eq!(request_counts(&pool, 1).await, HashMap::from([(restarted.address, 1)]));
+    assert_eq!(request_counts(&pool, 4).await, HashMap::from([(restarted.address, 2), (b.address, 2)]));
 }
 
 #[tokio::test]
-async fn when_the_others_go_an_open_circuit_leaves_nobody_without_a_backend() {
-    for (most, found) in [(50.0, true), (100.0, false)] {
-        let (bad, good) = (dead(), dead());
-        let mut plan = breaking(&[bad.1, good.1], after(1, LONG));
-        plan.outlier.max_ejected = Ratio::percent(most);
-        let pool = start(plan.clone());
-        answer(&place_at(&pool, bad.1).await, 500);
-        assert_eq!(went(&pool, 4).await, HashMap::from([(good.1, 4)]));
-        pool.drain([Endpoint::from(good.1)].into());
-        assert_eq!(place(&pool).await.is_ok(), found, "drained");
+async fn open_circuit_is_bypassed_when_no_other_backend_remains() {
+    for (max_ejected, expect_available) in [(50.0, true), (100.0, false)] {
+        let (failing, healthy) = (dead_backend(), dead_backend());
+        let mut plan = breaker_plan(&[failing.1, healthy.1], opens_after(1, HOUR));
+        plan.outlier.max_ejected = Ratio::percent(max_ejected);
+        let pool = start_pool(plan.clone());
+        report_status(&acquire_lease_at(&pool, failing.1).await, 500);
+        assert_eq!(request_counts(&pool, 4).await, HashMap::from([(healthy.1, 4)]));
+        pool.drain([Endpoint::from(healthy.1)].into());
+        assert_eq!(acquire_lease(&pool).await.is_ok(), expect_available, "drained");
         plan.backends.pop();
-        let alone = Pool::start(plan, old_deps(&pool), Some(&pool), 1);
-        assert_eq!(place(&alone).await.is_ok(), found, "removed");
-        if found {
-            until("it is probed at once", || alone.is_probe_due()).await;
-            answer(&place(&alone).await.unwrap(), 200);
-            assert!(!open(&alone, bad.1));
+        let single = Pool::start(plan, old_deps(&pool), Some(&pool), 1);
+        assert_eq!(acquire_lease(&single).await.is_ok(), expect_available, "removed");
+        if expect_available {
+            wait_until("a probe is due immediately", || single.is_probe_due()).await;
+            report_status(&acquire_lease(&single).await.unwrap(), 200);
+            assert!(!is_circuit_open(&single, failing.1));
         }
     }
 }
 
 #[tokio::test]
-async fn a_backend_whose_limit_is_over_the_cluster_is_probed_by_one_more_permit() {
-    let (bad, good) = (dead(), dead());
-    let pool = start(PoolPlan {
+async fn probe_requests_permit_under_cluster_wide_limit() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let pool = start_pool(PoolPlan {
         shared_caps: Some(crate::base::LimitId::of_rule(&"web".into())),
         connection_limit: NonZeroU32::new(3),
-        ..breaking(&[bad.1, good.1], after(1, SOON))
+        ..breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY))
     });
-    answer(&place_at(&pool, bad.1).await, 500);
-    until("a probe is due", || pool.is_probe_due()).await;
-    answer(&place(&pool).await.unwrap(), 200);
-    assert!(!open(&pool, bad.1));
+    report_status(&acquire_lease_at(&pool, failing.1).await, 500);
+    wait_until("a probe is due", || pool.is_probe_due()).await;
+    report_status(&acquire_lease(&pool).await.unwrap(), 200);
+    assert!(!is_circuit_open(&pool, failing.1));
 }
 
 #[tokio::test]
-async fn a_breaker_that_was_switched_off_begins_anew() {
-    let (bad, good) = (dead(), dead());
-    let plan = breaking(&[bad.1, good.1], after(1, LONG));
-    let pool = start(plan.clone());
-    answer(&place_at(&pool, bad.1).await, 500);
-    assert!(open(&pool, bad.1));
-    let without = PoolPlan { breaker: None, ..plan.clone() };
-    let off = Pool::start(without, old_deps(&pool), Some(&pool), 1);
-    let on = Pool::start(plan, old_deps(&pool), Some(&off), 1);
-    assert!(!open(&on, bad.1));
+async fn reenabled_breaker_starts_with_closed_circuit() {
+    let (failing, healthy) = (dead_backend(), dead_backend());
+    let plan = breaker_plan(&[failing.1, healthy.1], opens_after(1, HOUR));
+    let pool = start_pool(plan.clone());
+    report_status(&acquire_lease_at(&pool, failing.1).await, 500);
+    assert!(is_circuit_open(&pool, failing.1));
+    let no_breaker = PoolPlan { breaker: None, ..plan.clone() };
+    let disabled = Pool::start(no_breaker, old_deps(&pool), Some(&pool), 1);
+    let enabled = Pool::start(plan, old_deps(&pool), Some(&disabled), 1);
+    assert!(!is_circuit_open(&enabled, failing.1));
 }

@@ -9,13 +9,13 @@ use super::*;
 /// A name server for one name, with TTL 0 and addresses that the test controls. Without addresses
 /// it returns NXDOMAIN.
 #[derive(Clone, Default)]
-struct Names {
+struct FakeNameServer {
     addresses: Arc<Mutex<Vec<IpAddr>>>,
     /// Queries of this type fail.
-    failing: Arc<Mutex<Option<RecordType>>>,
+    failing_type: Arc<Mutex<Option<RecordType>>>,
 }
 
-impl Names {
+impl FakeNameServer {
     fn set(&self, addresses: &[&str]) {
         *self.addresses.lock() = addresses.iter().map(|text| text.parse().unwrap()).collect();
     }
@@ -23,30 +23,30 @@ impl Names {
     fn serve(&self) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
-        let names = self.clone();
+        let name_server = self.clone();
         std::thread::spawn(move || {
             let mut buf = [0; 1500];
-            while let Ok((n, from)) = socket.recv_from(&mut buf) {
-                let asked = Message::from_bytes(&buf[..n]).unwrap();
-                let question = asked.queries[0].clone();
-                let mut answer =
-                    Message::new(asked.metadata.id, MessageType::Response, OpCode::Query);
-                answer.metadata.recursion_available = true;
-                let mut known = names.addresses.lock().clone();
-                if known.is_empty() {
-                    answer.metadata.response_code = ResponseCode::NXDomain;
+            while let Ok((n, peer)) = socket.recv_from(&mut buf) {
+                let request = Message::from_bytes(&buf[..n]).unwrap();
+                let query = request.queries[0].clone();
+                let mut response =
+                    Message::new(request.metadata.id, MessageType::Response, OpCode::Query);
+                response.metadata.recursion_available = true;
+                let mut records = name_server.addresses.lock().clone();
+                if records.is_empty() {
+                    response.metadata.response_code = ResponseCode::NXDomain;
                 }
-                if *names.failing.lock() == Some(question.query_type()) {
-                    answer.metadata.response_code = ResponseCode::ServFail;
-                    known.clear();
+                if *name_server.failing_type.lock() == Some(query.query_type()) {
+                    response.metadata.response_code = ResponseCode::ServFail;
+                    records.clear();
                 }
-                for data in known.into_iter().map(RData::from) {
-                    if data.record_type() == question.query_type() {
-                        answer.add_answer(Record::from_rdata(question.name().clone(), 0, data));
+                for data in records.into_iter().map(RData::from) {
+                    if data.record_type() == query.query_type() {
+                        response.add_answer(Record::from_rdata(query.name().clone(), 0, data));
                     }
                 }
-                answer.add_query(question);
-                socket.send_to(&answer.to_bytes().unwrap(), from).unwrap();
+                response.add_query(query);
+                socket.send_to(&response.to_bytes().unwrap(), peer).unwrap();
             }
         });
         address
@@ -54,20 +54,20 @@ impl Names {
 }
 
 /// Servers on two addresses and one port.
-async fn two_on_one_port() -> (Server, Server) {
+async fn two_servers_on_one_port() -> (Server, Server) {
     loop {
-        let one = Server::start().await;
-        let other = SocketAddr::from(([127, 0, 0, 2], one.address.port()));
-        if let Ok(probe) = TcpListener::bind(other).await {
+        let first = Server::start().await;
+        let second_address = SocketAddr::from(([127, 0, 0, 2], first.address.port()));
+        if let Ok(probe) = TcpListener::bind(second_address).await {
             drop(probe);
-            return (one, Server::at(other).await);
+            return (first, Server::start_at(second_address).await);
         }
     }
 }
 
-fn named(port: u16) -> PoolPlan {
+fn plan_with_host_name(port: u16) -> PoolPlan {
     let name: Endpoint = format!("app.test:{port}").parse().unwrap();
-    PoolPlan { backends: vec![backend(name)], ..checked(&[]) }
+    PoolPlan { backends: vec![backend(name)], ..checked_plan(&[]) }
 }
 
 fn addresses(pool: &Pool) -> Vec<SocketAddr> {
@@ -75,160 +75,160 @@ fn addresses(pool: &Pool) -> Vec<SocketAddr> {
 }
 
 #[tokio::test]
-async fn a_name_is_resolved_and_its_changes_are_followed() {
-    let (one, two) = two_on_one_port().await;
-    let names = Names::default();
-    names.set(&["127.0.0.1"]);
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
+async fn pool_follows_dns_changes() {
+    let (first, second) = two_servers_on_one_port().await;
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
     let verdicts = Arc::clone(&deps.verdicts);
-    let pool = Pool::start(named(one.address.port()), deps, None, 1);
+    let pool = Pool::start(plan_with_host_name(first.address.port()), deps, None, 1);
     pool.first_checks().await;
-    let kept = pool.dial(client(), None).await.unwrap();
-    assert_eq!(kept.lease.address().0, one.address);
+    let held = pool.dial(client(), None).await.unwrap();
+    assert_eq!(held.lease.address().0, first.address);
 
-    names.set(&["127.0.0.1", "127.0.0.2"]);
-    until("the second address is used", || state_of(&pool, two.address)).await;
-    assert_eq!(spread(&pool, 4).await, HashMap::from([(one.address, 2), (two.address, 2)]));
+    name_server.set(&["127.0.0.1", "127.0.0.2"]);
+    wait_until("the second address is used", || is_listed_and_up(&pool, second.address)).await;
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(first.address, 2), (second.address, 2)]));
 
-    names.set(&["127.0.0.2"]);
-    until("the first address is gone", || addresses(&pool) == [two.address]).await;
-    assert_eq!(spread(&pool, 4).await, HashMap::from([(two.address, 4)]));
-    assert_eq!(verdicts.of(&"web".into(), one.address), None, "its verdict is forgotten");
+    name_server.set(&["127.0.0.2"]);
+    wait_until("the first address is gone", || addresses(&pool) == [second.address]).await;
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(second.address, 4)]));
+    assert_eq!(verdicts.of(&"web".into(), first.address), None, "its verdict is forgotten");
     // The removed address drains: its connection stays open and still counts when it returns.
-    names.set(&["127.0.0.1", "127.0.0.2"]);
-    until("the first address is back", || addresses(&pool).len() == 2).await;
-    assert_eq!(of(&pool, one.address).active, 1);
-    drop(kept);
-    assert_eq!(of(&pool, one.address).active, 0);
+    name_server.set(&["127.0.0.1", "127.0.0.2"]);
+    wait_until("the first address is back", || addresses(&pool).len() == 2).await;
+    assert_eq!(backend_status(&pool, first.address).active, 1);
+    drop(held);
+    assert_eq!(backend_status(&pool, first.address).active, 0);
 }
 
-fn state_of(pool: &Pool, address: SocketAddr) -> bool {
-    addresses(pool).contains(&address) && state(pool, address) == BackendState::Up
+fn is_listed_and_up(pool: &Pool, address: SocketAddr) -> bool {
+    addresses(pool).contains(&address) && backend_state(pool, address) == BackendState::Up
 }
 
 #[tokio::test]
-async fn a_name_that_cannot_be_resolved_any_more_keeps_its_addresses() {
-    let one = Server::start().await;
-    let names = Names::default();
-    names.set(&["127.0.0.1"]);
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
-    let pool = Pool::start(named(one.address.port()), deps, None, 1);
+async fn failed_lookup_keeps_previous_addresses() {
+    let first = Server::start().await;
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let pool = Pool::start(plan_with_host_name(first.address.port()), deps, None, 1);
     pool.first_checks().await;
-    names.set(&[]);
+    name_server.set(&[]);
     let name = &pool.plan().backends[0].address;
-    let failed = || pool.shared().state.lock().sources.lookup_error(name).is_some();
-    until("the resolution failed", failed).await;
-    assert_eq!(spread(&pool, 2).await, HashMap::from([(one.address, 2)]));
+    let failed = || pool.inner().state.lock().sources.lookup_error(name).is_some();
+    wait_until("the resolution failed", failed).await;
+    assert_eq!(dial_counts(&pool, 2).await, HashMap::from([(first.address, 2)]));
 }
 
 #[tokio::test]
-async fn an_outage_of_one_address_family_changes_nothing_about_its_addresses() {
-    let names = Names::default();
-    names.set(&["127.0.0.1", "127.0.0.2", "::1"]);
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
-    let mut plan = named(80);
+async fn failed_address_family_keeps_its_addresses() {
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1", "127.0.0.2", "::1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let mut plan = plan_with_host_name(80);
     // Nothing listens there.
     plan.check.kind = None;
     let pool = Pool::start(plan.clone(), deps.clone(), None, 1);
-    let has = |pool: &Pool, wanted: &[&str]| {
-        let found: Vec<_> =
+    let has_ips = |pool: &Pool, expected: &[&str]| {
+        let actual: Vec<_> =
             addresses(pool).iter().map(|address| address.ip().to_string()).collect();
-        found == wanted
+        actual == expected
     };
-    until("both families are there", || has(&pool, &["127.0.0.1", "127.0.0.2", "::1"])).await;
+    wait_until("both families are there", || has_ips(&pool, &["127.0.0.1", "127.0.0.2", "::1"])).await;
 
-    *names.failing.lock() = Some(RecordType::A);
-    names.set(&["127.0.0.1", "::1", "::2"]);
-    let kept = ["127.0.0.1", "127.0.0.2", "::1", "::2"];
-    until("the other family is followed", || has(&pool, &kept)).await;
+    *name_server.failing_type.lock() = Some(RecordType::A);
+    name_server.set(&["127.0.0.1", "::1", "::2"]);
+    let expected = ["127.0.0.1", "127.0.0.2", "::1", "::2"];
+    wait_until("the IPv6 addresses are updated", || has_ips(&pool, &expected)).await;
     // The previous pool's addresses are kept too.
     let reloaded = Pool::start(plan, deps, Some(&pool), 1);
-    names.set(&["127.0.0.1", "::1"]);
-    until("they outlive a reload", || has(&reloaded, &["127.0.0.1", "127.0.0.2", "::1"])).await;
+    name_server.set(&["127.0.0.1", "::1"]);
+    wait_until("the addresses persist across a reload", || has_ips(&reloaded, &["127.0.0.1", "127.0.0.2", "::1"])).await;
 
-    *names.failing.lock() = None;
-    until("what has gone meanwhile goes", || has(&reloaded, &["127.0.0.1", "::1"])).await;
+    *name_server.failing_type.lock() = None;
+    wait_until("the stale address is removed", || has_ips(&reloaded, &["127.0.0.1", "::1"])).await;
 }
 
 #[tokio::test]
-async fn a_name_that_never_resolves_does_not_hold_up_the_rest_and_is_used_once_it_does() {
-    let one = Server::start().await;
-    let names = Names::default();
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
-    let pool = Pool::start(named(one.address.port()), deps, None, 1);
+async fn unresolved_name_does_not_block_startup_and_is_used_later() {
+    let first = Server::start().await;
+    let name_server = FakeNameServer::default();
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let pool = Pool::start(plan_with_host_name(first.address.port()), deps, None, 1);
     pool.first_checks().await;
     assert!(matches!(pool.dial(client(), None).await, Err(DialError::NoBackend)));
-    until("its failure is shown", || pool.snapshot().backends[0].state == BackendState::Down).await;
+    wait_until("the backend is down", || pool.snapshot().backends[0].state == BackendState::Down).await;
     let status = pool.snapshot().backends.remove(0);
     assert_eq!((status.address, status.active), (None, 0));
     assert!(status.last_check.contains("app.test"), "{}", status.last_check);
-    names.set(&["127.0.0.1"]);
-    until("it is used", || addresses(&pool) == [one.address]).await;
+    name_server.set(&["127.0.0.1"]);
+    wait_until("it is used", || addresses(&pool) == [first.address]).await;
     pool.dial(client(), None).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_address_that_is_written_and_named_counts_once() {
-    let one = Server::start().await;
-    let names = Names::default();
-    names.set(&["127.0.0.1"]);
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
-    let mut plan = named(one.address.port());
-    plan.backends.push(backend(one.address));
+async fn address_listed_by_ip_and_by_name_counts_once() {
+    let first = Server::start().await;
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let mut plan = plan_with_host_name(first.address.port());
+    plan.backends.push(backend(first.address));
     let pool = Pool::start(plan, deps, None, 1);
     pool.first_checks().await;
-    assert_eq!(addresses(&pool), [one.address]);
+    assert_eq!(addresses(&pool), [first.address]);
 }
 
 /// A name server that never responds.
-fn silent() -> (UdpSocket, Resolver) {
+fn silent_name_server() -> (UdpSocket, Resolver) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let resolver = Resolver::with_nameserver(socket.local_addr().unwrap());
     (socket, resolver)
 }
 
 #[tokio::test]
-async fn waiting_for_pools_in_turn_takes_no_longer_than_for_one() {
-    let (_held, resolver) = silent();
+async fn first_check_waits_of_several_pools_overlap() {
+    let (_socket, resolver) = silent_name_server();
     let deps = PoolDeps { resolver, ..deps() };
-    let mut plan = named(80);
+    let mut plan = plan_with_host_name(80);
     plan.check.timeout = Duration::from_millis(200);
-    let began = time::now();
+    let started_at = time::now();
     let pools = [1, 2, 3, 4].map(|seed| Pool::start(plan.clone(), deps.clone(), None, seed));
     for pool in &pools {
         pool.first_checks().await;
     }
-    assert!(began.elapsed() < Duration::from_millis(900), "waited {:?}", began.elapsed());
+    assert!(started_at.elapsed() < Duration::from_millis(900), "waited {:?}", started_at.elapsed());
 }
 
 #[tokio::test]
-async fn a_name_that_fails_after_its_pool_was_closed_does_no_harm() {
-    let (_held, resolver) = silent();
-    let pool = Pool::start(named(80), PoolDeps { resolver, ..deps() }, None, 1);
+async fn lookup_failure_after_close_is_ignored() {
+    let (_socket, resolver) = silent_name_server();
+    let pool = Pool::start(plan_with_host_name(80), PoolDeps { resolver, ..deps() }, None, 1);
     pool.close();
     let source = Source::Dns(pool.plan().backends[0].address.clone());
-    assert!(!pool.shared().source_failed(source, "too late".to_owned()));
+    assert!(!pool.inner().source_failed(source, "too late".to_owned()));
     assert_eq!(pool.snapshot().total, 0);
 }
 
 /// For example, a container that gets a new address on every start.
 #[tokio::test]
-async fn a_client_stays_with_a_backend_that_moves_to_another_address_under_its_name() {
-    let names = Names::default();
-    names.set(&["127.0.0.1"]);
-    let deps = PoolDeps { resolver: Resolver::with_nameserver(names.serve()), ..deps() };
-    let mut plan = plan(&[dead().1, dead().1]);
-    plan.backends.extend(named(80).backends);
+async fn sticky_client_follows_host_name_to_new_address() {
+    let name_server = FakeNameServer::default();
+    name_server.set(&["127.0.0.1"]);
+    let deps = PoolDeps { resolver: Resolver::with_nameserver(name_server.serve()), ..deps() };
+    let mut plan = plan(&[dead_backend().1, dead_backend().1]);
+    plan.backends.extend(plan_with_host_name(80).backends);
     let pool = Pool::start(plan, deps, None, 1);
-    let [old, new] = ["127.0.0.1:80", "127.0.0.2:80"].map(|at| at.parse::<SocketAddr>().unwrap());
-    until("it has an address", || addresses(&pool).contains(&old)).await;
-    let here = |_: &Endpoint, address| address == old;
-    let kept = pool.try_lease(client(), Some(&here)).unwrap().kept();
-    names.set(&["127.0.0.2"]);
-    until("it has moved", || addresses(&pool).contains(&new)).await;
+    let [old, new] = ["127.0.0.1:80", "127.0.0.2:80"].map(|text| text.parse::<SocketAddr>().unwrap());
+    wait_until("it has an address", || addresses(&pool).contains(&old)).await;
+    let only_old = |_: &Endpoint, address| address == old;
+    let sticky = pool.try_lease(client(), Some(&only_old)).unwrap().sticky_backend();
+    name_server.set(&["127.0.0.2"]);
+    wait_until("it has moved", || addresses(&pool).contains(&new)).await;
     for _ in 0..3 {
-        let choice = Choice { kept: Some(&kept), ..Choice::of(client()) };
-        let mut selection = pool.select(choice, Waiting::default()).unwrap();
+        let params = SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
+        let mut selection = pool.select(params, WaitContext::default()).unwrap();
         assert_eq!(selection.next().await.unwrap().address().0, new);
     }
 }

@@ -19,23 +19,23 @@ impl Worker {
     }
 
     async fn connect(&self) -> (Lease, MaybeTlsStream) {
-        let lease = self.pool.try_lease(client(), None).expect("a free place");
-        let soon = time::now() + Duration::from_secs(8);
-        let connection = self.pool.connect(&lease, Preamble::default(), soon).await.unwrap();
+        let lease = self.pool.try_lease(client(), None).expect("a free slot");
+        let deadline = time::now() + Duration::from_secs(8);
+        let connection = self.pool.connect(&lease, Preamble::default(), deadline).await.unwrap();
         (lease, connection.into())
     }
 
-    /// Opens `count` concurrent connections and then makes them idle.
-    async fn rest(&mut self, count: usize) -> Vec<SocketAddr> {
-        let mut used = Vec::new();
+    /// Opens `count` concurrent connections, makes them idle and returns their local addresses.
+    async fn open_idle(&mut self, count: usize) -> Vec<SocketAddr> {
+        let mut connections = Vec::new();
         for _ in 0..count {
-            used.push(self.connect().await);
+            connections.push(self.connect().await);
         }
-        let ports = used.iter().map(|(_, stream)| port(stream)).collect();
-        for (lease, stream) in used {
+        let local_addrs = connections.iter().map(|(_, stream)| local_addr(stream)).collect();
+        for (lease, stream) in connections {
             self.idle.put(lease, stream, time::now(), u8::MAX);
         }
-        ports
+        local_addrs
     }
 
     fn take(&mut self, now: Instant) -> Option<(Lease, MaybeTlsStream)> {
@@ -44,180 +44,180 @@ impl Worker {
     }
 }
 
-fn port(stream: &MaybeTlsStream) -> SocketAddr {
+fn local_addr(stream: &MaybeTlsStream) -> SocketAddr {
     stream.socket().local_addr().unwrap()
 }
 
 /// Waits until `count` connections were accepted.
-async fn accepted(server: &Server, count: usize) {
-    until("all are accepted", || server.accepted.lock().len() == count).await;
+async fn wait_for_accepted(server: &Server, count: usize) {
+    wait_until("all are accepted", || server.accepted.lock().len() == count).await;
 }
 
 #[tokio::test]
-async fn the_connection_that_rested_least_is_used_first_and_none_is_load() {
+async fn idle_connections_are_reused_lifo_and_are_not_load() {
     let server = Server::start().await;
-    let pool = start(plan(&[server.address]));
+    let pool = start_pool(plan(&[server.address]));
     let mut worker = Worker::new(&pool);
-    let ports = worker.rest(3).await;
-    assert_eq!((worker.idle.len(), of(&pool, server.address).active), (3, 0));
-    let mut used = Vec::new();
+    let local_addrs = worker.open_idle(3).await;
+    assert_eq!((worker.idle.len(), backend_status(&pool, server.address).active), (3, 0));
+    let mut connections = Vec::new();
     for _ in 0..3 {
-        used.push(worker.take(time::now()).unwrap());
+        connections.push(worker.take(time::now()).unwrap());
     }
-    let again: Vec<_> = used.iter().map(|(_, stream)| port(stream)).collect();
-    assert_eq!(again, ports.into_iter().rev().collect::<Vec<_>>());
+    let reused_addrs: Vec<_> = connections.iter().map(|(_, stream)| local_addr(stream)).collect();
+    assert_eq!(reused_addrs, local_addrs.into_iter().rev().collect::<Vec<_>>());
     assert!(worker.take(time::now()).is_none());
-    assert_eq!(of(&pool, server.address).connections, 3);
+    assert_eq!(backend_status(&pool, server.address).connections, 3);
 }
 
 #[tokio::test]
-async fn a_connection_that_was_ended_or_talks_out_of_turn_is_not_used() {
+async fn closed_connection_or_one_with_unread_data_is_not_reused() {
     let server = Server::start().await;
-    let pool = start(plan(&[server.address]));
+    let pool = start_pool(plan(&[server.address]));
     let mut worker = Worker::new(&pool);
-    let used = [worker.connect().await, worker.connect().await, worker.connect().await];
-    let ports = used.each_ref().map(|(_, stream)| port(stream));
-    accepted(&server, 3).await;
-    let find = |port: SocketAddr| {
+    let connections = [worker.connect().await, worker.connect().await, worker.connect().await];
+    let local_addrs = connections.each_ref().map(|(_, stream)| local_addr(stream));
+    wait_for_accepted(&server, 3).await;
+    let take_server_side = |client_addr: SocketAddr| {
         let mut accepted = server.accepted.lock();
-        let index = accepted.iter().position(|one| one.peer_addr().unwrap() == port).unwrap();
+        let index = accepted.iter().position(|stream| stream.peer_addr().unwrap() == client_addr).unwrap();
         accepted.swap_remove(index)
     };
-    let mut talks = find(ports[2]);
-    talks.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-    drop(find(ports[1]));
-    for (_, stream) in &used[1..] {
+    let mut sends_data = take_server_side(local_addrs[2]);
+    sends_data.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+    drop(take_server_side(local_addrs[1]));
+    for (_, stream) in &connections[1..] {
         stream.socket().readable().await.unwrap();
     }
-    for (lease, stream) in used {
+    for (lease, stream) in connections {
         worker.idle.put(lease, stream, time::now(), u8::MAX);
     }
-    assert_eq!(port(&worker.take(time::now()).unwrap().1), ports[0]);
+    assert_eq!(local_addr(&worker.take(time::now()).unwrap().1), local_addrs[0]);
     assert_eq!(worker.idle.len(), 0);
 }
 
 #[tokio::test]
-async fn a_connection_rests_no_longer_than_its_backend_leaves_it_open() {
+async fn idle_time_is_limited_by_backend_keep_alive() {
     let server = Server::start().await;
-    let pool = start(plan(&[server.address]));
+    let pool = start_pool(plan(&[server.address]));
     let mut worker = Worker::new(&pool);
-    for (rest, after, used) in
+    for (keep_alive_secs, idle_secs, reused) in
         [(0, 0, false), (2, 1, true), (2, 2, false), (90, 3, true), (90, 4, false)]
     {
         let ((lease, stream), now) = (worker.connect().await, time::now());
-        worker.idle.put(lease, stream, now, rest);
-        let taken = worker.take(now + Duration::from_secs(after));
-        assert_eq!(taken.is_some(), used, "{rest} {after}");
+        worker.idle.put(lease, stream, now, keep_alive_secs);
+        let taken = worker.take(now + Duration::from_secs(idle_secs));
+        assert_eq!(taken.is_some(), reused, "{keep_alive_secs} {idle_secs}");
     }
 }
 
 #[tokio::test]
-async fn connections_rest_for_a_bounded_time_and_in_bounded_number() {
+async fn idle_connections_are_limited_in_time_and_number() {
     let server = Server::start().await;
-    let pool = start(plan(&[server.address]));
+    let pool = start_pool(plan(&[server.address]));
     let timeout = Duration::from_secs(4);
     let mut worker = Worker::new(&pool);
     worker.idle = IdleConnections::new(IdleLimits { per_backend: 2, total: 9, timeout });
-    worker.rest(4).await;
+    worker.open_idle(4).await;
     assert_eq!(worker.idle.len(), 2);
     let now = time::now();
     worker.idle.prune(now);
     assert_eq!(worker.idle.len(), 2);
     assert!(worker.take(now + timeout).is_none(), "too old, though not pruned yet");
-    worker.rest(1).await;
+    worker.open_idle(1).await;
     worker.idle.prune(time::now() + timeout);
     assert_eq!(worker.idle.len(), 0);
 
     worker.idle = IdleConnections::new(IdleLimits { per_backend: 9, total: 3, timeout });
-    worker.rest(4).await;
+    worker.open_idle(4).await;
     assert_eq!(worker.idle.len(), 3);
 }
 
 #[tokio::test]
-async fn a_backend_that_is_not_used_any_more_keeps_no_idle_connections() {
-    let (one, other) = (Server::start().await, Server::start().await);
+async fn unused_backend_keeps_no_idle_connections() {
+    let (first, second) = (Server::start().await, Server::start().await);
     let outlier = OutlierPlan { failures: 1, ..OutlierPlan::default() };
-    let pool = start(PoolPlan { outlier, ..plan(&[one.address, other.address]) });
+    let pool = start_pool(PoolPlan { outlier, ..plan(&[first.address, second.address]) });
     let mut worker = Worker::new(&pool);
-    worker.rest(4).await;
+    worker.open_idle(4).await;
 
-    pool.drain(HashSet::from([Endpoint::from(one.address)]));
+    pool.drain(HashSet::from([Endpoint::from(first.address)]));
     worker.idle.prune(time::now());
     assert_eq!(worker.idle.len(), 2, "drained");
     pool.drain(HashSet::new());
     worker.idle = IdleConnections::default();
-    worker.rest(4).await;
-    assert_eq!(worker.idle.len(), 4, "back again");
+    worker.open_idle(4).await;
+    assert_eq!(worker.idle.len(), 4, "no longer drained");
 
     let lease = pool.try_lease(client(), None).unwrap();
     lease.report(Err(&"no answer"));
     worker.idle.prune(time::now());
     assert_eq!(worker.idle.len(), 2, "ejected");
-    let used = (lease, worker.connect().await.1);
-    worker.idle.put(used.0, used.1, time::now(), u8::MAX);
+    let connection = (lease, worker.connect().await.1);
+    worker.idle.put(connection.0, connection.1, time::now(), u8::MAX);
     assert_eq!(worker.idle.len(), 2, "ejected while it was used");
 
-    let next = Pool::start(pool.plan().clone(), deps(), Some(&pool), 1);
+    let new_pool = Pool::start(pool.plan().clone(), deps(), Some(&pool), 1);
     pool.close();
-    let lease = next.try_lease(client(), None).unwrap();
-    assert!(worker.idle.take(&lease, time::now(), true).is_none(), "made for another pool");
+    let lease = new_pool.try_lease(client(), None).unwrap();
+    assert!(worker.idle.take(&lease, time::now(), true).is_none(), "the connection belongs to the old pool");
     worker.idle.prune(time::now());
     assert_eq!(worker.idle.len(), 0, "replaced");
 }
 
 #[tokio::test]
-async fn a_connection_that_names_its_client_is_nobody_elses() {
+async fn connection_with_proxy_header_is_not_pooled() {
     let server = Server::start().await;
     let send_proxy = Some(HeaderVersion::V2);
-    let pool = start(PoolPlan { send_proxy, ..plan(&[server.address]) });
+    let pool = start_pool(PoolPlan { send_proxy, ..plan(&[server.address]) });
     let mut worker = Worker::new(&pool);
-    worker.rest(1).await;
+    worker.open_idle(1).await;
     assert_eq!(worker.idle.len(), 0);
 }
 
 /// Two workers share a backend with two processes. Idle connections of one worker must not leave
 /// the other's requests waiting in the backend's backlog.
 #[tokio::test]
-async fn idle_connections_of_any_thread_make_room_under_a_cap() {
+async fn connection_limit_evicts_idle_connections_of_other_workers() {
     let server = Server::start().await;
     let connection_limit = NonZeroU32::new(2);
-    let pool = start(PoolPlan { connection_limit, ..plan(&[server.address]) });
-    let (mut one, other) = (Worker::new(&pool), Worker::new(&pool));
-    let ports = one.rest(2).await;
-    accepted(&server, 2).await;
+    let pool = start_pool(PoolPlan { connection_limit, ..plan(&[server.address]) });
+    let (mut first, second) = (Worker::new(&pool), Worker::new(&pool));
+    let local_addrs = first.open_idle(2).await;
+    wait_for_accepted(&server, 2).await;
 
-    let held = other.connect().await;
-    accepted(&server, 3).await;
-    let mut ended = server.accepted.lock().remove(0);
-    assert_eq!(ended.peer_addr().unwrap(), ports[0], "the oldest");
-    assert_eq!(ended.read(&mut [0]).await.unwrap(), 0);
-    one.idle.prune(time::now());
-    assert_eq!(one.idle.len(), 1);
-    assert_eq!(port(&one.take(time::now()).unwrap().1), ports[1], "the other one is still good");
+    let held = second.connect().await;
+    wait_for_accepted(&server, 3).await;
+    let mut evicted = server.accepted.lock().remove(0);
+    assert_eq!(evicted.peer_addr().unwrap(), local_addrs[0], "the oldest");
+    assert_eq!(evicted.read(&mut [0]).await.unwrap(), 0);
+    first.idle.prune(time::now());
+    assert_eq!(first.idle.len(), 1);
+    assert_eq!(local_addr(&first.take(time::now()).unwrap().1), local_addrs[1], "the newer one is still open");
     drop(held);
 }
 
 #[tokio::test]
-async fn a_full_backend_still_reuses_the_connection_of_the_request_before() {
+async fn queued_request_reuses_connection_of_previous_request() {
     let server = Server::start().await;
-    let pool = start(PoolPlan {
+    let pool = start_pool(PoolPlan {
         connection_limit: NonZeroU32::new(1),
         queue: QueuePlan { size: 1, timeout: Duration::from_secs(8) },
         ..plan(&[server.address])
     });
     let mut worker = Worker::new(&pool);
     let (lease, stream) = worker.connect().await;
-    let first = port(&stream);
-    let waiting = tokio::spawn({
+    let first = local_addr(&stream);
+    let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
         async move {
-            let mut selection = pool.select(Choice::of(client()), Waiting::default()).unwrap();
+            let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
             selection.next().await.unwrap()
         }
     });
-    until("it waits", || pool.snapshot().queued == 1).await;
+    wait_until("the request is queued", || pool.snapshot().queued == 1).await;
     worker.idle.put(lease, stream, time::now(), u8::MAX);
-    let lease = waiting.await.unwrap();
+    let lease = waiter.await.unwrap();
     let stream = worker.idle.take(&lease, time::now(), true).expect("the idle connection");
-    assert_eq!(port(&stream), first);
+    assert_eq!(local_addr(&stream), first);
 }

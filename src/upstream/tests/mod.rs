@@ -51,18 +51,18 @@ struct Server {
 
 impl Server {
     async fn start() -> Server {
-        Server::at("127.0.0.1:0".parse().unwrap()).await
+        Server::start_at("127.0.0.1:0".parse().unwrap()).await
     }
 
-    async fn at(address: SocketAddr) -> Server {
+    async fn start_at(address: SocketAddr) -> Server {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let accepted = Arc::new(Mutex::new(Vec::new()));
-        let held = Arc::clone(&accepted);
+        let connections = Arc::clone(&accepted);
         let task = tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                held.lock().push(stream);
+                connections.lock().push(stream);
             }
         });
         Server { address, task, accepted }
@@ -78,13 +78,13 @@ impl Server {
 
 /// An address that refuses connections. The socket is bound but never listens, so that no other
 /// test gets the port.
-struct Dead(tokio::net::TcpSocket, SocketAddr);
+struct DeadBackend(tokio::net::TcpSocket, SocketAddr);
 
-fn dead() -> Dead {
+fn dead_backend() -> DeadBackend {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap();
-    Dead(socket, address)
+    DeadBackend(socket, address)
 }
 
 fn client() -> ClientAddr {
@@ -95,7 +95,7 @@ fn backend(address: impl Into<Endpoint>) -> BackendPlan {
     BackendPlan::new(address)
 }
 
-/// Round robin without checks.
+/// A round-robin plan without health checks or outlier ejection.
 fn plan(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan {
         backends: addresses.iter().map(|&address| backend(address)).collect(),
@@ -105,12 +105,12 @@ fn plan(addresses: &[SocketAddr]) -> PoolPlan {
     }
 }
 
-/// Round robin with fast TCP checks.
-fn checked(addresses: &[SocketAddr]) -> PoolPlan {
-    PoolPlan { check: quick(CheckKind::Tcp), ..plan(addresses) }
+/// A round-robin plan with fast TCP checks.
+fn checked_plan(addresses: &[SocketAddr]) -> PoolPlan {
+    PoolPlan { check: fast_check(CheckKind::Tcp), ..plan(addresses) }
 }
 
-fn quick(kind: CheckKind) -> CheckPlan {
+fn fast_check(kind: CheckKind) -> CheckPlan {
     CheckPlan {
         kind: Some(kind),
         interval: Duration::from_millis(50),
@@ -134,34 +134,34 @@ fn deps() -> PoolDeps {
     }
 }
 
-fn start(plan: PoolPlan) -> Arc<Pool> {
+fn start_pool(plan: PoolPlan) -> Arc<Pool> {
     Pool::start(plan, deps(), None, 1)
 }
 
 /// Dials `count` times, closing each connection immediately, and counts the dials per backend.
-async fn spread(pool: &Arc<Pool>, count: usize) -> HashMap<SocketAddr, usize> {
-    let mut went = HashMap::new();
+async fn dial_counts(pool: &Arc<Pool>, count: usize) -> HashMap<SocketAddr, usize> {
+    let mut counts = HashMap::new();
     for _ in 0..count {
         let dialed = pool.dial(client(), None).await.unwrap();
-        *went.entry(dialed.lease.address().0).or_default() += 1;
+        *counts.entry(dialed.lease.address().0).or_default() += 1;
     }
-    went
+    counts
 }
 
-fn of(pool: &Pool, address: SocketAddr) -> BackendStatus {
-    let found = |b: &BackendStatus| b.address.is_some_and(|a| a.0 == address);
-    pool.snapshot().backends.into_iter().find(found).expect("a backend of this pool")
+fn backend_status(pool: &Pool, address: SocketAddr) -> BackendStatus {
+    let has_address = |backend: &BackendStatus| backend.address.is_some_and(|a| a.0 == address);
+    pool.snapshot().backends.into_iter().find(has_address).expect("a backend of this pool")
 }
 
-fn state(pool: &Pool, address: SocketAddr) -> BackendState {
-    of(pool, address).state
+fn backend_state(pool: &Pool, address: SocketAddr) -> BackendState {
+    backend_status(pool, address).state
 }
 
-/// Polls until `done`, at most ten seconds.
-async fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let began = time::now();
-    while !done() {
-        assert!(began.elapsed() < Duration::from_secs(10), "never happened: {what}");
+/// Polls until `condition` is true, and panics after 10 s.
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let started_at = time::now();
+    while !condition() {
+        assert!(started_at.elapsed() < Duration::from_secs(10), "never happened: {description}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -4,16 +4,16 @@ use std::collections::HashSet;
 
 use super::*;
 use crate::base::LimitId;
-use crate::net::{ClientWatch, Received};
+use crate::net::{ClientWatch, ReceivedData};
 use crate::traffic::{CapKey, PermitControl as _};
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One connection per backend, and a queue.
-fn one_each(addresses: &[SocketAddr]) -> PoolPlan {
+fn single_slot_plan(addresses: &[SocketAddr]) -> PoolPlan {
     PoolPlan {
         connection_limit: NonZeroU32::new(1),
-        queue: QueuePlan { size: 200, timeout: LONG },
+        queue: QueuePlan { size: 200, timeout: LONG_TIMEOUT },
         ..plan(addresses)
     }
 }
@@ -23,7 +23,7 @@ struct Rule(Mutex<Arc<Pool>>);
 
 impl Rule {
     fn start(plan: PoolPlan) -> Arc<Rule> {
-        Arc::new(Rule(Mutex::new(start(plan))))
+        Arc::new(Rule(Mutex::new(start_pool(plan))))
     }
 
     fn pool(&self) -> Arc<Pool> {
@@ -41,98 +41,99 @@ impl Rule {
     async fn dial(&self, stream: &TcpStream) -> Result<Dialed, WaitingDialError> {
         let mut entry = None;
         loop {
-            let watch = Some(ClientWatch::new(stream, Received::Request));
-            let (pool, waiting) = (self.pool(), Waiting { client: watch, entry });
-            match pool.dial_waiting(client(), None, Preamble::default(), waiting).await {
-                Err(WaitingDialError::PoolReplaced(kept)) => entry = Some(kept),
+            let watch = Some(ClientWatch::new(stream, ReceivedData::Request));
+            let (pool, waiters) = (self.pool(), WaitContext { client: watch, entry });
+            match pool.dial_waiting(client(), None, Preamble::default(), waiters).await {
+                Err(WaitingDialError::PoolReplaced(queue_entry)) => entry = Some(queue_entry),
                 dialed => return dialed,
             }
         }
     }
 
     /// Starts a dial that joins the end of the queue.
-    async fn waits(self: &Arc<Self>, server: &Server) -> JoinHandle<Dialed> {
-        let before = self.pool().snapshot().queued;
+    async fn enqueue_dial(self: &Arc<Self>, server: &Server) -> JoinHandle<Dialed> {
+        let queued_before = self.pool().snapshot().queued;
         let stream = TcpStream::connect(server.address).await.unwrap();
         let rule = Arc::clone(self);
-        let waits = tokio::spawn(async move { rule.dial(&stream).await.unwrap() });
-        until("one more waits", || self.pool().snapshot().queued == before + 1).await;
-        waits
+        let waiter = tokio::spawn(async move { rule.dial(&stream).await.unwrap() });
+        wait_until("the dial is queued", || self.pool().snapshot().queued == queued_before + 1).await;
+        waiter
     }
 }
 
-async fn served(waits: JoinHandle<Dialed>) -> SocketAddr {
-    let dialed = tokio::time::timeout(Duration::from_secs(30), waits).await;
+/// Waits until the queued dial completes, and returns its backend's address.
+async fn wait_for_backend(waiter: JoinHandle<Dialed>) -> SocketAddr {
+    let dialed = tokio::time::timeout(Duration::from_secs(30), waiter).await;
     dialed.expect("it was not served").unwrap().lease.address().0
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_queue_is_served_by_what_another_pool_brings() {
+async fn reload_that_adds_capacity_serves_queue() {
     let (a, b) = (Server::start().await, Server::start().await);
-    let idle = |weight| BackendPlan { weight, ..backend(b.address) };
-    let more =
-        |weight| PoolPlan { backends: vec![backend(a.address), idle(weight)], ..one_each(&[]) };
-    let raised = PoolPlan { connection_limit: NonZeroU32::new(2), ..one_each(&[a.address]) };
+    let weighted_b = |weight| BackendPlan { weight, ..backend(b.address) };
+    let with_b =
+        |weight| PoolPlan { backends: vec![backend(a.address), weighted_b(weight)], ..single_slot_plan(&[]) };
+    let raised = PoolPlan { connection_limit: NonZeroU32::new(2), ..single_slot_plan(&[a.address]) };
     let no_queue = PoolPlan { queue: QueuePlan::default(), ..raised.clone() };
-    for (what, before, after, expected) in [
-        ("a raised limit", one_each(&[a.address]), raised, a.address),
-        ("a raised limit, and no queue any more", one_each(&[a.address]), no_queue, a.address),
-        ("another backend", one_each(&[a.address]), more(1), b.address),
-        ("a weight", more(0), more(1), b.address),
-        ("another backend in its place", one_each(&[a.address]), one_each(&[b.address]), b.address),
+    for (case, before, after, expected) in [
+        ("a raised limit", single_slot_plan(&[a.address]), raised, a.address),
+        ("a raised limit, and no queue any more", single_slot_plan(&[a.address]), no_queue, a.address),
+        ("another backend", single_slot_plan(&[a.address]), with_b(1), b.address),
+        ("a weight", with_b(0), with_b(1), b.address),
+        ("a replaced backend", single_slot_plan(&[a.address]), single_slot_plan(&[b.address]), b.address),
     ] {
-        println!("{what}");
+        println!("{case}");
         let rule = Rule::start(before);
         let _held = rule.pool().dial(client(), None).await.unwrap();
-        let waits = rule.waits(&a).await;
+        let waiter = rule.enqueue_dial(&a).await;
         rule.reload(after);
-        assert_eq!(served(waits).await, expected, "{what}");
+        assert_eq!(wait_for_backend(waiter).await, expected, "{case}");
         assert_eq!(rule.pool().snapshot().queued, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_queue_is_served_by_changes_of_its_own_pool() {
+async fn end_of_drain_or_ejection_serves_queue() {
     let (a, b) = (Server::start().await, Server::start().await);
     let both = [a.address, b.address];
 
-    let pool = start(one_each(&both));
+    let pool = start_pool(single_slot_plan(&both));
     pool.drain(HashSet::from([Endpoint::from(b.address)]));
     let _held = pool.dial(client(), None).await.unwrap();
-    let waits = dial(&pool).await;
+    let waiter = spawn_queued_dial(&pool).await;
     pool.drain(HashSet::new());
-    assert_eq!(served(waits).await, b.address, "a drain that ended");
+    assert_eq!(wait_for_backend(waiter).await, b.address, "a drain that ended");
 
     let eject_for = Duration::from_millis(300);
     let outlier = OutlierPlan { failures: 1, eject_for, ..OutlierPlan::default() };
-    let pool = start(PoolPlan { outlier, ..one_each(&both) });
-    let fails = pool.dial(client(), None).await.unwrap();
-    let ejected = fails.lease.address();
-    pool.connect_failed(
-        fails.lease.counters(),
+    let pool = start_pool(PoolPlan { outlier, ..single_slot_plan(&both) });
+    let failing = pool.dial(client(), None).await.unwrap();
+    let ejected = failing.lease.address();
+    pool.record_connect_failure(
+        failing.lease.counters(),
         &DialError::Timeout { address: ejected, attempts: 1, took_us: 0 },
     );
-    drop(fails);
+    drop(failing);
     let _held = pool.dial(client(), None).await.unwrap();
-    assert_eq!(state(&pool, ejected.0), BackendState::Ejected);
-    let waits = dial(&pool).await;
-    assert_eq!(served(waits).await, ejected.0, "an ejection that ended");
+    assert_eq!(backend_state(&pool, ejected.0), BackendState::Ejected);
+    let waiter = spawn_queued_dial(&pool).await;
+    assert_eq!(wait_for_backend(waiter).await, ejected.0, "an ejection that ended");
 }
 
 /// Starts a dial that is alone in the queue.
-async fn dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
-    let dials = Arc::clone(pool);
-    let waits = tokio::spawn(async move { dials.dial(client(), None).await.unwrap() });
-    until("it waits", || pool.snapshot().queued == 1 || waits.is_finished()).await;
-    waits
+async fn spawn_queued_dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
+    let task_pool = Arc::clone(pool);
+    let waiter = tokio::spawn(async move { task_pool.dial(client(), None).await.unwrap() });
+    wait_until("the dial is queued", || pool.snapshot().queued == 1 || waiter.is_finished()).await;
+    waiter
 }
 
 /// Includes a new rule with the same name, whose queue the old rule's connections do not notify.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_permit_that_comes_back_serves_the_queue() {
+async fn granted_permit_serves_queue() {
     let a = Server::start().await;
     let shared =
-        PoolPlan { shared_caps: Some(LimitId::of_rule(&"web".into())), ..one_each(&[a.address]) };
+        PoolPlan { shared_caps: Some(LimitId::of_rule(&"web".into())), ..single_slot_plan(&[a.address]) };
     let deps = deps();
     let old = Pool::start(shared.clone(), deps.clone(), None, 1);
     let held = old.dial(client(), None).await.unwrap();
@@ -141,42 +142,42 @@ async fn a_permit_that_comes_back_serves_the_queue() {
         set.inputs().backends[0].shared_cap.as_ref().unwrap().key()
     };
     for pool in [Arc::clone(&old), Pool::start(shared, deps.clone(), None, 1)] {
-        let waits = dial(&pool).await;
-        assert!(!waits.is_finished());
+        let waiter = spawn_queued_dial(&pool).await;
+        assert!(!waiter.is_finished());
         deps.permits.add(key, 1, 1);
-        assert_eq!(served(waits).await, a.address);
+        assert_eq!(wait_for_backend(waiter).await, a.address);
         deps.permits.keep(key, 0);
     }
     drop(held);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_go_over_to_another_pool_keep_their_order() {
+async fn reload_preserves_queue_order() {
     let a = Server::start().await;
-    let rule = Rule::start(one_each(&[a.address]));
+    let rule = Rule::start(single_slot_plan(&[a.address]));
     let _held = rule.pool().dial(client(), None).await.unwrap();
-    let mut waiting = std::collections::VecDeque::new();
+    let mut waiters = std::collections::VecDeque::new();
     for _ in 0..20 {
-        waiting.push_back(rule.waits(&a).await);
+        waiters.push_back(rule.enqueue_dial(&a).await);
     }
     let mut held = Vec::new();
     for limit in 2..=6 {
         let connection_limit = NonZeroU32::new(limit);
-        rule.reload(PoolPlan { connection_limit, ..one_each(&[a.address]) });
-        let first = waiting.pop_front().unwrap();
-        held.push(tokio::time::timeout(LONG, first).await.unwrap().unwrap());
-        assert!(waiting.iter().all(|waits| !waits.is_finished()), "one passed another");
+        rule.reload(PoolPlan { connection_limit, ..single_slot_plan(&[a.address]) });
+        let first = waiters.pop_front().unwrap();
+        held.push(tokio::time::timeout(LONG_TIMEOUT, first).await.unwrap().unwrap());
+        assert!(waiters.iter().all(|waiter| !waiter.is_finished()), "a waiter was served out of order");
     }
     // A released slot goes to the next waiter.
     held.pop();
-    waiting.pop_front().unwrap().await.unwrap();
+    waiters.pop_front().unwrap().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cap_holds_while_backends_are_drained_and_pools_replaced_under_load() {
+async fn limit_is_enforced_during_drains_and_reloads_under_load() {
     let servers = [Server::start().await, Server::start().await];
     let both = servers.each_ref().map(|server| server.address);
-    let plan = || PoolPlan { connection_limit: NonZeroU32::new(3), ..one_each(&both) };
+    let plan = || PoolPlan { connection_limit: NonZeroU32::new(3), ..single_slot_plan(&both) };
     let rule = Rule::start(plan());
     let dials: Vec<_> = (0..150)
         .map(|_| {
@@ -186,7 +187,7 @@ async fn a_cap_holds_while_backends_are_drained_and_pools_replaced_under_load() 
                 for _ in 0..4 {
                     let dialed = rule.dial(&stream).await.unwrap();
                     let active = dialed.lease.counters().active();
-                    assert!(active <= 3, "{active} at once");
+                    assert!(active <= 3, "{active} concurrent connections");
                     tokio::task::yield_now().await;
                 }
             })

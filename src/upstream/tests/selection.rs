@@ -3,13 +3,13 @@ use std::time::Instant;
 use super::*;
 use crate::net::MaybeTlsStream;
 
-fn soon() -> Instant {
+fn connect_deadline() -> Instant {
     time::now() + Duration::from_secs(8)
 }
 
 #[tokio::test]
-async fn a_free_place_is_leased_at_once_and_spread_as_dials_are() {
-    let pool = start(plan(&[dead().1, dead().1]));
+async fn try_lease_distributes_slots_evenly() {
+    let pool = start_pool(plan(&[dead_backend().1, dead_backend().1]));
     let leases: Vec<_> = (0..10).map(|_| pool.try_lease(client(), None).unwrap()).collect();
     assert!(pool.snapshot().backends.iter().all(|backend| backend.active == 5));
     drop(leases);
@@ -17,146 +17,146 @@ async fn a_free_place_is_leased_at_once_and_spread_as_dials_are() {
 }
 
 #[tokio::test]
-async fn no_place_is_leased_at_once_when_all_are_full_or_others_wait() {
-    let address = dead().1;
-    let pool = start(PoolPlan {
+async fn try_lease_fails_when_full_or_others_are_queued() {
+    let address = dead_backend().1;
+    let pool = start_pool(PoolPlan {
         connection_limit: NonZeroU32::new(1),
         queue: QueuePlan { size: 1, timeout: Duration::from_secs(8) },
         ..plan(&[address])
     });
     let held = pool.try_lease(client(), None).unwrap();
     assert!(pool.try_lease(client(), None).is_none());
-    let waiting = tokio::spawn({
+    let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
         async move {
-            let mut selection = pool.select(Choice::of(client()), Waiting::default()).unwrap();
+            let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
             selection.next().await.unwrap()
         }
     });
-    until("it waits", || pool.snapshot().queued == 1).await;
+    wait_until("the request is queued", || pool.snapshot().queued == 1).await;
     drop(held);
-    assert!(pool.try_lease(client(), None).is_none(), "the place belongs to the one that waits");
-    drop(waiting.await.unwrap());
+    assert!(pool.try_lease(client(), None).is_none(), "the slot belongs to the waiter");
+    drop(waiter.await.unwrap());
     assert!(pool.try_lease(client(), None).is_some());
 }
 
 #[tokio::test]
-async fn who_holds_a_place_elsewhere_is_refused_at_once_where_others_wait() {
-    let address = dead().1;
-    let pool = start(PoolPlan {
+async fn selection_that_cannot_queue_fails_immediately() {
+    let address = dead_backend().1;
+    let pool = start_pool(PoolPlan {
         connection_limit: NonZeroU32::new(1),
         queue: QueuePlan { size: 9, timeout: Duration::from_secs(3600) },
         ..plan(&[address])
     });
     let _held = pool.try_lease(client(), None).unwrap();
-    let tried = [dead().1];
-    for others_wait in [false, true] {
-        let waiting = others_wait.then(|| {
+    let tried = [dead_backend().1];
+    for has_waiters in [false, true] {
+        let waiter = has_waiters.then(|| {
             let pool = Arc::clone(&pool);
             tokio::spawn(async move {
-                let mut selection = pool.select(Choice::of(client()), Waiting::default()).unwrap();
+                let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
                 selection.next().await.map(drop)
             })
         });
-        until("the other waits", || pool.snapshot().queued == u32::from(others_wait)).await;
-        let choice = Choice { tried: &tried, waits: false, ..Choice::of(client()) };
-        let refused = pool.select(choice, Waiting::default()).unwrap().next().await.unwrap_err();
-        assert!(matches!(refused, WaitingDialError::Failed(DialError::Full)), "{refused:?}");
+        wait_until("the other waits", || pool.snapshot().queued == u32::from(has_waiters)).await;
+        let params = SelectionParams { tried: &tried, may_queue: false, ..SelectionParams::for_client(client()) };
+        let error = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap_err();
+        assert!(matches!(error, WaitingDialError::Failed(DialError::Full)), "{error:?}");
         // It also does not wait for backends that it may not use.
-        let choice = Choice { tried: &[address], ..Choice::of(client()) };
-        let none = pool.select(choice, Waiting::default()).unwrap().next().await.unwrap_err();
-        assert!(matches!(none, WaitingDialError::Failed(DialError::NoBackend)), "{none:?}");
-        waiting.inspect(|task| task.abort());
+        let params = SelectionParams { tried: &[address], ..SelectionParams::for_client(client()) };
+        let error = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap_err();
+        assert!(matches!(error, WaitingDialError::Failed(DialError::NoBackend)), "{error:?}");
+        waiter.inspect(|task| task.abort());
     }
 }
 
 #[tokio::test]
-async fn a_selection_gives_each_backend_once_and_then_none() {
-    let addresses = [dead().1, dead().1, dead().1];
-    let pool = start(plan(&addresses));
-    let mut selection = pool.select(Choice::of(client()), Waiting::default()).unwrap();
-    let mut given = Vec::new();
+async fn selection_yields_each_backend_once() {
+    let addresses = [dead_backend().1, dead_backend().1, dead_backend().1];
+    let pool = start_pool(plan(&addresses));
+    let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+    let mut selected = Vec::new();
     for _ in 0..3 {
         let lease = selection.next().await.unwrap();
-        given.push(lease.address().0);
-        selection.failed(lease);
+        selected.push(lease.address().0);
+        selection.mark_failed(lease);
     }
-    given.sort_unstable();
+    selected.sort_unstable();
     let mut expected = addresses;
     expected.sort_unstable();
-    assert_eq!((given.as_slice(), selection.failures()), (&expected[..], 3));
-    let none = selection.next().await.unwrap_err();
-    assert!(matches!(none, WaitingDialError::Failed(DialError::NoBackend)), "{none:?}");
+    assert_eq!((selected.as_slice(), selection.failure_count()), (&expected[..], 3));
+    let error = selection.next().await.unwrap_err();
+    assert!(matches!(error, WaitingDialError::Failed(DialError::NoBackend)), "{error:?}");
     assert!(selection.try_next().is_none());
 }
 
 #[tokio::test]
-async fn a_selection_can_begin_with_what_was_leased_at_once() {
-    let pool = start(plan(&[dead().1, dead().1]));
+async fn selection_excludes_failed_lease_from_try_lease() {
+    let pool = start_pool(plan(&[dead_backend().1, dead_backend().1]));
     for _ in 0..4 {
         let lease = pool.try_lease(client(), None).unwrap();
         let first = lease.address();
-        let mut selection = pool.select(Choice::of(client()), Waiting::default()).unwrap();
-        selection.failed(lease);
+        let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+        selection.mark_failed(lease);
         assert_ne!(selection.next().await.unwrap().address(), first);
     }
 }
 
 #[tokio::test]
-async fn a_choice_that_finds_no_connection_at_once_goes_on_with_its_turn() {
-    let addresses = [dead().1, dead().1];
-    let all = |_: &Endpoint, _| true;
-    for only in [None, Some(&all as BackendFilter<'_>)] {
-        let pool = start(plan(&addresses));
-        let mut given = Vec::new();
+async fn resumed_selection_keeps_its_round_robin_position() {
+    let addresses = [dead_backend().1, dead_backend().1];
+    let allow_all = |_: &Endpoint, _| true;
+    for filter in [None, Some(&allow_all as BackendFilter<'_>)] {
+        let pool = start_pool(plan(&addresses));
+        let mut selected = Vec::new();
         for _ in 0..4 {
-            let choice = Choice { only, ..Choice::of(client()) };
-            let found = |lease: &Lease, _| {
-                given.push(lease.address());
-                Found::Nothing
+            let params = SelectionParams { filter, ..SelectionParams::for_client(client()) };
+            let find = |lease: &Lease, _| {
+                selected.push(lease.address());
+                ConnectionLookup::NeedsNew
             };
-            let begun = pool.reach_at_once(choice, time::now(), found).unwrap_err();
-            assert!(begun.is_some());
-            let choice = Choice { begun, ..choice };
-            let lease = pool.select(choice, Waiting::default()).unwrap().next().await.unwrap();
-            assert_eq!(Some(&lease.address()), given.last(), "the same one");
+            let resume_seed = pool.try_acquire_connection(params, time::now(), find).unwrap_err();
+            assert!(resume_seed.is_some());
+            let params = SelectionParams { resume_seed, ..params };
+            let lease = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap();
+            assert_eq!(Some(&lease.address()), selected.last(), "the same backend");
         }
-        assert_ne!(given[0], given[1], "and then the other");
-        assert_eq!(given[..2], given[2..]);
+        assert_ne!(selected[0], selected[1], "the next selection gets the other backend");
+        assert_eq!(selected[..2], selected[2..]);
     }
 }
 
 #[tokio::test]
-async fn a_filter_holds_for_a_lease_and_for_the_next_ones() {
-    let (one, other) = (dead().1, dead().1);
-    let pool = start(plan(&[one, other]));
-    let only = |_: &Endpoint, address| address == other;
+async fn filter_applies_to_first_attempt_and_retries() {
+    let (denied, allowed) = (dead_backend().1, dead_backend().1);
+    let pool = start_pool(plan(&[denied, allowed]));
+    let filter = |_: &Endpoint, address| address == allowed;
     for _ in 0..4 {
-        assert_eq!(pool.try_lease(client(), Some(&only)).unwrap().address().0, other);
+        assert_eq!(pool.try_lease(client(), Some(&filter)).unwrap().address().0, allowed);
     }
     let mut selection = pool
-        .select(Choice { only: Some(&only), ..Choice::of(client()) }, Waiting::default())
+        .select(SelectionParams { filter: Some(&filter), ..SelectionParams::for_client(client()) }, WaitContext::default())
         .unwrap();
     let lease = selection.next().await.unwrap();
-    selection.failed(lease);
+    selection.mark_failed(lease);
     assert!(selection.next().await.is_err());
 
-    let nothing = |_: &Endpoint, _| false;
-    assert!(pool.try_lease(client(), Some(&nothing)).is_none());
-    let refused = pool
-        .select(Choice { only: Some(&nothing), ..Choice::of(client()) }, Waiting::default())
+    let deny_all = |_: &Endpoint, _| false;
+    assert!(pool.try_lease(client(), Some(&deny_all)).is_none());
+    let error = pool
+        .select(SelectionParams { filter: Some(&deny_all), ..SelectionParams::for_client(client()) }, WaitContext::default())
         .err();
-    assert!(matches!(refused, Some(DialError::NotAllowed)), "{refused:?}");
+    assert!(matches!(error, Some(DialError::NotAllowed)), "{error:?}");
 }
 
 #[tokio::test]
-async fn a_lease_is_connected_on_its_own() {
-    let (live, dead) = (Server::start().await, dead());
-    let pool = start(plan(&[live.address, dead.1]));
+async fn connect_makes_one_attempt_to_leased_backend() {
+    let (live, dead) = (Server::start().await, dead_backend());
+    let pool = start_pool(plan(&[live.address, dead.1]));
     let mut seen = [false; 2];
     for _ in 0..2 {
         let lease = pool.try_lease(client(), None).unwrap();
-        match pool.connect(&lease, Preamble::default(), soon()).await {
+        match pool.connect(&lease, Preamble::default(), connect_deadline()).await {
             Ok(connection) => {
                 let stream = MaybeTlsStream::from(connection);
                 assert_eq!(stream.socket().peer_addr().unwrap(), live.address);
@@ -164,7 +164,7 @@ async fn a_lease_is_connected_on_its_own() {
             }
             Err(error) => {
                 assert!(matches!(error, DialError::Connect { attempts: 1, .. }), "{error}");
-                assert_eq!(of(&pool, dead.1).connect_failures, 1);
+                assert_eq!(backend_status(&pool, dead.1).connect_failures, 1);
                 seen[1] = true;
             }
         }
@@ -172,6 +172,6 @@ async fn a_lease_is_connected_on_its_own() {
     assert_eq!(seen, [true, true]);
 
     let lease = pool.try_lease(client(), None).unwrap();
-    let late = pool.connect(&lease, Preamble::default(), time::now()).await.unwrap_err();
-    assert!(matches!(late, DialError::Deadline), "{late}");
+    let error = pool.connect(&lease, Preamble::default(), time::now()).await.unwrap_err();
+    assert!(matches!(error, DialError::Deadline), "{error}");
 }

@@ -5,144 +5,144 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-const LONG: Duration = Duration::from_secs(8);
+const LONG_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Dials among the `allowed` backends.
-async fn among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> Result<Dialed, DialError> {
+async fn dial_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> Result<Dialed, DialError> {
     pool.dial(client(), Some(&|_, address| allowed.contains(&address))).await
 }
 
-/// As [`among`], in a task.
-fn waits_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> JoinHandle<Result<Dialed, DialError>> {
+/// As [`dial_among`], in a task.
+fn spawn_dial_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> JoinHandle<Result<Dialed, DialError>> {
     let (pool, allowed) = (Arc::clone(pool), allowed.to_vec());
-    tokio::spawn(async move { among(&pool, &allowed).await })
+    tokio::spawn(async move { dial_among(&pool, &allowed).await })
 }
 
-fn went(dialed: &Result<Dialed, DialError>) -> SocketAddr {
+fn dialed_address(dialed: &Result<Dialed, DialError>) -> SocketAddr {
     dialed.as_ref().unwrap().lease.address().0
 }
 
-/// One slot per backend, and a queue of `size`.
-fn one_each(addresses: &[SocketAddr], size: u32) -> PoolPlan {
+/// One slot per backend, and a queue of `queue_size`.
+fn single_slot_plan(addresses: &[SocketAddr], queue_size: u32) -> PoolPlan {
     PoolPlan {
         connection_limit: NonZeroU32::new(1),
-        queue: QueuePlan { size, timeout: LONG },
+        queue: QueuePlan { size: queue_size, timeout: LONG_TIMEOUT },
         ..plan(addresses)
     }
 }
 
 #[tokio::test]
-async fn round_robin_is_exact_among_the_allowed_and_among_all() {
+async fn round_robin_is_exact_per_subset() {
     let servers = [Server::start().await, Server::start().await, Server::start().await];
     let [a, b, c] = servers.each_ref().map(|server| server.address);
     let mut plan = plan(&[a, b, c]);
     plan.backends[0].weight = 3;
     plan.backends[2].weight = 2;
-    let pool = start(plan);
-    // Two subsets and the full set take turns, and each has its own counter.
-    let mut all: [Vec<SocketAddr>; 3] = Default::default();
+    let pool = start_pool(plan);
+    // Dials alternate between two subsets and the full set, and each has its own counter.
+    let mut sequences: [Vec<SocketAddr>; 3] = Default::default();
     for _ in 0..60 {
-        all[0].push(went(&among(&pool, &[a, b]).await));
-        all[1].push(went(&among(&pool, &[b, c]).await));
-        all[2].push(went(&pool.dial(client(), None).await));
+        sequences[0].push(dialed_address(&dial_among(&pool, &[a, b]).await));
+        sequences[1].push(dialed_address(&dial_among(&pool, &[b, c]).await));
+        sequences[2].push(dialed_address(&pool.dial(client(), None).await));
     }
-    let exact = |went: &[SocketAddr], expected: &[(SocketAddr, usize)]| {
-        let length = expected.iter().map(|(_, times)| times).sum();
-        for window in went.windows(length) {
-            for (address, times) in expected {
-                assert_eq!(window.iter().filter(|one| *one == address).count(), *times);
+    let assert_exact_shares = |sequence: &[SocketAddr], expected: &[(SocketAddr, usize)]| {
+        let length = expected.iter().map(|(_, count)| count).sum();
+        for window in sequence.windows(length) {
+            for (address, count) in expected {
+                assert_eq!(window.iter().filter(|dialed| *dialed == address).count(), *count);
             }
         }
     };
-    exact(&all[0], &[(a, 3), (b, 1)]);
-    exact(&all[1], &[(b, 1), (c, 2)]);
-    exact(&all[2], &[(a, 3), (b, 1), (c, 2)]);
-    assert_eq!(pool.view().load().subsets().kept(), 2);
+    assert_exact_shares(&sequences[0], &[(a, 3), (b, 1)]);
+    assert_exact_shares(&sequences[1], &[(b, 1), (c, 2)]);
+    assert_exact_shares(&sequences[2], &[(a, 3), (b, 1), (c, 2)]);
+    assert_eq!(pool.view().load().subsets().cached_count(), 2);
 }
 
 #[tokio::test]
-async fn a_filter_that_allows_all_shares_the_order_of_dials_without_one() {
+async fn allow_all_filter_shares_round_robin_with_unfiltered_dials() {
     let servers = [Server::start().await, Server::start().await];
     let [a, b] = servers.each_ref().map(|server| server.address);
-    let pool = start(plan(&[a, b]));
-    let first = went(&pool.dial(client(), None).await);
-    let second = went(&among(&pool, &[a, b]).await);
-    let third = went(&pool.dial(client(), None).await);
+    let pool = start_pool(plan(&[a, b]));
+    let first = dialed_address(&pool.dial(client(), None).await);
+    let second = dialed_address(&dial_among(&pool, &[a, b]).await);
+    let third = dialed_address(&pool.dial(client(), None).await);
     assert!(first != second && first == third, "one sequence");
 }
 
 #[tokio::test]
-async fn the_least_loaded_of_the_allowed_is_chosen() {
+async fn least_connections_picks_among_allowed_backends() {
     let servers = [Server::start().await, Server::start().await, Server::start().await];
     let [a, b, c] = servers.each_ref().map(|server| server.address);
-    let pool = start(PoolPlan { policy: Policy::LeastConnections, ..plan(&[a, b, c]) });
+    let pool = start_pool(PoolPlan { policy: Policy::LeastConnections, ..plan(&[a, b, c]) });
     let mut held = Vec::new();
-    for only in [a, a, a, b] {
-        held.push(among(&pool, &[only]).await.unwrap());
+    for address in [a, a, a, b] {
+        held.push(dial_among(&pool, &[address]).await.unwrap());
     }
     // c has no connection, and is not allowed.
     for expected in [b, b] {
-        let dialed = among(&pool, &[a, b]).await;
-        assert_eq!(went(&dialed), expected);
+        let dialed = dial_among(&pool, &[a, b]).await;
+        assert_eq!(dialed_address(&dialed), expected);
         held.push(dialed.unwrap());
     }
-    assert_eq!(went(&among(&pool, &[a, b, c]).await), c);
+    assert_eq!(dialed_address(&dial_among(&pool, &[a, b, c]).await), c);
 }
 
 #[tokio::test]
-async fn a_filter_gets_the_name_and_the_address() {
+async fn filter_receives_name_and_address() {
     let live = Server::start().await;
-    let pool = start(plan(&[live.address]));
+    let pool = start_pool(plan(&[live.address]));
     let name = Endpoint::from(live.address);
-    let by_name = |asked: &Endpoint, _: SocketAddr| *asked == name;
+    let by_name = |candidate: &Endpoint, _: SocketAddr| *candidate == name;
     pool.dial(client(), Some(&by_name)).await.unwrap();
-    let by_address = |_: &Endpoint, asked: SocketAddr| asked == live.address;
+    let by_address = |_: &Endpoint, candidate: SocketAddr| candidate == live.address;
     pool.dial(client(), Some(&by_address)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_client_that_may_use_no_backend_is_refused_as_not_allowed() {
+async fn empty_subset_is_rejected_as_not_allowed() {
     let live = Server::start().await;
     let mut plan = plan(&[live.address]);
     plan.backends.push(backend("lost.invalid:80".parse::<Endpoint>().unwrap()));
-    let pool = start(plan);
-    let refused = among(&pool, &[]).await.unwrap_err();
-    assert_eq!((refused.label(), refused.attempts()), ("not_allowed", 0));
+    let pool = start_pool(plan);
+    let error = dial_among(&pool, &[]).await.unwrap_err();
+    assert_eq!((error.label(), error.attempts()), ("not_allowed", 0));
     // The only allowed backend is unresolved, which is not an authorization failure.
-    let lost = |name: &Endpoint, _: SocketAddr| name.literal().is_none();
-    let error = pool.dial(client(), Some(&lost)).await.unwrap_err();
+    let only_host_names = |name: &Endpoint, _: SocketAddr| name.literal().is_none();
+    let error = pool.dial(client(), Some(&only_host_names)).await.unwrap_err();
     assert!(matches!(error, DialError::NoBackend), "{error}");
 }
 
 #[tokio::test]
-async fn backups_and_panic_are_decided_among_the_allowed() {
-    let (up, spare, down) = (Server::start().await, Server::start().await, dead());
-    let mut plan = checked(&[up.address, down.1]);
-    plan.backends.push(BackendPlan { backup: true, ..backend(spare.address) });
+async fn backups_and_panic_mode_are_evaluated_per_subset() {
+    let (up, backup, down) = (Server::start().await, Server::start().await, dead_backend());
+    let mut plan = checked_plan(&[up.address, down.1]);
+    plan.backends.push(BackendPlan { backup: true, ..backend(backup.address) });
     plan.panic_threshold = Ratio::percent(10.0);
-    let pool = start(plan);
+    let pool = start_pool(plan);
     pool.first_checks().await;
-    until("one is down", || state(&pool, down.1) == BackendState::Down).await;
+    wait_until("one is down", || backend_state(&pool, down.1) == BackendState::Down).await;
     // The healthy primary is not allowed, so the backup is used. Without it, panic mode applies.
     for _ in 0..4 {
-        let dialed = among(&pool, &[down.1, spare.address]).await;
-        assert_eq!((went(&dialed), dialed.unwrap().attempts), (spare.address, 1));
+        let dialed = dial_among(&pool, &[down.1, backup.address]).await;
+        assert_eq!((dialed_address(&dialed), dialed.unwrap().attempts), (backup.address, 1));
     }
-    let panicked = among(&pool, &[down.1]).await.unwrap_err();
-    assert!(matches!(panicked, DialError::Connect { .. }), "{panicked}");
-    assert!(!pool.snapshot().panic, "the pool as a whole is in no panic");
-    assert_eq!(went(&pool.dial(client(), None).await), up.address);
+    let error = dial_among(&pool, &[down.1]).await.unwrap_err();
+    assert!(matches!(error, DialError::Connect { .. }), "{error}");
+    assert!(!pool.snapshot().panic, "the pool itself is not in panic mode");
+    assert_eq!(dialed_address(&pool.dial(client(), None).await), up.address);
 }
 
 #[tokio::test]
-async fn no_client_is_ever_sent_to_a_backend_that_it_may_not_use() {
+async fn no_policy_selects_a_disallowed_backend() {
     let seed: u64 = 0x5ca1e;
     println!("seed {seed:#x}");
     let mut rng = StdRng::seed_from_u64(seed);
     let servers = [Server::start().await, Server::start().await, Server::start().await];
-    let ruins = [dead(), dead()];
+    let dead_backends = [dead_backend(), dead_backend()];
     let live: HashSet<_> = servers.iter().map(|server| server.address).collect();
-    let all: Vec<_> = live.iter().copied().chain(ruins.iter().map(|dead| dead.1)).collect();
+    let all: Vec<_> = live.iter().copied().chain(dead_backends.iter().map(|dead| dead.1)).collect();
     let policies = [
         Policy::WeightedRoundRobin,
         Policy::LeastConnections,
@@ -151,16 +151,16 @@ async fn no_client_is_ever_sent_to_a_backend_that_it_may_not_use() {
         Policy::Random,
     ];
     for policy in policies {
-        let pool = start(PoolPlan { policy, connect_attempts: 9, ..plan(&all) });
+        let pool = start_pool(PoolPlan { policy, connect_attempts: 9, ..plan(&all) });
         for _ in 0..60 {
             let allowed: Vec<_> = all.iter().copied().filter(|_| rng.random_bool(0.4)).collect();
-            let dialed = among(&pool, &allowed).await;
-            let can = allowed.iter().any(|address| live.contains(address));
+            let dialed = dial_among(&pool, &allowed).await;
+            let has_live = allowed.iter().any(|address| live.contains(address));
             match dialed {
                 Ok(dialed) => assert!(allowed.contains(&dialed.lease.address().0)),
                 Err(DialError::NotAllowed) => assert!(allowed.is_empty()),
                 Err(DialError::Connect { attempts, .. }) => {
-                    assert!(!can && attempts as usize == allowed.len(), "each was tried once");
+                    assert!(!has_live && attempts as usize == allowed.len(), "each was tried once");
                 }
                 Err(other) => panic!("{other}"),
             }
@@ -169,118 +169,118 @@ async fn no_client_is_ever_sent_to_a_backend_that_it_may_not_use() {
 }
 
 #[tokio::test]
-async fn connections_wait_only_for_backends_that_they_may_use() {
+async fn queued_dials_get_only_allowed_backends() {
     let servers = [Server::start().await, Server::start().await];
     let [a, b] = servers.each_ref().map(|server| server.address);
-    let pool = start(one_each(&[a, b], 10));
-    let at_a = among(&pool, &[a]).await.unwrap();
-    let first = waits_among(&pool, &[a]);
-    until("one waits for a", || pool.snapshot().queued == 1).await;
+    let pool = start_pool(single_slot_plan(&[a, b], 10));
+    let held_a = dial_among(&pool, &[a]).await.unwrap();
+    let first = spawn_dial_among(&pool, &[a]);
+    wait_until("one waits for a", || pool.snapshot().queued == 1).await;
     // b has room, and the connection in the queue cannot use it.
-    let at_b = among(&pool, &[b]).await.unwrap();
-    let second = waits_among(&pool, &[b]);
-    until("one waits for b", || pool.snapshot().queued == 2).await;
-    let anywhere = waits_among(&pool, &[a, b]);
-    until("one waits for either", || pool.snapshot().queued == 3).await;
-    drop(at_b);
+    let held_b = dial_among(&pool, &[b]).await.unwrap();
+    let second = spawn_dial_among(&pool, &[b]);
+    wait_until("one waits for b", || pool.snapshot().queued == 2).await;
+    let either = spawn_dial_among(&pool, &[a, b]);
+    wait_until("one waits for either", || pool.snapshot().queued == 3).await;
+    drop(held_b);
     let second = second.await.unwrap();
-    assert_eq!(went(&second), b, "though another waits longer");
-    assert!(!first.is_finished() && !anywhere.is_finished());
+    assert_eq!(dialed_address(&second), b, "an older waiter cannot use b");
+    assert!(!first.is_finished() && !either.is_finished());
     drop(second);
-    let anywhere = anywhere.await.unwrap();
-    assert_eq!(went(&anywhere), b);
+    let either = either.await.unwrap();
+    assert_eq!(dialed_address(&either), b);
     assert!(!first.is_finished());
-    drop(at_a);
-    assert_eq!(went(&first.await.unwrap()), a);
+    drop(held_a);
+    assert_eq!(dialed_address(&first.await.unwrap()), a);
     assert_eq!(pool.snapshot().queued, 0);
 }
 
 #[tokio::test]
-async fn a_client_that_may_use_all_does_not_wait_behind_one_that_may_not() {
+async fn filtered_waiter_does_not_block_unfiltered_dial() {
     let servers = [Server::start().await, Server::start().await];
     let [a, b] = servers.each_ref().map(|server| server.address);
-    let pool = start(one_each(&[a, b], 10));
-    let _at_a = among(&pool, &[a]).await.unwrap();
-    let _first = waits_among(&pool, &[a]);
-    until("one waits for a", || pool.snapshot().queued == 1).await;
+    let pool = start_pool(single_slot_plan(&[a, b], 10));
+    let _held_a = dial_among(&pool, &[a]).await.unwrap();
+    let _first = spawn_dial_among(&pool, &[a]);
+    wait_until("one waits for a", || pool.snapshot().queued == 1).await;
     let dialed = pool.dial(client(), None).await;
-    assert_eq!(went(&dialed), b);
+    assert_eq!(dialed_address(&dialed), b);
 }
 
 #[tokio::test]
-async fn a_queue_full_of_others_does_not_keep_a_client_from_a_free_backend() {
+async fn full_queue_does_not_block_dial_to_free_backend() {
     let servers = [Server::start().await, Server::start().await];
     let [a, b] = servers.each_ref().map(|server| server.address);
-    let pool = start(one_each(&[a, b], 1));
-    let _at_a = among(&pool, &[a]).await.unwrap();
-    let _first = waits_among(&pool, &[a]);
-    until("the queue is full", || pool.snapshot().queued == 1).await;
-    for only in [Some(&[b][..]), None] {
-        let at_b = match only {
-            Some(only) => among(&pool, only).await,
+    let pool = start_pool(single_slot_plan(&[a, b], 1));
+    let _held_a = dial_among(&pool, &[a]).await.unwrap();
+    let _first = spawn_dial_among(&pool, &[a]);
+    wait_until("the queue is full", || pool.snapshot().queued == 1).await;
+    for allowed in [Some(&[b][..]), None] {
+        let held_b = match allowed {
+            Some(allowed) => dial_among(&pool, allowed).await,
             None => pool.dial(client(), None).await,
         };
-        assert_eq!(went(&at_b), b);
-        assert!(matches!(among(&pool, &[b]).await, Err(DialError::QueueFull)));
+        assert_eq!(dialed_address(&held_b), b);
+        assert!(matches!(dial_among(&pool, &[b]).await, Err(DialError::QueueFull)));
         assert!(matches!(pool.dial(client(), None).await, Err(DialError::QueueFull)));
     }
 }
 
 #[tokio::test]
-async fn a_client_without_a_backend_left_does_not_wait_with_the_others() {
-    let (a, gone) = (Server::start().await, dead());
-    let pool = start(one_each(&[a.address, gone.1], 10));
-    let _at_a = among(&pool, &[a.address]).await.unwrap();
-    let _first = waits_among(&pool, &[a.address]);
-    until("one waits", || pool.snapshot().queued == 1).await;
-    let refused = among(&pool, &[gone.1]).await.unwrap_err();
-    assert!(matches!(refused, DialError::Connect { attempts: 1, .. }), "{refused}");
+async fn dial_with_exhausted_subset_does_not_queue() {
+    let (a, unreachable) = (Server::start().await, dead_backend());
+    let pool = start_pool(single_slot_plan(&[a.address, unreachable.1], 10));
+    let _held_a = dial_among(&pool, &[a.address]).await.unwrap();
+    let _first = spawn_dial_among(&pool, &[a.address]);
+    wait_until("one waits", || pool.snapshot().queued == 1).await;
+    let error = dial_among(&pool, &[unreachable.1]).await.unwrap_err();
+    assert!(matches!(error, DialError::Connect { attempts: 1, .. }), "{error}");
 }
 
 #[tokio::test]
-async fn a_backend_that_comes_up_serves_only_clients_that_may_use_it() {
-    let (a, theirs, own) = (Server::start().await, dead(), dead());
-    let mut plan = one_each(&[a.address, theirs.1, own.1], 10);
-    plan.check = quick(CheckKind::Tcp);
-    let pool = start(plan);
+async fn recovered_backend_serves_only_waiters_that_may_use_it() {
+    let (a, denied, allowed) = (Server::start().await, dead_backend(), dead_backend());
+    let mut plan = single_slot_plan(&[a.address, denied.1, allowed.1], 10);
+    plan.check = fast_check(CheckKind::Tcp);
+    let pool = start_pool(plan);
     pool.first_checks().await;
-    for down in [theirs.1, own.1] {
-        until("it is down", || state(&pool, down) == BackendState::Down).await;
+    for down in [denied.1, allowed.1] {
+        wait_until("it is down", || backend_state(&pool, down) == BackendState::Down).await;
     }
-    let _at_a = among(&pool, &[a.address]).await.unwrap();
-    let waits = waits_among(&pool, &[a.address, own.1]);
-    until("it waits", || pool.snapshot().queued == 1).await;
-    let (theirs_at, own_at) = (theirs.1, own.1);
-    drop((theirs, own));
-    let _theirs = Server::at(theirs_at).await;
-    until("the others' is up", || state(&pool, theirs_at) == BackendState::Up).await;
-    let other = among(&pool, &[theirs_at]).await;
-    assert_eq!(went(&other), theirs_at);
+    let _held_a = dial_among(&pool, &[a.address]).await.unwrap();
+    let waiter = spawn_dial_among(&pool, &[a.address, allowed.1]);
+    wait_until("the dial is queued", || pool.snapshot().queued == 1).await;
+    let (denied_address, allowed_address) = (denied.1, allowed.1);
+    drop((denied, allowed));
+    let _denied_server = Server::start_at(denied_address).await;
+    wait_until("the denied backend is up", || backend_state(&pool, denied_address) == BackendState::Up).await;
+    let other = dial_among(&pool, &[denied_address]).await;
+    assert_eq!(dialed_address(&other), denied_address);
     drop(other);
-    assert!(!waits.is_finished());
-    let _own = Server::at(own_at).await;
-    assert_eq!(went(&waits.await.unwrap()), own_at);
+    assert!(!waiter.is_finished());
+    let _allowed_server = Server::start_at(allowed_address).await;
+    assert_eq!(dialed_address(&waiter.await.unwrap()), allowed_address);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn places_are_neither_lost_nor_handed_to_the_wrong_ones() {
+async fn concurrent_filtered_dials_neither_leak_nor_misassign_slots() {
     let servers = [Server::start().await, Server::start().await, Server::start().await];
     let all = servers.each_ref().map(|server| server.address);
-    let pool = start(PoolPlan { connection_limit: NonZeroU32::new(2), ..one_each(&all, 300) });
+    let pool = start_pool(PoolPlan { connection_limit: NonZeroU32::new(2), ..single_slot_plan(&all, 300) });
     let dials: Vec<_> = (0..240_usize)
         .map(|number| {
             let allowed = match number % 4 {
                 3 => all.to_vec(),
-                own => vec![all[own], all[(own + 1) % 3]],
+                index => vec![all[index], all[(index + 1) % 3]],
             };
             let pool = Arc::clone(&pool);
             tokio::spawn(async move {
                 let dialed = if number % 8 == 3 {
                     pool.dial(client(), None).await
                 } else {
-                    among(&pool, &allowed).await
+                    dial_among(&pool, &allowed).await
                 };
-                assert!(allowed.contains(&went(&dialed)));
+                assert!(allowed.contains(&dialed_address(&dialed)));
                 tokio::task::yield_now().await;
             })
         })
@@ -294,53 +294,53 @@ async fn places_are_neither_lost_nor_handed_to_the_wrong_ones() {
 }
 
 #[tokio::test]
-async fn the_number_of_kept_subsets_is_bounded() {
+async fn subset_cache_is_bounded() {
     let all: Vec<SocketAddr> = (1..=9).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
-    let pool = start(plan(&all));
+    let pool = start_pool(plan(&all));
     let set = pool.view().load();
-    let mut most = 0;
+    let mut max_cached = 0;
     for mask in 0..500_usize {
-        let only = |_: &Endpoint, at: SocketAddr| mask & (1 << (at.port() - 1)) != 0;
-        assert_eq!(set.subset(&only, 0).is_empty(), mask == 0);
-        most = most.max(set.subsets().kept());
+        let filter = |_: &Endpoint, address: SocketAddr| mask & (1 << (address.port() - 1)) != 0;
+        assert_eq!(set.subset(&filter, 0).is_empty(), mask == 0);
+        max_cached = max_cached.max(set.subsets().cached_count());
     }
-    assert_eq!(most, 64);
+    assert_eq!(max_cached, 64);
     drop(set);
     pool.drain(HashSet::from([Endpoint::from(all[0])]));
-    assert_eq!(pool.view().load().subsets().kept(), 0, "they went with their set");
+    assert_eq!(pool.view().load().subsets().cached_count(), 0, "a new set starts with an empty cache");
 }
 
 #[tokio::test]
-async fn masks_hold_as_many_backends_as_there_are() {
+async fn subset_mask_supports_more_than_64_backends() {
     let all: Vec<SocketAddr> = (1..=130).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
-    let pool = start(plan(&all));
+    let pool = start_pool(plan(&all));
     let set = pool.view().load();
-    for wanted in [1, 64, 65, 128, 129, 130] {
-        let only = |_: &Endpoint, at: SocketAddr| at.port() == wanted;
-        let allowed = set.subset(&only, 0);
-        let pick = crate::balance::PickSeed::new(1, 0, 0);
-        let offer = set.order_of(Some(&allowed)).unwrap().places(pick).next(&[]);
-        let crate::upstream::selection_order::PlaceResult::Place(lease) = offer else {
-            panic!("{offer:?}")
+    for port in [1, 64, 65, 128, 129, 130] {
+        let filter = |_: &Endpoint, address: SocketAddr| address.port() == port;
+        let allowed = set.subset(&filter, 0);
+        let seed = crate::balance::PickSeed::new(1, 0, 0);
+        let result = set.order_for(Some(&allowed)).unwrap().slots(seed).next(&[]);
+        let crate::upstream::selection_order::SlotResult::Acquired(lease) = result else {
+            panic!("{result:?}")
         };
-        assert_eq!(lease.address().0.port(), wanted);
+        assert_eq!(lease.address().0.port(), port);
     }
 }
 
 #[tokio::test]
-async fn one_connection_of_each_subset_requests_permits() {
+async fn one_waiter_per_subset_requests_permits() {
     let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
-    let pool = start(plan(&all));
+    let pool = start_pool(plan(&all));
     let set = pool.view().load();
-    let only = |port: u16| set.subset(&|_: &Endpoint, at: SocketAddr| at.port() == port, 0);
-    let (one, other, everything) = (only(1), only(2), set.subset(&|_, _| true, 0));
+    let subset_for = |port: u16| set.subset(&|_: &Endpoint, address: SocketAddr| address.port() == port, 0);
+    let (first, second, unrestricted) = (subset_for(1), subset_for(2), set.subset(&|_, _| true, 0));
     let queue = pool.queue();
-    let asks = queue.begin_request(Some(&one));
-    assert!(asks.is_some() && queue.begin_request(Some(&only(1))).is_none());
-    let others = queue.begin_request(Some(&other));
-    assert!(others.is_some());
-    let all_of_them = queue.begin_request(Some(&everything));
-    assert!(all_of_them.is_some() && queue.begin_request(None).is_none());
-    drop(asks);
-    assert!(queue.begin_request(Some(&one)).is_some());
+    let first_guard = queue.try_start_permit_request(Some(&first));
+    assert!(first_guard.is_some() && queue.try_start_permit_request(Some(&subset_for(1))).is_none());
+    let second_guard = queue.try_start_permit_request(Some(&second));
+    assert!(second_guard.is_some());
+    let unrestricted_guard = queue.try_start_permit_request(Some(&unrestricted));
+    assert!(unrestricted_guard.is_some() && queue.try_start_permit_request(None).is_none());
+    drop(first_guard);
+    assert!(queue.try_start_permit_request(Some(&first)).is_some());
 }

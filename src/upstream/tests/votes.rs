@@ -13,51 +13,51 @@ impl FakeVotes {
 impl VoteSource for FakeVotes {
     fn votes(&self, backend: &BackendKey) -> Vec<Vote> {
         let verdicts = self.0.lock().get(&backend.address).cloned().unwrap_or_default();
-        let cast = |(number, verdict): (u64, Verdict)| Vote {
+        let to_vote = |(number, verdict): (u64, Verdict)| Vote {
             observer: NodeName(format!("n{number}").into()),
             node: NodeId(number),
             report: HealthReport::first(verdict, time::now()),
         };
-        (1..).zip(verdicts).map(cast).collect()
+        (1..).zip(verdicts).map(to_vote).collect()
     }
 }
 
-fn start_with(plan: PoolPlan, peers: &Arc<FakeVotes>) -> Arc<Pool> {
+fn start_with_peers(plan: PoolPlan, peers: &Arc<FakeVotes>) -> Arc<Pool> {
     let peers = Arc::clone(peers) as Arc<dyn VoteSource>;
     Pool::start(plan, PoolDeps { peers, ..deps() }, None, 1)
 }
 
 #[tokio::test]
-async fn a_backend_that_most_peers_see_down_gets_half_and_is_checked_at_once() {
+async fn peer_down_majority_halves_weight_and_triggers_check() {
     let (a, b) = (Server::start().await, Server::start().await);
     let peers = Arc::new(FakeVotes::default());
-    let mut plan = checked(&[a.address, b.address]);
+    let mut plan = checked_plan(&[a.address, b.address]);
     plan.check.interval = Duration::from_secs(3600);
-    let pool = start_with(plan, &peers);
+    let pool = start_with_peers(plan, &peers);
     pool.first_checks().await;
-    let seen = || a.accepted.lock().len();
-    until("the first check came", || seen() == 1).await;
+    let check_count = || a.accepted.lock().len();
+    wait_until("the first check arrives", || check_count() == 1).await;
     peers.set(a.address, &[Verdict::Down, Verdict::Down]);
-    until("it is checked at once", || seen() == 2).await;
-    let went = spread(&pool, 30).await;
-    assert_eq!((went[&a.address], went[&b.address]), (10, 20));
-    assert_eq!(state(&pool, a.address), BackendState::Up);
-    assert_eq!(of(&pool, a.address).votes.len(), 2);
+    wait_until("the backend is checked immediately", || check_count() == 2).await;
+    let counts = dial_counts(&pool, 30).await;
+    assert_eq!((counts[&a.address], counts[&b.address]), (10, 20));
+    assert_eq!(backend_state(&pool, a.address), BackendState::Up);
+    assert_eq!(backend_status(&pool, a.address).votes.len(), 2);
 }
 
 #[tokio::test]
-async fn own_down_is_final() {
-    let (dead, live) = (dead(), Server::start().await);
+async fn local_down_verdict_overrides_peer_votes() {
+    let (dead, live) = (dead_backend(), Server::start().await);
     let peers = Arc::new(FakeVotes::default());
     peers.set(dead.1, &[Verdict::Up, Verdict::Up]);
-    let pool = start_with(checked(&[dead.1, live.address]), &peers);
+    let pool = start_with_peers(checked_plan(&[dead.1, live.address]), &peers);
     pool.first_checks().await;
-    until("the votes are applied", || of(&pool, dead.1).votes.len() == 2).await;
-    assert_eq!(state(&pool, dead.1), BackendState::Down);
+    wait_until("the votes are applied", || backend_status(&pool, dead.1).votes.len() == 2).await;
+    assert_eq!(backend_state(&pool, dead.1), BackendState::Down);
 }
 
 #[tokio::test]
-async fn before_the_first_result_the_peers_majority_decides() {
+async fn peer_majority_decides_before_first_local_check() {
     // The backends accept but never respond, so the checks have no result.
     let (a, b) = (Server::start().await, Server::start().await);
     let kind = CheckKind::Http {
@@ -67,12 +67,12 @@ async fn before_the_first_result_the_peers_majority_decides() {
         expect_body: None,
     };
     let peers = Arc::new(FakeVotes::default());
-    let mut plan = PoolPlan { check: quick(kind), ..plan(&[a.address, b.address]) };
+    let mut plan = PoolPlan { check: fast_check(kind), ..plan(&[a.address, b.address]) };
     plan.check.timeout = Duration::from_secs(3600);
     peers.set(a.address, &[Verdict::Down]);
     peers.set(b.address, &[Verdict::Up]);
-    let pool = start_with(plan, &peers);
-    until("the votes are applied", || state(&pool, a.address) == BackendState::Down).await;
-    assert_eq!(state(&pool, b.address), BackendState::Up);
-    assert_eq!(spread(&pool, 4).await, HashMap::from([(b.address, 4)]));
+    let pool = start_with_peers(plan, &peers);
+    wait_until("the votes are applied", || backend_state(&pool, a.address) == BackendState::Down).await;
+    assert_eq!(backend_state(&pool, b.address), BackendState::Up);
+    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(b.address, 4)]));
 }

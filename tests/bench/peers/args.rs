@@ -57,7 +57,7 @@ impl Args {
     }
 
     /// `full` units of work, or 20% of that with `--quick`.
-    pub(crate) fn work(&self, full: u64) -> u64 {
+    pub(crate) fn scale_work(&self, full: u64) -> u64 {
         if self.quick { full / 5 } else { full }
     }
 

@@ -1,19 +1,19 @@
 //! The cases: the peers that are compared, the work, and what is measured.
 
-use crate::Fault;
+use crate::BoxError;
 use crate::args::Args;
 use crate::peers::{Peer, Proxy};
-use crate::process::Cpus;
-use crate::report::{Column, Measured};
-use crate::servers::{Folder, Kind, Server};
+use crate::process::CpuSet;
+use crate::report::{Column, CaseResult};
+use crate::servers::{WorkDir, ServerKind, Server};
 use crate::tls::Certificates;
 
 mod http2;
-mod sealed;
-mod web;
-mod work;
+mod tls;
+mod http1;
+mod workload;
 
-use work::{Work, work};
+use workload::{Workload, run_round};
 
 /// One metric of a case. Metrics are listed in the same order as a sample's values.
 pub(crate) struct Metric {
@@ -22,63 +22,63 @@ pub(crate) struct Metric {
     /// The number of decimal places.
     pub digits: usize,
     /// The project's target, as text.
-    pub bar: &'static str,
+    pub target: &'static str,
 }
 
 /// One case.
 pub(crate) struct Case {
     /// For `--case`.
     pub name: &'static str,
-    /// What the client does.
+    /// A description of the client's workload.
     pub title: &'static str,
     /// The peers, in run order.
     pub peers: Vec<Peer>,
     /// The baseline for ratios.
-    pub base: Peer,
+    pub baseline: Peer,
     /// The reported metrics.
     pub metrics: Vec<Metric>,
-    work: Work,
-    kind: Kind,
+    workload: Workload,
+    kind: ServerKind,
     /// The CPUs for the proxy, and the CPUs for everything else.
-    cpus: (Cpus, Cpus),
+    cpus: (CpuSet, CpuSet),
 }
 
 impl Case {
     /// The required programs and their packages.
-    pub(crate) fn needs(&self) -> Vec<(&'static str, &'static str)> {
-        let mut needs = match self.work {
-            Work::Redis(..) | Work::RedisCrowd(_) => {
+    pub(crate) fn required_programs(&self) -> Vec<(&'static str, &'static str)> {
+        let mut programs = match self.workload {
+            Workload::Redis(..) | Workload::RedisManyClients(_) => {
                 vec![("redis-benchmark", "redis-tools"), ("redis-server", "redis-server")]
             }
-            Work::Idle if self.kind.is_web() => vec![("nginx", "nginx-light")],
-            Work::Idle | Work::Handshakes(..) | Work::Download(_) => {
+            Workload::Idle if self.kind.is_http() => vec![("nginx", "nginx-light")],
+            Workload::Idle | Workload::Handshakes(..) | Workload::Download(_) => {
                 vec![("redis-server", "redis-server")]
             }
-            Work::Bulk(_) => vec![("iperf3", "iperf3")],
-            Work::Web(_) => vec![("wrk", "wrk"), ("nginx", "nginx-light")],
-            Work::Streams(_) => vec![("h2load", "nghttp2-client"), ("nginx", "nginx-light")],
-            Work::Calls(_) | Work::Kept(..) | Work::Shares(_) | Work::Slow(_) => {
+            Workload::Bulk(_) => vec![("iperf3", "iperf3")],
+            Workload::Wrk(_) => vec![("wrk", "wrk"), ("nginx", "nginx-light")],
+            Workload::H2load(_) => vec![("h2load", "nghttp2-client"), ("nginx", "nginx-light")],
+            Workload::GrpcCalls(_) | Workload::SteadyHttp1(..) | Workload::StreamFairness(_) | Workload::SlowStreams(_) => {
                 vec![("nginx", "nginx-light")]
             }
         };
-        needs.extend(self.peers.iter().filter_map(|peer| peer.needs()));
-        needs
+        programs.extend(self.peers.iter().filter_map(|peer| peer.required_program()));
+        programs
     }
 
     /// Whether the case uses nginx as a TCP proxy, which requires the stream module.
     pub(crate) fn needs_nginx_stream(&self) -> bool {
-        !self.kind.is_web() && self.peers.contains(&Peer::Nginx)
+        !self.kind.is_http() && self.peers.contains(&Peer::Nginx)
     }
 }
 
-const fn metric(name: &'static str, digits: usize, bar: &'static str) -> Metric {
-    Metric { name, digits, bar }
+const fn metric(name: &'static str, digits: usize, target: &'static str) -> Metric {
+    Metric { name, digits, target }
 }
 
 /// The metrics for requests at a steady rate.
-fn at_steady_rate(bar: &'static str) -> Vec<Metric> {
+fn steady_rate_metrics(target: &'static str) -> Vec<Metric> {
     vec![
-        metric("ms, 99 of 100 answers", 3, bar),
+        metric("ms, 99 of 100 answers", 3, target),
         metric("ms, half of them", 3, ""),
         metric("µs CPU per request", 2, ""),
         metric("requests/s", 0, ""),
@@ -86,9 +86,9 @@ fn at_steady_rate(bar: &'static str) -> Vec<Metric> {
 }
 
 /// The metrics for idle connections.
-fn at_rest(bar: &'static str) -> Vec<Metric> {
+fn idle_metrics(target: &'static str) -> Vec<Metric> {
     vec![
-        metric("KB user memory per connection", 2, bar),
+        metric("KB user memory per connection", 2, target),
         metric("KB kernel memory per connection, of the whole machine", 1, ""),
         metric("proxy's descriptors per connection", 2, ""),
         metric("ms CPU per second at rest", 1, ""),
@@ -96,138 +96,138 @@ fn at_rest(bar: &'static str) -> Vec<Metric> {
     ]
 }
 
-fn all() -> Vec<Case> {
-    let (proxy, others, both) = (Cpus::Proxy, Cpus::Others, Cpus::Both);
-    let rivals = || vec![Peer::Nobody, Peer::Tidegate, Peer::Haproxy, Peer::Nginx];
+fn tcp_cases() -> Vec<Case> {
+    let (proxy, others, both) = (CpuSet::Proxy, CpuSet::Others, CpuSet::Both);
+    let all_proxies = || vec![Peer::Direct, Peer::Tidegate, Peer::Haproxy, Peer::Nginx];
     vec![
         Case {
             name: "request",
             title: "request/response: redis-benchmark -c 50 -t get",
-            peers: rivals(),
-            base: Peer::Haproxy,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
             metrics: vec![metric("µs CPU per op", 2, "≤ 0.85 × haproxy"), metric("op/s", 0, "")],
-            work: Work::Redis(&["-c", "50", "-t", "get"], 150_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-t", "get"], 150_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "pipeline",
             title: "pipelined 100 deep: redis-benchmark -c 50 -P 100 -t get",
-            peers: rivals(),
-            base: Peer::Haproxy,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
             metrics: vec![
                 metric("op/s", 0, "≥ 1.0 × haproxy, ≥ 500,000 where none has 1,000,000"),
                 metric("µs CPU per op", 3, ""),
             ],
-            work: Work::Redis(&["-c", "50", "-P", "100", "-t", "get"], 4_000_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-P", "100", "-t", "get"], 4_000_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "bulk",
             title: "bulk: iperf3, one stream",
             peers: vec![
-                Peer::Nobody,
+                Peer::Direct,
                 Peer::Tidegate,
                 Peer::Haproxy,
                 Peer::HaproxySplice,
                 Peer::HaproxyPlain,
                 Peer::Nginx,
             ],
-            base: Peer::HaproxySplice,
+            baseline: Peer::HaproxySplice,
             metrics: vec![
                 metric("ms CPU per GB", 0, "≤ 0.75 × haproxy-splice"),
                 metric("Gbit/s", 2, ""),
             ],
-            work: Work::Bulk(3),
-            kind: Kind::Iperf,
+            workload: Workload::Bulk(3),
+            kind: ServerKind::Iperf,
             cpus: (proxy, others),
         },
         Case {
             name: "message",
             title: "16 KiB messages: redis-benchmark -c 50 -d 16384 -t set",
-            peers: rivals(),
-            base: Peer::Haproxy,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
             metrics: vec![metric("µs CPU per op", 2, ""), metric("op/s", 0, "")],
-            work: Work::Redis(&["-c", "50", "-d", "16384", "-t", "set"], 60_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-d", "16384", "-t", "set"], 60_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "connect",
             title: "new connection per request: redis-benchmark -c 50 -k 0 -t get",
-            peers: rivals(),
-            base: Peer::Haproxy,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
             metrics: vec![metric("µs CPU per op", 2, "≤ 1.0 × haproxy"), metric("op/s", 0, "")],
-            work: Work::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "idle",
             title: "connections at rest (each was answered once)",
-            peers: rivals(),
-            base: Peer::Haproxy,
-            metrics: at_rest("≤ 3 KB, ≤ 0.8 × haproxy"),
-            work: Work::Idle,
-            kind: Kind::Redis,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
+            metrics: idle_metrics("≤ 3 KB, ≤ 0.8 × haproxy"),
+            workload: Workload::Idle,
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "crowd",
             title: "request/response over many connections, all at once busy: redis-benchmark -c N -t get",
-            peers: rivals(),
-            base: Peer::Haproxy,
+            peers: all_proxies(),
+            baseline: Peer::Haproxy,
             metrics: vec![metric("µs CPU per op", 2, ""), metric("op/s", 0, "")],
-            work: Work::RedisCrowd(150_000),
-            kind: Kind::Redis,
+            workload: Workload::RedisManyClients(150_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "features",
             title: "limits, checks, gossip, metrics read every second, against none of them: redis-benchmark -c 50 -t get",
             peers: vec![Peer::Tidegate, Peer::TidegateFull, Peer::TidegatePaced],
-            base: Peer::Tidegate,
+            baseline: Peer::Tidegate,
             metrics: vec![
                 metric("µs CPU per op", 2, "tidegate-full ≤ 1.05 × tidegate"),
                 metric("op/s", 0, ""),
             ],
-            work: Work::Redis(&["-c", "50", "-t", "get"], 150_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-t", "get"], 150_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "features-connect",
             title: "the same, new connection per request: redis-benchmark -c 50 -k 0 -t get",
             peers: vec![Peer::Tidegate, Peer::TidegateFull, Peer::TidegatePaced],
-            base: Peer::Tidegate,
+            baseline: Peer::Tidegate,
             metrics: vec![
                 metric("µs CPU per op", 2, "tidegate-full ≤ 1.05 × tidegate"),
                 metric("op/s", 0, ""),
             ],
-            work: Work::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "50", "-k", "0", "-t", "get"], 12_000),
+            kind: ServerKind::Redis,
             cpus: (proxy, others),
         },
         Case {
             name: "workers",
             title: "two workers against one, nothing pinned: redis-benchmark -c 400 -t get",
-            peers: vec![Peer::Tidegate, Peer::TidegateTwo],
-            base: Peer::Tidegate,
+            peers: vec![Peer::Tidegate, Peer::TidegateTwoWorkers],
+            baseline: Peer::Tidegate,
             metrics: vec![metric("µs CPU per op", 2, "≤ 1.05 × one worker"), metric("op/s", 0, "")],
-            work: Work::Redis(&["-c", "400", "-t", "get"], 150_000),
-            kind: Kind::Redis,
+            workload: Workload::Redis(&["-c", "400", "-t", "get"], 150_000),
+            kind: ServerKind::Redis,
             cpus: (both, both),
         },
     ]
 }
 
 /// The cases and peers selected on the command line.
-pub(crate) fn chosen(args: &Args) -> Result<Vec<Case>, Fault> {
-    let mut cases = all();
-    cases.extend(sealed::all());
-    cases.extend(web::all());
-    cases.extend(http2::all());
+pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
+    let mut cases = tcp_cases();
+    cases.extend(tls::cases());
+    cases.extend(http1::cases());
+    cases.extend(http2::cases());
     let names: Vec<&str> = cases.iter().map(|case| case.name).collect();
     if let Some(unknown) = args.cases.iter().find(|name| !names.contains(&name.as_str())) {
         return Err(format!("no case {unknown}; there are: {}", names.join(", ")).into());
@@ -238,8 +238,8 @@ pub(crate) fn chosen(args: &Args) -> Result<Vec<Case>, Fault> {
     if args.before.is_some() {
         cases.retain(|case| case.peers.contains(&Peer::Tidegate));
         for case in &mut cases {
-            (case.base, case.peers) =
-                (Peer::TidegateBefore, vec![Peer::TidegateBefore, Peer::Tidegate]);
+            (case.baseline, case.peers) =
+                (Peer::TidegateBaseline, vec![Peer::TidegateBaseline, Peer::Tidegate]);
         }
     }
     if !args.peers.is_empty() {
@@ -251,59 +251,59 @@ pub(crate) fn chosen(args: &Args) -> Result<Vec<Case>, Fault> {
     if cases.is_empty() { Err("no case has these peers".into()) } else { Ok(cases) }
 }
 
-/// Runs a case: all peers in turn, round after round.
-pub(crate) fn measure(case: &Case, args: &Args) -> Result<Measured, Fault> {
+/// Runs a case. Each round measures every peer in order, and round 0 is a discarded warm-up.
+pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> {
     eprintln!("{}: {}", case.name, case.title);
-    let folder = Folder::new()?;
+    let dir = WorkDir::new()?;
     if case.kind.has_tls() {
-        Certificates::make(&folder, args)?;
+        Certificates::generate(&dir, args)?;
     }
-    let server = Server::start(case.kind, case.cpus.1, &folder)?;
-    let start = |nth: usize| {
-        let (peer, server) = (case.peers[nth], server.address(nth));
-        Proxy::start(peer, server, case.kind, case.cpus.0, &folder, args)
+    let server = Server::start(case.kind, case.cpus.1, &dir)?;
+    let start = |index: usize| {
+        let (peer, server) = (case.peers[index], server.address(index));
+        Proxy::start(peer, server, case.kind, case.cpus.0, &dir, args)
     };
 
     // Measure memory in a new process each round, because allocators retain freed memory.
-    let fresh = matches!(case.work, Work::Idle | Work::Slow(_));
-    let mut standing = Vec::new();
-    if !fresh {
-        for nth in 0..case.peers.len() {
-            standing.push(start(nth)?);
+    let restart_each_round = matches!(case.workload, Workload::Idle | Workload::SlowStreams(_));
+    let mut proxies = Vec::new();
+    if !restart_each_round {
+        for index in 0..case.peers.len() {
+            proxies.push(start(index)?);
         }
     }
     let mut columns: Vec<Column> = case.peers.iter().map(|peer| Column::new(peer.name())).collect();
     for round in 0..=args.rounds() {
-        for (at, column) in columns.iter_mut().enumerate() {
-            let values = if fresh {
-                work(case, &start(at)?, &folder, args)
+        for (index, column) in columns.iter_mut().enumerate() {
+            let values = if restart_each_round {
+                run_round(case, &start(index)?, &dir, args)
             } else {
-                work(case, &standing[at], &folder, args)
+                run_round(case, &proxies[index], &dir, args)
             }
-            .map_err(|error| format!("{}, {}: {error}", case.name, case.peers[at].name()))?;
+            .map_err(|error| format!("{}, {}: {error}", case.name, case.peers[index].name()))?;
             let warm_up = round == 0;
             eprintln!(
                 "  round {round}{} {:<14} {}",
                 if warm_up { "*" } else { " " },
                 column.peer,
-                shown(case, &values)
+                format_values(case, &values)
             );
             if !warm_up {
                 column.rounds.push(values);
             }
         }
     }
-    Ok(Measured {
+    Ok(CaseResult {
         name: case.name,
         title: case.title,
-        base: case.base.name(),
-        bars: case.metrics.iter().map(|metric| (metric.name, metric.digits, metric.bar)).collect(),
+        baseline: case.baseline.name(),
+        metrics: case.metrics.iter().map(|metric| (metric.name, metric.digits, metric.target)).collect(),
         columns,
     })
 }
 
-fn shown(case: &Case, values: &[Option<f64>]) -> String {
-    let shown: Vec<String> = case
+fn format_values(case: &Case, values: &[Option<f64>]) -> String {
+    let parts: Vec<String> = case
         .metrics
         .iter()
         .zip(values)
@@ -311,5 +311,5 @@ fn shown(case: &Case, values: &[Option<f64>]) -> String {
             Some(format!("{:.*} {}", metric.digits, (*value)?, metric.name))
         })
         .collect();
-    shown.join(" · ")
+    parts.join(" · ")
 }

@@ -28,66 +28,66 @@
 )]
 
 mod args;
-mod calls;
+mod grpc_client;
 mod cases;
 mod clients;
-mod crowd;
-mod greeter;
+mod idle;
+mod grpc_server;
 mod http2;
-mod kept;
-mod machine;
+mod keepalive;
+mod host;
 mod peers;
 mod process;
 mod report;
 mod servers;
-mod shares;
-mod slow;
+mod fairness;
+mod slow_streams;
 mod steady;
 mod tls;
-mod web;
+mod http1;
 
 use std::process::ExitCode;
 
 use clap::Parser;
 
 /// An error with a human-readable message.
-type Fault = Box<dyn std::error::Error>;
+type BoxError = Box<dyn std::error::Error>;
 
 fn main() -> ExitCode {
     // `cargo test --all-targets` and nextest also run benches, without `--bench`. In that case,
     // exit successfully without measuring.
-    let bare = std::env::args().len() == 1
+    let is_test_run = std::env::args().len() == 1
         || std::env::args().any(|arg| arg == "--list" || arg == "--test");
-    if bare {
+    if is_test_run {
         eprintln!("peers: nothing done; measure with `cargo bench --bench peers`");
         return ExitCode::SUCCESS;
     }
     match run(&args::Args::parse()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(fault) => {
-            eprintln!("peers: {fault}");
+        Err(error) => {
+            eprintln!("peers: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(args: &args::Args) -> Result<(), Fault> {
-    let cases = cases::chosen(args)?;
-    let missing = machine::missing(&cases);
+fn run(args: &args::Args) -> Result<(), BoxError> {
+    let cases = cases::select_cases(args)?;
+    let missing = host::missing_prerequisites(&cases);
     if !missing.is_empty() {
         return Err(
             format!("cannot measure, something is missing:\n  {}", missing.join("\n  ")).into()
         );
     }
-    machine::prepare()?;
-    let mut measured = Vec::new();
+    host::prepare()?;
+    let mut results = Vec::new();
     for case in &cases {
-        measured.push(cases::measure(case, args)?);
+        results.push(cases::measure(case, args)?);
     }
-    let report = report::Report { machine: machine::describe(args), cases: measured };
+    let report = report::Report { host: host::describe(args), cases: results };
     match args.format {
-        args::Format::Table => print!("{}", report.table()),
-        args::Format::Json => println!("{}", serde_json::to_string_pretty(&report.json())?),
+        args::Format::Table => print!("{}", report.to_markdown()),
+        args::Format::Json => println!("{}", serde_json::to_string_pretty(&report.to_json())?),
     }
     Ok(())
 }

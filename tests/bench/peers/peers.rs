@@ -8,26 +8,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::args::Args;
-use crate::machine;
-use crate::process::{Cpus, Running};
+use crate::host;
+use crate::process::{CpuSet, ChildProcess};
 use crate::servers::{
-    Folder, Kind, free_address, until_answered, until_listening, until_sealed_pong,
+    WorkDir, ServerKind, free_address, wait_for_response, wait_for_listener, wait_for_tls_response,
 };
 use crate::tls::Certificates;
 
-mod web;
+mod http_config;
 
 /// A proxy that is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Peer {
     /// No proxy: the maximum that the client and server reach on their shared CPU.
-    Nobody,
+    Direct,
     /// tidegate with one worker and a plain rule. Metrics are always enabled.
     Tidegate,
     /// The same configuration with the `--before` binary.
-    TidegateBefore,
+    TidegateBaseline,
     /// tidegate with rate and connection limits that are never reached, health checks, gossip with
     /// a second node, and a `/metrics` scrape every second.
     TidegateFull,
@@ -36,7 +36,7 @@ pub(crate) enum Peer {
     /// tidegate with TLS passthrough, which parses the ClientHello.
     TidegatePassthrough,
     /// tidegate with two workers.
-    TidegateTwo,
+    TidegateTwoWorkers,
     /// tidegate with 20 HTTP routes.
     TidegateRoutes,
     /// tidegate with 2000 HTTP routes.
@@ -51,37 +51,37 @@ pub(crate) enum Peer {
     /// tidegate.
     Nginx,
     /// nginx for HTTP, without forwarding headers.
-    NginxBare,
+    NginxNoForwardingHeaders,
 }
 
 impl Peer {
     /// The column name in the report.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Peer::Nobody => "none",
+            Peer::Direct => "none",
             Peer::Tidegate => "tidegate",
-            Peer::TidegateBefore => "before",
+            Peer::TidegateBaseline => "before",
             Peer::TidegateFull => "tidegate-full",
             Peer::TidegatePaced => "tidegate-paced",
             Peer::TidegatePassthrough => "tidegate-passthrough",
-            Peer::TidegateTwo => "tidegate-2",
+            Peer::TidegateTwoWorkers => "tidegate-2",
             Peer::TidegateRoutes => "tidegate-20-routes",
             Peer::TidegateManyRoutes => "tidegate-2000-routes",
             Peer::Haproxy => "haproxy",
             Peer::HaproxySplice => "haproxy-splice",
             Peer::HaproxyPlain => "haproxy-plain",
             Peer::Nginx => "nginx",
-            Peer::NginxBare => "nginx-bare",
+            Peer::NginxNoForwardingHeaders => "nginx-bare",
         }
     }
 
     /// The required program and its package. cargo builds tidegate.
-    pub(crate) fn needs(self) -> Option<(&'static str, &'static str)> {
+    pub(crate) fn required_program(self) -> Option<(&'static str, &'static str)> {
         match self {
             Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
                 Some(("haproxy", "haproxy"))
             }
-            Peer::Nginx | Peer::NginxBare => Some(("nginx", "nginx-light libnginx-mod-stream")),
+            Peer::Nginx | Peer::NginxNoForwardingHeaders => Some(("nginx", "nginx-light libnginx-mod-stream")),
             _ => None,
         }
     }
@@ -92,8 +92,8 @@ pub(crate) struct Proxy {
     /// Where the client connects.
     pub address: SocketAddr,
     /// The proxy's processes, or `None` without a proxy.
-    pub running: Option<Running>,
-    _company: Option<Company>,
+    pub process: Option<ChildProcess>,
+    _background: Option<BackgroundLoad>,
 }
 
 impl Proxy {
@@ -101,39 +101,39 @@ impl Proxy {
     pub(crate) fn start(
         peer: Peer,
         server: SocketAddr,
-        kind: Kind,
-        cpus: Cpus,
-        folder: &Folder,
+        kind: ServerKind,
+        cpus: CpuSet,
+        dir: &WorkDir,
         args: &Args,
-    ) -> Result<Proxy, Fault> {
-        if peer == Peer::Nobody {
-            return Ok(Proxy { address: server, running: None, _company: None });
+    ) -> Result<Proxy, BoxError> {
+        if peer == Peer::Direct {
+            return Ok(Proxy { address: server, process: None, _background: None });
         }
         let listen = free_address()?;
-        let mut company = None;
-        let ends = kind.ends_tls().then(|| Certificates::of(folder));
-        let ends = ends.as_ref();
+        let mut background = None;
+        let certificates = kind.terminates_tls().then(|| Certificates::in_dir(dir));
+        let certificates = certificates.as_ref();
         let (program, arguments, config): (PathBuf, Vec<&str>, String) = match peer {
             Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
-                let config = match kind.is_web() {
-                    true => web::haproxy(kind, listen, server, ends),
-                    false => haproxy(peer, listen, server, ends),
+                let config = match kind.is_http() {
+                    true => http_config::haproxy(kind, listen, server, certificates),
+                    false => haproxy_config(peer, listen, server, certificates),
                 };
                 (args.haproxy.clone(), vec!["-db", "-f"], config)
             }
-            Peer::Nginx | Peer::NginxBare => {
-                let config = match kind.is_web() {
-                    true => web::nginx(peer, kind, listen, server, folder, ends),
-                    false => nginx(listen, server, folder, ends),
+            Peer::Nginx | Peer::NginxNoForwardingHeaders => {
+                let config = match kind.is_http() {
+                    true => http_config::nginx(peer, kind, listen, server, dir, certificates),
+                    false => nginx_config(listen, server, dir, certificates),
                 };
                 ("nginx".into(), vec!["-e", "stderr", "-c"], config)
             }
             _ => {
                 let admin = free_address()?;
-                let more = [
-                    ends.map(tidegate_ends).unwrap_or_default(),
-                    if kind.is_web() {
-                        web::tidegate_rule(peer, kind, server)
+                let extra_config = [
+                    certificates.map(tidegate_tls_config).unwrap_or_default(),
+                    if kind.is_http() {
+                        http_config::tidegate_rule(peer, kind, server)
                     } else {
                         String::new()
                     },
@@ -141,50 +141,50 @@ impl Proxy {
                 .concat();
                 let config = match peer {
                     Peer::TidegateFull => {
-                        let own = free_address()?;
-                        let other = Company::start(own, admin, server, folder, args)?;
-                        let config = tidegate_full(listen, server, admin, own, other.gossip);
-                        company = Some(other);
+                        let gossip = free_address()?;
+                        let peer_node = BackgroundLoad::start(gossip, admin, server, dir, args)?;
+                        let config = tidegate_full_config(listen, server, admin, gossip, peer_node.gossip);
+                        background = Some(peer_node);
                         config
                     }
-                    Peer::TidegatePaced => tidegate(1, listen, server, admin, PACED),
-                    Peer::TidegateTwo => tidegate(2, listen, server, admin, &more),
-                    Peer::TidegatePassthrough => tidegate(1, listen, server, admin, PASSED),
-                    _ => tidegate(1, listen, server, admin, &more),
+                    Peer::TidegatePaced => tidegate_config(1, listen, server, admin, BANDWIDTH_LIMIT_CONFIG),
+                    Peer::TidegateTwoWorkers => tidegate_config(2, listen, server, admin, &extra_config),
+                    Peer::TidegatePassthrough => tidegate_config(1, listen, server, admin, PASSTHROUGH_CONFIG),
+                    _ => tidegate_config(1, listen, server, admin, &extra_config),
                 };
-                let before = args.before.as_ref().filter(|_| peer == Peer::TidegateBefore);
-                (before.unwrap_or(&args.tidegate).clone(), vec!["run", "--config"], config)
+                let baseline = args.before.as_ref().filter(|_| peer == Peer::TidegateBaseline);
+                (baseline.unwrap_or(&args.tidegate).clone(), vec!["run", "--config"], config)
             }
         };
         let name = format!("{}-{}", peer.name(), listen.port());
-        let config = folder.write(&format!("{name}.conf"), &config)?;
+        let config = dir.write(&format!("{name}.conf"), &config)?;
         let mut arguments = arguments;
-        arguments.push(config.to_str().ok_or("a path that is not text")?);
-        let log = folder.path(&format!("{name}.log"));
-        let mut running = Running::start(&program, &arguments, cpus, true, &log)?;
+        arguments.push(config.to_str().ok_or("the path is not valid UTF-8")?);
+        let log = dir.path(&format!("{name}.log"));
+        let mut process = ChildProcess::start(&program, &arguments, cpus, true, &log)?;
         match kind {
-            Kind::Redis | Kind::Web | Kind::WebCoded => {
-                until_answered(listen, kind, &mut running, &log)
+            ServerKind::Redis | ServerKind::Http | ServerKind::HttpGzip => {
+                wait_for_response(listen, kind, &mut process, &log)
             }
-            Kind::Iperf | Kind::WebEnded | Kind::Http2 | Kind::Grpc => {
-                until_listening(listen, &mut running, &log)
+            ServerKind::Iperf | ServerKind::Https | ServerKind::Http2 | ServerKind::Grpc => {
+                wait_for_listener(listen, &mut process, &log)
             }
-            Kind::Ended | Kind::Passed => until_sealed_pong(listen, folder, &mut running, &log),
+            ServerKind::RedisTlsTermination | ServerKind::RedisTlsPassthrough => wait_for_tls_response(listen, dir, &mut process, &log),
         }
         .map_err(|error| format!("{}: {error}", peer.name()))?;
-        Ok(Proxy { address: listen, running: Some(running), _company: company })
+        Ok(Proxy { address: listen, process: Some(process), _background: background })
     }
 }
 
-fn haproxy(
+fn haproxy_config(
     peer: Peer,
     listen: SocketAddr,
     server: SocketAddr,
-    ends: Option<&Certificates>,
+    certificates: Option<&Certificates>,
 ) -> String {
-    let tls = ends.map(|ends| format!(" ssl crt {}", ends.both())).unwrap_or_default();
+    let tls = certificates.map(|certificates| format!(" ssl crt {}", certificates.combined_pem())).unwrap_or_default();
     // Two descriptors per connection must fit under the limit, or HAProxy does not start.
-    let maxconn = machine::descriptors().saturating_sub(300).clamp(1000, 20_000) / 2;
+    let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
     let splice = match peer {
         Peer::Haproxy => "option splice-auto",
         Peer::HaproxySplice => "option splice-request\n  option splice-response",
@@ -197,18 +197,18 @@ fn haproxy(
     )
 }
 
-fn nginx(
+fn nginx_config(
     listen: SocketAddr,
     server: SocketAddr,
-    folder: &Folder,
-    ends: Option<&Certificates>,
+    dir: &WorkDir,
+    certificates: Option<&Certificates>,
 ) -> String {
-    let (ssl, files) = match ends {
+    let (ssl, files) = match certificates {
         None => ("", String::new()),
-        Some(ends) => (" ssl", nginx_ends(ends)),
+        Some(certificates) => (" ssl", nginx_tls_config(certificates)),
     };
-    let connections = machine::descriptors().saturating_sub(50);
-    let pid = folder.path(&format!("nginx-{}.pid", listen.port()));
+    let connections = host::soft_descriptor_limit().saturating_sub(50);
+    let pid = dir.path(&format!("nginx-{}.pid", listen.port()));
     format!(
         "load_module modules/ngx_stream_module.so;\ndaemon off;\nworker_processes 1;\npid {};\nerror_log stderr error;\n\
          events {{ worker_connections {connections}; }}\n\
@@ -218,107 +218,107 @@ fn nginx(
 }
 
 /// TLS termination settings for nginx, whose defaults do not enable TLS 1.3.
-fn nginx_ends(ends: &Certificates) -> String {
+fn nginx_tls_config(certificates: &Certificates) -> String {
     format!(
         "ssl_protocols TLSv1.2 TLSv1.3; ssl_certificate {}; ssl_certificate_key {}; ",
-        ends.certificate(),
-        ends.key()
+        certificates.certificate(),
+        certificates.key()
     )
 }
 
-fn tidegate_ends(ends: &Certificates) -> String {
-    format!("\n    tls: {{ cert: \"{}\", key: \"{}\" }}", ends.certificate(), ends.key())
+fn tidegate_tls_config(certificates: &Certificates) -> String {
+    format!("\n    tls: {{ cert: \"{}\", key: \"{}\" }}", certificates.certificate(), certificates.key())
 }
 
 /// TLS passthrough, where only the ClientHello is parsed.
-const PASSED: &str = "\n    tls: { mode: passthrough }";
+const PASSTHROUGH_CONFIG: &str = "\n    tls: { mode: passthrough }";
 
 /// Far above this host's throughput, so that only the limiter's overhead is measured.
-const PACED: &str = "
+const BANDWIDTH_LIMIT_CONFIG: &str = "
     bandwidth_limit:
       enabled: true
       client: { upload_per_sec: 100000000000, download_per_sec: 100000000000 }
 ";
 
-fn tidegate(
+fn tidegate_config(
     workers: usize,
     listen: SocketAddr,
     server: SocketAddr,
     admin: SocketAddr,
-    more: &str,
+    extra_config: &str,
 ) -> String {
     format!(
         "workers: {workers}\nshutdown_timeout: 1s\nlog: {{ level: warn }}\nadmin: {{ listen: \"{admin}\" }}\nrules:\n  - name: bench\n    \
-         listen: \"{listen}\"\n    backends: [\"{server}\"]\n    health_check: {{ type: none }}{more}\n"
+         listen: \"{listen}\"\n    backends: [\"{server}\"]\n    health_check: {{ type: none }}{extra_config}\n"
     )
 }
 
-fn tidegate_full(
+fn tidegate_full_config(
     listen: SocketAddr,
     server: SocketAddr,
     admin: SocketAddr,
     gossip: SocketAddr,
-    other: SocketAddr,
+    peer_gossip: SocketAddr,
 ) -> String {
     format!(
         "workers: 1\nshutdown_timeout: 1s\nlog: {{ level: warn }}\nadmin: {{ listen: \"{admin}\" }}\nrules:\n  - name: bench\n    \
          listen: \"{listen}\"\n    backends: [\"{server}\"]\n    \
          rate_limit: {{ enabled: true, requests_per_second: 1000000, burst: 2000000 }}\n    \
          connection_limit: {{ per_client: 15000, total: 15000 }}\n\
-         cluster:\n  enabled: true\n  bind_addr: \"{gossip}\"\n  peers: [\"{other}\"]\n  node_name: measured\n"
+         cluster:\n  enabled: true\n  bind_addr: \"{gossip}\"\n  peers: [\"{peer_gossip}\"]\n  node_name: measured\n"
     )
 }
 
 /// Background activity for a node: a gossip peer, and a metrics scrape every second.
-struct Company {
+struct BackgroundLoad {
     gossip: SocketAddr,
     stop: Arc<AtomicBool>,
-    reader: Option<JoinHandle<()>>,
-    _node: Running,
+    scraper: Option<JoinHandle<()>>,
+    _node: ChildProcess,
 }
 
-impl Company {
+impl BackgroundLoad {
     fn start(
-        measured: SocketAddr,
-        metrics: SocketAddr,
+        measured_gossip: SocketAddr,
+        metrics_address: SocketAddr,
         server: SocketAddr,
-        folder: &Folder,
+        dir: &WorkDir,
         args: &Args,
-    ) -> Result<Company, Fault> {
+    ) -> Result<BackgroundLoad, BoxError> {
         let (listen, admin, gossip) = (free_address()?, free_address()?, free_address()?);
         let config =
-            tidegate_full(listen, server, admin, gossip, measured).replace("measured", "company");
-        let config = folder.write(&format!("company-{}.conf", listen.port()), &config)?;
-        let log = folder.path(&format!("company-{}.log", listen.port()));
-        let arguments = ["run", "--config", config.to_str().ok_or("a path that is not text")?];
+            tidegate_full_config(listen, server, admin, gossip, measured_gossip).replace("measured", "company");
+        let config = dir.write(&format!("company-{}.conf", listen.port()), &config)?;
+        let log = dir.path(&format!("company-{}.log", listen.port()));
+        let arguments = ["run", "--config", config.to_str().ok_or("the path is not valid UTF-8")?];
         let mut node =
-            Running::start(Path::new(&args.tidegate), &arguments, Cpus::Others, true, &log)?;
-        until_listening(listen, &mut node, &log)?;
+            ChildProcess::start(Path::new(&args.tidegate), &arguments, CpuSet::Others, true, &log)?;
+        wait_for_listener(listen, &mut node, &log)?;
         let stop = Arc::new(AtomicBool::new(false));
-        let reader = std::thread::spawn({
+        let scraper = std::thread::spawn({
             let stop = Arc::clone(&stop);
             move || {
                 while !stop.load(Ordering::Relaxed) {
-                    let _ = read_metrics(metrics);
+                    let _ = scrape_metrics(metrics_address);
                     std::thread::sleep(Duration::from_secs(1));
                 }
             }
         });
-        Ok(Company { gossip, stop, reader: Some(reader), _node: node })
+        Ok(BackgroundLoad { gossip, stop, scraper: Some(scraper), _node: node })
     }
 }
 
-impl Drop for Company {
+impl Drop for BackgroundLoad {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        if let Some(reader) = self.reader.take() {
-            let _ = reader.join();
+        if let Some(scraper) = self.scraper.take() {
+            let _ = scraper.join();
         }
     }
 }
 
-fn read_metrics(at: SocketAddr) -> std::io::Result<usize> {
-    let mut stream = TcpStream::connect(at)?;
+fn scrape_metrics(address: SocketAddr) -> std::io::Result<usize> {
+    let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(Duration::from_secs(1)))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
     stream.read_to_end(&mut Vec::new())

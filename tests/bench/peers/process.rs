@@ -6,25 +6,25 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::Fault;
+use crate::BoxError;
 
-/// Which CPUs a process may use, as `taskset -c` takes them.
+/// The CPUs that a process may use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Cpus {
+pub(crate) enum CpuSet {
     /// CPU 0: the proxy alone.
     Proxy,
     /// CPU 1: client, server and harness.
     Others,
-    /// Both.
+    /// CPUs 0 and 1.
     Both,
 }
 
-impl Cpus {
-    fn list(self) -> &'static str {
+impl CpuSet {
+    fn taskset_list(self) -> &'static str {
         match self {
-            Cpus::Proxy => "0",
-            Cpus::Others => "1",
-            Cpus::Both => "0,1",
+            CpuSet::Proxy => "0",
+            CpuSet::Others => "1",
+            CpuSet::Both => "0,1",
         }
     }
 }
@@ -36,23 +36,23 @@ pub(crate) fn is_root() -> bool {
 }
 
 /// A running server or proxy; killed with all its children on drop.
-pub(crate) struct Running {
+pub(crate) struct ChildProcess {
     child: Child,
 }
 
-impl Running {
+impl ChildProcess {
     /// Starts `program` on `cpus`; its output goes to `log`. With `unprivileged`, a root harness
     /// starts it as `nobody`.
     pub(crate) fn start(
         program: &Path,
         args: &[&str],
-        cpus: Cpus,
+        cpus: CpuSet,
         unprivileged: bool,
         log: &Path,
-    ) -> Result<Running, Fault> {
+    ) -> Result<ChildProcess, BoxError> {
         let log_file = fs::File::create(log)?;
         let mut command = Command::new("taskset");
-        command.args(["-c", cpus.list()]);
+        command.args(["-c", cpus.taskset_list()]);
         if unprivileged && is_root() {
             command.args([
                 "setpriv",
@@ -72,7 +72,7 @@ impl Running {
         let child = command
             .spawn()
             .map_err(|error| format!("cannot start {}: {error}", program.display()))?;
-        Ok(Running { child })
+        Ok(ChildProcess { child })
     }
 
     /// The process and all its descendants.
@@ -81,20 +81,20 @@ impl Running {
             .into_iter()
             .flatten()
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
-            .filter_map(|pid| Some((pid, parent(pid)?)))
+            .filter_map(|pid| Some((pid, parent_pid(pid)?)))
             .collect();
         let mut tree = vec![self.child.id()];
         let mut next = 0;
         while let Some(&parent) = tree.get(next) {
-            tree.extend(parents.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| *pid));
+            tree.extend(parents.iter().filter(|(_, ppid)| *ppid == parent).map(|(pid, _)| *pid));
             next += 1;
         }
         tree
     }
 
     /// CPU time used so far by the process and its descendants, all threads, user and system.
-    pub(crate) fn cpu(&self) -> Duration {
-        self.pids().into_iter().filter_map(cpu).sum()
+    pub(crate) fn cpu_time(&self) -> Duration {
+        self.pids().into_iter().filter_map(cpu_time).sum()
     }
 
     /// The private memory of these processes, in bytes. Shared library pages are excluded.
@@ -102,7 +102,7 @@ impl Running {
         self.pids().into_iter().map(private_memory).sum()
     }
 
-    /// Open descriptors.
+    /// The number of open file descriptors of these processes.
     pub(crate) fn descriptors(&self) -> usize {
         self.pids()
             .into_iter()
@@ -111,12 +111,12 @@ impl Running {
     }
 
     /// The exit status, if the process has exited.
-    pub(crate) fn ended(&mut self) -> Option<String> {
+    pub(crate) fn exit_status(&mut self) -> Option<String> {
         self.child.try_wait().ok().flatten().map(|status| status.to_string())
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         let pids: Vec<String> = self.pids().iter().map(u32::to_string).collect();
         let _ = Command::new("kill").arg("-KILL").args(&pids).stderr(Stdio::null()).status();
@@ -127,7 +127,7 @@ impl Drop for Running {
 /// The CPU time of all threads of `pid`, from `schedstat`. It equals `utime + stime` in
 /// `/proc/PID/stat`, but in nanoseconds instead of 10 ms ticks. Falls back to ticks on a kernel
 /// without `schedstat`.
-fn cpu(pid: u32) -> Option<Duration> {
+fn cpu_time(pid: u32) -> Option<Duration> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let exact: Option<u64> = threads
         .map(|thread| {
@@ -136,22 +136,22 @@ fn cpu(pid: u32) -> Option<Duration> {
         })
         .sum();
     exact.map(Duration::from_nanos).filter(|time| !time.is_zero()).or_else(|| {
-        let fields = stat(pid)?;
+        let fields = read_stat(pid)?;
         Some(Duration::from_millis(10 * (fields.get(11)? + fields.get(12)?)))
     })
 }
 
 /// The fields after the name in `/proc/PID/stat`, starting with the state (a letter, parsed as 0)
 /// and the parent. User and system time are at indexes 11 and 12.
-fn stat(pid: u32) -> Option<Vec<u64>> {
+fn read_stat(pid: u32) -> Option<Vec<u64>> {
     let line = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name is in parentheses and may itself contain spaces and parentheses.
     let fields = line.rsplit_once(')')?.1.split_whitespace();
     Some(fields.map(|field| field.parse().unwrap_or(0)).collect())
 }
 
-fn parent(pid: u32) -> Option<u32> {
-    u32::try_from(*stat(pid)?.get(1)?).ok()
+fn parent_pid(pid: u32) -> Option<u32> {
+    u32::try_from(*read_stat(pid)?.get(1)?).ok()
 }
 
 fn private_memory(pid: u32) -> u64 {
@@ -165,9 +165,9 @@ fn private_memory(pid: u32) -> u64 {
 }
 
 /// Runs a client to completion on `cpus`, and returns its standard output.
-pub(crate) fn run_client(program: &str, args: &[&str], cpus: Cpus) -> Result<String, Fault> {
+pub(crate) fn run_client(program: &str, args: &[&str], cpus: CpuSet) -> Result<String, BoxError> {
     let mut child = Command::new("taskset")
-        .args(["-c", cpus.list(), program])
+        .args(["-c", cpus.taskset_list(), program])
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -23,65 +23,65 @@ impl Column {
         median(self.rounds.iter().filter_map(|round| round[metric]).collect())
     }
 
-    /// The median of the ratios of each round to the same round of `base`.
-    fn ratio(&self, base: &Column, metric: usize) -> Option<f64> {
-        let rounds = self.rounds.iter().zip(&base.rounds);
+    /// The median of the ratios of each round to the same round of `baseline`.
+    fn ratio(&self, baseline: &Column, metric: usize) -> Option<f64> {
+        let rounds = self.rounds.iter().zip(&baseline.rounds);
         median(
             rounds
-                .filter_map(|(own, base)| {
-                    Some(own[metric]? / base[metric].filter(|value| *value > 0.0)?)
+                .filter_map(|(values, baseline)| {
+                    Some(values[metric]? / baseline[metric].filter(|value| *value > 0.0)?)
                 })
                 .collect(),
         )
     }
 }
 
-/// A case with its figures.
-pub(crate) struct Measured {
+/// The results of one case.
+pub(crate) struct CaseResult {
     /// For `--case`.
     pub name: &'static str,
-    /// What the client did.
+    /// A description of the client's workload.
     pub title: &'static str,
     /// The baseline peer for ratios.
-    pub base: &'static str,
+    pub baseline: &'static str,
     /// The name, decimal places and target of each metric.
-    pub bars: Vec<(&'static str, usize, &'static str)>,
+    pub metrics: Vec<(&'static str, usize, &'static str)>,
     /// The peers.
     pub columns: Vec<Column>,
 }
 
-impl Measured {
-    fn base(&self) -> Option<&Column> {
-        self.columns.iter().find(|column| column.peer == self.base)
+impl CaseResult {
+    fn baseline(&self) -> Option<&Column> {
+        self.columns.iter().find(|column| column.peer == self.baseline)
     }
 }
 
 /// The results of all cases.
 pub(crate) struct Report {
-    /// The output of `machine::describe`.
-    pub machine: Value,
-    /// In the order they ran.
-    pub cases: Vec<Measured>,
+    /// The output of `host::describe`.
+    pub host: Value,
+    /// The results, in the order in which the cases ran.
+    pub cases: Vec<CaseResult>,
 }
 
 impl Report {
     /// Renders Markdown that is readable in a terminal and can be pasted into the documentation.
-    pub(crate) fn table(&self) -> String {
+    pub(crate) fn to_markdown(&self) -> String {
         let mut text = String::new();
-        let machine = &self.machine;
-        let word = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let host = &self.host;
+        let to_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let _ = writeln!(
             text,
             "machine: {} × {}, {} MiB, Linux {}; {} rounds{}, medians; (×n) is the median of each round's ratio",
-            word(&machine["cpus"]),
-            word(&machine["cpu"]),
-            word(&machine["memory_mib"]),
-            word(&machine["kernel"]),
-            word(&machine["rounds"]),
-            if machine["quick"] == true { " (quick: not to be cited)" } else { "" },
+            to_text(&host["cpus"]),
+            to_text(&host["cpu"]),
+            to_text(&host["memory_mib"]),
+            to_text(&host["kernel"]),
+            to_text(&host["rounds"]),
+            if host["quick"] == true { " (quick: not to be cited)" } else { "" },
         );
-        if let Some(versions) = machine["versions"].as_object() {
-            let versions: Vec<String> = versions.values().map(word).collect();
+        if let Some(versions) = host["versions"].as_object() {
+            let versions: Vec<String> = versions.values().map(to_text).collect();
             let _ = writeln!(text, "versions: {}", versions.join(" · "));
         }
         for case in &self.cases {
@@ -89,55 +89,55 @@ impl Report {
             let peers: Vec<&str> = case.columns.iter().map(|column| column.peer).collect();
             let _ = writeln!(text, "| | {} | bar |", peers.join(" | "));
             let _ = writeln!(text, "| --- |{} --- |", " ---: |".repeat(peers.len()));
-            for (at, (name, digits, bar)) in case.bars.iter().enumerate() {
+            for (index, (name, digits, target)) in case.metrics.iter().enumerate() {
                 let cells: Vec<String> =
-                    case.columns.iter().map(|column| cell(case, column, at, *digits)).collect();
-                let _ = writeln!(text, "| {name} | {} | {bar} |", cells.join(" | "));
+                    case.columns.iter().map(|column| format_cell(case, column, index, *digits)).collect();
+                let _ = writeln!(text, "| {name} | {} | {target} |", cells.join(" | "));
             }
         }
         text
     }
 
     /// Renders JSON that also includes the values of every round.
-    pub(crate) fn json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let cases: Vec<Value> = self
             .cases
             .iter()
             .map(|case| {
                 let metrics: Vec<Value> = case
-                    .bars
+                    .metrics
                     .iter()
                     .enumerate()
-                    .map(|(at, (name, _, bar))| {
+                    .map(|(index, (name, _, target))| {
                         let peers: serde_json::Map<String, Value> = case
                             .columns
                             .iter()
                             .map(|column| {
-                                let rounds: Vec<Option<f64>> = column.rounds.iter().map(|round| round[at]).collect();
-                                let ratio = case.base().and_then(|base| column.ratio(base, at));
-                                let value = json!({ "median": column.median(at), "ratio": ratio, "rounds": rounds });
+                                let rounds: Vec<Option<f64>> = column.rounds.iter().map(|round| round[index]).collect();
+                                let ratio = case.baseline().and_then(|baseline| column.ratio(baseline, index));
+                                let value = json!({ "median": column.median(index), "ratio": ratio, "rounds": rounds });
                                 (column.peer.to_owned(), value)
                             })
                             .collect();
-                        json!({ "metric": name, "bar": bar, "ratio_to": case.base, "peers": peers })
+                        json!({ "metric": name, "bar": target, "ratio_to": case.baseline, "peers": peers })
                     })
                     .collect();
                 json!({ "case": case.name, "title": case.title, "metrics": metrics })
             })
             .collect();
-        json!({ "machine": self.machine, "cases": cases })
+        json!({ "machine": self.host, "cases": cases })
     }
 }
 
-fn cell(case: &Measured, column: &Column, metric: usize, digits: usize) -> String {
+fn format_cell(case: &CaseResult, column: &Column, metric: usize, digits: usize) -> String {
     let Some(value) = column.median(metric) else { return "–".to_owned() };
-    match case.base().and_then(|base| column.ratio(base, metric)) {
+    match case.baseline().and_then(|baseline| column.ratio(baseline, metric)) {
         Some(ratio) => format!("{value:.digits$} (×{ratio:.2})"),
         None => format!("{value:.digits$}"),
     }
 }
 
-/// The middle value; of an even number, the mean of the two in the middle.
+/// Returns the median. For an even count, it is the mean of the two middle values.
 fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let (above, below) = (values.len() / 2, values.len().checked_sub(1)? / 2);

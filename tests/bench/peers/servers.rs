@@ -10,23 +10,23 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
-use crate::Fault;
-use crate::process::{Cpus, Running};
+use crate::BoxError;
+use crate::process::{CpuSet, ChildProcess};
 use crate::tls::{Certificates, Client};
-use crate::{greeter, web};
+use crate::{grpc_server, http1};
 
 /// The startup timeout for a server or a proxy.
-const START: Duration = Duration::from_secs(10);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A folder for configurations and logs; the unprivileged proxies may write there. Removed on drop.
-pub(crate) struct Folder(tempfile::TempDir);
+/// A temporary directory for configurations and logs, writable by the unprivileged proxies.
+pub(crate) struct WorkDir(tempfile::TempDir);
 
-impl Folder {
+impl WorkDir {
     /// Creates the directory.
-    pub(crate) fn new() -> Result<Folder, Fault> {
-        let folder = tempfile::tempdir()?;
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o777))?;
-        Ok(Folder(folder))
+    pub(crate) fn new() -> Result<WorkDir, BoxError> {
+        let dir = tempfile::tempdir()?;
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777))?;
+        Ok(WorkDir(dir))
     }
 
     /// The path of `name` in the directory.
@@ -35,7 +35,7 @@ impl Folder {
     }
 
     /// Writes a world-readable file and returns its path.
-    pub(crate) fn write(&self, name: &str, text: &str) -> Result<PathBuf, Fault> {
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result<PathBuf, BoxError> {
         let path = self.path(name);
         fs::write(&path, text)?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
@@ -44,10 +44,10 @@ impl Folder {
 }
 
 /// A loopback address whose port is free for TCP, below the range that outgoing connections use.
-pub(crate) fn free_address() -> Result<SocketAddr, Fault> {
-    static NEXT: AtomicU16 = AtomicU16::new(21_000);
+pub(crate) fn free_address() -> Result<SocketAddr, BoxError> {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(21_000);
     for _ in 0..5000 {
-        let port = NEXT.fetch_add(1, Ordering::Relaxed);
+        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if TcpListener::bind(address).is_ok() {
             return Ok(address);
@@ -57,108 +57,108 @@ pub(crate) fn free_address() -> Result<SocketAddr, Fault> {
 }
 
 /// The number of addresses that servers listen on, starting at `127.0.0.1`.
-const ADDRESSES: usize = 6;
+const ADDRESS_COUNT: usize = 6;
 
 /// Which server a case needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ServerKind {
     /// redis-server.
     Redis,
     /// `iperf3 -s`.
     Iperf,
     /// redis-server, with TLS termination at the proxy.
-    Ended,
+    RedisTlsTermination,
     /// redis-server, which terminates TLS itself.
-    Passed,
-    /// nginx with a few fixed responses; see [`crate::web`].
-    Web,
+    RedisTlsPassthrough,
+    /// nginx with a few fixed responses; see [`crate::http1`].
+    Http,
     /// nginx, with TLS termination at the proxy.
-    WebEnded,
+    Https,
     /// nginx in plaintext, with gzip compression at the proxy.
-    WebCoded,
+    HttpGzip,
     /// nginx, with HTTP/2 over TLS between the client and the proxy.
     Http2,
-    /// The built-in gRPC server, [`crate::greeter`], with cleartext HTTP/2 on both sides.
+    /// The built-in gRPC server, [`crate::grpc_server`], with cleartext HTTP/2 on both sides.
     Grpc,
 }
 
-impl Kind {
+impl ServerKind {
     /// Whether clients speak TLS.
     pub(crate) fn has_tls(self) -> bool {
-        self.ends_tls() || self == Kind::Passed
+        self.terminates_tls() || self == ServerKind::RedisTlsPassthrough
     }
 
     /// Whether the proxy terminates TLS.
-    pub(crate) fn ends_tls(self) -> bool {
-        matches!(self, Kind::Ended | Kind::WebEnded | Kind::Http2)
+    pub(crate) fn terminates_tls(self) -> bool {
+        matches!(self, ServerKind::RedisTlsTermination | ServerKind::Https | ServerKind::Http2)
     }
 
     /// Whether the proxies parse HTTP requests.
-    pub(crate) fn is_web(self) -> bool {
-        matches!(self, Kind::Web | Kind::WebEnded | Kind::WebCoded) || self.is_http2()
+    pub(crate) fn is_http(self) -> bool {
+        matches!(self, ServerKind::Http | ServerKind::Https | ServerKind::HttpGzip) || self.is_http2()
     }
 
     /// Whether clients speak HTTP/2.
     pub(crate) fn is_http2(self) -> bool {
-        matches!(self, Kind::Http2 | Kind::Grpc)
+        matches!(self, ServerKind::Http2 | ServerKind::Grpc)
     }
 
     /// Sends one request on `stream` and reads the response.
-    pub(crate) fn ask(self, stream: &mut (impl Read + Write)) -> Result<(), Fault> {
-        if self.is_web() {
-            return web::ask(stream);
+    pub(crate) fn send_request(self, stream: &mut (impl Read + Write)) -> Result<(), BoxError> {
+        if self.is_http() {
+            return http1::send_request(stream);
         }
         stream.write_all(b"PING\r\n")?;
-        let mut answer = [0; 7];
-        stream.read_exact(&mut answer)?;
-        if &answer == b"+PONG\r\n" { Ok(()) } else { Err("not a redis".into()) }
+        let mut response = [0; 7];
+        stream.read_exact(&mut response)?;
+        if &response == b"+PONG\r\n" { Ok(()) } else { Err("unexpected response to PING".into()) }
     }
 }
 
 /// A running server.
 pub(crate) struct Server {
     address: SocketAddr,
-    kind: Kind,
-    _running: Process,
+    kind: ServerKind,
+    _handle: ServerHandle,
 }
 
 /// The process or runtime of a server, stopped on drop.
-#[expect(dead_code, reason = "held, so that it goes on")]
-enum Process {
-    Outside(Running),
-    Inside(Runtime),
+#[expect(dead_code, reason = "held to keep the server running")]
+enum ServerHandle {
+    External(ChildProcess),
+    InProcess(Runtime),
 }
 
 impl Server {
-    /// The server address for the `nth` peer of a case. Each peer has its own address. Otherwise
+    /// The server address for a case's peer at `index`. Each peer has its own address. Otherwise
     /// the previous peer's TIME_WAIT connections would occupy source ports, and the search for a
     /// free port would add CPU time.
-    pub(crate) fn address(&self, nth: usize) -> SocketAddr {
+    pub(crate) fn address(&self, index: usize) -> SocketAddr {
         match self.kind {
-            Kind::Iperf => self.address,
+            ServerKind::Iperf => self.address,
             _ => {
-                let last = u8::try_from(1 + nth % ADDRESSES).unwrap_or(1);
-                SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), self.address.port()))
+                let last_octet = u8::try_from(1 + index % ADDRESS_COUNT).unwrap_or(1);
+                SocketAddr::from((Ipv4Addr::new(127, 0, 0, last_octet), self.address.port()))
             }
         }
     }
 
     /// Starts the server on `cpus` and waits until it responds.
-    pub(crate) fn start(kind: Kind, cpus: Cpus, folder: &Folder) -> Result<Server, Fault> {
+    pub(crate) fn start(kind: ServerKind, cpus: CpuSet, dir: &WorkDir) -> Result<Server, BoxError> {
         let address = free_address()?;
-        if kind == Kind::Grpc {
-            let runtime = greeter::start(address.port(), ADDRESSES)?;
-            return Ok(Server { address, kind, _running: Process::Inside(runtime) });
+        if kind == ServerKind::Grpc {
+            let runtime = grpc_server::start(address.port(), ADDRESS_COUNT)?;
+            return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
         }
-        if kind.is_web() {
-            let running = web::start(address.port(), ADDRESSES, cpus, folder)?;
-            return Ok(Server { address, kind, _running: Process::Outside(running) });
+        if kind.is_http() {
+            let process = http1::start(address.port(), ADDRESS_COUNT, cpus, dir)?;
+            return Ok(Server { address, kind, _handle: ServerHandle::External(process) });
         }
         let port = address.port().to_string();
-        let certificates = Certificates::of(folder);
-        let files = [certificates.certificate(), certificates.key(), certificates.authority()];
+        let certificates = Certificates::in_dir(dir);
+        let files = [certificates.certificate(), certificates.key(), certificates.ca_file()];
         let (program, mut args): (&str, Vec<&str>) = match kind {
-            Kind::Iperf => ("iperf3", ["-s", "-B", "127.0.0.1", "-p", &port].to_vec()),
+            ServerKind::Iperf => ("iperf3", ["-s", "-B", "127.0.0.1", "-p", &port].to_vec()),
             _ => (
                 "redis-server",
                 [
@@ -184,81 +184,81 @@ impl Server {
             ),
         };
         match kind {
-            Kind::Redis | Kind::Ended => args.extend(["--port", &port]),
-            Kind::Passed => {
-                let [certificate, key, authority] = &files;
+            ServerKind::Redis | ServerKind::RedisTlsTermination => args.extend(["--port", &port]),
+            ServerKind::RedisTlsPassthrough => {
+                let [certificate, key, ca_file] = &files;
                 args.extend(["--port", "0", "--tls-port", &port, "--tls-auth-clients", "no"]);
                 args.extend(["--tls-cert-file", certificate, "--tls-key-file", key]);
-                args.extend(["--tls-ca-cert-file", authority]);
+                args.extend(["--tls-ca-cert-file", ca_file]);
             }
             _ => {}
         }
-        let log = folder.path(&format!("{program}-{port}.log"));
-        let mut running = Running::start(Path::new(program), &args, cpus, false, &log)?;
+        let log = dir.path(&format!("{program}-{port}.log"));
+        let mut process = ChildProcess::start(Path::new(program), &args, cpus, false, &log)?;
         match kind {
-            Kind::Passed => until_sealed_pong(address, folder, &mut running, &log)?,
+            ServerKind::RedisTlsPassthrough => wait_for_tls_response(address, dir, &mut process, &log)?,
             // iperf3 would treat a probe as a test that never starts, so look for its listening
             // socket instead.
-            Kind::Iperf => until(&mut running, &log, || listens(address.port()))?,
-            _ => until_answered(address, kind, &mut running, &log)?,
+            ServerKind::Iperf => wait_until(&mut process, &log, || is_listening(address.port()))?,
+            _ => wait_for_response(address, kind, &mut process, &log)?,
         }
-        Ok(Server { address, kind, _running: Process::Outside(running) })
+        Ok(Server { address, kind, _handle: ServerHandle::External(process) })
     }
 }
 
 /// Waits until the server behind `address` responds, directly or through a proxy.
-pub(crate) fn until_answered(
+pub(crate) fn wait_for_response(
     address: SocketAddr,
-    kind: Kind,
-    running: &mut Running,
+    kind: ServerKind,
+    process: &mut ChildProcess,
     log: &Path,
-) -> Result<(), Fault> {
-    until(running, log, || {
-        let stream = TcpStream::connect(address).map_err(Fault::from);
-        let asked = stream.and_then(|mut stream| {
+) -> Result<(), BoxError> {
+    wait_until(process, log, || {
+        let stream = TcpStream::connect(address).map_err(BoxError::from);
+        let result = stream.and_then(|mut stream| {
             stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-            kind.ask(&mut stream)
+            kind.send_request(&mut stream)
         });
-        asked.is_ok()
+        result.is_ok()
     })
 }
 
-/// Like [`until_answered`], for Redis over TLS.
-pub(crate) fn until_sealed_pong(
+/// Like [`wait_for_response`], for Redis over TLS.
+pub(crate) fn wait_for_tls_response(
     address: SocketAddr,
-    folder: &Folder,
-    running: &mut Running,
+    dir: &WorkDir,
+    process: &mut ChildProcess,
     log: &Path,
-) -> Result<(), Fault> {
-    let client = Client::new(&Certificates::of(folder), &rustls::version::TLS13, false)?;
-    until(running, log, || client.open(address).is_ok())
+) -> Result<(), BoxError> {
+    let client = Client::new(&Certificates::in_dir(dir), &rustls::version::TLS13, false)?;
+    wait_until(process, log, || client.open(address).is_ok())
 }
 
 /// Waits until something listens at `address`.
-pub(crate) fn until_listening(
+pub(crate) fn wait_for_listener(
     address: SocketAddr,
-    running: &mut Running,
+    process: &mut ChildProcess,
     log: &Path,
-) -> Result<(), Fault> {
-    until(running, log, || listens(address.port()))
+) -> Result<(), BoxError> {
+    wait_until(process, log, || is_listening(address.port()))
 }
 
-fn until(running: &mut Running, log: &Path, mut ready: impl FnMut() -> bool) -> Result<(), Fault> {
-    let deadline = Instant::now() + START;
+fn wait_until(process: &mut ChildProcess, log: &Path, mut ready: impl FnMut() -> bool) -> Result<(), BoxError> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !ready() {
-        if let Some(status) = running.ended() {
-            return Err(format!("ended with {status}: {}", fs::read_to_string(log)?).into());
+        if let Some(status) = process.exit_status() {
+            return Err(format!("exited with {status}: {}", fs::read_to_string(log)?).into());
         }
         if Instant::now() > deadline {
-            return Err(format!("no answer in {START:?}: {}", fs::read_to_string(log)?).into());
+            return Err(format!("not ready after {STARTUP_TIMEOUT:?}: {}", fs::read_to_string(log)?).into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
     Ok(())
 }
 
-/// Whether a socket of this machine listens on `port` (state `0A` in `/proc/net/tcp`).
-fn listens(port: u16) -> bool {
+/// Whether a socket on this host listens on `port` (state `0A` in `/proc/net/tcp`).
+fn is_listening(port: u16) -> bool {
     let suffix = format!(":{port:04X}");
     fs::read_to_string("/proc/net/tcp").unwrap_or_default().lines().any(|line| {
         let mut words = line.split_whitespace().skip(1);

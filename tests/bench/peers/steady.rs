@@ -8,11 +8,11 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
-use crate::Fault;
+use crate::BoxError;
 
 /// A workload with random arrival times.
 #[derive(Clone, Copy)]
-pub(crate) struct Steady {
+pub(crate) struct SteadyLoad {
     /// The mean number of requests per second.
     pub rate: u64,
     /// The number of connections.
@@ -22,7 +22,7 @@ pub(crate) struct Steady {
 }
 
 /// Request latencies, measured from the scheduled start of each request.
-pub(crate) struct Times {
+pub(crate) struct Latencies {
     /// The number of requests, all successful.
     pub count: usize,
     /// Requests per second.
@@ -33,50 +33,50 @@ pub(crate) struct Times {
     pub p99: f64,
 }
 
-impl Steady {
-    /// Runs the workload. For each request, `take` waits for a connection and `ask` sends on it.
+impl SteadyLoad {
+    /// Runs the workload. For each request, `acquire` waits for a connection and `send` uses it.
     pub(crate) async fn run<C, A>(
         self,
-        mut take: impl AsyncFnMut() -> C,
-        ask: impl Fn(C) -> A,
-    ) -> Result<Times, Fault>
+        mut acquire: impl AsyncFnMut() -> C,
+        send: impl Fn(C) -> A,
+    ) -> Result<Latencies, BoxError>
     where
         A: Future<Output = Result<(), String>> + Send + 'static,
     {
-        let (due, mut moments) = unbounded_channel();
-        let clock = std::thread::spawn(move || self.tick(&due));
+        let (schedule_tx, mut schedule_rx) = unbounded_channel();
+        let scheduler = std::thread::spawn(move || self.emit_schedule(&schedule_tx));
         let (start, mut requests) = (Instant::now(), JoinSet::new());
-        while let Some(moment) = moments.recv().await {
-            let answer = ask(take().await);
-            requests.spawn(async move { answer.await.map(|()| moment.elapsed()) });
+        while let Some(scheduled_at) = schedule_rx.recv().await {
+            let response = send(acquire().await);
+            requests.spawn(async move { response.await.map(|()| scheduled_at.elapsed()) });
         }
-        clock.join().map_err(|_| "the clock panicked")??;
+        scheduler.join().map_err(|_| "the scheduler thread panicked")??;
         let mut times = Vec::with_capacity(requests.len());
         while let Some(time) = requests.join_next().await {
             times.push(time??.as_secs_f64() * 1e3);
         }
         let rate = times.len() as f64 / start.elapsed().as_secs_f64();
         times.sort_by(f64::total_cmp);
-        let within = |share: usize| times.get(times.len() * share / 100).copied();
-        let (Some(median), Some(p99)) = (within(50), within(99)) else {
-            return Err("nothing was asked".into());
+        let percentile = |percent: usize| times.get(times.len() * percent / 100).copied();
+        let (Some(median), Some(p99)) = (percentile(50), percentile(99)) else {
+            return Err("no request was sent".into());
         };
-        Ok(Times { count: times.len(), rate, median, p99 })
+        Ok(Latencies { count: times.len(), rate, median, p99 })
     }
 
     /// Emits the scheduled start times, which are the same for every proxy.
-    fn tick(self, due: &UnboundedSender<Instant>) -> std::io::Result<()> {
+    fn emit_schedule(self, schedule_tx: &UnboundedSender<Instant>) -> std::io::Result<()> {
         // Reduce the timer slack, which is 50 µs by default.
         let thread = fs::read_link("/proc/thread-self")?;
         let id = thread.file_name().unwrap_or_default().to_string_lossy().into_owned();
         fs::write(format!("/proc/{id}/timerslack_ns"), "1")?;
-        let mut random = StdRng::seed_from_u64(1);
+        let mut rng = StdRng::seed_from_u64(1);
         let mut next = Instant::now();
         for _ in 0..self.rate * self.seconds {
-            let gap = -(1.0 - random.random::<f64>()).ln() / self.rate as f64;
+            let gap = -(1.0 - rng.random::<f64>()).ln() / self.rate as f64;
             next += Duration::from_secs_f64(gap);
             std::thread::sleep(next.saturating_duration_since(Instant::now()));
-            if due.send(next).is_err() {
+            if schedule_tx.send(next).is_err() {
                 break;
             }
         }

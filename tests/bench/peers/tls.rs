@@ -18,39 +18,39 @@ use rustls::{
     SupportedProtocolVersion,
 };
 
-use crate::Fault;
+use crate::BoxError;
 use crate::args::Args;
-use crate::servers::Folder;
+use crate::servers::WorkDir;
 
 /// The response timeout.
-const ANSWER: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of concurrent handshakes, enough to keep a proxy busy.
-const AT_ONCE: u64 = 4;
+const CONCURRENT_HANDSHAKES: u64 = 4;
 /// The response size of one download request.
-const PIECE: usize = 64 * 1024 * 1024;
+const DOWNLOAD_SIZE: usize = 64 * 1024 * 1024;
 
 /// The directory with the certificate (ECDSA P-256) and key, in the formats that the proxies need.
 pub(crate) struct Certificates(PathBuf);
 
 impl Certificates {
-    /// The certificates that [`Certificates::make`] created in `folder`.
-    pub(crate) fn of(folder: &Folder) -> Certificates {
-        Certificates(folder.path("certs"))
+    /// The certificates that [`Certificates::generate`] created in `dir`.
+    pub(crate) fn in_dir(dir: &WorkDir) -> Certificates {
+        Certificates(dir.path("certs"))
     }
 
     /// Creates the certificates with the tidegate CLI. They are world-readable, because the proxies
     /// run as `nobody`.
-    pub(crate) fn make(folder: &Folder, args: &Args) -> Result<(), Fault> {
-        let certificates = Certificates::of(folder);
-        let made =
+    pub(crate) fn generate(dir: &WorkDir, args: &Args) -> Result<(), BoxError> {
+        let certificates = Certificates::in_dir(dir);
+        let output =
             Command::new(&args.tidegate).args(["certs", "--dir"]).arg(&certificates.0).output()?;
-        if !made.status.success() {
-            let said = String::from_utf8_lossy(&made.stderr).into_owned();
-            return Err(format!("tidegate certs: {said}").into());
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            return Err(format!("tidegate certs: {stderr}").into());
         }
-        let both = [fs::read(certificates.path("server.crt"))?, fs::read(certificates.key())?];
-        fs::write(certificates.both(), both.concat())?;
-        for file in [certificates.key(), certificates.both()] {
+        let parts = [fs::read(certificates.path("server.crt"))?, fs::read(certificates.key())?];
+        fs::write(certificates.combined_pem(), parts.concat())?;
+        for file in [certificates.key(), certificates.combined_pem()] {
             fs::set_permissions(file, fs::Permissions::from_mode(0o644))?;
         }
         fs::set_permissions(&certificates.0, fs::Permissions::from_mode(0o755))?;
@@ -62,7 +62,7 @@ impl Certificates {
     }
 
     /// The CA certificate.
-    pub(crate) fn authority(&self) -> String {
+    pub(crate) fn ca_file(&self) -> String {
         self.path("ca.crt")
     }
 
@@ -77,7 +77,7 @@ impl Certificates {
     }
 
     /// The certificate and key in one file, as HAProxy requires.
-    pub(crate) fn both(&self) -> String {
+    pub(crate) fn combined_pem(&self) -> String {
         self.path("server.pem")
     }
 }
@@ -90,10 +90,10 @@ impl Client {
     pub(crate) fn new(
         certificates: &Certificates,
         version: &'static SupportedProtocolVersion,
-        resumes: bool,
-    ) -> Result<Client, Fault> {
+        resumption: bool,
+    ) -> Result<Client, BoxError> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(certificates.authority())?)?;
+        roots.add(CertificateDer::from_pem_file(certificates.ca_file())?)?;
         let mut provider = aws_lc_rs::default_provider();
         // Offer only groups that OpenSSL 3.0 supports, or only tidegate would do a post-quantum key
         // exchange. For TLS 1.2, OpenSSL also requires the certificate's curve, P-256.
@@ -102,7 +102,7 @@ impl Client {
             .with_protocol_versions(&[version])?
             .with_root_certificates(roots)
             .with_no_client_auth();
-        if !resumes {
+        if !resumption {
             config.resumption = Resumption::disabled();
         }
         Ok(Client(Arc::new(config)))
@@ -115,7 +115,7 @@ impl Client {
         Arc::new(config)
     }
 
-    fn over<S: Read + Write>(&self, socket: S) -> Result<StreamOwned<ClientConnection, S>, Fault> {
+    fn wrap<S: Read + Write>(&self, socket: S) -> Result<StreamOwned<ClientConnection, S>, BoxError> {
         let name = ServerName::try_from("localhost")?;
         Ok(StreamOwned::new(ClientConnection::new(Arc::clone(&self.0), name)?, socket))
     }
@@ -123,17 +123,17 @@ impl Client {
     /// Opens a connection and completes one Redis request. Also returns the handshake kind.
     pub(crate) fn open(
         &self,
-        at: SocketAddr,
-    ) -> Result<(StreamOwned<ClientConnection, TcpStream>, Option<HandshakeKind>), Fault> {
-        let socket = TcpStream::connect(at)?;
-        socket.set_read_timeout(Some(ANSWER))?;
+        address: SocketAddr,
+    ) -> Result<(StreamOwned<ClientConnection, TcpStream>, Option<HandshakeKind>), BoxError> {
+        let socket = TcpStream::connect(address)?;
+        socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         socket.set_nodelay(true)?;
-        let mut stream = self.over(socket)?;
+        let mut stream = self.wrap(socket)?;
         stream.write_all(b"PING\r\n")?;
-        let mut answer = [0; 7];
-        stream.read_exact(&mut answer)?;
-        if &answer != b"+PONG\r\n" {
-            return Err("not a redis".into());
+        let mut response = [0; 7];
+        stream.read_exact(&mut response)?;
+        if &response != b"+PONG\r\n" {
+            return Err("unexpected response to PING".into());
         }
         let kind = stream.conn.handshake_kind();
         Ok((stream, kind))
@@ -141,23 +141,23 @@ impl Client {
 
     /// Makes `count` connections, each with a handshake, one request and a clean close. Returns the
     /// connections per second.
-    pub(crate) fn handshakes(
+    pub(crate) fn run_handshakes(
         &self,
-        at: SocketAddr,
+        address: SocketAddr,
         count: u64,
         kind: HandshakeKind,
-    ) -> Result<f64, Fault> {
+    ) -> Result<f64, BoxError> {
         // Establish the session that the other connections resume, if resumption is enabled.
-        self.open(at)?;
+        self.open(address)?;
         let start = Instant::now();
-        let each = count / AT_ONCE;
+        let per_worker = count / CONCURRENT_HANDSHAKES;
         std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..AT_ONCE)
+            let workers: Vec<_> = (0..CONCURRENT_HANDSHAKES)
                 .map(|_| {
                     scope.spawn(move || {
-                        (0..each)
-                            .try_for_each(|_| self.handshake(at, kind))
-                            .map_err(|fault| fault.to_string())
+                        (0..per_worker)
+                            .try_for_each(|_| self.handshake(address, kind))
+                            .map_err(|error| error.to_string())
                     })
                 })
                 .collect();
@@ -165,13 +165,13 @@ impl Client {
                 worker.join().map_err(|_| "a client panicked".to_owned()).flatten()
             })
         })?;
-        Ok((each * AT_ONCE) as f64 / start.elapsed().as_secs_f64())
+        Ok((per_worker * CONCURRENT_HANDSHAKES) as f64 / start.elapsed().as_secs_f64())
     }
 
-    fn handshake(&self, at: SocketAddr, wanted: HandshakeKind) -> Result<(), Fault> {
-        let (mut stream, kind) = self.open(at)?;
-        if kind != Some(wanted) {
-            return Err(format!("a handshake was {kind:?} instead of {wanted:?}").into());
+    fn handshake(&self, address: SocketAddr, expected: HandshakeKind) -> Result<(), BoxError> {
+        let (mut stream, kind) = self.open(address)?;
+        if kind != Some(expected) {
+            return Err(format!("a handshake was {kind:?} instead of {expected:?}").into());
         }
         stream.conn.send_close_notify();
         stream.flush()?;
@@ -180,45 +180,45 @@ impl Client {
 
     /// Downloads about `bytes` from Redis over one connection. Returns the actual byte count and
     /// the bytes per second.
-    pub(crate) fn download(&self, at: SocketAddr, bytes: u64) -> Result<(f64, f64), Fault> {
-        let socket = TcpStream::connect(at)?;
-        socket.set_read_timeout(Some(ANSWER))?;
-        let mut stream = self.over(Buffered(BufReader::with_capacity(128 * 1024, socket)))?;
-        let length = PIECE.to_string();
-        write!(stream, "SETRANGE big {} x\r\n", PIECE - 1)?;
+    pub(crate) fn download(&self, address: SocketAddr, bytes: u64) -> Result<(f64, f64), BoxError> {
+        let socket = TcpStream::connect(address)?;
+        socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        let mut stream = self.wrap(BufferedSocket(BufReader::with_capacity(128 * 1024, socket)))?;
+        let length = DOWNLOAD_SIZE.to_string();
+        write!(stream, "SETRANGE big {} x\r\n", DOWNLOAD_SIZE - 1)?;
         let mut buffer = vec![0; 64 * 1024];
-        let mut skip = |stream: &mut StreamOwned<_, _>, mut left: usize| -> io::Result<()> {
-            while left > 0 {
-                let most = left.min(buffer.len());
-                left -= match stream.read(&mut buffer[..most])? {
+        let mut discard = |stream: &mut StreamOwned<_, _>, mut remaining: usize| -> io::Result<()> {
+            while remaining > 0 {
+                let max = remaining.min(buffer.len());
+                remaining -= match stream.read(&mut buffer[..max])? {
                     0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                     read => read,
                 };
             }
             Ok(())
         };
-        // `:67108864` and an end of line.
-        skip(&mut stream, 1 + length.len() + 2)?;
-        let (start, pieces) = (Instant::now(), bytes.div_ceil(PIECE as u64));
-        for _ in 0..pieces {
+        // Discard the reply to SETRANGE, which is `:67108864` and CRLF.
+        discard(&mut stream, 1 + length.len() + 2)?;
+        let (start, requests) = (Instant::now(), bytes.div_ceil(DOWNLOAD_SIZE as u64));
+        for _ in 0..requests {
             stream.write_all(b"GET big\r\n")?;
-            skip(&mut stream, 1 + length.len() + 2 + PIECE + 2)?;
+            discard(&mut stream, 1 + length.len() + 2 + DOWNLOAD_SIZE + 2)?;
         }
-        let moved = pieces as f64 * PIECE as f64;
-        Ok((moved, moved / start.elapsed().as_secs_f64()))
+        let transferred = requests as f64 * DOWNLOAD_SIZE as f64;
+        Ok((transferred, transferred / start.elapsed().as_secs_f64()))
     }
 }
 
-/// A socket that is read in large pieces.
-struct Buffered(BufReader<TcpStream>);
+/// A socket with a large read buffer.
+struct BufferedSocket(BufReader<TcpStream>);
 
-impl Read for Buffered {
+impl Read for BufferedSocket {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         self.0.read(buf)
     }
 }
 
-impl Write for Buffered {
+impl Write for BufferedSocket {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         self.0.get_mut().write(buf)
     }

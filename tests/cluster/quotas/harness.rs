@@ -10,7 +10,7 @@ use tidegate::cluster::limits::requests::RequestId;
 use tidegate::cluster::limits::sync::Snapshot;
 use tidegate::cluster::machine::Input;
 use tidegate::traffic::request_limits::{
-    AwaitedRequest, RequestDecision, RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
+    PendingAdmission, RequestDecision, RequestLimit, RequestLimitPlan, RequestLimits, load_limits,
 };
 use tidegate::traffic::{Algorithm, ClockOrigin, LimitPlan, LimiterRegistry, OwnerRequest};
 
@@ -25,7 +25,7 @@ pub(super) struct Harness {
     pub(super) fabric: Fabric,
     routes: Vec<Vec<LimitPlan>>,
     nodes: Vec<Node>,
-    waiting: BTreeMap<RequestId, Waiting>,
+    waiting: BTreeMap<RequestId, PendingRequest>,
     last_id: u64,
     /// For each client and limit of its route: the tokens used, and when.
     reference: BTreeMap<Client, Vec<(f64, Instant)>>,
@@ -39,7 +39,7 @@ pub(super) struct Totals {
     /// Rejections of clients that had a token left in every limit.
     pub(super) falsely_rejected: u64,
     /// Admissions beyond a quota.
-    pub(super) extra: u64,
+    pub(super) over_admitted: u64,
     /// Rejections with more than 5% of every quota left, and admissions more than 3% beyond a
     /// quota.
     pub(super) violations: Vec<String>,
@@ -56,29 +56,29 @@ struct Node {
     usage_file: Option<Vec<u8>>,
 }
 
-struct Waiting {
+struct PendingRequest {
     node: usize,
     client: Client,
     since: Instant,
-    request: AwaitedRequest<'static>,
+    request: PendingAdmission<'static>,
     query: (usize, OwnerRequest),
 }
 
 impl Harness {
     pub(super) fn new(seed: u64, links: Links, nodes: usize, routes: Vec<Vec<LimitPlan>>) -> Self {
         let mut fabric = Fabric::new(seed, links);
-        fabric.keeps_disks = true;
+        fabric.with_disks = true;
         let (waiting, reference, totals) = Default::default();
         let mut harness =
             Harness { fabric, routes, nodes: Vec::new(), waiting, last_id: 0, reference, totals };
         (0..nodes).for_each(|_| _ = harness.add_node());
-        harness.run_until("the cluster forms", |harness| harness.is_whole());
+        harness.run_until("the cluster forms", |harness| harness.is_fully_serving());
         harness
     }
 
     pub(super) fn add_node(&mut self) -> usize {
         self.nodes.push(Node::default());
-        let node = self.fabric.host();
+        let node = self.fabric.add_host();
         self.start(node);
         node
     }
@@ -103,7 +103,7 @@ impl Harness {
     pub(super) fn reload(&mut self, node: usize, reversed: bool) {
         let at = self.fabric.now;
         let origin =
-            ClockOrigin { at, unix_ms: EPOCH_MS + (at - self.fabric.began).as_millis() as u64 };
+            ClockOrigin { at, unix_ms: EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64 };
         let previous = std::mem::take(&mut self.nodes[node].limits);
         let previous = previous.iter().flatten().collect();
         let load = |(route, limits): (usize, &Vec<LimitPlan>)| {
@@ -116,7 +116,7 @@ impl Harness {
                 limit: LimitPlan { id: LimitId((100 * route + position) as u64), ..limit },
                 header: None,
                 per_user: false,
-                told: false,
+                advertise_quota: false,
             };
             let plans: Vec<_> = limits.into_iter().enumerate().map(plan).collect();
             load_limits(&plans, &previous, origin, |plan| {
@@ -167,8 +167,8 @@ impl Harness {
     }
 
     /// Whether all running nodes see each other and serve requests.
-    pub(super) fn is_whole(&self) -> bool {
-        self.fabric.one_view() && self.fabric.living().iter().all(|node| self.nodes[*node].serving)
+    pub(super) fn is_fully_serving(&self) -> bool {
+        self.fabric.has_converged() && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
     }
 
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
@@ -186,7 +186,7 @@ impl Harness {
     ) -> impl FnOnce(&mut Self) + use<> {
         let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
-        let (request, decision) = (limits.wait(&keys, now), limits.admit(&keys, now));
+        let (request, decision) = (limits.wait_for_owners(&keys, now), limits.admit(&keys, now));
         move |harness| harness.advance((node, client, now), request, decision)
     }
 
@@ -198,30 +198,30 @@ impl Harness {
     pub(super) fn step(&mut self) {
         self.fabric.run(STEP);
         let now = self.fabric.now;
-        for (node, id, reply) in std::mem::take(&mut self.fabric.answers) {
+        for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             if self.nodes[node].is_paused(now) {
-                self.fabric.answers.push((node, id, reply));
-            } else if let Some(Waiting { client, since, mut request, query, .. }) =
+                self.fabric.owner_replies.push((node, id, reply));
+            } else if let Some(PendingRequest { client, since, mut request, query, .. }) =
                 self.waiting.remove(&id)
             {
-                let decision = request.answered(query.0, query.1, reply, now);
+                let decision = request.apply_reply(query.0, query.1, reply, now);
                 self.advance((node, client, since), request, decision);
             }
         }
         for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
             let is_ready = |machine: &tidegate::cluster::machine::GossipMachine| {
-                machine.alive() > 1 && machine.limit_sync().is_ready()
+                machine.alive_count() > 1 && machine.limit_sync().is_ready()
             };
             node.serving = node.serving || host.machine.as_ref().is_some_and(is_ready);
         }
     }
 
-    pub(super) fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Self) -> bool) {
+    pub(super) fn run_until(&mut self, description: &str, mut done: impl FnMut(&mut Self) -> bool) {
         let deadline = self.fabric.now + Duration::from_secs(60);
         while !done(self) {
             assert!(
                 self.fabric.now < deadline,
-                "timeout: {what}\n{}",
+                "timeout: {description}\n{}",
                 self.fabric.describe_views()
             );
             (0..10).for_each(|_| self.step());
@@ -235,18 +235,18 @@ impl Harness {
     fn advance(
         &mut self,
         (node, client, since): (usize, Client, Instant),
-        request: AwaitedRequest<'static>,
+        request: PendingAdmission<'static>,
         decision: RequestDecision,
     ) {
-        if let RequestDecision::Ask { limit, request: query } = decision {
+        if let RequestDecision::QueryOwner { limit, request: query } = decision {
             self.last_id += 1;
             let id = RequestId(self.last_id);
             self.waiting
-                .insert(id, Waiting { node, client, since, request, query: (limit, query) });
+                .insert(id, PendingRequest { node, client, since, request, query: (limit, query) });
             return self.fabric.input(node, Input::Request { id, request: query });
         }
         drop(request);
-        self.fabric.ring(node);
+        self.fabric.wake_if_urgent(node);
         // A request that was frozen with its node was decided for an earlier time.
         let was_frozen = self.nodes[node].is_paused(since);
         if !was_frozen {
@@ -260,7 +260,7 @@ impl Harness {
         let (now, limits) = (self.fabric.now, &self.routes[client.0]);
         let counters =
             self.reference.entry(client).or_insert_with(|| vec![(0.0, now); limits.len()]);
-        let mut left = Vec::new();
+        let mut remaining = Vec::new();
         for (limit, (used, at)) in limits.iter().zip(counters) {
             let (rate, quota) = match limit.algorithm {
                 Algorithm::TokenBucket(quota) => (quota.rate, quota.burst),
@@ -271,26 +271,26 @@ impl Harness {
             *at = now;
             // The owner decides slightly before the request learns the result.
             let tolerance = rate * 0.2 + 0.01;
-            left.push((quota - *used + if admitted { tolerance } else { -tolerance }, quota));
+            remaining.push((quota - *used + if admitted { tolerance } else { -tolerance }, quota));
         }
         let (inexact, violation) = if admitted {
             self.totals.admitted += 1;
-            let over = |share: f64| left.iter().any(|(left, quota)| *left < -share * quota);
-            self.totals.extra += u64::from(over(0.0));
-            (over(0.0), over(0.03))
+            let exceeds_by = |share: f64| remaining.iter().any(|(remaining, quota)| *remaining < -share * quota);
+            self.totals.over_admitted += u64::from(exceeds_by(0.0));
+            (exceeds_by(0.0), exceeds_by(0.03))
         } else {
             self.totals.rejected += 1;
-            let has = |share: f64| {
+            let has_remaining = |share: f64| {
                 !was_frozen
-                    && left.iter().all(|(left, quota)| *left >= 0.98 && *left > share * quota)
+                    && remaining.iter().all(|(remaining, quota)| *remaining >= 0.98 && *remaining > share * quota)
             };
-            self.totals.falsely_rejected += u64::from(has(0.0));
-            (has(0.0), has(0.05))
+            self.totals.falsely_rejected += u64::from(has_remaining(0.0));
+            (has_remaining(0.0), has_remaining(0.05))
         };
         if inexact {
             let text = format!(
-                "{:?}: node {node}, client {client:?}, admitted {admitted}, left {left:.2?}",
-                now - self.fabric.began
+                "{:?}: node {node}, client {client:?}, admitted {admitted}, left {remaining:.2?}",
+                now - self.fabric.started_at
             );
             println!("{text}");
             self.totals.violations.extend(violation.then_some(text));

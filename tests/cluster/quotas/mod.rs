@@ -12,7 +12,7 @@ use tidegate::cluster::machine::Input;
 use tidegate::traffic::{Algorithm, LimitPlan, OnPartition};
 
 use self::harness::{Client, Harness, STEP};
-use crate::fabric::{BAD, LAN, Links};
+use crate::fabric::{LOSSY, LAN, Links};
 use crate::world::plan;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -72,12 +72,12 @@ impl Workload {
         for _ in 0..duration.as_millis() / STEP.as_millis() {
             let (nodes, rng) = (self.harness.serving_nodes(), &mut self.harness.fabric.rng);
             if rng.random_bool(0.25) && !nodes.is_empty() {
-                let (client, left) = &mut self.clients[rng.random_range(0..16)];
-                if *left == 0 {
+                let (client, remaining) = &mut self.clients[rng.random_range(0..16)];
+                if *remaining == 0 {
                     self.last_client += 1;
-                    (client.1, *left) = (self.last_client, Self::REQUESTS[client.0]);
+                    (client.1, *remaining) = (self.last_client, Self::REQUESTS[client.0]);
                 }
-                *left -= 1;
+                *remaining -= 1;
                 let choice = if client.1 % 2 == 0 { client.1 / 2 } else { rng.random() };
                 self.harness.request(nodes[choice as usize % nodes.len()], *client);
             }
@@ -85,12 +85,12 @@ impl Workload {
         }
     }
 
-    fn run_until(&mut self, what: &str, mut done: impl FnMut(&mut Harness) -> bool) {
+    fn run_until(&mut self, description: &str, mut done: impl FnMut(&mut Harness) -> bool) {
         let finished = (0..3000).any(|_| {
             self.run(10 * STEP);
             done(&mut self.harness)
         });
-        assert!(finished, "timeout: {what}\n{}", self.harness.fabric.describe_views());
+        assert!(finished, "timeout: {description}\n{}", self.harness.fabric.describe_views());
     }
 
     fn stop(&mut self, nodes: &[usize]) {
@@ -102,13 +102,13 @@ impl Workload {
     }
 
     fn apply(&mut self, event: Event) {
-        let (living, rng) = (self.harness.fabric.living(), &mut self.harness.fabric.rng);
+        let (living, rng) = (self.harness.fabric.running_hosts(), &mut self.harness.fabric.rng);
         let pair: Vec<usize> = living.sample(rng, 2).copied().collect();
         let (node, other, duration) = (pair[0], pair[1], STEP * rng.random_range(100..5000));
-        let coin = rng.random_bool(0.5);
+        let coin_flip = rng.random_bool(0.5);
         println!(
             "{:?}: {event:?} {node} {other} {duration:?}",
-            self.harness.fabric.now - self.harness.fabric.began
+            self.harness.fabric.now - self.harness.fabric.started_at
         );
         match event {
             Event::Kill => {
@@ -131,24 +131,24 @@ impl Workload {
             Event::Restart => {
                 self.stop(&[node]);
                 self.run(duration / 4);
-                if coin {
+                if coin_flip {
                     self.harness.discard_usage_file(node);
                 }
                 self.harness.start(node);
             }
             Event::Reload => {
                 for node in living {
-                    self.harness.reload(node, coin);
+                    self.harness.reload(node, coin_flip);
                     self.run(duration / 10);
                 }
             }
             Event::Replace => {
                 living.iter().for_each(|_| _ = self.harness.add_node());
-                self.run_until("the new nodes join", |harness| harness.is_whole());
+                self.run_until("the new nodes join", |harness| harness.is_fully_serving());
                 self.stop(&living);
             }
         }
-        self.run_until("the cluster is whole", |harness| harness.is_whole());
+        self.run_until("all nodes are serving", |harness| harness.is_fully_serving());
         self.run(SECOND);
     }
 }
@@ -180,13 +180,13 @@ fn failures_keep_both_invariants() {
 
 #[test]
 fn failures_and_graceful_changes_with_packet_loss_keep_both_invariants() {
-    run_schedules(BAD, &[&FAILURES[..], &GRACEFUL].concat());
+    run_schedules(LOSSY, &[&FAILURES[..], &GRACEFUL].concat());
 }
 
 #[test]
 fn graceful_changes_are_exact() {
     for totals in run_schedules(LAN, &GRACEFUL) {
-        assert_eq!((totals.extra, totals.falsely_rejected), (0, 0));
+        assert_eq!((totals.over_admitted, totals.falsely_rejected), (0, 0));
     }
 }
 
@@ -214,42 +214,42 @@ fn stop(harness: &mut Harness, nodes: &[usize]) {
 fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
     let limit = daily_window(1);
     let keys = limit.max_keys;
-    let mut harness = Harness::new(7, BAD, 3, vec![vec![limit]]);
+    let mut harness = Harness::new(7, LOSSY, 3, vec![vec![limit]]);
     assert_eq!(request_all(&mut harness, keys), u64::from(keys));
     for node in 0..3 {
         stop(&mut harness, &[node]);
         harness.discard_usage_file(node);
         harness.start(node);
-        harness.run_until("the node is back", |harness| harness.is_whole());
+        harness.run_until("the node is back", |harness| harness.is_fully_serving());
     }
     assert_eq!(request_all(&mut harness, keys), 0, "after a rolling restart");
 
-    let new = [(); 3].map(|()| harness.add_node());
-    harness.run_until("the new nodes join", |harness| harness.is_whole());
+    let new_nodes = [(); 3].map(|()| harness.add_node());
+    harness.run_until("the new nodes join", |harness| harness.is_fully_serving());
     stop(&mut harness, &[0, 1, 2]);
     assert_eq!(request_all(&mut harness, keys), 0, "after all old nodes stopped");
 
-    stop(&mut harness, &new);
-    new.iter().for_each(|node| harness.start(*node));
-    harness.run_until("the cluster is back", |harness| harness.is_whole());
+    stop(&mut harness, &new_nodes);
+    new_nodes.iter().for_each(|node| harness.start(*node));
+    harness.run_until("the cluster is back", |harness| harness.is_fully_serving());
     assert_eq!(request_all(&mut harness, keys), 0, "after a full restart");
 }
 
 #[test]
-fn a_proportional_limit_is_divided_in_a_partition_and_summed_afterward() {
+fn proportional_limit_is_divided_in_partition_and_summed_after() {
     for mut limit in [bucket(99.0, DAY), daily_window(99)] {
         limit.sharing.on_partition = OnPartition::Proportional;
         let mut harness = Harness::new(8, LAN, 3, vec![vec![limit]]);
-        let send = |harness: &mut Harness, node, times| {
-            (0..times).map(|_| request_on(harness, node)).sum::<u64>()
+        let send = |harness: &mut Harness, node, count| {
+            (0..count).map(|_| request_on(harness, node)).sum::<u64>()
         };
-        harness.fabric.split(&[0], &[1, 2]);
+        harness.fabric.partition(&[0], &[1, 2]);
         harness.run_until("the partition is detected", |harness| {
-            [0, 1, 2].map(|node| harness.fabric.machine(node).alive()) == [1, 2, 2]
+            [0, 1, 2].map(|node| harness.fabric.machine(node).alive_count()) == [1, 2, 2]
         });
         assert_eq!((send(&mut harness, 0, 50), send(&mut harness, 1, 40)), (33 * 6, 40 * 6));
         harness.fabric.heal();
-        harness.run_until("the partition heals", |harness| harness.is_whole());
+        harness.run_until("the partition heals", |harness| harness.is_fully_serving());
         assert_eq!(send(&mut harness, 2, 50), 26 * 6);
     }
 }
@@ -263,7 +263,7 @@ fn request_on(harness: &mut Harness, node: usize) -> u64 {
 }
 
 #[test]
-fn a_burst_that_one_limit_rejects_consumes_nothing_from_another() {
+fn burst_rejected_by_one_limit_consumes_nothing_from_another() {
     let mut harness = Harness::new(9, LAN, 3, vec![vec![daily_window(100), bucket(5.0, 1.0)]]);
     for _ in 0..25 {
         (0..200).for_each(|n| harness.request(n % 3, (0, 1)));
@@ -273,7 +273,7 @@ fn a_burst_that_one_limit_rejects_consumes_nothing_from_another() {
 }
 
 #[test]
-fn a_request_that_was_queued_while_the_quota_ran_out_is_rejected() {
+fn queued_request_is_rejected_if_quota_runs_out() {
     let mut harness = Harness::new(10, LAN, 3, vec![vec![daily_window(3)]]);
     let delayed = harness.delayed_request(0, (0, 1));
     (0..3).for_each(|_| harness.request(0, (0, 1)));

@@ -9,15 +9,15 @@ use tidegate::cluster::overrides::{
 use tidegate::cluster::state::{self, SavedState};
 use tidegate::cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use tidegate::cluster::wire::limits::{
-    Counts, LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply, TokenRequest,
+    WireAlgorithm, LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply, TokenRequest,
 };
 use tidegate::cluster::wire::permits::{
     BandwidthReport, BandwidthShares, PermitGrantRow, PermitGrants, PermitPing, PermitRecords,
     PermitReport, PermitReportRow, PullPermitRecords,
 };
 use tidegate::cluster::wire::records::{
-    AnswerPart, Challenge, CircuitRow, CircuitRows, DuplicateId, Gone, GoneDigest, HealthDigest,
-    HealthPart, HealthRow, Join, Leaving, LoadRows, Meta, OtherTime, Question, Record, Refused,
+    ResponsePart, Challenge, CircuitRow, CircuitRows, DuplicateId, InactiveMember, InactiveDigest, HealthDigest,
+    HealthPart, HealthRow, Join, Leaving, LoadRows, Meta, ClockSkew, Query, Record, JoinRejection,
     SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
 };
 use tidegate::cluster::wire::usage::{
@@ -26,10 +26,10 @@ use tidegate::cluster::wire::usage::{
 };
 
 /// The year 2096.
-pub(super) const FAR_MS: u64 = 4_000_000_000_000;
+pub(super) const FAR_FUTURE_MS: u64 = 4_000_000_000_000;
 const KEY: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
 
-pub(super) const OWN: Actor =
+pub(super) const LOCAL: Actor =
     Actor { node: NodeId(0x0102_0304_0506_0708), boot: BootId::new(0x0a0b_0c0d_0e0f) };
 pub(super) const PEER: Actor = Actor { node: NodeId(9), boot: BootId::new(300) };
 
@@ -37,23 +37,23 @@ fn identity(actor: Actor, address: &str) -> Identity {
     Identity { actor, address: address.parse().unwrap(), generation: 1_800_000_000_000 }
 }
 
-pub(super) fn own() -> Identity {
-    identity(OWN, "10.0.0.1:9090")
+pub(super) fn local_identity() -> Identity {
+    identity(LOCAL, "10.0.0.1:9090")
 }
 
-pub(super) fn peer() -> Identity {
+pub(super) fn peer_identity() -> Identity {
     identity(PEER, "[2001:db8::2]:9090")
 }
 
 fn meta(keys: Vec<u8>, sync: Option<&str>) -> Meta {
     let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.1.0".to_owned());
     let sync = sync.map(|sync| sync.parse().unwrap());
-    Meta { actor: OWN, seq: 1, name, digest, version, keys, sync }
+    Meta { actor: LOCAL, seq: 1, name, digest, version, keys, sync }
 }
 
 fn stamp(left_ms: Option<u64>, keep_ms: Option<u64>) -> Stamp {
-    let by = "n1".to_owned();
-    Stamp { version: 1_800_000_000_000, writer: OWN, by, left_ms, keep_ms }
+    let issuer = "n1".to_owned();
+    Stamp { version: 1_800_000_000_000, writer: LOCAL, by: issuer, left_ms, keep_ms }
 }
 
 fn ban(cut: Option<bool>) -> BanRow {
@@ -61,9 +61,9 @@ fn ban(cut: Option<bool>) -> BanRow {
     BanRow { client, cut, stamp: stamp(Some(600_000), Some(1_200_000)) }
 }
 
-fn drain(mark: Option<u64>) -> DrainRow {
+fn drain(fingerprint: Option<u64>) -> DrainRow {
     let (rule, backend) = ("web".to_owned(), "app.internal:80".to_owned());
-    DrainRow { rule, backend, mark, stamp: stamp(None, mark.is_none().then_some(604_800_000)) }
+    DrainRow { rule, backend, mark: fingerprint, stamp: stamp(None, fingerprint.is_none().then_some(604_800_000)) }
 }
 
 fn backend(change: Change) -> BackendRow {
@@ -73,17 +73,17 @@ fn backend(change: Change) -> BackendRow {
 
 /// One of every record, and of every variant.
 pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
-    let bucket = Counts::Bucket { rate: 1000.0, burst: 200.0 };
-    let window = Counts::Window { limit: 60, length: 60_000 };
+    let bucket = WireAlgorithm::Bucket { rate: 1000.0, burst: 200.0 };
+    let window = WireAlgorithm::Window { limit: 60, window_ms: 60_000 };
     let report = |level| ReportRow { key: KEY, total: 300, tenure: 298, recent: 5, level };
     let level = LevelRow { key: KEY, level: -0.5, acked: 300, remote: 20.0 };
     let (view, overrides) =
-        (ViewDigest { count: 3, hash: 4, answer: true }, OverridesDigest { count: 6, hash: 7 });
+        (ViewDigest { count: 3, hash: 4, is_reply: true }, OverridesDigest { count: 6, hash: 7 });
     let states = [State::Alive, State::Suspect, State::Down];
-    let members = states.map(|state| Member::new(peer(), 1, state)).to_vec();
-    let (claimed, asked_from) = (own().address, peer().address);
+    let members = states.map(|state| Member::new(peer_identity(), 1, state)).to_vec();
+    let (claimed, source) = (local_identity().address, peer_identity().address);
     let verdict =
-        HealthRow { backend: 5, down: true, seq: 2, age: 60, streak: 20, latency: 70_000 };
+        HealthRow { backend: 5, down: true, seq: 2, age_secs: 60, streak: 20, latency_us: 70_000 };
     let report_row = PermitReportRow {
         key: 9,
         life: 3,
@@ -98,23 +98,23 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
     };
     let grant = PermitGrantRow { key: 9, life: 3, seq: 300, given: 6, flags: 6 };
     vec![
-        ("join", Record::Join(Join { identity: own(), nonce: 9, meta: meta(vec![2, 1], None) })),
+        ("join", Record::Join(Join { identity: local_identity(), nonce: 9, meta: meta(vec![2, 1], None) })),
         (
             "challenge",
             Record::Challenge(Challenge {
-                to: OWN,
-                claimed,
-                asked_from,
+                to: LOCAL,
+                claimed_address: claimed,
+                source_address: source,
                 name: "n1".to_owned(),
                 nonce: 9,
-                highest: 8,
+                highest_generation: 8,
             }),
         ),
-        ("refused", Record::Refused(Refused { to: OWN, holder: "n2".to_owned() })),
+        ("refused", Record::JoinRejection(JoinRejection { to: LOCAL, holder: "n2".to_owned() })),
         ("meta", Record::Meta(meta(vec![2, 1], Some("10.0.0.1:9091")))),
         ("meta-plaintext", Record::Meta(meta(Vec::new(), None))),
         ("ask-meta", Record::PullMeta),
-        ("health-beat", Record::HealthDigest(HealthDigest { version: 3, interval: 3000 })),
+        ("health-beat", Record::HealthDigest(HealthDigest { version: 3, interval_ms: 3000 })),
         (
             "health-part",
             Record::HealthPart(HealthPart {
@@ -125,22 +125,22 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             }),
         ),
         ("ask-health", Record::PullHealth),
-        ("leaving", Record::Leaving(Leaving { actor: OWN })),
+        ("leaving", Record::Leaving(Leaving { actor: LOCAL })),
         ("view-beat", Record::ViewDigest(view)),
         ("view-part", Record::ViewPart(ViewPart { members })),
-        ("state-beat", Record::StateDigest(StateDigest { view, metas: 5, overrides })),
+        ("state-beat", Record::StateDigest(StateDigest { view, meta_hash: 5, overrides })),
         (
             "reports-bucket",
             Record::Reports(Reports {
                 seq: 4,
                 limit: 1,
-                counts: bucket,
+                algorithm: bucket,
                 rows: vec![report(None), report(Some(-1.5))],
             }),
         ),
         (
             "reports-window",
-            Record::Reports(Reports { seq: 0, limit: 1, counts: window, rows: Vec::new() }),
+            Record::Reports(Reports { seq: 0, limit: 1, algorithm: window, rows: Vec::new() }),
         ),
         ("levels", Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level; 2] })),
         (
@@ -153,15 +153,15 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         (
             "token-ask",
             Record::TokenRequest(TokenRequest {
-                ticket: 8,
+                request_id: 8,
                 limit: 1,
-                counts: window,
+                algorithm: window,
                 row: report(Some(0.5)),
             }),
         ),
-        ("token-answer", Record::TokenReply(TokenReply { ticket: 8, granted: true, level: 0.5 })),
-        ("hello", Record::SessionChallenge(SessionChallenge { nonce: 9, of: OWN.boot })),
-        ("cloned", Record::DuplicateId(DuplicateId { one: OWN, other: PEER })),
+        ("token-answer", Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 })),
+        ("hello", Record::SessionChallenge(SessionChallenge { nonce: 9, boot: LOCAL.boot })),
+        ("cloned", Record::DuplicateId(DuplicateId { first: LOCAL, second: PEER })),
         ("acts-beat", Record::OverridesDigest(overrides)),
         ("ask-acts", Record::PullOverrides(PullOverrides { sums: vec![1, 2, 3, 4] })),
         ("ban", Record::Ban(ban(Some(false)))),
@@ -173,15 +173,15 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ("backend-add", Record::Backend(backend(Change::Add { weight: 2 }))),
         ("backend-remove", Record::Backend(backend(Change::Remove { mark: 7 }))),
         ("backend-weight", Record::Backend(backend(Change::Weight { weight: 2, mark: 7 }))),
-        ("load", Record::Load(LoadRows { seq: 1, interval: 3000, rows: vec![(5, 7), (6, 0)] })),
+        ("load", Record::Load(LoadRows { seq: 1, interval_ms: 3000, rows: vec![(5, 7), (6, 0)] })),
         (
             "circuits",
             Record::Circuits(CircuitRows {
                 seq: 1,
-                interval: 3000,
+                interval_ms: 3000,
                 rows: vec![
-                    CircuitRow { backend: 5, uses: true, failed: 70_000, cured: 0 },
-                    CircuitRow { backend: 6, uses: false, failed: 0, cured: 1 },
+                    CircuitRow { backend: 5, in_use: true, failure_age_ms: 70_000, recovery_age_ms: 0 },
+                    CircuitRow { backend: 6, in_use: false, failure_age_ms: 0, recovery_age_ms: 1 },
                 ],
             }),
         ),
@@ -195,10 +195,10 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 key: 9,
                 part: 0,
                 parts: 1,
-                rows: vec![(OWN, 2), (PEER, 3)],
+                rows: vec![(LOCAL, 2), (PEER, 3)],
             }),
         ),
-        ("lease-ping", Record::PermitPing(PermitPing { answer: true })),
+        ("lease-ping", Record::PermitPing(PermitPing { is_reply: true })),
         (
             "pace-told",
             Record::BandwidthReport(BandwidthReport {
@@ -215,19 +215,19 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             Record::TicketsDigest(TicketsDigest {
                 epoch: 83_333,
                 sums: [0, 7, u64::MAX],
-                answer: true,
+                is_reply: true,
             }),
         ),
         ("ticket", Record::Ticket(TicketRow { epoch: 83_333, secret: [0xab; 32] })),
-        ("question", Record::Question(Question { question: b"\"status\"".to_vec() })),
-        ("answer", Record::AnswerPart(AnswerPart { refusal: 0, piece: b"{}".to_vec() })),
-        ("no-answer", Record::AnswerPart(AnswerPart { refusal: 1, piece: Vec::new() })),
-        ("other-time", Record::OtherTime(OtherTime { to: OWN, unix_ms: 7, by: "n2".to_owned() })),
-        ("gone-beat", Record::GoneDigest(GoneDigest { sum: 7, forgotten: None })),
+        ("question", Record::Query(Query { payload: b"\"status\"".to_vec() })),
+        ("answer", Record::ResponsePart(ResponsePart { error_code: 0, payload: b"{}".to_vec() })),
+        ("no-answer", Record::ResponsePart(ResponsePart { error_code: 1, payload: Vec::new() })),
+        ("other-time", Record::ClockSkew(ClockSkew { to: LOCAL, unix_ms: 7, sender_name: "n2".to_owned() })),
+        ("gone-beat", Record::InactiveDigest(InactiveDigest { sum: 7, forgotten: None })),
         (
             "gone",
-            Record::Gone(Gone {
-                identity: own(),
+            Record::InactiveMember(InactiveMember {
+                identity: local_identity(),
                 left: true,
                 ago_ms: 300,
                 meta: meta(vec![2], None),
@@ -239,7 +239,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
             "key-records",
             Record::KeyRecords(KeyRecords {
                 limit: 9,
-                counts: Counts::Window { limit: 10, length: 60_000 },
+                algorithm: WireAlgorithm::Window { limit: 10, window_ms: 60_000 },
                 actors: vec![PEER],
                 rows: vec![KeyRecordRow { key: KEY, level: 1.5, totals: vec![(0, 300)] }; 2],
             }),
@@ -252,7 +252,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ("usage-in-sync", usage(Body::Response(Response::Status { in_sync: true }))),
         (
             "usage-grants",
-            usage(Body::Response(Response::Grants { window_left: 500, rows: vec![GRANT] })),
+            usage(Body::Response(Response::Grants { window_left_ms: 500, rows: vec![GRANT] })),
         ),
         (
             "usage-fetched",
@@ -264,14 +264,14 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
 
 const LIMIT: LimitInfo = LimitInfo {
     id: 9,
-    counts: Counts::Window { limit: 10, length: 60_000 },
+    algorithm: WireAlgorithm::Window { limit: 10, window_ms: 60_000 },
     max_keys: 4096,
-    window_left: 500,
+    window_left_ms: 500,
 };
 const CLAIM: ClaimRow = ClaimRow {
     key: KEY,
     total: 300,
-    fresh: 1,
+    unacked: 1,
     cached: 1.5,
     held: 2,
     wanted: 3,
@@ -282,15 +282,15 @@ const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
 
 fn usage(body: Body) -> Record {
-    let relay = Some(Relay { from: OWN, to: PEER });
+    let relay = Some(Relay { from: LOCAL, to: PEER });
     Record::Usage(UsageMessage {
         relay,
         seq: 1,
         sent_at: 2,
         epoch: 3,
         peer_epoch: 4,
-        view: 5,
-        backlog: true,
+        owners_digest: 5,
+        has_backlog: true,
         bypassed: false,
         body,
     })
@@ -302,22 +302,22 @@ fn usage_records() -> UsageRecords {
 }
 
 /// The state of a node: two peers, and overrides of every kind.
-pub(super) fn saved() -> SavedState {
+pub(super) fn saved_state() -> SavedState {
     // The time is far in the future, so that nothing has expired when the sample is read.
-    let peers = [peer(), own()].map(|peer| (peer.address, FAR_MS)).into();
+    let peers = [peer_identity(), local_identity()].map(|peer| (peer.address, FAR_FUTURE_MS)).into();
     let bans = [Some(true), None].map(|cut| OverrideRow::Ban(ban(cut)));
-    let drains = [Some(7), None].map(|mark| OverrideRow::Drain(drain(mark)));
-    let (weight, mark) = (2, 7);
+    let drains = [Some(7), None].map(|fingerprint| OverrideRow::Drain(drain(fingerprint)));
+    let (weight, fingerprint) = (2, 7);
     let changes = [
         Change::Lifted,
         Change::Add { weight },
-        Change::Remove { mark },
-        Change::Weight { weight, mark },
+        Change::Remove { mark: fingerprint },
+        Change::Weight { weight, mark: fingerprint },
     ];
     let backends = changes.map(|change| OverrideRow::Backend(backend(change)));
     let overrides = bans.into_iter().chain(drains).chain(backends).collect();
     SavedState {
-        node: OWN.node,
+        node: LOCAL.node,
         state: state::State { generation: 1_800_000_000_000, peers, ..state::State::default() },
         overrides,
     }

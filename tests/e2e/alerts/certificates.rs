@@ -11,9 +11,9 @@ use rcgen::{
 use tempfile::TempDir;
 
 use super::replay::{Replay, Timeline};
-use super::{start, wait_for};
+use super::{start_node, wait_for_metric};
 use crate::harness::node::Node;
-use crate::harness::server::{directory, loopback};
+use crate::harness::server::{temp_dir, free_loopback_addr};
 
 #[path = "../../support/ocsp.rs"]
 mod ocsp;
@@ -22,51 +22,51 @@ const SERIAL: &[u8] = &[7];
 
 /// The days until each TLS file expires. A negative number is in the past.
 #[derive(Clone, Copy)]
-struct DaysLeft {
+struct DaysToExpiry {
     certificate: i64,
     ca: i64,
     crl: i64,
     ocsp: i64,
 }
 
-const VALID: DaysLeft = DaysLeft { certificate: 60, ca: 600, crl: 5, ocsp: 5 };
+const VALID: DaysToExpiry = DaysToExpiry { certificate: 60, ca: 600, crl: 5, ocsp: 5 };
 
 pub(super) fn certificate_is_not_renewed() -> Replay {
-    restart_with(DaysLeft { certificate: 6, ..VALID })
+    restart_with(DaysToExpiry { certificate: 6, ..VALID })
 }
 
 pub(super) fn certificate_and_ca_have_expired() -> Replay {
-    restart_with(DaysLeft { certificate: -1, ca: -1, ..VALID })
+    restart_with(DaysToExpiry { certificate: -1, ca: -1, ..VALID })
 }
 
 pub(super) fn crl_and_ocsp_response_are_stale() -> Replay {
-    restart_with(DaysLeft { crl: -1, ocsp: -1, ..VALID })
+    restart_with(DaysToExpiry { crl: -1, ocsp: -1, ..VALID })
 }
 
 pub(super) fn new_key_does_not_match() -> Replay {
     let (node, files) = start_with_valid_files();
-    let timeline = Timeline::healthy(&[&node]);
+    let timeline = Timeline::from_healthy(&[&node]);
     fs::write(files.path().join("server.key"), KeyPair::generate().unwrap().serialize_pem())
         .unwrap();
-    wait_for(&node, "tidegate_certificates_ok", &[], |ok| ok == 0.0);
-    timeline.hold(&[&node])
+    wait_for_metric(&node, "tidegate_certificates_ok", &[], |ok| ok == 0.0);
+    timeline.finish_steady(&[&node])
 }
 
-/// Stands in for the passage of time: the node comes back with files that are closer to their expiry.
-fn restart_with(days: DaysLeft) -> Replay {
+/// Simulates the passage of time by restarting the node with files that expire sooner.
+fn restart_with(days: DaysToExpiry) -> Replay {
     let (mut node, files) = start_with_valid_files();
-    let timeline = Timeline::healthy(&[&node]);
+    let timeline = Timeline::from_healthy(&[&node]);
     node.kill();
     write_files(&files, days);
     node.relaunch();
     node.wait_ready();
-    timeline.hold(&[&node])
+    timeline.finish_steady(&[&node])
 }
 
 fn start_with_valid_files() -> (Node, TempDir) {
-    let files = directory();
+    let files = temp_dir();
     write_files(&files, VALID);
-    let (listen, dir) = (loopback(), files.path().display());
+    let (listen, dir) = (free_loopback_addr(), files.path().display());
     let config = format!(
         r#"rules:
   - listen: "{listen}"
@@ -80,10 +80,10 @@ fn start_with_valid_files() -> (Node, TempDir) {
       client_crl: {dir}/ca.crl
 "#
     );
-    (start("n", &config), files)
+    (start_node("n", &config), files)
 }
 
-fn write_files(files: &TempDir, days: DaysLeft) {
+fn write_files(files: &TempDir, days: DaysToExpiry) {
     let write = |name: &str, content: &[u8]| {
         let path = files.path().join(name);
         fs::write(&path, content).unwrap();

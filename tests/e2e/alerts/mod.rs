@@ -3,7 +3,7 @@
 //! Each scenario starts real nodes, scrapes them while they are healthy, breaks something and scrapes
 //! them again. promtool then evaluates the rules over those scrapes in simulated time.
 
-mod board;
+mod grafana;
 mod certificates;
 mod cluster;
 mod node;
@@ -13,12 +13,12 @@ mod traffic;
 use std::collections::BTreeSet;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::{Requirement, acquire_permit, wait_until};
 
-const PROMTOOL: Need = Need::Tool("promtool", "prometheus");
-const CURL: Need = Need::Tool("curl", "curl");
-const IP: Need = Need::Tool("ip", "iproute2");
+const PROMTOOL: Requirement = Requirement::Tool("promtool", "prometheus");
+const CURL: Requirement = Requirement::Tool("curl", "curl");
+const IP: Requirement = Requirement::Tool("ip", "iproute2");
 
 /// Defines a test for each `module::scenario [requirements] => [alerts that must fire]`. An alert may
 /// carry label matchers.
@@ -30,7 +30,7 @@ macro_rules! scenarios {
             #[test]
             #[ignore = "needs promtool: run with cargo test --test e2e -- --ignored"]
             fn $scenario() {
-                let Some(_turn) = turn(&[PROMTOOL, $($need),*]) else { return };
+                let Some(_permit) = acquire_permit(&[PROMTOOL, $($need),*]) else { return };
                 $module::$scenario().assert_fires(&[$($alert),+]);
             }
         )+
@@ -53,8 +53,8 @@ scenarios! {
     ];
     traffic::grpc_calls_fail [CURL] => [r#"TidegateRequestsFail{rule="grpc"}"#];
     traffic::backend_restarts_in_a_loop [] => [r#"TidegateBackendFlaps{rule="tcp"}"#];
-    traffic::tcp_rule_runs_out_of_ports [Need::Root, IP] => ["TidegateNoLocalPort"];
-    traffic::http_rule_runs_out_of_ports [Need::Root, IP] => ["TidegateNoLocalPort"];
+    traffic::tcp_rule_runs_out_of_ports [Requirement::Root, IP] => ["TidegateNoLocalPort"];
+    traffic::http_rule_runs_out_of_ports [Requirement::Root, IP] => ["TidegateNoLocalPort"];
     traffic::clients_overflow_the_limit_table [] => [r#"TidegateLimitTableFull{rule="http/app"}"#];
 
     node::only_node_dies [] => [r#"TidegateNoNode{job="tidegate"}"#];
@@ -87,23 +87,23 @@ scenarios! {
 
 #[test]
 fn every_alert_has_a_scenario() {
-    let covered: BTreeSet<&str> = COVERED.iter().map(|alert| replay::split(alert).0).collect();
+    let covered: BTreeSet<&str> = COVERED.iter().map(|alert| replay::split_series(alert).0).collect();
     let shipped = replay::shipped_alerts();
     assert_eq!(covered, shipped.keys().map(String::as_str).collect());
 }
 
 /// Starts a node with a single worker and waits until it is ready.
-fn start(name: &str, config: &str) -> Node {
-    Node::start(Host::here(), name, &format!("workers: 1\n{config}"))
+fn start_node(name: &str, config: &str) -> Node {
+    Node::start(Host::local(), name, &format!("workers: 1\n{config}"))
 }
 
-/// Waits until the sum of the matching series satisfies `reached`.
+/// Waits until the sum of the matching series satisfies `predicate`.
 #[track_caller]
-fn wait_for(node: &Node, metric: &str, labels: &[&str], reached: impl Fn(f64) -> bool) {
-    let what = format!("{metric}{labels:?} of {} reaches the expected value", node.name);
-    until(&what, 3 * SOON, || {
+fn wait_for_metric(node: &Node, metric: &str, labels: &[&str], predicate: impl Fn(f64) -> bool) {
+    let description = format!("{metric}{labels:?} of {} reaches the expected value", node.name);
+    wait_until(&description, 3 * DEFAULT_TIMEOUT, || {
         // Rendering the metrics is too expensive for a tight loop over several seconds.
-        let value = node.metric(metric, labels).filter(|value| reached(*value));
+        let value = node.metric(metric, labels).filter(|value| predicate(*value));
         value.or_else(|| {
             std::thread::sleep(std::time::Duration::from_millis(40));
             None

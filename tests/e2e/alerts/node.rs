@@ -4,71 +4,71 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::{fs, ptr};
 
 use super::replay::{Replay, Timeline};
-use super::{start, wait_for};
-use crate::harness::node::{Node, get};
-use crate::harness::server::loopback;
+use super::{start_node, wait_for_metric};
+use crate::harness::node::{Node, http_get};
+use crate::harness::server::free_loopback_addr;
 
-const PAUSES: &str = "tidegate_accept_pauses_total";
+const ACCEPT_PAUSES: &str = "tidegate_accept_pauses_total";
 
 pub(super) fn only_node_dies() -> Replay {
     let (mut node, _) = start_responder("");
-    let timeline = Timeline::healthy(&[&node]);
+    let timeline = Timeline::from_healthy(&[&node]);
     node.kill();
     assert_eq!(node.get("/metrics"), None);
-    timeline.hold(&[])
+    timeline.finish_steady(&[])
 }
 
 /// The node must also be able to serve the scrape in this state.
 pub(super) fn descriptors_run_out() -> Replay {
     let (node, listen) = start_responder("");
-    let timeline = Timeline::healthy(&[&node]);
-    let pid = node.view("status")["pid"].as_i64().unwrap() as libc::pid_t;
+    let timeline = Timeline::from_healthy(&[&node]);
+    let pid = node.api_view("status")["pid"].as_i64().unwrap() as libc::pid_t;
     let limit = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64 + 8;
     let limit = libc::rlimit { rlim_cur: limit, rlim_max: limit };
     // SAFETY: `limit` outlives the call, and the old limit is not requested.
     assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, ptr::null_mut()) }, 0);
     let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
-    wait_for(&node, PAUSES, &[], |pauses| pauses > 0.0);
-    timeline.repeat(&[&node], || {
-        let before = node.metric(PAUSES, &[]).unwrap();
-        wait_for(&node, PAUSES, &[], |pauses| pauses > before);
+    wait_for_metric(&node, ACCEPT_PAUSES, &[], |pauses| pauses > 0.0);
+    timeline.finish_repeating(&[&node], || {
+        let before = node.metric(ACCEPT_PAUSES, &[]).unwrap();
+        wait_for_metric(&node, ACCEPT_PAUSES, &[], |pauses| pauses > before);
     })
 }
 
 pub(super) fn silent_clients_fill_the_handshake_slots() -> Replay {
-    let (listen, backend) = (loopback(), TcpListener::bind("127.0.0.1:0").unwrap());
-    let at = backend.local_addr().unwrap();
+    let (listen, backend) = (free_loopback_addr(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let backend_addr = backend.local_addr().unwrap();
     let config = format!(
         r#"tcp: {{ max_handshakes: 2 }}
-rules: [{{ listen: "{listen}", backends: ["{at}"], tls: {{ mode: passthrough }} }}]"#
+rules: [{{ listen: "{listen}", backends: ["{backend_addr}"], tls: {{ mode: passthrough }} }}]"#
     );
-    let node = start("n", &config);
-    Timeline::healthy(&[&node]).repeat(&[&node], || {
+    let node = start_node("n", &config);
+    Timeline::from_healthy(&[&node]).finish_repeating(&[&node], || {
         let _clients: Vec<_> = (0..4).map(|_| TcpStream::connect(listen).unwrap()).collect();
-        wait_for(&node, PAUSES, &[], |pauses| pauses > 0.0);
+        wait_for_metric(&node, ACCEPT_PAUSES, &[], |pauses| pauses > 0.0);
     })
 }
 
 pub(super) fn configuration_becomes_invalid() -> Replay {
     let (mut node, _) = start_responder("");
-    let timeline = Timeline::healthy(&[&node]);
-    node.replace("rules: nonsense");
+    let timeline = Timeline::from_healthy(&[&node]);
+    node.replace_config("rules: nonsense");
     node.signal(libc::SIGHUP);
-    wait_for(&node, "tidegate_config_ok", &[], |ok| ok == 0.0);
-    timeline.hold(&[&node])
+    wait_for_metric(&node, "tidegate_config_ok", &[], |ok| ok == 0.0);
+    timeline.finish_steady(&[&node])
 }
 
 pub(super) fn access_log_disk_is_full() -> Replay {
     let (node, listen) = start_responder("access_log: { output: /dev/full }");
-    Timeline::healthy(&[&node]).repeat(&[&node], || {
-        get(listen, "/").unwrap();
-        wait_for(&node, "tidegate_access_log_dropped_total", &[], |dropped| dropped > 0.0);
+    Timeline::from_healthy(&[&node]).finish_repeating(&[&node], || {
+        http_get(listen, "/").unwrap();
+        wait_for_metric(&node, "tidegate_access_log_dropped_total", &[], |dropped| dropped > 0.0);
     })
 }
 
 /// Starts a node that responds to every request itself.
 fn start_responder(settings: &str) -> (Node, SocketAddr) {
-    let listen = loopback();
+    let listen = free_loopback_addr();
     let rule = format!(r#"{{ listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}"#);
-    (start("n", &format!("{settings}\nrules: [{rule}]")), listen)
+    (start_node("n", &format!("{settings}\nrules: [{rule}]")), listen)
 }

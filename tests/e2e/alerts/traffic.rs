@@ -6,50 +6,50 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
 use super::replay::{Replay, Timeline};
-use super::{start, wait_for};
+use super::{start_node, wait_for_metric};
 use crate::harness::backend::Backend;
-use crate::harness::load::ask;
-use crate::harness::node::{Node, SOON};
+use crate::harness::load::send_request;
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
 use crate::harness::run;
-use crate::harness::server::loopback;
+use crate::harness::server::free_loopback_addr;
 use crate::namespace::isolated;
 
 const FAST_CHECK: &str = "health_check: { interval: 50ms, rise: 1, fall: 1 }";
 const NO_CHECK: &str = "health_check: { type: none }";
 /// Requests per simulated minute. The error rate alerts ignore up to 6 failures per minute.
-const REQUESTS: usize = 10;
+const REQUESTS_PER_MINUTE: usize = 10;
 
 pub(super) fn all_backends_stop() -> Replay {
     let mut backend = Backend::http("b");
-    let (tcp, http, routed, at) = (loopback(), loopback(), loopback(), backend.address());
+    let (tcp, http, routed, backend_addr) = (free_loopback_addr(), free_loopback_addr(), free_loopback_addr(), backend.address());
     let config = format!(
         r#"rules:
-  - {{ name: tcp, listen: "{tcp}", backends: ["{at}"], {FAST_CHECK} }}
+  - {{ name: tcp, listen: "{tcp}", backends: ["{backend_addr}"], {FAST_CHECK} }}
   - name: http
     listen: "{http}"
     protocol: http
     {FAST_CHECK}
-    backends: ["{at}"]
-    routes: [{{ name: default, match: {{ path: /other }}, backends: ["{at}"] }}]
+    backends: ["{backend_addr}"]
+    routes: [{{ name: default, match: {{ path: /other }}, backends: ["{backend_addr}"] }}]
   - name: routed
     listen: "{routed}"
     protocol: http
     {FAST_CHECK}
     routes:
       - match: {{ path_prefix: /app }}
-        groups: [{{ weight: 9, backends: ["{at}"] }}, {{ weight: 1, backends: ["{at}"] }}]
+        groups: [{{ weight: 9, backends: ["{backend_addr}"] }}, {{ weight: 1, backends: ["{backend_addr}"] }}]
 "#
     );
-    let node = start("n", &config);
+    let node = start_node("n", &config);
     for address in [tcp, http, routed] {
-        ask(address, "/app").unwrap();
+        send_request(address, "/app").unwrap();
     }
-    let timeline = Timeline::healthy(&[&node]);
+    let timeline = Timeline::from_healthy(&[&node]);
     backend.kill();
-    wait_for(&node, "tidegate_backend_up", &[], |up| up == 0.0);
-    timeline.repeat(&[&node], || {
+    wait_for_metric(&node, "tidegate_backend_up", &[], |up| up == 0.0);
+    timeline.finish_repeating(&[&node], || {
         for address in [tcp, http] {
-            fail_requests(address, "/");
+            send_failing_requests(address, "/");
         }
         wait_until_idle(&node);
     })
@@ -57,31 +57,31 @@ pub(super) fn all_backends_stop() -> Replay {
 
 pub(super) fn backend_returns_errors() -> Replay {
     let backends = [Backend::http("a"), Backend::http("b")];
-    let (http, a, b) = (loopback(), backends[0].address(), backends[1].address());
+    let (http, a, b) = (free_loopback_addr(), backends[0].address(), backends[1].address());
     let config = format!(
         r#"rules: [{{ name: http, listen: "{http}", protocol: http, backends: ["{a}", "{b}"], circuit_breaker: {{}} }}]"#
     );
-    let node = start("n", &config);
-    ask(http, "/").unwrap();
-    let timeline = Timeline::healthy(&[&node]);
-    (0..2).for_each(|_| fail_requests(http, "/status/503"));
-    wait_for(&node, "tidegate_breaker_open", &[], |open| open > 0.0);
-    timeline.repeat(&[&node], || fail_requests(http, "/status/503"))
+    let node = start_node("n", &config);
+    send_request(http, "/").unwrap();
+    let timeline = Timeline::from_healthy(&[&node]);
+    (0..2).for_each(|_| send_failing_requests(http, "/status/503"));
+    wait_for_metric(&node, "tidegate_breaker_open", &[], |open| open > 0.0);
+    timeline.finish_repeating(&[&node], || send_failing_requests(http, "/status/503"))
 }
 
 /// A failed gRPC call has HTTP status 200, but must count as an error.
 pub(super) fn grpc_calls_fail() -> Replay {
-    let (grpc, closed) = (loopback(), loopback());
+    let (grpc, closed) = (free_loopback_addr(), free_loopback_addr());
     let config = format!(
         r#"rules: [{{ name: grpc, listen: "{grpc}", protocol: http, http: {{ backend_protocol: h2 }}, backends: ["{closed}"], {NO_CHECK} }}]"#
     );
-    let node = start("n", &config);
-    Timeline::healthy(&[&node]).repeat(&[&node], || {
-        for _ in 0..REQUESTS {
+    let node = start_node("n", &config);
+    Timeline::from_healthy(&[&node]).finish_repeating(&[&node], || {
+        for _ in 0..REQUESTS_PER_MINUTE {
             let mut curl = Command::new("curl");
             curl.args(["--silent", "--include", "--noproxy", "*", "--http2-prior-knowledge"]);
             curl.args(["--request", "POST", "--header", "content-type: application/grpc"]);
-            let response = run(curl.arg(format!("http://{grpc}/echo.Echo/Say")), SOON);
+            let response = run(curl.arg(format!("http://{grpc}/echo.Echo/Say")), DEFAULT_TIMEOUT);
             assert!(response.starts_with("HTTP/2 200"), "{response}");
         }
         wait_until_idle(&node);
@@ -90,20 +90,20 @@ pub(super) fn grpc_calls_fail() -> Replay {
 
 pub(super) fn backend_restarts_in_a_loop() -> Replay {
     let mut backend = Backend::http("b");
-    let (tcp, at) = (loopback(), backend.address());
+    let (tcp, backend_addr) = (free_loopback_addr(), backend.address());
     let config =
-        format!(r#"rules: [{{ name: tcp, listen: "{tcp}", backends: ["{at}"], {FAST_CHECK} }}]"#);
-    let node = start("n", &config);
-    let mut timeline = Timeline::healthy(&[&node]);
+        format!(r#"rules: [{{ name: tcp, listen: "{tcp}", backends: ["{backend_addr}"], {FAST_CHECK} }}]"#);
+    let node = start_node("n", &config);
+    let mut timeline = Timeline::from_healthy(&[&node]);
     for _ in 0..5 {
         backend.kill();
-        wait_for(&node, "tidegate_backend_up", &[], |up| up == 0.0);
+        wait_for_metric(&node, "tidegate_backend_up", &[], |up| up == 0.0);
         timeline.record(&[&node]);
         backend.restart();
-        wait_for(&node, "tidegate_backend_up", &[], |up| up == 1.0);
+        wait_for_metric(&node, "tidegate_backend_up", &[], |up| up == 1.0);
         timeline.record(&[&node]);
     }
-    timeline.hold(&[&node])
+    timeline.finish_steady(&[&node])
 }
 
 pub(super) fn tcp_rule_runs_out_of_ports() -> Replay {
@@ -116,23 +116,23 @@ pub(super) fn http_rule_runs_out_of_ports() -> Replay {
 
 fn run_out_of_ports(protocol: &str) -> Replay {
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (listen, at) = (loopback(), backend.local_addr().unwrap());
+    let (listen, backend_addr) = (free_loopback_addr(), backend.local_addr().unwrap());
     let config = format!(
-        r#"rules: [{{ name: web, listen: "{listen}", protocol: {protocol}, backends: ["{at}"], {NO_CHECK} }}]"#
+        r#"rules: [{{ name: web, listen: "{listen}", protocol: {protocol}, backends: ["{backend_addr}"], {NO_CHECK} }}]"#
     );
-    let node = start("n", &config);
-    let timeline = Timeline::healthy(&[&node]);
+    let node = start_node("n", &config);
+    let timeline = Timeline::from_healthy(&[&node]);
     // The range applies per destination, so the test can still reach the node.
     fs::write("/proc/sys/net/ipv4/ip_local_port_range", "30000 30031").unwrap();
-    let _all_ports: Vec<TcpStream> = std::iter::from_fn(|| TcpStream::connect(at).ok()).collect();
-    timeline.repeat(&[&node], || {
-        ask(listen, "/").unwrap_err();
+    let _all_ports: Vec<TcpStream> = std::iter::from_fn(|| TcpStream::connect(backend_addr).ok()).collect();
+    timeline.finish_repeating(&[&node], || {
+        send_request(listen, "/").unwrap_err();
         wait_until_idle(&node);
     })
 }
 
 pub(super) fn clients_overflow_the_limit_table() -> Replay {
-    let http = loopback();
+    let http = free_loopback_addr();
     let config = format!(
         r#"rules:
   - name: http
@@ -144,26 +144,26 @@ pub(super) fn clients_overflow_the_limit_table() -> Replay {
         rate_limit: {{ limit: 10, window: 1h, key: "header:X-Key", max_keys: 8 }}
 "#
     );
-    let node = start("n", &config);
+    let node = start_node("n", &config);
     let request = |key: usize| {
         let mut client = TcpStream::connect(http).unwrap();
         let request = format!("GET / HTTP/1.0\r\nHost: a\r\nX-Key: {key}\r\n\r\n");
         client.write_all(request.as_bytes()).unwrap();
         client.read_to_end(&mut Vec::new()).unwrap();
     };
-    let timeline = Timeline::healthy(&[&node]);
+    let timeline = Timeline::from_healthy(&[&node]);
     // A new client cannot evict one that has used more of its quota.
     (0..64).flat_map(|key| [key, key]).for_each(request);
-    timeline.repeat(&[&node], || (64..96).for_each(request))
+    timeline.finish_repeating(&[&node], || (64..96).for_each(request))
 }
 
-fn fail_requests(address: SocketAddr, path: &str) {
-    for _ in 0..REQUESTS {
-        ask(address, path).unwrap_err();
+fn send_failing_requests(address: SocketAddr, path: &str) {
+    for _ in 0..REQUESTS_PER_MINUTE {
+        send_request(address, path).unwrap_err();
     }
 }
 
 /// A session is counted when it ends, which may be after its client has seen the result.
 fn wait_until_idle(node: &Node) {
-    wait_for(node, "tidegate_connections_active", &[], |active| active == 0.0);
+    wait_for_metric(node, "tidegate_connections_active", &[], |active| active == 0.0);
 }

@@ -7,21 +7,21 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::harness::node::SOON;
-use crate::harness::server::{Server, directory, loopback, text};
-use crate::harness::{Need, run, until_or};
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
+use crate::harness::{Requirement, run, wait_until_with_message};
 
-pub(super) const CHROMIUM: [Need; 2] =
-    [Need::Tool("chromium", "chromium"), Need::Tool("chromedriver", "chromium-driver")];
+pub(super) const CHROMIUM: [Requirement; 2] =
+    [Requirement::Tool("chromium", "chromium"), Requirement::Tool("chromedriver", "chromium-driver")];
 
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
-const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
+const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
 
 /// A non-loopback address of this host.
-pub(super) fn own_address() -> IpAddr {
-    let all = run(Command::new("hostname").arg("-I"), SOON);
-    let first = all.split_whitespace().find_map(|address| address.parse().ok());
-    first.expect("this machine has an address")
+pub(super) fn external_address() -> IpAddr {
+    let addresses = run(Command::new("hostname").arg("-I"), DEFAULT_TIMEOUT);
+    let first = addresses.split_whitespace().find_map(|address| address.parse().ok());
+    first.expect("this host has an address")
 }
 
 /// A browser with one window per page. Its profile is deleted on drop.
@@ -30,17 +30,17 @@ pub(super) struct Browser {
     session: String,
 }
 
-/// A window.
+/// The WebDriver handle of a browser window.
 #[derive(Clone, Debug)]
 pub(super) struct Page(String);
 
 impl Browser {
     pub(super) fn start() -> Browser {
-        let (address, directory) = (loopback(), directory());
-        let profile = format!("--user-data-dir={}", text(&directory.path().join("profile")));
+        let (address, directory) = (free_loopback_addr(), temp_dir());
+        let profile = format!("--user-data-dir={}", path_string(&directory.path().join("profile")));
         // Restrict the browser to this host.
-        let own = own_address();
-        let only = format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {own}");
+        let host_ip = external_address();
+        let resolver_rules = format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {host_ip}");
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={}", address.port())).env("TMPDIR", directory.path());
         let driver = Server::launch(command, address, directory);
@@ -58,55 +58,55 @@ impl Browser {
             "--hide-scrollbars",
             "--force-color-profile=srgb",
             "--window-size=1400,1000",
-            &only,
+            &resolver_rules,
         ];
-        let wanted = json!({ "capabilities": { "alwaysMatch": {
+        let capabilities = json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
             // An element may appear shortly after its container.
             "timeouts": { "implicit": 10_000 },
             "goog:chromeOptions": { "args": arguments },
             "goog:loggingPrefs": { "browser": "ALL", "performance": "ALL" },
         } } });
-        let begun = browser.call("POST", "/session", &wanted);
-        browser.session = begun["sessionId"].as_str().expect("a session").to_owned();
+        let new_session = browser.driver_command("POST", "/session", &capabilities);
+        browser.session = new_session["sessionId"].as_str().expect("a session").to_owned();
         browser
     }
 
     /// Opens `url` in a new window.
     pub(super) fn open(&self, url: &str) -> Page {
-        let opened = self.ask("POST", "/window/new", &json!({ "type": "window" }));
+        let opened = self.session_command("POST", "/window/new", &json!({ "type": "window" }));
         let page = Page(opened["handle"].as_str().expect("a window").to_owned());
-        self.turn_to(&page);
-        self.go(url);
+        self.switch_to(&page);
+        self.navigate(url);
         page
     }
 
     /// Closes a window.
     pub(super) fn close(&self, page: Page) {
-        self.turn_to(&page);
-        self.ask("DELETE", "/window", &json!({}));
+        self.switch_to(&page);
+        self.session_command("DELETE", "/window", &json!({}));
     }
 
     /// Directs subsequent commands to `page`.
-    pub(super) fn turn_to(&self, page: &Page) {
-        self.ask("POST", "/window", &json!({ "handle": page.0 }));
+    pub(super) fn switch_to(&self, page: &Page) {
+        self.session_command("POST", "/window", &json!({ "handle": page.0 }));
     }
 
     /// Navigates the current page to `url`.
-    pub(super) fn go(&self, url: &str) {
-        self.ask("POST", "/url", &json!({ "url": url }));
+    pub(super) fn navigate(&self, url: &str) {
+        self.session_command("POST", "/url", &json!({ "url": url }));
     }
 
     /// Runs a function body in the page and returns its result.
-    pub(super) fn run(&self, script: &str) -> Value {
-        self.ask("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
+    pub(super) fn run_script(&self, script: &str) -> Value {
+        self.session_command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Like `run`, but waits for a promise to settle.
-    pub(super) fn wait_for(&self, script: &str) -> Value {
+    /// Like `run_script`, but the body may use `await`.
+    pub(super) fn run_async_script(&self, script: &str) -> Value {
         let script =
             format!("const done = arguments[0]; (async () => {{ {script} }})().then(done)");
-        self.ask("POST", "/execute/async", &json!({ "script": script, "args": [] }))
+        self.session_command("POST", "/execute/async", &json!({ "script": script, "args": [] }))
     }
 
     /// Waits until the expression is true in the page.
@@ -114,80 +114,80 @@ impl Browser {
     /// # Panics
     /// On timeout. The message includes the cluster state that the page shows.
     #[track_caller]
-    pub(super) fn until(&self, what: &str, expression: &str) -> Duration {
+    pub(super) fn wait_until(&self, description: &str, expression: &str) -> Duration {
         let script = format!("return Boolean({expression})");
-        let told = || {
-            let said = self.run("return document.querySelector('#verdict')?.innerText");
-            format!("{what}\nthe page says: {said}")
+        let message = || {
+            let verdict = self.run_script("return document.querySelector('#verdict')?.innerText");
+            format!("{description}\nthe page shows: {verdict}")
         };
-        until_or(SOON, || (self.run(&script) == true).then_some(()), told).1
+        wait_until_with_message(DEFAULT_TIMEOUT, || (self.run_script(&script) == true).then_some(()), message).1
     }
 
     /// Clicks the first element that matches the selector. The element must be visible.
     pub(super) fn click(&self, selector: &str) {
-        let element = self.element(selector);
-        self.ask("POST", &format!("/element/{element}/click"), &json!({}));
+        let element = self.find_element(selector);
+        self.session_command("POST", &format!("/element/{element}/click"), &json!({}));
     }
 
     /// Types into the element.
-    pub(super) fn write(&self, selector: &str, keys: &str) {
-        let element = self.element(selector);
-        self.ask("POST", &format!("/element/{element}/value"), &json!({ "text": keys }));
+    pub(super) fn type_into(&self, selector: &str, keys: &str) {
+        let element = self.find_element(selector);
+        self.session_command("POST", &format!("/element/{element}/value"), &json!({ "text": keys }));
     }
 
     /// Sends keys to the focused element; `\u{e004}` is Tab.
     pub(super) fn press(&self, keys: &str) {
-        let one = |key: char| {
+        let key_actions = |key: char| {
             ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key.to_string() }))
         };
-        let actions: Vec<Value> = keys.chars().flat_map(one).collect();
+        let actions: Vec<Value> = keys.chars().flat_map(key_actions).collect();
         let keyboard = json!([{ "type": "key", "id": "keyboard", "actions": actions }]);
-        self.ask("POST", "/actions", &json!({ "actions": keyboard }));
+        self.session_command("POST", "/actions", &json!({ "actions": keyboard }));
     }
 
     /// Filters the page by these words.
-    pub(super) fn filter(&self, words: &str) {
+    pub(super) fn set_filter(&self, words: &str) {
         let filter = "const filter = document.querySelector('#filter'); filter.value =";
-        self.run(&format!("{filter} {words:?}; filter.dispatchEvent(new Event('input'))"));
+        self.run_script(&format!("{filter} {words:?}; filter.dispatchEvent(new Event('input'))"));
     }
 
     /// Sends a DevTools command.
     pub(super) fn devtools(&self, command: &str, parameters: &Value) -> Value {
         let body = json!({ "cmd": command, "params": parameters });
-        self.ask("POST", "/goog/cdp/execute", &body)
+        self.session_command("POST", "/goog/cdp/execute", &body)
     }
 
     /// Returns new entries of the `browser` or `performance` log since the last call.
     pub(super) fn log(&self, kind: &str) -> Vec<String> {
-        let entries = self.ask("POST", "/se/log", &json!({ "type": kind }));
+        let entries = self.session_command("POST", "/se/log", &json!({ "type": kind }));
         let entries = entries.as_array().cloned().unwrap_or_default();
         let message = |entry: &Value| entry["message"].as_str().unwrap_or_default().to_owned();
         entries.iter().map(message).collect()
     }
 
-    fn element(&self, selector: &str) -> String {
-        let find = json!({ "using": "css selector", "value": selector });
-        let found = self.ask("POST", "/element", &find);
-        found[ELEMENT].as_str().expect("an element").to_owned()
+    fn find_element(&self, selector: &str) -> String {
+        let query = json!({ "using": "css selector", "value": selector });
+        let found = self.session_command("POST", "/element", &query);
+        found[ELEMENT_KEY].as_str().expect("an element").to_owned()
     }
 
     /// Sends a WebDriver command to the session.
     #[track_caller]
-    fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        self.call(method, &format!("/session/{}{path}", self.session), body)
+    fn session_command(&self, method: &str, path: &str, body: &Value) -> Value {
+        self.driver_command(method, &format!("/session/{}{path}", self.session), body)
     }
 
     #[track_caller]
-    fn call(&self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.exchange(method, path, &body.to_string());
-        let mut answer = answer.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-        let value = answer["value"].take();
+    fn driver_command(&self, method: &str, path: &str, body: &Value) -> Value {
+        let response = self.send_request(method, path, &body.to_string());
+        let mut response = response.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        let value = response["value"].take();
         let failed = value.get("error").is_some() && value.get("stacktrace").is_some();
         assert!(!failed, "{path} {body}: {}", value["message"]);
         value
     }
 
-    fn exchange(&self, method: &str, path: &str, body: &str) -> std::io::Result<Value> {
+    fn send_request(&self, method: &str, path: &str, body: &str) -> std::io::Result<Value> {
         let mut stream = TcpStream::connect(self.driver.address)?;
         stream.set_read_timeout(Some(Duration::from_secs(40)))?;
         let length = body.len();
@@ -206,15 +206,15 @@ impl Browser {
                 None => {}
             }
         }
-        let mut answer = vec![0; length];
-        reader.read_exact(&mut answer)?;
-        Ok(serde_json::from_slice(&answer)?)
+        let mut response = vec![0; length];
+        reader.read_exact(&mut response)?;
+        Ok(serde_json::from_slice(&response)?)
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
         // Killing only the driver would leave the browser running.
-        let _ = self.exchange("DELETE", &format!("/session/{}", self.session), "");
+        let _ = self.send_request("DELETE", &format!("/session/{}", self.session), "");
     }
 }

@@ -3,29 +3,29 @@
 use std::net::IpAddr;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::{free_port, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::{free_port, wait_until};
 
-/// Nodes `lb-1`, `lb-2`, … with the rules that `rules` gives for a node's address.
-pub(super) fn cluster(count: u8, rules: impl Fn(IpAddr) -> String) -> Vec<Node> {
-    let ip = |at: u8| IpAddr::from([127, 0, 0, at]);
+/// Starts nodes `lb-1`, `lb-2`, …. `rules` returns the rule entries for a node's IP address.
+pub(super) fn start_cluster(count: u8, rules: impl Fn(IpAddr) -> String) -> Vec<Node> {
+    let ip = |number: u8| IpAddr::from([127, 0, 0, number]);
     let gossip = free_port([0, 0, 0, 0].into());
     let peers: Vec<String> =
-        (1..=count.min(3)).map(|at| format!("\"{}:{gossip}\"", ip(at))).collect();
-    let launch = |at: u8| {
-        let body = format!(
+        (1..=count.min(3)).map(|number| format!("\"{}:{gossip}\"", ip(number))).collect();
+    let launch = |number: u8| {
+        let config = format!(
             "shutdown_timeout: 3s\nrules:\n{}cluster:\n  enabled: true\n  bind_addr: \"{}:{gossip}\"\n  \
-             peers: [{}]\n  node_name: lb-{at}\n",
-            rules(ip(at)),
-            ip(at),
+             peers: [{}]\n  node_name: lb-{number}\n",
+            rules(ip(number)),
+            ip(number),
             peers.join(", ")
         );
-        Node::launch(Host::here(), &format!("lb-{at}"), &body)
+        Node::launch(Host::local(), &format!("lb-{number}"), &config)
     };
     let nodes: Vec<Node> = (1..=count).map(launch).collect();
-    until("all see each other", SOON * 2, || {
-        let alive = |node: &Node| node.members().values().filter(|state| *state == "alive").count();
-        nodes.iter().all(|node| alive(node) == usize::from(count)).then_some(())
+    wait_until("all see each other", DEFAULT_TIMEOUT * 2, || {
+        let alive_count = |node: &Node| node.members().values().filter(|state| *state == "alive").count();
+        nodes.iter().all(|node| alive_count(node) == usize::from(count)).then_some(())
     });
     for node in &nodes {
         node.wait_ready();

@@ -3,46 +3,46 @@
 use serde_json::{Value, json};
 
 use super::browser::{Browser, CHROMIUM};
-use super::legible::show;
+use super::legibility::set_viewport;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::turn;
+use crate::harness::acquire_permit;
 
 const DESKTOP: [u32; 2] = [1440, 900];
 const PHONE: [u32; 2] = [375, 900];
 
-/// The number of tables, and the start of the text of each table or page that is too wide.
-const OVERFLOWING: &str = "
+/// Returns the number of tables, and the start of the text of each table or page that is too wide.
+const FIND_OVERFLOW_SCRIPT: &str = "
     const tables = [...document.querySelectorAll('table')];
     const wide = [document.documentElement, ...tables].filter(one => one.scrollWidth > one.clientWidth + 1);
     return [tables.length, wide.map(one => `${one.localName}, ${one.scrollWidth} px: ${one.innerText.slice(0, 60)}`)]";
 
-/// A node, a browser that shows the table of contents, and the URL of that page.
+/// Starts a node and opens its table of contents in a browser. Also returns that page's URL.
 fn open_manual(backend: &Backend) -> (Node, Browser, String) {
     let rules =
         format!("rules: [{{ listen: \"127.0.0.1:0\", backends: [\"{}\"] }}]\n", backend.address());
-    let node = Node::start(Host::here(), "lb-1", &rules);
+    let node = Node::start(Host::local(), "lb-1", &rules);
     let (browser, url) = (Browser::start(), format!("http://{}/docs/", node.admin));
     browser.open(&url);
-    show(&browser, DESKTOP, "light");
+    set_viewport(&browser, DESKTOP, "light");
     (node, browser, url)
 }
 
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
-fn no_table_or_page_overflows_on_a_desktop_or_a_phone() {
-    let Some(_turn) = turn(&CHROMIUM) else { return };
+fn no_table_or_page_overflows_on_desktop_or_phone() {
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");
     let (_node, browser, _) = open_manual(&backend);
     let pages =
-        browser.run("return [...document.querySelectorAll('nav a')].map(link => link.href)");
+        browser.run_script("return [...document.querySelectorAll('nav a')].map(link => link.href)");
     let (mut tables, mut overflowing) = (0, Vec::new());
     for page in pages.as_array().unwrap().iter().filter_map(Value::as_str) {
-        browser.go(page);
+        browser.navigate(page);
         for size in [DESKTOP, PHONE] {
-            show(&browser, size, "light");
-            let found = browser.run(OVERFLOWING);
+            set_viewport(&browser, size, "light");
+            let found = browser.run_script(FIND_OVERFLOW_SCRIPT);
             tables += found[0].as_u64().unwrap();
             if found[1] != json!([]) {
                 overflowing.push(format!("{page} at {} px: {}", size[0], found[1]));
@@ -56,43 +56,43 @@ fn no_table_or_page_overflows_on_a_desktop_or_a_phone() {
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn navigation_search_and_released_links_lead_to_the_right_section() {
-    let Some(_turn) = turn(&CHROMIUM) else { return };
+    let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let backend = Backend::http("b1");
     let (_node, browser, url) = open_manual(&backend);
-    let arrives_at = |place: &str| {
+    let wait_for_location = |location: &str| {
         let loaded =
-            format!("location.href === '{url}{place}' && document.readyState === 'complete'");
-        browser.until(&format!("the browser shows {place}"), &loaded);
+            format!("location.href === '{url}{location}' && document.readyState === 'complete'");
+        browser.wait_until(&format!("the browser shows {location}"), &loaded);
     };
 
     browser.click("nav a[href=tls]");
-    arrives_at("tls");
+    wait_for_location("tls");
     browser.click("nav a[href='#session-resumption']");
-    arrives_at("tls#session-resumption");
+    wait_for_location("tls#session-resumption");
     let top = "document.querySelector(':target').getBoundingClientRect().top";
     let header = "document.querySelector('header').getBoundingClientRect().bottom";
-    browser.until(
+    browser.wait_until(
         "the heading is just below the header",
         &format!("{top} >= {header} && {top} < 200"),
     );
 
     browser.press("/sticky session\u{e007}");
-    arrives_at("search?q=sticky+session");
+    wait_for_location("search?q=sticky+session");
     browser.click(".results a[href='load-balancing#sticky-sessions']");
-    arrives_at("load-balancing#sticky-sessions");
+    wait_for_location("load-balancing#sticky-sessions");
 
     // One section moved to another page, and one was renamed on its page.
-    browser.go(&format!("{url}http#circuit-breakers"));
-    arrives_at("retries#circuit-breakers");
-    browser.go(&format!("{url}operations#what-happened"));
-    arrives_at("operations#events");
+    browser.navigate(&format!("{url}http#circuit-breakers"));
+    wait_for_location("retries#circuit-breakers");
+    browser.navigate(&format!("{url}operations#what-happened"));
+    wait_for_location("operations#events");
 
     // A phone has no sidebar, so the header leads to the table of contents.
-    show(&browser, PHONE, "dark");
+    set_viewport(&browser, PHONE, "dark");
     browser.click("header a[href='./']");
-    arrives_at("");
+    wait_for_location("");
     browser.click("main a[href=timeouts]");
-    arrives_at("timeouts");
+    wait_for_location("timeouts");
 
     // Violations of the Content-Security-Policy and failed requests would be logged here.
     assert_eq!(browser.log("browser"), Vec::<String>::new());

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::host::Host;
-use super::{binary, free_port, load, until};
+use super::{binary, free_port, load, wait_until};
 
 /// A running backend, killed on drop.
 pub(crate) struct Backend {
@@ -20,13 +20,13 @@ impl Backend {
     /// Starts an HTTP backend on this host.
     pub(crate) fn http(name: &str) -> Backend {
         let ip = [127, 0, 0, 1].into();
-        Backend::start(Host::here(), SocketAddr::new(ip, free_port(ip)), name, &["--http"])
+        Backend::start(Host::local(), SocketAddr::new(ip, free_port(ip)), name, &["--http"])
     }
 
     /// Starts a TCP backend on this host that sends its name on one line and then echoes.
     pub(crate) fn echo(name: &str) -> Backend {
         let ip = [127, 0, 0, 1].into();
-        Backend::start(Host::here(), SocketAddr::new(ip, free_port(ip)), name, &["--greet"])
+        Backend::start(Host::local(), SocketAddr::new(ip, free_port(ip)), name, &["--greet"])
     }
 
     /// Starts a backend of any kind on any host.
@@ -38,7 +38,7 @@ impl Backend {
     ) -> Backend {
         let child = spawn(&host, listen, name, options);
         let backend = Backend { child, host, listen, name: name.into(), options: options.into() };
-        backend.wait();
+        backend.wait_listening();
         backend
     }
 
@@ -60,22 +60,22 @@ impl Backend {
     pub(crate) fn restart(&mut self) {
         self.kill();
         self.child = spawn(&self.host, self.listen, &self.name, &self.options);
-        self.wait();
+        self.wait_listening();
     }
 
     /// Waits until the backend accepts connections.
-    fn wait(&self) {
-        let what = format!("backend {} accepts on {}", self.name, self.listen);
-        self.host.inside(|| {
-            until(&what, Duration::from_secs(10), || {
+    fn wait_listening(&self) {
+        let description = format!("backend {} accepts on {}", self.name, self.listen);
+        self.host.run_inside(|| {
+            wait_until(&description, Duration::from_secs(10), || {
                 std::net::TcpStream::connect_timeout(&self.listen, Duration::from_secs(1)).ok()
             })
         });
     }
 
     /// Sends a request directly to the backend, bypassing any node.
-    pub(crate) fn ask(&self, path: &str) -> Result<String, String> {
-        self.host.inside(|| load::ask(self.listen, path))
+    pub(crate) fn send_request(&self, path: &str) -> Result<String, String> {
+        self.host.run_inside(|| load::send_request(self.listen, path))
     }
 }
 
@@ -86,7 +86,7 @@ impl Drop for Backend {
 }
 
 fn spawn(host: &Host, listen: SocketAddr, name: &str, options: &[&'static str]) -> Child {
-    host.inside(|| {
+    host.run_inside(|| {
         Command::new(binary())
             .args(["backend-server", "--listen", &listen.to_string(), "--name", name])
             .args(options)

@@ -14,12 +14,12 @@ pub(crate) struct Host {
 
 impl Host {
     /// The local host.
-    pub(crate) fn here() -> Host {
+    pub(crate) fn local() -> Host {
         Host::default()
     }
 
     /// The namespace behind a file such as `/run/netns/NAME` or `/proc/PID/ns/net`.
-    pub(crate) fn netns(file: impl Into<PathBuf>) -> Host {
+    pub(crate) fn from_netns(file: impl Into<PathBuf>) -> Host {
         Host { netns: Some(file.into()) }
     }
 
@@ -27,23 +27,23 @@ impl Host {
     /// thread creates afterward belong to this host.
     pub(crate) fn enter(&self) {
         let Some(file) = &self.netns else { return };
-        let opened = File::open(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        let namespace = File::open(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         // SAFETY: the descriptor is open for the length of the call; setns changes this thread only.
-        let done = unsafe { libc::setns(opened.as_raw_fd(), libc::CLONE_NEWNET) };
-        assert_eq!(done, 0, "cannot enter {}", file.display());
+        let result = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
+        assert_eq!(result, 0, "cannot enter {}", file.display());
     }
 
-    /// Runs `what` in this host's namespace.
-    pub(crate) fn inside<T: Send>(&self, what: impl FnOnce() -> T + Send) -> T {
+    /// Runs `task` in this host's namespace.
+    pub(crate) fn run_inside<T: Send>(&self, task: impl FnOnce() -> T + Send) -> T {
         if self.netns.is_none() {
-            return what();
+            return task();
         }
         thread::scope(|scope| {
-            let visit = scope.spawn(|| {
+            let handle = scope.spawn(|| {
                 self.enter();
-                what()
+                task()
             });
-            visit.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 }

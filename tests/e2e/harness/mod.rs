@@ -4,7 +4,7 @@
 pub(crate) mod backend;
 pub(crate) mod certs;
 pub(crate) mod host;
-pub(crate) mod line;
+pub(crate) mod echo_connection;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod openssl;
@@ -12,7 +12,7 @@ mod schedule;
 pub(crate) mod server;
 pub(crate) mod terminal;
 pub(crate) mod tls_client;
-pub(crate) mod trio;
+pub(crate) mod test_cluster;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -20,14 +20,14 @@ use std::process::{Command, Output, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use schedule::{Lane, Turn};
+use schedule::{Lane, TestPermit};
 
 pub(crate) use crate::ports::free_port;
 
 /// The path of the binary under test, independent of the working directory.
 pub(crate) fn binary() -> PathBuf {
-    let named = std::env::var_os("TIDEGATE_BIN").map(PathBuf::from);
-    let path = named.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_tidegate")));
+    let override_path = std::env::var_os("TIDEGATE_BIN").map(PathBuf::from);
+    let path = override_path.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_tidegate")));
     std::path::absolute(&path).unwrap_or(path)
 }
 
@@ -37,26 +37,26 @@ pub(crate) fn static_binary() -> PathBuf {
     std::path::absolute(&path).unwrap_or_else(|_| path.into())
 }
 
-/// The repository.
-pub(crate) fn repository() -> &'static Path {
+/// The root directory of the repository.
+pub(crate) fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The pages of docs/.
-pub(crate) fn manual() -> Vec<PathBuf> {
-    let files = std::fs::read_dir(repository().join("docs")).unwrap();
+/// The Markdown files in docs/, sorted by name.
+pub(crate) fn manual_pages() -> Vec<PathBuf> {
+    let files = std::fs::read_dir(repo_root().join("docs")).unwrap();
     let mut pages: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-    pages.retain(|page| page.extension().is_some_and(|ending| ending == "md"));
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
     pages.sort();
     pages
 }
 
 /// A requirement of a test, in addition to the binary.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Need {
+pub(crate) enum Requirement {
     /// Root privileges, to create and enter namespaces.
     Root,
-    /// A program on the path, with the Debian package that has it.
+    /// A program on `PATH`, and the Debian package that provides it.
     Tool(&'static str, &'static str),
     /// A reachable Docker daemon.
     Docker,
@@ -68,40 +68,40 @@ pub(crate) enum Need {
     IdleHost,
 }
 
-impl Need {
+impl Requirement {
     fn lane(self) -> Lane {
         match self {
-            Need::Exclusive(resource) => Lane::Serial(resource),
+            Requirement::Exclusive(resource) => Lane::Serial(resource),
             // Images and containers have fixed names.
-            Need::Docker => Lane::Serial("docker"),
+            Requirement::Docker => Lane::Serial("docker"),
             // Several browsers would starve the other tests of CPU.
-            Need::Tool(browser @ "chromium", _) => Lane::Serial(browser),
-            Need::IdleHost => Lane::Alone,
+            Requirement::Tool(browser @ "chromium", _) => Lane::Serial(browser),
+            Requirement::IdleHost => Lane::Isolated,
             _ => Lane::Shared,
         }
     }
 
     /// Returns a message if the requirement is not met.
-    fn lacking(self) -> Option<String> {
+    fn describe_if_missing(self) -> Option<String> {
         match self {
-            Need::Root => {
+            Requirement::Root => {
                 // SAFETY: geteuid has no preconditions and cannot fail.
-                let root = unsafe { libc::geteuid() } == 0;
-                (!root).then(|| "root".into())
+                let is_root = unsafe { libc::geteuid() } == 0;
+                (!is_root).then(|| "root".into())
             }
-            Need::Tool(tool, package) => {
+            Requirement::Tool(tool, package) => {
                 (!is_installed(tool)).then(|| format!("{tool} (apt install {package})"))
             }
-            Need::Docker => {
-                let answers = try_run(Command::new("docker").arg("info"), Duration::from_secs(60))
+            Requirement::Docker => {
+                let reachable = try_run(Command::new("docker").arg("info"), Duration::from_secs(60))
                     .is_some_and(|output| output.status.success());
-                (!answers).then(|| "a docker daemon that answers `docker info`".into())
+                (!reachable).then(|| "a docker daemon that responds to `docker info`".into())
             }
-            Need::StaticBinary => (!is_static(&static_binary())).then(|| {
+            Requirement::StaticBinary => (!is_static(&static_binary())).then(|| {
                 "a static binary in TIDEGATE_STATIC_BIN (`BUILD_PROFILE=ci deploy/build-static` builds one)"
                     .into()
             }),
-            Need::Exclusive(_) | Need::IdleHost => None,
+            Requirement::Exclusive(_) | Requirement::IdleHost => None,
         }
     }
 }
@@ -115,30 +115,30 @@ pub(crate) fn is_installed(tool: &str) -> bool {
 /// Whether an ELF file is statically linked (has no PT_INTERP program header).
 fn is_static(file: &Path) -> bool {
     let Ok(elf) = std::fs::read(file) else { return false };
-    let number = |at: usize, bytes: usize| -> Option<usize> {
-        let part = elf.get(at..at.checked_add(bytes)?)?;
-        Some(part.iter().rev().fold(0, |value, byte| value << 8 | usize::from(*byte)))
+    let read_le = |offset: usize, width: usize| -> Option<usize> {
+        let field = elf.get(offset..offset.checked_add(width)?)?;
+        Some(field.iter().rev().fold(0, |value, byte| value << 8 | usize::from(*byte)))
     };
-    let headers = || {
-        let (first, size, count) = (number(32, 8)?, number(54, 2)?, number(56, 2)?);
-        (0..count).map(|index| number(first + index * size, 4)).collect::<Option<Vec<_>>>()
+    let read_header_types = || {
+        let (table_offset, entry_size, count) = (read_le(32, 8)?, read_le(54, 2)?, read_le(56, 2)?);
+        (0..count).map(|index| read_le(table_offset + index * entry_size, 4)).collect::<Option<Vec<_>>>()
     };
-    elf.starts_with(b"\x7fELF\x02\x01") && headers().is_some_and(|kinds| !kinds.contains(&3))
+    elf.starts_with(b"\x7fELF\x02\x01") && read_header_types().is_some_and(|header_types| !header_types.contains(&3))
 }
 
 /// Blocks until the test may run. Returns `None` and reports the test as skipped if a requirement is
 /// missing; with `TIDEGATE_E2E_REQUIRE=1`, the test fails instead.
-pub(crate) fn turn(needs: &[Need]) -> Option<Turn> {
-    let lacking: Vec<String> = needs.iter().filter_map(|need| need.lacking()).collect();
-    if lacking.is_empty() {
-        let lane = needs.iter().map(|need| need.lane()).max();
-        return Some(Turn::wait(lane.unwrap_or(Lane::Shared)));
+pub(crate) fn acquire_permit(requirements: &[Requirement]) -> Option<TestPermit> {
+    let missing: Vec<String> = requirements.iter().filter_map(|requirement| requirement.describe_if_missing()).collect();
+    if missing.is_empty() {
+        let lane = requirements.iter().map(|requirement| requirement.lane()).max();
+        return Some(TestPermit::acquire(lane.unwrap_or(Lane::Shared)));
     }
     let name = thread::current().name().unwrap_or("test").to_owned();
-    let what = format!("{name}: needs {}", lacking.join(", "));
-    assert!(std::env::var_os("TIDEGATE_E2E_REQUIRE").is_none(), "{what}");
-    // Written past the capture of the test runner: a skipped test must not look like a passed one.
-    let _ = writeln!(io::stdout(), "SKIPPED {what}");
+    let message = format!("{name}: needs {}", missing.join(", "));
+    assert!(std::env::var_os("TIDEGATE_E2E_REQUIRE").is_none(), "{message}");
+    // Bypass the test runner's output capture, so that a skipped test does not look like a pass.
+    let _ = writeln!(io::stdout(), "SKIPPED {message}");
     None
 }
 
@@ -147,32 +147,32 @@ pub(crate) fn report(line: &str) {
     let _ = writeln!(io::stdout(), "    {line}");
 }
 
-/// Polls `state` every few milliseconds until it yields a value. Also returns the time taken.
+/// Calls `poll` every 10 ms until it returns a value. Also returns the time taken.
 ///
 /// # Panics
-/// After `limit`, with `what` in the message.
+/// After `timeout`, with `description` in the message.
 #[track_caller]
-pub(crate) fn until<T>(
-    what: &str,
-    limit: Duration,
-    state: impl FnMut() -> Option<T>,
+pub(crate) fn wait_until<T>(
+    description: &str,
+    timeout: Duration,
+    poll: impl FnMut() -> Option<T>,
 ) -> (T, Duration) {
-    until_or(limit, state, || what.to_owned())
+    wait_until_with_message(timeout, poll, || description.to_owned())
 }
 
-/// Like [`until`], but calls `told` on timeout to build the message.
+/// Like [`wait_until`], but calls `message` on timeout to build the panic message.
 #[track_caller]
-pub(crate) fn until_or<T>(
-    limit: Duration,
-    mut state: impl FnMut() -> Option<T>,
-    told: impl FnOnce() -> String,
+pub(crate) fn wait_until_with_message<T>(
+    timeout: Duration,
+    mut poll: impl FnMut() -> Option<T>,
+    message: impl FnOnce() -> String,
 ) -> (T, Duration) {
     let start = Instant::now();
     loop {
-        if let Some(reached) = state() {
-            return (reached, start.elapsed());
+        if let Some(value) = poll() {
+            return (value, start.elapsed());
         }
-        assert!(start.elapsed() < limit, "not within {limit:?}: {}", told());
+        assert!(start.elapsed() < timeout, "not within {timeout:?}: {}", message());
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -180,42 +180,42 @@ pub(crate) fn until_or<T>(
 /// Runs a tool to completion.
 ///
 /// # Panics
-/// If the tool cannot start, fails or exceeds `limit`. The message includes its output.
+/// If the tool cannot start, fails or exceeds `timeout`. The message includes its output.
 #[track_caller]
-pub(crate) fn run(command: &mut Command, limit: Duration) -> String {
-    let shown = format!("{command:?}");
-    let output = try_run(command, limit).unwrap_or_else(|| panic!("not within {limit:?}: {shown}"));
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+pub(crate) fn run(command: &mut Command, timeout: Duration) -> String {
+    let command_line = format!("{command:?}");
+    let output = try_run(command, timeout).unwrap_or_else(|| panic!("not within {timeout:?}: {command_line}"));
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success(),
-        "{shown}: {}\n{said}{}",
+        "{command_line}: {}\n{stdout}{}",
         output.status,
         String::from_utf8_lossy(&output.stderr)
     );
-    said
+    stdout
 }
 
-/// Runs a tool to completion. Returns `None` if it cannot start or is killed after `limit`.
-pub(crate) fn try_run(command: &mut Command, limit: Duration) -> Option<Output> {
-    try_run_on(command, Stdio::null(), limit)
+/// Runs a tool to completion. Returns `None` if it cannot start or is killed after `timeout`.
+pub(crate) fn try_run(command: &mut Command, timeout: Duration) -> Option<Output> {
+    try_run_with_stdin(command, Stdio::null(), timeout)
 }
 
 /// Like `try_run`, with the given standard input.
-pub(crate) fn try_run_on(command: &mut Command, stdin: Stdio, limit: Duration) -> Option<Output> {
+pub(crate) fn try_run_with_stdin(command: &mut Command, stdin: Stdio, timeout: Duration) -> Option<Output> {
     let mut child =
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
     let pid = child.id();
-    let (done, ended) = std::sync::mpsc::channel::<()>();
-    // Kills it at the deadline, unless `done` is dropped first.
-    let guard = thread::spawn(move || {
-        let late = ended.recv_timeout(limit) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
-        if late {
+    let (cancel_tx, cancel_rx) = std::sync::mpsc::channel::<()>();
+    // Kills the child at the deadline, unless `cancel_tx` is dropped first.
+    let watchdog = thread::spawn(move || {
+        let timed_out = cancel_rx.recv_timeout(timeout) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        if timed_out {
             signal(pid, libc::SIGKILL);
         }
-        late
+        timed_out
     });
     let stderr = child.stderr.take();
-    let errors = thread::spawn(move || {
+    let stderr_reader = thread::spawn(move || {
         let mut text = Vec::new();
         stderr.map(|mut pipe| io::Read::read_to_end(&mut pipe, &mut text));
         text
@@ -224,29 +224,29 @@ pub(crate) fn try_run_on(command: &mut Command, stdin: Stdio, limit: Duration) -
     if let Some(mut pipe) = child.stdout.take() {
         let _ = io::Read::read_to_end(&mut pipe, &mut stdout);
     }
-    // Reap the child only after the guard has exited, so that the guard cannot kill a reused PID.
-    let stderr = errors.join().unwrap_or_default();
-    drop(done);
-    let late = guard.join().unwrap_or(true);
+    // Reap the child only after the watchdog has exited, so that it cannot kill a reused PID.
+    let stderr = stderr_reader.join().unwrap_or_default();
+    drop(cancel_tx);
+    let timed_out = watchdog.join().unwrap_or(true);
     let status = child.wait().ok()?;
-    (!late).then_some(Output { status, stdout, stderr })
+    (!timed_out).then_some(Output { status, stdout, stderr })
 }
 
 /// The total CPU time of all threads of a process.
 pub(crate) fn cpu_time(pid: u32) -> Duration {
     let mut clock = 0;
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: both calls fill in what outlives them.
-    let read = unsafe {
+    // SAFETY: both calls write only to local variables that outlive them.
+    let succeeded = unsafe {
         libc::clock_getcpuclockid(pid as libc::pid_t, &mut clock) == 0
             && libc::clock_gettime(clock, &mut time) == 0
     };
-    assert!(read, "process {pid} is gone");
+    assert!(succeeded, "process {pid} is gone");
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 /// Sends a signal. It is not an error if the process has already exited.
 pub(crate) fn signal(pid: u32, signal: i32) {
-    // SAFETY: kill takes plain numbers; a pid that is gone gives an error, which is fine here.
+    // SAFETY: kill takes no pointers. An exited process only causes an error, which is ignored.
     unsafe { libc::kill(pid as libc::pid_t, signal) };
 }

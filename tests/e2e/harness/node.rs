@@ -14,71 +14,71 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::host::Host;
-use super::{binary, cpu_time, free_port, signal, until};
+use super::{binary, cpu_time, free_port, signal, wait_until};
 
 /// The default timeout, for node startup and for any wait without a specific bound.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running node, killed on drop; when a test fails, its log is shown.
+/// A running node, killed on drop. The end of its log is printed if the test fails.
 pub(crate) struct Node {
     child: Child,
     pub(crate) host: Host,
     pub(crate) name: String,
     directory: TempDir,
     pub(crate) admin: SocketAddr,
-    body: String,
+    config_text: String,
 }
 
 impl Node {
-    /// Starts a node and waits until it is ready. `body` is the configuration without `admin`.
-    pub(crate) fn start(host: Host, name: &str, body: &str) -> Node {
-        let node = Node::launch(host, name, body);
+    /// Starts a node and waits until it is ready. `config_text` omits the `admin` section.
+    pub(crate) fn start(host: Host, name: &str, config_text: &str) -> Node {
+        let node = Node::launch(host, name, config_text);
         node.wait_ready();
         node
     }
 
     /// Starts a node and does not wait.
-    pub(crate) fn launch(host: Host, name: &str, body: &str) -> Node {
+    pub(crate) fn launch(host: Host, name: &str, config_text: &str) -> Node {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let admin = SocketAddr::new(ip, host.inside(|| free_port(ip)));
-        Node::launch_at(host, name, admin, body)
+        let admin = SocketAddr::new(ip, host.run_inside(|| free_port(ip)));
+        Node::launch_with_admin(host, name, admin, config_text)
     }
 
     /// Like `launch`, with the admin listener at `admin`.
-    pub(crate) fn launch_at(host: Host, name: &str, admin: SocketAddr, body: &str) -> Node {
+    pub(crate) fn launch_with_admin(host: Host, name: &str, admin: SocketAddr, config_text: &str) -> Node {
         let directory = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
         let config = directory.path().join("lb.yaml");
-        fs::write(&config, with_admin(admin, body)).unwrap();
+        fs::write(&config, with_admin(admin, config_text)).unwrap();
         let child = spawn(&host, &directory);
-        Node { child, host, name: name.into(), directory, admin, body: body.into() }
+        Node { child, host, name: name.into(), directory, admin, config_text: config_text.into() }
     }
 
     /// The path of the configuration file.
-    pub(crate) fn config(&self) -> PathBuf {
+    pub(crate) fn config_path(&self) -> PathBuf {
         self.directory.path().join("lb.yaml")
     }
 
     /// The last configuration written, without `admin`.
-    pub(crate) fn body(&self) -> &str {
-        &self.body
+    pub(crate) fn config_text(&self) -> &str {
+        &self.config_text
     }
 
     /// Writes the configuration in place.
-    pub(crate) fn rewrite(&mut self, body: &str) {
-        self.body = body.into();
-        fs::write(self.config(), with_admin(self.admin, body)).unwrap();
+    pub(crate) fn rewrite_config(&mut self, config_text: &str) {
+        self.config_text = config_text.into();
+        fs::write(self.config_path(), with_admin(self.admin, config_text)).unwrap();
     }
 
     /// Replaces the configuration file by rename, as editors do.
-    pub(crate) fn replace(&mut self, body: &str) {
-        self.body = body.into();
-        let new = self.directory.path().join(".lb.yaml.new");
-        fs::write(&new, with_admin(self.admin, body)).unwrap();
-        fs::rename(new, self.config()).unwrap();
+    pub(crate) fn replace_config(&mut self, config_text: &str) {
+        self.config_text = config_text.into();
+        let temp_file = self.directory.path().join(".lb.yaml.new");
+        fs::write(&temp_file, with_admin(self.admin, config_text)).unwrap();
+        fs::rename(temp_file, self.config_path()).unwrap();
     }
 
-    pub(crate) fn signal(&self, number: i32) {
-        signal(self.child.id(), number);
+    pub(crate) fn signal(&self, signal_number: i32) {
+        signal(self.child.id(), signal_number);
     }
 
     /// Kills the process with SIGKILL and reaps it.
@@ -87,7 +87,7 @@ impl Node {
         let _ = self.child.wait();
     }
 
-    /// Starts it again with the same configuration, and does not wait.
+    /// Kills the node and starts it again with the same configuration. Does not wait for readiness.
     pub(crate) fn relaunch(&mut self) {
         self.kill();
         self.child = spawn(&self.host, &self.directory);
@@ -95,31 +95,31 @@ impl Node {
 
     /// Waits for the process to exit.
     #[track_caller]
-    pub(crate) fn wait_exit(&mut self, limit: Duration) -> (ExitStatus, Duration) {
-        let what = format!("{} ends", self.name);
+    pub(crate) fn wait_exit(&mut self, timeout: Duration) -> (ExitStatus, Duration) {
+        let description = format!("{} exits", self.name);
         let child = &mut self.child;
-        until(&what, limit, || child.try_wait().unwrap())
+        wait_until(&description, timeout, || child.try_wait().unwrap())
     }
 
     #[track_caller]
     pub(crate) fn wait_ready(&self) -> Duration {
-        let what = format!("{} is ready", self.name);
-        until(&what, SOON, || (self.get("/readyz")?.0 == 200).then_some(())).1
+        let description = format!("{} is ready", self.name);
+        wait_until(&description, DEFAULT_TIMEOUT, || (self.get("/readyz")?.0 == 200).then_some(())).1
     }
 
     /// Returns the status and body from the admin listener, or `None` if it does not respond.
     pub(crate) fn get(&self, path: &str) -> Option<(u16, String)> {
-        self.host.inside(|| get(self.admin, path))
+        self.host.run_inside(|| http_get(self.admin, path))
     }
 
     /// Fetches an admin API view. Returns [`Value::Null`] if the node does not respond.
-    pub(crate) fn view(&self, name: &str) -> Value {
-        view(&self.host, self.admin, name)
+    pub(crate) fn api_view(&self, name: &str) -> Value {
+        fetch_api_view(&self.host, self.admin, name)
     }
 
     /// Each member's state by name, as this node sees it. Empty if the node does not respond.
     pub(crate) fn members(&self) -> BTreeMap<String, String> {
-        members(&self.view("members"))
+        parse_members(&self.api_view("members"))
     }
 
     /// Whether this node sees exactly these members alive. Members in other states are ignored.
@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// A member's state, as this node sees it.
-    pub(crate) fn sees(&self, name: &str) -> String {
+    pub(crate) fn member_state(&self, name: &str) -> String {
         self.members().get(name).cloned().unwrap_or_default()
     }
 
@@ -139,9 +139,9 @@ impl Node {
         let (_, text) = self.get("/metrics")?;
         let values = text.lines().filter_map(|line| {
             let (series, value) = line.rsplit_once(' ')?;
-            let ours = series.strip_prefix(name)?;
-            let whole = ours.is_empty() || ours.starts_with('{');
-            (whole && labels.iter().all(|label| ours.contains(label)))
+            let label_set = series.strip_prefix(name)?;
+            let name_matches = label_set.is_empty() || label_set.starts_with('{');
+            (name_matches && labels.iter().all(|label| label_set.contains(label)))
                 .then(|| value.parse().ok())?
         });
         let values: Vec<f64> = values.collect();
@@ -154,19 +154,19 @@ impl Node {
     }
 
     /// The nice value of each thread with this name.
-    pub(crate) fn nice_of(&self, thread: &str) -> Vec<i32> {
+    pub(crate) fn nice_values(&self, thread: &str) -> Vec<i32> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
         let stats =
             tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("stat")).ok());
-        let named = stats.filter_map(|stat| {
-            let (name, behind) = stat.rsplit_once(')')?;
-            let ours = name.split_once('(')?.1 == thread;
-            ours.then(|| behind.split_whitespace().nth(16)?.parse().ok())?
+        let nice_values = stats.filter_map(|stat| {
+            let (name, fields) = stat.rsplit_once(')')?;
+            let name_matches = name.split_once('(')?.1 == thread;
+            name_matches.then(|| fields.split_whitespace().nth(16)?.parse().ok())?
         });
-        named.collect()
+        nice_values.collect()
     }
 
-    /// Everything it has logged.
+    /// The node's stdout and stderr so far.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
@@ -184,8 +184,8 @@ impl Drop for Node {
     }
 }
 
-fn with_admin(admin: SocketAddr, body: &str) -> String {
-    format!("admin: {{ listen: \"{admin}\" }}\n{body}")
+fn with_admin(admin: SocketAddr, config_text: &str) -> String {
+    format!("admin: {{ listen: \"{admin}\" }}\n{config_text}")
 }
 
 fn spawn(host: &Host, directory: &TempDir) -> Child {
@@ -194,7 +194,7 @@ fn spawn(host: &Host, directory: &TempDir) -> Child {
         .append(true)
         .open(directory.path().join("log"))
         .expect("the log can be written");
-    host.inside(|| {
+    host.run_inside(|| {
         Command::new(binary())
             .args(["run", "--config", "lb.yaml"])
             .current_dir(directory.path())
@@ -207,29 +207,29 @@ fn spawn(host: &Host, directory: &TempDir) -> Child {
 }
 
 /// Fetches an admin API view from inside the node's network namespace.
-pub(crate) fn view(host: &Host, admin: SocketAddr, name: &str) -> Value {
-    let answer = host.inside(|| get(admin, &format!("/api/v1/{name}")));
-    let Some((200, body)) = answer else { return Value::Null };
+pub(crate) fn fetch_api_view(host: &Host, admin: SocketAddr, name: &str) -> Value {
+    let response = host.run_inside(|| http_get(admin, &format!("/api/v1/{name}")));
+    let Some((200, body)) = response else { return Value::Null };
     serde_json::from_str(&body).unwrap_or_default()
 }
 
-/// Every member's state by name.
-pub(crate) fn members(view: &Value) -> BTreeMap<String, String> {
+/// Extracts each member's state by name from the `members` view.
+pub(crate) fn parse_members(view: &Value) -> BTreeMap<String, String> {
     let members = view["members"].as_array().into_iter().flatten();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     members.map(|member| (text(&member["name"]), text(&member["state"]))).collect()
 }
 
 /// Sends an HTTP GET request and returns the status and body.
-pub(crate) fn get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
+pub(crate) fn http_get(address: SocketAddr, path: &str) -> Option<(u16, String)> {
     // A frozen node accepts connections but never responds.
-    let patience = Duration::from_secs(2);
-    let mut stream = TcpStream::connect_timeout(&address, patience).ok()?;
-    stream.set_read_timeout(Some(patience)).ok()?;
+    let timeout = Duration::from_secs(2);
+    let mut stream = TcpStream::connect_timeout(&address, timeout).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    let (head, body) = response.split_once("\r\n\r\n")?;
     let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
     Some((status, body.to_owned()))
 }

@@ -6,37 +6,37 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use super::certs::Certs;
-use super::try_run_on;
+use super::try_run_with_stdin;
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
 /// The complete output of openssl.
 #[derive(Debug)]
-pub(crate) struct Shaken(pub(crate) String);
+pub(crate) struct HandshakeOutput(pub(crate) String);
 
 /// Connects with additional `openssl s_client` arguments, requests `/` and reads the full response.
 /// The server certificate must be issued by the CA of `certs`.
 #[track_caller]
-pub(crate) fn shake(certs: &Certs, address: SocketAddr, arguments: &[&str]) -> Shaken {
+pub(crate) fn run_handshake(certs: &Certs, address: SocketAddr, arguments: &[&str]) -> HandshakeOutput {
     let mut request = tempfile::tempfile().unwrap();
     request.write_all(REQUEST).unwrap();
     request.rewind().unwrap();
     let mut command = Command::new("openssl");
     command.args(["s_client", "-ign_eof", "-verify_return_error", "-connect"]);
     command.arg(address.to_string()).args(["-CAfile", &certs.path("ca.crt")]).args(arguments);
-    let output = try_run_on(&mut command, Stdio::from(request), Duration::from_secs(20))
-        .unwrap_or_else(|| panic!("openssl does not end: {command:?}"));
-    let both = [output.stdout, output.stderr].concat();
-    Shaken(String::from_utf8_lossy(&both).into_owned())
+    let output = try_run_with_stdin(&mut command, Stdio::from(request), Duration::from_secs(20))
+        .unwrap_or_else(|| panic!("openssl timed out: {command:?}"));
+    let combined = [output.stdout, output.stderr].concat();
+    HandshakeOutput(String::from_utf8_lossy(&combined).into_owned())
 }
 
-impl Shaken {
+impl HandshakeOutput {
     /// The backend that responded.
     pub(crate) fn backend(&self) -> Option<&str> {
         self.field("Reply from upstream ")
     }
 
-    /// What follows `name` on a line.
+    /// The rest of the first line that starts with `name`.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.0.lines().find_map(|line| line.trim().strip_prefix(name)).map(str::trim)
     }
@@ -48,27 +48,27 @@ impl Shaken {
     }
 
     /// Whether an earlier session was resumed.
-    pub(crate) fn resumed(&self) -> bool {
+    pub(crate) fn is_resumed(&self) -> bool {
         self.0.lines().any(|line| line.starts_with("Reused, "))
     }
 
     /// The server certificate, in PEM format.
     pub(crate) fn certificate(&self) -> Option<String> {
-        pem(&self.0)
+        extract_pem(&self.0)
     }
 
     /// Asserts that the handshake completed and that `backend` responded.
     #[track_caller]
-    pub(crate) fn assert_answered(&self, backend: &str) {
+    pub(crate) fn assert_served_by(&self, backend: &str) {
         assert!(self.0.contains("Verify return code: 0 (ok)"), "{}", self.0);
         assert_eq!(self.backend(), Some(backend), "{}", self.0);
     }
 }
 
 /// The first certificate in a text.
-pub(crate) fn pem(text: &str) -> Option<String> {
-    let end = "-----END CERTIFICATE-----";
-    let from = text.find("-----BEGIN CERTIFICATE-----")?;
-    let to = from + text[from..].find(end)? + end.len();
-    Some(text[from..to].to_owned())
+pub(crate) fn extract_pem(text: &str) -> Option<String> {
+    let end_marker = "-----END CERTIFICATE-----";
+    let start = text.find("-----BEGIN CERTIFICATE-----")?;
+    let stop = start + text[start..].find(end_marker)? + end_marker.len();
+    Some(text[start..stop].to_owned())
 }

@@ -18,25 +18,25 @@ pub(super) enum Lane {
     /// One test at a time for each named resource.
     Serial(&'static str),
     /// One test at a time, while no other lane has a running or waiting test.
-    Alone,
+    Isolated,
 }
 
 /// Permission to run a test. Dropping it lets the next test start.
-pub(crate) struct Turn(Lane);
+pub(crate) struct TestPermit(Lane);
 
-impl Turn {
+impl TestPermit {
     /// Blocks until a test in `lane` may start.
-    pub(super) fn wait(lane: Lane) -> Turn {
+    pub(super) fn acquire(lane: Lane) -> TestPermit {
         let mut schedule = lock();
         schedule.enqueue(lane);
         while !schedule.try_start(lane) {
             schedule = CHANGED.wait(schedule).unwrap_or_else(PoisonError::into_inner);
         }
-        Turn(lane)
+        TestPermit(lane)
     }
 }
 
-impl Drop for Turn {
+impl Drop for TestPermit {
     fn drop(&mut self) {
         lock().finish(self.0);
         CHANGED.notify_all();
@@ -69,11 +69,11 @@ impl Schedule {
 
     /// Starts a waiting test of `lane` if the limits allow it.
     fn try_start(&mut self, lane: Lane) -> bool {
-        let allowed = self.counts(Lane::Alone).running == 0
+        let allowed = self.counts(Lane::Isolated).running == 0
             && match lane {
                 Lane::Shared => self.counts(lane).running < MAX_SHARED,
                 Lane::Serial(_) => self.counts(lane).running == 0,
-                Lane::Alone => (self.0.iter())
+                Lane::Isolated => (self.0.iter())
                     .all(|(other, counts)| *other == lane || counts.waiting + counts.running == 0),
             };
         if allowed {
@@ -96,7 +96,7 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    fn arrive(schedule: &mut Schedule, lane: Lane) -> bool {
+    fn enqueue_and_start(schedule: &mut Schedule, lane: Lane) -> bool {
         schedule.enqueue(lane);
         schedule.try_start(lane)
     }
@@ -104,11 +104,11 @@ mod tests {
     #[test]
     fn each_lane_has_its_own_limit() {
         let mut schedule = Schedule::new();
-        assert!((0..MAX_SHARED).all(|_| arrive(&mut schedule, Lane::Shared)));
-        assert!(!arrive(&mut schedule, Lane::Shared));
-        assert!(arrive(&mut schedule, Lane::Serial("a")));
-        assert!(arrive(&mut schedule, Lane::Serial("b")));
-        assert!(!arrive(&mut schedule, Lane::Serial("a")));
+        assert!((0..MAX_SHARED).all(|_| enqueue_and_start(&mut schedule, Lane::Shared)));
+        assert!(!enqueue_and_start(&mut schedule, Lane::Shared));
+        assert!(enqueue_and_start(&mut schedule, Lane::Serial("a")));
+        assert!(enqueue_and_start(&mut schedule, Lane::Serial("b")));
+        assert!(!enqueue_and_start(&mut schedule, Lane::Serial("a")));
 
         schedule.finish(Lane::Serial("a"));
         assert!(schedule.try_start(Lane::Serial("a")));
@@ -116,21 +116,21 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_runs_alone_starts_last_and_blocks_all_others() {
+    fn isolated_test_starts_last_and_blocks_all_others() {
         let mut schedule = Schedule::new();
         let serial = Lane::Serial("a");
-        assert!(arrive(&mut schedule, serial));
-        assert!(!arrive(&mut schedule, Lane::Alone));
-        assert!(!arrive(&mut schedule, serial));
+        assert!(enqueue_and_start(&mut schedule, serial));
+        assert!(!enqueue_and_start(&mut schedule, Lane::Isolated));
+        assert!(!enqueue_and_start(&mut schedule, serial));
 
         schedule.finish(serial);
-        assert!(!schedule.try_start(Lane::Alone), "another test is still waiting");
+        assert!(!schedule.try_start(Lane::Isolated), "another test is still waiting");
         assert!(schedule.try_start(serial));
         schedule.finish(serial);
-        assert!(schedule.try_start(Lane::Alone));
+        assert!(schedule.try_start(Lane::Isolated));
 
-        for lane in [Lane::Shared, serial, Lane::Alone] {
-            assert!(!arrive(&mut schedule, lane), "{lane:?}");
+        for lane in [Lane::Shared, serial, Lane::Isolated] {
+            assert!(!enqueue_and_start(&mut schedule, lane), "{lane:?}");
         }
     }
 }

@@ -7,14 +7,13 @@ use std::{fs, thread};
 
 use tempfile::TempDir;
 
-use super::node::SOON;
-use super::{Need, free_port, until};
+use super::node::DEFAULT_TIMEOUT;
+use super::{Requirement, free_port, wait_until};
 
-/// nginx with what it needs for `stream` blocks.
-pub(crate) const NGINX: [Need; 2] =
-    [Need::Tool("nginx", "nginx-light"), Need::Tool(STREAM_MODULE, "libnginx-mod-stream")];
-/// HAProxy.
-pub(crate) const HAPROXY: Need = Need::Tool("haproxy", "haproxy");
+/// nginx and its module for `stream` blocks.
+pub(crate) const NGINX: [Requirement; 2] =
+    [Requirement::Tool("nginx", "nginx-light"), Requirement::Tool(STREAM_MODULE, "libnginx-mod-stream")];
+pub(crate) const HAPROXY: Requirement = Requirement::Tool("haproxy", "haproxy");
 
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
 
@@ -28,39 +27,39 @@ pub(crate) struct Server {
 impl Server {
     /// Starts a program that listens on loopback. `arguments` receives the port.
     pub(crate) fn start(program: &str, arguments: impl FnOnce(&str) -> Vec<String>) -> Server {
-        let address = loopback();
+        let address = free_loopback_addr();
         let arguments = arguments(&address.port().to_string());
-        Server::spawn(program, address, directory(), &arguments)
+        Server::spawn(program, address, temp_dir(), &arguments)
     }
 
-    /// nginx with these blocks, `http` or `stream`, one of whose servers listens on `address`.
+    /// Starts nginx with these `http` or `stream` blocks. One server must listen on `address`.
     pub(crate) fn nginx(address: SocketAddr, blocks: &str) -> Server {
-        let directory = directory();
-        let at = |name: &str| in_directory(&directory, name);
-        let (pid, log, temporary) = (at("pid"), at("log"), at("temporary"));
+        let directory = temp_dir();
+        let path_of = |name: &str| path_in(&directory, name);
+        let (pid, log, temp_path) = (path_of("pid"), path_of("log"), path_of("temporary"));
         let paths: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|what| format!("{what}_temp_path {temporary};\n"))
+            .map(|kind| format!("{kind}_temp_path {temp_path};\n"))
             .concat();
         let blocks = blocks.replace("http {", &format!("http {{\naccess_log off;\n{paths}"));
-        // One process: a killed master would leave its workers behind.
+        // Run a single process, because killing a master would leave its workers running.
         let text = format!(
             "load_module {STREAM_MODULE};\ndaemon off;\nmaster_process off;\npid {pid};\n\
              error_log {log};\nevents {{}}\n{blocks}\n"
         );
-        let config = at("nginx.conf");
+        let config = path_of("nginx.conf");
         fs::write(&config, text).unwrap();
         let arguments = ["-e", &log, "-c", &config].map(str::to_owned);
         Server::spawn("nginx", address, directory, &arguments)
     }
 
-    /// HAProxy with these sections, one of which listens on `address`.
+    /// Starts HAProxy with these sections. One section must listen on `address`.
     pub(crate) fn haproxy(address: SocketAddr, sections: &str) -> Server {
-        let directory = directory();
+        let directory = temp_dir();
         let text = format!(
             "global\n  maxconn 200\n  nbthread 1\ndefaults\n  timeout connect 5s\n  \
              timeout client 20s\n  timeout server 20s\n{sections}\n"
         );
-        let config = in_directory(&directory, "haproxy.cfg");
+        let config = path_in(&directory, "haproxy.cfg");
         fs::write(&config, text).unwrap();
         let arguments = ["-db", "-f", &config].map(str::to_owned);
         Server::spawn("haproxy", address, directory, &arguments)
@@ -80,17 +79,17 @@ impl Server {
     /// Starts any command that listens on `address`, with its own directory.
     pub(crate) fn launch(mut command: Command, address: SocketAddr, directory: TempDir) -> Server {
         let program = command.get_program().to_string_lossy().into_owned();
-        let said = fs::File::create(directory.path().join("said")).unwrap();
+        let output_file = fs::File::create(directory.path().join("said")).unwrap();
         let child = command
             .stdin(Stdio::null())
-            .stdout(said.try_clone().unwrap())
-            .stderr(said)
+            .stdout(output_file.try_clone().unwrap())
+            .stderr(output_file)
             .spawn()
             .unwrap_or_else(|error| panic!("{program}: {error}"));
         let mut server = Server { child, address, directory };
-        until(&program, SOON, || {
-            let ended = server.child.try_wait().unwrap();
-            assert!(ended.is_none(), "{program} ended: {}", server.said());
+        wait_until(&program, DEFAULT_TIMEOUT, || {
+            let exit_status = server.child.try_wait().unwrap();
+            assert!(exit_status.is_none(), "{program} exited: {}", server.output());
             TcpStream::connect(address).ok()
         });
         server
@@ -102,7 +101,7 @@ impl Server {
     }
 
     /// The server's output so far.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn output(&self) -> String {
         let read = |name: &str| fs::read_to_string(self.directory.path().join(name));
         ["said", "log"].map(|name| read(name).unwrap_or_default()).concat()
     }
@@ -113,26 +112,26 @@ impl Drop for Server {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if thread::panicking() {
-            println!("--- the server on {} said:\n{}", self.address, self.said());
+            println!("--- output of the server on {}:\n{}", self.address, self.output());
         }
     }
 }
 
-pub(crate) fn directory() -> TempDir {
+pub(crate) fn temp_dir() -> TempDir {
     tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap()
 }
 
-fn in_directory(directory: &TempDir, name: &str) -> String {
-    text(&directory.path().join(name))
+fn path_in(directory: &TempDir, name: &str) -> String {
+    path_string(&directory.path().join(name))
 }
 
 /// Formats a path for arguments and configuration files.
-pub(crate) fn text(path: &Path) -> String {
-    path.to_str().expect("a path of ASCII").to_owned()
+pub(crate) fn path_string(path: &Path) -> String {
+    path.to_str().expect("a UTF-8 path").to_owned()
 }
 
 /// A free loopback address.
-pub(crate) fn loopback() -> SocketAddr {
+pub(crate) fn free_loopback_addr() -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     SocketAddr::new(ip, free_port(ip))
 }

@@ -14,14 +14,14 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::certs::Certs;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Trusts one CA, always uses the server name `localhost`, and never resumes a session.
 #[derive(Clone)]
 pub(crate) struct TlsClient(Arc<ClientConfig>);
 
 /// A persistent TLS connection to an HTTP backend.
-pub(crate) struct TlsLine(StreamOwned<ClientConnection, TcpStream>);
+pub(crate) struct TlsConnection(StreamOwned<ClientConnection, TcpStream>);
 
 impl TlsClient {
     pub(crate) fn new(certs: &Certs) -> TlsClient {
@@ -39,11 +39,11 @@ impl TlsClient {
 
     /// Connects, completes the handshake and sends one request. Also returns the time to the
     /// response.
-    pub(crate) fn open(&self, address: SocketAddr) -> Result<(TlsLine, Duration), String> {
+    pub(crate) fn open(&self, address: SocketAddr) -> Result<(TlsConnection, Duration), String> {
         let start = Instant::now();
-        let mut line = TlsLine(self.connect(address)?);
-        line.lives()?;
-        Ok((line, start.elapsed()))
+        let mut connection = TlsConnection(self.connect(address)?);
+        connection.check_alive()?;
+        Ok((connection, start.elapsed()))
     }
 
     /// Connects. The handshake runs on first use.
@@ -51,9 +51,9 @@ impl TlsClient {
         &self,
         address: SocketAddr,
     ) -> Result<StreamOwned<ClientConnection, TcpStream>, String> {
-        let stream = TcpStream::connect_timeout(&address, PATIENCE)
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT)
             .map_err(|error| format!("connect: {error}"))?;
-        stream.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
+        stream.set_read_timeout(Some(TIMEOUT)).map_err(|error| error.to_string())?;
         stream.set_nodelay(true).map_err(|error| error.to_string())?;
         let name = ServerName::try_from("localhost").map_err(|error| error.to_string())?;
         let conn =
@@ -63,55 +63,55 @@ impl TlsClient {
 
     /// Runs `work` while `clients` clients open connections in a loop. Returns the result of
     /// `work`, the number of connections and all errors.
-    pub(crate) fn load<T>(
+    pub(crate) fn run_under_load<T>(
         &self,
         address: SocketAddr,
         clients: usize,
         work: impl FnOnce() -> T,
     ) -> (T, u64, Vec<String>) {
-        let (over, count) = (AtomicBool::new(false), AtomicU64::new(0));
+        let (stopped, count) = (AtomicBool::new(false), AtomicU64::new(0));
         thread::scope(|scope| {
             let client = || {
-                let mut faults = Vec::new();
-                while !over.load(Ordering::Relaxed) {
+                let mut errors = Vec::new();
+                while !stopped.load(Ordering::Relaxed) {
                     match self.open(address) {
                         Ok(_) => drop(count.fetch_add(1, Ordering::Relaxed)),
-                        Err(fault) => faults.push(fault),
+                        Err(error) => errors.push(error),
                     }
                 }
-                faults
+                errors
             };
-            let _ended = Ended(&over);
-            let running: Vec<_> = (0..clients).map(|_| scope.spawn(client)).collect();
-            let done = work();
-            over.store(true, Ordering::Relaxed);
-            let faults = running.into_iter().flat_map(|client| client.join().unwrap()).collect();
-            (done, count.load(Ordering::Relaxed), faults)
+            let _stop_guard = StopOnDrop(&stopped);
+            let handles: Vec<_> = (0..clients).map(|_| scope.spawn(client)).collect();
+            let result = work();
+            stopped.store(true, Ordering::Relaxed);
+            let errors = handles.into_iter().flat_map(|client| client.join().unwrap()).collect();
+            (result, count.load(Ordering::Relaxed), errors)
         })
     }
 }
 
 /// Stops the load even if the work panics. Otherwise the thread scope would never end.
-struct Ended<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ended<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl TlsLine {
+impl TlsConnection {
     /// Checks that the backend still responds.
-    pub(crate) fn lives(&mut self) -> Result<(), String> {
+    pub(crate) fn check_alive(&mut self) -> Result<(), String> {
         self.0
             .write_all(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
             .map_err(|error| format!("write: {error}"))?;
-        let mut heard = Vec::new();
-        while !heard.ends_with(b"\r\n\r\nok\n") {
-            let mut piece = [0; 1024];
-            match self.0.read(&mut piece) {
+        let mut received = Vec::new();
+        while !received.ends_with(b"\r\n\r\nok\n") {
+            let mut buffer = [0; 1024];
+            match self.0.read(&mut buffer) {
                 Ok(0) => return Err("closed".into()),
-                Ok(n) => heard.extend_from_slice(&piece[..n]),
+                Ok(n) => received.extend_from_slice(&buffer[..n]),
                 Err(error) => return Err(format!("read: {error}")),
             }
         }

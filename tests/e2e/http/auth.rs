@@ -1,4 +1,4 @@
-//! Runs the manual's authentication example with an `htpasswd` file, a minimal auth service and
+//! Runs the manual's authentication example with an `run_htpasswd` file, a minimal auth service and
 //! curl.
 
 use std::io::{BufRead, BufReader, Write};
@@ -10,39 +10,39 @@ use std::time::{Duration, Instant};
 use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::{Need, free_port, run, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
 use crate::pages::example_with;
 
-const HTPASSWD: Need = Need::Tool("htpasswd", "apache2-utils");
+const HTPASSWD: Requirement = Requirement::Tool("htpasswd", "apache2-utils");
 
 /// An auth service that admits requests with the cookie and redirects others to a login page.
-fn authority() -> SocketAddr {
+fn start_auth_service() -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            thread::spawn(move || judge(client));
+            thread::spawn(move || serve_auth_requests(client));
         }
     });
     address
 }
 
-fn judge(mut client: TcpStream) {
+fn serve_auth_requests(mut client: TcpStream) {
     let lines = BufReader::new(client.try_clone().unwrap()).lines();
-    let (mut good, mut uri) = (false, String::new());
+    let (mut authorized, mut uri) = (false, String::new());
     for line in lines.map_while(Result::ok) {
-        good |= line == "Cookie: session=good";
-        if let Some(asked) = line.strip_prefix("X-Forwarded-Uri: ") {
-            uri = asked.to_owned();
+        authorized |= line == "Cookie: session=good";
+        if let Some(forwarded_uri) = line.strip_prefix("X-Forwarded-Uri: ") {
+            uri = forwarded_uri.to_owned();
         }
         if line.is_empty() {
-            let answer = match good {
+            let response = match authorized {
                 true => "200 OK\r\nRemote-User: carol\r\nSet-Cookie: session=better".to_owned(),
                 false => format!("302 Found\r\nLocation: https://login.example/?to={uri}"),
             };
-            let _ = write!(client, "HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n");
-            (good, uri) = (false, String::new());
+            let _ = write!(client, "HTTP/1.1 {response}\r\nContent-Length: 0\r\n\r\n");
+            (authorized, uri) = (false, String::new());
         }
     }
 }
@@ -62,18 +62,18 @@ impl Site {
         let users = tempfile::tempdir().unwrap();
         let mut text = example_with(&["htpasswd", "127.0.0.1:9091"]);
         let file = users.path().join("htpasswd").display().to_string();
-        for (written, ours) in [
+        for (placeholder, replacement) in [
             ("0.0.0.0:8080", listen.to_string()),
             ("127.0.0.1:8081", backend.address().to_string()),
-            ("127.0.0.1:9091", authority().to_string()),
+            ("127.0.0.1:9091", start_auth_service().to_string()),
             ("./htpasswd", file),
         ] {
-            assert!(text.contains(written), "{written} is not in the example");
-            text = text.replace(written, &ours);
+            assert!(text.contains(placeholder), "{placeholder} is not in the example");
+            text = text.replace(placeholder, &replacement);
         }
-        htpasswd(&users, &["-cbB", "-C", "10"], "alice", "open sesame: ä");
+        run_htpasswd(&users, &["-cbB", "-C", "10"], "alice", "open sesame: ä");
         let log = "access_log: { output: stdout, format: combined }\n";
-        let node = Node::start(Host::here(), "n", &(text + log));
+        let node = Node::start(Host::local(), "n", &(text + log));
         Site { node, listen, users, _backend: backend }
     }
 
@@ -84,61 +84,61 @@ impl Site {
     }
 }
 
-fn htpasswd(dir: &tempfile::TempDir, options: &[&str], user: &str, password: &str) {
+fn run_htpasswd(dir: &tempfile::TempDir, options: &[&str], user: &str, password: &str) {
     let file = dir.path().join("htpasswd");
-    run(Command::new("htpasswd").args(options).arg(file).args([user, password]), SOON);
+    run(Command::new("htpasswd").args(options).arg(file).args([user, password]), DEFAULT_TIMEOUT);
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn the_example_lets_in_who_has_a_password_or_whom_another_server_knows() {
-    let Some(_turn) = turn(&[CURL, HTPASSWD]) else { return };
+fn auth_example_admits_by_password_or_forward_auth() {
+    let Some(_permit) = acquire_permit(&[CURL, HTPASSWD]) else { return };
     let site = Site::start();
     let alice = "alice:open sesame: ä";
 
-    let said = site.curl("/", &[]);
-    assert!(said.starts_with("HTTP/1.1 401 "), "{said}");
+    let response = site.curl("/", &[]);
+    assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
     assert!(
-        said.contains("WWW-Authenticate: Basic realm=\"site\", charset=\"UTF-8\"\r\n"),
-        "{said}"
+        response.contains("WWW-Authenticate: Basic realm=\"site\", charset=\"UTF-8\"\r\n"),
+        "{response}"
     );
     assert!(site.curl("/", &["--user", "alice:open sesame"]).starts_with("HTTP/1.1 401 "));
-    for more in
+    for extra_args in
         [&["--http1.0"][..], &["--anyauth"], &["--data", "a=b", "--header", "Expect: 100-continue"]]
     {
-        let said = site.curl("/", &[&["--user", alice], more].concat());
-        assert!(said.contains("HTTP/1.1 200 ") && said.contains("Reply from upstream b"), "{said}");
+        let response = site.curl("/", &[&["--user", alice], extra_args].concat());
+        assert!(response.contains("HTTP/1.1 200 ") && response.contains("Reply from upstream b"), "{response}");
     }
     let logged = || site.node.log().lines().any(|line| line.contains(" - alice [")).then_some(());
-    until("the user is in the log", SOON, logged);
+    wait_until("the user is in the log", DEFAULT_TIMEOUT, logged);
 
     assert!(site.curl("/public/a", &[]).starts_with("HTTP/1.1 200 "));
-    let said = site.curl("/app/a?b=c", &["--user", alice]);
-    assert!(said.starts_with("HTTP/1.1 302 "), "{said}");
-    assert!(said.contains("Location: https://login.example/?to=/app/a?b=c\r\n"), "{said}");
-    let said = site.curl("/app/a", &["--cookie", "session=good", "--header", "Remote-User: root"]);
-    assert!(said.contains("Set-Cookie: session=better\r\n"), "{said}");
-    assert!(said.contains("\nremote-user: carol\n") && !said.contains("root"), "{said}");
+    let response = site.curl("/app/a?b=c", &["--user", alice]);
+    assert!(response.starts_with("HTTP/1.1 302 "), "{response}");
+    assert!(response.contains("Location: https://login.example/?to=/app/a?b=c\r\n"), "{response}");
+    let response = site.curl("/app/a", &["--cookie", "session=good", "--header", "Remote-User: root"]);
+    assert!(response.contains("Set-Cookie: session=better\r\n"), "{response}");
+    assert!(response.contains("\nremote-user: carol\n") && !response.contains("root"), "{response}");
     assert!(!site.curl("/public/a", &["--header", "Remote-User: root"]).contains("root"));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn a_file_of_users_that_changes_is_read_again_and_a_broken_one_is_not_taken() {
-    let Some(_turn) = turn(&[CURL, HTPASSWD]) else { return };
+fn htpasswd_file_is_reloaded_unless_invalid() {
+    let Some(_permit) = acquire_permit(&[CURL, HTPASSWD]) else { return };
     let site = Site::start();
     let status = |user: &str| site.curl("/", &["--user", user])[9..12].to_owned();
-    // The default hash format of `htpasswd`, and the formats of its other options.
+    // The default hash format of `run_htpasswd`, and the formats of its other options.
     for (user, options) in [("bob", "-b"), ("carol", "-b5"), ("dave", "-b2"), ("erin", "-bs")] {
         assert_eq!(status(&format!("{user}:x")), "401");
-        htpasswd(&site.users, &[options], user, "x");
-        until("the new user may ask", SOON, || {
+        run_htpasswd(&site.users, &[options], user, "x");
+        wait_until("the new user is admitted", DEFAULT_TIMEOUT, || {
             (status(&format!("{user}:x")) == "200").then_some(())
         });
     }
-    let began = Instant::now();
-    htpasswd(&site.users, &["-bp"], "mallory", "plain");
-    until("the fault is told", SOON, || site.node.log().contains("htpasswd:6: ").then_some(()));
-    assert!(began.elapsed() < SOON);
+    let started_at = Instant::now();
+    run_htpasswd(&site.users, &["-bp"], "mallory", "plain");
+    wait_until("the error is logged", DEFAULT_TIMEOUT, || site.node.log().contains("htpasswd:6: ").then_some(()));
+    assert!(started_at.elapsed() < DEFAULT_TIMEOUT);
     assert_eq!((status("mallory:plain"), status("bob:x")), ("401".into(), "200".into()));
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 use super::CURL;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::{free_port, run, turn};
+use crate::harness::{free_port, run, acquire_permit};
 use crate::pages::example_with;
 
 /// Serves one long text, with the content type given by the end of the path.
-fn site() -> (SocketAddr, String) {
+fn start_backend() -> (SocketAddr, String) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     let text: String = (0..5000).map(|line| format!("<li>{line}</li>\n")).collect();
@@ -29,17 +29,17 @@ fn site() -> (SocketAddr, String) {
 
 fn serve(mut client: TcpStream, body: &str) {
     let lines = BufReader::new(client.try_clone().unwrap()).lines();
-    let mut kind = String::new();
+    let mut content_type = String::new();
     for line in lines.map_while(Result::ok) {
-        if let Some(asked) = line.strip_prefix("GET ") {
-            let path = asked.split(' ').next().unwrap();
-            kind = path.splitn(3, '/').nth(2).unwrap().to_owned();
+        if let Some(request_line) = line.strip_prefix("GET ") {
+            let path = request_line.split(' ').next().unwrap();
+            content_type = path.splitn(3, '/').nth(2).unwrap().to_owned();
         }
         if line.is_empty() {
             let length = body.len();
             let _ = write!(
                 client,
-                "HTTP/1.1 200 OK\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n{body}"
+                "HTTP/1.1 200 OK\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n{body}"
             );
         }
     }
@@ -47,48 +47,48 @@ fn serve(mut client: TcpStream, body: &str) {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn the_example_is_read_by_a_client_of_each_coding() {
-    let Some(_turn) = turn(&[CURL]) else { return };
-    let (backend, text) = site();
+fn compression_example_serves_each_content_encoding() {
+    let Some(_permit) = acquire_permit(&[CURL]) else { return };
+    let (backend, text) = start_backend();
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
     let mut example = example_with(&["compression: {"]);
-    for (written, ours) in
+    for (placeholder, replacement) in
         [("0.0.0.0:8080", listen.to_string()), ("127.0.0.1:8081", backend.to_string())]
     {
-        assert!(example.contains(written), "{written} is not in the example");
-        example = example.replace(written, &ours);
+        assert!(example.contains(placeholder), "{placeholder} is not in the example");
+        example = example.replace(placeholder, &replacement);
     }
-    let _node = Node::start(Host::here(), "n", &example);
+    let _node = Node::start(Host::local(), "n", &example);
 
-    let got = tempfile::NamedTempFile::new().unwrap();
-    let ask = |path: &str, arguments: &[&str]| {
+    let download = tempfile::NamedTempFile::new().unwrap();
+    let fetch = |path: &str, arguments: &[&str]| {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--compressed", "--max-time", "20", "--write-out"]);
-        curl.arg("%header{content-encoding} %{size_download}").arg("--output").arg(got.path());
-        let said = run(
+        curl.arg("%header{content-encoding} %{size_download}").arg("--output").arg(download.path());
+        let summary = run(
             curl.args(arguments).arg(format!("http://{listen}{path}")),
             Duration::from_secs(30),
         );
-        let body = std::fs::read_to_string(got.path()).unwrap();
-        assert!(body == text, "{path}, {arguments:?}: {said}, and {} bytes", body.len());
-        let (coding, size) = said.split_once(' ').unwrap();
-        (coding.to_owned(), size.parse::<usize>().unwrap())
+        let body = std::fs::read_to_string(download.path()).unwrap();
+        assert!(body == text, "{path}, {arguments:?}: {summary}, and {} bytes", body.len());
+        let (encoding, size) = summary.split_once(' ').unwrap();
+        (encoding.to_owned(), size.parse::<usize>().unwrap())
     };
-    let accept = |coding: &str| format!("Accept-Encoding: {coding}");
+    let accept = |encoding: &str| format!("Accept-Encoding: {encoding}");
     for version in ["--http1.0", "--http1.1", "--http2-prior-knowledge"] {
-        for coding in ["gzip", "br", "zstd"] {
-            let (said, size) = ask("/a/text/html", &[version, "--header", &accept(coding)]);
-            assert_eq!(said, coding, "{version}");
-            assert!(size < text.len() / 3, "{coding}: {size} of {} bytes", text.len());
+        for encoding in ["gzip", "br", "zstd"] {
+            let (used_encoding, size) = fetch("/a/text/html", &[version, "--header", &accept(encoding)]);
+            assert_eq!(used_encoding, encoding, "{version}");
+            assert!(size < text.len() / 3, "{encoding}: {size} of {} bytes", text.len());
         }
     }
-    let as_it_is = (String::new(), text.len());
-    assert_eq!(ask("/a/text/html", &["--header", &accept("gzip;q=0")]), as_it_is);
-    assert_eq!(ask("/a/image/png", &[]), as_it_is);
-    assert_eq!(ask("/downloads/text/html", &[]), as_it_is);
-    assert_eq!(ask("/tiles/text/html", &[]), as_it_is);
-    assert_ne!(ask("/tiles/application/x-protobuf", &[]), as_it_is);
-    let other_site = ["--header", "Sec-Fetch-Site: cross-site", "--cookie", "id=1"];
-    assert_eq!(ask("/a/text/html", &other_site), as_it_is);
+    let uncompressed = (String::new(), text.len());
+    assert_eq!(fetch("/a/text/html", &["--header", &accept("gzip;q=0")]), uncompressed);
+    assert_eq!(fetch("/a/image/png", &[]), uncompressed);
+    assert_eq!(fetch("/downloads/text/html", &[]), uncompressed);
+    assert_eq!(fetch("/tiles/text/html", &[]), uncompressed);
+    assert_ne!(fetch("/tiles/application/x-protobuf", &[]), uncompressed);
+    let cross_site = ["--header", "Sec-Fetch-Site: cross-site", "--cookie", "id=1"];
+    assert_eq!(fetch("/a/text/html", &cross_site), uncompressed);
 }

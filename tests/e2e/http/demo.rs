@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::CURL;
-use crate::harness::{binary, run, turn};
+use crate::harness::{binary, run, acquire_permit};
 
 /// The demo, killed on drop.
 struct Demo(Child);
@@ -19,10 +19,10 @@ impl Drop for Demo {
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn all_that_the_demo_prints_can_be_pasted() {
-    let Some(_turn) = turn(&[CURL]) else { return };
+fn every_command_printed_by_the_demo_works() {
+    let Some(_permit) = acquire_permit(&[CURL]) else { return };
     let mut child =
-        Command::new(binary()).arg("demo").stdout(Stdio::piped()).spawn().expect("it starts");
+        Command::new(binary()).arg("demo").stdout(Stdio::piped()).spawn().expect("the demo starts");
     let guide = BufReader::new(child.stdout.take().unwrap());
     let _demo = Demo(child);
     let mut commands = Vec::new();
@@ -38,12 +38,12 @@ fn all_that_the_demo_prints_can_be_pasted() {
         }
     }
 
-    let mut said = String::new();
+    let mut transcript = String::new();
     for command in &commands {
         let output = run(Command::new("sh").args(["-c", command]), Duration::from_secs(20));
-        said += &format!("$ {command}\n{output}\n");
+        transcript += &format!("$ {command}\n{output}\n");
     }
-    for told in [
+    for expected in [
         "refused by 127.0.0.",
         "Reply from upstream backend1\nGET /apiA/users HTTP/1.1\n",
         "\nGET /users HTTP/1.1\n",
@@ -53,6 +53,6 @@ fn all_that_the_demo_prints_can_be_pasted() {
         "\nrouted/b ",
         "\ntidegate_build_info",
     ] {
-        assert!(said.contains(told), "no {told:?} in:\n{said}");
+        assert!(transcript.contains(expected), "no {expected:?} in:\n{transcript}");
     }
 }

@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::node;
+use super::start_node;
 use crate::harness::certs::Certs;
-use crate::harness::server::{HAPROXY, NGINX, Server, loopback, text};
-use crate::harness::{Need, run, turn};
+use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr, path_string};
+use crate::harness::{Requirement, run, acquire_permit};
 
-const NEEDS: [Need; 5] =
-    [Need::Tool("curl", "curl"), Need::Tool("openssl", "openssl"), NGINX[0], NGINX[1], HAPROXY];
+const REQUIREMENTS: [Requirement; 5] =
+    [Requirement::Tool("curl", "curl"), Requirement::Tool("openssl", "openssl"), NGINX[0], NGINX[1], HAPROXY];
 
 /// A directory that nginx serves and stores uploads in, on a plaintext and a TLS address.
 struct Site {
-    folder: TempDir,
+    root: TempDir,
     plain: SocketAddr,
     secure: SocketAddr,
     _nginx: Server,
@@ -27,8 +27,8 @@ struct Site {
 
 impl Site {
     fn start(certs: &Certs) -> Site {
-        let folder = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
-        let (plain, secure) = (loopback(), loopback());
+        let root = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
+        let (plain, secure) = (free_loopback_addr(), free_loopback_addr());
         let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
         let blocks = format!(
             "http {{\ndefault_type text/plain; gzip on; gzip_types text/plain; gzip_proxied any;\n\
@@ -37,14 +37,14 @@ impl Site {
              location / {{ dav_methods PUT; }}\n\
              location = /connection {{ return 200 \"$connection $connection_requests;\"; }}\n\
              location /small/ {{ client_max_body_size 1k; dav_methods PUT; }} }}\n}}",
-            text(folder.path())
+            path_string(root.path())
         );
         let nginx = Server::nginx(plain, &blocks);
-        Site { folder, plain, secure, _nginx: nginx }
+        Site { root, plain, secure, _nginx: nginx }
     }
 
     fn path(&self, name: &str) -> String {
-        text(&self.folder.path().join(name))
+        path_string(&self.root.path().join(name))
     }
 }
 
@@ -59,135 +59,135 @@ fn curl(body: &Path, format: &str, arguments: &[&str]) -> String {
 /// Retries must have no visible effect when nothing fails.
 const RETRIES: &str = "retries: { on: [connect, refused, 5xx], per_try_timeout: 1s, methods: all }";
 
-/// Runs all checks through one rule.
-fn walk(what: &str, web: SocketAddr, site: &Site, lines: &[u8], noise: &str) {
-    let got = tempfile::NamedTempFile::new().unwrap();
-    let body = || fs::read(got.path()).unwrap();
-    let ask = |format: &str, arguments: &[&str]| curl(got.path(), format, arguments);
+/// Checks downloads, conditional and range requests, and uploads through the rule at `web`.
+fn check_transfers(case: &str, web: SocketAddr, site: &Site, lines: &[u8], upload_file: &str) {
+    let download = tempfile::NamedTempFile::new().unwrap();
+    let body = || fs::read(download.path()).unwrap();
+    let fetch = |format: &str, arguments: &[&str]| curl(download.path(), format, arguments);
     let url = |path: &str| format!("http://{web}/{path}");
 
     let lines_url = url("lines");
     assert_eq!(
-        ask("%{http_code} %header{content-length}", &[&lines_url]),
+        fetch("%{http_code} %header{content-length}", &[&lines_url]),
         format!("200 {}", lines.len())
     );
-    assert!(body() == lines, "{what}: a plain answer");
-    let coding = "%header{content-encoding} %header{transfer-encoding}";
-    assert_eq!(ask(coding, &["--compressed", &lines_url]), "gzip chunked", "{what}");
-    assert!(body() == lines, "{what}: a compressed answer in chunks");
+    assert!(body() == lines, "{case}: a plain response");
+    let encoding_format = "%header{content-encoding} %header{transfer-encoding}";
+    assert_eq!(fetch(encoding_format, &["--compressed", &lines_url]), "gzip chunked", "{case}");
+    assert!(body() == lines, "{case}: a compressed, chunked response");
 
-    let head = ask("%header{content-length} %header{etag}", &["--head", &lines_url]);
-    let (length, tag) = head.split_once(' ').unwrap();
-    assert_eq!(length, lines.len().to_string(), "{what}: HEAD");
-    let known = format!("If-None-Match: {tag}");
+    let head = fetch("%header{content-length} %header{etag}", &["--head", &lines_url]);
+    let (length, etag) = head.split_once(' ').unwrap();
+    assert_eq!(length, lines.len().to_string(), "{case}: HEAD");
+    let if_none_match = format!("If-None-Match: {etag}");
     // Both requests share a connection, so a response without a body must leave no stray bytes.
-    let twice = ["--header", &known, &lines_url, "--output", "/dev/null", &lines_url];
-    assert_eq!(ask("%{http_code} %{num_connects} ", &twice), "304 1 304 0 ", "{what}");
+    let twice = ["--header", &if_none_match, &lines_url, "--output", "/dev/null", &lines_url];
+    assert_eq!(fetch("%{http_code} %{num_connects} ", &twice), "304 1 304 0 ", "{case}");
 
-    assert_eq!(ask("%{http_code}", &["--range", "70000-79999", &lines_url]), "206");
-    assert!(body() == lines[70_000..80_000], "{what}: a range");
-    let parts = ask("%{http_code} %{content_type}", &["--range", "0-9,50-59", &lines_url]);
-    assert!(parts.starts_with("206 multipart/byteranges"), "{what}: {parts}");
+    assert_eq!(fetch("%{http_code}", &["--range", "70000-79999", &lines_url]), "206");
+    assert!(body() == lines[70_000..80_000], "{case}: a range");
+    let parts = fetch("%{http_code} %{content_type}", &["--range", "0-9,50-59", &lines_url]);
+    assert!(parts.starts_with("206 multipart/byteranges"), "{case}: {parts}");
 
-    let sent = fs::read(noise).unwrap();
-    for (how, header) in [
-        ("with leave", "Expect: 100-continue"),
-        ("without asking", "Expect:"),
+    let sent = fs::read(upload_file).unwrap();
+    for (upload_mode, header) in [
+        ("with 100-continue", "Expect: 100-continue"),
+        ("without 100-continue", "Expect:"),
         ("in chunks", "Transfer-Encoding: chunked"),
     ] {
         let name = "upload";
-        let upload = ["--header", header, "--upload-file", noise, &url(name)];
-        let status = ask("%{http_code}", &upload);
-        assert!(matches!(&*status, "201" | "204"), "{what}, {how}: {status}");
-        assert!(fs::read(site.path(name)).unwrap() == sent, "{what}: an upload {how}");
-        assert_eq!(ask("%{http_code}", &[&url(name)]), "200");
-        assert!(body() == sent, "{what}: a large answer");
+        let upload = ["--header", header, "--upload-file", upload_file, &url(name)];
+        let status = fetch("%{http_code}", &upload);
+        assert!(matches!(&*status, "201" | "204"), "{case}, {upload_mode}: {status}");
+        assert!(fs::read(site.path(name)).unwrap() == sent, "{case}: an upload {upload_mode}");
+        assert_eq!(fetch("%{http_code}", &[&url(name)]), "200");
+        assert!(body() == sent, "{case}: a large response");
         fs::remove_file(site.path(name)).unwrap();
         // The backend rejects an oversized body before it has received all of it.
-        let refused = ["--header", header, "--upload-file", noise, &url("small/upload")];
-        assert_eq!(ask("%{http_code}", &refused), "413", "{what}, {how}");
+        let oversized = ["--header", header, "--upload-file", upload_file, &url("small/upload")];
+        assert_eq!(fetch("%{http_code}", &oversized), "413", "{case}, {upload_mode}");
     }
 }
 
 #[test]
 #[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
-fn files_go_both_ways_as_they_are() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
+fn uploads_and_downloads_pass_unchanged() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
     let site = Site::start(&certs);
     let lines: Vec<u8> =
         (0..20_000).flat_map(|line| format!("line {line}\n").into_bytes()).collect();
     fs::write(site.path("lines"), &lines).unwrap();
-    let noise: Vec<u8> =
+    let random_bytes: Vec<u8> =
         (0..9_000_000_u32).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let source = tempfile::NamedTempFile::new().unwrap();
-    fs::write(source.path(), noise).unwrap();
+    fs::write(source.path(), random_bytes).unwrap();
 
-    let (plain, secure, h2) = (loopback(), loopback(), loopback());
+    let (plain, secure, h2) = (free_loopback_addr(), free_loopback_addr(), free_loopback_addr());
     let sections = format!(
         "frontend f\n  mode http\n  bind {plain}\n  bind {h2} proto h2\n  \
          bind {secure} ssl crt {} alpn h2,http/1.1\n  default_backend b\n\
          backend b\n  mode http\n  server s {}\n",
-        certs.bundle("server"),
+        certs.write_bundle("server"),
         site.plain
     );
     let _haproxy = Server::haproxy(plain, &sections);
-    let trust =
+    let backend_tls =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
-    for (what, backend, keys) in [
+    for (case, backend, settings) in [
         ("nginx", site.plain, &[][..]),
-        ("nginx by TLS", site.secure, &[trust.as_str()][..]),
+        ("nginx by TLS", site.secure, &[backend_tls.as_str()][..]),
         ("nginx, with retries", site.plain, &[RETRIES][..]),
         ("HAProxy", plain, &[][..]),
-        ("HAProxy by TLS", secure, &[trust.as_str()][..]),
+        ("HAProxy by TLS", secure, &[backend_tls.as_str()][..]),
         ("HAProxy by HTTP/2", h2, &["http: { backend_protocol: h2 }"][..]),
         (
-            "HAProxy as it chooses",
+            "HAProxy with ALPN",
             secure,
-            &[trust.as_str(), "http: { backend_protocol: auto }"][..],
+            &[backend_tls.as_str(), "http: { backend_protocol: auto }"][..],
         ),
     ] {
-        let (_node, web) = node(&[backend], keys);
-        walk(what, web, &site, &lines, &text(source.path()));
+        let (_node, web) = start_node(&[backend], settings);
+        check_transfers(case, web, &site, &lines, &path_string(source.path()));
     }
 }
 
 #[test]
 #[ignore = "needs nginx: run with cargo test --test e2e -- --ignored"]
-fn a_backend_serves_many_requests_over_one_connection_or_one_if_told_so() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
+fn backend_connections_are_reused_unless_disabled() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
     let site = Site::start(&certs);
-    let trust =
+    let backend_tls =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
-    for (backend, keys) in [(site.plain, &[][..]), (site.secure, &[trust.as_str()][..])] {
+    for (backend, settings) in [(site.plain, &[][..]), (site.secure, &[backend_tls.as_str()][..])] {
         // Each call is one client with its own connection. nginx reports the number of the backend
         // connection and its request count.
-        let ask = |more: &[&str]| {
-            let (_node, web) = node(&[backend], &[keys, more].concat());
+        let fetch = |extra_settings: &[&str]| {
+            let (_node, web) = start_node(&[backend], &[settings, extra_settings].concat());
             let url = format!("http://{web}/connection");
-            let said = crate::tls::curl(&[&url, &url, &url]);
-            let pairs = said.trim_end_matches(';').split(';').map(|pair| {
+            let output = crate::tls::curl(&[&url, &url, &url]);
+            let pairs = output.trim_end_matches(';').split(';').map(|pair| {
                 let (connection, request) = pair.split_once(' ').expect("two numbers");
                 (connection.to_owned(), request.parse::<u32>().unwrap())
             });
             pairs.collect::<Vec<_>>()
         };
-        let kept = ask(&[]);
-        assert!(kept.iter().all(|(connection, _)| *connection == kept[0].0), "{kept:?}");
-        assert_eq!(kept.iter().map(|(_, request)| *request).collect::<Vec<_>>(), [1, 2, 3]);
-        let single = ask(&["http: { backend_reuse: never }"]);
-        assert!(single.iter().all(|(_, request)| *request == 1), "{single:?}");
-        assert_eq!(single.len(), 3);
+        let reused = fetch(&[]);
+        assert!(reused.iter().all(|(connection, _)| *connection == reused[0].0), "{reused:?}");
+        assert_eq!(reused.iter().map(|(_, request)| *request).collect::<Vec<_>>(), [1, 2, 3]);
+        let not_reused = fetch(&["http: { backend_reuse: never }"]);
+        assert!(not_reused.iter().all(|(_, request)| *request == 1), "{not_reused:?}");
+        assert_eq!(not_reused.len(), 3);
     }
 }
 
 /// `openssl s_server` speaks HTTP/1.0 and sends no length, so closing the connection ends the body.
 #[test]
 #[ignore = "needs openssl: run with cargo test --test e2e -- --ignored"]
-fn an_answer_without_a_length_arrives_whole_and_ends() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
+fn close_delimited_response_arrives_complete() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
     let server = Server::start("openssl", |port| {
         let address = format!("127.0.0.1:{port}");
         let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
@@ -195,12 +195,12 @@ fn an_answer_without_a_length_arrives_whole_and_ends() {
             .map(str::to_owned)
             .to_vec()
     });
-    let trust =
+    let backend_tls =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
-    let (_node, web) = node(&[server.address], &[&trust, "health_check: { type: none }"]);
-    let got = tempfile::NamedTempFile::new().unwrap();
+    let (_node, web) = start_node(&[server.address], &[&backend_tls, "health_check: { type: none }"]);
+    let download = tempfile::NamedTempFile::new().unwrap();
     let format = "%{http_code} %header{content-length}";
-    assert_eq!(curl(got.path(), format, &[&format!("http://{web}/Cargo.lock")]), "200 ");
+    assert_eq!(curl(download.path(), format, &[&format!("http://{web}/Cargo.lock")]), "200 ");
     // The server serves its working directory.
-    assert!(fs::read(got.path()).unwrap() == fs::read("Cargo.lock").unwrap());
+    assert!(fs::read(download.path()).unwrap() == fs::read("Cargo.lock").unwrap());
 }

@@ -10,34 +10,34 @@ use std::time::{Duration, Instant};
 
 use crate::harness::host::Host;
 use crate::harness::load::Load;
-use crate::harness::node::{Node, SOON};
-use crate::harness::trio::Trio;
-use crate::harness::{report, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::test_cluster::TestCluster;
+use crate::harness::{report, acquire_permit, wait_until};
 use crate::pages::example_with;
 
 /// The backend's response time, long enough for two requests to overlap.
-const ANSWER: Duration = Duration::from_millis(200);
+const RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
 /// A backend that the test switches between healthy and failing.
 #[derive(Clone)]
-struct Counting {
+struct CountingBackend {
     address: SocketAddr,
-    well: Arc<AtomicBool>,
+    healthy: Arc<AtomicBool>,
     requests: Arc<AtomicUsize>,
-    now: Arc<AtomicUsize>,
-    most: Arc<AtomicUsize>,
+    in_flight: Arc<AtomicUsize>,
+    max_in_flight: Arc<AtomicUsize>,
 }
 
-impl Counting {
-    fn start() -> Counting {
+impl CountingBackend {
+    fn start() -> CountingBackend {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let (well, count) = (Arc::new(AtomicBool::new(true)), || Arc::new(AtomicUsize::new(0)));
-        let backend = Counting { address, well, requests: count(), now: count(), most: count() };
-        let served = backend.clone();
+        let (healthy, count) = (Arc::new(AtomicBool::new(true)), || Arc::new(AtomicUsize::new(0)));
+        let backend = CountingBackend { address, healthy, requests: count(), in_flight: count(), max_in_flight: count() };
+        let shared = backend.clone();
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
-                let backend = served.clone();
+                let backend = shared.clone();
                 thread::spawn(move || backend.serve(stream));
             }
         });
@@ -45,91 +45,91 @@ impl Counting {
     }
 
     fn serve(&self, stream: TcpStream) -> Option<()> {
-        let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
+        let mut count_in_log = BufReader::new(stream.try_clone().ok()?).lines();
         loop {
             // Requests have no bodies.
-            while !lines.next()?.ok()?.is_empty() {}
+            while !count_in_log.next()?.ok()?.is_empty() {}
             self.requests.fetch_add(1, Ordering::SeqCst);
-            let at_once = self.now.fetch_add(1, Ordering::SeqCst) + 1;
-            self.most.fetch_max(at_once, Ordering::SeqCst);
-            thread::sleep(ANSWER);
-            let status = if self.well.load(Ordering::SeqCst) { "200 OK" } else { "500 No" };
-            self.now.fetch_sub(1, Ordering::SeqCst);
+            let concurrent = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
+            self.max_in_flight.fetch_max(concurrent, Ordering::SeqCst);
+            thread::sleep(RESPONSE_DELAY);
+            let status = if self.healthy.load(Ordering::SeqCst) { "200 OK" } else { "500 No" };
+            self.in_flight.fetch_sub(1, Ordering::SeqCst);
             let head =
                 format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nX-Backend: counting\r\n\r\n");
             (&stream).write_all(head.as_bytes()).ok()?;
         }
     }
 
-    /// Requests since the last call.
-    fn requests(&self) -> usize {
+    /// Returns the number of requests since the last call.
+    fn take_request_count(&self) -> usize {
         self.requests.swap(0, Ordering::SeqCst)
     }
 }
 
 /// The manual's example, with a shorter `open_for`.
-fn example(open_for: &str) -> String {
+fn breaker_setting(open_for: &str) -> String {
     let example = example_with(&["circuit_breaker: "]);
-    let mut lines = example.lines().map(str::trim_start);
-    let line = lines.find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
+    let mut count_in_log = example.lines().map(str::trim_start);
+    let line = count_in_log.find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
     assert!(line.contains("open_for: 10s"));
     line.replace("10s", open_for)
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn one_request_at_a_time_from_three_nodes_tries_a_backend_that_fails() {
-    let Some(_turn) = turn(&[]) else { return };
-    let (bad, good) = (Counting::start(), Counting::start());
+fn cluster_probes_open_circuit_one_request_at_a_time() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (failing, stable) = (CountingBackend::start(), CountingBackend::start());
     let route = format!(
         "routes: [{{ match: {{ path: / }}, backends: [\"{}\", \"{}\"], health_check: {{ type: none }} }}]",
-        bad.address, good.address
+        failing.address, stable.address
     );
-    let trio = Trio::start(&["protocol: http", &example("2s"), &route]);
-    let open = || {
-        let address = format!("backend=\"{}\"", bad.address);
+    let cluster = TestCluster::start(&["protocol: http", &breaker_setting("2s"), &route]);
+    let open_circuits = || {
+        let address = format!("backend=\"{}\"", failing.address);
         let value = |node: &Node| node.metric("tidegate_breaker_open", &[&address]).unwrap_or(-1.0);
-        trio.nodes.iter().map(value).sum::<f64>()
+        cluster.nodes.iter().map(value).sum::<f64>()
     };
-    assert_eq!(open(), 0.0);
-    let targets: Vec<_> = trio.web.iter().map(|web| (Host::here(), *web)).collect();
+    assert_eq!(open_circuits(), 0.0);
+    let targets: Vec<_> = cluster.web.iter().map(|web| (Host::local(), *web)).collect();
     let load = Load::start(&targets, 6, Duration::from_millis(5));
-    until("all nodes use it", SOON, || (bad.requests.load(Ordering::SeqCst) > 50).then_some(()));
+    wait_until("the backend receives traffic", DEFAULT_TIMEOUT, || (failing.requests.load(Ordering::SeqCst) > 50).then_some(()));
 
-    bad.well.store(false, Ordering::SeqCst);
-    let ((), opened) = until("all circuits are open", SOON, || (open() == 3.0).then_some(()));
-    until("what was under way has ended", SOON, || {
-        (bad.now.load(Ordering::SeqCst) == 0).then_some(())
+    failing.healthy.store(false, Ordering::SeqCst);
+    let ((), time_to_open) = wait_until("all circuits are open", DEFAULT_TIMEOUT, || (open_circuits() == 3.0).then_some(()));
+    wait_until("requests in flight have finished", DEFAULT_TIMEOUT, || {
+        (failing.in_flight.load(Ordering::SeqCst) == 0).then_some(())
     });
-    bad.requests();
-    bad.most.store(0, Ordering::SeqCst);
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(9) {
+    failing.take_request_count();
+    failing.max_in_flight.store(0, Ordering::SeqCst);
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(9) {
         thread::sleep(Duration::from_millis(100));
-        assert!(bad.most.load(Ordering::SeqCst) <= 1, "two probes at once");
+        assert!(failing.max_in_flight.load(Ordering::SeqCst) <= 1, "concurrent probes");
     }
-    let probes = bad.requests();
+    let probes = failing.take_request_count();
     // One probe every 2 s plus its response time.
     assert!((3..=5).contains(&probes), "{probes} probes in 9 s");
-    let status = trio.nodes[0].view("backends");
+    let status = cluster.nodes[0].api_view("backends");
     let backends = status["backends"].as_array().unwrap();
-    let shown = backends.iter().find(|one| one["address"] == bad.address.to_string()).unwrap();
-    assert_eq!(shown["state"], "ejected", "{shown}");
-    assert!(shown["circuit"]["reason"].is_string(), "{shown}");
+    let entry = backends.iter().find(|backend| backend["address"] == failing.address.to_string()).unwrap();
+    assert_eq!(entry["state"], "ejected", "{entry}");
+    assert!(entry["circuit"]["reason"].is_string(), "{entry}");
 
-    bad.well.store(true, Ordering::SeqCst);
-    let ((), closed) = until("all circuits are closed", SOON, || (open() == 0.0).then_some(()));
-    until("it is used again", SOON, || (bad.requests.load(Ordering::SeqCst) > 50).then_some(()));
-    let seen = load.stop();
-    for node in &trio.nodes {
-        let lines = |what: &str| node.log().matches(what).count();
-        let told = ["backend circuit opened", "backend circuit closed"].map(lines);
-        assert_eq!(told, [1, 1], "{}", node.log());
+    failing.healthy.store(true, Ordering::SeqCst);
+    let ((), time_to_close) = wait_until("all circuits are closed", DEFAULT_TIMEOUT, || (open_circuits() == 0.0).then_some(()));
+    wait_until("the backend receives traffic again", DEFAULT_TIMEOUT, || (failing.requests.load(Ordering::SeqCst) > 50).then_some(()));
+    let records = load.stop();
+    for node in &cluster.nodes {
+        let count_in_log = |message: &str| node.log().matches(message).count();
+        let log_counts = ["backend circuit opened", "backend circuit closed"].map(count_in_log);
+        assert_eq!(log_counts, [1, 1], "{}", node.log());
     }
-    let failed = seen.len() - seen.answered();
+    let failed = records.len() - records.success_count();
     report(&format!(
-        "circuit breaker: open everywhere after {opened:.1?}, {probes} probes in 9 s, closed everywhere {closed:.1?} after the backend was well; {failed} of {} clients saw an error",
-        seen.len()
+        "circuit breaker: open everywhere after {time_to_open:.1?}, {probes} probes in 9 s, closed everywhere {time_to_close:.1?} after the backend recovered; {failed} of {} clients saw an error",
+        records.len()
     ));
     // Five consecutive failures per node, plus requests in flight and probes.
     assert!(failed < 80, "{failed} failed");

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A request and the length of its response, if known.
+/// A raw request and the expected body length of its response, if known.
 type Request = (Vec<u8>, Option<usize>);
 
 /// Requests that take different paths through the proxy. Uploads use `method`, and the download has
 /// `length` bytes.
-fn requests(method: &str, length: usize) -> Vec<Request> {
+fn request_mix(method: &str, length: usize) -> Vec<Request> {
     let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n").into_bytes();
     let post = |framing: &str, body: &[u8]| {
         let head = format!("{method} / HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n");
@@ -32,158 +32,159 @@ fn requests(method: &str, length: usize) -> Vec<Request> {
 
 /// The results of a load run.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
-    pub(super) answers: usize,
+pub(super) struct LoadStats {
+    pub(super) responses: usize,
     pub(super) connections: usize,
     /// Each failure, with its time since the start.
-    pub(super) faults: Vec<String>,
+    pub(super) errors: Vec<String>,
 }
 
-impl Seen {
+impl LoadStats {
     /// Asserts that requests were sent and that none failed.
     #[track_caller]
-    pub(super) fn assert_flawless(&self) {
-        let faults = &self.faults;
-        assert!(faults.is_empty(), "{} failed:\n{}", faults.len(), faults.join("\n"));
-        assert!(self.answers > 100, "only {} answers: the test shows nothing", self.answers);
+    pub(super) fn assert_no_failures(&self) {
+        let errors = &self.errors;
+        assert!(errors.is_empty(), "{} failed:\n{}", errors.len(), errors.join("\n"));
+        assert!(self.responses > 100, "only {} responses: the result is meaningless", self.responses);
     }
 }
 
-/// Clients that run until [`Load::stop`] or until dropped.
-pub(super) struct Load {
-    over: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<Seen>>,
+/// Clients that run until [`KeepAliveLoad::stop`] or until dropped.
+pub(super) struct KeepAliveLoad {
+    stopped: Arc<AtomicBool>,
+    clients: Vec<JoinHandle<LoadStats>>,
 }
 
-impl Load {
+impl KeepAliveLoad {
     /// Starts `count` clients that wait for `pause` between requests. A client moves to the next
     /// address when its connection closes, whether or not the close was announced.
-    pub(super) fn start(addresses: &[SocketAddr], count: usize, pause: Duration) -> Load {
-        Load::with(requests("POST", 70_000), addresses, count, pause)
+    pub(super) fn start(addresses: &[SocketAddr], count: usize, pause: Duration) -> KeepAliveLoad {
+        KeepAliveLoad::start_with_requests(request_mix("POST", 70_000), addresses, count, pause)
     }
 
-    /// Like [`Load::start`], with responses that a backend sends in one write. A longer response
-    /// could be truncated when the backend dies. Uploads use `method`.
-    pub(super) fn short(
+    /// Like [`KeepAliveLoad::start`], with responses that a backend sends in one write. A longer
+    /// response could be truncated when the backend dies. Uploads use `method`.
+    pub(super) fn start_with_short_responses(
         method: &str,
         addresses: &[SocketAddr],
         count: usize,
         pause: Duration,
-    ) -> Load {
-        Load::with(requests(method, 1000), addresses, count, pause)
+    ) -> KeepAliveLoad {
+        KeepAliveLoad::start_with_requests(request_mix(method, 1000), addresses, count, pause)
     }
 
-    fn with(
+    fn start_with_requests(
         requests: Vec<Request>,
         addresses: &[SocketAddr],
         count: usize,
         pause: Duration,
-    ) -> Load {
-        let over = Arc::new(AtomicBool::new(false));
+    ) -> KeepAliveLoad {
+        let stopped = Arc::new(AtomicBool::new(false));
         let client = |index: usize| {
-            let (over, addresses) = (Arc::clone(&over), addresses.to_vec());
+            let (stopped, addresses) = (Arc::clone(&stopped), addresses.to_vec());
             let requests = requests.clone();
-            thread::spawn(move || work(&requests, &addresses, index, pause, &over))
+            thread::spawn(move || run_client(&requests, &addresses, index, pause, &stopped))
         };
         let clients = (0..count).map(client).collect();
-        Load { over, clients }
+        KeepAliveLoad { stopped, clients }
     }
 
-    /// Ends the load.
-    pub(super) fn stop(mut self) -> Seen {
-        self.end()
+    /// Stops the clients and returns their combined results.
+    pub(super) fn stop(mut self) -> LoadStats {
+        self.stop_and_join()
     }
 
-    fn end(&mut self) -> Seen {
-        self.over.store(true, Ordering::Relaxed);
-        self.clients.drain(..).fold(Seen::default(), |mut all, client| {
-            let one = client.join().expect("a client does not panic");
-            all.answers += one.answers;
-            all.connections += one.connections;
-            all.faults.extend(one.faults);
-            all
+    fn stop_and_join(&mut self) -> LoadStats {
+        self.stopped.store(true, Ordering::Relaxed);
+        self.clients.drain(..).fold(LoadStats::default(), |mut total, client| {
+            let client_stats = client.join().expect("a client does not panic");
+            total.responses += client_stats.responses;
+            total.connections += client_stats.connections;
+            total.errors.extend(client_stats.errors);
+            total
         })
     }
 }
 
-impl Drop for Load {
+impl Drop for KeepAliveLoad {
     fn drop(&mut self) {
-        self.end();
+        self.stop_and_join();
     }
 }
 
-fn work(
+/// Cycles through `requests`, starting at `index`, until `stopped` is set.
+fn run_client(
     requests: &[Request],
     addresses: &[SocketAddr],
     index: usize,
     pause: Duration,
-    over: &AtomicBool,
-) -> Seen {
+    stopped: &AtomicBool,
+) -> LoadStats {
     let start = Instant::now();
-    let (mut seen, mut line, mut address) = (Seen::default(), None, 0);
+    let (mut stats, mut connection, mut address_index) = (LoadStats::default(), None, 0);
     for (request, length) in requests.iter().cycle().skip(index) {
-        if over.load(Ordering::Relaxed) {
+        if stopped.load(Ordering::Relaxed) {
             break;
         }
-        let result = line.take().map_or_else(
+        let result = connection.take().map_or_else(
             || {
-                seen.connections += 1;
-                open(addresses[address % addresses.len()])
+                stats.connections += 1;
+                connect(addresses[address_index % addresses.len()])
             },
             Ok,
         );
-        match result.and_then(|line| ask(line, request, *length)) {
-            Ok(kept) => {
-                seen.answers += 1;
-                address += usize::from(kept.is_none());
-                line = kept;
+        match result.and_then(|connection| send_request(connection, request, *length)) {
+            Ok(reusable) => {
+                stats.responses += 1;
+                address_index += usize::from(reusable.is_none());
+                connection = reusable;
             }
-            Err(fault) => {
+            Err(error) => {
                 let head = String::from_utf8_lossy(request);
                 let head = head.lines().next().unwrap_or_default();
-                seen.faults
-                    .push(format!("{:.3} s: {head}: {fault}", start.elapsed().as_secs_f64()));
-                address += 1;
+                stats.errors
+                    .push(format!("{:.3} s: {head}: {error}", start.elapsed().as_secs_f64()));
+                address_index += 1;
                 // Without a delay, the errors from a dead node would exhaust memory.
                 thread::sleep(Duration::from_millis(50));
             }
         }
         thread::sleep(pause);
     }
-    seen
+    stats
 }
 
-fn open(address: SocketAddr) -> Result<BufReader<TcpStream>, String> {
-    let stream = TcpStream::connect_timeout(&address, PATIENCE)
+fn connect(address: SocketAddr) -> Result<BufReader<TcpStream>, String> {
+    let stream = TcpStream::connect_timeout(&address, TIMEOUT)
         .map_err(|error| format!("connect: {error}"))?;
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    stream.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
-    stream.set_write_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(|error| error.to_string())?;
+    stream.set_write_timeout(Some(TIMEOUT)).map_err(|error| error.to_string())?;
     Ok(BufReader::new(stream))
 }
 
 /// Sends one request and reads the full response. Returns the connection unless the response
 /// announced a close.
-fn ask(
-    mut line: BufReader<TcpStream>,
+fn send_request(
+    mut connection: BufReader<TcpStream>,
     request: &[u8],
     length: Option<usize>,
 ) -> Result<Option<BufReader<TcpStream>>, String> {
-    line.get_ref().write_all(request).map_err(|error| format!("write: {error}"))?;
+    connection.get_ref().write_all(request).map_err(|error| format!("write: {error}"))?;
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        match line.read_line(&mut head).map_err(|error| format!("read: {error}"))? {
-            0 => return Err(format!("closed behind {head:?}")),
+        match connection.read_line(&mut head).map_err(|error| format!("read: {error}"))? {
+            0 => return Err(format!("closed after {head:?}")),
             _ => continue,
         }
     }
     let head = head.to_ascii_lowercase();
-    let told = head.split_once("content-length: ").and_then(|(_, rest)| rest.lines().next());
-    let told: usize = told.and_then(|told| told.parse().ok()).ok_or("no length")?;
-    let mut body = vec![0; told];
-    line.read_exact(&mut body).map_err(|error| format!("body: {error}"))?;
-    if !head.starts_with("http/1.1 200 ") || length.is_some_and(|length| length != told) {
+    let content_length = head.split_once("content-length: ").and_then(|(_, rest)| rest.lines().next());
+    let content_length: usize = content_length.and_then(|content_length| content_length.parse().ok()).ok_or("no length")?;
+    let mut body = vec![0; content_length];
+    connection.read_exact(&mut body).map_err(|error| format!("body: {error}"))?;
+    if !head.starts_with("http/1.1 200 ") || length.is_some_and(|length| length != content_length) {
         return Err(format!("{head}{}", String::from_utf8_lossy(&body)));
     }
-    Ok((!head.contains("connection: close")).then_some(line))
+    Ok((!head.contains("connection: close")).then_some(connection))
 }

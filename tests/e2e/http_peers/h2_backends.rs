@@ -5,38 +5,38 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::server::{HAPROXY, Server, loopback};
-use crate::harness::{Need, free_port, turn};
+use crate::harness::server::{HAPROXY, Server, free_loopback_addr};
+use crate::harness::{Requirement, free_port, acquire_permit};
 use crate::pages::example_with;
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
-fn the_example_is_served_by_the_version_that_it_names() {
-    let needs = [Need::Tool("curl", "curl"), Need::Tool("openssl", "openssl"), HAPROXY];
-    let Some(_turn) = turn(&needs) else { return };
-    let certs = Certs::make();
-    let (plain, secure) = (loopback(), loopback());
+fn example_uses_http2_to_backends() {
+    let requirements = [Requirement::Tool("curl", "curl"), Requirement::Tool("openssl", "openssl"), HAPROXY];
+    let Some(_permit) = acquire_permit(&requirements) else { return };
+    let certs = Certs::generate();
+    let (plain, secure) = (free_loopback_addr(), free_loopback_addr());
     // HAProxy reports the HTTP version of the request.
     let sections = format!(
         "frontend f\n  mode http\n  bind {plain} proto h2\n  bind {secure} ssl crt {} alpn h2,http/1.1\n  \
          http-request return status 200 content-type text/plain lf-string \"%HV %HPO;\"\n",
-        certs.bundle("server"),
+        certs.write_bundle("server"),
     );
     let _haproxy = Server::haproxy(plain, &sections);
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let listen = SocketAddr::new(ip, free_port(ip));
     let mut example = example_with(&["backend_protocol: auto"]);
-    for (written, ours) in [
+    for (placeholder, replacement) in [
         ("0.0.0.0:8080", listen.to_string()),
         ("\"10.0.1.1:8081\", \"10.0.1.2:8081\"", format!("\"{plain}\"")),
         ("./certs/ca.crt", certs.path("ca.crt")),
         ("site.internal:8443", format!("localhost:{}", secure.port())),
     ] {
-        assert!(example.contains(written), "{written} is not in the example");
-        example = example.replace(written, &ours);
+        assert!(example.contains(placeholder), "{placeholder} is not in the example");
+        example = example.replace(placeholder, &replacement);
     }
-    let _node = Node::start(Host::here(), "n", &example);
+    let _node = Node::start(Host::local(), "n", &example);
     let url = |path: &str| format!("http://{listen}{path}");
-    let said = crate::tls::curl(&[&url("/a"), &url("/site/b"), &url("/a")]);
-    assert_eq!(said, "HTTP/2.0 /a;HTTP/2.0 /site/b;HTTP/2.0 /a;");
+    let output = crate::tls::curl(&[&url("/a"), &url("/site/b"), &url("/a")]);
+    assert_eq!(output, "HTTP/2.0 /a;HTTP/2.0 /site/b;HTTP/2.0 /a;");
 }

@@ -9,11 +9,11 @@ use std::{fs, thread};
 
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::server::loopback;
-use crate::harness::{Need, repository, try_run, turn};
+use crate::harness::server::free_loopback_addr;
+use crate::harness::{Requirement, repo_root, try_run, acquire_permit};
 
 /// The timeout of one scenario.
-const LIMIT: Duration = Duration::from_secs(20);
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Scenario {
     name: String,
@@ -25,7 +25,7 @@ struct Scenario {
 impl Scenario {
     fn new(file: PathBuf) -> Scenario {
         let name = file.file_stem().unwrap().to_string_lossy().into_owned();
-        Scenario { name, file, web: loopback(), backend: loopback() }
+        Scenario { name, file, web: free_loopback_addr(), backend: free_loopback_addr() }
     }
 
     /// Each scenario has its own rule, so that a misbehaving backend affects no other scenario.
@@ -44,35 +44,35 @@ impl Scenario {
     }
 
     /// Runs the scenario and returns any failure.
-    fn play(&self) -> Result<(), String> {
+    fn run(&self) -> Result<(), String> {
         let Scenario { name, file, web, backend } = self;
         let mut command = Command::new("varnishtest");
         command.args(["-D", &format!("web={web}"), "-D", &format!("backend={backend}")]).arg(file);
         let output =
-            try_run(&mut command, LIMIT).ok_or_else(|| format!("{name}: took too long"))?;
-        let said = String::from_utf8_lossy(&output.stdout);
+            try_run(&mut command, SCENARIO_TIMEOUT).ok_or_else(|| format!("{name}: took too long"))?;
+        let stdout = String::from_utf8_lossy(&output.stdout);
         // A skipped scenario does not count as passed.
-        let passed = output.status.success() && said.contains(" passed ");
-        passed.then_some(()).ok_or_else(|| format!("{name}:\n{said}"))
+        let passed = output.status.success() && stdout.contains(" passed ");
+        passed.then_some(()).ok_or_else(|| format!("{name}:\n{stdout}"))
     }
 }
 
 #[test]
 #[ignore = "needs varnishtest: run with cargo test --test e2e -- --ignored"]
-fn both_sides_get_what_the_scenarios_say() {
-    let Some(_turn) = turn(&[Need::Tool("varnishtest", "varnish")]) else { return };
-    let folder = Path::new(repository()).join("tests/e2e/http_peers/scenarios");
+fn varnishtest_scenarios_pass() {
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("varnishtest", "varnish")]) else { return };
+    let scenario_dir = Path::new(repo_root()).join("tests/e2e/http_peers/scenarios");
     let mut files: Vec<PathBuf> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        fs::read_dir(scenario_dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(files.len() > 10, "only {files:?}");
     let scenarios: Vec<Scenario> = files.into_iter().map(Scenario::new).collect();
     let rules: String = scenarios.iter().map(Scenario::rule).collect();
     // One worker, so that all clients share the connections to a backend.
-    let _node = Node::start(Host::here(), "n", &format!("workers: 1\nrules:\n{rules}"));
-    let faults: Vec<String> = thread::scope(|scope| {
-        let played: Vec<_> = scenarios.iter().map(|one| scope.spawn(move || one.play())).collect();
-        played.into_iter().filter_map(|one| one.join().unwrap().err()).collect()
+    let _node = Node::start(Host::local(), "n", &format!("workers: 1\nrules:\n{rules}"));
+    let failures: Vec<String> = thread::scope(|scope| {
+        let handles: Vec<_> = scenarios.iter().map(|scenario| scope.spawn(move || scenario.run())).collect();
+        handles.into_iter().filter_map(|handle| handle.join().unwrap().err()).collect()
     });
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

@@ -9,41 +9,41 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::protocol::{CloseFrame, Role};
 use tungstenite::{Error, Message, WebSocket};
 
-use super::node;
+use super::start_node;
 use crate::harness::certs::Certs;
 use crate::harness::tls_client::TlsClient;
-use crate::harness::turn;
-use crate::tls::terminate;
+use crate::harness::acquire_permit;
+use crate::tls::termination_setting;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A stream that sends a frame together with the first thing written to it, which is the handshake.
-struct Eager<S> {
+struct EarlyFrameStream<S> {
     stream: S,
     frame: Vec<u8>,
 }
 
-impl<S> Eager<S> {
-    fn new(stream: S, role: Role, text: &str) -> Eager<S> {
+impl<S> EarlyFrameStream<S> {
+    fn new(stream: S, role: Role, text: &str) -> EarlyFrameStream<S> {
         let mut socket = WebSocket::from_raw_socket(Cursor::new(Vec::new()), role, None);
         socket.send(Message::text(text)).unwrap();
-        Eager { stream, frame: socket.into_inner().into_inner() }
+        EarlyFrameStream { stream, frame: socket.into_inner().into_inner() }
     }
 }
 
-impl<S: Read> Read for Eager<S> {
+impl<S: Read> Read for EarlyFrameStream<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.read(buffer)
     }
 }
 
-impl<S: Write> Write for Eager<S> {
+impl<S: Write> Write for EarlyFrameStream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.frame.is_empty() {
             return self.stream.write(bytes);
         }
-        let both = [bytes, &std::mem::take(&mut self.frame)].concat();
-        self.stream.write_all(&both)?;
+        let combined = [bytes, &std::mem::take(&mut self.frame)].concat();
+        self.stream.write_all(&combined)?;
         Ok(bytes.len())
     }
 
@@ -53,7 +53,7 @@ impl<S: Write> Write for Eager<S> {
 }
 
 /// A server that greets immediately, echoes every message, and closes when it receives `enough`.
-fn server() -> SocketAddr {
+fn start_server() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -66,7 +66,7 @@ fn server() -> SocketAddr {
 
 fn serve(stream: TcpStream) -> Result<(), Error> {
     stream.set_nodelay(true)?;
-    let accepted = tungstenite::accept(Eager::new(stream, Role::Server, "welcome"));
+    let accepted = tungstenite::accept(EarlyFrameStream::new(stream, Role::Server, "welcome"));
     let mut socket = accepted.map_err(|error| io::Error::other(error.to_string()))?;
     loop {
         match socket.read()? {
@@ -80,46 +80,46 @@ fn serve(stream: TcpStream) -> Result<(), Error> {
     }
 }
 
-/// Exercises everything that a chat client might do.
-fn converse<S: Read + Write>(stream: S) {
-    let eager = Eager::new(stream, Role::Client, "early");
-    let (mut socket, answer) = match tungstenite::client("ws://localhost/chat?room=1", eager) {
+/// Checks early frames, ping, a large message and the closing handshake over `stream`.
+fn check_session<S: Read + Write>(stream: S) {
+    let eager = EarlyFrameStream::new(stream, Role::Client, "early");
+    let (mut socket, response) = match tungstenite::client("ws://localhost/chat?room=1", eager) {
         Ok(open) => open,
         Err(error) => panic!("no WebSocket: {error}"),
     };
-    assert_eq!(answer.status(), 101);
-    let mut hear = |say: Option<Message>| {
-        if let Some(message) = say {
+    assert_eq!(response.status(), 101);
+    let mut exchange = |outgoing: Option<Message>| {
+        if let Some(message) = outgoing {
             socket.send(message).unwrap();
         }
         socket.read()
     };
-    assert_eq!(hear(None).unwrap(), Message::text("welcome"));
-    assert_eq!(hear(None).unwrap(), Message::text("early"));
-    assert_eq!(hear(Some(Message::Ping("p".into()))).unwrap(), Message::Pong("p".into()));
+    assert_eq!(exchange(None).unwrap(), Message::text("welcome"));
+    assert_eq!(exchange(None).unwrap(), Message::text("early"));
+    assert_eq!(exchange(Some(Message::Ping("p".into()))).unwrap(), Message::Pong("p".into()));
     // Large enough for the relay to use splice.
     let large: Vec<u8> = (0..5_000_000_u32).map(|index| (index % 251) as u8).collect();
     let message = Message::binary(large);
-    assert!(hear(Some(message.clone())).unwrap() == message, "5 MB come back as they were");
+    assert!(exchange(Some(message.clone())).unwrap() == message, "the 5 MB message is echoed unchanged");
     // The server's close reason arrives, and the connection closes cleanly.
-    let closed = hear(Some(Message::text("enough"))).unwrap();
+    let closed = exchange(Some(Message::text("enough"))).unwrap();
     let Message::Close(Some(frame)) = closed else { panic!("{closed:?}") };
     assert_eq!((frame.code, frame.reason.as_str()), (CloseCode::Policy, "as you wish"));
-    assert!(matches!(hear(None), Err(Error::ConnectionClosed)));
+    assert!(matches!(exchange(None), Err(Error::ConnectionClosed)));
 }
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn websockets_pass_with_all_that_comes_early_and_with_their_end() {
-    let Some(_turn) = turn(&[]) else { return };
-    let (plain, web) = node(&[server()], &[]);
+fn relays_early_frames_large_messages_and_close_reason() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let (plain, web) = start_node(&[start_server()], &[]);
     let stream = TcpStream::connect(web).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    converse(stream);
-    let certs = Certs::make();
-    let (secure, web) = node(&[server()], &[&terminate(&certs, "")]);
-    converse(TlsClient::new(&certs).connect(web).unwrap());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    check_session(stream);
+    let certs = Certs::generate();
+    let (secure, web) = start_node(&[start_server()], &[&termination_setting(&certs, "")]);
+    check_session(TlsClient::new(&certs).connect(web).unwrap());
     for node in [plain, secure] {
-        crate::tls::wait_ended(&node, "ok", 1);
+        crate::tls::wait_for_sessions(&node, "ok", 1);
     }
 }

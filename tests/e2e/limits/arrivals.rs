@@ -11,13 +11,13 @@ use rand::{RngExt, SeedableRng};
 pub(crate) struct Arrival {
     /// The time since the start of the run.
     pub(crate) at: Duration,
-    /// Which node it is sent to.
+    /// The index of the target node.
     pub(crate) node: usize,
 }
 
 /// A period of constant load.
 #[derive(Clone, Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct LoadPhase {
     pub(crate) seconds: f64,
     /// Arrivals per second across all nodes.
     pub(crate) rate: f64,
@@ -26,49 +26,49 @@ pub(crate) struct Stretch {
 }
 
 /// `rate` arrivals per second for `seconds`, spread evenly over the nodes.
-pub(crate) fn even(nodes: usize, rate: f64, seconds: f64) -> Stretch {
-    Stretch { seconds, rate, weights: vec![1.0; nodes] }
+pub(crate) fn even(nodes: usize, rate: f64, seconds: f64) -> LoadPhase {
+    LoadPhase { seconds, rate, weights: vec![1.0; nodes] }
 }
 
-/// Like `even`, with 90% of arrivals at node `to`.
-pub(crate) fn skewed(nodes: usize, to: usize, rate: f64, seconds: f64) -> Stretch {
-    let other = 0.1 / (nodes - 1) as f64;
-    let weights = (0..nodes).map(|node| if node == to { 0.9 } else { other }).collect();
-    Stretch { seconds, rate, weights }
+/// Like `even`, with 90% of arrivals at `hot_node`.
+pub(crate) fn skewed(nodes: usize, hot_node: usize, rate: f64, seconds: f64) -> LoadPhase {
+    let other_weight = 0.1 / (nodes - 1) as f64;
+    let weights = (0..nodes).map(|node| if node == hot_node { 0.9 } else { other_weight }).collect();
+    LoadPhase { seconds, rate, weights }
 }
 
 /// A period without arrivals.
-pub(crate) fn idle(nodes: usize, seconds: f64) -> Stretch {
+pub(crate) fn idle(nodes: usize, seconds: f64) -> LoadPhase {
     even(nodes, 0.0, seconds)
 }
 
-/// Generates Poisson arrivals (exponential gaps) for each stretch in sequence.
-pub(crate) fn draw(seed: u64, stretches: &[Stretch]) -> Vec<Arrival> {
+/// Generates Poisson arrivals (exponential gaps) for each phase in sequence.
+pub(crate) fn generate_arrivals(seed: u64, phases: &[LoadPhase]) -> Vec<Arrival> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut all, mut begin) = (Vec::new(), 0.0);
-    for stretch in stretches {
-        let (end, whole) = (begin + stretch.seconds, stretch.weights.iter().sum::<f64>());
-        let mut at = begin;
+    let (mut arrivals, mut phase_start) = (Vec::new(), 0.0);
+    for phase in phases {
+        let (end, total_weight) = (phase_start + phase.seconds, phase.weights.iter().sum::<f64>());
+        let mut at = phase_start;
         loop {
-            // The gap is infinite in an idle stretch.
-            at += -(1.0 - rng.random::<f64>()).ln() / stretch.rate;
+            // The gap is infinite in an idle phase.
+            at += -(1.0 - rng.random::<f64>()).ln() / phase.rate;
             if at >= end {
                 break;
             }
-            let mut drawn = rng.random::<f64>() * whole;
-            let node = stretch.weights.iter().position(|weight| {
-                drawn -= weight;
-                drawn < 0.0
+            let mut sample = rng.random::<f64>() * total_weight;
+            let node = phase.weights.iter().position(|weight| {
+                sample -= weight;
+                sample < 0.0
             });
-            let node = node.unwrap_or(stretch.weights.len() - 1);
-            all.push(Arrival { at: Duration::from_secs_f64(at), node });
+            let node = node.unwrap_or(phase.weights.len() - 1);
+            arrivals.push(Arrival { at: Duration::from_secs_f64(at), node });
         }
-        begin = end;
+        phase_start = end;
     }
-    all
+    arrivals
 }
 
-/// `number` simultaneous arrivals at one node.
-pub(crate) fn burst(at: f64, node: usize, number: usize) -> Vec<Arrival> {
-    vec![Arrival { at: Duration::from_secs_f64(at), node }; number]
+/// Returns `count` simultaneous arrivals at one node.
+pub(crate) fn burst(at: f64, node: usize, count: usize) -> Vec<Arrival> {
+    vec![Arrival { at: Duration::from_secs_f64(at), node }; count]
 }

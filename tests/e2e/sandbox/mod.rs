@@ -14,12 +14,12 @@ use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::harness::node::{SOON, get};
-use crate::harness::server::{directory, loopback};
-use crate::harness::{Need, binary, run, signal, try_run, turn, until};
+use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
+use crate::harness::server::{temp_dir, free_loopback_addr};
+use crate::harness::{Requirement, binary, run, signal, try_run, acquire_permit, wait_until};
 use crate::namespace::isolated;
 
-const IP: Need = Need::Tool("ip", "iproute2");
+const IP: Requirement = Requirement::Tool("ip", "iproute2");
 
 /// A child process that is killed on drop.
 struct Process(Child);
@@ -32,7 +32,7 @@ impl Process {
     /// Sends SIGTERM and waits for a successful exit.
     fn stop(&mut self) {
         signal(self.0.id(), libc::SIGTERM);
-        let (status, _) = until("the node exits", SOON, || self.0.try_wait().unwrap());
+        let (status, _) = wait_until("the node exits", DEFAULT_TIMEOUT, || self.0.try_wait().unwrap());
         assert!(status.success(), "{status}");
     }
 }
@@ -45,8 +45,8 @@ impl Drop for Process {
 }
 
 /// Returns the command for a node that responds to every request itself, and the node's address.
-fn responder(dir: &TempDir, settings: &str) -> (Command, SocketAddr) {
-    let (listen, admin, file) = (loopback(), loopback(), dir.path().join("lb.yaml"));
+fn responder_command(dir: &TempDir, settings: &str) -> (Command, SocketAddr) {
+    let (listen, admin, file) = (free_loopback_addr(), free_loopback_addr(), dir.path().join("lb.yaml"));
     let config = format!(
         r#"workers: 1
 admin: {{ listen: "{admin}" }}
@@ -63,18 +63,18 @@ rules: [{{ listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}]
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn access_log_reaches_the_journal_through_a_device_path() {
-    let Some(_turn) = turn(&[]) else { return };
+    let Some(_permit) = acquire_permit(&[]) else { return };
     for path in ["/dev/stdout", "/dev/stderr", "/proc/self/fd/1", "/dev/fd/2"] {
-        let dir = directory();
-        let (mut command, listen) = responder(&dir, &format!("access_log: {{ output: {path} }}"));
+        let dir = temp_dir();
+        let (mut command, listen) = responder_command(&dir, &format!("access_log: {{ output: {path} }}"));
         let (journal, output) = UnixStream::pair().unwrap();
         match path.ends_with("out") || path.ends_with('1') {
             true => command.stdout(OwnedFd::from(output)),
             false => command.stderr(OwnedFd::from(output)),
         };
         let _node = Process::spawn(&mut command);
-        until(&format!("the node starts with {path}"), SOON, || get(listen, "/logged"));
-        journal.set_read_timeout(Some(SOON)).unwrap();
+        wait_until(&format!("the node starts with {path}"), DEFAULT_TIMEOUT, || http_get(listen, "/logged"));
+        journal.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
         let mut lines = BufReader::new(journal).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.contains("/logged")), "{path}");
     }
@@ -83,12 +83,12 @@ fn access_log_reaches_the_journal_through_a_device_path() {
 #[test]
 #[ignore = "mounts a file system: run with cargo test --test e2e -- --ignored"]
 fn access_log_in_a_read_only_directory_names_the_unit_setting() {
-    let Some(_turn) = turn(&[Need::Root, IP]) else { return };
-    let (dir, logs) = (directory(), directory());
+    let Some(_permit) = acquire_permit(&[Requirement::Root, IP]) else { return };
+    let (dir, logs) = (temp_dir(), temp_dir());
     let output = isolated(|| {
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "none"]).arg(logs.path()), SOON);
+        run(Command::new("mount").args(["-t", "tmpfs", "-o", "ro", "none"]).arg(logs.path()), DEFAULT_TIMEOUT);
         let setting = format!("access_log: {{ output: {}/access.log }}", logs.path().display());
-        try_run(&mut responder(&dir, &setting).0, SOON).unwrap()
+        try_run(&mut responder_command(&dir, &setting).0, DEFAULT_TIMEOUT).unwrap()
     });
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains("ReadWritePaths="), "{error}");

@@ -7,31 +7,31 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, ptr};
 
-use super::{Process, responder};
-use crate::harness::node::{SOON, get};
-use crate::harness::server::directory;
-use crate::harness::{signal, turn, until};
+use super::{Process, responder_command};
+use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
+use crate::harness::server::temp_dir;
+use crate::harness::{signal, acquire_permit, wait_until};
 
 /// The service manager's end of `NOTIFY_SOCKET`.
-struct Manager(UnixDatagram);
+struct NotifySocket(UnixDatagram);
 
-impl Manager {
+impl NotifySocket {
     /// Binds `name` in the abstract namespace, and passes it to `node`.
-    fn for_node(name: &str, node: &mut Command) -> Manager {
+    fn for_node(name: &str, node: &mut Command) -> NotifySocket {
         let socket =
             UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
-        socket.set_read_timeout(Some(SOON)).unwrap();
+        socket.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
         node.env("NOTIFY_SOCKET", format!("@{name}"));
-        Manager(socket)
+        NotifySocket(socket)
     }
 
-    /// Returns the lines of all messages up to and including the first one that has the line `wanted`.
+    /// Returns the lines of all messages, up to the first message that has the line `expected`.
     #[track_caller]
-    fn receive_until(&self, wanted: &str) -> Vec<String> {
+    fn receive_until(&self, expected: &str) -> Vec<String> {
         let (mut lines, mut buffer, started) = (Vec::new(), [0; 4096], Instant::now());
-        while !lines.iter().any(|line| line == wanted) {
-            let length = self.0.recv(&mut buffer).ok().filter(|_| started.elapsed() < SOON);
-            let length = length.unwrap_or_else(|| panic!("no {wanted} after {lines:?}"));
+        while !lines.iter().any(|line| line == expected) {
+            let length = self.0.recv(&mut buffer).ok().filter(|_| started.elapsed() < DEFAULT_TIMEOUT);
+            let length = length.unwrap_or_else(|| panic!("no {expected} after {lines:?}"));
             lines.extend(String::from_utf8_lossy(&buffer[..length]).lines().map(str::to_owned));
         }
         lines
@@ -48,13 +48,13 @@ fn monotonic_clock() -> Duration {
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn abstract_socket_receives_every_state() {
-    let Some(_turn) = turn(&[]) else { return };
-    let dir = directory();
-    let (mut command, listen) = responder(&dir, "");
-    let manager = Manager::for_node(dir.path().to_str().unwrap(), &mut command);
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let dir = temp_dir();
+    let (mut command, listen) = responder_command(&dir, "");
+    let manager = NotifySocket::for_node(dir.path().to_str().unwrap(), &mut command);
     let mut node = Process::spawn(command.env("WATCHDOG_USEC", "600000"));
     manager.receive_until("READY=1");
-    assert_eq!(get(listen, "/").unwrap().0, 200);
+    assert_eq!(http_get(listen, "/").unwrap().0, 200);
     manager.receive_until("WATCHDOG=1");
 
     let before = monotonic_clock().as_micros();
@@ -68,30 +68,30 @@ fn abstract_socket_receives_every_state() {
     manager.receive_until("STOPPING=1");
 }
 
-/// Otherwise the service manager would kill a node that is merely overloaded.
+/// Without these pings, the service manager would kill a node that is merely overloaded.
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
-fn watchdog_is_served_while_no_descriptor_is_left() {
-    let Some(_turn) = turn(&[]) else { return };
-    let dir = directory();
-    let (mut command, listen) = responder(&dir, "");
-    let manager = Manager::for_node(dir.path().to_str().unwrap(), &mut command);
+fn watchdog_pings_continue_when_descriptors_are_exhausted() {
+    let Some(_permit) = acquire_permit(&[]) else { return };
+    let dir = temp_dir();
+    let (mut command, listen) = responder_command(&dir, "");
+    let manager = NotifySocket::for_node(dir.path().to_str().unwrap(), &mut command);
     let node = Process::spawn(command.env("WATCHDOG_USEC", "600000"));
     manager.receive_until("READY=1");
 
     let pid = node.0.id() as libc::pid_t;
-    let open = || fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
-    let limit = open() + 8;
+    let open_descriptors = || fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count() as u64;
+    let limit = open_descriptors() + 8;
     let limits = libc::rlimit { rlim_cur: limit, rlim_max: limit };
     // SAFETY: `limits` outlives the call, and the old limit is not requested.
     assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limits, ptr::null_mut()) }, 0);
     let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
-    until("all descriptors are in use", SOON, || (open() >= limit).then_some(()));
+    wait_until("all descriptors are in use", DEFAULT_TIMEOUT, || (open_descriptors() >= limit).then_some(()));
     // Idle clients release their descriptors after the 10 s header timeout.
     manager.0.set_nonblocking(true).unwrap();
     while manager.0.recv(&mut [0]).is_ok() {}
     manager.0.set_nonblocking(false).unwrap();
-    manager.0.set_read_timeout(Some(SOON / 2)).unwrap();
+    manager.0.set_read_timeout(Some(DEFAULT_TIMEOUT / 2)).unwrap();
     for _ in 0..2 {
         manager.receive_until("WATCHDOG=1");
     }

@@ -12,9 +12,9 @@ use super::{IP, Process};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{SOON, get, view};
-use crate::harness::server::directory;
-use crate::harness::{Need, binary, run, turn, until};
+use crate::harness::node::{DEFAULT_TIMEOUT, http_get, fetch_api_view};
+use crate::harness::server::temp_dir;
+use crate::harness::{Requirement, binary, run, acquire_permit, wait_until};
 use crate::namespace::isolated;
 
 /// The user `user` with the password `secret`.
@@ -26,9 +26,9 @@ const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 #[ignore = "needs root, strace and systemd-analyze: run with cargo test --test e2e -- --ignored"]
 fn node_does_nothing_that_the_unit_denies() {
     let tools = [("strace", "strace"), ("systemd-analyze", "systemd"), ("curl", "curl")];
-    let tools = tools.map(|(tool, package)| Need::Tool(tool, package));
-    let Some(_turn) = turn(&[&tools[..], &[Need::Root, IP]].concat()) else { return };
-    let (root, certs) = (directory(), Certs::make());
+    let tools = tools.map(|(tool, package)| Requirement::Tool(tool, package));
+    let Some(_permit) = acquire_permit(&[&tools[..], &[Requirement::Root, IP]].concat()) else { return };
+    let (root, certs) = (temp_dir(), Certs::generate());
     let unit = Unit::read(root.path());
     assert_eq!(unit.commands(), ["ExecStart", "ExecReload"], "trace every command of the unit");
     let trace = isolated(|| trace_commands(&unit, root.path(), &certs));
@@ -43,19 +43,19 @@ fn node_does_nothing_that_the_unit_denies() {
 
 fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
     // The host has IPv4 connectivity only, but the backend's name also has an IPv6 address.
-    run(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]), SOON);
+    run(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]), DEFAULT_TIMEOUT);
     replace_file(root, "/etc/hosts", "10.0.0.1 app.test\nfd00::1 app.test\n");
     replace_file(
         root,
         "/etc/resolv.conf",
         "nameserver 127.0.0.1\nnameserver fe80::1%lo\noptions timeout:1 attempts:1\n",
     );
-    let _backend = Backend::start(Host::here(), ([10, 0, 0, 1], 8081).into(), "b", &["--http"]);
+    let _backend = Backend::start(Host::local(), ([10, 0, 0, 1], 8081).into(), "b", &["--http"]);
     let config = write_config(unit, root, certs);
     let notify = root.join("notify");
     let _manager = UnixDatagram::bind(&notify).unwrap();
 
-    let traced = |key: &str| {
+    let traced_command = |key: &str| {
         let mut command = Command::new("strace");
         // With -D, the traced program is the direct child.
         command
@@ -68,31 +68,31 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
         command
     };
     let log = fs::File::create(root.join("log")).unwrap();
-    let mut node = Process::spawn(traced("ExecStart").stderr(log));
-    until("the node is ready", SOON, || {
-        get(ADMIN.into(), "/readyz").filter(|(status, _)| *status == 200)
+    let mut node = Process::spawn(traced_command("ExecStart").stderr(log));
+    wait_until("the node is ready", DEFAULT_TIMEOUT, || {
+        http_get(ADMIN.into(), "/readyz").filter(|(status, _)| *status == 200)
     });
 
-    let backends = view(&Host::here(), ADMIN.into(), "backends");
+    let backends = fetch_api_view(&Host::local(), ADMIN.into(), "backends");
     let backends = backends["backends"].as_array().unwrap().iter();
     let resolved: Vec<_> =
-        backends.filter(|one| one["rule"] == "tcp").map(|one| &one["address"]).collect();
+        backends.filter(|backend| backend["rule"] == "tcp").map(|backend| &backend["address"]).collect();
     assert_eq!(resolved, ["10.0.0.1:8081"]);
     for url in ["http://127.0.0.1/bytes/4000000", "https://127.0.0.1/bytes/10000"] {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--fail", "--insecure", "--compressed", "--noproxy", "*"]);
-        run(curl.args(["--user", "user:secret", "--output", "/dev/null", url]), SOON);
+        run(curl.args(["--user", "user:secret", "--output", "/dev/null", url]), DEFAULT_TIMEOUT);
     }
     for path in ["/metrics", "/api/v1/status", "/api/v1/members", "/api/v1/events"] {
-        assert_eq!(get(ADMIN.into(), path).unwrap().0, 200, "{path}");
+        assert_eq!(http_get(ADMIN.into(), path).unwrap().0, 200, "{path}");
     }
     fs::write(root.join("etc/tidegate/lb.yaml"), config.replace("0.0.0.0:80", "0.0.0.0:81"))
         .unwrap();
-    run(&mut traced("ExecReload"), SOON);
+    run(&mut traced_command("ExecReload"), DEFAULT_TIMEOUT);
     node.stop();
 
     let exit = [&node.0.id().to_string(), "+++", "exited", "with", "0", "+++"];
-    let (trace, _) = until("strace has written the exit", SOON, || {
+    let (trace, _) = wait_until("strace has written the exit", DEFAULT_TIMEOUT, || {
         let trace = fs::read_to_string(root.join("ExecStart")).unwrap();
         trace.lines().any(|line| line.split_whitespace().eq(exit)).then_some(trace)
     });
@@ -103,10 +103,10 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
 fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
     let etc = root.join("etc/tidegate");
     fs::create_dir_all(&etc).unwrap();
-    let [state, logs] = unit.writable().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
+    let [state, logs] = unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
     tidegate::cli::keys::generate(&etc.join("cluster.keys")).unwrap();
-    let certificate = certs.pair("server");
+    let certificate = certs.yaml_pair("server");
     let config = format!(
         r#"workers: 1
 access_log: {{ output: {logs}/access.log }}
@@ -135,5 +135,5 @@ cluster:
 fn replace_file(root: &Path, target: &str, content: &str) {
     let source = root.join(Path::new(target).file_name().unwrap());
     fs::write(&source, content).unwrap();
-    run(Command::new("mount").arg("--bind").arg(source).arg(target), SOON);
+    run(Command::new("mount").arg("--bind").arg(source).arg(target), DEFAULT_TIMEOUT);
 }

@@ -5,16 +5,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::node::SOON;
-use crate::harness::{repository, run};
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::{repo_root, run};
 
 /// The device nodes that remain with `PrivateDevices=`.
 const DEVICES: [&str; 6] =
     ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
 /// The directories that `ProtectHome=` hides.
-const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+const HOME_DIRS: [&str; 3] = ["/home", "/root", "/run/user"];
 /// Prefixes of the system calls that modify the file system at a path.
-const MODIFYING: [&str; 8] =
+const MODIFYING_CALLS: [&str; 8] =
     ["mkdir", "rmdir", "rename", "unlink", "link", "symlink", "chmod", "mknod"];
 
 /// The unit file, with tidegate's directories relocated below a temporary root.
@@ -26,13 +26,13 @@ pub(super) struct Unit {
 
 impl Unit {
     pub(super) fn read(root: &Path) -> Unit {
-        let text = fs::read_to_string(repository().join("deploy/system/tidegate.service")).unwrap();
+        let text = fs::read_to_string(repo_root().join("deploy/system/tidegate.service")).unwrap();
         let mut unit =
             Unit { text, root: root.display().to_string(), system_calls: BTreeSet::new() };
         let mut allowed = BTreeSet::new();
         for filter in unit.values("SystemCallFilter") {
             let calls =
-                filter.trim_start_matches('~').split_whitespace().flat_map(expand).collect();
+                filter.trim_start_matches('~').split_whitespace().flat_map(expand_syscall_group).collect();
             allowed = if filter.starts_with('~') { &allowed - &calls } else { &allowed | &calls };
         }
         assert!(allowed.contains("accept4") && !allowed.contains("chroot"), "{allowed:?}");
@@ -57,7 +57,7 @@ impl Unit {
     }
 
     /// The only directories that are writable with `ProtectSystem=strict`.
-    pub(super) fn writable(&self) -> [String; 2] {
+    pub(super) fn writable_dirs(&self) -> [String; 2] {
         [("lib", "StateDirectory"), ("log", "LogsDirectory")].map(|(dir, key)| {
             format!("{}/var/{dir}/{}", self.root, self.values(key).next().unwrap())
         })
@@ -80,11 +80,11 @@ impl Unit {
         let has = |flag: &str| arguments.contains(flag);
         let paths = || arguments.split('"').skip(1).step_by(2).map(Path::new);
         let opens = call.starts_with("open");
-        let writes = MODIFYING.iter().any(|prefix| call.starts_with(prefix))
+        let writes = MODIFYING_CALLS.iter().any(|prefix| call.starts_with(prefix))
             || opens && (has("O_WRONLY") || has("O_RDWR") || has("O_CREAT"));
-        let is_writable = |path: &Path| self.writable().iter().any(|dir| path.starts_with(dir));
+        let is_writable = |path: &Path| self.writable_dirs().iter().any(|dir| path.starts_with(dir));
         let is_home = |path: &Path| {
-            !path.starts_with(&self.root) && HOMES.iter().any(|home| path.starts_with(home))
+            !path.starts_with(&self.root) && HOME_DIRS.iter().any(|home| path.starts_with(home))
         };
         let is_hidden_device = |path: &Path| {
             path.starts_with("/dev") && !DEVICES.iter().any(|dev| path == Path::new(dev))
@@ -125,11 +125,11 @@ impl Unit {
 }
 
 /// Resolves a system call name or a group such as `@system-service`.
-fn expand(name: &str) -> Vec<String> {
+fn expand_syscall_group(name: &str) -> Vec<String> {
     if !name.starts_with('@') {
         return vec![name.to_owned()];
     }
-    let listing = run(Command::new("systemd-analyze").args(["syscall-filter", name]), SOON);
+    let listing = run(Command::new("systemd-analyze").args(["syscall-filter", name]), DEFAULT_TIMEOUT);
     let members = listing.lines().skip(1).map(str::trim);
-    members.filter(|line| !line.is_empty() && !line.starts_with('#')).flat_map(expand).collect()
+    members.filter(|line| !line.is_empty() && !line.starts_with('#')).flat_map(expand_syscall_group).collect()
 }

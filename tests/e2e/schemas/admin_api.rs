@@ -13,11 +13,11 @@ use super::{PYTHON, assert_valid, validate};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::server::{Server, directory, loopback, text};
-use crate::harness::{binary, load, repository, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
+use crate::harness::{binary, load, repo_root, acquire_permit, wait_until};
 
-const TOKEN: &str = "Authorization: Bearer secret\r\n";
+const AUTH_HEADER: &str = "Authorization: Bearer secret\r\n";
 
 struct Response {
     status: u16,
@@ -36,7 +36,7 @@ impl Response {
 /// Sends `request` ("METHOD /target"). HTTP/1.0 keeps streams free of chunk framing.
 fn send(admin: SocketAddr, request: &str, headers: &str, body: &str) -> Response {
     let mut stream = TcpStream::connect(admin).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
     let length = body.len();
     let message = format!(
         "{request} HTTP/1.0\r\nHost: {admin}\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
@@ -57,7 +57,7 @@ fn send(admin: SocketAddr, request: &str, headers: &str, body: &str) -> Response
     response
 }
 
-/// A client that records what it has called and the values to validate.
+/// An admin API client that records the successful operations and the values to validate.
 struct Client {
     admin: SocketAddr,
     document: Value,
@@ -68,12 +68,12 @@ struct Client {
 impl Client {
     #[track_caller]
     fn get(&mut self, target: &str) -> Value {
-        self.call(&format!("GET {target}"), TOKEN, &Value::Null, 200)
+        self.call(&format!("GET {target}"), AUTH_HEADER, &Value::Null, 200)
     }
 
     #[track_caller]
     fn post(&mut self, route: &str, body: &Value, status: u16) -> Value {
-        self.call(&format!("POST /api/v1/{route}"), TOKEN, body, status)
+        self.call(&format!("POST /api/v1/{route}"), AUTH_HEADER, body, status)
     }
 
     /// Checks that the status, the media type and the parameters are documented. Returns a JSON body.
@@ -88,14 +88,14 @@ impl Client {
         let (path, method) = (template(path), method.to_lowercase());
         let operation = format!("/paths/{}/{method}", path.replace('/', "~1"));
         for (name, _) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            let all = (0..20).filter_map(|at| self.resolve(format!("{operation}/parameters/{at}")));
+            let parameters = (0..20).filter_map(|index| self.resolve(format!("{operation}/parameters/{index}")));
             let mut names =
-                all.map(|parameter| &self.document.pointer(&parameter).unwrap()["name"]);
+                parameters.map(|parameter| &self.document.pointer(&parameter).unwrap()["name"]);
             assert!(names.any(|known| known == name), "{request}: `{name}` is not documented");
         }
         let media_type = response.header("content-type").split(';').next().unwrap();
-        let schema = self.resolve(format!("{operation}/responses/{status}")).and_then(|at| {
-            self.resolve(format!("{at}/content/{}/schema", media_type.replace('/', "~1")))
+        let schema = self.resolve(format!("{operation}/responses/{status}")).and_then(|response_pointer| {
+            self.resolve(format!("{response_pointer}/content/{}/schema", media_type.replace('/', "~1")))
         });
         let Some(schema) = schema else {
             panic!("{request}: {status} {media_type} is not documented")
@@ -103,19 +103,19 @@ impl Client {
 
         let value = serde_json::from_str(&response.body).unwrap_or(Value::Null);
         if media_type == "application/json" {
-            self.expect(request, &schema, &value);
+            self.add_case(request, &schema, &value);
         }
         if status < 300 {
             if !body.is_null() {
                 let schema = format!("{operation}/requestBody/content/application~1json/schema");
-                self.expect(request, &schema, body);
+                self.add_case(request, &schema, body);
             }
             self.succeeded.insert((path.to_owned(), method));
         }
         value
     }
 
-    fn expect(&mut self, name: &str, pointer: &str, value: &Value) {
+    fn add_case(&mut self, name: &str, pointer: &str, value: &Value) {
         self.cases.push(json!({ "name": name, "pointer": pointer, "value": value }));
     }
 
@@ -148,11 +148,11 @@ fn forbid_unknown_fields(value: &mut Value) {
 #[test]
 #[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
 fn running_nodes_behave_as_the_openapi_file_describes() {
-    let Some(_turn) = turn(&[PYTHON]) else { return };
-    let (certs, home) = (Certs::make(), directory());
+    let Some(_permit) = acquire_permit(&[PYTHON]) else { return };
+    let (certs, home) = (Certs::generate(), temp_dir());
     let backends = ["a", "b"].map(Backend::http);
     let [a, b] = backends.each_ref().map(|backend| backend.address().to_string());
-    let [admin, gossip, peer_gossip, web, tcp, unused] = [(); 6].map(|()| loopback());
+    let [admin, gossip, peer_gossip, web, tcp, unused] = [(); 6].map(|()| free_loopback_addr());
     let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
     let config = format!(
         r#"admin: {{ listen: "{admin}", token_file: token }}
@@ -173,29 +173,29 @@ rules:
     fs::write(home.path().join("token"), "secret").unwrap();
     fs::write(&file, &config).unwrap();
     let mut command = Command::new(binary());
-    command.args(["run", "--config", &text(&file)]);
+    command.args(["run", "--config", &path_string(&file)]);
     let _node = Server::launch(command, admin, home);
     let peer = format!(
         "cluster: {{ node_name: lb2, bind_addr: \"{peer_gossip}\", peers: [\"{gossip}\"] }}\n\
          rules: [{{ name: tcp, listen: \"127.0.0.1:0\", backends: [\"{a}\"] }}]\n"
     );
-    let mut peer = Node::start(Host::here(), "lb2", &peer);
-    until("the nodes form a cluster", SOON, || peer.sees_alive(&["lb1", "lb2"]).then_some(()));
-    until("lb1 is ready", SOON, || {
+    let mut peer = Node::start(Host::local(), "lb2", &peer);
+    wait_until("the nodes form a cluster", DEFAULT_TIMEOUT, || peer.sees_alive(&["lb1", "lb2"]).then_some(()));
+    wait_until("lb1 is ready", DEFAULT_TIMEOUT, || {
         (send(admin, "GET /readyz", "", "").status == 200).then_some(())
     });
 
-    let document = fs::read_to_string(repository().join("docs/openapi.yaml")).unwrap();
+    let document = fs::read_to_string(repo_root().join("docs/openapi.yaml")).unwrap();
     let mut document: Value = serde_yaml::from_str(&document).unwrap();
     forbid_unknown_fields(&mut document["components"]["schemas"]);
     let mut api = Client { admin, document, cases: Vec::new(), succeeded: BTreeSet::new() };
 
     // Fill the lists that are empty on an idle node.
-    load::ask(web, "/").unwrap();
-    load::ask(web, "/").expect_err("the second request exceeds the rate limit");
+    load::send_request(web, "/").unwrap();
+    load::send_request(web, "/").expect_err("the second request exceeds the rate limit");
     fs::write(&file, config.replace("limit: 9", "limit: 8")).unwrap();
     api.post("reload", &Value::Null, 202);
-    until("the reload is reported", SOON, || {
+    wait_until("the reload is reported", DEFAULT_TIMEOUT, || {
         api.get("/api/v1/status")["config"]["changed_rules"].get(0).map(drop)
     });
     api.post("bans", &json!({ "client": "192.0.2.7", "for": "10m", "cut": true }), 200);
@@ -209,20 +209,20 @@ rules:
         ("overview", "/verdict/problems"),
         ("peers", "/absent"),
     ] {
-        until(&format!("{target} has {list}"), SOON, || {
+        wait_until(&format!("{target} has {list}"), DEFAULT_TIMEOUT, || {
             api.get(&format!("/api/v1/{target}")).pointer(list)?.get(0).map(drop)
         });
     }
 
-    read_everything(&mut api);
-    change_everything(&mut api, &a, &b);
+    call_read_operations(&mut api);
+    call_write_operations(&mut api, &a, &b);
     provoke_errors(&mut api, &a);
     let operations = documented_operations(&api);
     peer.kill();
     assert_eq!(api.get("/api/v1/status?nodes=all")["missing"][0]["node"], "lb2");
     api.post("members/forget", &json!({ "node": "lb1" }), 409);
     api.post("members/forget", &json!({ "node": "lb9" }), 404);
-    until("lb2 has failed", SOON, || {
+    wait_until("lb2 has failed", DEFAULT_TIMEOUT, || {
         (api.get("/api/v1/status")["gossip"]["failed"] == 1).then_some(())
     });
     api.post("members/forget", &json!({ "node": "lb2" }), 200);
@@ -230,11 +230,11 @@ rules:
 
     assert_eq!(api.succeeded, operations, "every operation must be called");
     assert_valid(&api.document, &api.cases);
-    let wrong = json!({ "pointer": "/components/schemas/Bans", "value": { "bans": [], "new": 1 } });
-    assert_eq!(validate(&api.document, &[wrong])[0].len(), 1, "unknown fields must be detected");
+    let invalid_case = json!({ "pointer": "/components/schemas/Bans", "value": { "bans": [], "new": 1 } });
+    assert_eq!(validate(&api.document, &[invalid_case])[0].len(), 1, "unknown fields must be detected");
 }
 
-fn read_everything(api: &mut Client) {
+fn call_read_operations(api: &mut Client) {
     for path in ["/livez", "/readyz", "/dashboard/style.css"] {
         api.call(&format!("GET {path}"), "", &Value::Null, 200);
     }
@@ -248,13 +248,13 @@ fn read_everything(api: &mut Client) {
     api.get("/api/v1/config?changed=true&rule=web");
     api.get("/api/v1/config?format=yaml");
     let event = api.get("/api/v1/events/stream?since=1h");
-    api.expect("the event stream", "/components/schemas/Event", &event);
+    api.add_case("the event stream", "/components/schemas/Event", &event);
     let mut overview = api.get("/api/v1/overview/stream");
     assert!(overview.as_object_mut().unwrap().remove("now").unwrap().is_u64());
-    api.expect("the overview stream", "/components/schemas/Overview", &overview);
+    api.add_case("the overview stream", "/components/schemas/Overview", &overview);
 }
 
-fn change_everything(api: &mut Client, a: &str, b: &str) {
+fn call_write_operations(api: &mut Client, a: &str, b: &str) {
     api.post("bans/lift", &json!({ "client": "192.0.2.7" }), 200);
     api.post("backends/undrain", &json!({ "backend": b, "rule": "tls" }), 200);
     api.post("backends/add", &json!({ "backend": b, "rule": "tcp", "weight": 2 }), 200);
@@ -267,21 +267,21 @@ fn change_everything(api: &mut Client, a: &str, b: &str) {
     api.post("connections/kill", &json!({ "rule": "tcp" }), 200);
     api.post("connections/kill?nodes=all", &json!({ "client": "192.0.2.0/24" }), 200);
     api.post("session", &Value::Null, 200);
-    api.call("DELETE /api/v1/session", TOKEN, &Value::Null, 200);
+    api.call("DELETE /api/v1/session", AUTH_HEADER, &Value::Null, 200);
 }
 
 fn provoke_errors(api: &mut Client, a: &str) {
-    api.call("GET /api/v1/status?nodes=some", TOKEN, &Value::Null, 400);
+    api.call("GET /api/v1/status?nodes=some", AUTH_HEADER, &Value::Null, 400);
     api.call("GET /api/v1/status", "", &Value::Null, 401);
     api.call("GET /", "", &Value::Null, 401);
-    let foreign = format!("{TOKEN}Origin: https://example.com\r\n");
-    api.call("POST /api/v1/reload", &foreign, &Value::Null, 403);
-    api.call("GET /api/v1/config?rule=none", TOKEN, &Value::Null, 404);
+    let cross_origin = format!("{AUTH_HEADER}Origin: https://example.com\r\n");
+    api.call("POST /api/v1/reload", &cross_origin, &Value::Null, 403);
+    api.call("GET /api/v1/config?rule=none", AUTH_HEADER, &Value::Null, 404);
     api.post("bans", &json!({ "client": "nobody" }), 400);
     api.post("bans", &json!({ "client": "1".repeat(5000) }), 413);
     api.post("bans/lift", &json!({ "client": "192.0.2.8" }), 404);
-    let last = json!({ "backend": a, "rule": "tcp", "keep_last": true });
-    assert_eq!(api.post("backends/drain", &last, 409)["last_of"], json!(["tcp"]));
+    let last_backend = json!({ "backend": a, "rule": "tcp", "keep_last": true });
+    assert_eq!(api.post("backends/drain", &last_backend, 409)["last_of"], json!(["tcp"]));
 }
 
 /// Every path and method in the file, after checking that the node allows no other methods.
@@ -290,7 +290,7 @@ fn documented_operations(api: &Client) -> BTreeSet<(String, String)> {
     for (path, item) in api.document["paths"].as_object().unwrap() {
         let example = TEMPLATES.iter().find(|(template, _)| template == path);
         let target = example.map_or(path.as_str(), |(_, example)| example);
-        let response = send(api.admin, &format!("PUT {target}"), TOKEN, "");
+        let response = send(api.admin, &format!("PUT {target}"), AUTH_HEADER, "");
         assert_eq!(response.status, 405, "PUT {target}");
         let allowed = response.header("allow").split(", ").filter(|method| *method != "HEAD");
         let allowed: BTreeSet<_> = allowed.map(str::to_lowercase).collect();

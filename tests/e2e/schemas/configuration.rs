@@ -8,9 +8,9 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::{PYTHON, assert_valid, validate};
-use crate::harness::node::SOON;
-use crate::harness::server::directory;
-use crate::harness::{binary, repository, run, turn};
+use crate::harness::node::DEFAULT_TIMEOUT;
+use crate::harness::server::temp_dir;
+use crate::harness::{binary, repo_root, run, acquire_permit};
 use crate::pages::{all_pages, examples};
 
 /// A key of an HTTP rule, written correctly and incorrectly.
@@ -55,13 +55,13 @@ const FILE_MISTAKES: &[(&str, &str)] = &[
 ];
 
 fn schema() -> Value {
-    serde_json::from_str(&run(Command::new(binary()).args(["config", "schema"]), SOON)).unwrap()
+    serde_json::from_str(&run(Command::new(binary()).args(["config", "schema"]), DEFAULT_TIMEOUT)).unwrap()
 }
 
 #[test]
 #[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
 fn every_example_and_sample_configuration_is_valid() {
-    let Some(_turn) = turn(&[PYTHON]) else { return };
+    let Some(_permit) = acquire_permit(&[PYTHON]) else { return };
     let mut cases = Vec::new();
     let mut add = |name: String, yaml: &str| cases.push(json!({ "name": name, "yaml": yaml }));
     for page in all_pages() {
@@ -70,24 +70,24 @@ fn every_example_and_sample_configuration_is_valid() {
         }
     }
 
-    let generated = directory();
-    run(Command::new(binary()).arg("init").current_dir(generated.path()), SOON);
-    let samples = fs::read_dir(repository().join("cluster-configs")).unwrap();
+    let generated = temp_dir();
+    run(Command::new(binary()).arg("init").current_dir(generated.path()), DEFAULT_TIMEOUT);
+    let samples = fs::read_dir(repo_root().join("cluster-configs")).unwrap();
     let mut files: Vec<_> = samples.map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
     files
-        .extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repository().join(file)));
+        .extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repo_root().join(file)));
     files.push(generated.path().join("lb.yaml"));
     for file in files {
         add(file.display().to_string(), &fs::read_to_string(&file).unwrap());
     }
 
-    let manifest = fs::read_to_string(repository().join("deploy/kubernetes/config.yaml")).unwrap();
+    let manifest = fs::read_to_string(repo_root().join("deploy/kubernetes/config.yaml")).unwrap();
     let manifest: Value = serde_yaml::from_str(&manifest).unwrap();
     add("the ConfigMap".into(), manifest["data"]["lb.yaml"].as_str().unwrap());
     let mut show = Command::new(binary());
     show.args(["config", "show", "--file", "lb.yaml"]).current_dir(generated.path());
-    add("the output of `config show`".into(), &run(&mut show, SOON));
+    add("the output of `config show`".into(), &run(&mut show, DEFAULT_TIMEOUT));
 
     assert!(cases.len() > 70, "only {} configurations", cases.len());
     assert_valid(&schema(), &cases);
@@ -95,8 +95,8 @@ fn every_example_and_sample_configuration_is_valid() {
 
 #[test]
 #[ignore = "needs python3-jsonschema: run with cargo test --test e2e -- --ignored"]
-fn the_schema_and_the_loader_agree_on_typical_mistakes() {
-    let Some(_turn) = turn(&[PYTHON]) else { return };
+fn schema_and_loader_agree_on_typical_mistakes() {
+    let Some(_permit) = acquire_permit(&[PYTHON]) else { return };
     let rule = |key: &str| {
         format!(
             "rules:\n  - listen: 8080\n    protocol: http\n    backends: [\"app:80\"]\n    {key}\n"
@@ -110,9 +110,9 @@ fn the_schema_and_the_loader_agree_on_typical_mistakes() {
     let cases: Vec<_> = texts.iter().map(|(text, _)| json!({ "yaml": text })).collect();
     let mut disagreements = Vec::new();
     for ((text, valid), errors) in texts.iter().zip(validate(&schema(), &cases)) {
-        let loader = tidegate::config::parse(text, "lb.yaml", Path::new("")).err();
-        if errors.is_empty() != *valid || loader.is_none() != *valid {
-            disagreements.push(format!("{text}\nschema: {errors:?}\nloader: {loader:?}"));
+        let loader_error = tidegate::config::parse(text, "lb.yaml", Path::new("")).err();
+        if errors.is_empty() != *valid || loader_error.is_none() != *valid {
+            disagreements.push(format!("{text}\nschema: {errors:?}\nloader: {loader_error:?}"));
         }
     }
     assert!(disagreements.is_empty(), "{}", disagreements.join("\n\n"));

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{CURL, OPENSSL, curl, curl_fails, mutual, node, wait_ended};
+use super::{CURL, OPENSSL, curl, curl_expect_failure, mtls_setting, start_node, wait_for_sessions};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
-use crate::harness::turn;
+use crate::harness::acquire_permit;
 
 #[test]
 #[ignore = "needs curl: run with cargo test --test e2e -- --ignored"]
-fn a_client_reaches_the_backends_that_its_name_may_use_and_no_other() {
-    let Some(_turn) = turn(&[CURL, OPENSSL]) else { return };
-    let certs = Certs::make();
+fn client_reaches_only_backends_its_identity_allows() {
+    let Some(_permit) = acquire_permit(&[CURL, OPENSSL]) else { return };
+    let certs = Certs::generate();
     let backends = ["first", "second"].map(Backend::http);
     let [first, second] = [0, 1].map(|index| backends[index].address());
     let authorization = format!(
@@ -20,35 +20,35 @@ fn a_client_reaches_the_backends_that_its_name_may_use_and_no_other() {
     );
     for balance in ["least_connections", "weighted_round_robin", "random", "consistent_hash"] {
         let balance = format!("balance: {balance}");
-        let keys = [&balance[..], &mutual(&certs), &authorization];
-        let (node, web) = node(&[first, second], &keys);
+        let settings = [&balance[..], &mtls_setting(&certs), &authorization];
+        let (node, web) = start_node(&[first, second], &settings);
         let url = format!("https://localhost:{}/", web.port());
-        let with = |client: &str| {
-            let [_, cert, _, key] = certs.shown(client);
+        let curl_args = |client: &str| {
+            let [_, cert, _, key] = certs.client_cert_args(client);
             ["--cacert", &certs.path("ca.crt"), "--cert", &cert, "--key", &key, "--ipv4", &url]
                 .map(str::to_owned)
         };
-        let served = |client: &str| {
-            let mut served = BTreeMap::new();
+        let count_responses = |client: &str| {
+            let mut counts = BTreeMap::new();
             for _ in 0..20 {
-                let arguments = with(client);
-                let said = curl(&arguments.each_ref().map(|text| &text[..]));
-                *served.entry(said).or_insert(0) += 1;
+                let arguments = curl_args(client);
+                let response = curl(&arguments.each_ref().map(|text| &text[..]));
+                *counts.entry(response).or_insert(0) += 1;
             }
-            served
+            counts
         };
-        let (only, both) = (served("client.a"), served("client.b"));
-        let name = |backend: &str| format!("Reply from upstream {backend}");
-        assert_eq!(only, BTreeMap::from([(name("second"), 20)]), "{balance}");
+        let (restricted, unrestricted) = (count_responses("client.a"), count_responses("client.b"));
+        let reply_from = |backend: &str| format!("Reply from upstream {backend}");
+        assert_eq!(restricted, BTreeMap::from([(reply_from("second"), 20)]), "{balance}");
         if !balance.contains("hash") {
-            assert!(both.contains_key(&name("first")), "{balance}: {both:?}");
-            assert!(both.contains_key(&name("second")), "{balance}: {both:?}");
+            assert!(unrestricted.contains_key(&reply_from("first")), "{balance}: {unrestricted:?}");
+            assert!(unrestricted.contains_key(&reply_from("second")), "{balance}: {unrestricted:?}");
         }
-        let arguments = with("client.c");
-        curl_fails(&arguments.each_ref().map(|text| &text[..]));
-        wait_ended(&node, "not_authorized", 1);
-        assert!(node.log().contains("client.c"), "who is denied is logged");
-        curl_fails(&["--cacert", &certs.path("ca.crt"), "--ipv4", &url]);
-        wait_ended(&node, "tls_no_certificate", 1);
+        let arguments = curl_args("client.c");
+        curl_expect_failure(&arguments.each_ref().map(|text| &text[..]));
+        wait_for_sessions(&node, "not_authorized", 1);
+        assert!(node.log().contains("client.c"), "the denied identity is logged");
+        curl_expect_failure(&["--cacert", &certs.path("ca.crt"), "--ipv4", &url]);
+        wait_for_sessions(&node, "tls_no_certificate", 1);
     }
 }

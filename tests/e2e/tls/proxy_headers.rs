@@ -2,22 +2,22 @@
 
 use std::net::SocketAddr;
 
-use super::{CURL, OPENSSL, curl, curl_fails, ended, mutual, node, terminate, wait_ended};
+use super::{CURL, OPENSSL, curl, curl_expect_failure, session_count, mtls_setting, start_node, termination_setting, wait_for_sessions};
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, SOON};
-use crate::harness::server::{HAPROXY, NGINX, Server, loopback};
-use crate::harness::{Need, turn, until};
+use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
+use crate::harness::{Requirement, acquire_permit, wait_until};
 
-const NEEDS: [Need; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
+const REQUIREMENTS: [Requirement; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
 /// The source address of clients, distinct from the servers on 127.0.0.1.
 pub(super) const CLIENT: &str = "127.0.0.9";
 
 /// nginx that accepts PROXY v1 and v2 headers and reports the client address.
-pub(super) fn nginx(certs: &Certs, tls: bool) -> Server {
-    let address = loopback();
+pub(super) fn start_nginx(certs: &Certs, tls: bool) -> Server {
+    let address = free_loopback_addr();
     let (cert, key) = (certs.path("server.crt"), certs.path("server.key"));
-    let sealed = if tls {
+    let tls_options = if tls {
         format!("ssl; ssl_certificate {cert}; ssl_certificate_key {key}")
     } else {
         String::new()
@@ -25,20 +25,20 @@ pub(super) fn nginx(certs: &Certs, tls: bool) -> Server {
     Server::nginx(
         address,
         &format!(
-            "http {{\nserver {{ listen {address} proxy_protocol {sealed};\nlocation / {{ return 200 \
+            "http {{\nserver {{ listen {address} proxy_protocol {tls_options};\nlocation / {{ return 200 \
              \"nginx $proxy_protocol_addr to $proxy_protocol_server_addr:$proxy_protocol_server_port\"; }} }}\n}}"
         ),
     )
 }
 
 /// HAProxy that accepts PROXY v1 and v2 headers and reports the client address.
-fn haproxy(certs: &Certs, tls: bool) -> Server {
-    let address = loopback();
-    let sealed = if tls { format!("ssl crt {}", certs.bundle("server")) } else { String::new() };
+fn start_haproxy(certs: &Certs, tls: bool) -> Server {
+    let address = free_loopback_addr();
+    let tls_options = if tls { format!("ssl crt {}", certs.write_bundle("server")) } else { String::new() };
     Server::haproxy(
         address,
         &format!(
-            "frontend f\n  mode http\n  bind {address} accept-proxy {sealed}\n  \
+            "frontend f\n  mode http\n  bind {address} accept-proxy {tls_options}\n  \
              http-request return status 200 content-type text/plain \
              lf-string \"haproxy %[src] to %[dst]:%[dst_port] %[fc_pp_authority]\"\n"
         ),
@@ -46,77 +46,77 @@ fn haproxy(certs: &Certs, tls: bool) -> Server {
 }
 
 /// HAProxy that forwards connections with a PROXY header.
-pub(super) fn haproxy_in_front(web: SocketAddr, bind: &str, manner: &str) -> Server {
-    let address = loopback();
+pub(super) fn start_haproxy_in_front(web: SocketAddr, bind: &str, send_option: &str) -> Server {
+    let address = free_loopback_addr();
     Server::haproxy(
         address,
-        &format!("listen l\n  mode tcp\n  bind {address} {bind}\n  server s {web} {manner}\n"),
+        &format!("listen l\n  mode tcp\n  bind {address} {bind}\n  server s {web} {send_option}\n"),
     )
 }
 
 /// nginx that forwards connections with a PROXY header.
-fn nginx_in_front(web: SocketAddr) -> Server {
-    let address = loopback();
+fn start_nginx_in_front(web: SocketAddr) -> Server {
+    let address = free_loopback_addr();
     let server = format!("server {{ listen {address}; proxy_pass {web}; proxy_protocol on; }}");
     Server::nginx(address, &format!("stream {{\n{server}\n}}"))
 }
 
-/// A node with one rule behind balancers on 127.0.0.1.
-fn behind(backend: SocketAddr, keys: &[&str]) -> (Node, SocketAddr) {
-    let web = loopback();
-    let rule = super::rule("web", web, &[backend], keys);
-    let body = format!("trusted_proxies: [\"127.0.0.1/32\"]\nrules:\n{rule}");
-    (Node::start(Host::here(), "n", &body), web)
+/// Starts a node with one rule that trusts proxies on 127.0.0.1.
+fn start_behind_proxy(backend: SocketAddr, settings: &[&str]) -> (Node, SocketAddr) {
+    let web = free_loopback_addr();
+    let rule = super::rule_yaml("web", web, &[backend], settings);
+    let config = format!("trusted_proxies: [\"127.0.0.1/32\"]\nrules:\n{rule}");
+    (Node::start(Host::local(), "n", &config), web)
 }
 
 #[test]
 #[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
-fn backends_learn_of_the_client_by_headers_of_both_versions() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
+fn sends_client_address_in_v1_and_v2_headers() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
     let backend_tls = format!("backend_tls: {{ ca: \"{}\" }}", certs.path("ca.crt"));
     let ca = certs.path("ca.crt");
     for version in ["v1", "v2"] {
         let send = format!("proxy_protocol: {{ send: {version} }}");
         for tls in [false, true] {
             // The header precedes the TLS handshake.
-            let keys: &[&str] = if tls { &[&send, &backend_tls] } else { &[&send] };
-            for (server, name) in [(nginx(&certs, tls), "nginx"), (haproxy(&certs, tls), "haproxy")]
+            let settings: &[&str] = if tls { &[&send, &backend_tls] } else { &[&send] };
+            for (server, name) in [(start_nginx(&certs, tls), "nginx"), (start_haproxy(&certs, tls), "haproxy")]
             {
-                let (_node, web) = node(&[server.address], keys);
-                let said = curl(&["--interface", CLIENT, &format!("http://{web}/")]);
-                assert_eq!(said.trim(), format!("{name} {CLIENT} to {web}"), "{version} {tls}");
+                let (_node, web) = start_node(&[server.address], settings);
+                let response = curl(&["--interface", CLIENT, &format!("http://{web}/")]);
+                assert_eq!(response.trim(), format!("{name} {CLIENT} to {web}"), "{version} {tls}");
             }
         }
         // The header also precedes passed-through TLS.
-        for (server, name) in [(nginx(&certs, true), "nginx"), (haproxy(&certs, true), "haproxy")] {
-            let (_node, web) = node(&[server.address], &[&send, "tls: { mode: passthrough }"]);
+        for (server, name) in [(start_nginx(&certs, true), "nginx"), (start_haproxy(&certs, true), "haproxy")] {
+            let (_node, web) = start_node(&[server.address], &[&send, "tls: { mode: passthrough }"]);
             let url = format!("https://localhost:{}/", web.port());
-            let said = curl(&["--interface", CLIENT, "--cacert", &ca, "--ipv4", &url]);
-            let told = format!("{name} {CLIENT} to {web}");
-            assert!(said.starts_with(&told), "{version}: {said}");
+            let response = curl(&["--interface", CLIENT, "--cacert", &ca, "--ipv4", &url]);
+            let expected = format!("{name} {CLIENT} to {web}");
+            assert!(response.starts_with(&expected), "{version}: {response}");
         }
     }
 }
 
 #[test]
 #[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
-fn checks_begin_with_a_header_as_connections_do() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
+fn health_checks_send_proxy_header() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
     let check =
         "health_check: { type: http, path: /, interval: 100ms, rise: 1, fall: 1, host: localhost }";
     let backend_tls = format!("backend_tls: {{ ca: \"{}\" }}", certs.path("ca.crt"));
     for tls in [false, true] {
-        for server in [nginx(&certs, tls), haproxy(&certs, tls)] {
+        for server in [start_nginx(&certs, tls), start_haproxy(&certs, tls)] {
             for (version, up) in [("v1", 1.0), ("v2", 1.0), ("none", 0.0)] {
                 let send = format!("proxy_protocol: {{ send: {version} }}");
-                let keys: &[&str] =
+                let settings: &[&str] =
                     if tls { &[&send, check, &backend_tls] } else { &[&send, check] };
-                let (node, _) = node(&[server.address], keys);
+                let (node, _) = start_node(&[server.address], settings);
                 let state = || node.metric("tidegate_backend_up", &[]);
-                let what = format!("{version}: the check has its answer");
-                until(&what, SOON, || (state() == Some(up)).then_some(()));
+                let description = format!("{version}: the health check has a result");
+                wait_until(&description, DEFAULT_TIMEOUT, || (state() == Some(up)).then_some(()));
             }
         }
     }
@@ -124,15 +124,15 @@ fn checks_begin_with_a_header_as_connections_do() {
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
-fn a_backend_learns_of_the_name_that_the_client_asked_for() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
-    let server = haproxy(&certs, false);
-    let [_, cert, _, key] = certs.shown("client.a");
-    let keys = [&mutual(&certs)[..], "proxy_protocol: { send: v2 }"];
-    let (_node, web) = node(&[server.address], &keys);
+fn v2_header_carries_sni_name() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
+    let server = start_haproxy(&certs, false);
+    let [_, cert, _, key] = certs.client_cert_args("client.a");
+    let settings = [&mtls_setting(&certs)[..], "proxy_protocol: { send: v2 }"];
+    let (_node, web) = start_node(&[server.address], &settings);
     let (name, ca, port) = ("app.example.com", certs.path("ca.crt"), web.port());
-    let said = curl(&[
+    let response = curl(&[
         "--cacert",
         &ca,
         "--cert",
@@ -145,86 +145,86 @@ fn a_backend_learns_of_the_name_that_the_client_asked_for() {
         CLIENT,
         &format!("https://{name}:{port}/"),
     ]);
-    assert_eq!(said, format!("haproxy {CLIENT} to {web} {name}"));
+    assert_eq!(response, format!("haproxy {CLIENT} to {web} {name}"));
 }
 
 #[test]
 #[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
-fn the_client_that_a_balancer_in_front_names_is_the_client() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
-    let server = nginx(&certs, false);
+fn uses_client_address_from_trusted_proxy_header() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
+    let server = start_nginx(&certs, false);
     // Each client is limited to two connections per hour.
-    let keys = [
+    let settings = [
         "proxy_protocol: { accept: true, send: v2 }",
         "rate_limit: { type: fixed_window, limit: 2, window: 1h }",
     ];
     let fronts: [(&str, &dyn Fn(SocketAddr) -> Server); 4] = [
-        ("haproxy, version 1", &|web| haproxy_in_front(web, "", "send-proxy")),
-        ("haproxy, version 2", &|web| haproxy_in_front(web, "", "send-proxy-v2")),
+        ("haproxy, version 1", &|web| start_haproxy_in_front(web, "", "send-proxy")),
+        ("haproxy, version 2", &|web| start_haproxy_in_front(web, "", "send-proxy-v2")),
         ("haproxy, version 2 with a checksum", &|web| {
-            haproxy_in_front(web, "", "send-proxy-v2 proxy-v2-options crc32c,unique-id,authority")
+            start_haproxy_in_front(web, "", "send-proxy-v2 proxy-v2-options crc32c,unique-id,authority")
         }),
-        ("nginx", &nginx_in_front),
+        ("nginx", &start_nginx_in_front),
     ];
-    for (what, in_front) in fronts {
-        let (node, web) = behind(server.address, &keys);
-        let front = in_front(web);
+    for (case, start_front) in fronts {
+        let (node, web) = start_behind_proxy(server.address, &settings);
+        let front = start_front(web);
         let url = format!("http://{}/", front.address);
         for client in [CLIENT, "127.0.0.10"] {
             for _ in 0..2 {
-                let said = curl(&["--interface", client, &url]);
-                let told = format!("nginx {client} to {}", front.address);
-                assert_eq!(said, told, "{what}");
+                let response = curl(&["--interface", client, &url]);
+                let expected = format!("nginx {client} to {}", front.address);
+                assert_eq!(response, expected, "{case}");
             }
-            curl_fails(&["--interface", client, &url]);
+            curl_expect_failure(&["--interface", client, &url]);
         }
-        wait_ended(&node, "rate_limited", 2);
+        wait_for_sessions(&node, "rate_limited", 2);
         // An untrusted source may not send a PROXY header, and a trusted source must send one.
         let direct = format!("http://{web}/");
-        let before = [ended(&node, "proxy_untrusted"), ended(&node, "proxy_header")];
-        curl_fails(&["--interface", CLIENT, &direct]);
-        wait_ended(&node, "proxy_untrusted", before[0] + 1);
-        curl_fails(&[&direct]);
-        wait_ended(&node, "proxy_header", before[1] + 1);
+        let before = [session_count(&node, "proxy_untrusted"), session_count(&node, "proxy_header")];
+        curl_expect_failure(&["--interface", CLIENT, &direct]);
+        wait_for_sessions(&node, "proxy_untrusted", before[0] + 1);
+        curl_expect_failure(&[&direct]);
+        wait_for_sessions(&node, "proxy_header", before[1] + 1);
     }
 }
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
-fn a_header_with_what_haproxy_knows_of_a_clients_tls_is_read() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
-    let server = nginx(&certs, false);
-    let (bundle, ca) = (certs.bundle("server"), certs.path("ca.crt"));
+fn accepts_v2_header_with_haproxy_ssl_tlvs() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
+    let server = start_nginx(&certs, false);
+    let (bundle, ca) = (certs.write_bundle("server"), certs.path("ca.crt"));
     let bind = format!("ssl crt {bundle} ca-file {ca} verify required alpn http/1.1");
-    let [_, cert, _, key] = certs.shown("client.a");
-    for manner in [
+    let [_, cert, _, key] = certs.client_cert_args("client.a");
+    for send_option in [
         "send-proxy-v2-ssl",
         "send-proxy-v2-ssl-cn",
         "send-proxy-v2 proxy-v2-options ssl,cert-cn,ssl-cipher,cert-sig,cert-key,authority,crc32c",
     ] {
-        let (_node, web) = behind(server.address, &["proxy_protocol: { accept: true, send: v1 }"]);
-        let front = haproxy_in_front(web, &bind, manner);
+        let (_node, web) = start_behind_proxy(server.address, &["proxy_protocol: { accept: true, send: v1 }"]);
+        let front = start_haproxy_in_front(web, &bind, send_option);
         let url = format!("https://localhost:{}/", front.address.port());
-        let shown = ["--cacert", &ca, "--cert", &cert, "--key", &key];
-        let said = curl(&[&shown[..], &["--interface", CLIENT, "--ipv4", &url]].concat());
-        assert_eq!(said, format!("nginx {CLIENT} to {}", front.address), "{manner}");
+        let cert_args = ["--cacert", &ca, "--cert", &cert, "--key", &key];
+        let response = curl(&[&cert_args[..], &["--interface", CLIENT, "--ipv4", &url]].concat());
+        assert_eq!(response, format!("nginx {CLIENT} to {}", front.address), "{send_option}");
     }
 }
 
 #[test]
 #[ignore = "needs nginx and haproxy: run with cargo test --test e2e -- --ignored"]
-fn tls_ends_here_behind_a_header() {
-    let Some(_turn) = turn(&NEEDS) else { return };
-    let certs = Certs::make();
-    let (server, ca) = (nginx(&certs, false), certs.path("ca.crt"));
-    let keys = ["proxy_protocol: { accept: true, send: v2 }", &terminate(&certs, "")];
-    let (_node, web) = behind(server.address, &keys);
-    let fronts = [haproxy_in_front(web, "", "send-proxy-v2"), nginx_in_front(web)];
+fn terminates_tls_after_proxy_header() {
+    let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
+    let certs = Certs::generate();
+    let (server, ca) = (start_nginx(&certs, false), certs.path("ca.crt"));
+    let settings = ["proxy_protocol: { accept: true, send: v2 }", &termination_setting(&certs, "")];
+    let (_node, web) = start_behind_proxy(server.address, &settings);
+    let fronts = [start_haproxy_in_front(web, "", "send-proxy-v2"), start_nginx_in_front(web)];
     for front in fronts {
         let url = format!("https://localhost:{}/", front.address.port());
-        let said = curl(&["--interface", CLIENT, "--cacert", &ca, "--ipv4", &url]);
-        assert_eq!(said, format!("nginx {CLIENT} to {}", front.address));
+        let response = curl(&["--interface", CLIENT, "--cacert", &ca, "--ipv4", &url]);
+        assert_eq!(response, format!("nginx {CLIENT} to {}", front.address));
     }
 }

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{OPENSSL, node};
+use super::{OPENSSL, start_node};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
-use crate::harness::server::{HAPROXY, Server, loopback};
-use crate::harness::{Need, report, run, try_run, turn};
+use crate::harness::server::{HAPROXY, Server, free_loopback_addr};
+use crate::harness::{Requirement, report, run, try_run, acquire_permit};
 
-const TESTSSL: Need = Need::Tool("testssl", "testssl.sh");
-const SSLSCAN: Need = Need::Tool("sslscan", "sslscan");
+const TESTSSL: Requirement = Requirement::Tool("testssl", "testssl.sh");
+const SSLSCAN: Requirement = Requirement::Tool("sslscan", "sslscan");
 
 /// Findings of testssl.sh that are not defects in tidegate.
-const EXCEPTIONS: [(&str, &str); 4] = [
+const IGNORED_FINDINGS: [(&str, &str); 4] = [
     // All suites are strong, so the client's order applies. Clients without hardware AES prefer
     // ChaCha20.
     ("cipher_order", "NOT a cipher order configured"),
@@ -30,7 +30,7 @@ const EXCEPTIONS: [(&str, &str); 4] = [
 ];
 
 /// Checks that must have run for a clean result to be meaningful.
-const MADE: [&str; 22] = [
+const REQUIRED_CHECKS: [&str; 22] = [
     "SSLv2",
     "SSLv3",
     "TLS1",
@@ -55,19 +55,19 @@ const MADE: [&str; 22] = [
     "RC4",
 ];
 
-/// A rule with an ECDSA and an RSA certificate.
-fn both_kinds(certs: &Certs) -> String {
+/// Issues an ECDSA and an RSA certificate, and returns a `tls` setting that uses both.
+fn dual_cert_setting(certs: &Certs) -> String {
     certs.issue("rsa", &["rsa:2048"], &["localhost"]);
     certs.issue("ecdsa", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], &["localhost"]);
-    format!("tls: {{ {}, certificates: [{{ {} }}] }}", certs.pair("ecdsa"), certs.pair("rsa"))
+    format!("tls: {{ {}, certificates: [{{ {} }}] }}", certs.yaml_pair("ecdsa"), certs.yaml_pair("rsa"))
 }
 
 #[test]
 #[ignore = "needs testssl.sh: run with cargo test --test e2e -- --ignored"]
-fn testssl_finds_no_weak_protocol_no_weak_cipher_and_no_known_flaw() {
-    let Some(_turn) = turn(&[TESTSSL, OPENSSL]) else { return };
-    let (certs, backend) = (Certs::make(), Backend::http("b"));
-    let (_node, web) = node(&[backend.address()], &[&both_kinds(&certs)]);
+fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
+    let Some(_permit) = acquire_permit(&[TESTSSL, OPENSSL]) else { return };
+    let (certs, backend) = (Certs::generate(), Backend::http("b"));
+    let (_node, web) = start_node(&[backend.address()], &[&dual_cert_setting(&certs)]);
     let json = certs.path("testssl.json");
     let mut command = Command::new("testssl");
     command.args([
@@ -81,84 +81,84 @@ fn testssl_finds_no_weak_protocol_no_weak_cipher_and_no_known_flaw() {
         "--ip",
         "127.0.0.1",
     ]);
-    // Protocols, ciphers by strength, what the server prefers, forward secrecy, and every known flaw.
+    // Test protocols, cipher strength, server preferences, forward secrecy and vulnerabilities.
     command.args(["-p", "-s", "-P", "-f", "-S", "-U", "--add-ca", &certs.path("ca.crt")]);
     command.args(["--jsonfile", &json, &format!("https://localhost:{}", web.port())]);
-    // Its exit code counts findings of any kind.
-    let output = try_run(&mut command, Duration::from_secs(240)).expect("testssl ends");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    // The exit code is ignored, because it counts findings of any severity.
+    let output = try_run(&mut command, Duration::from_secs(240)).expect("testssl exits in time");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let findings = fs::read_to_string(&json).unwrap_or_default();
-    let findings: Vec<Value> = serde_json::from_str(&findings).unwrap_or_else(|_| panic!("{said}"));
+    let findings: Vec<Value> = serde_json::from_str(&findings).unwrap_or_else(|_| panic!("{stdout}"));
     let text = |finding: &Value, field: &str| finding[field].as_str().unwrap_or("").to_owned();
-    let bad: Vec<String> = findings
+    let serious: Vec<String> = findings
         .iter()
         .filter(|finding| !["OK", "INFO", "LOW"].contains(&&text(finding, "severity")[..]))
         .filter(|finding| {
             let (id, found) = (text(finding, "id"), text(finding, "finding"));
             // With two certificates, the name of a finding includes the certificate's number.
-            let same = |(name, what): &(&str, &str)| {
-                id.split(' ').next() == Some(*name) && found.starts_with(what)
+            let matches_ignored = |(name, prefix): &(&str, &str)| {
+                id.split(' ').next() == Some(*name) && found.starts_with(prefix)
             };
-            !EXCEPTIONS.iter().any(same)
+            !IGNORED_FINDINGS.iter().any(matches_ignored)
         })
         .map(Value::to_string)
         .collect();
-    assert!(bad.is_empty(), "{}\n{said}", bad.join("\n"));
-    for id in MADE {
+    assert!(serious.is_empty(), "{}\n{stdout}", serious.join("\n"));
+    for id in REQUIRED_CHECKS {
         assert!(
             findings.iter().any(|found| text(found, "id") == id),
-            "{id} was not checked:\n{said}"
+            "{id} was not checked:\n{stdout}"
         );
     }
-    let grave = findings.iter().filter(|found| text(found, "severity") == "LOW").count();
-    report(&format!("testssl.sh: {} findings, {grave} of them low, none above", findings.len()));
+    let low_count = findings.iter().filter(|found| text(found, "severity") == "LOW").count();
+    report(&format!("testssl.sh: {} findings, {low_count} of them low, none above", findings.len()));
 }
 
 #[test]
 #[ignore = "needs sslscan: run with cargo test --test e2e -- --ignored"]
-fn sslscan_finds_two_versions_and_strong_ciphers() {
-    let Some(_turn) = turn(&[SSLSCAN, OPENSSL, HAPROXY]) else { return };
-    let (certs, backend) = (Certs::make(), Backend::http("b"));
-    let (_node, web) = node(&[backend.address()], &[&both_kinds(&certs)]);
+fn sslscan_finds_only_tls_1_2_and_1_3_with_strong_ciphers() {
+    let Some(_permit) = acquire_permit(&[SSLSCAN, OPENSSL, HAPROXY]) else { return };
+    let (certs, backend) = (Certs::generate(), Backend::http("b"));
+    let (_node, web) = start_node(&[backend.address()], &[&dual_cert_setting(&certs)]);
     let scan = |port: u16| {
         let mut command = Command::new("sslscan");
         command.args(["--no-colour", "--xml=-", "--sni-name=localhost"]);
         run(command.arg(format!("127.0.0.1:{port}")), Duration::from_secs(60))
     };
-    let found = scan(web.port());
-    let enabled: Vec<&str> = found
+    let xml = scan(web.port());
+    let enabled: Vec<&str> = xml
         .lines()
         .filter(|line| line.contains("<protocol ") && line.contains("enabled=\"1\""))
         .map(|line| line.split('"').nth(3).unwrap_or(""))
         .collect();
-    assert_eq!(enabled, ["1.2", "1.3"], "{found}");
-    let ciphers: Vec<&str> = found.lines().filter(|line| line.contains("<cipher ")).collect();
-    let weak = |line: &&&str| {
+    assert_eq!(enabled, ["1.2", "1.3"], "{xml}");
+    let ciphers: Vec<&str> = xml.lines().filter(|line| line.contains("<cipher ")).collect();
+    let is_weak = |line: &&&str| {
         !["strong", "acceptable"]
             .iter()
             .any(|strength| line.contains(&format!("strength=\"{strength}\"")))
     };
-    assert_eq!(ciphers.iter().find(weak), None);
+    assert_eq!(ciphers.iter().find(is_weak), None);
     // Three TLS 1.3 suites, and three TLS 1.2 suites per key type.
-    assert_eq!(ciphers.len(), 9, "{found}");
+    assert_eq!(ciphers.len(), 9, "{xml}");
     for flaw in
         ["vulnerable=\"1\"", "<compression supported=\"1\"", "<renegotiation supported=\"1\""]
     {
-        assert!(!found.contains(flaw), "{flaw}: {found}");
+        assert!(!xml.contains(flaw), "{flaw}: {xml}");
     }
 
     // As a control, verify that the scanner reports a weak server.
-    let address = loopback();
-    let old = "ssl-min-ver TLSv1.0 ciphers ALL:@SECLEVEL=0";
-    let bundle = certs.bundle("rsa");
+    let address = free_loopback_addr();
+    let legacy_options = "ssl-min-ver TLSv1.0 ciphers ALL:@SECLEVEL=0";
+    let bundle = certs.write_bundle("rsa");
     let _weak = Server::haproxy(
         address,
         &format!(
-            "listen l\n  mode tcp\n  bind {address} ssl crt {bundle} {old}\n  server s {}\n",
+            "listen l\n  mode tcp\n  bind {address} ssl crt {bundle} {legacy_options}\n  server s {}\n",
             backend.address()
         ),
     );
-    let found = scan(address.port());
-    assert!(found.contains("version=\"1.0\" enabled=\"1\""), "{found}");
-    assert!(found.contains("strength=\"anonymous\""), "{found}");
+    let xml = scan(address.port());
+    assert!(xml.contains("version=\"1.0\" enabled=\"1\""), "{xml}");
+    assert!(xml.contains("strength=\"anonymous\""), "{xml}");
 }

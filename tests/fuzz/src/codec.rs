@@ -10,26 +10,26 @@ use tidegate::cluster::Profile;
 use tidegate::cluster::membership::codec::SwimCodec;
 use tidegate::cluster::membership::driver::Driver;
 
-use super::datagram::{EPOCH_MS, OWN, PEER, identity};
+use super::datagram::{EPOCH_MS, LOCAL, PEER, identity};
 
 /// The input is a message.
 pub fn take(message: &[u8]) {
-    let mut driver = Driver::new(identity(OWN), Profile::Lan, StdRng::seed_from_u64(1));
-    let mut codec = SwimCodec::new(identity(OWN));
+    let mut driver = Driver::new(identity(LOCAL), Profile::Lan, StdRng::seed_from_u64(1));
+    let mut codec = SwimCodec::new(identity(LOCAL));
     let mut rest = message;
     if let Ok(header) = codec.decode_header(&mut rest) {
-        let mut again = Vec::new();
-        codec.encode_header(&header, &mut again).expect("what was read fits");
-        assert_eq!(codec.decode_header(&again[..]), Ok(header));
+        let mut encoded = Vec::new();
+        codec.encode_header(&header, &mut encoded).expect("a decoded header can be encoded");
+        assert_eq!(codec.decode_header(&encoded[..]), Ok(header));
         rest = rest.get(2..).unwrap_or_default();
         while let Ok(member) = codec.decode_member(&mut rest) {
-            let mut again = Vec::new();
-            codec.encode_member(&member, &mut again).expect("what was read fits");
-            assert_eq!(codec.decode_member(&again[..]), Ok(member));
+            let mut encoded = Vec::new();
+            codec.encode_member(&member, &mut encoded).expect("a decoded member can be encoded");
+            assert_eq!(codec.decode_member(&encoded[..]), Ok(member));
         }
     }
-    driver.names_strangers(message);
+    driver.mentions_unknown_member(message);
     let _ = driver.receive(time::now(), EPOCH_MS, PEER, message);
-    let sent = driver.take_sends();
-    assert!(sent.len() <= 8, "{} datagrams for one", sent.len());
+    let sent = driver.take_outgoing();
+    assert!(sent.len() <= 8, "{} replies to one datagram", sent.len());
 }

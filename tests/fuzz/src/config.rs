@@ -10,9 +10,9 @@ pub fn take(bytes: &[u8]) {
     // Resolve referenced files in a directory that does not exist.
     match parse(text, "lb.yaml", Path::new("/nonexistent")) {
         Ok(loaded) => assert!(!summary(&loaded, "lb.yaml").is_empty()),
-        Err(faults) => {
-            assert!(!faults.is_empty(), "refused without a fault");
-            assert!(faults.to_string().contains("lb.yaml"), "{faults}");
+        Err(errors) => {
+            assert!(!errors.is_empty(), "rejected without an error");
+            assert!(errors.to_string().contains("lb.yaml"), "{errors}");
         }
     }
 }

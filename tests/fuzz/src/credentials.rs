@@ -7,13 +7,13 @@ use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
 
 /// The input is an `Authorization` header value or a file.
 pub fn take(bytes: &[u8]) {
-    if let Some(read) = Credentials::parse(bytes) {
+    if let Some(credentials) = Credentials::parse(bytes) {
         assert!(
-            !read.user().contains(':') && !read.user().chars().any(|sign| sign.is_ascii_control())
+            !credentials.user().contains(':') && !credentials.user().chars().any(|character| character.is_ascii_control())
         );
-        assert!(read.password().len() < bytes.len());
+        assert!(credentials.password().len() < bytes.len());
     }
-    let _ = FileKind::of(bytes);
+    let _ = FileKind::detect(bytes);
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let masked = redact(text);
     assert!(masked == text || masked.contains(MASK));
@@ -22,12 +22,12 @@ pub fn take(bytes: &[u8]) {
     match Users::parse(text) {
         Ok(users) => {
             assert!(users.get("").is_none());
-            assert_eq!(users.decoy(usize::MAX).is_some(), users.count() > 0);
+            assert_eq!(users.decoy_hash(usize::MAX).is_some(), users.count() > 0);
             assert!(users.without_revoked(text).count() <= users.count());
         }
-        Err(faults) => {
+        Err(errors) => {
             let lines = text.split(['\n', '\r']).count() as u64;
-            assert!(!faults.is_empty() && faults.iter().all(|fault| fault.line <= lines));
+            assert!(!errors.is_empty() && errors.iter().all(|error| error.line <= lines));
         }
     }
 }

@@ -15,20 +15,20 @@ pub fn take(bytes: &[u8]) {
             "m" => 1_000_000,
             "u" => 1_000,
             "n" => 1,
-            other => panic!("{other:?} is no unit"),
+            other => panic!("{other:?} is not a unit"),
         };
         assert!(digits.len() <= 8);
         assert_eq!(timeout.as_nanos(), digits.parse::<u128>().unwrap() * nanos);
     }
 
     let text = read_message(bytes);
-    let mut written = Vec::new();
-    write_message(&mut written, &text);
-    assert!(written.iter().all(|byte| matches!(byte, b' '..=b'~')), "no field may hold it");
-    assert_eq!(read_message(&written), text);
+    let mut encoded = Vec::new();
+    write_message(&mut encoded, &text);
+    assert!(encoded.iter().all(|byte| matches!(byte, b' '..=b'~')), "not a valid header value");
+    assert_eq!(read_message(&encoded), text);
 
     assert!(!is_grpc(bytes) || !bytes.to_ascii_lowercase().starts_with(b"application/grpc-web"));
     if let Finding::Up(_) = read_grpc_health(bytes) {
-        assert!(bytes.len() >= 7 && bytes[0] == 0, "it says nothing");
+        assert!(bytes.len() >= 7 && bytes[0] == 0, "healthy without a status message");
     }
 }

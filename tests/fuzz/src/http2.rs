@@ -3,30 +3,30 @@
 
 use tidegate::http::h2::PREFACE;
 use tidegate::http::h2::encode::HeadBuilder;
-use tidegate::http::h2::flood::{FrameHead, FrameHeads};
-use tidegate::http::head::{FieldSpace, HeadLimits};
+use tidegate::http::h2::flood::{FrameHeader, FrameHeaderReader};
+use tidegate::http::head::{FieldStorage, HeadLimits};
 use tidegate::http::response::parse_response;
 use tidegate::http::sink::{FieldSink as _, HeadSink as _};
 
 /// The input is used both as client data and as backend data.
 pub fn take(bytes: &[u8]) {
-    let whole = heads(&[bytes]);
+    let unsplit = read_frame_headers(&[bytes]);
     let (first, rest) = bytes.split_at(bytes.len() / 3);
-    assert_eq!(heads(&[first, rest]), whole);
-    assert_eq!(heads(&bytes.chunks(1).collect::<Vec<_>>()), whole);
-    let before_last = whole.iter().rev().skip(1).map(|head| 9 + head.length as usize);
-    assert!(whole.is_empty() || PREFACE.len() + before_last.sum::<usize>() + 9 <= bytes.len());
+    assert_eq!(read_frame_headers(&[first, rest]), unsplit);
+    assert_eq!(read_frame_headers(&bytes.chunks(1).collect::<Vec<_>>()), unsplit);
+    let before_last = unsplit.iter().rev().skip(1).map(|head| 9 + head.length as usize);
+    assert!(unsplit.is_empty() || PREFACE.len() + before_last.sum::<usize>() + 9 <= bytes.len());
     convert_response(bytes);
 }
 
-fn heads(reads: &[&[u8]]) -> Vec<FrameHead> {
-    let (mut reader, mut heads) = (FrameHeads::of_client(), Vec::new());
-    reads.iter().for_each(|read| reader.read(read, |head| heads.push(head)));
-    heads
+fn read_frame_headers(reads: &[&[u8]]) -> Vec<FrameHeader> {
+    let (mut reader, mut headers) = (FrameHeaderReader::for_client(), Vec::new());
+    reads.iter().for_each(|read| reader.read(read, |head| headers.push(head)));
+    headers
 }
 
 fn convert_response(bytes: &[u8]) {
-    let mut space = FieldSpace::new();
+    let mut space = FieldStorage::new();
     let Ok(Some(head)) = parse_response(bytes, &mut space, &HeadLimits::default(), "GET") else {
         return;
     };

@@ -1,8 +1,8 @@
 //! Response compression. For any request and response, the rewritten headers stay accurate, and a
 //! client never receives an encoding that it did not accept.
 
-use tidegate::http::compression::{Coding, CompressionPlan};
-use tidegate::http::head::{FieldSpace, HeadLimits};
+use tidegate::http::compression::{ContentEncoding, CompressionPlan};
+use tidegate::http::head::{FieldStorage, HeadLimits};
 use tidegate::http::message::{Field, Framing};
 use tidegate::http::request::parse_request;
 use tidegate::http::response::parse_response;
@@ -10,41 +10,41 @@ use tidegate::http::response::parse_response;
 /// The input is a request head followed by its response head.
 pub fn take(bytes: &[u8]) {
     let limits = HeadLimits::default();
-    let (mut asked, mut answered) = (FieldSpace::new(), FieldSpace::new());
-    let Ok(Some(request)) = parse_request(bytes, &mut asked, &limits) else { return };
+    let (mut request_storage, mut response_storage) = (FieldStorage::new(), FieldStorage::new());
+    let Ok(Some(request)) = parse_request(bytes, &mut request_storage, &limits) else { return };
     let plan = CompressionPlan { min_size: 10, ..CompressionPlan::default() };
-    let coding = plan.coding_for(request.fields, request.host);
+    let encoding = plan.select_encoding(request.fields, request.host);
     let accepted = values(request.fields, "accept-encoding").to_ascii_lowercase();
-    if let Some(coding) = coding {
-        let star = coding == Coding::Gzip && accepted.contains('*');
-        assert!(accepted.contains(coding.name()) || star, "{coding} for {accepted:?}");
+    if let Some(encoding) = encoding {
+        let via_wildcard = encoding == ContentEncoding::Gzip && accepted.contains('*');
+        assert!(accepted.contains(encoding.name()) || via_wildcard, "{encoding} for {accepted:?}");
     }
 
     let rest = &bytes[request.length..];
-    let answer = parse_response(rest, &mut answered, &limits, request.method);
-    let Ok(Some(head)) = answer else { return };
-    let Some(change) = plan.change(&head, coding, || b"W/\"a\"".to_vec()) else { return };
+    let response = parse_response(rest, &mut response_storage, &limits, request.method);
+    let Ok(Some(head)) = response else { return };
+    let Some(change) = plan.header_changes(&head, encoding, || b"W/\"a\"".to_vec()) else { return };
     let fields = change.fields(head.fields);
-    let new = change.head(&head, &fields);
-    let vary = values(new.fields, "vary").to_ascii_lowercase();
+    let rewritten = change.head(&head, &fields);
+    let vary = values(rewritten.fields, "vary").to_ascii_lowercase();
     assert!(vary.contains("accept-encoding") || vary.contains('*'), "{vary:?}");
-    assert!(new.fields.len() <= head.fields.len() + 2);
-    let Some(coding) = change.coding else {
-        assert_eq!(new.body, head.body);
+    assert!(rewritten.fields.len() <= head.fields.len() + 2);
+    let Some(encoding) = change.encoding else {
+        assert_eq!(rewritten.body, head.body);
         return;
     };
-    assert_eq!(values(new.fields, "content-encoding"), format!("{coding},"));
-    for gone in ["content-length", "accept-ranges", "content-range", "content-digest"] {
-        assert_eq!(values(new.fields, gone), "", "{gone}");
+    assert_eq!(values(rewritten.fields, "content-encoding"), format!("{encoding},"));
+    for removed in ["content-length", "accept-ranges", "content-range", "content-digest"] {
+        assert_eq!(values(rewritten.fields, removed), "", "{removed}");
     }
-    for field in new.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("etag")) {
+    for field in rewritten.fields.iter().filter(|field| field.name.eq_ignore_ascii_case("etag")) {
         assert!(field.value.is_empty() || field.value.starts_with(b"W/"), "{:?}", field.value);
     }
-    assert!(matches!(new.body, Framing::None | Framing::Chunked));
+    assert!(matches!(rewritten.body, Framing::None | Framing::Chunked));
 }
 
 /// All values of the fields called `name`.
 fn values(fields: &[Field<'_>], name: &str) -> String {
-    let own = fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));
-    own.map(|field| String::from_utf8_lossy(field.value).into_owned() + ",").collect()
+    let matching = fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));
+    matching.map(|field| String::from_utf8_lossy(field.value).into_owned() + ",").collect()
 }

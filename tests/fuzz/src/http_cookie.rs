@@ -1,28 +1,28 @@
 //! Removing a cookie from a request preserves the other cookies, and a sticky session cookie has
 //! exactly one encoding.
 
-use tidegate::http::cookie::{cookies, write_others};
+use tidegate::http::cookie::{cookies, write_filtered};
 use tidegate::http::message::Field;
 use tidegate::http::sticky_cookie::CookieKeys;
 
 /// The input is a `Cookie` header value.
 pub fn take(bytes: &[u8]) {
-    let all = [Field { name: "Cookie", value: bytes.trim_ascii() }];
+    let original = [Field { name: "Cookie", value: bytes.trim_ascii() }];
     let keys = CookieKeys::default();
-    for (name, value) in cookies(&all).take(8) {
+    for (name, value) in cookies(&original).take(8) {
         let mut out = Vec::new();
-        write_others(&mut out, &all[0], |other| other == name);
-        let left = match out.strip_prefix(b"Cookie: ") {
-            Some(left) => left.strip_suffix(b"\r\n").expect("a whole line"),
+        write_filtered(&mut out, &original[0], |other| other == name);
+        let remaining = match out.strip_prefix(b"Cookie: ") {
+            Some(remaining) => remaining.strip_suffix(b"\r\n").expect("a complete line"),
             None => &out,
         };
-        let left = [Field { name: "Cookie", value: left }];
-        assert!(cookies(&left).eq(cookies(&all).filter(|(other, _)| *other != name)));
+        let remaining = [Field { name: "Cookie", value: remaining }];
+        assert!(cookies(&remaining).eq(cookies(&original).filter(|(other, _)| *other != name)));
 
         if let Some(placement) = keys.read(name, value) {
-            let mut again = Vec::new();
-            keys.write(&mut again, name, placement, [0; 12]);
-            assert_eq!(again, value);
+            let mut encoded = Vec::new();
+            keys.write(&mut encoded, name, placement, [0; 12]);
+            assert_eq!(encoded, value);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use tidegate::http::message::{Field, Framing, RequestHead, Version};
 use tidegate::http::overrides;
-use tidegate::http::path::{normalize, readings, replace_prefix};
+use tidegate::http::path::{normalize, interpretations, replace_prefix};
 use tidegate::http::route::{MatchPlan, PathPattern, Router};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
@@ -23,44 +23,44 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
 
 /// The input is a path before normalization.
 pub fn take(bytes: &[u8]) {
-    let Ok(written) = std::str::from_utf8(bytes) else { return };
-    check_overrides(written);
-    let normal = normalize(written);
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    assert_eq!(normalize(&encoded(written, plain)), normal, "letters and their codes are one");
-    let Ok(normal) = normal else {
-        assert_eq!(replace_prefix(written, "/", ""), None);
+    let Ok(raw_path) = std::str::from_utf8(bytes) else { return };
+    check_overrides(raw_path);
+    let normalized = normalize(raw_path);
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    assert_eq!(normalize(&percent_encode(raw_path, is_unreserved)), normalized, "unreserved bytes equal their escapes");
+    let Ok(normalized) = normalized else {
+        assert_eq!(replace_prefix(raw_path, "/", ""), None);
         return;
     };
-    assert_eq!(normalize(&normal).as_deref(), Ok(&*normal), "a normal form is its own");
-    if written == "*" {
+    assert_eq!(normalize(&normalized).as_deref(), Ok(&*normalized), "normalization is idempotent");
+    if raw_path == "*" {
         return;
     }
-    assert!(is_clean(&normal), "{normal:?}");
+    assert!(is_unambiguous(&normalized), "{normalized:?}");
 
-    check_readings(written, &normal);
+    check_interpretations(raw_path, &normalized);
 
-    let route = |path: &str| ROUTER.find(&head(written), path);
+    let route = |path: &str| ROUTER.find(&head(raw_path), path);
     // None of these separates segments.
-    let sign = |byte: u8| plain(byte) || b"!$&'()*+,;=:@".contains(&byte);
-    let spelled = normalize(&encoded(written, sign)).expect("the same path").into_owned();
-    assert_eq!(route(&spelled), route(&normal), "{spelled:?} and {normal:?}");
+    let is_pchar = |byte: u8| is_unreserved(byte) || b"!$&'()*+,;=:@".contains(&byte);
+    let respelled = normalize(&percent_encode(raw_path, is_pchar)).expect("the same path").into_owned();
+    assert_eq!(route(&respelled), route(&normalized), "{respelled:?} and {normalized:?}");
 
-    for (prefix, with) in [("/", ""), ("/", "/v2"), ("/api", ""), ("/api/", "/v2/"), ("/a/b", "/")]
+    for (prefix, replacement) in [("/", ""), ("/", "/v2"), ("/api", ""), ("/api/", "/v2/"), ("/a/b", "/")]
     {
-        replaced(written, &normal, prefix, with);
+        check_replace_prefix(raw_path, &normalized, prefix, replacement);
     }
 }
 
-/// The readings include the normal form, are bounded, and stay below a stripped prefix.
-fn check_readings(written: &str, normal: &str) {
-    let all = readings(written, None).unwrap_or_default();
-    assert!(all.len() <= 48, "{written:?}");
-    assert!(all.is_empty() || all.iter().any(|reading| reading.path == normal), "{all:?}");
-    assert!(all.iter().all(|reading| reading.keeps_dot_segments || is_clean(&reading.path)));
-    if normal.starts_with("/api/") {
-        let below = readings(written, Some(("/api", ""))).unwrap_or_default();
-        assert!(below.iter().all(|reading| reading.path.starts_with("/api/")), "{below:?}");
+/// The interpretations include the normal form, are bounded, and stay below a stripped prefix.
+fn check_interpretations(raw_path: &str, normalized: &str) {
+    let all = interpretations(raw_path, None).unwrap_or_default();
+    assert!(all.len() <= 48, "{raw_path:?}");
+    assert!(all.is_empty() || all.iter().any(|interpretation| interpretation.path == normalized), "{all:?}");
+    assert!(all.iter().all(|interpretation| interpretation.keeps_dot_segments || is_unambiguous(&interpretation.path)));
+    if normalized.starts_with("/api/") {
+        let below = interpretations(raw_path, Some(("/api", ""))).unwrap_or_default();
+        assert!(below.iter().all(|interpretation| interpretation.path.starts_with("/api/")), "{below:?}");
     }
 }
 
@@ -74,43 +74,43 @@ fn check_overrides(text: &str) {
     assert!(!lengths.is_empty() && lengths.iter().sum::<usize>() <= text.len(), "{text:?}");
 }
 
-/// Replaces `prefix` with `with`, and checks that the rest of the normal form follows it.
-fn replaced(written: &str, normal: &str, prefix: &str, with: &str) {
-    let [start, with_start] = [prefix, with].map(|text| text.trim_end_matches('/'));
-    let below = normal.strip_prefix(start).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-    let expected = below.map(|rest| match [with_start, rest].concat() {
+/// Replaces `prefix`, and checks that the rest of the normal form follows the `replacement`.
+fn check_replace_prefix(raw_path: &str, normalized: &str, prefix: &str, replacement: &str) {
+    let [start, replacement_start] = [prefix, replacement].map(|text| text.trim_end_matches('/'));
+    let below = normalized.strip_prefix(start).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+    let expected = below.map(|rest| match [replacement_start, rest].concat() {
         all if all.is_empty() => "/".to_owned(),
         all => all,
     });
-    let result = replace_prefix(written, prefix, with);
+    let result = replace_prefix(raw_path, prefix, replacement);
     if let Some(result) = &result {
         assert!(result.starts_with('/') && !result.starts_with("//"), "{result:?}");
     }
-    let read = result.map(|result| normalize(&result).map(|normal| normal.into_owned()));
-    assert_eq!(read, expected.map(Ok), "{written:?} with {with:?} for {prefix:?}");
+    let actual = result.map(|result| normalize(&result).map(|normalized| normalized.into_owned()));
+    assert_eq!(actual, expected.map(Ok), "{raw_path:?} with {replacement:?} for {prefix:?}");
 }
 
 /// Whether a path is unambiguous.
-fn is_clean(path: &str) -> bool {
+fn is_unambiguous(path: &str) -> bool {
     path.starts_with('/')
         && !path.contains("//")
         && path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#\\".contains(&byte))
         && !path.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 
-/// Percent-encodes the bytes of the path that `which` selects.
-fn encoded(path: &str, which: impl Fn(u8) -> bool) -> String {
+/// Percent-encodes the bytes of the path that `should_encode` selects.
+fn percent_encode(path: &str, should_encode: impl Fn(u8) -> bool) -> String {
     let (mut bytes, mut out) = (path.as_bytes(), Vec::new());
     while let Some((&byte, rest)) = bytes.split_first() {
-        if let [b'%', high, low, behind @ ..] = bytes
+        if let [b'%', high, low, after @ ..] = bytes
             && high.is_ascii_hexdigit()
             && low.is_ascii_hexdigit()
         {
             out.extend_from_slice(&bytes[..3]);
-            bytes = behind;
+            bytes = after;
             continue;
         }
-        match which(byte) {
+        match should_encode(byte) {
             true => out.extend_from_slice(format!("%{byte:02x}").as_bytes()),
             false => out.push(byte),
         }

@@ -4,25 +4,25 @@
 use std::net::IpAddr;
 
 use tidegate::http::client::{Connection, Origin, Scheme};
-use tidegate::http::connection_auth::{is_login, names_scheme};
+use tidegate::http::connection_auth::{is_login, has_connection_bound_scheme};
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
 use tidegate::http::field_name::Role;
-use tidegate::http::forward::{Disclosure, RequestHop, write_request};
+use tidegate::http::forward::{ForwardedHeaders, RequestHop, write_request};
 use tidegate::http::h2::encode::HeadBuilder;
-use tidegate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES};
+use tidegate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES};
 use tidegate::http::header_list::HeaderList;
 use tidegate::http::message::{Framing, MAX_FIELDS, PROXY_FIELDS, RequestHead, Version};
 use tidegate::http::partial::read_partial;
 use tidegate::http::request::parse_request;
 
-use super::{hyper_peer, settled};
+use super::{hyper_peer, parse_with_prefixes};
 
-const MOST_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
+const MAX_TOTAL_FIELDS: usize = MAX_FIELDS + PROXY_FIELDS;
 /// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };
 
-const EVERYTHING: Disclosure = Disclosure {
+const ALL_HEADERS: ForwardedHeaders = ForwardedHeaders {
     forwarded_for: true,
     forwarded_proto: true,
     forwarded_host: true,
@@ -34,36 +34,36 @@ const EVERYTHING: Disclosure = Disclosure {
 
 /// The input is the bytes from a client.
 pub fn take(bytes: &[u8]) {
-    let read = |bytes: &[u8]| {
-        let mut space = FieldSpace::new();
-        let head = parse_request(bytes, &mut space, &LIMITS)?;
+    let parse = |bytes: &[u8]| {
+        let mut storage = FieldStorage::new();
+        let head = parse_request(bytes, &mut storage, &LIMITS)?;
         Ok::<_, HeadError>(head.map(|head| format!("{head:?}")))
     };
     let partial = read_partial(bytes);
-    if !matches!(settled(bytes, read), Ok(Some(_))) {
+    if !matches!(parse_with_prefixes(bytes, parse), Ok(Some(_))) {
         return;
     }
-    let mut space = FieldSpace::new();
-    let Ok(Some(head)) = parse_request(bytes, &mut space, &LIMITS) else { unreachable!() };
+    let mut storage = FieldStorage::new();
+    let Ok(Some(head)) = parse_request(bytes, &mut storage, &LIMITS) else { unreachable!() };
     assert!(head.length <= LIMITS.head + PROXY_BYTES);
     assert!(head.path.starts_with('/') || head.path == "*");
     assert_ne!(head.body, Framing::UntilClose);
-    let said = |head: &RequestHead<'_>| {
+    let logged_parts = |head: &RequestHead<'_>| {
         let parts = [head.method, head.path, head.query.unwrap_or("-"), head.host];
         (parts.map(str::to_owned), head.version)
     };
-    assert_eq!(said(&partial), said(&head), "the log would say something else of it");
+    assert_eq!(logged_parts(&partial), logged_parts(&head), "the partial parser disagrees");
     match hyper_peer::request(&bytes[..head.length]) {
-        Some(theirs) => assert_eq!(theirs.framing, head.body, "hyper: {theirs:?}"),
-        None => assert!(hyper_refuses(&bytes[..head.length]), "hyper refuses it"),
+        Some(hyper_result) => assert_eq!(hyper_result.framing, head.body, "hyper: {hyper_result:?}"),
+        None => assert!(is_known_hyper_rejection(&bytes[..head.length]), "hyper rejects the request"),
     }
-    for (trusted, disclosure) in [(false, Disclosure::default()), (true, EVERYTHING)] {
-        sent_on(&head, trusted, disclosure);
+    for (trusted, forwarded_headers) in [(false, ForwardedHeaders::default()), (true, ALL_HEADERS)] {
+        check_forwarded(&head, trusted, forwarded_headers);
     }
 }
 
 /// Forwards the request, and parses it as the backend would.
-fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
+fn check_forwarded(head: &RequestHead<'_>, trusted: bool, forwarded_headers: ForwardedHeaders) {
     let peer = IpAddr::from([10, 0, 0, if trusted { 1 } else { 2 }]);
     let connection = Connection { peer, scheme: Scheme::Http, port: 80 };
     let origin = Origin::new(connection, head, &["10.0.0.1/32".parse().unwrap()]);
@@ -73,7 +73,7 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
         query: head.query,
         request_id: "0123456789abcdef",
         keep_alive: true,
-        disclosure,
+        forwarded_headers,
         hidden_cookies: None,
         default_host: "",
         added_fields: HeaderList::EMPTY,
@@ -84,12 +84,12 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
     write_request(&mut sent, head, &hop);
     let text = String::from_utf8_lossy(&sent);
 
-    let mut space = FieldSpace::new();
-    let again = match parse_request(&sent, &mut space, &HeadLimits::default()) {
-        Ok(Some(again)) => again,
+    let mut storage = FieldStorage::new();
+    let reparsed = match parse_request(&sent, &mut storage, &HeadLimits::default()) {
+        Ok(Some(reparsed)) => reparsed,
         // The allowance for fields added by proxies is bounded.
-        Err(HeadError::TooManyFields) if head.fields.len() + 10 > MOST_FIELDS => return,
-        other => panic!("{other:?} of what is sent on: {text}"),
+        Err(HeadError::TooManyFields) if head.fields.len() + 10 > MAX_TOTAL_FIELDS => return,
+        other => panic!("{other:?} for the forwarded request: {text}"),
     };
     let request = |head: &RequestHead<'_>| {
         let target = (head.path.to_owned(), head.query.map(str::to_owned));
@@ -97,35 +97,35 @@ fn sent_on(head: &RequestHead<'_>, trusted: bool, disclosure: Disclosure) {
         let (method, host) = (head.method.to_owned(), head.host.to_owned());
         (method, target, host, head.body, head.expects_continue, upgrade)
     };
-    assert_eq!(request(&again), request(head), "{text}");
-    assert_eq!((again.version, again.keep_alive), (Version::Http11, true), "{text}");
-    assert_eq!(again.length, sent.len(), "{text}");
-    let count = |role| again.fields.iter().filter(|field| Role::of(field.name) == role).count();
+    assert_eq!(request(&reparsed), request(head), "{text}");
+    assert_eq!((reparsed.version, reparsed.keep_alive), (Version::Http11, true), "{text}");
+    assert_eq!(reparsed.length, sent.len(), "{text}");
+    let count = |role| reparsed.fields.iter().filter(|field| Role::of(field.name) == role).count();
     assert_eq!(count(Role::Host), 1, "{text}");
     assert!(count(Role::ContentLength) + count(Role::TransferEncoding) <= 1, "{text}");
 
     // A connection is private exactly if the backend parses connection-bound credentials.
-    let logs_in = again.fields.iter().any(|field| {
+    let has_login = reparsed.fields.iter().any(|field| {
         let name = field.name.to_ascii_lowercase();
-        matches!(&*name, "authorization" | "proxy-authorization") && names_scheme(field.value)
+        matches!(&*name, "authorization" | "proxy-authorization") && has_connection_bound_scheme(field.value)
     });
-    let mut list = HeadBuilder::default();
-    write_request(&mut list, head, &hop);
-    assert_eq!(list.fields().any(|field| is_login(&field)), logs_in, "{text}");
+    let mut builder = HeadBuilder::default();
+    write_request(&mut builder, head, &hop);
+    assert_eq!(builder.fields().any(|field| is_login(&field)), has_login, "{text}");
 
     match hyper_peer::request(&sent) {
-        Some(theirs) => {
+        Some(hyper_result) => {
             let query = head.query.map(|query| format!("?{query}")).unwrap_or_default();
-            assert_eq!(theirs.target, format!("{}{query}", head.path));
-            assert_eq!(theirs.framing, head.body, "hyper reads {theirs:?} of {text}");
+            assert_eq!(hyper_result.target, format!("{}{query}", head.path));
+            assert_eq!(hyper_result.framing, head.body, "hyper reads {hyper_result:?} of {text}");
         }
-        None => assert!(hyper_refuses(&sent), "hyper refuses {text}"),
+        None => assert!(is_known_hyper_rejection(&sent), "hyper rejects {text}"),
     }
 }
 
 /// Whether hyper rejects a target that tidegate accepts: one with characters that some clients do
 /// not encode, or with a percent-encoded host.
-fn hyper_refuses(request: &[u8]) -> bool {
+fn is_known_hyper_rejection(request: &[u8]) -> bool {
     let text = String::from_utf8_lossy(request);
     let target = text.trim_start().split(' ').nth(1).unwrap_or_default();
     let host = target.split_once("://").and_then(|(_, rest)| rest.split(['/', '?']).next());

@@ -18,10 +18,10 @@ use tidegate::http::message::Framing;
 
 /// A message as hyper reads it.
 #[derive(Debug)]
-pub struct Reading {
+pub struct ParsedMessage {
     /// The path and the query of a request.
     pub target: String,
-    /// Where its body ends.
+    /// The body framing.
     pub framing: Framing,
     /// The part of the body received so far.
     pub content: Vec<u8>,
@@ -31,55 +31,55 @@ pub struct Reading {
 
 /// Parses a request and the available body. Returns `None` if hyper rejects the head or needs more
 /// input.
-pub fn request(bytes: &[u8]) -> Option<Reading> {
-    let seen = RefCell::new(None);
+pub fn request(bytes: &[u8]) -> Option<ParsedMessage> {
+    let received = RefCell::new(None);
     let service = service_fn(|request: Request<Incoming>| {
-        seen.replace(Some(request));
+        received.replace(Some(request));
         pending::<Result<Response<String>, Infallible>>()
     });
-    let io = Memory { incoming: bytes, open: true };
+    let io = MemoryIo { incoming: bytes, readable: true };
     let server = hyper::server::conn::http1::Builder::new().serve_connection(io, service);
     let mut server = pin!(server);
     _ = poll(server.as_mut());
-    let (head, body) = seen.take()?.into_parts();
+    let (head, body) = received.take()?.into_parts();
     let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
-    let framing = declared(&body).unwrap_or(Framing::Chunked);
+    let framing = declared_framing(&body).unwrap_or(Framing::Chunked);
     let (content, ended) = drain(server, body);
-    Some(Reading { target, framing, content, ended })
+    Some(ParsedMessage { target, framing, content, ended })
 }
 
 /// Parses the head of a final response to `method`. hyper does not expose interim responses.
-pub fn response(head: &[u8], method: &str) -> Option<Reading> {
+pub fn response(head: &[u8], method: &str) -> Option<ParsedMessage> {
     // This is an empty body if chunked, and content if the body is delimited by connection close.
     const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
     let bytes = [head, LAST_CHUNK].concat();
-    let io = Memory { incoming: &bytes, open: false };
+    let io = MemoryIo { incoming: &bytes, readable: false };
     let mut builder = hyper::client::conn::http1::Builder::new();
     // A proxy must accept these spaces (RFC 9112, section 5.1).
     builder.allow_spaces_after_header_name_in_responses(true);
     let Poll::Ready(Ok((mut sender, client))) = poll(pin!(builder.handshake(io))) else {
-        panic!("a handshake has nothing to wait for");
+        panic!("the handshake did not complete immediately");
     };
-    let asked = Request::builder().method(method).uri("/").body(String::new()).ok()?;
-    let (mut client, mut answer) = (pin!(client), pin!(sender.send_request(asked)));
+    let request = Request::builder().method(method).uri("/").body(String::new()).ok()?;
+    let (mut client, mut response) = (pin!(client), pin!(sender.send_request(request)));
     // The client writes before it reads, so several polls are needed.
-    let answer = (0..3).find_map(|_| match (poll(client.as_mut()), poll(answer.as_mut())) {
-        (_, Poll::Ready(answer)) => Some(answer),
-        (Poll::Ready(_), _) => panic!("a connection ends with its answer"),
+    let response = (0..3).find_map(|_| match (poll(client.as_mut()), poll(response.as_mut())) {
+        (_, Poll::Ready(response)) => Some(response),
+        (Poll::Ready(_), _) => panic!("the connection ended before the response"),
         _ => None,
     });
-    let answer = answer?.ok()?;
-    let body = answer.into_body();
-    let declared = declared(&body);
+    let response = response?.ok()?;
+    let body = response.into_body();
+    let declared = declared_framing(&body);
     let (content, ended) = drain(client, body);
     let framing = declared.unwrap_or(match content == LAST_CHUNK {
         true => Framing::UntilClose,
         false => Framing::Chunked,
     });
-    Some(Reading { target: String::new(), framing, content, ended })
+    Some(ParsedMessage { target: String::new(), framing, content, ended })
 }
 
-fn declared(body: &Incoming) -> Option<Framing> {
+fn declared_framing(body: &Incoming) -> Option<Framing> {
     body.size_hint().exact().map(|length| match length {
         0 => Framing::None,
         length => Framing::Length(length),
@@ -89,17 +89,17 @@ fn declared(body: &Incoming) -> Option<Framing> {
 /// Returns the available content of `body`, and whether it is complete.
 fn drain(mut connection: Pin<&mut impl Future>, body: Incoming) -> (Vec<u8>, bool) {
     let (mut content, mut body) = (Vec::new(), pin!(body));
-    let mut silent = false;
+    let mut stalled = false;
     loop {
         match body.as_mut().poll_frame(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Some(Ok(frame))) => {
-                silent = false;
+                stalled = false;
                 content.extend(frame.into_data().unwrap_or_default());
             }
             Poll::Ready(end) => return (content, end.is_none()),
-            Poll::Pending if silent => return (content, false),
+            Poll::Pending if stalled => return (content, false),
             Poll::Pending => {
-                silent = true;
+                stalled = true;
                 if poll(connection.as_mut()).is_ready() {
                     return (content, false);
                 }
@@ -113,35 +113,35 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// A connection that delivers `incoming` and nothing else. Writes are discarded.
-struct Memory<'b> {
+struct MemoryIo<'b> {
     incoming: &'b [u8],
     /// Whether `incoming` is readable yet. A response is readable only after the request was sent.
-    open: bool,
+    readable: bool,
 }
 
-impl Read for Memory<'_> {
+impl Read for MemoryIo<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
         mut buffer: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        if !self.open || self.incoming.is_empty() {
+        if !self.readable || self.incoming.is_empty() {
             return Poll::Pending;
         }
-        let (now, later) = self.incoming.split_at(self.incoming.len().min(buffer.remaining()));
-        buffer.put_slice(now);
-        self.incoming = later;
+        let (chunk, rest) = self.incoming.split_at(self.incoming.len().min(buffer.remaining()));
+        buffer.put_slice(chunk);
+        self.incoming = rest;
         Poll::Ready(Ok(()))
     }
 }
 
-impl Write for Memory<'_> {
+impl Write for MemoryIo<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.open = true;
+        self.readable = true;
         Poll::Ready(Ok(bytes.len()))
     }
 

@@ -53,15 +53,15 @@ pub const ALL: [Target; 18] = [
 
 /// Parses `bytes` and as many prefixes as is affordable. Once the parser returns a result (`None`
 /// means incomplete), longer input must give the same result.
-fn settled<T: PartialEq + Debug, E: PartialEq + Debug>(
+fn parse_with_prefixes<T: PartialEq + Debug, E: PartialEq + Debug>(
     bytes: &[u8],
-    read: impl Fn(&[u8]) -> Result<Option<T>, E>,
+    parse: impl Fn(&[u8]) -> Result<Option<T>, E>,
 ) -> Result<Option<T>, E> {
-    let all = read(bytes);
+    let full_result = parse(bytes);
     let step = 1 + bytes.len() / 512;
     for end in (0..bytes.len()).step_by(step) {
-        let said = read(&bytes[..end]);
-        assert!(said == Ok(None) || said == all, "{said:?} of {end} bytes, then {all:?}");
+        let prefix_result = parse(&bytes[..end]);
+        assert!(prefix_result == Ok(None) || prefix_result == full_result, "{prefix_result:?} of {end} bytes, then {full_result:?}");
     }
-    all
+    full_result
 }

@@ -1,16 +1,16 @@
 //! Decoded records survive a round trip through the encoder.
 
-use tidegate::cluster::wire::records::records;
+use tidegate::cluster::wire::records::decode_records;
 
 /// The input is a payload of records.
 pub fn take(payload: &[u8]) {
-    let Ok(all) = records(payload) else { return };
-    let mut again = Vec::new();
-    all.iter().for_each(|record| record.put(&mut again));
-    assert!(again.len() <= payload.len(), "what was read became longer");
+    let Ok(decoded) = decode_records(payload) else { return };
+    let mut encoded = Vec::new();
+    decoded.iter().for_each(|record| record.encode_into(&mut encoded));
+    assert!(encoded.len() <= payload.len(), "re-encoding grew the payload");
     // Compare the encoded bytes, because a NaN level is not equal to itself.
-    let mut once_more = Vec::new();
-    let reread = records(&again).expect("what was written can be read");
-    reread.iter().for_each(|record| record.put(&mut once_more));
-    assert_eq!(again, once_more);
+    let mut reencoded = Vec::new();
+    let redecoded = decode_records(&encoded).expect("encoded records decode");
+    redecoded.iter().for_each(|record| record.encode_into(&mut reencoded));
+    assert_eq!(encoded, reencoded);
 }

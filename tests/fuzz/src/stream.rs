@@ -5,7 +5,7 @@
 //! the member sends:
 //!
 //! ```text
-//!   | caller 1 | how 1 | length 2 | bytes …   | how 1 | length 2 | bytes …
+//!   | initiator 1 | mode 1 | length 2 | bytes …   | mode 1 | length 2 | bytes …
 //! ```
 //!
 //! The bytes are sent raw, or as the records of a valid frame in the middle or at the end of a
@@ -17,13 +17,13 @@
 use std::time::Duration;
 
 use tidegate::cluster::machine::{Input, Output, StreamEvent};
-use tidegate::cluster::transport::push_pull::{DEADLINE, MOST_STATE, StreamId};
-use tidegate::cluster::wire::stream::{MOST_RECORDS, StreamHalf, StreamHello, stream_halves};
+use tidegate::cluster::transport::push_pull::{EXCHANGE_TIMEOUT, MAX_STREAM_BYTES, StreamId};
+use tidegate::cluster::wire::stream::{MAX_FRAME_PAYLOAD, StreamHalf, StreamHello, stream_halves};
 
-use super::datagram::{OWN, PEER, World, address};
+use super::datagram::{LOCAL, PEER, Harness, address};
 
 /// The framing of a piece, selected by its first byte.
-pub mod how {
+pub mod framing {
     /// Raw bytes.
     pub const RAW: u8 = 0;
     /// As records of a frame that is not a turn's last.
@@ -31,41 +31,41 @@ pub mod how {
     /// As records of a turn's last frame.
     pub const LAST: u8 = 2;
     /// The number of framing values.
-    pub const ALL: u8 = 3;
+    pub const COUNT: u8 = 3;
 }
 
 /// Encodes one piece of an input.
-pub fn piece(how: u8, bytes: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(bytes.len()).expect("no more than a frame").to_be_bytes();
-    [&[how], &length[..], bytes].concat()
+pub fn encode_piece(mode: u8, bytes: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(bytes.len()).expect("the length fits in 16 bits").to_be_bytes();
+    [&[mode], &length[..], bytes].concat()
 }
 
 /// The input is a push/pull exchange.
 pub fn take(input: &[u8]) {
-    completes(input);
+    run_exchange(input);
 }
 
 /// Runs a push/pull exchange, and returns whether it completed.
-pub fn completes(input: &[u8]) -> bool {
-    let Some((caller, mut rest)) = input.split_first() else { return false };
-    let Some(mut member) = Member::connect(caller % 2 == 0) else { return false };
+pub fn run_exchange(input: &[u8]) -> bool {
+    let Some((initiator, mut rest)) = input.split_first() else { return false };
+    let Some(mut member) = Member::connect(initiator % 2 == 0) else { return false };
     while let Some((head, more)) = rest.split_at_checked(3) {
         let length = usize::from(u16::from_be_bytes([head[1], head[2]])).min(more.len());
         let (bytes, more) = more.split_at(length);
         rest = more;
-        member.send(head[0] % how::ALL, bytes);
+        member.send(head[0] % framing::COUNT, bytes);
     }
     // The stream must end regardless of the input.
-    member.world.pass(DEADLINE + Duration::from_secs(1));
+    member.harness.advance(EXCHANGE_TIMEOUT + Duration::from_secs(1));
     member.receive();
-    assert!(member.closed, "a stream without end");
-    let counts = member.world.machine.metrics().push_pulls;
-    counts.called + counts.answered > 0
+    assert!(member.closed, "the stream is still open after its deadline");
+    let counts = member.harness.machine.metrics().push_pulls;
+    counts.outgoing_completed + counts.incoming_completed > 0
 }
 
 /// The member's end of a stream.
 struct Member {
-    world: World,
+    harness: Harness,
     stream: StreamId,
     /// The half that the member writes, once both hellos were sent.
     half: Option<StreamHalf>,
@@ -74,45 +74,45 @@ struct Member {
     closed: bool,
 }
 
-const HELLO: StreamHello = StreamHello { key: 0, actor: PEER, nonce: [9; 16] };
+const HELLO: StreamHello = StreamHello { key_id: 0, actor: PEER, nonce: [9; 16] };
 
 impl Member {
     /// Connects and exchanges hellos.
-    fn connect(called: bool) -> Option<Member> {
-        let mut world = World::new();
-        let stream = if called {
+    fn connect(member_initiates: bool) -> Option<Member> {
+        let mut harness = Harness::new();
+        let stream = if member_initiates {
             let event = StreamEvent::Accepted { from: address(PEER) };
             let stream = StreamId::In(1);
-            world.machine.handle(world.now, Input::Stream { stream, event });
+            harness.machine.handle(harness.now, Input::Stream { stream, event });
             stream
         } else {
             // The machine connects as soon as it has a peer.
-            world.call()?
+            harness.wait_for_connect()?
         };
-        let mut member = Member { world, stream, half: None, received: 0, closed: false };
-        if called {
-            member.event(StreamEvent::Bytes(&HELLO.bytes()));
-            let theirs = StreamHello::read(&member.receive()).ok()??;
-            let [half, _] = stream_halves(None, "default", &HELLO, &theirs);
+        let mut member = Member { harness, stream, half: None, received: 0, closed: false };
+        if member_initiates {
+            member.event(StreamEvent::Bytes(&HELLO.encode()));
+            let machine_hello = StreamHello::decode(&member.receive()).ok()??;
+            let [half, _] = stream_halves(None, "default", &HELLO, &machine_hello);
             member.half = Some(half);
         } else {
             member.event(StreamEvent::Connected);
-            let theirs = StreamHello::read(&member.receive()).ok()??;
-            assert_eq!(theirs.actor, OWN);
-            let [_, half] = stream_halves(None, "default", &theirs, &HELLO);
+            let machine_hello = StreamHello::decode(&member.receive()).ok()??;
+            assert_eq!(machine_hello.actor, LOCAL);
+            let [_, half] = stream_halves(None, "default", &machine_hello, &HELLO);
             member.half = Some(half);
-            member.event(StreamEvent::Bytes(&HELLO.bytes()));
+            member.event(StreamEvent::Bytes(&HELLO.encode()));
             member.receive();
         }
         Some(member)
     }
 
-    fn send(&mut self, how: u8, bytes: &[u8]) {
+    fn send(&mut self, mode: u8, bytes: &[u8]) {
         let mut framed = Vec::new();
-        match (&mut self.half, how) {
-            (Some(half), how::MORE | how::LAST) => {
-                let records = &bytes[..bytes.len().min(MOST_RECORDS)];
-                half.put(how == how::MORE, records, &mut framed);
+        match (&mut self.half, mode) {
+            (Some(half), framing::MORE | framing::LAST) => {
+                let records = &bytes[..bytes.len().min(MAX_FRAME_PAYLOAD)];
+                half.encode_frame(mode == framing::MORE, records, &mut framed);
             }
             _ => framed.extend_from_slice(bytes),
         }
@@ -122,16 +122,16 @@ impl Member {
 
     fn event(&mut self, event: StreamEvent<'_>) {
         let stream = self.stream;
-        self.world.machine.handle(self.world.now, Input::Stream { stream, event });
+        self.harness.machine.handle(self.harness.now, Input::Stream { stream, event });
     }
 
     /// Returns the bytes that the machine wrote since the last call.
     fn receive(&mut self) -> Vec<u8> {
         let mut written = Vec::new();
-        for output in self.world.take_outputs() {
+        for output in self.harness.take_outputs() {
             match output {
                 Output::Write { stream, bytes } if stream == self.stream => {
-                    assert!(!self.closed, "it writes after its end");
+                    assert!(!self.closed, "write after close");
                     written.extend_from_slice(&bytes);
                 }
                 Output::Close { stream, .. } if stream == self.stream => self.closed = true,
@@ -139,7 +139,7 @@ impl Member {
             }
         }
         self.received += written.len();
-        assert!(self.received <= MOST_STATE, "{} bytes sent", self.received);
+        assert!(self.received <= MAX_STREAM_BYTES, "{} bytes sent", self.received);
         written
     }
 }

@@ -23,8 +23,8 @@ const COMMANDS: [CommandKind; 8] = [
 /// Passes the input to each parser.
 pub fn take(bytes: &[u8]) {
     for kind in COMMANDS {
-        if let Err(error) = kind.read(bytes) {
-            assert!(!error.text().is_empty());
+        if let Err(error) = kind.parse_command(bytes) {
+            assert!(!error.message().is_empty());
         }
     }
     if let Ok(NotifyAddress::Unix(address)) = NotifyAddress::parse(bytes)
@@ -32,13 +32,13 @@ pub fn take(bytes: &[u8]) {
     {
         assert_eq!(address.as_abstract_namespace(), Some(name));
     }
-    let Ok(word) = std::str::from_utf8(bytes) else { return };
-    round_trip::<Endpoint>(word);
-    round_trip::<Target>(word);
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    round_trip::<Endpoint>(text);
+    round_trip::<Target>(text);
 }
 
-fn round_trip<T: FromStr + Display + PartialEq + Debug>(word: &str) {
-    let Ok(read) = word.parse::<T>() else { return };
-    let printed = read.to_string();
-    assert_eq!(printed.parse::<T>().ok().as_ref(), Some(&read), "{printed:?} of {word:?}");
+fn round_trip<T: FromStr + Display + PartialEq + Debug>(text: &str) {
+    let Ok(parsed) = text.parse::<T>() else { return };
+    let printed = parsed.to_string();
+    assert_eq!(printed.parse::<T>().ok().as_ref(), Some(&parsed), "{printed:?} of {text:?}");
 }

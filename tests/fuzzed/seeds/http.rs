@@ -45,7 +45,7 @@ tg = \"z\"  ; d=e=f;
 tg-0a1b2c3d=AAAAAAAAAAABAAAAAgBlU_EA";
 
 /// Requests that negotiate a content encoding, each followed by its response.
-const CODINGS: &str = "\
+const ENCODING_EXCHANGES: &str = "\
 GET / HTTP/1.1|Host: a|Accept-Encoding: gzip, deflate, br;q=0.9, zstd||HTTP/1.1 200 OK|Content-Type: text/html; charset=utf-8|Content-Length: 99|ETag: \"a\"|Accept-Ranges: bytes
 GET / HTTP/1.1|Host: a|accept_encoding: *;q=0.5, identity;q=0||HTTP/1.1 200 OK|Content-Type: application/a+json|Transfer-Encoding: chunked|Vary: Origin|Trailer: b
 HEAD / HTTP/1.1|Host: a|Accept-Encoding: GZIP;Q=1.000||HTTP/1.1 404 x|Content-Type: text/css|Content-Encoding: identity|Content-Length: 10|Vary: *
@@ -72,8 +72,8 @@ pub(crate) fn bodies() -> Vec<Vec<u8>> {
 }
 
 /// Request heads, each followed by its response head.
-pub(crate) fn codings() -> Vec<Vec<u8>> {
-    heads(CODINGS)
+pub(crate) fn encoding_exchanges() -> Vec<Vec<u8>> {
+    heads(ENCODING_EXCHANGES)
 }
 
 /// Values of `Cookie`.

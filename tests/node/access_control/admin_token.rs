@@ -3,15 +3,15 @@
 use std::fs;
 
 use tidegate::config;
-use tidegate::node::{Node, Reload};
+use tidegate::node::{Node, ReloadOutcome};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::{Client, Version};
 use super::{ALWAYS_200, http_rule};
-use crate::support::SOON;
-use crate::world::host;
+use crate::support::TEST_TIMEOUT;
+use crate::world::unique_host;
 
 async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     let mut bytes = Vec::new();
@@ -20,13 +20,13 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
             bytes.push(stream.read_u8().await.unwrap());
         }
     };
-    timeout(SOON, read).await.unwrap_or_else(|_| panic!("timed out waiting for {end:?}"));
+    timeout(TEST_TIMEOUT, read).await.unwrap_or_else(|_| panic!("timed out waiting for {end:?}"));
     String::from_utf8(bytes).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_token_ends_sessions_streams_and_pending_commands() {
-    let (host, dir) = (host(), tempfile::tempdir().unwrap());
+async fn new_token_ends_sessions_streams_and_pending_commands() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
     let (file, token) = (dir.path().join("lb.yaml"), dir.path().join("token"));
     let admin = format!("workers: 1\nadmin: {{ listen: \"{host}:9900\", token_file: token }}\n");
     fs::write(&file, admin + &http_rule(host, ALWAYS_200)).unwrap();
@@ -41,10 +41,10 @@ async fn a_new_token_ends_sessions_streams_and_pending_commands() {
 
     let mut sign_in = send("POST /api/v1/session", "Authorization: Bearer old").await;
     let response = read_until(&mut sign_in, "}").await;
-    let after = |start: &str, end: char| {
+    let extract = |start: &str, end: char| {
         response.split_once(start).unwrap().1.split_once(end).unwrap().0.to_owned()
     };
-    let (cookie, change) = (after("set-cookie: ", ';'), after("\"change\":\"", '"'));
+    let (cookie, change_token) = (extract("set-cookie: ", ';'), extract("\"change\":\"", '"'));
     let mut keep_alive = Client::plain(Version::Http1, (host, 9900).into()).await;
     assert_eq!(keep_alive.get("/api/v1/status", &[("cookie", &cookie)]).await, Some(200));
     let mut streams = Vec::new();
@@ -55,7 +55,7 @@ async fn a_new_token_ends_sessions_streams_and_pending_commands() {
     }
     let ban = "{\"client\": \"192.0.2.7\"}";
     let headers = format!(
-        "Cookie: {cookie}\r\nOrigin: http://localhost\r\nX-Tidegate-Change: {change}\r\n\
+        "Cookie: {cookie}\r\nOrigin: http://localhost\r\nX-Tidegate-Change: {change_token}\r\n\
          Expect: 100-continue\r\nContent-Length: {}",
         ban.len()
     );
@@ -63,7 +63,7 @@ async fn a_new_token_ends_sessions_streams_and_pending_commands() {
     assert!(read_until(&mut command, "\r\n\r\n").await.starts_with("HTTP/1.1 100 "));
 
     fs::write(&token, "new").unwrap();
-    assert_eq!(node.reload(&file).await, Reload::Applied);
+    assert_eq!(node.reload(&file).await, ReloadOutcome::Applied);
     command.write_all(ban.as_bytes()).await.unwrap();
     assert!(read_until(&mut command, "\r\n").await.starts_with("HTTP/1.1 401 "));
     for stream in &mut streams {

@@ -13,8 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::support::SOON;
-use crate::support::tls::over;
+use crate::support::TEST_TIMEOUT;
+use crate::support::tls::connect_over;
 
 /// The source address of every client.
 pub(super) const SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -44,25 +44,25 @@ pub(super) async fn connect(address: SocketAddr) -> TcpStream {
 
 impl Client {
     pub(super) async fn plain(version: Version, address: SocketAddr) -> Client {
-        Client::over(version, connect(address).await).await
+        Client::handshake(version, connect(address).await).await
     }
 
     pub(super) async fn tls(version: Version, address: SocketAddr, mut tls: ClientConfig) -> Self {
         if version == Version::Http2 {
             tls.alpn_protocols = vec![b"h2".to_vec()];
         }
-        let stream = over(&Arc::new(tls), connect(address).await, SERVER_NAME).await.unwrap();
-        Client::over(version, stream).await
+        let stream = connect_over(&Arc::new(tls), connect(address).await, SERVER_NAME).await.unwrap();
+        Client::handshake(version, stream).await
     }
 
-    pub(super) async fn over(
+    pub(super) async fn handshake(
         version: Version,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> Client {
         match version {
             Version::Http1 => {
-                let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-                let (sender, connection) = handshake.await.unwrap();
+                let pending_handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
+                let (sender, connection) = pending_handshake.await.unwrap();
                 tokio::spawn(connection);
                 Client::Http1(sender)
             }
@@ -98,7 +98,7 @@ impl Client {
                 }
             }
         };
-        timeout(SOON, exchange).await.expect("the request timed out")
+        timeout(TEST_TIMEOUT, exchange).await.expect("the request timed out")
     }
 
     /// Requests `/` with `user:password`.
@@ -109,16 +109,16 @@ impl Client {
 }
 
 /// An HTTP/2 connection that ignores GOAWAY, like a client that has not received it yet.
-pub(super) struct Pipelined<S> {
+pub(super) struct RawHttp2Client<S> {
     stream: S,
     next_stream: u32,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Pipelined<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> RawHttp2Client<S> {
     pub(super) async fn new(mut stream: S) -> Self {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
         stream.write_all(preface).await.unwrap();
-        Pipelined { stream, next_stream: 1 }
+        RawHttp2Client { stream, next_stream: 1 }
     }
 
     /// Requests `/`, and returns whether the response is a 200.
@@ -135,15 +135,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Pipelined<S> {
         let exchange = async {
             self.stream.write_all(&frame).await.ok()?;
             loop {
-                let mut head = [0; 9];
-                self.stream.read_exact(&mut head).await.ok()?;
-                let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+                let mut frame_header = [0; 9];
+                self.stream.read_exact(&mut frame_header).await.ok()?;
+                let mut payload = vec![0; usize::from(u16::from_be_bytes([frame_header[1], frame_header[2]]))];
                 self.stream.read_exact(&mut payload).await.ok()?;
-                if head[5..] == id && [HEADERS, RST_STREAM].contains(&head[3]) {
-                    return Some(head[3] == HEADERS && payload[0] == STATUS_200);
+                if frame_header[5..] == id && [HEADERS, RST_STREAM].contains(&frame_header[3]) {
+                    return Some(frame_header[3] == HEADERS && payload[0] == STATUS_200);
                 }
             }
         };
-        timeout(SOON, exchange).await.expect("the request timed out").unwrap_or(false)
+        timeout(TEST_TIMEOUT, exchange).await.expect("the request timed out").unwrap_or(false)
     }
 }

@@ -3,59 +3,59 @@
 use std::fs;
 use std::sync::Arc;
 
-use tidegate::node::Reload;
+use tidegate::node::ReloadOutcome;
 
-use super::client::{Client, Pipelined, SERVER_NAME, VERSIONS, Version, connect};
+use super::client::{Client, RawHttp2Client, SERVER_NAME, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};
-use crate::support::tls::{Authority, Pair, TLS12, TLS13, over};
-use crate::world::{World, host};
+use crate::support::tls::{TestCa, TestCert, TLS12, TLS13, connect_over};
+use crate::world::{TestNode, unique_host};
 
 /// A CA with a server certificate, and the files that a rule refers to.
 struct Pki {
-    ca: Authority,
-    server: Pair,
+    ca: TestCa,
+    server: TestCert,
     dir: tempfile::TempDir,
 }
 
 impl Pki {
     fn new() -> Pki {
-        let ca = Authority::new();
-        let pki = Pki { server: ca.pair(&[SERVER_NAME]), ca, dir: tempfile::tempdir().unwrap() };
-        fs::copy(pki.ca.file(), pki.dir.path().join("ca")).unwrap();
+        let ca = TestCa::new();
+        let pki = Pki { server: ca.issue(&[SERVER_NAME]), ca, dir: tempfile::tempdir().unwrap() };
+        fs::copy(pki.ca.cert_file(), pki.dir.path().join("ca")).unwrap();
         pki.revoke(&[]);
         pki
     }
 
-    fn revoke(&self, pairs: &[&Pair]) {
-        fs::copy(&self.ca.revoking(pairs).file, self.dir.path().join("crl")).unwrap();
+    fn revoke(&self, pairs: &[&TestCert]) {
+        fs::copy(&self.ca.crl(pairs).file, self.dir.path().join("crl")).unwrap();
     }
 
-    /// The `tls` key of a rule. `DIR` in `more` stands for the directory of the CA and the CRL.
-    fn tls(&self, more: &str) -> String {
+    /// The `tls` key of a rule. `DIR` in `extra_keys` stands for the directory of the CA and the CRL.
+    fn tls(&self, extra_keys: &str) -> String {
         let (cert, key) = (self.server.cert_file().display(), self.server.key_file().display());
-        let more = more.replace("DIR", &self.dir.path().display().to_string());
-        format!("tls: {{ cert: {cert}, key: {key}, {more} }}")
+        let extra_keys = extra_keys.replace("DIR", &self.dir.path().display().to_string());
+        format!("tls: {{ cert: {cert}, key: {key}, {extra_keys} }}")
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_crl_rejects_the_next_request_of_revoked_clients_only() {
-    let (host, pki) = (host(), Pki::new());
-    let (alice, bob) = (pki.ca.pair(&["alice"]), pki.ca.pair(&["bob"]));
+async fn new_crl_rejects_next_request_of_revoked_clients_only() {
+    let (host, pki) = (unique_host(), Pki::new());
+    let (alice, bob) = (pki.ca.issue(&["alice"]), pki.ca.issue(&["bob"]));
     let tls = pki.tls("client_ca: DIR/ca, client_crl: DIR/crl");
-    let world = World::start(host, &http_rule(host, &format!("{tls}, {ALWAYS_200}"))).await;
+    let node = TestNode::start(host, &http_rule(host, &format!("{tls}, {ALWAYS_200}"))).await;
     let mut clients = Vec::new();
     for (pair, status) in [(&alice, 403), (&bob, 200)] {
-        let mut config = pki.ca.client(TLS13, Some(pair));
-        let mut http1 = Client::tls(Version::Http1, world.at(8001), config.clone()).await;
+        let mut config = pki.ca.client_config(TLS13, Some(pair));
+        let mut http1 = Client::tls(Version::Http1, node.address(8001), config.clone()).await;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let stream = over(&Arc::new(config), connect(world.at(8001)).await, SERVER_NAME).await;
-        let mut http2 = Pipelined::new(stream.unwrap()).await;
+        let stream = connect_over(&Arc::new(config), connect(node.address(8001)).await, SERVER_NAME).await;
+        let mut http2 = RawHttp2Client::new(stream.unwrap()).await;
         assert_eq!((http1.get("/", &[]).await, http2.is_served().await), (Some(200), true));
         clients.push((http1, http2, status));
     }
     pki.revoke(&[&alice]);
-    assert_eq!(world.node.reload_certificates().await, Reload::Applied);
+    assert_eq!(node.node.reload_certificates().await, ReloadOutcome::Applied);
     for (http1, http2, status) in &mut clients {
         assert_eq!(http1.get("/", &[]).await, Some(*status));
         for _ in 0..2 {
@@ -66,43 +66,43 @@ async fn a_new_crl_rejects_the_next_request_of_revoked_clients_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stricter_tls_settings_apply_to_the_next_request() {
-    let (host, pki, other_ca) = (host(), Pki::new(), Authority::named("another CA"));
-    let alice = pki.ca.pair(&["alice"]);
+    let (host, pki, other_ca) = (unique_host(), Pki::new(), TestCa::with_name("another CA"));
+    let alice = pki.ca.issue(&["alice"]);
     let rule = |tls: &str| http_rule(host, &format!("{}, {ALWAYS_200}", pki.tls(tls)));
     let before = rule("client_ca: DIR/ca, client_auth: optional");
-    let world = World::start(host, &before).await;
+    let node = TestNode::start(host, &before).await;
     for (after, pair, status) in [
-        (&*format!("client_ca: {}", other_ca.file().display()), Some(&alice), 403),
+        (&*format!("client_ca: {}", other_ca.cert_file().display()), Some(&alice), 403),
         ("client_ca: DIR/ca", None, 421),
         ("client_ca: DIR/ca, client_auth: optional, min_version: \"1.3\"", None, 421),
-        // The identity must not outlast the CA that vouched for it.
+        // The identity must not remain valid after its CA is removed.
         ("", Some(&alice), 421),
         ("client_ca: DIR/ca", Some(&alice), 200),
     ] {
-        world.reload(&before).await;
-        let config = pki.ca.client(TLS12, pair);
-        let mut client = Client::tls(Version::Http1, world.at(8001), config).await;
+        node.reload(&before).await;
+        let config = pki.ca.client_config(TLS12, pair);
+        let mut client = Client::tls(Version::Http1, node.address(8001), config).await;
         assert_eq!(client.get("/", &[]).await, Some(200));
-        assert_eq!(world.reload(&rule(after)).await, Reload::Applied);
+        assert_eq!(node.reload(&rule(after)).await, ReloadOutcome::Applied);
         assert_eq!(client.get("/", &[]).await, Some(status), "{after}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plaintext_connection_is_not_served_once_the_rule_requires_tls() {
-    let (host, pki) = (host(), Pki::new());
-    let world = World::start(host, &http_rule(host, ALWAYS_200)).await;
-    let mut client = Client::plain(Version::Http1, world.at(8001)).await;
+async fn plaintext_connection_is_rejected_once_rule_requires_tls() {
+    let (host, pki) = (unique_host(), Pki::new());
+    let node = TestNode::start(host, &http_rule(host, ALWAYS_200)).await;
+    let mut client = Client::plain(Version::Http1, node.address(8001)).await;
     assert_eq!(client.get("/", &[]).await, Some(200));
     let tls = pki.tls("client_ca: DIR/ca");
-    world.reload(&http_rule(host, &format!("{tls}, {ALWAYS_200}"))).await;
+    node.reload(&http_rule(host, &format!("{tls}, {ALWAYS_200}"))).await;
     assert_eq!(client.get("/", &[]).await, Some(421));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn authorization_covers_local_responses_and_applies_to_the_next_request() {
-    let (host, pki) = (host(), Pki::new());
-    let alice = pki.ca.pair(&["alice"]);
+async fn authorization_applies_to_local_responses_on_open_connections() {
+    let (host, pki) = (unique_host(), Pki::new());
+    let alice = pki.ca.issue(&["alice"]);
     let config = |on_rule: &str, on_route: &str| {
         let keys = format!(
             "{}, backends: [\"127.0.0.1:1\"], health_check: {{ type: none }}, {on_rule} routes: [\
@@ -112,10 +112,10 @@ async fn authorization_covers_local_responses_and_applies_to_the_next_request() 
         );
         http_rule(host, &keys)
     };
-    let world = World::start(host, &config("", "")).await;
+    let node = TestNode::start(host, &config("", "")).await;
     for version in VERSIONS {
-        let tls = pki.ca.client(TLS13, Some(&alice));
-        let mut client = Client::tls(version, world.at(8001), tls).await;
+        let tls = pki.ca.client_config(TLS13, Some(&alice));
+        let mut client = Client::tls(version, node.address(8001), tls).await;
         for (default, rule, allowed) in [
             ("deny", "{ identity: alice, action: allow }", true),
             ("deny", "{ identity: bob, action: allow }", false),
@@ -126,7 +126,7 @@ async fn authorization_covers_local_responses_and_applies_to_the_next_request() 
         ] {
             let key = format!("authorization: {{ default: {default}, rules: [{rule}] }},");
             for config in [config(&key, ""), config("", &key)] {
-                assert_eq!(world.reload(&config).await, Reload::Applied, "{config}");
+                assert_eq!(node.reload(&config).await, ReloadOutcome::Applied, "{config}");
                 for (path, status) in [("/fixed", 200), ("/moved", 302)] {
                     let expected = if allowed { status } else { 403 };
                     assert_eq!(client.get(path, &[]).await, Some(expected), "{path} {config}");

@@ -3,23 +3,23 @@
 use std::fs;
 
 use tidegate::config;
-use tidegate::node::{Node, Reload};
+use tidegate::node::{Node, ReloadOutcome};
 
 use super::client::{Client, VERSIONS, Version};
 use super::{ALWAYS_200, SECRET_HASH, http_rule};
 use crate::certificates::self_signed;
-use crate::world::{World, host};
+use crate::world::{TestNode, unique_host};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_user_or_changed_password_applies_to_the_next_request() {
-    let (host, dir) = (host(), tempfile::tempdir().unwrap());
+async fn removed_user_or_changed_password_applies_to_next_request() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
     let users = dir.path().join("users");
     let alice = format!("alice:{SECRET_HASH}\n");
     fs::write(&users, &alice).unwrap();
     let keys = format!("auth: {{ basic: {} }}, {ALWAYS_200}", users.display());
-    let world = World::start(host, &http_rule(host, &keys)).await;
+    let server = TestNode::start(host, &http_rule(host, &keys)).await;
     for version in VERSIONS {
-        let mut client = Client::plain(version, world.at(8001)).await;
+        let mut client = Client::plain(version, server.address(8001)).await;
         for (text, status) in [
             (String::new(), 401),
             (format!("# {alice}"), 401),
@@ -32,10 +32,10 @@ async fn a_removed_user_or_changed_password_applies_to_the_next_request() {
             ("not an htpasswd file\n".to_owned(), 200),
         ] {
             fs::write(&users, &alice).unwrap();
-            world.node.reload_certificates().await;
+            server.node.reload_certificates().await;
             assert_eq!(client.log_in("alice:secret").await, Some(200));
             fs::write(&users, &text).unwrap();
-            world.node.reload_certificates().await;
+            server.node.reload_certificates().await;
             assert_eq!(client.log_in("alice:secret").await, Some(status), "{version:?} {text}");
             assert_eq!(client.log_in("bob:secret").await, Some(401), "{version:?} {text}");
         }
@@ -43,8 +43,8 @@ async fn a_removed_user_or_changed_password_applies_to_the_next_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invalid_file_does_not_block_revocations_in_other_files() {
-    let (host, dir) = (host(), tempfile::tempdir().unwrap());
+async fn invalid_file_does_not_block_revocations_in_other_files() {
+    let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
     let (cert, key) = self_signed("web.example");
     write("cert", &cert);
@@ -69,7 +69,7 @@ async fn an_invalid_file_does_not_block_revocations_in_other_files() {
     write("key", "");
     write("token", "new");
     write("users", &format!("bob:{SECRET_HASH}\n"));
-    assert_eq!(node.reload(&file).await, Reload::Refused);
+    assert_eq!(node.reload(&file).await, ReloadOutcome::Rejected);
     assert_eq!(client.log_in("alice:secret").await, Some(401));
     assert_eq!(client.log_in("bob:secret").await, Some(200));
     assert_eq!(admin.get("/api/v1/status", &new_token).await, Some(200));

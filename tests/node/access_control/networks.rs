@@ -1,22 +1,22 @@
 //! Access lists, bans, trusted proxies and removed rules apply to open connections.
 
-use tidegate::node::Reload;
+use tidegate::node::ReloadOutcome;
 use tokio::io::AsyncWriteExt as _;
 
-use super::client::{Client, Pipelined, SOURCE, VERSIONS, Version, connect};
+use super::client::{Client, RawHttp2Client, SOURCE, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};
-use crate::world::{World, host};
+use crate::world::{TestNode, unique_host};
 
 const FORWARDED: [(&str, &str); 1] = [("x-forwarded-for", "192.0.2.7")];
 
-async fn ban(world: &World, client: &str) {
+async fn ban(node: &TestNode, client: &str) {
     let body = format!("{{\"client\": \"{client}\"}}");
     let request = format!(
         "POST /api/v1/bans HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\
          Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
-    let mut admin = connect(world.at(9900)).await;
+    let mut admin = connect(node.address(9900)).await;
     admin.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     tokio::io::AsyncReadExt::read_to_string(&mut admin, &mut response).await.unwrap();
@@ -24,19 +24,19 @@ async fn ban(world: &World, client: &str) {
 }
 
 /// Connects with a PROXY header that names 192.0.2.7.
-async fn proxied(world: &World, version: Version) -> Client {
-    let mut stream = connect(world.at(8001)).await;
+async fn connect_with_proxy_header(node: &TestNode, version: Version) -> Client {
+    let mut stream = connect(node.address(8001)).await;
     stream.write_all(b"PROXY TCP4 192.0.2.7 192.0.2.1 5000 80\r\n").await.unwrap();
-    Client::over(version, stream).await
+    Client::handshake(version, stream).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_changed_access_list_or_route_applies_to_the_next_request() {
-    let host = host();
-    let open = http_rule(host, ALWAYS_200);
-    let world = World::start(host, &open).await;
+async fn changed_access_list_or_route_applies_to_next_request() {
+    let host = unique_host();
+    let unrestricted = http_rule(host, ALWAYS_200);
+    let node = TestNode::start(host, &unrestricted).await;
     for version in VERSIONS {
-        let mut client = Client::plain(version, world.at(8001)).await;
+        let mut client = Client::plain(version, node.address(8001)).await;
         for (keys, status) in [
             (format!("access: {{ deny: [{SOURCE}] }}, {ALWAYS_200}"), 403),
             (format!("access: {{ allow: [192.0.2.0/24] }}, {ALWAYS_200}"), 403),
@@ -44,16 +44,16 @@ async fn a_changed_access_list_or_route_applies_to_the_next_request() {
             ("routes: [{ match: { path: /other }, respond: 200 }]".to_owned(), 404),
         ] {
             assert_eq!(client.get("/", &[]).await, Some(200), "{version:?}");
-            assert_eq!(world.reload(&http_rule(host, &keys)).await, Reload::Applied);
+            assert_eq!(node.reload(&http_rule(host, &keys)).await, ReloadOutcome::Applied);
             assert_eq!(client.get("/", &[]).await, Some(status), "{version:?} {keys}");
-            world.reload(&open).await;
+            node.reload(&unrestricted).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_that_is_denied_or_no_longer_trusted_is_rejected() {
-    let host = host();
+async fn rejects_denied_or_no_longer_trusted_proxy() {
+    let host = unique_host();
     let config = |trusted: &str, deny: &str, accept: bool| {
         let keys = format!(
             "access: {{ allow: [192.0.2.0/24], deny: [{deny}] }}, \
@@ -62,40 +62,40 @@ async fn a_proxy_that_is_denied_or_no_longer_trusted_is_rejected() {
         format!("trusted_proxies: [{trusted}]\n{}", http_rule(host, &keys))
     };
     let (source, other) = (&*SOURCE.to_string(), "198.51.100.1");
-    let world = World::start(host, &config(source, other, false)).await;
+    let node = TestNode::start(host, &config(source, other, false)).await;
     for (version, accept) in VERSIONS.into_iter().flat_map(|v| [(v, false), (v, true)]) {
         for (trusted, deny) in [(other, other), (source, source), (source, "192.0.2.7")] {
-            world.reload(&config(source, other, accept)).await;
+            node.reload(&config(source, other, accept)).await;
             let mut client = match accept {
-                true => proxied(&world, version).await,
-                false => Client::plain(version, world.at(8001)).await,
+                true => connect_with_proxy_header(&node, version).await,
+                false => Client::plain(version, node.address(8001)).await,
             };
             let case = format!("{version:?}, PROXY {accept}, trusted {trusted}, denied {deny}");
             assert_eq!(client.get("/", &FORWARDED).await, Some(200), "{case}");
-            assert_eq!(world.reload(&config(trusted, deny, accept)).await, Reload::Applied);
+            assert_eq!(node.reload(&config(trusted, deny, accept)).await, ReloadOutcome::Applied);
             assert_eq!(client.get("/", &FORWARDED).await, Some(403), "{case}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ban_of_a_client_or_of_its_proxy_applies_to_the_next_request() {
+async fn ban_of_client_or_its_proxy_applies_to_next_request() {
     let source = &*SOURCE.to_string();
     for (accept, banned) in [(false, source), (true, source), (false, "192.0.2.7")] {
-        let host = host();
+        let host = unique_host();
         let rule =
             http_rule(host, &format!("proxy_protocol: {{ accept: {accept} }}, {ALWAYS_200}"));
-        let world = World::start(host, &format!("trusted_proxies: [{SOURCE}]\n{rule}")).await;
+        let node = TestNode::start(host, &format!("trusted_proxies: [{SOURCE}]\n{rule}")).await;
         let mut clients = Vec::new();
         for version in VERSIONS {
             let mut client = match accept {
-                true => proxied(&world, version).await,
-                false => Client::plain(version, world.at(8001)).await,
+                true => connect_with_proxy_header(&node, version).await,
+                false => Client::plain(version, node.address(8001)).await,
             };
             assert_eq!(client.get("/", &FORWARDED).await, Some(200));
             clients.push(client);
         }
-        ban(&world, banned).await;
+        ban(&node, banned).await;
         for client in &mut clients {
             assert_eq!(client.get("/", &FORWARDED).await, Some(403), "PROXY {accept}, {banned}");
         }
@@ -103,23 +103,23 @@ async fn a_ban_of_a_client_or_of_its_proxy_applies_to_the_next_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_denied_client_behind_a_proxy_cannot_discover_which_routes_exist() {
-    let host = host();
+async fn denied_client_behind_proxy_cannot_discover_routes() {
+    let host = unique_host();
     let keys = "access: { deny: [192.0.2.7] }, routes: [{ match: { path: /a }, respond: 200 }]";
     let config = format!("trusted_proxies: [{SOURCE}]\n{}", http_rule(host, keys));
-    let world = World::start(host, &config).await;
-    let mut client = Client::plain(Version::Http1, world.at(8001)).await;
+    let node = TestNode::start(host, &config).await;
+    let mut client = Client::plain(Version::Http1, node.address(8001)).await;
     for path in ["/a", "/b"] {
         assert_eq!(client.get(path, &FORWARDED).await, Some(403), "{path}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_rule_serves_no_further_request() {
-    let host = host();
+async fn removed_rule_serves_no_further_requests() {
+    let host = unique_host();
     let before = http_rule(host, ALWAYS_200);
     let renamed = |keys: &str| http_rule(host, keys).replace("name: web", "name: other");
-    let world = World::start(host, &before).await;
+    let node = TestNode::start(host, &before).await;
     for (after, status) in [
         (renamed(ALWAYS_200).replace(":8001", ":8002"), 421),
         (crate::world::web_rule(host, "backends: [\"127.0.0.1:1\"]"), 421),
@@ -129,11 +129,11 @@ async fn a_removed_rule_serves_no_further_request() {
         (renamed(ALWAYS_200), 200),
         (before.replace(":8001", ":8002"), 200),
     ] {
-        world.reload(&before).await;
-        let mut http1 = Client::plain(Version::Http1, world.at(8001)).await;
-        let mut http2 = Pipelined::new(connect(world.at(8001)).await).await;
+        node.reload(&before).await;
+        let mut http1 = Client::plain(Version::Http1, node.address(8001)).await;
+        let mut http2 = RawHttp2Client::new(connect(node.address(8001)).await).await;
         assert_eq!((http1.get("/", &[]).await, http2.is_served().await), (Some(200), true));
-        assert_eq!(world.reload(&after).await, Reload::Applied);
+        assert_eq!(node.reload(&after).await, ReloadOutcome::Applied);
         assert_eq!(http1.get("/", &[]).await, Some(status), "{after}");
         assert_eq!(http2.is_served().await, status == 200, "{after}");
         assert_eq!(http1.get("/", &[]).await, None, "the connection stays open: {after}");

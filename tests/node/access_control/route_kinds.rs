@@ -6,7 +6,7 @@ use super::client::{Client, SOURCE, VERSIONS, Version, connect};
 use super::{SECRET_HASH, http_rule};
 use crate::certificates::self_signed;
 use crate::support::backend::Backend;
-use crate::world::{World, backends_of, host, until, web_rule};
+use crate::world::{TestNode, backends_yaml, unique_host, wait_until, web_rule};
 
 const GRPC: &[(&str, &str)] = &[("content-type", "application/grpc")];
 const WEBSOCKET: &[(&str, &str)] = &[
@@ -18,17 +18,17 @@ const WEBSOCKET: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn http_settings_cover_every_route_action_and_request_kind() {
-    let (host, dir, backend) = (host(), tempfile::tempdir().unwrap(), Backend::echo().await);
+    let (host, dir, backend) = (unique_host(), tempfile::tempdir().unwrap(), Backend::echo().await);
     let users = dir.path().join("users");
     fs::write(&users, format!("alice:{SECRET_HASH}\n")).unwrap();
-    let forward = backends_of(&[&backend]);
+    let forward = backends_yaml(&[&backend]);
     let groups = format!("groups: [{{ {forward} }}]");
     let config = |on_rule: &str, on_route: &str, action: &str| {
         let routes = format!("routes: [{{ {on_route} {action} }}]");
         let keys = format!("health_check: {{ type: none }}, {on_rule} {routes}");
         format!("trusted_proxies: [{SOURCE}]\n{}", http_rule(host, &keys))
     };
-    let world = World::start(host, &config("", "", "respond: 200")).await;
+    let node = TestNode::start(host, &config("", "", "respond: 200")).await;
     for (setting, status) in [
         ("access: { deny: [192.0.2.7] },".to_owned(), 403),
         (format!("auth: {{ basic: {} }},", users.display()), 401),
@@ -36,17 +36,17 @@ async fn http_settings_cover_every_route_action_and_request_kind() {
     ] {
         for action in ["respond: 200", "redirect: /elsewhere", &forward, &groups] {
             for config in [config(&setting, "", action), config("", &setting, action)] {
-                world.reload(&config).await;
+                node.reload(&config).await;
                 let [http1, http2] = VERSIONS;
                 for (version, kind) in
                     [(http1, &[][..]), (http1, WEBSOCKET), (http2, &[]), (http2, GRPC)]
                 {
                     let headers = [kind, &[("x-forwarded-for", "192.0.2.7")]].concat();
-                    let mut client = Client::plain(version, world.at(8001)).await;
-                    let got = client.get("/", &headers).await;
+                    let mut client = Client::plain(version, node.address(8001)).await;
+                    let actual = client.get("/", &headers).await;
                     // gRPC reports the rejection in `grpc-status`; the backend count covers it.
                     if (version, kind) != (Version::Http2, GRPC) {
-                        assert_eq!(got, Some(status), "{kind:?} {config}");
+                        assert_eq!(actual, Some(status), "{kind:?} {config}");
                     }
                 }
             }
@@ -56,21 +56,21 @@ async fn http_settings_cover_every_route_action_and_request_kind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_access_list_covers_tcp_tls_termination_and_tls_passthrough() {
+async fn access_list_covers_tcp_tls_termination_and_passthrough() {
     let (dir, backend) = (tempfile::tempdir().unwrap(), Backend::echo().await);
     let pem = dir.path().join("pem");
     fs::write(&pem, <[String; 2]>::from(self_signed("web.example")).concat()).unwrap();
     let terminate = format!("tls: {{ cert: {} }}", pem.display());
     for tls in ["", "tls: { mode: passthrough }", &terminate] {
-        let host = host();
+        let host = unique_host();
         let keys = format!(
             "{}, health_check: {{ type: none }}, access: {{ deny: [{SOURCE}] }}, {tls}",
-            backends_of(&[&backend])
+            backends_yaml(&[&backend])
         );
-        let world = World::start(host, &web_rule(host, &keys)).await;
-        let _client = connect(world.at(8001)).await;
+        let node = TestNode::start(host, &web_rule(host, &keys)).await;
+        let _client = connect(node.address(8001)).await;
         let denied = "tidegate_sessions_total{rule=\"web\",reason=\"access_denied\"} 1";
-        until("the client is rejected", || async { world.metrics().await.contains(denied) }).await;
+        wait_until("the client is rejected", || async { node.metrics().await.contains(denied) }).await;
     }
     assert_eq!(backend.connections(), 0);
 }

@@ -13,118 +13,118 @@ use tidegate::proxy::{HttpRule, RouteParts, Rule, Snapshot};
 use tidegate::traffic::Access;
 use tidegate::upstream::{BackendPlan, PoolPlan};
 
-use super::limits::fixed;
+use super::limits::fixed_route;
 use super::*;
-use crate::support::tls::{Authority, TLS13, originate};
+use crate::support::tls::{TestCa, TLS13, originate_plan};
 
 /// `alice:secret`, hashed with `htpasswd -nbB`.
 const ALICE: &str = "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
 /// `Authorization` headers with the correct password and with a wrong one.
-pub(super) const RIGHT: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
-const WRONG: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
+pub(super) const VALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
+const INVALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 
-pub(super) fn basic() -> AuthPlan {
+pub(super) fn basic_auth() -> AuthPlan {
     let file = UserFile { path: "users".into(), users: Users::parse(ALICE).unwrap() };
-    let by = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
-    AuthPlan { by, allow_preflight: false, hide_credentials: false }
+    let method = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
+    AuthPlan { by: method, allow_preflight: false, hide_credentials: false }
 }
 
 /// Forward auth to the service at `address`.
-pub(super) fn forward(address: SocketAddr) -> ForwardPlan {
+pub(super) fn forward_plan(address: SocketAddr) -> ForwardPlan {
     let check = plan(&[]).pool.check;
     let backends = vec![BackendPlan::new(address)];
     ForwardPlan {
         pool: PoolPlan { backends, check, ..PoolPlan::new("web/#auth") },
         host: "auth.example".into(),
         target: "/verify?a=b".into(),
-        timeout: SOON,
+        timeout: TEST_TIMEOUT,
         backend_headers: vec!["Remote-User".into()],
         client_headers: vec!["Set-Cookie".into()],
         user_header: None,
     }
 }
 
-pub(super) fn by(forward: ForwardPlan) -> AuthPlan {
-    let by = AuthMethod::Forward(Box::new(forward));
-    AuthPlan { by, allow_preflight: false, hide_credentials: false }
+pub(super) fn forward_auth_plan(forward: ForwardPlan) -> AuthPlan {
+    let method = AuthMethod::Forward(Box::new(forward));
+    AuthPlan { by: method, allow_preflight: false, hide_credentials: false }
 }
 
-pub(super) fn guarded(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
+pub(super) fn protected_plan(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
     let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
     let http = Some(HttpPlan { options, ..Default::default() });
     RulePlan { http, ..http_plan(backends) }
 }
 
-pub(super) fn get(path: &str, fields: &str) -> String {
-    format!("GET {path} HTTP/1.1\r\nHost: a\r\n{fields}\r\n")
+pub(super) fn get_request(path: &str, headers: &str) -> String {
+    format!("GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n")
 }
 
 #[tokio::test]
-async fn only_who_knows_the_password_reaches_a_backend() {
+async fn basic_auth_requires_correct_password() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(guarded(&[backend.address], basic())).await;
-    let mut client = Client::of(&proxy).await;
-    for fields in ["", WRONG, "Authorization: Bearer x\r\n", &format!("{RIGHT}{RIGHT}")] {
-        let answer = client.ask(&get("/", fields)).await;
-        assert!(answer.starts_with("HTTP/1.1 401 Unauthorized\r\n"), "{answer}");
-        let asked =
+    let proxy = Proxy::start(protected_plan(&[backend.address], basic_auth())).await;
+    let mut client = Client::connect(&proxy).await;
+    for headers in ["", INVALID_AUTH, "Authorization: Bearer x\r\n", &format!("{VALID_AUTH}{VALID_AUTH}")] {
+        let response = client.request(&get_request("/", headers)).await;
+        assert!(response.starts_with("HTTP/1.1 401 Unauthorized\r\n"), "{response}");
+        let challenge =
             "\r\nWWW-Authenticate: Basic realm=\"the \\\"staff\\\"\", charset=\"UTF-8\"\r\n";
-        assert!(answer.contains(asked), "{answer}");
+        assert!(response.contains(challenge), "{response}");
     }
     assert_eq!(backend.connections(), 0);
     // Log in on the same connection. The second request skips the password check.
     for _ in 0..2 {
-        let answer = client.ask(&get("/", RIGHT)).await;
-        assert!(answer.contains(RIGHT), "the backend may want it as well: {answer}");
+        let response = client.request(&get_request("/", VALID_AUTH)).await;
+        assert!(response.contains(VALID_AUTH), "credentials must be forwarded: {response}");
     }
-    assert!(client.ask(&get("/", WRONG)).await.starts_with("HTTP/1.1 401 "));
+    assert!(client.request(&get_request("/", INVALID_AUTH)).await.starts_with("HTTP/1.1 401 "));
 }
 
 #[tokio::test]
-async fn who_is_refused_sends_no_body_first_and_may_ask_again() {
+async fn rejected_client_gets_no_100_and_can_retry() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(guarded(&[backend.address], basic())).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(protected_plan(&[backend.address], basic_auth())).await;
+    let mut client = Client::connect(&proxy).await;
     let post =
-        |fields: &str| format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n{fields}\r\n");
-    let answer = client.ask(&(post(WRONG) + "hello")).await;
-    assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
-    let answer = client.ask(&(post(RIGHT) + "hello")).await;
-    assert!(answer.ends_with("\r\n\r\nhello"), "{answer}");
-    client.send(&post(&format!("{WRONG}Expect: 100-continue\r\n"))).await;
-    assert!(client.answer().await.starts_with("HTTP/1.1 401 "), "and no 100 before");
-    let mut client = Client::of(&proxy).await;
-    client.send(&format!("HEAD / HTTP/1.0\r\n{WRONG}\r\n")).await;
-    let answer = client.rest().await;
-    assert!(answer.starts_with("HTTP/1.1 401 ") && answer.ends_with("\r\n\r\n"), "{answer}");
+        |headers: &str| format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n{headers}\r\n");
+    let response = client.request(&(post(INVALID_AUTH) + "hello")).await;
+    assert!(response.starts_with("HTTP/1.1 401 "), "{response}");
+    let response = client.request(&(post(VALID_AUTH) + "hello")).await;
+    assert!(response.ends_with("\r\n\r\nhello"), "{response}");
+    client.send(&post(&format!("{INVALID_AUTH}Expect: 100-continue\r\n"))).await;
+    assert!(client.read_response().await.starts_with("HTTP/1.1 401 "), "no 100 may precede the 401");
+    let mut client = Client::connect(&proxy).await;
+    client.send(&format!("HEAD / HTTP/1.0\r\n{INVALID_AUTH}\r\n")).await;
+    let response = client.read_to_close().await;
+    assert!(response.starts_with("HTTP/1.1 401 ") && response.ends_with("\r\n\r\n"), "{response}");
 }
 
 #[tokio::test]
-async fn a_fixed_answer_and_a_redirect_are_guarded_as_well() {
-    let options = HttpOptions { auth: Some(Arc::new(basic())), ..Default::default() };
-    let at = |path: &str| RouteMatch {
+async fn auth_protects_fixed_responses_and_redirects() {
+    let options = HttpOptions { auth: Some(Arc::new(basic_auth())), ..Default::default() };
+    let exact_path = |path: &str| RouteMatch {
         paths: vec![PathMatch::Exact(path.into())],
         ..Default::default()
     };
-    let to = RouteAction::Redirect { to: "/{identity}".into(), status: 302 };
+    let redirect = RouteAction::Redirect { to: "/{identity}".into(), status: 302 };
     let routes = vec![
-        RoutePlan { matches: at("/a"), options: options.clone(), ..fixed() },
-        RoutePlan { name: "b".into(), matches: at("/b"), action: to, options, ..fixed() },
+        RoutePlan { matches: exact_path("/a"), options: options.clone(), ..fixed_route() },
+        RoutePlan { name: "b".into(), matches: exact_path("/b"), action: redirect, options, ..fixed_route() },
     ];
     let http = Some(HttpPlan { routes, ..Default::default() });
-    let proxy = Proxy::of(RulePlan { http, ..http_plan(&[]) }).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
+    let mut client = Client::connect(&proxy).await;
     for path in ["/a", "/b"] {
-        assert!(client.ask(&get(path, WRONG)).await.starts_with("HTTP/1.1 401 "), "{path}");
+        assert!(client.request(&get_request(path, INVALID_AUTH)).await.starts_with("HTTP/1.1 401 "), "{path}");
     }
-    assert!(client.ask(&get("/a", RIGHT)).await.starts_with("HTTP/1.1 200 "));
-    assert!(client.ask(&get("/b", RIGHT)).await.contains("\r\nLocation: /alice\r\n"));
+    assert!(client.request(&get_request("/a", VALID_AUTH)).await.starts_with("HTTP/1.1 200 "));
+    assert!(client.request(&get_request("/b", VALID_AUTH)).await.contains("\r\nLocation: /alice\r\n"));
 }
 
 #[tokio::test]
-async fn an_authority_sees_the_request_and_its_answer_reaches_both_sides() {
+async fn forward_auth_passes_headers_to_client_and_backend() {
     let backend = Backend::echo().await;
-    let authority = Backend::answering(|request| match request.contains("Cookie: good") {
+    let auth_service = Backend::with_handler(|request| match request.contains("Cookie: good") {
         true => "HTTP/1.1 204 No Content\r\nRemote-User: alice\r\nX-Other: 1\r\nSet-Cookie: n=1\r\n\r\n"
             .to_owned(),
         false => format!(
@@ -133,178 +133,178 @@ async fn an_authority_sees_the_request_and_its_answer_reaches_both_sides() {
         ),
     })
     .await;
-    let proxy = Proxy::of(guarded(&[backend.address], by(forward(authority.address)))).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let mut client = Client::connect(&proxy).await;
     let body = "x".repeat(1000);
     let length = body.len();
     for _ in 0..2 {
-        let answer = client
-            .ask(&format!(
+        let response = client
+            .request(&format!(
                 "PUT /x/../y?z HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"
             ))
             .await;
-        assert!(answer.starts_with("HTTP/1.1 302 Found\r\nLocation: /login\r\n"), "{answer}");
-        assert!(answer.contains("Set-Cookie: back=1\r\n"), "{answer}");
-        assert!(answer.contains("\r\nCache-Control: no-store\r\n"), "{answer}");
-        for told in [
+        assert!(response.starts_with("HTTP/1.1 302 Found\r\nLocation: /login\r\n"), "{response}");
+        assert!(response.contains("Set-Cookie: back=1\r\n"), "{response}");
+        assert!(response.contains("\r\nCache-Control: no-store\r\n"), "{response}");
+        for expected in [
             "GET /verify?a=b HTTP/1.1\r\nHost: auth.example\r\n",
             "\r\nX-Forwarded-Method: PUT\r\nX-Forwarded-Uri: /y?z\r\nX-Forwarded-For: 127.0.0.1\r\n",
             "\r\nX-Forwarded-Host: a\r\n",
         ] {
-            assert!(answer.contains(told), "no {told:?} in {answer}");
+            assert!(response.contains(expected), "no {expected:?} in {response}");
         }
-        assert!(!answer.contains(&body));
+        assert!(!response.contains(&body));
     }
     assert_eq!(backend.connections(), 0);
-    let answer =
-        client.ask(&get("/", "Cookie: good\r\nRemote-User: root\r\nremote_user: root\r\n")).await;
-    let personal = "\r\nSet-Cookie: n=1\r\nCache-Control: private\r\n";
-    assert!(answer.contains(personal), "for the client alone: {answer}");
-    assert_eq!(answer.matches("Remote-User: alice\r\n").count(), 1, "for the backend: {answer}");
-    assert!(!answer.contains("root") && !answer.contains("X-Other"), "{answer}");
-    assert_eq!(authority.connections(), 1, "one serves all");
+    let response =
+        client.request(&get_request("/", "Cookie: good\r\nRemote-User: root\r\nremote_user: root\r\n")).await;
+    let private_headers = "\r\nSet-Cookie: n=1\r\nCache-Control: private\r\n";
+    assert!(response.contains(private_headers), "for the client alone: {response}");
+    assert_eq!(response.matches("Remote-User: alice\r\n").count(), 1, "for the backend: {response}");
+    assert!(!response.contains("root") && !response.contains("X-Other"), "{response}");
+    assert_eq!(auth_service.connections(), 1, "the connection is reused");
     client.send("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
-    let answer = client.rest().await;
-    assert!(answer.starts_with("HTTP/1.1 302 ") && answer.ends_with("\r\n\r\n"), "{answer}");
+    let response = client.read_to_close().await;
+    assert!(response.starts_with("HTTP/1.1 302 ") && response.ends_with("\r\n\r\n"), "{response}");
 }
 
 #[tokio::test]
-async fn without_a_judgement_nobody_passes() {
+async fn auth_service_failure_returns_503() {
     let backend = Backend::echo().await;
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let silent = Played::new().await;
-    let with = |answer: &'static str| Backend::answering(move |_| answer.to_owned());
+    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let silent = ManualBackend::new().await;
+    let responding_with = |response: &'static str| Backend::with_handler(move |_| response.to_owned());
     let [closing, garbage, switching] = [
-        with("Connection: close").await,
-        with("HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n").await,
-        with("HTTP/1.1 101 Switching Protocols\r\n\r\n").await,
+        responding_with("Connection: close").await,
+        responding_with("HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n").await,
+        responding_with("HTTP/1.1 101 Switching Protocols\r\n\r\n").await,
     ];
-    for address in [nobody, silent.address, closing.address, garbage.address, switching.address] {
-        let timeout = if address == silent.address { Duration::from_millis(50) } else { SOON };
-        let auth = by(ForwardPlan { timeout, ..forward(address) });
-        let proxy = Proxy::of(guarded(&[backend.address], auth)).await;
-        let answer = Client::of(&proxy).await.ask(&get("/", "")).await;
-        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+    for address in [closed, silent.address, closing.address, garbage.address, switching.address] {
+        let timeout = if address == silent.address { Duration::from_millis(50) } else { TEST_TIMEOUT };
+        let auth = forward_auth_plan(ForwardPlan { timeout, ..forward_plan(address) });
+        let proxy = Proxy::start(protected_plan(&[backend.address], auth)).await;
+        let response = Client::connect(&proxy).await.request(&get_request("/", "")).await;
+        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     }
     assert_eq!(backend.connections(), 0);
 }
 
 #[tokio::test]
-async fn a_long_or_chunked_refusal_arrives_whole_or_without_a_body() {
-    let authority = Backend::answering(|request| {
+async fn denial_body_is_forwarded_complete_or_dropped() {
+    let auth_service = Backend::with_handler(|request| {
         let body = "0123456789abcdef".repeat(if request.contains("/long") { 5000 } else { 64 });
         let chunk = format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len());
         format!("HTTP/1.1 403 Forbidden\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}")
     })
     .await;
-    let proxy = Proxy::of(guarded(&[authority.address], by(forward(authority.address)))).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(protected_plan(&[auth_service.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let mut client = Client::connect(&proxy).await;
     for (path, length) in [("/short", 1024), ("/long", 0), ("/short", 1024)] {
-        let answer = client.ask(&get(path, "")).await;
-        assert!(answer.starts_with("HTTP/1.1 403 Forbidden\r\n"), "{answer}");
-        let body = answer.split_once("\r\n\r\n").unwrap().1;
+        let response = client.request(&get_request(path, "")).await;
+        assert!(response.starts_with("HTTP/1.1 403 Forbidden\r\n"), "{response}");
+        let body = response.split_once("\r\n\r\n").unwrap().1;
         assert_eq!(body.len(), length, "{path}");
-        assert!(answer.contains(&format!("Content-Length: {length}\r\n")), "{answer}");
+        assert!(response.contains(&format!("Content-Length: {length}\r\n")), "{response}");
     }
 }
 
 #[tokio::test]
-async fn an_authority_that_has_closed_its_connection_is_asked_by_another() {
+async fn reconnects_after_auth_service_closes_connection() {
     let backend = Backend::echo().await;
-    let authority = Played::new().await;
-    let proxy = Proxy::of(guarded(&[backend.address], by(forward(authority.address)))).await;
-    let mut client = Client::of(&proxy).await;
+    let auth_service = ManualBackend::new().await;
+    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let mut client = Client::connect(&proxy).await;
     for _ in 0..2 {
-        client.send(&get("/", "")).await;
-        let mut asked = authority.accept().await;
-        assert!(asked.head().await.starts_with("GET /verify"));
-        asked.send("HTTP/1.1 200 OK\r\nX: a\r\n b\r\nContent-Length: 2\r\n\r\nok").await;
-        assert!(client.answer().await.starts_with("HTTP/1.1 200 "));
+        client.send(&get_request("/", "")).await;
+        let mut auth_connection = auth_service.accept().await;
+        assert!(auth_connection.read_head().await.starts_with("GET /verify"));
+        auth_connection.send("HTTP/1.1 200 OK\r\nX: a\r\n b\r\nContent-Length: 2\r\n\r\nok").await;
+        assert!(client.read_response().await.starts_with("HTTP/1.1 200 "));
         // The auth service's connection closes here.
     }
 }
 
 #[tokio::test]
-async fn a_preflight_passes_where_that_is_allowed_and_takes_nothing_with_it() {
+async fn preflight_skips_auth_if_allowed() {
     let backend = Backend::echo().await;
     let preflight = "OPTIONS / HTTP/1.1\r\nHost: a\r\nOrigin: b\r\nRemote-User: root\r\n\
                      Access-Control-Request-Method: PUT\r\n\r\n";
-    for auth in [basic(), by(forward(backend.address))] {
+    for auth in [basic_auth(), forward_auth_plan(forward_plan(backend.address))] {
         for allow_preflight in [false, true] {
             let auth = AuthPlan { allow_preflight, ..auth.clone() };
-            let judged = matches!(auth.by, AuthMethod::Basic { .. }) && !allow_preflight;
-            let proxy = Proxy::of(guarded(&[backend.address], auth)).await;
-            let answer = Client::of(&proxy).await.ask(preflight).await;
-            assert_eq!(answer.starts_with("HTTP/1.1 401 "), judged, "{answer}");
+            let is_challenged = matches!(auth.by, AuthMethod::Basic { .. }) && !allow_preflight;
+            let proxy = Proxy::start(protected_plan(&[backend.address], auth)).await;
+            let response = Client::connect(&proxy).await.request(preflight).await;
+            assert_eq!(response.starts_with("HTTP/1.1 401 "), is_challenged, "{response}");
         }
-        let proxy = Proxy::of(guarded(&[backend.address], by(forward(backend.address)))).await;
-        assert!(!Client::of(&proxy).await.ask(preflight).await.contains("root"));
+        let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(backend.address)))).await;
+        assert!(!Client::connect(&proxy).await.request(preflight).await.contains("root"));
     }
 }
 
 #[tokio::test]
-async fn an_authority_is_believed_by_tls_only_with_the_right_certificate() {
+async fn verifies_auth_service_certificate() {
     let backend = Backend::echo().await;
-    let (issuer, stranger) = (Authority::new(), Authority::new());
-    let server = Arc::new(issuer.server(TLS13, &issuer.pair(&["localhost"])));
-    let authority = Backend::by_tls(Some(TlsAcceptor::from(server)), ok).await;
-    for (roots, status) in [(issuer.roots(), "200"), (stranger.roots(), "503")] {
-        let mut plan = forward(authority.address);
-        let tls = originate(Trust::Roots(roots), "localhost");
+    let (issuer, other_ca) = (TestCa::new(), TestCa::new());
+    let server = Arc::new(issuer.server_config(TLS13, &issuer.issue(&["localhost"])));
+    let auth_service = Backend::with_tls(Some(TlsAcceptor::from(server)), ok).await;
+    for (roots, status) in [(issuer.roots(), "200"), (other_ca.roots(), "503")] {
+        let mut plan = forward_plan(auth_service.address);
+        let tls = originate_plan(Trust::Roots(roots), "localhost");
         plan.pool.backends[0].tls = Some(Arc::new(tls));
-        let proxy = Proxy::of(guarded(&[backend.address], by(plan))).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(plan))).await;
+        let mut client = Client::connect(&proxy).await;
         for _ in 0..2 {
-            let answer = client.ask(&get("/", "")).await;
-            assert_eq!(&answer[9..12], status, "{answer}");
+            let response = client.request(&get_request("/", "")).await;
+            assert_eq!(&response[9..12], status, "{response}");
         }
     }
-    assert_eq!((backend.connections(), authority.connections() < 6), (1, true));
+    assert_eq!((backend.connections(), auth_service.connections() < 6), (1, true));
 }
 
 #[tokio::test]
-async fn uploads_and_upgrades_go_on_once_they_were_judged() {
-    let backend = Backend::answering(|request| match request.contains("Upgrade: websocket") {
+async fn uploads_and_upgrades_proceed_after_auth() {
+    let backend = Backend::with_handler(|request| match request.contains("Upgrade: websocket") {
         true => "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nhello"
             .to_owned(),
         false => ok(&request.len().to_string()),
     })
     .await;
-    let authority = Backend::answering(|request| {
-        let misled = ["Upgrade", "Content-Length", "Expect", "x".repeat(99).as_str()]
+    let auth_service = Backend::with_handler(|request| {
+        let has_leaked = ["Upgrade", "Content-Length", "Expect", "x".repeat(99).as_str()]
             .iter()
             .any(|part| request.contains(part));
         // The size of a large session cookie.
         let cookie = "c".repeat(20_000);
         format!(
             "HTTP/1.1 {} x\r\nSet-Cookie: {cookie}\r\nContent-Length: 0\r\n\r\n",
-            if misled { 400 } else { 200 }
+            if has_leaked { 400 } else { 200 }
         )
     })
     .await;
-    for auth in [basic(), by(forward(authority.address))] {
-        let proxy = Proxy::of(guarded(&[backend.address], auth)).await;
-        let mut client = Client::of(&proxy).await;
+    for auth in [basic_auth(), forward_auth_plan(forward_plan(auth_service.address))] {
+        let proxy = Proxy::start(protected_plan(&[backend.address], auth)).await;
+        let mut client = Client::connect(&proxy).await;
         let body = "x".repeat(3_000_000);
         let length = body.len();
-        let head = format!("PUT / HTTP/1.1\r\nHost: a\r\n{RIGHT}Content-Length: {length}\r\n\r\n");
-        let answer = client.ask(&(head + &body)).await;
-        let got: usize = answer.split_once("\r\n\r\n").unwrap().1.parse().unwrap();
-        assert!(got > length, "{answer}");
+        let head = format!("PUT / HTTP/1.1\r\nHost: a\r\n{VALID_AUTH}Content-Length: {length}\r\n\r\n");
+        let response = client.request(&(head + &body)).await;
+        let received_len: usize = response.split_once("\r\n\r\n").unwrap().1.parse().unwrap();
+        assert!(received_len > length, "{response}");
         client
-            .send(&get("/", &format!("{RIGHT}Connection: Upgrade\r\nUpgrade: websocket\r\n")))
+            .send(&get_request("/", &format!("{VALID_AUTH}Connection: Upgrade\r\nUpgrade: websocket\r\n")))
             .await;
-        assert!(client.head().await.starts_with("HTTP/1.1 101 "));
-        client.until("hello").await;
+        assert!(client.read_head().await.starts_with("HTTP/1.1 101 "));
+        client.read_until("hello").await;
     }
 }
 
 #[tokio::test]
-async fn a_route_whose_judge_is_missing_is_closed() {
+async fn route_without_authenticator_fails_closed() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(guarded(&[backend.address], basic())).await;
-    let before = proxy.snapshot.current();
-    let old = &before.rules[0];
+    let proxy = Proxy::start(protected_plan(&[backend.address], basic_auth())).await;
+    let snapshot = proxy.snapshot.current();
+    let old = &snapshot.rules[0];
     let parts = RouteParts { pools: vec![Arc::clone(&old.pool)], ..Default::default() };
     let http = HttpRule::new(old.plan.http.as_ref().unwrap(), Some(parts), Vec::new()).unwrap();
     let rule = Rule {
@@ -319,15 +319,15 @@ async fn a_route_whose_judge_is_missing_is_closed() {
         http: Some(Arc::new(http)),
         stats: Arc::clone(&old.stats),
     };
-    proxy.snapshot.publish(Snapshot::new(vec![Arc::new(rule)], before.tcp, None));
-    let answer = Client::of(&proxy).await.ask(&get("/", RIGHT)).await;
-    assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+    proxy.snapshot.publish(Snapshot::new(vec![Arc::new(rule)], snapshot.tcp, None));
+    let response = Client::connect(&proxy).await.request(&get_request("/", VALID_AUTH)).await;
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
 }
 
 /// A route's edits to backend response headers must not stop a browser from prompting for a login.
 #[tokio::test]
-async fn who_is_to_log_in_learns_how_whatever_the_route_changes_in_answers() {
-    let authority = Backend::answering(|_| {
+async fn response_header_edits_keep_login_headers() {
+    let auth_service = Backend::with_handler(|_| {
         "HTTP/1.1 302 Found\r\nServer: x\r\nLocation: /login\r\nSet-Cookie: back=1\r\nContent-Length: 0\r\n\r\n"
             .to_owned()
     })
@@ -335,28 +335,28 @@ async fn who_is_to_log_in_learns_how_whatever_the_route_changes_in_answers() {
     let remove = ["WWW-Authenticate", "Location", "Set-Cookie", "Server"].map(str::to_owned);
     let edits = HeaderEdits { remove: remove.into(), ..HeaderEdits::default() };
     let challenge = "WWW-Authenticate: Basic realm=";
-    for (auth, told) in [
-        (basic(), &[challenge][..]),
-        (by(forward(authority.address)), &["Location: /login\r\n", "Set-Cookie: back=1\r\n"]),
+    for (auth, expected) in [
+        (basic_auth(), &[challenge][..]),
+        (forward_auth_plan(forward_plan(auth_service.address)), &["Location: /login\r\n", "Set-Cookie: back=1\r\n"]),
     ] {
         let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
         let route = RoutePlan {
             matches: RouteMatch::default(),
             response_headers: edits.clone(),
             options,
-            ..fixed()
+            ..fixed_route()
         };
         let http = Some(HttpPlan { routes: vec![route], ..Default::default() });
-        let proxy = Proxy::of(RulePlan { http, ..http_plan(&[]) }).await;
-        let answer = Client::of(&proxy).await.ask(&get("/", "")).await;
-        assert!(told.iter().all(|field| answer.contains(field)), "{answer}");
-        assert!(!answer.contains("Server: "), "{answer}");
+        let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
+        let response = Client::connect(&proxy).await.request(&get_request("/", "")).await;
+        assert!(expected.iter().all(|field| response.contains(field)), "{response}");
+        assert!(!response.contains("Server: "), "{response}");
     }
 }
 
 /// The sticky session cookie is private to the client and the proxy.
 #[tokio::test]
-async fn an_authority_is_shown_no_cookie_of_ours() {
+async fn sticky_cookie_is_hidden_from_auth_service() {
     let backend = Backend::echo().await;
     let cookie = CookiePlan {
         name: "tg".to_owned(),
@@ -366,20 +366,20 @@ async fn an_authority_is_shown_no_cookie_of_ours() {
         secure: None,
         same_site: SameSite::Lax,
     };
-    let authority = Backend::answering(|request| {
+    let auth_service = Backend::with_handler(|request| {
         let status = if request.contains("Cookie: a=b; c=d\r\n") { 200 } else { 403 };
         format!("HTTP/1.1 {status} x\r\nContent-Length: {}\r\n\r\n{request}", request.len())
     })
     .await;
-    let mut plan = guarded(&[backend.address], by(forward(authority.address)));
+    let mut plan = protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
     let options = &mut plan.http.as_mut().unwrap().options;
     options.sticky = Some(StickyPlan::Cookie(cookie));
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
-    let first = client.ask(&get("/", "Cookie: a=b; c=d\r\n")).await;
-    let set = first.split("Set-Cookie: ").nth(1).and_then(|set| set.split(';').next());
-    let ours = set.unwrap_or_else(|| panic!("no cookie in {first}"));
-    let answer = client.ask(&get("/", &format!("Cookie: a=b; {ours}; c=d\r\n"))).await;
-    assert!(answer.starts_with("HTTP/1.1 200 ") && !answer.contains(ours), "{answer}");
-    assert!(!answer.contains("Set-Cookie"), "the client keeps it: {answer}");
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
+    let first = client.request(&get_request("/", "Cookie: a=b; c=d\r\n")).await;
+    let set_cookie = first.split("Set-Cookie: ").nth(1).and_then(|set_cookie| set_cookie.split(';').next());
+    let sticky_cookie = set_cookie.unwrap_or_else(|| panic!("no cookie in {first}"));
+    let response = client.request(&get_request("/", &format!("Cookie: a=b; {sticky_cookie}; c=d\r\n"))).await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && !response.contains(sticky_cookie), "{response}");
+    assert!(!response.contains("Set-Cookie"), "the client keeps it: {response}");
 }

@@ -8,31 +8,31 @@ use tidegate::proxy::http_plan::{Group, RouteAction, RouteMatch, RoutePlan};
 use tidegate::traffic::{BandwidthPlan, Rates};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader, split};
 
-use super::limits::fixed;
+use super::limits::fixed_route;
 use super::*;
-use crate::support::tls::{self, Authority};
-use crate::support::{backend, bytes};
+use crate::support::tls::{self, TestCa};
+use crate::support::{backend, random_bytes};
 
 const MIB: usize = 1 << 20;
 
 #[tokio::test]
-async fn bodies_pass_whole_whatever_tells_their_end() {
+async fn forwards_content_length_and_chunked_bodies() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = Client::connect(&proxy).await;
     let long = "0123456789".repeat(30_000);
     for body in ["x", &long] {
         let length = body.len();
         let sent = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}");
-        let answer = client.ask(&sent).await;
-        assert!(answer.ends_with(body), "{length}");
+        let response = client.request(&sent).await;
+        assert!(response.ends_with(body), "{length}");
         let sent = format!(
             "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n\
              {length:x};ext=1\r\n{body}\r\n0\r\n\r\n"
         );
-        let answer = client.ask(&sent).await;
+        let response = client.request(&sent).await;
         assert!(
-            answer.ends_with(&format!("\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n")),
+            response.ends_with(&format!("\r\n\r\n{length:x}\r\n{body}\r\n0\r\n\r\n")),
             "{length}"
         );
     }
@@ -40,74 +40,74 @@ async fn bodies_pass_whole_whatever_tells_their_end() {
 }
 
 #[tokio::test]
-async fn an_answer_without_a_length_ends_with_the_connection() {
+async fn forwards_close_delimited_response() {
     let backend =
-        Backend::answering(|_| "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end".to_owned())
+        Backend::with_handler(|_| "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end".to_owned())
             .await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = Client::connect(&proxy).await;
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    let mut answer = String::new();
-    timeout(SOON, client.0.read_to_string(&mut answer)).await.unwrap().unwrap();
-    assert!(answer.ends_with("\r\n\r\nto the end"), "{answer}");
+    let mut response = String::new();
+    timeout(TEST_TIMEOUT, client.0.read_to_string(&mut response)).await.unwrap().unwrap();
+    assert!(response.ends_with("\r\n\r\nto the end"), "{response}");
 }
 
 #[tokio::test]
-async fn an_answer_that_was_cut_short_comes_as_far_as_it_went_and_does_not_look_whole() {
+async fn truncated_response_is_forwarded_and_detectable() {
     const SENT: usize = 2 << 20;
-    for (framing, version, ends) in [
+    for (framing, version, closes_cleanly) in [
         ("Content-Length: 9000000\r\n\r\n", "1.1", true),
         ("Content-Length: 9000000\r\n\r\n", "1.0", true),
         ("Transfer-Encoding: chunked\r\n\r\n900000\r\n", "1.1", true),
         // Only a reset can signal truncation here.
         ("Transfer-Encoding: chunked\r\n\r\n900000\r\n", "1.0", false),
     ] {
-        let backend = Backend::answering(move |_| {
+        let backend = Backend::with_handler(move |_| {
             format!("HTTP/1.1 200 OK\r\nConnection: close\r\n{framing}{}", "x".repeat(SENT))
         })
         .await;
-        let proxy = Proxy::of(http_plan(&[backend.address])).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(http_plan(&[backend.address])).await;
+        let mut client = Client::connect(&proxy).await;
         client.send(&format!("GET / HTTP/{version}\r\nHost: a\r\n\r\n")).await;
-        let mut answer = Vec::new();
-        let read = timeout(SOON, client.0.read_to_end(&mut answer)).await.unwrap();
-        assert_eq!(read.is_ok(), ends, "{framing:?} {version}: {read:?}");
-        let came = answer.iter().filter(|byte| **byte == b'x').count();
-        assert!(came == SENT || !ends, "{framing:?} {version}: {came}");
+        let mut response = Vec::new();
+        let read = timeout(TEST_TIMEOUT, client.0.read_to_end(&mut response)).await.unwrap();
+        assert_eq!(read.is_ok(), closes_cleanly, "{framing:?} {version}: {read:?}");
+        let received = response.iter().filter(|byte| **byte == b'x').count();
+        assert!(received == SENT || !closes_cleanly, "{framing:?} {version}: {received}");
     }
 }
 
 #[tokio::test]
-async fn protocols_that_follow_an_upgrade_pass_both_ways() {
-    let backend = Backend::answering(|request| match request.contains("Upgrade: websocket") {
+async fn upgraded_connection_relays_both_directions() {
+    let backend = Backend::with_handler(|request| match request.contains("Upgrade: websocket") {
         true => "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nhello"
             .to_owned(),
         false => ok(request),
     })
     .await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = Client::connect(&proxy).await;
     let head = "GET /chat HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-    let answer = client.ask(head).await;
-    assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
+    let response = client.request(head).await;
+    assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
     let mut hello = [0; 5];
-    timeout(SOON, client.0.read_exact(&mut hello)).await.unwrap().unwrap();
+    timeout(TEST_TIMEOUT, client.0.read_exact(&mut hello)).await.unwrap().unwrap();
     assert_eq!(&hello, b"hello");
     // The backend parses the tunneled bytes as another request, which proves that they arrived.
     client.send("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await;
-    assert!(client.answer().await.contains("PING / HTTP/1.1\r\nHost: b\r\n\r\n"));
+    assert!(client.read_response().await.contains("PING / HTTP/1.1\r\nHost: b\r\n\r\n"));
 }
 
 #[tokio::test]
-async fn a_backend_may_go_over_to_nothing_but_what_its_client_has_offered() {
-    let backend = Backend::answering(|request| {
+async fn backend_may_only_switch_to_offered_protocol() {
+    let backend = Backend::with_handler(|request| {
         let chosen = request.split([' ', '/']).nth(2).unwrap();
         format!("HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\n{chosen}\r\n\r\n")
     })
     .await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let offers = "Connection: upgrade\r\nUpgrade: a, WebSocket\r\n";
-    for (fields, chosen, passes) in [
+    for (headers, chosen, is_allowed) in [
         (offers, "Upgrade:websocket", true),
         (offers, "Upgrade:a", true),
         (offers, "Upgrade:b", false),
@@ -117,17 +117,17 @@ async fn a_backend_may_go_over_to_nothing_but_what_its_client_has_offered() {
         ("Upgrade: a\r\n", "Upgrade:a", false),
         ("", "Upgrade:a", false),
     ] {
-        let mut client = Client::of(&proxy).await;
-        let answer =
-            client.ask(&format!("GET /{chosen} HTTP/1.1\r\nHost: a\r\n{fields}\r\n")).await;
-        let status = if passes { "101" } else { "502" };
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{chosen}: {answer}");
-        assert_eq!(answer.contains("switch_not_asked_for"), !passes, "{chosen}: {answer}");
+        let mut client = Client::connect(&proxy).await;
+        let response =
+            client.request(&format!("GET /{chosen} HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
+        let status = if is_allowed { "101" } else { "502" };
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{chosen}: {response}");
+        assert_eq!(response.contains("switch_not_asked_for"), !is_allowed, "{chosen}: {response}");
     }
 }
 
 /// Responds to each request immediately and echoes its body as it arrives.
-pub(super) async fn answer_by_echo(stream: impl AsyncRead + AsyncWrite) {
+pub(super) async fn serve_streaming_echo(stream: impl AsyncRead + AsyncWrite) {
     let (read, mut write) = split(stream);
     let mut read = BufReader::new(read);
     loop {
@@ -153,8 +153,8 @@ pub(super) async fn answer_by_echo(stream: impl AsyncRead + AsyncWrite) {
     }
 }
 
-/// Sends a body while it reads it back.
-pub(super) async fn echoed(stream: impl AsyncRead + AsyncWrite, framing: &str, body: &[u8]) {
+/// Sends `body` while reading the response, and asserts that the two match.
+pub(super) async fn assert_streaming_echo(stream: impl AsyncRead + AsyncWrite, framing: &str, body: &[u8]) {
     let (read, mut write) = split(stream);
     let length = body.len();
     let head = format!("POST / HTTP/1.1\r\nHost: a\r\nX-Length: {length}\r\n{framing}\r\n\r\n");
@@ -170,77 +170,77 @@ pub(super) async fn echoed(stream: impl AsyncRead + AsyncWrite, framing: &str, b
             line.clear();
             read.read_line(&mut line).await.unwrap();
         }
-        let mut got = vec![0; length];
-        read.read_exact(&mut got).await.unwrap();
-        got
+        let mut received = vec![0; length];
+        read.read_exact(&mut received).await.unwrap();
+        received
     };
     let both = async { tokio::join!(sending, reading).1 };
-    let got = timeout(SOON, both).await.unwrap_or_else(|_| panic!("{framing}: it stands still"));
-    assert!(got == body, "{framing}: what came back was changed");
+    let received = timeout(TEST_TIMEOUT, both).await.unwrap_or_else(|_| panic!("{framing}: the transfer stalled"));
+    assert!(received == body, "{framing}: the echoed body differs");
 }
 
 /// The body is larger than the socket buffers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_echo_passes_while_it_is_sent_to_a_client_that_reads_meanwhile() {
-    let content = bytes(64 * MIB, 1);
+async fn streams_full_duplex_body() {
+    let content = random_bytes(64 * MIB, 1);
     let mut chunks = Vec::new();
-    for piece in content[..16 * MIB].chunks(100_000) {
-        chunks.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());
-        chunks.extend_from_slice(piece);
+    for chunk in content[..16 * MIB].chunks(100_000) {
+        chunks.extend_from_slice(format!("{:x}\r\n", chunk.len()).as_bytes());
+        chunks.extend_from_slice(chunk);
         chunks.extend_from_slice(b"\r\n");
     }
     chunks.extend_from_slice(b"0\r\n\r\n");
     let length = format!("Content-Length: {}", content.len());
     let bodies = [(&*length, &content), ("Transfer-Encoding: chunked", &chunks)];
 
-    let backend = backend::Backend::start(answer_by_echo).await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
+    let backend = backend::Backend::start(serve_streaming_echo).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
     for (framing, body) in bodies {
-        echoed(proxy.connect().await, framing, body).await;
+        assert_streaming_echo(proxy.connect().await, framing, body).await;
     }
 
-    let authority = Authority::new();
-    let pair = authority.pair(&["a"]);
-    let backend = tls::backend(authority.server(rustls::ALL_VERSIONS, &pair), answer_by_echo).await;
+    let ca = TestCa::new();
+    let cert = ca.issue(&["a"]);
+    let backend = tls::backend(ca.server_config(rustls::ALL_VERSIONS, &cert), serve_streaming_echo).await;
     let mut plan = http_plan(&[backend.address]);
-    plan.tls = Some(tls::terminated(tls::terminate(&[&pair])));
-    let originate = tls::originate(Trust::Roots(authority.roots()), "a");
+    plan.tls = Some(tls::terminating_tls(tls::terminate_plan(&[&cert])));
+    let originate = tls::originate_plan(Trust::Roots(ca.roots()), "a");
     plan.pool.backends[0].tls = Some(Arc::new(originate));
-    let proxy = Proxy::of(plan).await;
-    let config = Arc::new(authority.client(rustls::ALL_VERSIONS, None));
+    let proxy = Proxy::start(plan).await;
+    let config = Arc::new(ca.client_config(rustls::ALL_VERSIONS, None));
     for (framing, body) in bodies {
         let stream = tls::connect(&config, proxy.address, "a").await.unwrap();
-        echoed(stream, framing, body).await;
+        assert_streaming_echo(stream, framing, body).await;
     }
 }
 
-/// `COUNT` bodies of this length on one connection take one second at [`RATE`].
-const SMALL: usize = 1000;
-const COUNT: usize = 50;
-const RATE: u64 = (SMALL * COUNT) as u64;
+/// [`BODY_COUNT`] bodies of this length on one connection take one second at [`RATE`].
+const BODY_LEN: usize = 1000;
+const BODY_COUNT: usize = 50;
+const RATE: u64 = (BODY_LEN * BODY_COUNT) as u64;
 
-/// Measures how long [`COUNT`] sequential small bodies take.
-async fn small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Duration {
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
-    let began = Instant::now();
-    for _ in 0..COUNT {
+/// Measures how long [`BODY_COUNT`] sequential small bodies take.
+async fn time_small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Duration {
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
+    let started_at = Instant::now();
+    for _ in 0..BODY_COUNT {
         if reconnect {
-            client = Client::of(&proxy).await;
+            client = Client::connect(&proxy).await;
         }
-        let (path, body) = if upload { ("up", SMALL) } else { ("down", 0) };
-        let head = format!("POST /{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {body}\r\n\r\n");
-        let answer = client.ask(&(head + &"x".repeat(body))).await;
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        let (path, body_len) = if upload { ("up", BODY_LEN) } else { ("down", 0) };
+        let head = format!("POST /{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {body_len}\r\n\r\n");
+        let response = client.request(&(head + &"x".repeat(body_len))).await;
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     }
-    began.elapsed()
+    started_at.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_small_bodies_are_held_to_the_bandwidth_as_a_long_one_is() {
-    let backend = Backend::answering(|request| match request.starts_with("POST /up ") {
+async fn bandwidth_limit_applies_to_many_small_bodies() {
+    let backend = Backend::with_handler(|request| match request.starts_with("POST /up ") {
         true => ok(""),
-        false => ok(&"x".repeat(SMALL)),
+        false => ok(&"x".repeat(BODY_LEN)),
     })
     .await;
     let mut runs = Vec::new();
@@ -250,34 +250,34 @@ async fn many_small_bodies_are_held_to_the_bandwidth_as_a_long_one_is() {
             true => Rates { upload: rate, download: None },
             false => Rates { upload: None, download: rate },
         };
-        let client = BandwidthPlan { client: rates, ..BandwidthPlan::default() };
-        let open = http_plan(&[backend.address]);
-        let of_rule = RulePlan { bandwidth: client, ..open.clone() };
-        let mut of_backend = open.clone();
-        of_backend.pool.bandwidth = rates;
-        let mut of_route = open;
-        let action = RouteAction::Forward(vec![Group { weight: 1, pool: of_route.pool.clone() }]);
+        let bandwidth = BandwidthPlan { client: rates, ..BandwidthPlan::default() };
+        let unlimited = http_plan(&[backend.address]);
+        let rule_limited = RulePlan { bandwidth, ..unlimited.clone() };
+        let mut backend_limited = unlimited.clone();
+        backend_limited.pool.bandwidth = rates;
+        let mut route_limited = unlimited;
+        let action = RouteAction::Forward(vec![Group { weight: 1, pool: route_limited.pool.clone() }]);
         let route =
-            RoutePlan { action, matches: RouteMatch::default(), bandwidth: client, ..fixed() };
-        of_route.http.as_mut().unwrap().routes.push(route);
-        for (place, plan, reconnect) in [
-            ("rule", of_rule.clone(), false),
-            ("rule, a connection each", of_rule, true),
-            ("backend", of_backend, false),
-            ("route", of_route, false),
+            RoutePlan { action, matches: RouteMatch::default(), bandwidth, ..fixed_route() };
+        route_limited.http.as_mut().unwrap().routes.push(route);
+        for (scope, plan, reconnect) in [
+            ("rule", rule_limited.clone(), false),
+            ("rule, a connection each", rule_limited, true),
+            ("backend", backend_limited, false),
+            ("route", route_limited, false),
         ] {
-            let run = tokio::spawn(small_bodies(plan, upload, reconnect));
-            runs.push((place, upload, run));
+            let run = tokio::spawn(time_small_bodies(plan, upload, reconnect));
+            runs.push((scope, upload, run));
         }
     }
-    let mut quick = Vec::new();
-    for (place, upload, run) in runs {
-        let took = run.await.unwrap();
-        println!("{place}, upload {upload}: {took:?}");
+    let mut too_fast = Vec::new();
+    for (scope, upload, run) in runs {
+        let elapsed = run.await.unwrap();
+        println!("{scope}, upload {upload}: {elapsed:?}");
         // The pacer may catch up by 50 ms, and does not wait after the last body.
-        if took < Duration::from_millis(900) {
-            quick.push((place, upload, took));
+        if elapsed < Duration::from_millis(900) {
+            too_fast.push((scope, upload, elapsed));
         }
     }
-    assert!(quick.is_empty(), "(place, upload, time of what takes a second): {quick:?}");
+    assert!(too_fast.is_empty(), "(scope, upload, elapsed instead of 1 s): {too_fast:?}");
 }

@@ -11,8 +11,8 @@ use tidegate::net::tls::Trust;
 use tidegate::upstream::BackendProtocol;
 
 use super::*;
-use crate::support::tls::{Authority, TLS13, originate};
-use crate::support::until;
+use crate::support::tls::{TestCa, TLS13, originate_plan};
+use crate::support::wait_until;
 
 /// The authentication state of one backend connection.
 #[derive(Default)]
@@ -22,7 +22,7 @@ struct Login {
 }
 
 impl Login {
-    /// The status, the challenge and the body for a request with these credentials.
+    /// Returns the status, challenge and body for a request with these credentials.
     fn respond(&mut self, credentials: Option<&str>) -> (u16, Option<&'static str>, String) {
         match credentials.and_then(|credentials| credentials.split_once(' ')) {
             Some((_, "hello")) => {
@@ -42,37 +42,37 @@ impl Login {
 }
 
 /// A backend that authenticates connections.
-pub(super) struct Site {
+pub(super) struct NtlmBackend {
     pub(super) address: SocketAddr,
-    open: Arc<AtomicUsize>,
+    open_count: Arc<AtomicUsize>,
 }
 
-impl Site {
-    pub(super) async fn start() -> Site {
-        Site::serving(serve_http1).await
+impl NtlmBackend {
+    pub(super) async fn start() -> NtlmBackend {
+        NtlmBackend::with_handler(serve_http1).await
     }
 
-    async fn serving<F: Future<Output = ()> + Send + 'static>(
+    async fn with_handler<F: Future<Output = ()> + Send + 'static>(
         serve: impl Fn(TcpStream) -> F + Send + 'static,
-    ) -> Site {
+    ) -> NtlmBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let site = Site { address: listener.local_addr().unwrap(), open: Arc::default() };
-        let open = Arc::clone(&site.open);
+        let backend = NtlmBackend { address: listener.local_addr().unwrap(), open_count: Arc::default() };
+        let open_count = Arc::clone(&backend.open_count);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                open.fetch_add(1, Ordering::SeqCst);
-                let (serving, open) = (serve(stream), Arc::clone(&open));
+                open_count.fetch_add(1, Ordering::SeqCst);
+                let (connection, open_count) = (serve(stream), Arc::clone(&open_count));
                 tokio::spawn(async move {
-                    serving.await;
-                    open.fetch_sub(1, Ordering::SeqCst);
+                    connection.await;
+                    open_count.fetch_sub(1, Ordering::SeqCst);
                 });
             }
         });
-        site
+        backend
     }
 
-    async fn has_open_connections(&self, count: usize) {
-        until("the number of connections", || self.open.load(Ordering::SeqCst) == count).await;
+    async fn wait_for_open_connections(&self, count: usize) {
+        wait_until("the number of connections", || self.open_count.load(Ordering::SeqCst) == count).await;
     }
 }
 
@@ -120,13 +120,13 @@ async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin) {
 
 /// Sends a GET with these header lines and returns the response body.
 pub(super) async fn get(client: &mut Client, headers: &str) -> String {
-    let response = client.ask(&format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
+    let response = client.request(&format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 /// Runs the three legs of a login.
 pub(super) async fn log_in(proxy: &Proxy, scheme: &str, user: &str) -> Client {
-    let mut client = Client::of(proxy).await;
+    let mut client = Client::connect(proxy).await;
     assert_eq!(get(&mut client, "").await, "anonymous");
     assert_eq!(get(&mut client, &format!("Authorization: {scheme} hello\r\n")).await, "challenge");
     let page = get(&mut client, &format!("Authorization: {scheme} {user}\r\n")).await;
@@ -134,18 +134,18 @@ pub(super) async fn log_in(proxy: &Proxy, scheme: &str, user: &str) -> Client {
     client
 }
 
-/// Twelve clients reach both workers and all backends.
-pub(super) async fn assert_strangers_are_anonymous(proxy: &Proxy) {
+/// Uses 12 clients in order to reach both workers and all backends.
+pub(super) async fn assert_new_clients_are_anonymous(proxy: &Proxy) {
     for _ in 0..12 {
-        assert_eq!(get(&mut Client::of(proxy).await, "").await, "anonymous");
+        assert_eq!(get(&mut Client::connect(proxy).await, "").await, "anonymous");
     }
 }
 
 async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let mut alice = log_in(&proxy, scheme, "alice").await;
     let mut bob = log_in(&proxy, scheme, "bob").await;
-    assert_strangers_are_anonymous(&proxy).await;
+    assert_new_clients_are_anonymous(&proxy).await;
     for _ in 0..4 {
         assert_eq!(get(&mut alice, "").await, "mailbox of alice");
         assert_eq!(get(&mut bob, "").await, "mailbox of bob");
@@ -154,7 +154,7 @@ async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
 
 #[tokio::test]
 async fn logins_are_private_with_every_balancing_policy() {
-    let sites = [Site::start().await, Site::start().await, Site::start().await];
+    let backends = [NtlmBackend::start().await, NtlmBackend::start().await, NtlmBackend::start().await];
     for (policy, scheme) in [
         (Policy::WeightedRoundRobin, "NTLM"),
         (Policy::LeastConnections, "ntlm"),
@@ -163,7 +163,7 @@ async fn logins_are_private_with_every_balancing_policy() {
         (Policy::Random, "Nego2"),
         (Policy::ConsistentHash, "Kerberos"),
     ] {
-        let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+        let mut plan = http_plan(&backends.each_ref().map(|backend| backend.address));
         plan.pool.policy = policy;
         assert_logins_are_private(plan, scheme).await;
     }
@@ -171,7 +171,7 @@ async fn logins_are_private_with_every_balancing_policy() {
 
 #[tokio::test]
 async fn logins_are_private_with_every_connection_setting() {
-    let sites = [Site::start().await, Site::start().await];
+    let backends = [NtlmBackend::start().await, NtlmBackend::start().await];
     let changes: [fn(&mut RulePlan); 4] = [
         |plan| plan.http.as_mut().unwrap().options.reuse_backends = false,
         |plan| plan.http.as_mut().unwrap().options.retries = Some(Arc::default()),
@@ -179,16 +179,16 @@ async fn logins_are_private_with_every_connection_setting() {
         |plan| plan.pool.connection_limit = NonZeroU32::new(100),
     ];
     for change in changes {
-        let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+        let mut plan = http_plan(&backends.each_ref().map(|backend| backend.address));
         change(&mut plan);
         assert_logins_are_private(plan, "NTLM").await;
     }
 }
 
 #[tokio::test]
-async fn a_login_stays_in_its_traffic_group() {
-    let (a, b) = (Site::start().await, Site::start().await);
-    let mut route = groups::route(&[(1, a.address), (1, b.address)]);
+async fn login_stays_in_its_traffic_group() {
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
+    let mut route = groups::split_route(&[(1, a.address), (1, b.address)]);
     route.options.retries = Some(Arc::default());
     let mut plan = http_plan(&[]);
     plan.http.as_mut().unwrap().routes = vec![route];
@@ -196,40 +196,40 @@ async fn a_login_stays_in_its_traffic_group() {
 }
 
 #[tokio::test]
-async fn credentials_without_a_challenge_make_the_connection_private_until_the_client_closes() {
+async fn unchallenged_credentials_make_connection_private() {
     for protocol in [BackendProtocol::Http1, BackendProtocol::Http2] {
-        let site = match protocol {
-            BackendProtocol::Http2 => Site::serving(serve_http2).await,
-            _ => Site::start().await,
+        let backend = match protocol {
+            BackendProtocol::Http2 => NtlmBackend::with_handler(serve_http2).await,
+            _ => NtlmBackend::start().await,
         };
-        let mut plan = http_plan(&[site.address]);
+        let mut plan = http_plan(&[backend.address]);
         plan.pool.protocol = protocol;
-        let proxy = Proxy::of(plan).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(plan).await;
+        let mut client = Client::connect(&proxy).await;
         assert_eq!(
             get(&mut client, "Authorization: Negotiate ticket\r\n").await,
             "mailbox of kerberos"
         );
         assert_eq!(get(&mut client, "").await, "mailbox of kerberos");
-        site.has_open_connections(1).await;
+        backend.wait_for_open_connections(1).await;
         drop(client);
-        site.has_open_connections(0).await;
-        assert_strangers_are_anonymous(&proxy).await;
+        backend.wait_for_open_connections(0).await;
+        assert_new_clients_are_anonymous(&proxy).await;
     }
 }
 
 #[tokio::test]
 async fn logins_are_private_on_http2_backends() {
-    let sites = [Site::serving(serve_http2).await, Site::serving(serve_http2).await];
-    let mut plan = http_plan(&sites.each_ref().map(|site| site.address));
+    let backends = [NtlmBackend::with_handler(serve_http2).await, NtlmBackend::with_handler(serve_http2).await];
+    let mut plan = http_plan(&backends.each_ref().map(|backend| backend.address));
     plan.pool.protocol = BackendProtocol::Http2;
     assert_logins_are_private(plan, "NTLM").await;
 }
 
 #[tokio::test]
-async fn a_login_uses_http1_if_the_protocol_is_negotiated() {
-    let ca = Authority::new();
-    let mut config = ca.server(TLS13, &ca.pair(&["backend.example"]));
+async fn login_uses_http1_if_protocol_is_negotiated() {
+    let ca = TestCa::new();
+    let mut config = ca.server_config(TLS13, &ca.issue(&["backend.example"]));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let backend = crate::support::tls::backend(config, |stream| async move {
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
@@ -245,64 +245,64 @@ async fn a_login_uses_http1_if_the_protocol_is_negotiated() {
     })
     .await;
     let mut plan = http_plan(&[backend.address]);
-    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.backends[0].tls = Some(Arc::new(originate_plan(Trust::Anybody, "backend.example")));
     plan.pool.protocol = BackendProtocol::Auto;
     assert_logins_are_private(plan, "NTLM").await;
 }
 
 #[tokio::test]
-async fn an_http2_client_can_log_in() {
+async fn http2_client_can_log_in() {
     async fn get(client: &mut SendRequest<Bytes>, credentials: &str) -> Bytes {
         let request = http::Request::get("http://a/").header("authorization", credentials);
         let mut client = client.clone().ready().await.unwrap();
         let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
         response.await.unwrap().into_body().data().await.unwrap().unwrap()
     }
-    let (a, b) = (Site::start().await, Site::start().await);
-    let proxy = Proxy::of(http_plan(&[a.address, b.address])).await;
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
+    let proxy = Proxy::start(http_plan(&[a.address, b.address])).await;
     let (mut client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
     tokio::spawn(connection);
     assert_eq!(get(&mut client, "NTLM hello").await, "challenge");
     assert_eq!(get(&mut client, "NTLM alice").await, "mailbox of alice");
-    assert_strangers_are_anonymous(&proxy).await;
+    assert_new_clients_are_anonymous(&proxy).await;
     assert_eq!(get(&mut client, "").await, "mailbox of alice");
     drop(client);
-    a.has_open_connections(0).await;
-    b.has_open_connections(0).await;
+    a.wait_for_open_connections(0).await;
+    b.wait_for_open_connections(0).await;
 }
 
 #[tokio::test]
-async fn a_login_persists_across_reloads_until_its_backend_is_removed() {
-    let (a, b) = (Site::start().await, Site::start().await);
-    let proxy = Proxy::of(http_plan(&[a.address])).await;
-    let mut alice = Client::of(&proxy).await;
+async fn login_persists_across_reloads_until_backend_is_removed() {
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
+    let proxy = Proxy::start(http_plan(&[a.address])).await;
+    let mut alice = Client::connect(&proxy).await;
     assert_eq!(get(&mut alice, "Authorization: NTLM hello\r\n").await, "challenge");
     proxy.reload(http_plan(&[b.address, a.address])).await;
     assert_eq!(get(&mut alice, "Authorization: NTLM alice\r\n").await, "mailbox of alice");
-    assert_strangers_are_anonymous(&proxy).await;
+    assert_new_clients_are_anonymous(&proxy).await;
     proxy.reload(http_plan(&[b.address])).await;
     assert_eq!(get(&mut alice, "").await, "anonymous");
 }
 
 #[tokio::test]
-async fn a_plaintext_login_is_not_used_after_a_reload_enables_backend_tls() {
-    let site = Site::start().await;
-    let proxy = Proxy::of(http_plan(&[site.address])).await;
+async fn plaintext_login_is_dropped_when_reload_enables_tls() {
+    let backend = NtlmBackend::start().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut alice = log_in(&proxy, "NTLM", "alice").await;
-    let mut plan = http_plan(&[site.address]);
-    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    let mut plan = http_plan(&[backend.address]);
+    plan.pool.backends[0].tls = Some(Arc::new(originate_plan(Trust::Anybody, "backend.example")));
     plan.pool.connect_timeout = std::time::Duration::from_millis(50);
     proxy.reload(plan).await;
-    assert!(alice.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.starts_with("HTTP/1.1 502 "));
+    assert!(alice.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.starts_with("HTTP/1.1 502 "));
 }
 
 #[tokio::test]
-async fn clients_behind_one_connection_of_a_trusted_proxy_do_not_share_a_login() {
-    let site = Site::start().await;
-    let mut plan = http_plan(&[site.address]);
+async fn clients_behind_trusted_proxy_do_not_share_login() {
+    let backend = NtlmBackend::start().await;
+    let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
-    let proxy = Proxy::of(plan).await;
-    let mut front = Client::of(&proxy).await;
+    let proxy = Proxy::start(plan).await;
+    let mut front = Client::connect(&proxy).await;
     let login = "X-Forwarded-For: 192.0.2.1\r\nAuthorization: Negotiate ticket\r\n";
     assert_eq!(get(&mut front, login).await, "mailbox of kerberos");
     assert_eq!(get(&mut front, "X-Forwarded-For: 192.0.2.2\r\n").await, "anonymous");
@@ -311,90 +311,90 @@ async fn clients_behind_one_connection_of_a_trusted_proxy_do_not_share_a_login()
     for host in 10..60 {
         get(&mut front, &format!("X-Forwarded-For: 192.0.2.{host}\r\n")).await;
     }
-    site.has_open_connections(32).await;
+    backend.wait_for_open_connections(32).await;
 }
 
 #[tokio::test]
 async fn retries_neither_share_nor_lose_a_login() {
-    let (a, b) = (Site::start().await, Site::start().await);
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
     let mut plan = http_plan(&[a.address, b.address]);
     plan.http.as_mut().unwrap().options.retries = Some(Arc::new(RetryPlan::default()));
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let mut alice = log_in(&proxy, "NTLM", "alice").await;
-    let response = alice.ask("GET /busy HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    let response = alice.request("GET /busy HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 503 ") && response.ends_with("alice"), "{response}");
     assert_eq!(get(&mut alice, "").await, "mailbox of alice");
     // Each attempt authenticates a connection, and the responses of all but the last are discarded.
-    let mut client = Client::of(&proxy).await;
-    client.ask("GET /busy HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
-    assert_strangers_are_anonymous(&proxy).await;
+    let mut client = Client::connect(&proxy).await;
+    client.request("GET /busy HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    assert_new_clients_are_anonymous(&proxy).await;
 }
 
 #[tokio::test]
-async fn a_challenge_before_the_end_of_the_request_body_keeps_both_connections() {
-    let backend = Played::new().await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Client::of(&proxy).await;
+async fn early_challenge_keeps_both_connections() {
+    let backend = ManualBackend::new().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = Client::connect(&proxy).await;
     client.send("POST / HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM hello\r\nContent-Length: 9\r\n\r\nfirst").await;
     let mut upstream = backend.accept().await;
-    upstream.until("first").await;
+    upstream.read_until("first").await;
     upstream
         .send("HTTP/1.1 401 x\r\nWWW-Authenticate: NTLM nonce\r\nContent-Length: 1\r\n\r\nx")
         .await;
-    assert!(!client.answer().await.contains("Connection: close"));
+    assert!(!client.read_response().await.contains("Connection: close"));
     client.send("restGET /next HTTP/1.1\r\nHost: a\r\nAuthorization: NTLM alice\r\n\r\n").await;
-    assert!(upstream.head().await.starts_with("restGET /next "));
+    assert!(upstream.read_head().await.starts_with("restGET /next "));
 }
 
 #[tokio::test]
 async fn private_connections_count_toward_the_backend_connection_limit() {
-    let site = Site::start().await;
-    let mut plan = http_plan(&[site.address]);
+    let backend = NtlmBackend::start().await;
+    let mut plan = http_plan(&[backend.address]);
     plan.pool.connection_limit = NonZeroU32::new(2);
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let mut clients = Vec::new();
     for user in ["alice", "bob", "carol"] {
         clients.push(log_in(&proxy, "NTLM", user).await);
     }
-    site.has_open_connections(2).await;
+    backend.wait_for_open_connections(2).await;
     assert_eq!(get(&mut clients[0], "").await, "anonymous");
 }
 
 #[tokio::test]
-async fn a_login_at_an_auth_service_admits_only_its_client() {
-    let (a, b) = (Site::start().await, Site::start().await);
-    let backend = Backend::answering(|_| ok("mailbox of alice")).await;
-    let mut forward = auth::forward(a.address);
+async fn auth_service_login_admits_only_its_client() {
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
+    let backend = Backend::with_handler(|_| ok("mailbox of alice")).await;
+    let mut forward = auth::forward_plan(a.address);
     forward.pool.backends.push(b.address.into());
-    let proxy = Proxy::of(auth::guarded(&[backend.address], auth::by(forward))).await;
+    let proxy = Proxy::start(auth::protected_plan(&[backend.address], auth::forward_auth_plan(forward))).await;
     let mut alice = log_in(&proxy, "NTLM", "alice").await;
-    assert_strangers_are_anonymous(&proxy).await;
+    assert_new_clients_are_anonymous(&proxy).await;
     for _ in 0..4 {
         assert_eq!(get(&mut alice, "").await, "mailbox of alice");
     }
     drop(alice);
-    a.has_open_connections(0).await;
-    b.has_open_connections(0).await;
+    a.wait_for_open_connections(0).await;
+    b.wait_for_open_connections(0).await;
 }
 
 #[tokio::test]
-async fn a_login_with_proxy_authorization_works_and_is_private() {
-    let (a, b) = (Site::start().await, Site::start().await);
-    let proxy = Proxy::of(http_plan(&[a.address, b.address])).await;
-    let mut alice = Client::of(&proxy).await;
+async fn proxy_authorization_login_is_private() {
+    let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
+    let proxy = Proxy::start(http_plan(&[a.address, b.address])).await;
+    let mut alice = Client::connect(&proxy).await;
     let challenge = alice
-        .ask("GET /proxy HTTP/1.1\r\nHost: a\r\nProxy-Authorization: NTLM hello\r\n\r\n")
+        .request("GET /proxy HTTP/1.1\r\nHost: a\r\nProxy-Authorization: NTLM hello\r\n\r\n")
         .await;
     assert!(challenge.contains("\r\nProxy-Authenticate: NTLM nonce\r\n"), "{challenge}");
     assert!(!challenge.contains("Basic"), "other schemes stay hop-by-hop: {challenge}");
     assert_eq!(get(&mut alice, "Proxy-Authorization: NTLM alice\r\n").await, "mailbox of alice");
-    assert_strangers_are_anonymous(&proxy).await;
+    assert_new_clients_are_anonymous(&proxy).await;
 }
 
 #[tokio::test]
-async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
-    let ca = Authority::new();
-    let mut config = ca.server(TLS13, &ca.pair(&["backend.example"]));
+async fn grpc_call_negotiates_http2_after_http1_login() {
+    let ca = TestCa::new();
+    let mut config = ca.server_config(TLS13, &ca.issue(&["backend.example"]));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let backend = crate::support::tls::backend(config, |stream| async move {
         if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
@@ -410,9 +410,9 @@ async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
     })
     .await;
     let mut plan = http_plan(&[backend.address]);
-    plan.pool.backends[0].tls = Some(Arc::new(originate(Trust::Anybody, "backend.example")));
+    plan.pool.backends[0].tls = Some(Arc::new(originate_plan(Trust::Anybody, "backend.example")));
     plan.pool.protocol = BackendProtocol::Auto;
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let (client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
     tokio::spawn(connection);
 
@@ -434,21 +434,21 @@ async fn a_grpc_call_negotiates_http2_after_a_login_over_http1() {
 }
 
 #[tokio::test]
-async fn an_expired_connection_closes_while_its_client_uses_another_backend() {
-    let a = Site::start().await;
-    let proxy = Proxy::of(http_plan(&[a.address])).await;
-    let mut client = Client::of(&proxy).await;
-    client.ask("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
-    a.has_open_connections(1).await;
+async fn expired_connection_closes_while_client_uses_other_backend() {
+    let a = NtlmBackend::start().await;
+    let proxy = Proxy::start(http_plan(&[a.address])).await;
+    let mut client = Client::connect(&proxy).await;
+    client.request("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    a.wait_for_open_connections(1).await;
     // Without a challenge from the second backend, the later requests are not private.
-    let other = Backend::answering(|_| ok("public")).await;
+    let other = Backend::with_handler(|_| ok("public")).await;
     proxy.reload(http_plan(&[other.address])).await;
     let closed = async {
         let mut ticks = tokio::time::interval(std::time::Duration::from_millis(50));
-        while a.open.load(Ordering::SeqCst) > 0 {
+        while a.open_count.load(Ordering::SeqCst) > 0 {
             assert_eq!(get(&mut client, "").await, "public");
             ticks.tick().await;
         }
     };
-    timeout(SOON, closed).await.expect("the expired connection is still open");
+    timeout(TEST_TIMEOUT, closed).await.expect("the expired connection is still open");
 }

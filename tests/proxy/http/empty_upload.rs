@@ -7,14 +7,14 @@ const PUT: &str =
 const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
 
 #[tokio::test]
-async fn the_client_gets_exactly_one_100_and_the_backend_gets_the_header() {
+async fn client_gets_one_100_and_backend_gets_expect_header() {
     for interim in ["", CONTINUE] {
-        let backend = Backend::answering(move |request| format!("{interim}{}", ok(request))).await;
-        let proxy = Proxy::of(http_plan(&[backend.address])).await;
-        let mut client = Client::of(&proxy).await;
+        let backend = Backend::with_handler(move |request| format!("{interim}{}", ok(request))).await;
+        let proxy = Proxy::start(http_plan(&[backend.address])).await;
+        let mut client = Client::connect(&proxy).await;
         for _ in 0..2 {
-            assert_eq!(client.ask(PUT).await, CONTINUE);
-            let response = client.answer().await;
+            assert_eq!(client.request(PUT).await, CONTINUE);
+            let response = client.read_response().await;
             assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
             assert!(response.contains("\r\nExpect: 100-continue\r\n"), "{response}");
         }
@@ -22,27 +22,27 @@ async fn the_client_gets_exactly_one_100_and_the_backend_gets_the_header() {
 }
 
 #[tokio::test]
-async fn a_local_response_follows_a_100_too() {
-    let proxy = Proxy::of(http_plan(&[])).await;
-    let mut client = Client::of(&proxy).await;
+async fn local_response_is_preceded_by_100() {
+    let proxy = Proxy::start(http_plan(&[])).await;
+    let mut client = Client::connect(&proxy).await;
     for _ in 0..2 {
-        assert_eq!(client.ask(PUT).await, CONTINUE);
-        assert!(client.answer().await.starts_with("HTTP/1.1 404 "));
+        assert_eq!(client.request(PUT).await, CONTINUE);
+        assert!(client.read_response().await.starts_with("HTTP/1.1 404 "));
     }
 }
 
 #[tokio::test]
-async fn an_http_1_0_client_gets_no_100() {
+async fn http10_client_gets_no_100() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let response = Client::of(&proxy).await.ask(&PUT.replace("1.1", "1.0")).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let response = Client::connect(&proxy).await.request(&PUT.replace("1.1", "1.0")).await;
     assert!(response.starts_with("HTTP/1.1 200 ") && !response.contains("Expect"), "{response}");
 }
 
 #[tokio::test]
-async fn an_http2_client_gets_a_100() {
-    let backend = Backend::answering(|_| ok("stored")).await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
+async fn http2_client_gets_100() {
+    let backend = Backend::with_handler(|_| ok("stored")).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let (client, connection) = h2::client::handshake(proxy.connect().await).await.unwrap();
     tokio::spawn(connection);
     let request = http::Request::put("http://a/empty").header("expect", "100-continue");

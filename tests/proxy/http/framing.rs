@@ -4,7 +4,7 @@ use rustls::ClientConfig;
 use tidegate::net::tls::Trust;
 
 use super::*;
-use crate::support::tls::{Authority, TLS13, originate, over, terminate, terminated};
+use crate::support::tls::{TestCa, TLS13, originate_plan, connect_over, terminate_plan, terminating_tls};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\n";
@@ -15,41 +15,41 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// A proxy that clients reach over plaintext or TLS.
-struct Front {
+struct Frontend {
     proxy: Proxy,
     tls: Option<Arc<ClientConfig>>,
 }
 
-impl Front {
+impl Frontend {
     /// Starts a plaintext proxy and a TLS proxy that run `plan`.
-    async fn both(plan: RulePlan, authority: &Authority) -> [Front; 2] {
-        let tls = terminated(terminate(&[&authority.pair(&["localhost"])]));
-        let by_tls = RulePlan { tls: Some(tls), ..plan.clone() };
-        let config = Arc::new(authority.client(TLS13, None));
+    async fn plain_and_tls(plan: RulePlan, ca: &TestCa) -> [Frontend; 2] {
+        let tls = terminating_tls(terminate_plan(&[&ca.issue(&["localhost"])]));
+        let tls_rule = RulePlan { tls: Some(tls), ..plan.clone() };
+        let config = Arc::new(ca.client_config(TLS13, None));
         [
-            Front { proxy: Proxy::of(plan).await, tls: None },
-            Front { proxy: Proxy::of(by_tls).await, tls: Some(config) },
+            Frontend { proxy: Proxy::start(plan).await, tls: None },
+            Frontend { proxy: Proxy::start(tls_rule).await, tls: Some(config) },
         ]
     }
 
-    async fn client(&self) -> Client<Box<dyn Stream>> {
+    async fn connect(&self) -> Client<Box<dyn Stream>> {
         let stream = self.proxy.connect().await;
         Client(match &self.tls {
             None => Box::new(stream),
-            Some(config) => Box::new(over(config, stream, "localhost").await.unwrap()),
+            Some(config) => Box::new(connect_over(config, stream, "localhost").await.unwrap()),
         })
     }
 
-    fn kind(&self) -> &'static str {
-        if self.tls.is_some() { "by TLS" } else { "plain" }
+    fn label(&self) -> &'static str {
+        if self.tls.is_some() { "over TLS" } else { "plain" }
     }
 }
 
 /// Requests that must be rejected, with the expected status.
-fn refused_requests() -> Vec<(u16, String)> {
-    let mut all = Vec::new();
+fn invalid_requests() -> Vec<(u16, String)> {
+    let mut cases = Vec::new();
     // Body framing.
-    for (status, fields) in [
+    for (status, headers) in [
         (400, "Content-Length: 5\r\nTransfer-Encoding: chunked"),
         (400, "Transfer-Encoding: chunked\r\nContent-Length: 5"),
         (400, "Content-Length: 5\r\nContent-Length: 6"),
@@ -89,7 +89,7 @@ fn refused_requests() -> Vec<(u16, String)> {
         (400, "Host: a"),
         (417, "Expect: 200-ok"),
     ] {
-        all.push((status, format!("{POST}{fields}\r\n\r\n0\r\n\r\n")));
+        cases.push((status, format!("{POST}{headers}\r\n\r\n0\r\n\r\n")));
     }
     // Request line and header syntax.
     for (status, head) in [
@@ -121,7 +121,7 @@ fn refused_requests() -> Vec<(u16, String)> {
         (405, "TRACE / HTTP/1.1\r\nHost: a\r\n"),
         (400, "POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n"),
     ] {
-        all.push((status, format!("{head}\r\n")));
+        cases.push((status, format!("{head}\r\n")));
     }
     // Chunked encoding.
     let long = "x".repeat(257);
@@ -149,72 +149,72 @@ fn refused_requests() -> Vec<(u16, String)> {
         "0\r\na : b\r\n\r\n",
         "0\r\na: b\n\r\n",
     ] {
-        all.push((400, format!("{CHUNKED}{body}")));
+        cases.push((400, format!("{CHUNKED}{body}")));
     }
     // Almost the HTTP/2 connection preface.
-    all.push((505, "PRI * HTTP/2.0\r\n\r\nSN\r\n\r\n".to_owned()));
+    cases.push((505, "PRI * HTTP/2.0\r\n\r\nSN\r\n\r\n".to_owned()));
     // Size limits.
-    all.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(32 * 1024))));
-    all.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(40 * 1024))));
-    all.push((431, format!("{GET}{}\r\n", "X: a\r\n".repeat(100))));
-    all.push((414, format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(8 * 1024))));
-    all.push((413, format!("{POST}Content-Length: 1001\r\n\r\n")));
-    all.push((413, format!("{CHUNKED}3e9\r\n{}\r\n0\r\n\r\n", "x".repeat(1001))));
-    all
+    cases.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(32 * 1024))));
+    cases.push((431, format!("{GET}X: {}\r\n\r\n", "x".repeat(40 * 1024))));
+    cases.push((431, format!("{GET}{}\r\n", "X: a\r\n".repeat(100))));
+    cases.push((414, format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(8 * 1024))));
+    cases.push((413, format!("{POST}Content-Length: 1001\r\n\r\n")));
+    cases.push((413, format!("{CHUNKED}3e9\r\n{}\r\n0\r\n\r\n", "x".repeat(1001))));
+    cases
 }
 
 #[tokio::test]
-async fn requests_that_could_be_read_in_two_ways_get_an_answer_and_reach_no_backend() {
+async fn rejects_ambiguous_requests() {
     let backend = Backend::echo().await;
-    let all = refused_requests();
-    assert!(all.len() >= 40);
-    assert_refused(&backend, &all).await;
+    let cases = invalid_requests();
+    assert!(cases.len() >= 40);
+    assert_rejected(&backend, &cases).await;
     assert_eq!(backend.connections(), 0);
 }
 
 /// The start of such a request may reach a backend before the proxy has read the rest.
 #[tokio::test]
-async fn trailers_that_are_too_large_are_refused() {
+async fn rejects_oversized_trailers() {
     let trailers = format!("0\r\na: {}\r\n\r\n", "x".repeat(32 * 1024));
-    assert_refused(&Backend::echo().await, &[(400, format!("{CHUNKED}{trailers}"))]).await;
+    assert_rejected(&Backend::echo().await, &[(400, format!("{CHUNKED}{trailers}"))]).await;
 }
 
 /// Asserts that each request gets exactly one response with the given status, with and without TLS.
-async fn assert_refused(backend: &Backend, requests: &[(u16, String)]) {
+async fn assert_rejected(backend: &Backend, requests: &[(u16, String)]) {
     let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
-    let authority = Authority::new();
-    let mut wrong = Vec::new();
-    for front in Front::both(plan, &authority).await {
+    let ca = TestCa::new();
+    let mut failures = Vec::new();
+    for frontend in Frontend::plain_and_tls(plan, &ca).await {
         for (status, request) in requests {
-            let mut client = front.client().await;
+            let mut client = frontend.connect().await;
             client.send(request).await;
             client.0.shutdown().await.unwrap();
-            let answers = client.rest().await;
+            let responses = client.read_to_close().await;
             let expected = format!("HTTP/1.1 {status} ");
             // A single response proves that the bytes after the headers were not parsed as a
             // request.
-            if !answers.starts_with(&expected) || answers.matches("HTTP/1.1 ").count() != 1 {
-                let shown = |text: &str| text.chars().take(120).collect::<String>();
-                let (kind, request, answers) = (front.kind(), shown(request), shown(&answers));
-                wrong.push(format!("{status} {kind} for {request:?}: {answers:?}"));
+            if !responses.starts_with(&expected) || responses.matches("HTTP/1.1 ").count() != 1 {
+                let abbreviate = |text: &str| text.chars().take(120).collect::<String>();
+                let (kind, request, responses) = (frontend.label(), abbreviate(request), abbreviate(&responses));
+                failures.push(format!("{status} {kind} for {request:?}: {responses:?}"));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]
-async fn their_legal_neighbours_pass() {
+async fn accepts_valid_edge_case_requests() {
     let backend = Backend::echo().await;
     let mut plan = http_plan(&[backend.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
-    let authority = Authority::new();
-    let fronts = Front::both(plan, &authority).await;
+    let ca = TestCa::new();
+    let frontends = Frontend::plain_and_tls(plan, &ca).await;
     let extension = "x".repeat(250);
     let long = "x".repeat(8 * 1024 - 2);
     let body = "x".repeat(1000);
-    for (request, passed) in [
+    for (request, forwarded) in [
         (format!("{GET}\r\n"), "GET / HTTP/1.1\r\nHost: a\r\n"),
         (format!("\r\n\r\n{GET}\r\n"), "GET / HTTP/1.1\r\nHost: a\r\n"),
         (format!("{POST}Content-Length: 5\r\n\r\nhello"), "\r\n\r\nhello"),
@@ -256,34 +256,34 @@ async fn their_legal_neighbours_pass() {
             "Host: a\r\nX-B: b\r\n",
         ),
     ] {
-        for front in &fronts {
-            let kind = front.kind();
-            let answer = front.client().await.ask(&request).await;
-            assert!(answer.starts_with("HTTP/1.1 200 "), "{request:?} {kind}: {answer}");
-            assert!(answer.contains(passed), "{request:?} {kind}: {answer}");
-            assert!(!answer.contains("secret"), "{answer}");
+        for frontend in &frontends {
+            let kind = frontend.label();
+            let response = frontend.connect().await.request(&request).await;
+            assert!(response.starts_with("HTTP/1.1 200 "), "{request:?} {kind}: {response}");
+            assert!(response.contains(forwarded), "{request:?} {kind}: {response}");
+            assert!(!response.contains("secret"), "{response}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_chunk_that_breaks_later_ends_both_connections() {
-    let backend = Played::new().await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Client::of(&proxy).await;
+async fn invalid_later_chunk_closes_both_connections() {
+    let backend = ManualBackend::new().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = Client::connect(&proxy).await;
     client.send(&format!("{CHUNKED}5\r\nhello\r\n")).await;
     let mut upstream = backend.accept().await;
-    upstream.until("5\r\nhello\r\n").await;
+    upstream.read_until("5\r\nhello\r\n").await;
     client.send("5\r\nhello!\r\n0\r\n\r\nGET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    let answers = client.rest().await;
-    assert!(answers.starts_with("HTTP/1.1 400 "), "{answers}");
-    assert_eq!(answers.matches("HTTP/1.1 ").count(), 1, "{answers}");
-    let rest = upstream.rest().await;
-    assert!(!rest.ends_with("0\r\n\r\n"), "the backend must not take it for whole: {rest:?}");
+    let responses = client.read_to_close().await;
+    assert!(responses.starts_with("HTTP/1.1 400 "), "{responses}");
+    assert_eq!(responses.matches("HTTP/1.1 ").count(), 1, "{responses}");
+    let rest = upstream.read_to_close().await;
+    assert!(!rest.ends_with("0\r\n\r\n"), "the backend must see a truncated body: {rest:?}");
 }
 
 /// Responses that must be rejected or truncated.
-const BROKEN_ANSWERS: &[&str] = &[
+const INVALID_RESPONSES: &[&str] = &[
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 3\r\n\r\nabc",
     "HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\n\r\nab",
@@ -309,45 +309,45 @@ const BROKEN_ANSWERS: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn answers_that_could_be_read_in_two_ways_become_502_and_their_connection_is_not_used_again()
+async fn ambiguous_response_returns_502_and_closes_backend_connection()
 {
-    let answer = |request: &str| {
-        let at = request.split(['/', ' ']).nth(2).unwrap();
-        match at.parse::<usize>() {
-            Ok(at) if at == BROKEN_ANSWERS.len() => {
+    let handler = |request: &str| {
+        let index = request.split(['/', ' ']).nth(2).unwrap();
+        match index.parse::<usize>() {
+            Ok(index) if index == INVALID_RESPONSES.len() => {
                 format!("HTTP/1.1 200 OK\r\nX: {}\r\n\r\n", "x".repeat(64 * 1024))
             }
-            Ok(at) => BROKEN_ANSWERS[at].to_owned(),
+            Ok(index) => INVALID_RESPONSES[index].to_owned(),
             Err(_) => ok("fine"),
         }
     };
-    let authority = Authority::new();
-    let server = Arc::new(authority.server(TLS13, &authority.pair(&["localhost"])));
+    let ca = TestCa::new();
+    let server = Arc::new(ca.server_config(TLS13, &ca.issue(&["localhost"])));
     for acceptor in [None, Some(TlsAcceptor::from(server))] {
-        let by_tls = acceptor.is_some();
-        let backend = Backend::by_tls(acceptor, answer).await;
+        let uses_tls = acceptor.is_some();
+        let backend = Backend::with_tls(acceptor, handler).await;
         let mut plan = http_plan(&[backend.address]);
-        if by_tls {
-            let tls = originate(Trust::Roots(authority.roots()), "localhost");
+        if uses_tls {
+            let tls = originate_plan(Trust::Roots(ca.roots()), "localhost");
             plan.pool.backends[0].tls = Some(Arc::new(tls));
         }
-        let proxy = Proxy::of(plan).await;
-        let mut client = Client::of(&proxy).await;
-        for at in 0..=BROKEN_ANSWERS.len() {
-            let broken = BROKEN_ANSWERS.get(at);
+        let proxy = Proxy::start(plan).await;
+        let mut client = Client::connect(&proxy).await;
+        for index in 0..=INVALID_RESPONSES.len() {
+            let invalid = INVALID_RESPONSES.get(index);
             let before = backend.connections();
-            let answer = client.ask(&format!("GET /{at} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
-            assert!(answer.starts_with("HTTP/1.1 502 "), "{broken:?} {by_tls}: {answer}");
-            let answer = client.ask("GET /fine HTTP/1.1\r\nHost: a\r\n\r\n").await;
-            assert!(answer.ends_with("fine"), "{broken:?} {by_tls}: {answer}");
-            assert!(backend.connections() > before, "{broken:?} {by_tls}");
+            let response = client.request(&format!("GET /{index} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+            assert!(response.starts_with("HTTP/1.1 502 "), "{invalid:?} {uses_tls}: {response}");
+            let response = client.request("GET /fine HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            assert!(response.ends_with("fine"), "{invalid:?} {uses_tls}: {response}");
+            assert!(backend.connections() > before, "{invalid:?} {uses_tls}");
         }
     }
 }
 
 #[tokio::test]
-async fn the_legal_neighbours_of_these_answers_pass() {
-    let answers = [
+async fn accepts_valid_edge_case_responses() {
+    let responses = [
         ("HTTP/1.1 200\r\nContent-Length: 2\r\n\r\nab", "HTTP/1.1 200 \r\n"),
         ("HTTP/1.1 200 \r\nContent-Length : 2\r\n\r\nab", "\r\n\r\nab"),
         ("HTTP/1.1 299 a b\r\nContent-Length:2\r\n\r\nab", "HTTP/1.1 299 a b\r\n"),
@@ -364,13 +364,13 @@ async fn the_legal_neighbours_of_these_answers_pass() {
             "\r\nX: a; \tb;   c\r\nContent-Length: 2\r\n",
         ),
     ];
-    for (answer, passed) in answers {
-        let backend = Backend::answering(move |_| answer.to_owned()).await;
-        let proxy = Proxy::of(http_plan(&[backend.address])).await;
-        let mut client = Client::of(&proxy).await;
+    for (response, forwarded) in responses {
+        let backend = Backend::with_handler(move |_| response.to_owned()).await;
+        let proxy = Proxy::start(http_plan(&[backend.address])).await;
+        let mut client = Client::connect(&proxy).await;
         for _ in 0..2 {
-            let got = client.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-            assert!(got.contains(passed), "{answer:?}: {got:?}");
+            let received = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            assert!(received.contains(forwarded), "{response:?}: {received:?}");
         }
     }
 }

@@ -9,9 +9,10 @@ use tidegate::upstream::PoolPlan;
 
 use super::*;
 
-pub(super) fn route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
-    let group = |(place, (weight, backend)): (usize, &(u32, SocketAddr))| {
-        let rule = format!("web/app#{}", place + 1).as_str().into();
+/// Returns a route with one group for each pair of weight and backend.
+pub(super) fn split_route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
+    let group = |(index, (weight, backend)): (usize, &(u32, SocketAddr))| {
+        let rule = format!("web/app#{}", index + 1).as_str().into();
         let check = CheckPlan { interval: Duration::from_millis(10), ..CheckPlan::default() };
         Group { weight: *weight, pool: PoolPlan { rule, check, ..plan(&[*backend]).pool } }
     };
@@ -34,70 +35,70 @@ pub(super) fn route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
 }
 
 #[tokio::test]
-async fn the_share_of_a_group_that_is_down_goes_to_the_others() {
-    let closed = Played::new().await.address;
-    let (a, b) = (Backend::answering(|_| ok("a")).await, Backend::answering(|_| ok("b")).await);
+async fn unhealthy_group_share_goes_to_other_groups() {
+    let closed = ManualBackend::new().await.address;
+    let (a, b) = (Backend::with_handler(|_| ok("a")).await, Backend::with_handler(|_| ok("b")).await);
     let mut plan = http_plan(&[]);
     let groups = [(80, closed), (10, a.address), (10, b.address)];
-    plan.http.as_mut().unwrap().routes = vec![route(&groups)];
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
-    let (mut answered, mut seen) = (0, [0, 0]);
-    let until = Instant::now() + SOON;
+    plan.http.as_mut().unwrap().routes = vec![split_route(&groups)];
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
+    let (mut successes, mut hits) = (0, [0, 0]);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     // The other groups have 20% of the weight, so 40 consecutive successes are not chance.
-    while answered < 40 {
-        assert!(Instant::now() < until, "only {answered} in a row");
-        let answer = client.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-        answered = if answer.starts_with("HTTP/1.1 200") { answered + 1 } else { 0 };
-        seen[usize::from(answer.ends_with('b'))] += 1;
+    while successes < 40 {
+        assert!(Instant::now() < deadline, "only {successes} in a row");
+        let response = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        successes = if response.starts_with("HTTP/1.1 200") { successes + 1 } else { 0 };
+        hits[usize::from(response.ends_with('b'))] += 1;
     }
-    assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
+    assert!(hits.iter().all(|count| *count > 0), "{hits:?}");
 }
 
 /// No health check detects the unusable group.
 #[tokio::test]
-async fn a_request_that_one_group_cannot_serve_goes_to_another() {
-    let closed = Played::new().await.address;
-    let failing = Backend::answering(|_| ok("").replacen("200", "503", 1)).await;
-    for (useless, retries) in [(closed, None), (failing.address, Some(RetryPlan::default()))] {
-        let good = Backend::answering(|_| ok("good")).await;
-        let mut route = route(&[(1, useless), (1, good.address)]);
+async fn failed_request_is_retried_in_another_group() {
+    let closed = ManualBackend::new().await.address;
+    let failing = Backend::with_handler(|_| ok("").replacen("200", "503", 1)).await;
+    for (unusable, retries) in [(closed, None), (failing.address, Some(RetryPlan::default()))] {
+        let healthy = Backend::with_handler(|_| ok("good")).await;
+        let mut route = split_route(&[(1, unusable), (1, healthy.address)]);
         let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
         groups.iter_mut().for_each(|group| group.pool.check = plan(&[]).pool.check);
         route.options.retries = retries.map(Arc::new);
         let mut plan = http_plan(&[]);
         plan.http.as_mut().unwrap().routes = vec![route];
-        let proxy = Proxy::of(plan).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(plan).await;
+        let mut client = Client::connect(&proxy).await;
         // Half of the requests try the unusable group first.
         for _ in 0..20 {
-            let answer = client.ask("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-            assert!(answer.ends_with("good"), "{answer}");
+            let response = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+            assert!(response.ends_with("good"), "{response}");
         }
     }
 }
 
 #[tokio::test]
-async fn when_all_groups_are_down_a_restarted_backend_serves_every_request() {
+async fn restarted_backend_serves_all_requests_when_all_groups_are_down() {
     let [restarting, dead] = [(); 2].map(|()| {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         socket
     });
     let mut route =
-        route(&[(1, restarting.local_addr().unwrap()), (9, dead.local_addr().unwrap())]);
+        split_route(&[(1, restarting.local_addr().unwrap()), (9, dead.local_addr().unwrap())]);
     let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
     groups.iter_mut().for_each(|group| group.pool.check.rise = 1_000_000);
     let mut plan = http_plan(&[]);
     plan.http.as_mut().unwrap().routes = vec![route];
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     let rule = Arc::clone(&proxy.snapshot.current().rules[0]);
     for pool in rule.http.as_ref().unwrap().routes().flat_map(|route| &route.parts.pools) {
         pool.first_checks().await;
     }
     let request = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
-    let mut client = Client::of(&proxy).await;
-    let response = client.ask(request).await;
+    let mut client = Client::connect(&proxy).await;
+    let response = client.request(request).await;
     assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
     let listener = restarting.listen(64).unwrap();
     tokio::spawn(async move {
@@ -106,6 +107,6 @@ async fn when_all_groups_are_down_a_restarted_backend_serves_every_request() {
         }
     });
     for _ in 0..10 {
-        assert!(client.ask(request).await.ends_with("back"));
+        assert!(client.request(request).await.ends_with("back"));
     }
 }

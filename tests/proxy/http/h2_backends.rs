@@ -9,11 +9,11 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::*;
-use crate::support::until;
+use crate::support::wait_until;
 
 mod bodies;
 mod connections;
-mod ending;
+mod shutdown;
 mod tls;
 mod websockets;
 
@@ -25,24 +25,25 @@ struct H2Backend {
     connections: Arc<AtomicUsize>,
     requests: Arc<AtomicUsize>,
     /// Number of open connections.
-    live: Arc<AtomicUsize>,
+    open_connections: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
 
 impl H2Backend {
-    async fn start<F, A>(builder: Builder, answer: A) -> H2Backend
+    async fn start<F, A>(builder: Builder, handler: A) -> H2Backend
     where
         F: Future<Output = ()> + Send + 'static,
         A: Fn(Request<RecvStream>, SendResponse<Bytes>) -> F + Clone + Send + 'static,
     {
-        H2Backend::ending(builder, answer, |_, _| {}).await
+        H2Backend::with_close_hook(builder, handler, |_, _| {}).await
     }
 
-    /// Like [`H2Backend::start`], but `end` may close a connection based on its request count.
-    async fn ending<F, A>(
+    /// Like [`H2Backend::start`], but `close_hook` may close a connection based on its request
+    /// count.
+    async fn with_close_hook<F, A>(
         builder: Builder,
-        answer: A,
-        end: fn(&mut Connection<TcpStream, Bytes>, usize),
+        handler: A,
+        close_hook: fn(&mut Connection<TcpStream, Bytes>, usize),
     ) -> H2Backend
     where
         F: Future<Output = ()> + Send + 'static,
@@ -53,30 +54,30 @@ impl H2Backend {
         let (connections, requests) =
             (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
         let counts = (Arc::clone(&connections), Arc::clone(&requests));
-        let live = Arc::<AtomicUsize>::default();
-        let count_live = Arc::clone(&live);
+        let open_connections = Arc::<AtomicUsize>::default();
+        let open_count = Arc::clone(&open_connections);
         let task = tokio::spawn(async move {
             let mut tasks = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 counts.0.fetch_add(1, Ordering::SeqCst);
-                let (builder, answer, count) =
-                    (builder.clone(), answer.clone(), Arc::clone(&counts.1));
-                let live = Arc::clone(&count_live);
+                let (builder, handler, count) =
+                    (builder.clone(), handler.clone(), Arc::clone(&counts.1));
+                let open_connections = Arc::clone(&open_count);
                 tasks.spawn(async move {
-                    live.fetch_add(1, Ordering::SeqCst);
+                    open_connections.fetch_add(1, Ordering::SeqCst);
                     let Ok(mut connection) = builder.handshake(stream).await else { return };
-                    let mut taken = 0;
-                    while let Some(Ok((request, reply))) = connection.accept().await {
+                    let mut accepted = 0;
+                    while let Some(Ok((request, respond))) = connection.accept().await {
                         count.fetch_add(1, Ordering::SeqCst);
-                        tokio::spawn(answer(request, reply));
-                        taken += 1;
-                        end(&mut connection, taken);
+                        tokio::spawn(handler(request, respond));
+                        accepted += 1;
+                        close_hook(&mut connection, accepted);
                     }
-                    live.fetch_sub(1, Ordering::SeqCst);
+                    open_connections.fetch_sub(1, Ordering::SeqCst);
                 });
             }
         });
-        H2Backend { address, connections, requests, live, task }
+        H2Backend { address, connections, requests, open_connections, task }
     }
 
     /// Echoes the request's target, header names, body and trailers.
@@ -88,8 +89,8 @@ impl H2Backend {
         self.connections.load(Ordering::SeqCst)
     }
 
-    fn live(&self) -> usize {
-        self.live.load(Ordering::SeqCst)
+    fn open_connections(&self) -> usize {
+        self.open_connections.load(Ordering::SeqCst)
     }
 
     fn requests(&self) -> usize {
@@ -103,27 +104,27 @@ impl Drop for H2Backend {
     }
 }
 
-async fn echo(request: Request<RecvStream>, mut reply: SendResponse<Bytes>) {
+async fn echo(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
     let (head, mut body) = request.into_parts();
-    let answer = Response::builder()
+    let response = Response::builder()
         .header("asked", format!("{} {}", head.method, head.uri))
-        .header("fields", names(&head.headers));
-    let Ok(mut answer) = reply.send_response(answer.body(()).unwrap(), false) else { return };
+        .header("fields", header_names(&head.headers));
+    let Ok(mut response) = respond.send_response(response.body(()).unwrap(), false) else { return };
     while let Some(data) = body.data().await {
         let Ok(data) = data else { return };
         let _ = body.flow_control().release_capacity(data.len());
-        if send(&mut answer, data).await.is_err() {
+        if send_with_flow_control(&mut response, data).await.is_err() {
             return;
         }
     }
     let trailers = body.trailers().await.ok().flatten().unwrap_or_default();
-    let _ = answer.send_trailers(trailers);
+    let _ = response.send_trailers(trailers);
 }
 
 /// Responds with `body` and a `Content-Length`.
-fn answer_with(reply: &mut SendResponse<Bytes>, body: &'static str) {
+fn respond_with(respond: &mut SendResponse<Bytes>, body: &'static str) {
     let head = Response::builder().header("content-length", body.len()).body(()).unwrap();
-    if let Ok(mut stream) = reply.send_response(head, false) {
+    if let Ok(mut stream) = respond.send_response(head, false) {
         let _ = stream.send_data(Bytes::from_static(body.as_bytes()), false);
         // End with an empty DATA frame, as Go servers do.
         let _ = stream.send_data(Bytes::new(), true);
@@ -131,23 +132,23 @@ fn answer_with(reply: &mut SendResponse<Bytes>, body: &'static str) {
 }
 
 /// Sends `data` as the window of its receiver allows.
-async fn send(stream: &mut SendStream<Bytes>, mut data: Bytes) -> Result<(), h2::Error> {
+async fn send_with_flow_control(stream: &mut SendStream<Bytes>, mut data: Bytes) -> Result<(), h2::Error> {
     while !data.is_empty() {
         stream.reserve_capacity(data.len());
         while stream.capacity() == 0 {
             match std::future::poll_fn(|cx| stream.poll_capacity(cx)).await {
-                Some(more) => _ = more?,
+                Some(capacity) => _ = capacity?,
                 None => return Err(Reason::CANCEL.into()),
             }
         }
-        let room = stream.capacity().min(data.len());
-        stream.send_data(data.split_to(room), false)?;
+        let available = stream.capacity().min(data.len());
+        stream.send_data(data.split_to(available), false)?;
     }
     Ok(())
 }
 
-fn names(fields: &HeaderMap) -> String {
-    let mut names: Vec<_> = fields.keys().map(|name| name.as_str()).collect();
+fn header_names(headers: &HeaderMap) -> String {
+    let mut names: Vec<_> = headers.keys().map(|name| name.as_str()).collect();
     names.sort_unstable();
     names.join(" ")
 }
@@ -160,11 +161,11 @@ fn h2_plan(backends: &[SocketAddr]) -> RulePlan {
 }
 
 /// Sends `count` concurrent requests from separate clients and returns the responses.
-async fn all_at_once(proxy: &Proxy, count: usize, request: &'static str) -> Vec<String> {
+async fn send_concurrently(proxy: &Proxy, count: usize, request: &'static str) -> Vec<String> {
     let mut clients = JoinSet::new();
     for _ in 0..count {
-        let mut client = Client::of(proxy).await;
-        clients.spawn(async move { client.ask(request).await });
+        let mut client = Client::connect(proxy).await;
+        clients.spawn(async move { client.request(request).await });
     }
     clients.join_all().await
 }

@@ -11,19 +11,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use crate::support::SOON;
+use crate::support::TEST_TIMEOUT;
 use crate::support::proxy::{Proxy, plan};
 
 mod auth;
 mod balancing;
 mod bodies;
-mod breaking;
+mod circuit_breaker;
 mod chain;
-mod changes;
+mod reload;
 mod compression;
 mod connection_auth;
-mod counts;
-mod early;
+mod metrics;
+mod early_responses;
 mod empty_upload;
 mod forward_auth;
 mod framing;
@@ -33,34 +33,34 @@ mod h2_backends;
 mod headers;
 mod http2;
 mod identity;
-mod leaving;
+mod disconnect;
 mod limits;
 mod max_header;
-mod pages;
+mod error_pages;
 mod requests;
 mod retries;
 mod reuse;
-mod spellings;
+mod route_bypass;
 mod sticky;
 mod timeouts;
-mod waiting;
+mod queuing;
 
-/// A backend that reads complete requests and responds with the result of `answer`.
+/// A backend that reads complete requests and responds with the result of a handler.
 pub(crate) struct Backend {
     pub(crate) address: SocketAddr,
     connections: Arc<AtomicUsize>,
 }
 
 impl Backend {
-    pub(crate) async fn answering<F>(answer: F) -> Backend
+    pub(crate) async fn with_handler<F>(handler: F) -> Backend
     where
         F: Fn(&str) -> String + Clone + Send + Sync + 'static,
     {
-        Backend::by_tls(None, answer).await
+        Backend::with_tls(None, handler).await
     }
 
-    /// Like [`Backend::answering`], but uses TLS if an acceptor is given.
-    pub(crate) async fn by_tls<F>(acceptor: Option<TlsAcceptor>, answer: F) -> Backend
+    /// Like [`Backend::with_handler`], but uses TLS if an acceptor is given.
+    pub(crate) async fn with_tls<F>(acceptor: Option<TlsAcceptor>, handler: F) -> Backend
     where
         F: Fn(&str) -> String + Clone + Send + Sync + 'static,
     {
@@ -71,11 +71,11 @@ impl Backend {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::SeqCst);
-                let (acceptor, answer) = (acceptor.clone(), answer.clone());
+                let (acceptor, handler) = (acceptor.clone(), handler.clone());
                 tokio::spawn(async move {
-                    let Some(acceptor) = acceptor else { return serve(stream, answer).await };
+                    let Some(acceptor) = acceptor else { return serve(stream, handler).await };
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(stream, answer).await;
+                        serve(stream, handler).await;
                     }
                 });
             }
@@ -85,7 +85,7 @@ impl Backend {
 
     /// Echoes each request in the response body.
     pub(crate) async fn echo() -> Backend {
-        Backend::answering(ok).await
+        Backend::with_handler(ok).await
     }
 
     /// Number of accepted connections.
@@ -94,11 +94,11 @@ impl Backend {
     }
 }
 
-async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: impl Fn(&str) -> String) {
+async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, handler: impl Fn(&str) -> String) {
     while let Some(request) = read_message(&mut stream).await {
-        let answer = answer(&request);
-        let close = answer.contains("Connection: close");
-        let sent = stream.write_all(answer.as_bytes()).await;
+        let response = handler(&request);
+        let close = response.contains("Connection: close");
+        let sent = stream.write_all(response.as_bytes()).await;
         if sent.is_err() || stream.flush().await.is_err() || close {
             return;
         }
@@ -106,21 +106,21 @@ async fn serve(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: impl Fn(
 }
 
 /// A backend that the test drives directly.
-pub(crate) struct Played {
+pub(crate) struct ManualBackend {
     pub(crate) address: SocketAddr,
     listener: TcpListener,
 }
 
-impl Played {
-    pub(crate) async fn new() -> Played {
+impl ManualBackend {
+    pub(crate) async fn new() -> ManualBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        Played { address: listener.local_addr().unwrap(), listener }
+        ManualBackend { address: listener.local_addr().unwrap(), listener }
     }
 
     /// Accepts the next connection from the proxy. It is wrapped in `Client` to reuse its read
     /// methods.
     pub(crate) async fn accept(&self) -> Client {
-        let accepted = timeout(SOON, self.listener.accept()).await.expect("no connection in time");
+        let accepted = timeout(TEST_TIMEOUT, self.listener.accept()).await.expect("no connection in time");
         Client(accepted.unwrap().0)
     }
 }
@@ -149,8 +149,8 @@ pub(crate) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> Optio
             }
             bytes.push(byte[0]);
         }
-    } else if let Some(at) = head.find("content-length: ") {
-        let length: usize = head[at + 16..].lines().next().unwrap().trim().parse().unwrap();
+    } else if let Some(offset) = head.find("content-length: ") {
+        let length: usize = head[offset + 16..].lines().next().unwrap().trim().parse().unwrap();
         let start = bytes.len();
         bytes.resize(start + length, 0);
         stream.read_exact(&mut bytes[start..]).await.ok()?;
@@ -167,7 +167,7 @@ pub(crate) fn http_plan(backends: &[SocketAddr]) -> RulePlan {
 pub(crate) struct Client<S = TcpStream>(pub(crate) S);
 
 impl Client {
-    pub(crate) async fn of(proxy: &Proxy) -> Client {
+    pub(crate) async fn connect(proxy: &Proxy) -> Client {
         Client(proxy.connect().await)
     }
 }
@@ -177,51 +177,52 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.0.write_all(bytes.as_bytes()).await.unwrap();
     }
 
-    /// Everything up to `end`.
-    pub(crate) async fn until(&mut self, end: &str) -> String {
+    /// Reads up to and including `delimiter`.
+    pub(crate) async fn read_until(&mut self, delimiter: &str) -> String {
         let mut bytes = Vec::new();
         let read = async {
-            while !bytes.ends_with(end.as_bytes()) {
+            while !bytes.ends_with(delimiter.as_bytes()) {
                 let byte = self.0.read_u8().await;
                 bytes.push(byte.unwrap_or_else(|error| {
-                    panic!("{error} behind {:?}", String::from_utf8_lossy(&bytes))
+                    panic!("{error} after{:?}", String::from_utf8_lossy(&bytes))
                 }));
             }
         };
-        let read = timeout(SOON, read).await;
+        let read = timeout(TEST_TIMEOUT, read).await;
         assert!(read.is_ok(), "only {:?} in time", String::from_utf8_lossy(&bytes));
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
     /// Reads the next header section, without the body.
-    pub(crate) async fn head(&mut self) -> String {
-        self.until("\r\n\r\n").await
+    pub(crate) async fn read_head(&mut self) -> String {
+        self.read_until("\r\n\r\n").await
     }
 
     /// Reads until the connection closes, which must happen cleanly.
-    pub(crate) async fn rest(&mut self) -> String {
+    pub(crate) async fn read_to_close(&mut self) -> String {
         let mut rest = Vec::new();
-        let read = timeout(SOON, self.0.read_to_end(&mut rest)).await.expect("no end in time");
+        let read = timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest)).await.expect("the connection did not close");
         let rest = String::from_utf8_lossy(&rest).into_owned();
-        assert!(read.is_ok(), "{read:?} behind {rest:?}");
+        assert!(read.is_ok(), "{read:?} after{rest:?}");
         rest
     }
 
     /// Reads the next response, including its body.
-    pub(crate) async fn answer(&mut self) -> String {
-        let read = timeout(SOON, read_message(&mut self.0)).await.expect("no answer in time");
-        read.expect("no answer, but an end")
+    pub(crate) async fn read_response(&mut self) -> String {
+        let read = timeout(TEST_TIMEOUT, read_message(&mut self.0)).await.expect("no response in time");
+        read.expect("closed without a response")
     }
 
-    pub(crate) async fn ask(&mut self, bytes: &str) -> String {
+    /// Sends a raw request and reads its response.
+    pub(crate) async fn request(&mut self, bytes: &str) -> String {
         self.send(bytes).await;
-        self.answer().await
+        self.read_response().await
     }
 
-    /// Returns whether the connection closes cleanly.
-    pub(crate) async fn ends(&mut self) -> bool {
+    /// Returns whether the connection closes cleanly with no further data.
+    pub(crate) async fn closes_cleanly(&mut self) -> bool {
         let mut rest = Vec::new();
-        timeout(SOON, self.0.read_to_end(&mut rest)).await.expect("no end in time").is_ok()
+        timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest)).await.expect("the connection did not close").is_ok()
             && rest.is_empty()
     }
 }

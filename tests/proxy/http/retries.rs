@@ -1,24 +1,24 @@
-//! Retries: which requests go to another backend, and what their clients get.
+//! Retries: which requests go to another backend, and which response the client receives.
 
 use std::time::{Duration, Instant};
 
 use tidegate::health::BreakerPlan;
-use tidegate::http::retry::{RetriedMethods, RetryPlan};
+use tidegate::http::retry::{RetryableMethods, RetryPlan};
 use tidegate::proxy::AccessLogFormat;
 use tidegate::upstream::BackendState;
 use tokio::net::TcpSocket;
 
-use super::bodies::{answer_by_echo, echoed};
-use super::counts::logged;
+use super::bodies::{serve_streaming_echo, assert_streaming_echo};
+use super::metrics::start_with_access_log;
 use super::*;
-use crate::support::backend::{self, nobody};
-use crate::support::{bytes, until};
+use crate::support::backend::{self, closed_address};
+use crate::support::{random_bytes, wait_until};
 
 const GET: &str = "GET /a HTTP/1.1\r\nHost: a\r\n\r\n";
-const SHORT: Duration = Duration::from_millis(100);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A rule that tries the first backend before any of the others.
-fn retrying(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> RulePlan {
+fn retry_rule(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> RulePlan {
     let mut plan = http_plan(backends);
     plan.pool.backends.iter_mut().skip(1).for_each(|backend| backend.backup = true);
     let mut retries = RetryPlan::default();
@@ -29,54 +29,54 @@ fn retrying(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> Rul
 
 fn with_defaults(_: &mut RetryPlan) {}
 
-fn by_all_methods(plan: &mut RetryPlan) {
-    plan.methods = RetriedMethods::All;
+fn with_all_methods(plan: &mut RetryPlan) {
+    plan.methods = RetryableMethods::All;
 }
 
-fn failure(status: u16, body: &str) -> String {
+fn error_response(status: u16, body: &str) -> String {
     ok(body).replacen("200 OK", &format!("{status} Failed"), 1)
 }
 
 /// Responds to every request with this error.
-async fn failing(status: u16, body: &'static str) -> Backend {
-    Backend::answering(move |_| failure(status, body)).await
+async fn failing_backend(status: u16, body: &'static str) -> Backend {
+    Backend::with_handler(move |_| error_response(status, body)).await
 }
 
-fn put(framing: &str) -> String {
+fn put_head(framing: &str) -> String {
     format!("PUT /up HTTP/1.1\r\nHost: a\r\n{framing}\r\n\r\n")
 }
 
-fn post(body: &str) -> String {
+fn post_request(body: &str) -> String {
     format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 #[tokio::test]
-async fn a_failed_answer_leads_to_another_backend_and_a_404_does_not() {
+async fn retries_502_503_504_but_not_500_or_404() {
     for (status, retried) in [(502, true), (503, true), (504, true), (500, false), (404, false)] {
-        let (first, second) = (failing(status, "first").await, Backend::echo().await);
-        let proxy = Proxy::of(retrying(&[first.address, second.address], with_defaults)).await;
-        let mut client = Client::of(&proxy).await;
-        let answer = client.ask(GET).await;
+        let (first, second) = (failing_backend(status, "first").await, Backend::echo().await);
+        let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_defaults)).await;
+        let mut client = Client::connect(&proxy).await;
+        let response = client.request(GET).await;
         let expected = if retried { 200 } else { status };
-        assert!(answer.starts_with(&format!("HTTP/1.1 {expected} ")), "{status}: {answer}");
+        assert!(response.starts_with(&format!("HTTP/1.1 {expected} ")), "{status}: {response}");
         assert_eq!(second.connections(), usize::from(retried), "{status}");
         // The retry is counted once its response has started.
-        until("it is counted", || proxy.stats.retries()[0].1 == u64::from(retried)).await;
+        wait_until("the retry is counted", || proxy.stats.retries()[0].1 == u64::from(retried)).await;
     }
 }
 
 #[tokio::test]
-async fn when_every_try_has_failed_the_client_gets_the_last_backends_own_answer() {
-    let backends = [failing(503, "first").await, failing(503, "second").await];
-    let plan = retrying(&backends.each_ref().map(|backend| backend.address), with_defaults);
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
+async fn returns_last_backend_response_when_all_attempts_fail() {
+    let backends = [failing_backend(503, "first").await, failing_backend(503, "second").await];
+    let plan = retry_rule(&backends.each_ref().map(|backend| backend.address), with_defaults);
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
     for _ in 0..2 {
-        let answer = client.ask(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 503 Failed\r\n"), "{answer}");
-        assert!(answer.ends_with("\r\n\r\nsecond"), "{answer}");
+        let response = client.request(GET).await;
+        assert!(response.starts_with("HTTP/1.1 503 Failed\r\n"), "{response}");
+        assert!(response.ends_with("\r\n\r\nsecond"), "{response}");
     }
-    until("both are counted", || {
+    wait_until("both are counted", || {
         proxy.stats.retries() == [("ok", 0), ("failed", 2), ("no_budget", 0)]
     })
     .await;
@@ -84,26 +84,26 @@ async fn when_every_try_has_failed_the_client_gets_the_last_backends_own_answer(
 
 /// The body is larger than any read-ahead buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_goes_on_where_it_was_when_no_later_backend_gives_one() {
+async fn returns_earlier_response_when_retry_gets_none() {
     let long = "0123456789".repeat(100_000);
     let body = long.clone();
-    let first = Backend::answering(move |_| failure(503, &body)).await;
+    let first = Backend::with_handler(move |_| error_response(503, &body)).await;
     let silent = backend::Backend::start(|mut stream| async move {
         read_message(&mut stream).await;
     })
     .await;
-    let nonsense = Backend::answering(|_| "nonsense\r\n\r\n".to_owned()).await;
+    let garbage = Backend::with_handler(|_| "nonsense\r\n\r\n".to_owned()).await;
     for (second, reason) in [
-        (nobody().await, "connect_failed"),
+        (closed_address().await, "connect_failed"),
         (silent.address, "no_answer"),
-        (nonsense.address, "bad_status"),
+        (garbage.address, "bad_status"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let plan = retrying(&[first.address, second], with_defaults);
-        let proxy = logged(plan, dir.path(), AccessLogFormat::Json).await;
-        let answer = Client::of(&proxy).await.ask(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 503 Failed\r\n"), "{reason}: {answer}");
-        assert!(answer.ends_with(&format!("\r\n\r\n{long}")), "{reason}: it is not whole");
+        let plan = retry_rule(&[first.address, second], with_defaults);
+        let proxy = start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
+        let response = Client::connect(&proxy).await.request(GET).await;
+        assert!(response.starts_with("HTTP/1.1 503 Failed\r\n"), "{reason}: {response}");
+        assert!(response.ends_with(&format!("\r\n\r\n{long}")), "{reason}: the body is truncated");
         drop(proxy);
         let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();
         let line: serde_json::Value = serde_json::from_str(text.trim()).unwrap();
@@ -114,47 +114,47 @@ async fn an_answer_goes_on_where_it_was_when_no_later_backend_gives_one() {
 }
 
 #[tokio::test]
-async fn what_a_backend_has_taken_is_repeated_only_by_methods_that_may_be() {
-    let (first, second) = (failing(503, "first").await, Backend::echo().await);
+async fn retries_post_only_if_all_methods_are_enabled() {
+    let (first, second) = (failing_backend(503, "first").await, Backend::echo().await);
     let backends = [first.address, second.address];
-    let proxy = Proxy::of(retrying(&backends, with_defaults)).await;
-    let answer = Client::of(&proxy).await.ask(&post("body")).await;
-    assert!(answer.starts_with("HTTP/1.1 503 Failed\r\n") && answer.ends_with("first"), "{answer}");
+    let proxy = Proxy::start(retry_rule(&backends, with_defaults)).await;
+    let response = Client::connect(&proxy).await.request(&post_request("body")).await;
+    assert!(response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("first"), "{response}");
     assert_eq!(second.connections(), 0);
-    let proxy = Proxy::of(retrying(&backends, by_all_methods)).await;
-    let answer = Client::of(&proxy).await.ask(&post("body")).await;
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.ends_with("\r\n\r\nbody"), "{answer}");
+    let proxy = Proxy::start(retry_rule(&backends, with_all_methods)).await;
+    let response = Client::connect(&proxy).await.request(&post_request("body")).await;
+    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nbody"), "{response}");
 }
 
 /// The proxy knows that the backend did not read the request only if the close arrived first, which
 /// is the usual case.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_post_that_comes_to_a_closed_connection_goes_to_another_backend() {
+async fn retries_post_sent_to_closed_connection() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     listener.set_nonblocking(true).unwrap();
-    let over = Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let closing = std::thread::spawn({
-        let over = Arc::clone(&over);
+    let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let backend_thread = std::thread::spawn({
+        let stop = Arc::clone(&stop);
         move || {
-            while !over.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 drop(listener.accept())
             }
         }
     });
     let second = Backend::echo().await;
-    let proxy = Proxy::of(retrying(&[address, second.address], with_defaults)).await;
-    let moved_on = timeout(SOON, async {
-        while !Client::of(&proxy).await.ask(&post("body")).await.starts_with("HTTP/1.1 200 ") {}
+    let proxy = Proxy::start(retry_rule(&[address, second.address], with_defaults)).await;
+    let retried = timeout(TEST_TIMEOUT, async {
+        while !Client::connect(&proxy).await.request(&post_request("body")).await.starts_with("HTTP/1.1 200 ") {}
     });
-    let moved_on = moved_on.await;
-    over.store(true, Ordering::Relaxed);
-    closing.join().unwrap();
-    assert!(moved_on.is_ok(), "it is never sent again");
+    let retried = retried.await;
+    stop.store(true, Ordering::Relaxed);
+    backend_thread.join().unwrap();
+    assert!(retried.is_ok(), "the request was never retried");
 }
 
 #[tokio::test]
-async fn a_body_that_comes_in_pieces_is_sent_again_whole() {
+async fn replays_fragmented_body_completely() {
     let content = "0123456789".repeat(3000);
     let length = content.len();
     for (framing, body) in [
@@ -163,192 +163,192 @@ async fn a_body_that_comes_in_pieces_is_sent_again_whole() {
     ] {
         // The first backend fails either during the body or after it.
         for early in [true, false] {
-            let (first, second) = (Played::new().await, Backend::echo().await);
-            let plan = retrying(&[first.address, second.address], with_defaults);
-            let proxy = Proxy::of(plan).await;
-            let mut client = Client::of(&proxy).await;
-            client.send(&put(&framing)).await;
+            let (first, second) = (ManualBackend::new().await, Backend::echo().await);
+            let plan = retry_rule(&[first.address, second.address], with_defaults);
+            let proxy = Proxy::start(plan).await;
+            let mut client = Client::connect(&proxy).await;
+            client.send(&put_head(&framing)).await;
             let mut upstream = first.accept().await;
-            upstream.head().await;
+            upstream.read_head().await;
             client.send(&body[..10_000]).await;
-            upstream.until(&body[9_000..10_000]).await;
+            upstream.read_until(&body[9_000..10_000]).await;
             if early {
-                upstream.send(&failure(503, "early")).await;
+                upstream.send(&error_response(503, "early")).await;
             }
             client.send(&body[10_000..]).await;
             if !early {
-                upstream.until(&body[20_000..]).await;
+                upstream.read_until(&body[20_000..]).await;
             }
             let failed = early.then_some(upstream);
-            let answer = client.answer().await;
-            assert!(answer.starts_with("HTTP/1.1 200 "), "{framing}, early {early}: {answer}");
-            assert!(answer.contains(&content), "{framing}, early {early}: it is not whole");
+            let response = client.read_response().await;
+            assert!(response.starts_with("HTTP/1.1 200 "), "{framing}, early {early}: {response}");
+            assert!(response.contains(&content), "{framing}, early {early}: the body is truncated");
             // The bytes after the body are parsed as the next request.
             drop(failed);
             client.send(GET).await;
             let mut upstream = first.accept().await;
-            assert!(upstream.head().await.starts_with("GET /a "), "{framing}, early {early}");
+            assert!(upstream.read_head().await.starts_with("GET /a "), "{framing}, early {early}");
             upstream.send(&ok("next")).await;
-            assert!(client.answer().await.ends_with("next"));
+            assert!(client.read_response().await.ends_with("next"));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_body_streams_and_is_not_sent_again_once_it_has_gone() {
+async fn large_body_is_not_retried_after_streaming_starts() {
     const LENGTH: usize = 1 << 20;
-    let (first, second) = (Played::new().await, Backend::echo().await);
-    let proxy = Proxy::of(retrying(&[first.address, second.address], with_defaults)).await;
-    let mut client = Client::of(&proxy).await;
-    client.send(&put(&format!("Content-Length: {LENGTH}"))).await;
+    let (first, second) = (ManualBackend::new().await, Backend::echo().await);
+    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_defaults)).await;
+    let mut client = Client::connect(&proxy).await;
+    client.send(&put_head(&format!("Content-Length: {LENGTH}"))).await;
     let mut upstream = first.accept().await;
-    upstream.head().await;
+    upstream.read_head().await;
     let half = "x".repeat(LENGTH / 2);
     client.send(&half).await;
-    upstream.until(&half).await;
+    upstream.read_until(&half).await;
     drop(upstream);
-    let answer = client.answer().await;
-    assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
+    let response = client.read_response().await;
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     assert_eq!(second.connections(), 0);
 
     // A retry is still possible while the client is waiting for `100 Continue`.
-    let (first, second) = (Played::new().await, Played::new().await);
-    let proxy = Proxy::of(retrying(&[first.address, second.address], with_defaults)).await;
-    let mut client = Client::of(&proxy).await;
-    client.send(&put(&format!("Content-Length: {LENGTH}\r\nExpect: 100-continue"))).await;
+    let (first, second) = (ManualBackend::new().await, ManualBackend::new().await);
+    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_defaults)).await;
+    let mut client = Client::connect(&proxy).await;
+    client.send(&put_head(&format!("Content-Length: {LENGTH}\r\nExpect: 100-continue"))).await;
     let mut busy = first.accept().await;
-    busy.head().await;
-    busy.send(&failure(503, "busy")).await;
+    busy.read_head().await;
+    busy.send(&error_response(503, "busy")).await;
     let mut upstream = second.accept().await;
-    upstream.head().await;
+    upstream.read_head().await;
     upstream.send("HTTP/1.1 100 Continue\r\n\r\n").await;
-    assert_eq!(client.head().await, "HTTP/1.1 100 Continue\r\n\r\n");
+    assert_eq!(client.read_head().await, "HTTP/1.1 100 Continue\r\n\r\n");
     let body = "y".repeat(LENGTH);
-    let both = async { tokio::join!(client.send(&body), upstream.until(&body)) };
-    timeout(SOON, both).await.expect("it stands still");
+    let both = async { tokio::join!(client.send(&body), upstream.read_until(&body)) };
+    timeout(TEST_TIMEOUT, both).await.expect("the transfer stalled");
     upstream.send(&ok("done")).await;
-    assert!(client.answer().await.ends_with("done"));
+    assert!(client.read_response().await.ends_with("done"));
 }
 
 #[tokio::test]
-async fn a_backend_that_is_slow_to_begin_is_left_for_another_one() {
-    let (first, second) = (Played::new().await, Backend::echo().await);
-    let quick = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT;
-    let proxy = Proxy::of(retrying(&[first.address, second.address], quick)).await;
-    let mut client = Client::of(&proxy).await;
+async fn per_try_timeout_retries_on_another_backend() {
+    let (first, second) = (ManualBackend::new().await, Backend::echo().await);
+    let with_short_timeout = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT_TIMEOUT;
+    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
+    let mut client = Client::connect(&proxy).await;
     client.send(GET).await;
     let mut upstream = first.accept().await;
-    upstream.head().await;
-    assert!(client.answer().await.starts_with("HTTP/1.1 200 "));
-    assert_eq!(upstream.rest().await, "", "its request was given up");
+    upstream.read_head().await;
+    assert!(client.read_response().await.starts_with("HTTP/1.1 200 "));
+    assert_eq!(upstream.read_to_close().await, "", "the first attempt must be aborted");
 
     // With no other usable backend, the proxy keeps waiting and does not resend the request.
-    for others in [&[][..], &[nobody().await]] {
+    for others in [&[][..], &[closed_address().await]] {
         let backends = [&[first.address][..], others].concat();
-        let proxy = Proxy::of(retrying(&backends, quick)).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(retry_rule(&backends, with_short_timeout)).await;
+        let mut client = Client::connect(&proxy).await;
         client.send(GET).await;
         let mut upstream = first.accept().await;
-        upstream.head().await;
-        tokio::time::sleep(5 * SHORT).await;
+        upstream.read_head().await;
+        tokio::time::sleep(5 * SHORT_TIMEOUT).await;
         upstream.send(&ok("late")).await;
-        assert!(client.answer().await.ends_with("late"));
+        assert!(client.read_response().await.ends_with("late"));
         // A response stream that has started is not interrupted either.
         client.send(GET).await;
-        upstream.head().await;
+        upstream.read_head().await;
         upstream.send("HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n").await;
         for byte in "stream".chars() {
-            tokio::time::sleep(SHORT).await;
+            tokio::time::sleep(SHORT_TIMEOUT).await;
             upstream.send(&byte.to_string()).await;
         }
-        assert!(client.answer().await.ends_with("stream"));
+        assert!(client.read_response().await.ends_with("stream"));
     }
 }
 
 #[tokio::test]
-async fn the_only_backend_is_asked_again_behind_a_pause_while_it_restarts() {
-    for request in [GET, &post("body")] {
+async fn retries_single_backend_with_backoff_during_restart() {
+    for request in [GET, &post_request("body")] {
         // Connections to a port that is bound but not listening are refused.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
-        let proxy = Proxy::of(retrying(&[address], |plan| plan.attempts = 10)).await;
-        let mut client = Client::of(&proxy).await;
+        let proxy = Proxy::start(retry_rule(&[address], |plan| plan.attempts = 10)).await;
+        let mut client = Client::connect(&proxy).await;
         client.send(request).await;
-        tokio::time::sleep(3 * SHORT).await;
+        tokio::time::sleep(3 * SHORT_TIMEOUT).await;
         let listener = socket.listen(16).unwrap();
-        let mut upstream = Client(timeout(SOON, listener.accept()).await.unwrap().unwrap().0);
-        upstream.head().await;
+        let mut upstream = Client(timeout(TEST_TIMEOUT, listener.accept()).await.unwrap().unwrap().0);
+        upstream.read_head().await;
         upstream.send(&ok("back")).await;
-        assert!(client.answer().await.ends_with("back"));
+        assert!(client.read_response().await.ends_with("back"));
     }
 }
 
 #[tokio::test]
-async fn a_backend_that_says_when_to_come_again_is_not_asked_before() {
-    for (told, tries) in [("", 3), ("Retry-After: 1\r\n", 1)] {
+async fn retry_after_prevents_retry_on_same_backend() {
+    for (retry_after, attempts) in [("", 3), ("Retry-After: 1\r\n", 1)] {
         let count = Arc::new(AtomicUsize::new(0));
         let requests = Arc::clone(&count);
-        let backend = Backend::answering(move |_| {
+        let backend = Backend::with_handler(move |_| {
             requests.fetch_add(1, Ordering::SeqCst);
-            failure(503, "busy").replacen("\r\n", &format!("\r\n{told}"), 1)
+            error_response(503, "busy").replacen("\r\n", &format!("\r\n{retry_after}"), 1)
         })
         .await;
-        let proxy = Proxy::of(retrying(&[backend.address], |plan| plan.attempts = 3)).await;
-        let answer = Client::of(&proxy).await.ask(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 503 ") && answer.ends_with("busy"), "{answer}");
-        assert_eq!(count.load(Ordering::SeqCst), tries, "{told}");
+        let proxy = Proxy::start(retry_rule(&[backend.address], |plan| plan.attempts = 3)).await;
+        let response = Client::connect(&proxy).await.request(GET).await;
+        assert!(response.starts_with("HTTP/1.1 503 ") && response.ends_with("busy"), "{response}");
+        assert_eq!(count.load(Ordering::SeqCst), attempts, "{retry_after}");
         // The first connection returns to the pool once the second response has arrived.
-        assert_eq!(backend.connections(), tries.min(2), "{told}");
+        assert_eq!(backend.connections(), attempts.min(2), "{retry_after}");
     }
 }
 
 #[tokio::test]
-async fn an_outage_is_multiplied_by_no_more_than_the_budget() {
+async fn retry_budget_limits_load_during_outage() {
     const REQUESTS: usize = 300;
     let count = Arc::new(AtomicUsize::new(0));
     let backend = || {
         let requests = Arc::clone(&count);
-        Backend::answering(move |_| {
+        Backend::with_handler(move |_| {
             requests.fetch_add(1, Ordering::SeqCst);
-            failure(503, "own")
+            error_response(503, "own")
         })
     };
     let backends = [backend().await, backend().await];
     let addresses = backends.each_ref().map(|backend| backend.address);
-    let proxy = Proxy::of(retrying(&addresses, |plan| plan.attempts = 5)).await;
-    let mut client = Client::of(&proxy).await;
-    let began = Instant::now();
+    let proxy = Proxy::start(retry_rule(&addresses, |plan| plan.attempts = 5)).await;
+    let mut client = Client::connect(&proxy).await;
+    let started_at = Instant::now();
     for _ in 0..REQUESTS {
-        let answer = client.ask(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 503 Failed") && answer.ends_with("own"), "{answer}");
+        let response = client.request(GET).await;
+        assert!(response.starts_with("HTTP/1.1 503 Failed") && response.ends_with("own"), "{response}");
     }
     let retries = count.load(Ordering::SeqCst) - REQUESTS;
-    println!("{retries} retries of {REQUESTS} requests in {:?}", began.elapsed());
-    let most = (REQUESTS / 5).max(30);
-    assert!((REQUESTS / 10..=most).contains(&retries), "{retries} retries, {most} are allowed");
+    println!("{retries} retries of {REQUESTS} requests in {:?}", started_at.elapsed());
+    let max_retries = (REQUESTS / 5).max(30);
+    assert!((REQUESTS / 10..=max_retries).contains(&retries), "{retries} retries, {max_retries} are allowed");
     assert!(proxy.stats.retries()[2].1 > 0, "{:?}", proxy.stats.retries());
 }
 
 #[tokio::test]
-async fn one_deadline_holds_for_all_tries() {
-    let mut plan = retrying(&[nobody().await], |plan| plan.attempts = 10);
-    plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT;
-    let began = Instant::now();
-    let proxy = Proxy::of(plan).await;
-    let answer = Client::of(&proxy).await.ask(GET).await;
+async fn request_timeout_covers_all_attempts() {
+    let mut plan = retry_rule(&[closed_address().await], |plan| plan.attempts = 10);
+    plan.http.as_mut().unwrap().options.request_timeout = 3 * SHORT_TIMEOUT;
+    let started_at = Instant::now();
+    let proxy = Proxy::start(plan).await;
+    let response = Client::connect(&proxy).await.request(GET).await;
     // The error from the attempts is more informative than a timeout.
-    assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
-    assert!(answer.contains("connect_failed"), "{answer}");
-    let took = began.elapsed();
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
+    assert!(response.contains("connect_failed"), "{response}");
+    let elapsed = started_at.elapsed();
     // Ten attempts would take at least four seconds.
-    assert!((3 * SHORT..20 * SHORT).contains(&took), "{took:?}");
+    assert!((3 * SHORT_TIMEOUT..20 * SHORT_TIMEOUT).contains(&elapsed), "{elapsed:?}");
 }
 
 #[tokio::test]
-async fn an_upgrade_goes_to_the_backend_that_takes_it() {
-    let first = failing(503, "first").await;
-    let second = Backend::answering(|request| match request.contains("Upgrade: websocket") {
+async fn retries_upgrade_request() {
+    let first = failing_backend(503, "first").await;
+    let second = Backend::with_handler(|request| match request.contains("Upgrade: websocket") {
         true => {
             "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
                 .to_owned()
@@ -356,153 +356,153 @@ async fn an_upgrade_goes_to_the_backend_that_takes_it() {
         false => ok(request),
     })
     .await;
-    let quick = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT;
-    let proxy = Proxy::of(retrying(&[first.address, second.address], quick)).await;
-    let mut client = Client::of(&proxy).await;
+    let with_short_timeout = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT_TIMEOUT;
+    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
+    let mut client = Client::connect(&proxy).await;
     client
         .send("GET /chat HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         .await;
-    assert!(client.head().await.starts_with("HTTP/1.1 101 "));
-    tokio::time::sleep(3 * SHORT).await;
+    assert!(client.read_head().await.starts_with("HTTP/1.1 101 "));
+    tokio::time::sleep(3 * SHORT_TIMEOUT).await;
     // The backend parses the tunneled bytes as another request, which proves that they arrived.
-    assert!(client.ask("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await.contains("PING / HTTP/1.1"));
+    assert!(client.request("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await.contains("PING / HTTP/1.1"));
 }
 
 /// Otherwise the backend would read the next request as the rest of the body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_whose_request_was_never_sent_whole_serves_no_other() {
+async fn connection_with_incomplete_request_is_not_reused() {
     const LENGTH: usize = 1 << 20;
-    let (first, second) = (Played::new().await, Played::new().await);
-    let proxy = Proxy::of(retrying(&[first.address, second.address], with_defaults)).await;
-    let mut client = Client::of(&proxy).await;
-    client.send(&put(&format!("Content-Length: {LENGTH}"))).await;
+    let (first, second) = (ManualBackend::new().await, ManualBackend::new().await);
+    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_defaults)).await;
+    let mut client = Client::connect(&proxy).await;
+    client.send(&put_head(&format!("Content-Length: {LENGTH}"))).await;
     let mut busy = first.accept().await;
-    busy.head().await;
-    busy.send(&failure(503, "busy")).await;
+    busy.read_head().await;
+    busy.send(&error_response(503, "busy")).await;
     let mut upstream = second.accept().await;
     let half = "x".repeat(LENGTH / 2);
     client.send(&half).await;
-    upstream.until(&half).await;
+    upstream.read_until(&half).await;
     drop(upstream);
-    let answer = client.rest().await;
-    assert!(answer.starts_with("HTTP/1.1 503 Failed\r\n") && answer.ends_with("busy"), "{answer}");
-    assert_eq!(busy.rest().await, "", "it got nothing more, and its connection has ended");
+    let response = client.read_to_close().await;
+    assert!(response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("busy"), "{response}");
+    assert_eq!(busy.read_to_close().await, "", "the connection must close with no more data");
 }
 
 /// In a bidirectional stream, neither side waits for the other to finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_goes_both_ways_at_once_does_so_with_retries() {
+async fn full_duplex_works_with_retries_enabled() {
     const LENGTH: usize = 300_000;
-    let content = bytes(LENGTH, 1);
+    let content = random_bytes(LENGTH, 1);
     let chunks = [format!("{LENGTH:x}\r\n").as_bytes(), &content, b"\r\n0\r\n\r\n"].concat();
-    let backend = backend::Backend::start(answer_by_echo).await;
-    let proxy = Proxy::of(retrying(&[backend.address], by_all_methods)).await;
+    let backend = backend::Backend::start(serve_streaming_echo).await;
+    let proxy = Proxy::start(retry_rule(&[backend.address], with_all_methods)).await;
     for (framing, body) in [
         (format!("Content-Length: {LENGTH}"), &content),
         ("Transfer-Encoding: chunked".to_owned(), &chunks),
     ] {
-        echoed(proxy.connect().await, &framing, body).await;
+        assert_streaming_echo(proxy.connect().await, &framing, body).await;
     }
     // Each message gets a reply before the next is sent.
-    let mut client = Client::of(&proxy).await;
+    let mut client = Client::connect(&proxy).await;
     client.send("POST / HTTP/1.1\r\nHost: a\r\nX-Length: 10\r\nContent-Length: 10\r\n\r\n").await;
-    client.head().await;
+    client.read_head().await;
     for message in ["01234", "56789"] {
         client.send(message).await;
-        assert_eq!(client.until(&message[4..]).await, message);
+        assert_eq!(client.read_until(&message[4..]).await, message);
     }
 }
 
 /// Under least connections, a backend that refuses connections is always the next choice.
 #[tokio::test]
-async fn a_backend_that_refuses_connections_is_left_out_of_the_next_try() {
-    let good = Backend::echo().await;
+async fn retry_skips_backends_that_refused_connection() {
+    let healthy = Backend::echo().await;
     for attempts in [1, 3] {
-        let dead = [nobody().await, nobody().await, nobody().await];
-        let mut plan = retrying(&[&dead[..], &[good.address]].concat(), |plan| plan.attempts = 4);
+        let dead = [closed_address().await, closed_address().await, closed_address().await];
+        let mut plan = retry_rule(&[&dead[..], &[healthy.address]].concat(), |plan| plan.attempts = 4);
         plan.pool.connect_attempts = attempts;
         plan.pool.policy = tidegate::balance::Policy::LeastConnections;
         plan.pool.backends.iter_mut().for_each(|backend| backend.backup = false);
-        let proxy = Proxy::of(plan).await;
+        let proxy = Proxy::start(plan).await;
         for _ in 0..8 {
-            let answer = Client::of(&proxy).await.ask(&post("body")).await;
-            assert!(answer.starts_with("HTTP/1.1 200 "), "{attempts}: {answer}");
+            let response = Client::connect(&proxy).await.request(&post_request("body")).await;
+            assert!(response.starts_with("HTTP/1.1 200 "), "{attempts}: {response}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_restart_is_waited_for_also_while_the_circuit_of_another_backend_is_open() {
-    let bad = failing(500, "bad").await;
+async fn retries_restarting_backend_while_other_circuit_is_open() {
+    let failing = failing_backend(500, "bad").await;
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let backends = [bad.address, socket.local_addr().unwrap()];
-    let mut plan = retrying(&backends, |plan| plan.attempts = 10);
+    let backends = [failing.address, socket.local_addr().unwrap()];
+    let mut plan = retry_rule(&backends, |plan| plan.attempts = 10);
     let open_for = Duration::from_secs(3600);
     plan.pool.breaker = Some(BreakerPlan { failures: 1, open_for, ..BreakerPlan::default() });
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
-    assert!(client.ask(GET).await.ends_with("bad"), "its circuit opens by that");
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
+    assert!(client.request(GET).await.ends_with("bad"), "this response opens the circuit");
     client.send(GET).await;
-    tokio::time::sleep(3 * SHORT).await;
+    tokio::time::sleep(3 * SHORT_TIMEOUT).await;
     let listener = socket.listen(16).unwrap();
-    let mut upstream = Client(timeout(SOON, listener.accept()).await.unwrap().unwrap().0);
-    upstream.head().await;
+    let mut upstream = Client(timeout(TEST_TIMEOUT, listener.accept()).await.unwrap().unwrap().0);
+    upstream.read_head().await;
     upstream.send(&ok("back")).await;
-    assert!(client.answer().await.ends_with("back"));
+    assert!(client.read_response().await.ends_with("back"));
 }
 
 /// The circuit breaker has its own list of failure statuses. A 429 concerns only the client.
 #[tokio::test]
-async fn a_429_that_leads_to_another_backend_opens_no_circuit() {
-    let (first, second) = (failing(429, "first").await, Backend::echo().await);
-    let mut plan = retrying(&[first.address, second.address], |plan| {
+async fn retried_429_does_not_open_circuit() {
+    let (first, second) = (failing_backend(429, "first").await, Backend::echo().await);
+    let mut plan = retry_rule(&[first.address, second.address], |plan| {
         plan.statuses = vec![(429, 429)];
     });
     plan.pool.breaker = Some(BreakerPlan { failures: 1, ..BreakerPlan::default() });
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
     for _ in 0..9 {
-        assert!(client.ask(GET).await.starts_with("HTTP/1.1 200 "));
+        assert!(client.request(GET).await.starts_with("HTTP/1.1 200 "));
     }
-    let tries = || proxy.stats.retries()[0].1;
-    until("each was sent to the first one before", || tries() == 9).await;
+    let successful_retries = || proxy.stats.retries()[0].1;
+    wait_until("every request tried the first backend", || successful_retries() == 9).await;
 }
 
 #[tokio::test]
-async fn a_failed_answer_that_breaks_off_is_one_failure_of_its_backend() {
-    let cutting = crate::support::backend::Backend::start(|mut stream| async move {
+async fn truncated_error_response_counts_as_one_failure() {
+    let truncating = crate::support::backend::Backend::start(|mut stream| async move {
         read_message(&mut stream).await;
-        let begun = b"HTTP/1.1 503 No\r\nContent-Length: 9\r\n\r\nabc";
-        stream.write_all(begun).await.unwrap();
+        let partial_response = b"HTTP/1.1 503 No\r\nContent-Length: 9\r\n\r\nabc";
+        stream.write_all(partial_response).await.unwrap();
     })
     .await;
-    let mut plan = retrying(&[cutting.address], |plan| plan.attempts = 1);
+    let mut plan = retry_rule(&[truncating.address], |plan| plan.attempts = 1);
     plan.pool.outlier.failures = 2;
     plan.pool.outlier.max_ejected = tidegate::base::Ratio::percent(100.0);
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     for state in [BackendState::Up, BackendState::Ejected] {
-        let mut client = Client::of(&proxy).await;
+        let mut client = Client::connect(&proxy).await;
         client.send(GET).await;
-        assert!(client.rest().await.ends_with("\r\n\r\nabc"));
+        assert!(client.read_to_close().await.ends_with("\r\n\r\nabc"));
         let backends = proxy.snapshot.current().rules[0].pool.snapshot().backends;
         assert_eq!(backends[0].state, state);
     }
 }
 
 #[tokio::test]
-async fn what_a_failed_try_took_is_no_wait() {
-    let (first, second) = (Played::new().await, Backend::echo().await);
+async fn failed_attempt_is_not_logged_as_wait_time() {
+    let (first, second) = (ManualBackend::new().await, Backend::echo().await);
     let dir = tempfile::tempdir().unwrap();
-    let plan = retrying(&[first.address, second.address], with_defaults);
-    let proxy = logged(plan, dir.path(), AccessLogFormat::Json).await;
-    let mut client = Client::of(&proxy).await;
+    let plan = retry_rule(&[first.address, second.address], with_defaults);
+    let proxy = start_with_access_log(plan, dir.path(), AccessLogFormat::Json).await;
+    let mut client = Client::connect(&proxy).await;
     client.send(GET).await;
     let mut upstream = first.accept().await;
-    upstream.head().await;
-    tokio::time::sleep(5 * SHORT).await;
-    upstream.send(&failure(503, "late")).await;
-    assert!(client.answer().await.starts_with("HTTP/1.1 200 "));
+    upstream.read_head().await;
+    tokio::time::sleep(5 * SHORT_TIMEOUT).await;
+    upstream.send(&error_response(503, "late")).await;
+    assert!(client.read_response().await.starts_with("HTTP/1.1 200 "));
     drop(proxy);
     let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();
     let line: serde_json::Value = serde_json::from_str(text.trim()).unwrap();

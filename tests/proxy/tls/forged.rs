@@ -10,18 +10,18 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{NAME, before};
-use crate::support::SOON;
+use super::{SERVER_NAME, start_terminating_proxy};
+use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
-use crate::support::tls::{Authority, TLS13, connect};
+use crate::support::tls::{TestCa, TLS13, connect};
 
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const DATA: u8 = 23;
 
 /// A record's content type, content and padding length.
-type Held<'a> = (u8, &'a [u8], usize);
+type RecordSpec<'a> = (u8, &'a [u8], usize);
 
 /// A TLS 1.3 client that encrypts arbitrary records.
 struct Forger {
@@ -32,29 +32,29 @@ struct Forger {
 }
 
 impl Forger {
-    async fn connect(proxy: &Proxy, authority: &Authority) -> Forger {
-        let mut config = authority.client(TLS13, None);
+    async fn connect(proxy: &Proxy, ca: &TestCa) -> Forger {
+        let mut config = ca.client_config(TLS13, None);
         config.enable_secret_extraction = true;
-        let client = connect(&Arc::new(config), proxy.address, NAME).await.unwrap();
+        let client = connect(&Arc::new(config), proxy.address, SERVER_NAME).await.unwrap();
         let (stream, conn) = client.into_inner();
         let (sequence, secrets) = conn.dangerous_extract_secrets().unwrap().tx;
         let (algorithm, key, iv) = match &secrets {
             ConnectionTrafficSecrets::Aes128Gcm { key, iv } => (&AES_128_GCM, key, iv),
             ConnectionTrafficSecrets::Aes256Gcm { key, iv } => (&AES_256_GCM, key, iv),
-            _ => panic!("another cipher is preferred now"),
+            _ => panic!("unexpected cipher suite"),
         };
         let key = LessSafeKey::new(UnboundKey::new(algorithm, key.as_ref()).unwrap());
         Forger { stream, key, iv: iv.as_ref().try_into().unwrap(), sequence }
     }
 
-    fn record(&mut self, kind: u8, content: &[u8], padding: usize) -> Vec<u8> {
+    fn encrypt_record(&mut self, kind: u8, content: &[u8], padding: usize) -> Vec<u8> {
         let mut inner = [content, &[kind], &vec![0; padding]].concat();
         let length = (inner.len() + 16) as u16;
         let [high, low] = length.to_be_bytes();
         let header = [DATA, 3, 3, high, low];
         let mut nonce = self.iv;
-        for (place, byte) in nonce[4..].iter_mut().zip(self.sequence.to_be_bytes()) {
-            *place ^= byte;
+        for (nonce_byte, byte) in nonce[4..].iter_mut().zip(self.sequence.to_be_bytes()) {
+            *nonce_byte ^= byte;
         }
         self.sequence += 1;
         let nonce = Nonce::assume_unique_for_key(nonce);
@@ -63,7 +63,7 @@ impl Forger {
     }
 
     /// Waits for a record with four bytes of plaintext.
-    async fn word(&mut self) {
+    async fn wait_for_greeting(&mut self) {
         let reading = async {
             loop {
                 let mut header = [0; 5];
@@ -76,25 +76,25 @@ impl Forger {
                 }
             }
         };
-        timeout(SOON, reading).await.expect("no word came");
+        timeout(TEST_TIMEOUT, reading).await.expect("no greeting received");
     }
 
     /// Waits for the connection to close, cleanly or not.
-    async fn is_ended(&mut self) {
-        let ended = async { while let Ok(1..) = self.stream.read(&mut [0; 4096]).await {} };
-        timeout(SOON, ended).await.expect("the connection was not ended");
+    async fn wait_for_close(&mut self) {
+        let drain = async { while let Ok(1..) = self.stream.read(&mut [0; 4096]).await {} };
+        timeout(TEST_TIMEOUT, drain).await.expect("the connection did not close");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_lead_nowhere_end_the_connection() {
-    let (authority, backend) = (Authority::new(), Backend::greeting("word").await);
-    let (proxy, _) = before(&backend, &authority).await;
-    let mut times = 0;
+async fn empty_oversized_or_unexpected_records_close_connection() {
+    let (ca, backend) = (TestCa::new(), Backend::greeting("word").await);
+    let (proxy, _) = start_terminating_proxy(&backend, &ca).await;
+    let mut expected_count = 0;
     let too_long = vec![1; (1 << 14) + 1];
     // The start of a 16 MiB message, and of a message within the size limit.
     let (huge, long) = ([24, 0xff, 0xff, 0xff].as_slice(), [24, 0, 0xff, 0xff].as_slice());
-    let cases: [(&[Held<'_>], usize); 7] = [
+    let cases: [(&[RecordSpec<'_>], usize); 7] = [
         (&[(DATA, b"", 0)], 10_000),
         (&[(DATA, b"", 1000)], 10_000),
         (&[(DATA, &too_long[..], 0)], 1),
@@ -104,42 +104,42 @@ async fn records_that_lead_nowhere_end_the_connection() {
         (&[(HANDSHAKE, &[1, 0, 0, 1, 0], 0)], 1),
         (&[(ALERT, &[2, 80], 0)], 1),
     ];
-    for (records, most) in cases {
-        let mut forger = Forger::connect(&proxy, &authority).await;
+    for (records, max_records) in cases {
+        let mut forger = Forger::connect(&proxy, &ca).await;
         // Wait until the server has also finished the handshake.
-        forger.word().await;
-        for count in 0..most {
-            let (kind, content, padding) = records[count.min(records.len() - 1)];
-            let record = forger.record(kind, content, padding);
+        forger.wait_for_greeting().await;
+        for i in 0..max_records {
+            let (kind, content, padding) = records[i.min(records.len() - 1)];
+            let record = forger.encrypt_record(kind, content, padding);
             if forger.stream.write_all(&record).await.is_err() {
                 break;
             }
         }
-        forger.is_ended().await;
-        times += 1;
-        proxy.has_ended("client_tls_broken", times).await;
+        forger.wait_for_close().await;
+        expected_count += 1;
+        proxy.wait_for_outcome("client_tls_broken", expected_count).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn padding_is_no_data() {
-    let (authority, backend) = (Authority::new(), Backend::echo().await);
-    let (proxy, _) = before(&backend, &authority).await;
-    let mut forger = Forger::connect(&proxy, &authority).await;
+async fn record_padding_is_not_counted_as_data() {
+    let (ca, backend) = (TestCa::new(), Backend::echo().await);
+    let (proxy, _) = start_terminating_proxy(&backend, &ca).await;
+    let mut forger = Forger::connect(&proxy, &ca).await;
     for _ in 0..100 {
-        let record = [forger.record(DATA, b"", 500), forger.record(DATA, b"x", 16_000)].concat();
+        let record = [forger.encrypt_record(DATA, b"", 500), forger.encrypt_record(DATA, b"x", 16_000)].concat();
         forger.stream.write_all(&record).await.unwrap();
     }
-    let end = forger.record(ALERT, &[1, 0], 0);
-    forger.stream.write_all(&end).await.unwrap();
-    forger.is_ended().await;
-    proxy.has_ended("ok", 1).await;
+    let close_notify = forger.encrypt_record(ALERT, &[1, 0], 0);
+    forger.stream.write_all(&close_notify).await.unwrap();
+    forger.wait_for_close().await;
+    proxy.wait_for_outcome("ok", 1).await;
     assert_eq!((proxy.counts().bytes_up, proxy.counts().bytes_down), (100, 100));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_backend_says_goes_through_while_half_a_message_of_the_client_is_there() {
-    let authority = Authority::new();
+async fn backend_data_flows_during_partial_client_message() {
+    let ca = TestCa::new();
     let (sender, receiver) = mpsc::channel::<()>(1);
     let receiver = Arc::new(tokio::sync::Mutex::new(receiver));
     let backend = Backend::start(move |mut stream| {
@@ -151,27 +151,27 @@ async fn what_a_backend_says_goes_through_while_half_a_message_of_the_client_is_
         }
     })
     .await;
-    let (proxy, _) = before(&backend, &authority).await;
-    let mut forger = Forger::connect(&proxy, &authority).await;
+    let (proxy, _) = start_terminating_proxy(&backend, &ca).await;
+    let mut forger = Forger::connect(&proxy, &ca).await;
     sender.send(()).await.unwrap();
-    forger.word().await;
+    forger.wait_for_greeting().await;
     // A KeyUpdate split across records, followed by a partial record.
-    for piece in [&[24, 0][..], &[0], &[1, 0]] {
-        let record = forger.record(HANDSHAKE, piece, 0);
+    for chunk in [&[24, 0][..], &[0], &[1, 0]] {
+        let record = forger.encrypt_record(HANDSHAKE, chunk, 0);
         let (first, second) = record.split_at(9);
         forger.stream.write_all(first).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         sender.send(()).await.unwrap();
-        forger.word().await;
+        forger.wait_for_greeting().await;
         forger.stream.write_all(second).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         sender.send(()).await.unwrap();
-        forger.word().await;
+        forger.wait_for_greeting().await;
     }
     assert_eq!(proxy.workers.live(), 1);
     drop(sender);
-    forger.is_ended().await;
+    forger.wait_for_close().await;
     drop(forger);
-    proxy.has_ended("ok", 1).await;
+    proxy.wait_for_outcome("ok", 1).await;
     assert_eq!(proxy.counts().bytes_down, 28);
 }

@@ -2,15 +2,15 @@
 
 mod backends;
 mod bulk;
-mod ending;
+mod close;
 mod forged;
 mod handshakes;
-mod header;
+mod proxy_protocol;
 mod malformed;
 mod mutual;
-mod passing;
-mod resuming;
-mod terminating;
+mod passthrough;
+mod resumption;
+mod termination;
 
 use std::sync::Arc;
 
@@ -24,50 +24,50 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{Authority, TLS12, TLS13, connect, originate, terminate, terminated};
+use crate::support::tls::{TestCa, TLS12, TLS13, connect, originate_plan, terminate_plan, terminating_tls};
 
 /// The server name used by these tests.
-const NAME: &str = "web.example";
+const SERVER_NAME: &str = "web.example";
 
 /// A rule that terminates TLS with `tls` and forwards to plaintext `backends`.
-fn ending(tls: TerminatePlan, backends: &[&Backend]) -> RulePlan {
+fn termination_rule(tls: TerminatePlan, backends: &[&Backend]) -> RulePlan {
     let backends: Vec<_> = backends.iter().map(|backend| backend.address).collect();
-    RulePlan { tls: Some(terminated(tls)), ..plan(&backends) }
+    RulePlan { tls: Some(terminating_tls(tls)), ..plan(&backends) }
 }
 
 /// Enables TLS to all backends of `plan`.
-fn towards(originate: OriginatePlan, plan: &mut RulePlan) {
+fn enable_backend_tls(originate: OriginatePlan, plan: &mut RulePlan) {
     let originate = Arc::new(originate);
     for backend in &mut plan.pool.backends {
         backend.tls = Some(Arc::clone(&originate));
     }
 }
 
-/// A proxy that runs `plan`, with TLS towards its backends, whose certificates `authority` issued.
-async fn with_tls_backends(mut plan: RulePlan, authority: &Authority) -> Proxy {
-    towards(originate(Trust::Roots(authority.roots()), NAME), &mut plan);
-    Proxy::of(plan).await
+/// Starts a proxy that runs `plan` with TLS to its backends, whose certificates `ca` issued.
+async fn start_with_tls_backends(mut plan: RulePlan, ca: &TestCa) -> Proxy {
+    enable_backend_tls(originate_plan(Trust::Roots(ca.roots()), SERVER_NAME), &mut plan);
+    Proxy::start(plan).await
 }
 
-/// Starts a proxy that terminates TLS as [`NAME`] for `backend`. Also returns a client
+/// Starts a proxy that terminates TLS as [`SERVER_NAME`] for `backend`. Also returns a client
 /// configuration for each TLS version.
-async fn before(backend: &Backend, authority: &Authority) -> (Proxy, [Arc<ClientConfig>; 2]) {
-    let proxy = Proxy::of(ending(terminate(&[&authority.pair(&[NAME])]), &[backend])).await;
-    (proxy, both(authority))
+async fn start_terminating_proxy(backend: &Backend, ca: &TestCa) -> (Proxy, [Arc<ClientConfig>; 2]) {
+    let proxy = Proxy::start(termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[backend])).await;
+    (proxy, client_configs(ca))
 }
 
 /// Client configurations for TLS 1.2 and TLS 1.3.
-fn both(authority: &Authority) -> [Arc<ClientConfig>; 2] {
-    [TLS12, TLS13].map(|versions| Arc::new(authority.client(versions, None)))
+fn client_configs(ca: &TestCa) -> [Arc<ClientConfig>; 2] {
+    [TLS12, TLS13].map(|versions| Arc::new(ca.client_config(versions, None)))
 }
 
 /// Connects to `proxy` and completes the handshake.
-async fn connected(config: &Arc<ClientConfig>, proxy: &Proxy) -> TlsStream<TcpStream> {
-    connect(config, proxy.address, NAME).await.unwrap()
+async fn connect_tls(config: &Arc<ClientConfig>, proxy: &Proxy) -> TlsStream<TcpStream> {
+    connect(config, proxy.address, SERVER_NAME).await.unwrap()
 }
 
 /// Reads a PROXY header of either version, and not a byte more.
-async fn read_header(stream: &mut TcpStream) -> Vec<u8> {
+async fn read_proxy_header(stream: &mut TcpStream) -> Vec<u8> {
     let mut header = vec![0; 16];
     stream.read_exact(&mut header).await.unwrap();
     if header.starts_with(b"PROXY") {
@@ -83,7 +83,7 @@ async fn read_header(stream: &mut TcpStream) -> Vec<u8> {
 }
 
 /// The ClientHello that a client with `config` sends to the server `name`.
-fn hello(config: &Arc<ClientConfig>, name: &str) -> Vec<u8> {
+fn client_hello(config: &Arc<ClientConfig>, name: &str) -> Vec<u8> {
     let name = ServerName::try_from(name.to_owned()).unwrap();
     let mut conn = ClientConnection::new(Arc::clone(config), name).unwrap();
     let mut hello = Vec::new();
@@ -92,9 +92,9 @@ fn hello(config: &Arc<ClientConfig>, name: &str) -> Vec<u8> {
 }
 
 /// Feeds all received bytes to `conn`.
-fn take(conn: &mut ClientConnection, mut came: &[u8]) {
-    while !came.is_empty() {
-        conn.read_tls(&mut came).unwrap();
+fn feed_tls(conn: &mut ClientConnection, mut received: &[u8]) {
+    while !received.is_empty() {
+        conn.read_tls(&mut received).unwrap();
         conn.process_new_packets().unwrap();
     }
 }

@@ -1,5 +1,4 @@
-//! Mutual TLS: which clients are accepted, how the others are rejected, and which backends each may
-//! reach.
+//! Mutual TLS: client certificate validation, revocation and per-identity authorization.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,135 +11,135 @@ use tidegate::traffic::{Action, AuthorizationPlan, AuthorizationRule, LimitKey, 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::{NAME, ending};
-use crate::limits::limited;
-use crate::support::backend::{Backend, nobody};
+use super::{SERVER_NAME, termination_rule};
+use crate::limits::set_rate_limit;
+use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
 use crate::support::tls::{
-    Authority, Pair, TLS12, TLS13, alert, connect, over, terminate, terminated,
+    TestCa, TestCert, TLS12, TLS13, received_alert, connect, connect_over, terminate_plan, terminating_tls,
 };
 
-/// TLS termination that accepts client certificates issued by `authority`.
-fn mutual(authority: &Authority, required: bool) -> TerminatePlan {
-    let clients = Some(authority.clients(required));
-    TerminatePlan { clients, ..terminate(&[&authority.pair(&[NAME])]) }
+/// TLS termination that accepts client certificates issued by `ca`.
+fn mtls_plan(ca: &TestCa, required: bool) -> TerminatePlan {
+    let clients = Some(ca.client_auth_plan(required));
+    TerminatePlan { clients, ..terminate_plan(&[&ca.issue(&[SERVER_NAME])]) }
 }
 
-/// Connects with the certificate `pair` and returns the backend's first byte or a TLS alert.
-async fn first_word(
+/// Connects with `cert` and returns the backend's first byte or a TLS alert.
+async fn first_byte(
     proxy: &Proxy,
-    authority: &Authority,
+    ca: &TestCa,
     versions: &[&'static rustls::SupportedProtocolVersion],
-    pair: Option<&Pair>,
+    cert: Option<&TestCert>,
 ) -> Result<u8, Option<Alert>> {
-    let config = Arc::new(authority.client(versions, pair));
-    // A client of TLS 1.3 learns only after its handshake whether its certificate was accepted.
-    let mut client = connect(&config, proxy.address, NAME).await.map_err(|error| alert(&error))?;
-    client.read_u8().await.map_err(|error| alert(&error))
+    let config = Arc::new(ca.client_config(versions, cert));
+    // A TLS 1.3 client learns only after its handshake whether its certificate was accepted.
+    let mut client = connect(&config, proxy.address, SERVER_NAME).await.map_err(|error| received_alert(&error))?;
+    client.read_u8().await.map_err(|error| received_alert(&error))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bad_certificates_are_refused_each_by_its_alert_and_counted_by_its_reason() {
-    let (authority, stranger) = (Authority::new(), Authority::new());
+async fn rejects_invalid_certificates_with_alert_and_reason() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
     let backend = Backend::greeting("!").await;
-    let good = authority.pair(&["client.a"]);
-    let revoked = authority.pair(&["client.b"]);
-    let expired = authority.pair_of(&["client.c"], |params| {
+    let valid = ca.issue(&["client.a"]);
+    let revoked = ca.issue(&["client.b"]);
+    let expired = ca.issue_with(&["client.c"], |params| {
         params.not_after = date_time_ymd(2024, 1, 1);
     });
-    let early = authority.pair_of(&["client.d"], |params| {
+    let not_yet_valid = ca.issue_with(&["client.d"], |params| {
         params.not_before = date_time_ymd(4000, 1, 1);
     });
-    let strange = stranger.pair(&["client.a"]);
-    let nameless = authority.pair(&[]);
-    let server_only = authority.pair_of(&["client.a"], |params| {
+    let untrusted = other_ca.issue(&["client.a"]);
+    let nameless = ca.issue(&[]);
+    let server_only = ca.issue_with(&["client.a"], |params| {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     });
     for required in [true, false] {
-        let mut tls = mutual(&authority, required);
-        tls.clients.as_mut().unwrap().crl = Some(authority.revoking(&[&revoked]));
-        let proxy = Proxy::of(ending(tls, &[&backend])).await;
-        let mut times = 0;
+        let mut tls = mtls_plan(&ca, required);
+        tls.clients.as_mut().unwrap().crl = Some(ca.crl(&[&revoked]));
+        let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
+        let mut round = 0;
         for versions in [TLS12, TLS13] {
-            times += 1;
-            let word = |pair| first_word(&proxy, &authority, versions, pair);
-            assert_eq!(word(Some(&good)).await, Ok(b'!'));
-            for (pair, expected, reason, each) in [
+            round += 1;
+            let connect_with = |cert| first_byte(&proxy, &ca, versions, cert);
+            assert_eq!(connect_with(Some(&valid)).await, Ok(b'!'));
+            for (cert, expected, reason, per_round) in [
                 (&revoked, Alert::CertificateRevoked, "tls_revoked_certificate", 1),
                 (&expired, Alert::CertificateExpired, "tls_expired_certificate", 2),
-                (&early, Alert::CertificateExpired, "tls_expired_certificate", 2),
-                (&strange, Alert::UnknownCA, "tls_untrusted_certificate", 3),
+                (&not_yet_valid, Alert::CertificateExpired, "tls_expired_certificate", 2),
+                (&untrusted, Alert::UnknownCA, "tls_untrusted_certificate", 3),
                 (&server_only, Alert::UnsupportedCertificate, "tls_untrusted_certificate", 3),
                 (&nameless, Alert::CertificateUnknown, "tls_untrusted_certificate", 3),
             ] {
-                let seen = word(Some(pair)).await;
-                if !(std::ptr::eq(pair, &early)) {
-                    assert_eq!(seen, Err(Some(expected)), "{reason}");
+                let result = connect_with(Some(cert)).await;
+                if !(std::ptr::eq(cert, &not_yet_valid)) {
+                    assert_eq!(result, Err(Some(expected)), "{reason}");
                 } else {
-                    assert!(matches!(seen, Err(Some(_))), "{seen:?}");
+                    assert!(matches!(result, Err(Some(_))), "{result:?}");
                 }
-                crate::support::until(reason, || proxy.ended(reason) > (times - 1) * each).await;
+                crate::support::wait_until(reason, || proxy.outcome_count(reason) > (round - 1) * per_round).await;
             }
             match required {
-                false => assert_eq!(word(None).await, Ok(b'!')),
+                false => assert_eq!(connect_with(None).await, Ok(b'!')),
                 true => {
-                    assert_eq!(word(None).await, Err(Some(Alert::CertificateRequired)));
-                    proxy.has_ended("tls_no_certificate", times).await;
+                    assert_eq!(connect_with(None).await, Err(Some(Alert::CertificateRequired)));
+                    proxy.wait_for_outcome("tls_no_certificate", round).await;
                 }
             }
         }
-        proxy.has_ended("tls_revoked_certificate", 2).await;
-        proxy.has_ended("tls_expired_certificate", 4).await;
-        proxy.has_ended("tls_untrusted_certificate", 6).await;
+        proxy.wait_for_outcome("tls_revoked_certificate", 2).await;
+        proxy.wait_for_outcome("tls_expired_certificate", 4).await;
+        proxy.wait_for_outcome("tls_untrusted_certificate", 6).await;
     }
 }
 
 /// As in OpenSSL, once CRLs are configured, every certificate in the chain needs a CRL from its
 /// issuer and must not be listed in it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocation_is_checked_along_the_whole_chain_and_an_issuer_without_a_list_is_refused() {
-    let root = Authority::new();
-    let (between, link) = root.under();
+async fn revocation_requires_crl_for_every_issuer_in_chain() {
+    let root = TestCa::new();
+    let (intermediate, intermediate_cert) = root.intermediate();
     let backend = Backend::greeting("!").await;
-    let client = between.pair(&["client.a"]);
-    let other = root.pair(&["other"]);
-    for (lists, seen) in [
+    let client = intermediate.issue(&["client.a"]);
+    let other = root.issue(&["other"]);
+    for (crls, expected) in [
         (None, Ok(b'!')),
-        (Some(vec![root.revoking(&[&other]), between.revoking(&[])]), Ok(b'!')),
+        (Some(vec![root.crl(&[&other]), intermediate.crl(&[])]), Ok(b'!')),
         (
-            Some(vec![root.revoking(&[&link]), between.revoking(&[])]),
+            Some(vec![root.crl(&[&intermediate_cert]), intermediate.crl(&[])]),
             Err(Some(Alert::CertificateRevoked)),
         ),
         (
-            Some(vec![root.revoking(&[]), between.revoking(&[&client])]),
+            Some(vec![root.crl(&[]), intermediate.crl(&[&client])]),
             Err(Some(Alert::CertificateRevoked)),
         ),
         // The newest CRL of an issuer applies, regardless of its position in the file.
         (
             Some(vec![
-                root.revoking(&[]),
-                between.revoked_in(2023, &[]),
-                between.revoked_in(2025, &[&client]),
-                between.revoked_in(2024, &[]),
+                root.crl(&[]),
+                intermediate.crl_issued_in(2023, &[]),
+                intermediate.crl_issued_in(2025, &[&client]),
+                intermediate.crl_issued_in(2024, &[]),
             ]),
             Err(Some(Alert::CertificateRevoked)),
         ),
         (
             Some(vec![
-                between.revoked_in(2023, &[&client]),
-                between.revoked_in(2025, &[]),
-                root.revoking(&[]),
+                intermediate.crl_issued_in(2023, &[&client]),
+                intermediate.crl_issued_in(2025, &[]),
+                root.crl(&[]),
             ]),
             Ok(b'!'),
         ),
-        (Some(vec![root.revoking(&[])]), Err(Some(Alert::UnknownCA))),
-        (Some(vec![between.revoking(&[])]), Err(Some(Alert::UnknownCA))),
+        (Some(vec![root.crl(&[])]), Err(Some(Alert::UnknownCA))),
+        (Some(vec![intermediate.crl(&[])]), Err(Some(Alert::UnknownCA))),
     ] {
-        let mut tls = mutual(&root, true);
-        tls.clients.as_mut().unwrap().crl = lists.map(|lists| root.bundle(&lists));
-        let proxy = Proxy::of(ending(tls, &[&backend])).await;
+        let mut tls = mtls_plan(&root, true);
+        tls.clients.as_mut().unwrap().crl = crls.map(|crls| root.bundle_crls(&crls));
+        let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
         for versions in [TLS12, TLS13] {
-            assert_eq!(first_word(&proxy, &root, versions, Some(&client)).await, seen);
+            assert_eq!(first_byte(&proxy, &root, versions, Some(&client)).await, expected);
         }
     }
 }
@@ -148,60 +147,60 @@ async fn revocation_is_checked_along_the_whole_chain_and_an_issuer_without_a_lis
 /// Two CA keys with the same name each have their own CRL. Applying the newer CRL to both keys
 /// would reject the clients of the other key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lists_of_an_authority_before_and_after_it_renewed_its_key_hold_for_its_own_clients() {
-    let (old, new) = (Authority::named("renewed"), Authority::named("renewed"));
+async fn crls_are_matched_by_key_when_ca_names_are_equal() {
+    let (old, new) = (TestCa::with_name("renewed"), TestCa::with_name("renewed"));
     // Intermediate CAs that also share a name, for clients whose issuer was renewed too.
-    let (old_between, _) = old.under_named("renewed between");
-    let (new_between, _) = old.under_named("renewed between");
-    let (late_between, _) = new.under_named("renewed between");
+    let (old_intermediate, _) = old.intermediate_with_name("renewed between");
+    let (new_intermediate, _) = old.intermediate_with_name("renewed between");
+    let (late_intermediate, _) = new.intermediate_with_name("renewed between");
     let backend = Backend::greeting("!").await;
-    let issuers = [&old, &new, &old_between, &new_between, &late_between];
-    let clients = issuers.map(|issuer| [issuer.pair(&["good"]), issuer.pair(&["revoked"])]);
-    let list = |place: usize, year: i32| issuers[place].revoked_in(year, &[&clients[place][1]]);
+    let issuers = [&old, &new, &old_intermediate, &new_intermediate, &late_intermediate];
+    let clients = issuers.map(|issuer| [issuer.issue(&["good"]), issuer.issue(&["revoked"])]);
+    let crl = |index: usize, year: i32| issuers[index].crl_issued_in(year, &[&clients[index][1]]);
     for years in [[2023, 2024, 2023, 2024, 2025], [2025, 2024, 2025, 2024, 2023]] {
-        let lists: Vec<_> = (0..5).map(|place| list(place, years[place])).collect();
-        let mut tls = mutual(&old, true);
+        let crls: Vec<_> = (0..5).map(|index| crl(index, years[index])).collect();
+        let mut tls = mtls_plan(&old, true);
         let plan = tls.clients.as_mut().unwrap();
         plan.ca = old.roots_with(&new);
-        plan.crl = Some(old.bundle(&lists));
+        plan.crl = Some(old.bundle_crls(&crls));
         assert_eq!(plan.ca.without_list(plan.crl.as_ref().unwrap()), [""; 0]);
-        let proxy = Proxy::of(ending(tls, &[&backend])).await;
-        for (place, [good, revoked]) in clients.iter().enumerate() {
-            let word = |pair| first_word(&proxy, &old, TLS13, Some(pair));
-            assert_eq!(word(good).await, Ok(b'!'), "{place}, {years:?}");
-            let seen = word(revoked).await;
-            assert_eq!(seen, Err(Some(Alert::CertificateRevoked)), "{place}, {years:?}");
+        let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
+        for (index, [valid, revoked]) in clients.iter().enumerate() {
+            let connect_with = |cert| first_byte(&proxy, &old, TLS13, Some(cert));
+            assert_eq!(connect_with(valid).await, Ok(b'!'), "{index}, {years:?}");
+            let result = connect_with(revoked).await;
+            assert_eq!(result, Err(Some(Alert::CertificateRevoked)), "{index}, {years:?}");
         }
     }
 
     // CRLs without a key identifier are matched against the CA certificates. The newest CRL for
     // each key still applies.
-    let lists = [(0, list(0, 2024)), (1, list(1, 2023)), (0, old.revoked_in(2022, &[]))];
-    let lists = lists.map(|(place, list)| issuers[place].without_key_id(&list));
-    let mut tls = mutual(&old, true);
+    let crls = [(0, crl(0, 2024)), (1, crl(1, 2023)), (0, old.crl_issued_in(2022, &[]))];
+    let crls = crls.map(|(index, crl)| issuers[index].crl_without_key_id(&crl));
+    let mut tls = mtls_plan(&old, true);
     let plan = tls.clients.as_mut().unwrap();
     plan.ca = old.roots_with(&new);
-    plan.crl = Some(old.bundle(&lists));
-    let proxy = Proxy::of(ending(tls, &[&backend])).await;
-    for [good, revoked] in &clients[..2] {
-        let word = |pair| first_word(&proxy, &old, TLS13, Some(pair));
-        assert_eq!(word(good).await, Ok(b'!'));
-        assert_eq!(word(revoked).await, Err(Some(Alert::CertificateRevoked)));
+    plan.crl = Some(old.bundle_crls(&crls));
+    let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
+    for [valid, revoked] in &clients[..2] {
+        let connect_with = |cert| first_byte(&proxy, &old, TLS13, Some(cert));
+        assert_eq!(connect_with(valid).await, Ok(b'!'));
+        assert_eq!(connect_with(revoked).await, Err(Some(Alert::CertificateRevoked)));
     }
 
     // A CRL from another CA with the same name does not apply.
-    let mut tls = mutual(&old, true);
+    let mut tls = mtls_plan(&old, true);
     let plan = tls.clients.as_mut().unwrap();
     plan.ca = old.roots_with(&new);
-    plan.crl = Some(old.revoking(&[]));
+    plan.crl = Some(old.crl(&[]));
     assert_eq!(plan.ca.without_list(plan.crl.as_ref().unwrap()), ["renewed"]);
-    let proxy = Proxy::of(ending(tls, &[&backend])).await;
-    let word = |pair| first_word(&proxy, &old, TLS13, Some(pair));
-    assert_eq!(word(&clients[0][0]).await, Ok(b'!'));
-    assert_eq!(word(&clients[1][0]).await, Err(Some(Alert::UnknownCA)));
+    let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
+    let connect_with = |cert| first_byte(&proxy, &old, TLS13, Some(cert));
+    assert_eq!(connect_with(&clients[0][0]).await, Ok(b'!'));
+    assert_eq!(connect_with(&clients[1][0]).await, Err(Some(Alert::UnknownCA)));
 }
 
-fn rule(identity: &str, action: Permission, backend: Option<&Backend>) -> AuthorizationRule {
+fn authorization_rule(identity: &str, action: Permission, backend: Option<&Backend>) -> AuthorizationRule {
     AuthorizationRule {
         text: String::new(),
         identity: identity.to_owned(),
@@ -212,99 +211,99 @@ fn rule(identity: &str, action: Permission, backend: Option<&Backend>) -> Author
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_identity_reaches_the_backends_that_it_may_use_and_nobody_else_is_asked() {
-    let authority = Authority::new();
+async fn identity_reaches_only_authorized_backends() {
+    let ca = TestCa::new();
     let (one, two) = (Backend::greeting("1").await, Backend::greeting("2").await);
     let spiffe = |params: &mut rcgen::CertificateParams| {
         params.subject_alt_names.push(SanType::URI("spiffe://here/c".try_into().unwrap()));
     };
-    let (by_name, by_dns, by_uri, barred, other) = (
-        authority.pair_of(&["client.a"], |params| params.subject_alt_names.clear()),
-        authority.pair(&["ignored", "client.b"]),
-        authority.pair_of(&["x.example"], spiffe),
-        authority.pair(&["barred"]),
-        authority.pair(&["other"]),
+    let (by_common_name, by_dns, by_uri, denied, other) = (
+        ca.issue_with(&["client.a"], |params| params.subject_alt_names.clear()),
+        ca.issue(&["ignored", "client.b"]),
+        ca.issue_with(&["x.example"], spiffe),
+        ca.issue(&["barred"]),
+        ca.issue(&["other"]),
     );
-    let mut plan = ending(mutual(&authority, false), &[&one, &two]);
+    let mut plan = termination_rule(mtls_plan(&ca, false), &[&one, &two]);
     plan.authorization = Some(AuthorizationPlan {
         default: Permission::Deny,
         rules: vec![
-            rule("client.a", Permission::Deny, Some(&one)),
-            rule("client.b", Permission::Deny, Some(&two)),
-            rule("spiffe://here/*", Permission::Allow, Some(&two)),
-            rule("barred", Permission::Deny, None),
-            rule("client.*", Permission::Allow, None),
-            rule("other", Permission::Allow, None),
+            authorization_rule("client.a", Permission::Deny, Some(&one)),
+            authorization_rule("client.b", Permission::Deny, Some(&two)),
+            authorization_rule("spiffe://here/*", Permission::Allow, Some(&two)),
+            authorization_rule("barred", Permission::Deny, None),
+            authorization_rule("client.*", Permission::Allow, None),
+            authorization_rule("other", Permission::Allow, None),
         ],
     });
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     for versions in [TLS12, TLS13] {
-        for (pair, reached) in [(&by_name, b"22"), (&by_dns, b"11"), (&by_uri, b"22")] {
-            for word in reached {
-                let got = first_word(&proxy, &authority, versions, Some(pair)).await;
-                assert_eq!(got, Ok(*word));
+        for (cert, greetings) in [(&by_common_name, b"22"), (&by_dns, b"11"), (&by_uri, b"22")] {
+            for expected in greetings {
+                let received = first_byte(&proxy, &ca, versions, Some(cert)).await;
+                assert_eq!(received, Ok(*expected));
             }
         }
-        let mut seen = Vec::new();
+        let mut greetings = Vec::new();
         for _ in 0..2 {
-            seen.push(first_word(&proxy, &authority, versions, Some(&other)).await.unwrap());
+            greetings.push(first_byte(&proxy, &ca, versions, Some(&other)).await.unwrap());
         }
-        seen.sort_unstable();
-        assert_eq!(seen, b"12", "who may use both uses both");
-        for pair in [Some(&barred), None] {
+        greetings.sort_unstable();
+        assert_eq!(greetings, b"12", "an unrestricted client uses both backends");
+        for cert in [Some(&denied), None] {
             // These clients get a clean close and no alert.
-            assert_eq!(first_word(&proxy, &authority, versions, pair).await, Err(None));
+            assert_eq!(first_byte(&proxy, &ca, versions, cert).await, Err(None));
         }
     }
-    proxy.has_ended("not_authorized", 4).await;
+    proxy.wait_for_outcome("not_authorized", 4).await;
     assert_eq!(one.connections() + two.connections(), 16);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_never_goes_to_a_backend_that_the_client_may_not_use() {
-    let authority = Authority::new();
+async fn retry_never_uses_unauthorized_backend() {
+    let ca = TestCa::new();
     let denied = Backend::greeting("!").await;
-    let allowed = [nobody().await, nobody().await];
-    let pair = authority.pair(&["client.a"]);
+    let allowed = [closed_address().await, closed_address().await];
+    let cert = ca.issue(&["client.a"]);
     let mut plan = plan(&[allowed[0], denied.address, allowed[1]]);
-    plan.tls = Some(terminated(mutual(&authority, true)));
+    plan.tls = Some(terminating_tls(mtls_plan(&ca, true)));
     plan.authorization = Some(AuthorizationPlan {
         default: Permission::Allow,
-        rules: vec![rule("client.a", Permission::Deny, Some(&denied))],
+        rules: vec![authorization_rule("client.a", Permission::Deny, Some(&denied))],
     });
-    let proxy = Proxy::of(plan).await;
+    let proxy = Proxy::start(plan).await;
     for _ in 0..6 {
-        let got = first_word(&proxy, &authority, TLS13, Some(&pair)).await;
-        assert_eq!(got, Err(None));
+        let received = first_byte(&proxy, &ca, TLS13, Some(&cert)).await;
+        assert_eq!(received, Err(None));
     }
-    proxy.has_ended("connect_failed", 6).await;
+    proxy.wait_for_outcome("connect_failed", 6).await;
     assert_eq!(denied.connections(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_least_loaded_of_the_backends_that_are_allowed_is_chosen() {
-    let authority = Authority::new();
+async fn picks_least_loaded_authorized_backend() {
+    let ca = TestCa::new();
     let (one, two, three) =
         (Backend::greeting("1").await, Backend::greeting("2").await, Backend::greeting("3").await);
-    let (narrow, wide) = (authority.pair(&["narrow"]), authority.pair(&["wide"]));
-    let mut plan = ending(mutual(&authority, true), &[&one, &two, &three]);
+    let (narrow, wide) = (ca.issue(&["narrow"]), ca.issue(&["wide"]));
+    let mut plan = termination_rule(mtls_plan(&ca, true), &[&one, &two, &three]);
     plan.pool.policy = tidegate::balance::Policy::LeastConnections;
     plan.authorization = Some(AuthorizationPlan {
         default: Permission::Allow,
         rules: vec![
-            rule("narrow", Permission::Deny, Some(&three)),
-            rule("wide", Permission::Deny, Some(&one)),
-            rule("wide", Permission::Deny, Some(&three)),
+            authorization_rule("narrow", Permission::Deny, Some(&three)),
+            authorization_rule("wide", Permission::Deny, Some(&one)),
+            authorization_rule("wide", Permission::Deny, Some(&three)),
         ],
     });
-    let proxy = Proxy::of(plan).await;
-    let mut held = Vec::new();
-    let mut open = async |pair: &Pair| {
-        let config = Arc::new(authority.client(TLS13, Some(pair)));
-        let mut client = connect(&config, proxy.address, NAME).await.unwrap();
-        let word = client.read_u8().await.unwrap();
-        held.push(client);
-        word
+    let proxy = Proxy::start(plan).await;
+    let mut open_connections = Vec::new();
+    let mut open = async |cert: &TestCert| {
+        let config = Arc::new(ca.client_config(TLS13, Some(cert)));
+        let mut client = connect(&config, proxy.address, SERVER_NAME).await.unwrap();
+        let greeting = client.read_u8().await.unwrap();
+        open_connections.push(client);
+        greeting
     };
     for _ in 0..3 {
         assert_eq!(open(&wide).await, b'2');
@@ -320,36 +319,36 @@ async fn the_least_loaded_of_the_backends_that_are_allowed_is_chosen() {
 }
 
 /// Connects from the source address `ip`.
-async fn from(ip: &str, proxy: &Proxy) -> TcpStream {
+async fn connect_from(ip: &str, proxy: &Proxy) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{ip}:0").parse().unwrap()).unwrap();
     socket.connect(proxy.address).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_by_identity_is_shared_by_its_addresses_and_by_nobody_else() {
-    let authority = Authority::new();
+async fn identity_rate_limit_is_shared_across_addresses() {
+    let ca = TestCa::new();
     let backend = Backend::echo().await;
-    let (a, b) = (authority.pair(&["client.a"]), authority.pair(&["client.b"]));
+    let (a, b) = (ca.issue(&["client.a"]), ca.issue(&["client.b"]));
     for action in
         [Action::Reject, Action::Drop, Action::Delay { queue: 4, max: Duration::from_millis(50) }]
     {
-        let mut plan = ending(mutual(&authority, true), &[&backend]);
-        limited(&mut plan, 0.001, 2.0, action);
+        let mut plan = termination_rule(mtls_plan(&ca, true), &[&backend]);
+        set_rate_limit(&mut plan, 0.001, 2.0, action);
         plan.rate_limit.as_mut().unwrap().key = LimitKey::Identity;
-        let proxy = Proxy::of(plan).await;
-        let answered = async |pair: &Pair, ip: &str| {
-            let config = Arc::new(authority.client(TLS13, Some(pair)));
-            let mut client = over(&config, from(ip, &proxy).await, NAME).await?;
+        let proxy = Proxy::start(plan).await;
+        let try_echo = async |cert: &TestCert, ip: &str| {
+            let config = Arc::new(ca.client_config(TLS13, Some(cert)));
+            let mut client = connect_over(&config, connect_from(ip, &proxy).await, SERVER_NAME).await?;
             client.write_all(b"x").await?;
             client.read_u8().await
         };
-        answered(&a, "127.0.0.1").await.unwrap();
-        answered(&a, "127.0.0.2").await.unwrap();
-        answered(&a, "127.0.0.3").await.unwrap_err();
-        answered(&b, "127.0.0.1").await.unwrap();
-        answered(&b, "127.0.0.1").await.unwrap();
-        answered(&b, "127.0.0.2").await.unwrap_err();
-        proxy.has_ended("rate_limited", 2).await;
+        try_echo(&a, "127.0.0.1").await.unwrap();
+        try_echo(&a, "127.0.0.2").await.unwrap();
+        try_echo(&a, "127.0.0.3").await.unwrap_err();
+        try_echo(&b, "127.0.0.1").await.unwrap();
+        try_echo(&b, "127.0.0.1").await.unwrap();
+        try_echo(&b, "127.0.0.2").await.unwrap_err();
+        proxy.wait_for_outcome("rate_limited", 2).await;
     }
 }

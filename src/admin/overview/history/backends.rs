@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::{RECENT_STEPS, Totals, Traffic};
+use super::{RECENT_STEPS, TrafficCounters, TrafficRates};
 
 /// Upper estimate of the JSON size of one backend without its address and latency buckets.
 const ENTRY_BYTES: usize = 160;
@@ -13,7 +13,7 @@ const ENTRY_BYTES: usize = 160;
 const BUCKET_BYTES: usize = 16;
 
 /// The counters of one pool's backends, by address.
-pub type PoolTotals = Vec<(String, Totals)>;
+pub type PoolCounters = Vec<(String, TrafficCounters)>;
 
 /// One node's recent traffic to its backends.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -22,14 +22,14 @@ pub struct BackendReport {
     /// Number of steps that the counts cover.
     pub steps: usize,
     /// Counter increases by pool (`rule` or `rule/route`). Idle backends are omitted.
-    pub pools: BTreeMap<String, PoolTotals>,
+    pub pools: BTreeMap<String, PoolCounters>,
     /// Whether backends were omitted to keep the report within its size limit.
     pub truncated: bool,
 }
 
 impl BackendReport {
     /// The pool, address and rates of each backend.
-    pub fn rates(&self) -> impl Iterator<Item = (&str, &str, Traffic)> {
+    pub fn rates(&self) -> impl Iterator<Item = (&str, &str, TrafficRates)> {
         self.pools.iter().flat_map(move |(pool, backends)| {
             backends.iter().map(move |(address, totals)| {
                 (pool.as_str(), address.as_str(), totals.rates(self.steps))
@@ -47,8 +47,8 @@ pub struct BackendHistory {
 
 #[derive(Debug, Default)]
 struct Window {
-    previous: Totals,
-    increases: VecDeque<Totals>,
+    previous: TrafficCounters,
+    increases: VecDeque<TrafficCounters>,
 }
 
 impl BackendHistory {
@@ -56,21 +56,21 @@ impl BackendHistory {
     ///
     /// Counters can survive the removal of a backend, so after the first step, the first sample of an
     /// unknown address is only a baseline. List unused backends too, so that their baseline is zero.
-    pub fn record(&mut self, pools: impl IntoIterator<Item = (String, PoolTotals)>) {
+    pub fn record(&mut self, pools: impl IntoIterator<Item = (String, PoolCounters)>) {
         let is_first_step = self.steps == 0;
         self.steps = RECENT_STEPS.min(self.steps + 1);
-        let mut known = std::mem::take(&mut self.pools);
+        let mut previous_pools = std::mem::take(&mut self.pools);
         for (pool, backends) in pools {
-            let mut known = known.remove(&pool).unwrap_or_default();
+            let mut previous_windows = previous_pools.remove(&pool).unwrap_or_default();
             let windows = backends.into_iter().map(|(address, totals)| {
-                let mut window = known.remove(&address).unwrap_or_else(|| Window {
-                    previous: if is_first_step { Totals::default() } else { totals.clone() },
+                let mut window = previous_windows.remove(&address).unwrap_or_else(|| Window {
+                    previous: if is_first_step { TrafficCounters::default() } else { totals.clone() },
                     increases: VecDeque::new(),
                 });
                 if window.increases.len() == RECENT_STEPS {
                     window.increases.pop_front();
                 }
-                window.increases.push_back(totals.since(&window.previous));
+                window.increases.push_back(totals.increase_since(&window.previous));
                 window.previous = totals;
                 (address, window)
             });
@@ -86,12 +86,12 @@ impl BackendHistory {
         for (pool, windows) in &self.pools {
             let sums = windows.iter().map(|(address, window)| (address, window.sum()));
             let active = sums.filter(|(_, sum)| sum.count > 0 || sum.errors > 0);
-            let active: PoolTotals = active.map(|(address, sum)| (address.clone(), sum)).collect();
+            let active: PoolCounters = active.map(|(address, sum)| (address.clone(), sum)).collect();
             if active.is_empty() {
                 continue;
             }
             // JSON escaping can double the length of a name.
-            let size = 2 * pool.len() + active.iter().map(json_size).sum::<usize>();
+            let size = 2 * pool.len() + active.iter().map(estimate_json_size).sum::<usize>();
             if bytes + size > max_bytes {
                 report.truncated = true;
                 continue;
@@ -104,14 +104,14 @@ impl BackendHistory {
 }
 
 impl Window {
-    fn sum(&self) -> Totals {
-        let mut sum = Totals::default();
+    fn sum(&self) -> TrafficCounters {
+        let mut sum = TrafficCounters::default();
         self.increases.iter().for_each(|increase| sum.add(increase));
         sum
     }
 }
 
-fn json_size((address, totals): &(String, Totals)) -> usize {
+fn estimate_json_size((address, totals): &(String, TrafficCounters)) -> usize {
     let buckets = totals.times.iter().filter(|count| *count > 0).count();
     ENTRY_BYTES + address.len() + BUCKET_BYTES * buckets
 }
@@ -120,20 +120,20 @@ fn json_size((address, totals): &(String, Totals)) -> usize {
 mod tests {
     use super::*;
 
-    fn pool(name: &str, count: u64) -> (String, PoolTotals) {
+    fn pool(name: &str, count: u64) -> (String, PoolCounters) {
         let statuses = [0, count - count / 10, 0, 0, count / 10];
-        let mut totals = Totals { count, errors: count / 10, statuses, ..Totals::default() };
+        let mut totals = TrafficCounters { count, errors: count / 10, statuses, ..TrafficCounters::default() };
         totals.times.add([0, 0, count].into_iter());
         (name.to_owned(), vec![("10.0.0.1:80".to_owned(), totals)])
     }
 
     fn rates(history: &BackendHistory) -> Vec<(f64, f64, [f64; 5])> {
         let report = history.report(usize::MAX);
-        report.rates().map(|(_, _, now)| (now.rate, now.errors, now.statuses)).collect()
+        report.rates().map(|(_, _, traffic)| (traffic.rate, traffic.errors, traffic.statuses)).collect()
     }
 
     #[test]
-    fn rates_cover_the_last_steps_and_idle_backends_are_omitted() {
+    fn rates_cover_recent_steps_and_omit_idle_backends() {
         let mut history = BackendHistory::default();
         for step in 1..=5 {
             history.record([pool("web", 20 * step)]);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_reset_is_not_traffic_and_a_removed_pool_is_forgotten() {
+    fn ignores_counter_reset_and_drops_removed_pool() {
         let mut history = BackendHistory::default();
         (0..=RECENT_STEPS).for_each(|_| history.record([pool("web", 1000)]));
         history.record([pool("web", 10)]);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_stays_within_its_size_limit_and_flags_truncation() {
+    fn report_respects_size_limit_and_flags_truncation() {
         let mut history = BackendHistory::default();
         history.record((0..100).map(|index| pool(&format!("rule-{index:03}"), 1_000_000)));
         let report = history.report(2000);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_re_added_backend_starts_from_a_baseline_and_a_new_one_from_zero() {
+    fn readded_backend_uses_baseline_and_new_one_starts_at_zero() {
         let mut history = BackendHistory::default();
         history.record([pool("web", 6000)]);
         history.record([]);

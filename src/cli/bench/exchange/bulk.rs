@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Done, Exchange};
+use super::{ExchangeOutcome, Exchange};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
@@ -51,7 +51,7 @@ impl Exchange for Upload {
         self.0.open().await
     }
 
-    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<Done, Failure> {
+    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<ExchangeOutcome, Failure> {
         let (mut stream, bytes) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
@@ -65,7 +65,7 @@ impl Exchange for Upload {
             false => stream.write(&bytes).await?,
         };
         *slot = Some((stream, bytes));
-        Ok(Done { sent: sent as u64, ..Done::default() })
+        Ok(ExchangeOutcome { sent: sent as u64, ..ExchangeOutcome::default() })
     }
 }
 
@@ -76,7 +76,7 @@ impl Exchange for Download {
         self.0.open().await
     }
 
-    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<Done, Failure> {
+    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<ExchangeOutcome, Failure> {
         let (mut stream, mut buffer) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
@@ -89,6 +89,6 @@ impl Exchange for Download {
             return Err(Failure::closed());
         }
         *slot = Some((stream, buffer));
-        Ok(Done { received: received as u64, ..Done::default() })
+        Ok(ExchangeOutcome { received: received as u64, ..ExchangeOutcome::default() })
     }
 }

@@ -24,12 +24,12 @@ impl ByteCounts {
 }
 
 /// A stream whose bytes are counted.
-pub(super) struct Counted<S> {
+pub(super) struct CountingStream<S> {
     pub(super) stream: S,
     pub(super) counts: Arc<ByteCounts>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -43,30 +43,30 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Counted<S> {
-    fn sent(&self, sent: io::Result<usize>) -> Poll<io::Result<usize>> {
-        self.counts.sent.fetch_add(*sent.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
-        Poll::Ready(sent)
+impl<S: AsyncWrite + Unpin> CountingStream<S> {
+    fn record_write(&self, record_write: io::Result<usize>) -> Poll<io::Result<usize>> {
+        self.counts.sent.fetch_add(*record_write.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
+        Poll::Ready(record_write)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountingStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let sent = ready!(Pin::new(&mut self.stream).poll_write(context, bytes));
-        self.sent(sent)
+        self.record_write(sent)
     }
 
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let sent = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, pieces));
-        self.sent(sent)
+        let sent = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
+        self.record_write(sent)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
-use super::{Done, Exchange};
+use super::{ExchangeOutcome, Exchange};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
@@ -44,37 +44,37 @@ impl Exchange for Echo {
         })
     }
 
-    async fn exchange(&self, slot: &mut Option<EchoConnection>) -> Result<Done, Failure> {
+    async fn exchange(&self, slot: &mut Option<EchoConnection>) -> Result<ExchangeOutcome, Failure> {
         let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
-        let mut progress = Progress { unsent: self.size, unread: self.size };
+        let mut progress = EchoProgress { unsent: self.size, unread: self.size };
         poll_fn(|context| progress.poll(&mut connection, context)).await?;
         if self.keep_alive {
             *slot = Some(connection);
         }
         let size = self.size as u64;
-        Ok(Done { sent: size, received: size, status: None })
+        Ok(ExchangeOutcome { sent: size, received: size, status: None })
     }
 }
 
 /// Writes and reads concurrently, because an echo server may block on its reply before it has read
 /// the whole message.
-struct Progress {
+struct EchoProgress {
     unsent: usize,
     unread: usize,
 }
 
-impl Progress {
+impl EchoProgress {
     fn poll(
         &mut self,
         EchoConnection { stream, request, buffer }: &mut EchoConnection,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unsent > 0 {
-            let chunk_size = &request[..self.unsent.min(request.len())];
-            match Pin::new(&mut *stream).poll_write(context, chunk_size)? {
+            let chunk = &request[..self.unsent.min(request.len())];
+            match Pin::new(&mut *stream).poll_write(context, chunk)? {
                 Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(sent) => self.unsent -= sent,
                 Poll::Pending => break,
@@ -90,8 +90,8 @@ impl Progress {
             match read.filled().len() {
                 0 => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
                 length if length > self.unread => {
-                    let what = "received more data than was sent; the peer is not an echo server";
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, what)));
+                    let message = "received more data than was sent; the peer is not an echo server";
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
                 }
                 length => self.unread -= length,
             }

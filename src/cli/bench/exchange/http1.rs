@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{Done, Exchange};
+use super::{ExchangeOutcome, Exchange};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::{Failure, FailureKind};
 use crate::http::chunked::{ChunkedBody, Output};
-use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::head::{FieldStorage, HeadLimits};
 use crate::http::message::Framing;
-use crate::http::response::{clarify, parse_response};
+use crate::http::response::{repair_head, parse_response};
 
 /// Initial size of the read buffer.
-const INITIAL_BUFFER: usize = 8 * 1024;
+const INITIAL_BUFFER_SIZE: usize = 8 * 1024;
 /// Size of the read buffer for large bodies, to save system calls.
-const LARGE_BUFFER: usize = 128 * 1024;
+const LARGE_BUFFER_SIZE: usize = 128 * 1024;
 
 /// Sends a request and reads its response.
 pub(in crate::cli::bench) struct Http1 {
@@ -24,7 +24,7 @@ pub(in crate::cli::bench) struct Http1 {
     /// The request method, which affects response framing.
     pub(in crate::cli::bench) method: String,
     /// The encoded request.
-    pub(in crate::cli::bench) text: Arc<[u8]>,
+    pub(in crate::cli::bench) encoded_request: Arc<[u8]>,
     /// Reuse the connection.
     pub(in crate::cli::bench) keep_alive: bool,
 }
@@ -58,28 +58,28 @@ impl Exchange for Http1 {
 
     async fn open(&self) -> Result<Http1Connection, Failure> {
         let (stream, _) = self.connector.open().await?;
-        Ok(Http1Connection { stream, buffer: vec![0; INITIAL_BUFFER] })
+        Ok(Http1Connection { stream, buffer: vec![0; INITIAL_BUFFER_SIZE] })
     }
 
-    async fn exchange(&self, slot: &mut Option<Http1Connection>) -> Result<Done, Failure> {
+    async fn exchange(&self, slot: &mut Option<Http1Connection>) -> Result<ExchangeOutcome, Failure> {
         let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
         };
-        connection.stream.write_all(&self.text).await?;
+        connection.stream.write_all(&self.encoded_request).await?;
         connection.stream.flush().await?;
-        let response = connection.response(&self.method).await?;
+        let response = connection.read_response(&self.method).await?;
         if self.keep_alive && response.reusable {
             *slot = Some(connection);
         }
-        let (sent, received) = (self.text.len() as u64, response.received);
-        Ok(Done { sent, received, status: Some(response.status) })
+        let (sent, received) = (self.encoded_request.len() as u64, response.received);
+        Ok(ExchangeOutcome { sent, received, status: Some(response.status) })
     }
 }
 
 impl Http1Connection {
     /// Reads one complete response.
-    async fn response(&mut self, method: &str) -> Result<Response, Failure> {
+    async fn read_response(&mut self, method: &str) -> Result<Response, Failure> {
         let (mut filled, mut received) = (0, 0);
         let head = 'head: loop {
             if filled == self.buffer.len() {
@@ -97,29 +97,29 @@ impl Http1Connection {
                 filled -= head.length;
             }
         };
-        let beyond = filled - head.length;
+        let buffered_body_len = filled - head.length;
         // Extra bytes after the response make the connection unusable.
         let no_extra_bytes = match head.body {
-            Framing::None => beyond == 0,
-            Framing::Length(length) => match length.checked_sub(beyond as u64) {
-                Some(left) => {
-                    received += left;
-                    self.skip(left).await?;
+            Framing::None => buffered_body_len == 0,
+            Framing::Length(length) => match length.checked_sub(buffered_body_len as u64) {
+                Some(remaining) => {
+                    received += remaining;
+                    self.discard_body(remaining).await?;
                     true
                 }
                 None => false,
             },
             Framing::Chunked => {
                 let mut body = ChunkedBody::new(Output::Content);
-                let (mut from, mut to) = (head.length, filled);
+                let (mut start, mut end) = (head.length, filled);
                 loop {
-                    let read = body.filter(&mut self.buffer[from..to]);
-                    let read = read.map_err(|error| Failure::new(FailureKind::BadAnswer, error))?;
-                    if read.ended {
-                        break read.used == to - from;
+                    let decoded = body.filter(&mut self.buffer[start..end]);
+                    let decoded = decoded.map_err(|error| Failure::new(FailureKind::BadAnswer, error))?;
+                    if decoded.ended {
+                        break decoded.consumed == end - start;
                     }
-                    (from, to) = (0, self.read(0, usize::MAX).await?);
-                    received += to as u64;
+                    (start, end) = (0, self.read(0, usize::MAX).await?);
+                    received += end as u64;
                 }
             }
             Framing::UntilClose => {
@@ -136,21 +136,21 @@ impl Http1Connection {
     }
 
     /// Reads and discards `length` body bytes.
-    async fn skip(&mut self, length: u64) -> Result<(), Failure> {
+    async fn discard_body(&mut self, length: u64) -> Result<(), Failure> {
         if length > self.buffer.len() as u64 {
-            self.buffer.resize(LARGE_BUFFER, 0);
+            self.buffer.resize(LARGE_BUFFER_SIZE, 0);
         }
-        let mut left = length;
-        while left > 0 {
-            left -= self.read(0, usize::try_from(left).unwrap_or(usize::MAX)).await? as u64;
+        let mut remaining = length;
+        while remaining > 0 {
+            remaining -= self.read(0, usize::try_from(remaining).unwrap_or(usize::MAX)).await? as u64;
         }
         Ok(())
     }
 
-    /// Reads up to `max` bytes into the buffer at offset `from`.
-    async fn read(&mut self, from: usize, max: usize) -> Result<usize, Failure> {
-        let to = self.buffer.len().min(from.saturating_add(max));
-        match self.stream.read(&mut self.buffer[from..to]).await? {
+    /// Reads up to `max` bytes into the buffer at `offset`.
+    async fn read(&mut self, offset: usize, max: usize) -> Result<usize, Failure> {
+        let end = self.buffer.len().min(offset.saturating_add(max));
+        match self.stream.read(&mut self.buffer[offset..end]).await? {
             0 => Err(Failure::closed()),
             read => Ok(read),
         }
@@ -159,7 +159,7 @@ impl Http1Connection {
 
 /// Parses the response head at the start of `bytes`. Returns `None` if it is incomplete.
 fn read_head(bytes: &mut [u8], method: &str) -> Result<Option<Head>, Failure> {
-    let mut space = FieldSpace::new();
+    let mut space = FieldStorage::new();
     match parse_response(bytes, &mut space, &HeadLimits::default(), method) {
         Ok(head) => Ok(head.map(|head| Head {
             status: head.status,
@@ -167,7 +167,7 @@ fn read_head(bytes: &mut [u8], method: &str) -> Result<Option<Head>, Failure> {
             keep_alive: head.keep_alive,
             length: head.length,
         })),
-        Err(error) => match clarify(bytes, error) {
+        Err(error) => match repair_head(bytes, error) {
             true => read_head(bytes, method),
             false => Err(Failure::new(FailureKind::BadAnswer, error)),
         },
@@ -178,13 +178,13 @@ fn read_head(bytes: &mut [u8], method: &str) -> Result<Option<Head>, Failure> {
 mod tests {
     use super::*;
 
-    /// Parses `response`, delivered `piece` bytes at a time.
-    async fn read(response: &str, method: &str, chunk_size: usize) -> Result<Response, Failure> {
+    /// Parses `response`, delivered `chunk_size` bytes at a time.
+    async fn parse_in_chunks(response: &str, method: &str, chunk_size: usize) -> Result<Response, Failure> {
         let (mut server, client) = tokio::io::duplex(chunk_size);
         let response = response.to_owned();
         tokio::spawn(async move { server.write_all(response.as_bytes()).await });
         let mut connection = Http1Connection { stream: Box::new(client), buffer: vec![0; 64] };
-        connection.response(method).await
+        connection.read_response(method).await
     }
 
     #[tokio::test]
@@ -218,9 +218,9 @@ mod tests {
             ("HTTP/1.0 200 OK\r\n\r\nuntil the end".to_owned(), "GET", 200, false),
         ] {
             for chunk_size in [1, 7, 1 << 20] {
-                let read = read(&response, method, chunk_size).await.unwrap();
-                let want = Response { status, received: response.len() as u64, reusable };
-                assert_eq!(read, want, "{} by {chunk_size}", &response[..response.len().min(80)]);
+                let parsed = parse_in_chunks(&response, method, chunk_size).await.unwrap();
+                let expected = Response { status, received: response.len() as u64, reusable };
+                assert_eq!(parsed, expected, "{} by {chunk_size}", &response[..response.len().min(80)]);
             }
         }
     }
@@ -236,7 +236,7 @@ mod tests {
             ),
             ("220 mail.example.com\r\n\r\n", FailureKind::BadAnswer),
         ] {
-            assert_eq!(read(response, "GET", 100).await.unwrap_err().kind, kind, "{response}");
+            assert_eq!(parse_in_chunks(response, "GET", 100).await.unwrap_err().kind, kind, "{response}");
         }
     }
 }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use h2::client::{self, SendRequest};
 use tokio::sync::Mutex;
 
-use super::counted::{ByteCounts, Counted};
-use super::{Done, Exchange};
+use super::counted::{ByteCounts, CountingStream};
+use super::{ExchangeOutcome, Exchange};
 use crate::cli::bench::connector::Connector;
 use crate::cli::bench::failure::{Failure, FailureKind};
 
@@ -51,7 +51,7 @@ impl Http2 {
     }
 
     /// Returns the shared connection once it can take a request, and reconnects if it has closed.
-    async fn ready(&self) -> Result<Http2Connection, Failure> {
+    async fn ready_connection(&self) -> Result<Http2Connection, Failure> {
         let mut shared = self.shared.lock().await;
         if let Some(connection) = shared.take()
             && let Some(connection) = connection.ready().await
@@ -68,7 +68,7 @@ impl Http2 {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .enable_push(false)
-            .handshake::<_, Bytes>(Counted { stream, counts: Arc::clone(&counts) })
+            .handshake::<_, Bytes>(CountingStream { stream, counts: Arc::clone(&counts) })
             .await;
         let (sender, connection) = connecting?;
         // The streams report connection errors themselves.
@@ -86,10 +86,10 @@ impl Exchange for Http2 {
     type Connection = Http2Connection;
 
     async fn open(&self) -> Result<Http2Connection, Failure> {
-        self.ready().await
+        self.ready_connection().await
     }
 
-    async fn exchange(&self, slot: &mut Option<Http2Connection>) -> Result<Done, Failure> {
+    async fn exchange(&self, slot: &mut Option<Http2Connection>) -> Result<ExchangeOutcome, Failure> {
         let ready = match slot.take() {
             Some(connection) => connection.ready().await,
             None => None,
@@ -97,7 +97,7 @@ impl Exchange for Http2 {
         // A GOAWAY is not a failure: reconnect and continue.
         let mut connection = match ready {
             Some(connection) => connection,
-            None => self.ready().await?,
+            None => self.ready_connection().await?,
         };
         let end_of_stream = self.body.is_empty();
         let (response, mut body) =
@@ -112,7 +112,7 @@ impl Exchange for Http2 {
         }
         let (sent, received) = connection.counts.take();
         *slot = Some(connection);
-        Ok(Done { sent, received, status: Some(status) })
+        Ok(ExchangeOutcome { sent, received, status: Some(status) })
     }
 }
 
@@ -127,12 +127,12 @@ mod tests {
     #[tokio::test]
     async fn goaway_causes_a_reconnect_without_a_failure() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let to = listener.local_addr().unwrap().into();
+        let target = listener.local_addr().unwrap().into();
         let connections = Arc::new(AtomicUsize::new(0));
-        let seen = Arc::clone(&connections);
+        let accept_count = Arc::clone(&connections);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                seen.fetch_add(1, Ordering::Relaxed);
+                accept_count.fetch_add(1, Ordering::Relaxed);
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 while let Some(Ok((_, mut response))) = connection.accept().await {
                     response.send_response(http::Response::new(()), true).unwrap();
@@ -140,13 +140,13 @@ mod tests {
                 }
             }
         });
-        let connector = Connector::new(&to, None, &[], false).await.unwrap();
+        let connector = Connector::new(&target, None, &[], false).await.unwrap();
         let request = http::Request::get("http://a/").body(()).unwrap();
         let exchange = Http2::new(Arc::new(connector), request, Bytes::new(), false);
         let mut slot = None;
         while connections.load(Ordering::Relaxed) < 3 {
-            let done = exchange.exchange(&mut slot).await.unwrap();
-            assert_eq!(done.status, Some(200));
+            let outcome = exchange.exchange(&mut slot).await.unwrap();
+            assert_eq!(outcome.status, Some(200));
         }
     }
 }

@@ -26,7 +26,7 @@ pub struct KeyCopy {
 
 /// One side of a merge.
 #[derive(Default)]
-struct Side {
+struct MergeSide {
     used: f64,
     /// The sum of all shares.
     attributed: f64,
@@ -36,10 +36,10 @@ struct Side {
     exclusive: f64,
 }
 
-impl Side {
-    /// Returns this side's usage plus what only `other` has seen. Usage that has no reporter here
-    /// may already include the reporters that only `other` knows, so it offsets them.
-    fn plus(&self, other: &Side) -> f64 {
+impl MergeSide {
+    /// Returns this side's usage plus the usage that only `other` has seen. Unattributed usage on
+    /// this side may already include the reporters that only `other` knows, so it offsets them.
+    fn combined_usage(&self, other: &MergeSide) -> f64 {
         let unattributed = (self.used - self.attributed).max(0.0);
         self.used + other.ahead + (other.exclusive - unattributed).max(0.0)
     }
@@ -56,60 +56,60 @@ impl OwnerTable {
         min_refill: Duration,
     ) -> impl Iterator<Item = KeyHash> {
         let refilled = meter.full(now.ticks.saturating_add(ticks_of(min_refill)));
-        let heads = self.heads.iter().take(positions.end).skip(positions.start);
-        heads
-            .filter(move |head| head.key != 0 && head.used > refilled)
-            .map(|head| KeyHash(head.key))
+        let entries = self.entries.iter().take(positions.end).skip(positions.start);
+        entries
+            .filter(move |entry| entry.key != 0 && entry.used > refilled)
+            .map(|entry| KeyHash(entry.key))
     }
 
     /// Returns a copy of `key`, or `None` if the table does not have it.
     pub fn copy_of(&self, now: TableTime, meter: &Meter, key: KeyHash) -> Option<KeyCopy> {
-        let at = self.find(KeySlot::of(key))?;
-        let rows = self.rows.chain(self.heads[at].first);
+        let index = self.find(KeySlot::from_key(key))?;
+        let rows = self.rows.iter_list(self.entries[index].first_row);
         let totals = rows.map(|row| (row.reporter(), row.counter.total(), row.share)).collect();
-        Some(KeyCopy { key, used: self.tokens_used(now, meter, at) as f32, totals })
+        Some(KeyCopy { key, used: self.tokens_used(now, meter, index) as f32, totals })
     }
 
     /// Merges a copy. Returns whether it added anything, or `None` if there is no room for the key.
     pub fn merge_copy(&mut self, now: TableTime, meter: &Meter, copy: &KeyCopy) -> Option<bool> {
         let used = f64::from(copy.used).max(0.0);
-        let Some(at) = self.find_or_insert(now, meter, copy.key, used) else {
+        let Some(index) = self.find_or_insert(now, meter, copy.key, used) else {
             self.untracked += 1;
             return None;
         };
-        let attributed = self.subtract_refill(now, meter, at);
-        let used_here = self.tokens_used(now, meter, at);
-        let mut here = Side { used: used_here, attributed, exclusive: attributed, ahead: 0.0 };
-        let shares: f64 = copy.totals.iter().map(|(.., share)| f64::from(*share)).sum();
-        let mut there = Side { used, attributed: shares.min(used), ..Side::default() };
-        let scale = if shares > used { used / shares } else { 1.0 };
+        let attributed = self.subtract_refill(now, meter, index);
+        let local_used = self.tokens_used(now, meter, index);
+        let mut local = MergeSide { used: local_used, attributed, exclusive: attributed, ahead: 0.0 };
+        let share_sum: f64 = copy.totals.iter().map(|(.., share)| f64::from(*share)).sum();
+        let mut remote = MergeSide { used, attributed: share_sum.min(used), ..MergeSide::default() };
+        let scale = if share_sum > used { used / share_sum } else { 1.0 };
         for &(reporter, total, share) in &copy.totals {
             let share = f64::from(share) * scale;
-            let (counter, _) = Counter::first(CounterReport { total, tenure: 0, recent: 0 });
-            let Some(row) = self.rows.find_mut(self.heads[at].first, reporter) else {
-                there.exclusive += share;
+            let (counter, _) = Counter::from_first_report(CounterReport { total, tenure: 0, recent: 0 });
+            let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) else {
+                remote.exclusive += share;
                 let mut row = Row::new(reporter, counter, now.stamp());
                 row.share = share as f32;
-                self.add_row(now, at, row);
+                self.add_row(now, index, row);
                 continue;
             };
-            let share_here = f64::from(row.share);
-            let lead = f64::from(total.wrapping_sub(row.counter.total()).cast_signed());
-            let (new_there, new_here) =
-                (lead.min(share).max(0.0), (-lead).min(share_here).max(0.0));
-            here.exclusive -= share_here;
-            here.ahead += new_here;
-            there.ahead += new_there;
-            row.share = (share_here + new_there).max(share + new_here) as f32;
-            if lead > 0.0 {
+            let local_share = f64::from(row.share);
+            let remote_lead = f64::from(total.wrapping_sub(row.counter.total()).cast_signed());
+            let (remote_only, local_only) =
+                (remote_lead.min(share).max(0.0), (-remote_lead).min(local_share).max(0.0));
+            local.exclusive -= local_share;
+            local.ahead += local_only;
+            remote.ahead += remote_only;
+            row.share = (local_share + remote_only).max(share + local_only) as f32;
+            if remote_lead > 0.0 {
                 (row.counter, row.reported_at) = (counter, now.stamp());
             }
         }
-        let merged = here.plus(&there).max(there.plus(&here));
-        let head = &mut self.heads[at];
-        head.used = meter.at_level(meter.burst() - merged, now.ticks);
-        (head.new_since, head.excess) = (0, Default::default());
+        let merged = local.combined_usage(&remote).max(remote.combined_usage(&local));
+        let entry = &mut self.entries[index];
+        entry.used = meter.at_level(meter.burst() - merged, now.ticks);
+        (entry.adopting_since, entry.excess) = (0, Default::default());
         // Less than half a token is refill during the copy's transit, not a new admission.
-        Some(self.tokens_used(now, meter, at) - used_here >= 0.5)
+        Some(self.tokens_used(now, meter, index) - local_used >= 0.5)
     }
 }

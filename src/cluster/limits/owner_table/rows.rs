@@ -6,9 +6,9 @@ use crate::cluster::limits::bf16::Bf16;
 use crate::crdt::Counter;
 
 /// The index that ends a list.
-pub(super) const NONE: u32 = u32::MAX;
-/// Flag in a row's `actor` field: the reporter subscribes to the key's level.
-const WANTS: u16 = 1 << 15;
+pub(super) const END_OF_LIST: u32 = u32::MAX;
+/// Flag in a row's `reporter_bits`: the reporter subscribes to the key's level.
+const SUBSCRIBED_FLAG: u16 = 1 << 15;
 
 /// One reporter of one key.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Row {
     pub(super) sent_level: f32,
     /// When the reporter last reported.
     pub(super) reported_at: u32,
-    actor: u16,
+    reporter_bits: u16,
     pub(super) rate: Bf16,
     /// When that level was sent, in wrapping milliseconds.
     pub(super) sent_at: u16,
@@ -30,44 +30,44 @@ pub(super) struct Row {
 
 impl Row {
     pub(super) fn new(reporter: Reporter, counter: Counter, reported_at: u32) -> Row {
-        let (actor, rate) = (reporter.0, Bf16::default());
+        let (reporter_bits, rate) = (reporter.0, Bf16::default());
         let (share, sent_level) = (0.0, f32::INFINITY);
-        Row { counter, share, next: NONE, sent_level, reported_at, actor, rate, sent_at: 0 }
+        Row { counter, share, next: END_OF_LIST, sent_level, reported_at, reporter_bits, rate, sent_at: 0 }
     }
 
     pub(super) fn reporter(&self) -> Reporter {
-        Reporter(self.actor & !WANTS)
+        Reporter(self.reporter_bits & !SUBSCRIBED_FLAG)
     }
 
-    pub(super) fn wants(&self) -> bool {
-        self.actor & WANTS != 0
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.reporter_bits & SUBSCRIBED_FLAG != 0
     }
 
-    pub(super) fn set_wants(&mut self, wants: bool) {
-        self.actor = self.reporter().0 | if wants { WANTS } else { 0 };
+    pub(super) fn set_subscribed(&mut self, subscribed: bool) {
+        self.reporter_bits = self.reporter().0 | if subscribed { SUBSCRIBED_FLAG } else { 0 };
     }
 }
 
 /// The pool of rows.
 #[derive(Debug, Default)]
-pub(super) struct Rows {
+pub(super) struct RowPool {
     rows: Vec<Row>,
-    free: u32,
-    held: usize,
+    first_free: u32,
+    count: usize,
     /// Row counts, indexed by reporter number.
     per_reporter: Vec<u32>,
 }
 
-impl Rows {
-    pub(super) fn new() -> Rows {
-        Rows { free: NONE, ..Rows::default() }
+impl RowPool {
+    pub(super) fn new() -> RowPool {
+        RowPool { first_free: END_OF_LIST, ..RowPool::default() }
     }
 
-    pub(super) fn held(&self) -> usize {
-        self.held
+    pub(super) fn count(&self) -> usize {
+        self.count
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn memory_usage(&self) -> usize {
         self.rows.capacity() * size_of::<Row>() + self.per_reporter.capacity() * size_of::<u32>()
     }
 
@@ -77,57 +77,57 @@ impl Rows {
     }
 
     /// Iterates over the list that starts at `first`.
-    pub(super) fn chain(&self, first: u32) -> impl Iterator<Item = &Row> {
-        let row = |at: u32| self.rows.get(at as usize);
-        std::iter::successors(row(first), move |before| row(before.next))
+    pub(super) fn iter_list(&self, first: u32) -> impl Iterator<Item = &Row> {
+        let row_at = |index: u32| self.rows.get(index as usize);
+        std::iter::successors(row_at(first), move |previous| row_at(previous.next))
     }
 
     pub(super) fn find(&self, first: u32, reporter: Reporter) -> Option<&Row> {
-        self.chain(first).find(|row| row.reporter() == reporter)
+        self.iter_list(first).find(|row| row.reporter() == reporter)
     }
 
     pub(super) fn find_mut(&mut self, first: u32, reporter: Reporter) -> Option<&mut Row> {
-        let mut at = first;
-        while self.rows.get(at as usize)?.reporter() != reporter {
-            at = self.rows[at as usize].next;
+        let mut index = first;
+        while self.rows.get(index as usize)?.reporter() != reporter {
+            index = self.rows[index as usize].next;
         }
-        self.rows.get_mut(at as usize)
+        self.rows.get_mut(index as usize)
     }
 
-    /// Prepends `row` to the list at `first`. Returns `false` if the pool is full at `most` rows.
-    pub(super) fn add(&mut self, first: &mut u32, row: Row, most: usize) -> bool {
+    /// Prepends `row` to the list at `first`. Returns `false` if the pool already has `max_rows`.
+    pub(super) fn add(&mut self, first: &mut u32, row: Row, max_rows: usize) -> bool {
         let row = Row { next: *first, ..row };
-        if let Some(free) = self.rows.get_mut(self.free as usize) {
-            *first = std::mem::replace(&mut self.free, free.next);
-            *free = row;
-        } else if self.rows.len() < most {
+        if let Some(free_row) = self.rows.get_mut(self.first_free as usize) {
+            *first = std::mem::replace(&mut self.first_free, free_row.next);
+            *free_row = row;
+        } else if self.rows.len() < max_rows {
             *first = self.rows.len() as u32;
-            super::grow_within(&mut self.rows, most);
+            super::grow_within(&mut self.rows, max_rows);
             self.rows.push(row);
         } else {
             return false;
         }
-        let number = usize::from(row.reporter().0);
-        self.per_reporter.resize(self.per_reporter.len().max(number + 1), 0);
-        self.per_reporter[number] += 1;
-        self.held += 1;
+        let reporter_index = usize::from(row.reporter().0);
+        self.per_reporter.resize(self.per_reporter.len().max(reporter_index + 1), 0);
+        self.per_reporter[reporter_index] += 1;
+        self.count += 1;
         true
     }
 
-    /// Removes the rows of a list for which `gone` returns `true`.
-    pub(super) fn remove(&mut self, first: &mut u32, gone: impl Fn(&Row) -> bool) {
-        let (mut at, mut kept) = (*first, NONE);
-        while let Some(row) = self.rows.get_mut(at as usize) {
+    /// Removes the rows of a list for which `should_remove` returns `true`.
+    pub(super) fn remove(&mut self, first: &mut u32, should_remove: impl Fn(&Row) -> bool) {
+        let (mut index, mut first_kept) = (*first, END_OF_LIST);
+        while let Some(row) = self.rows.get_mut(index as usize) {
             let next = row.next;
-            if gone(row) {
+            if should_remove(row) {
                 self.per_reporter[usize::from(row.reporter().0)] -= 1;
-                self.held -= 1;
-                row.next = std::mem::replace(&mut self.free, at);
+                self.count -= 1;
+                row.next = std::mem::replace(&mut self.first_free, index);
             } else {
-                row.next = std::mem::replace(&mut kept, at);
+                row.next = std::mem::replace(&mut first_kept, index);
             }
-            at = next;
+            index = next;
         }
-        *first = kept;
+        *first = first_kept;
     }
 }

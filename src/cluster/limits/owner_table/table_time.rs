@@ -24,12 +24,13 @@ impl TableTime {
         (self.ms / 10) as u32
     }
 
-    /// As [`TableTime::stamp`], never 0.
-    pub(super) fn mark(self) -> u32 {
+    /// Like [`TableTime::stamp`], but never 0, for fields in which 0 means "not set".
+    pub(super) fn nonzero_stamp(self) -> u32 {
         self.stamp().max(1)
     }
 }
 
-pub(super) fn since(stamp: u32, now: u32) -> Duration {
+/// Returns the time between two values of [`TableTime::stamp`].
+pub(super) fn elapsed_since(stamp: u32, now: u32) -> Duration {
     Duration::from_millis(u64::from(now.wrapping_sub(stamp)) * 10)
 }

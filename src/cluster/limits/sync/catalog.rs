@@ -9,27 +9,27 @@ use std::time::{Duration, Instant};
 
 use super::LimitSync;
 use crate::base::{Actor, LimitId};
-use crate::cluster::limits::links::Support;
+use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owners::Owners;
 use crate::traffic::LevelSink;
 
 impl LimitSync {
     /// Returns the ID of the table for a limit that a peer calls `id`.
-    pub(super) fn resolve(&self, id: u64) -> LimitId {
+    pub(super) fn resolve_limit_id(&self, id: u64) -> LimitId {
         let current = self.catalog.as_ref().and_then(|catalog| catalog.aliases.get(&LimitId(id)));
         current.copied().unwrap_or(LimitId(id))
     }
 
     /// Returns the ID by which `peer` knows `limit`.
-    pub(super) fn id_for(&self, peer: Actor, limit: LimitId) -> LimitId {
+    pub(super) fn limit_id_for_peer(&self, peer: Actor, limit: LimitId) -> LimitId {
         let catalog =
-            self.catalog.as_ref().filter(|_| self.peers.support(peer) != Support::Current);
+            self.catalog.as_ref().filter(|_| self.peers.support(peer) != ProtocolSupport::Current);
         catalog.and_then(|catalog| catalog.positional.get(&limit)).copied().unwrap_or(limit)
     }
 
     /// If the limits have been loaded or reloaded, moves usage to their current IDs and local
     /// tables.
-    pub(super) fn follow_catalog(&mut self, now: Instant, levels: &dyn LevelSink) {
+    pub(super) fn refresh_catalog(&mut self, now: Instant, levels: &dyn LevelSink) {
         let Some(catalog) = levels.catalog() else { return };
         if self.catalog.as_ref().is_some_and(|known| Arc::ptr_eq(known, &catalog)) {
             return;
@@ -38,21 +38,21 @@ impl LimitSync {
         for (alias, limit) in &catalog.aliases {
             self.merge_tables(now, *alias, *limit, levels);
         }
-        self.claims.rename(&catalog.aliases);
+        self.claims.rename_limits(&catalog.aliases);
         self.sweep(now, levels);
         self.placed_for_legacy = None;
     }
 
     /// Places keys by positional IDs while a legacy peer is running, and by stable IDs otherwise.
     pub(super) fn update_placement(&mut self, now: Instant) {
-        let has_legacy = self.peers.peers().any(|peer| self.peers.support(peer) == Support::Legacy);
+        let has_legacy = self.peers.peers().any(|peer| self.peers.support(peer) == ProtocolSupport::Legacy);
         if self.placed_for_legacy.replace(has_legacy) == Some(has_legacy) {
             return;
         }
         let positional =
             self.catalog.iter().filter(|_| has_legacy).flat_map(|catalog| &catalog.positional);
         let placement: BTreeMap<_, _> =
-            positional.filter(|(id, other)| id != other).map(|(id, other)| (*id, *other)).collect();
+            positional.filter(|(id, positional_id)| id != positional_id).map(|(id, positional_id)| (*id, *positional_id)).collect();
         let owners = self.owners.with_placement(placement);
         if owners != self.owners {
             self.change_owners(now, owners);
@@ -61,7 +61,7 @@ impl LimitSync {
 
     fn merge_tables(&mut self, now: Instant, from: LimitId, into: LimitId, levels: &dyn LevelSink) {
         let Some(source) = self.tables.remove(&from) else { return };
-        let Some(meter) = self.limit_table(now, into, None, levels) else { return };
+        let Some(meter) = self.ensure_table(now, into, None, levels) else { return };
         let table_time = self.table_time(now);
         let keys =
             source.keys.keys_in_use(table_time, &source.meter, 0..usize::MAX, Duration::ZERO);
@@ -72,8 +72,8 @@ impl LimitSync {
             table.exact |= source.exact;
         }
         // The new ID selects other owners.
-        self.handover.begin(Owners::default(), self.tables.keys().copied());
-        self.catch_up.expect_all(now);
+        self.handover.start_scan(Owners::default(), self.tables.keys().copied());
+        self.catch_up.mark_all_out_of_sync(now);
         self.poll_soon(now);
     }
 }

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
-use crate::cluster::limits::links::Support;
-use crate::cluster::wire::usage::{FetchedRow, MAX_FETCHED, Request, UsageMessage};
+use crate::cluster::limits::links::ProtocolSupport;
+use crate::cluster::wire::usage::{FetchedRow, MAX_FETCH_KEYS, Request, UsageMessage};
 
 /// Interval between status requests to a peer that is not in sync.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between checks that a legacy peer really is one.
-const LEGACY_INTERVAL: Duration = Duration::from_secs(5);
+const LEGACY_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time for which a fetch stays valid. It must cover the requester's next attempt.
 const FETCH_TTL: Duration = Duration::from_millis(50);
 
@@ -33,82 +33,84 @@ pub(super) struct CatchUp {
 #[derive(Debug, Default)]
 struct PeerStatus {
     /// The peer may have usage that this node lacks.
-    expected: bool,
-    /// The status request in flight, and whether `expected` was set again after it was sent.
+    may_have_newer_usage: bool,
+    /// The sequence number of the status request in flight, and whether the peer was marked out of
+    /// sync again after that request was sent.
     request: Option<(u32, bool)>,
     /// When to send a status request.
-    due: Option<Instant>,
+    next_request_at: Option<Instant>,
     /// The digest of the peer's owners.
-    view: Option<u32>,
+    owners_digest: Option<u32>,
 }
 
 #[derive(Debug)]
 struct Fetch {
     /// Peers that have not responded, and the requests sent to them.
     pending: BTreeMap<Actor, Option<u32>>,
-    result: Fetched,
+    result: FetchResult,
     updated_at: Instant,
 }
 
-/// What the peers reported about a key, apart from its usage.
+/// The peers' information about a key, apart from its usage.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Fetched {
-    /// Tokens that they have reserved.
+pub(super) struct FetchResult {
+    /// Tokens that the peers have reserved.
     pub(super) reserved: u32,
-    /// One of them still considers itself the key's owner.
+    /// A peer still considers itself the key's owner.
     pub(super) contested: bool,
 }
 
 impl CatchUp {
     pub(super) fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = Actor>) {
-        let mut before = std::mem::take(&mut self.peers);
-        if before.is_empty() {
+        let mut previous = std::mem::take(&mut self.peers);
+        if previous.is_empty() {
             self.joined_at = Some(now);
         }
-        self.peers = peers.map(|peer| (peer, before.remove(&peer).unwrap_or_default())).collect();
-        self.expect_all(now);
+        self.peers = peers.map(|peer| (peer, previous.remove(&peer).unwrap_or_default())).collect();
+        self.mark_all_out_of_sync(now);
     }
 
-    /// Assumes that every peer may have usage which this node lacks.
-    pub(super) fn expect_all(&mut self, now: Instant) {
-        self.expect_others(now);
+    /// Assumes that every peer may have usage that this node lacks, and abandons all fetches.
+    pub(super) fn mark_all_out_of_sync(&mut self, now: Instant) {
+        self.mark_peers_out_of_sync(now);
         self.fetches.clear();
         self.unsent.clear();
     }
 
-    /// Like [`CatchUp::expect_all`], but lets the fetches in progress complete.
-    pub(super) fn expect_others(&mut self, now: Instant) {
-        self.peers.values_mut().for_each(|status| status.expect(now));
+    /// Like [`CatchUp::mark_all_out_of_sync`], but lets the fetches in progress complete.
+    pub(super) fn mark_peers_out_of_sync(&mut self, now: Instant) {
+        self.peers.values_mut().for_each(|status| status.mark_out_of_sync(now));
     }
 
+    /// Updates the sender's sync status from the header fields of a message.
     pub(super) fn record_header(&mut self, now: Instant, from: Actor, message: &UsageMessage) {
         if message.bypassed {
-            self.expect_others(now);
+            self.mark_peers_out_of_sync(now);
         }
         let Some(status) = self.peers.get_mut(&from) else { return };
-        status.view = Some(message.view);
-        if message.backlog {
-            status.expect(now);
+        status.owners_digest = Some(message.owners_digest);
+        if message.has_backlog {
+            status.mark_out_of_sync(now);
         }
     }
 
     /// Sends `peer` a status request, to find out whether it is still responsive.
     pub(super) fn ping(&mut self, now: Instant, peer: Actor) {
         if let Some(status) = self.peers.get_mut(&peer) {
-            status.due.get_or_insert(now);
+            status.next_request_at.get_or_insert(now);
         }
     }
 
     pub(super) fn record_status(&mut self, now: Instant, from: Actor, seq: u32, in_sync: bool) {
         let Some(status) = self.peers.get_mut(&from) else { return };
-        let Some((_, outdated)) = status.request.take_if(|(sent, _)| *sent == seq) else { return };
-        status.expected &= outdated || !in_sync;
-        status.due = status.expected.then_some(now + STATUS_INTERVAL);
+        let Some((_, outdated)) = status.request.take_if(|(sent_seq, _)| *sent_seq == seq) else { return };
+        status.may_have_newer_usage &= outdated || !in_sync;
+        status.next_request_at = status.may_have_newer_usage.then_some(now + STATUS_INTERVAL);
     }
 
     pub(super) fn record_status_failure(&mut self, to: Actor, seq: u32) {
         if let Some(status) = self.peers.get_mut(&to) {
-            status.request.take_if(|(sent, _)| *sent == seq);
+            status.request.take_if(|(sent_seq, _)| *sent_seq == seq);
         }
     }
 
@@ -150,16 +152,16 @@ impl CatchUp {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
     }
 
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         let idle = self.peers.values().filter(|status| status.request.is_none());
-        idle.filter_map(|status| status.due).min()
+        idle.filter_map(|status| status.next_request_at).min()
     }
 }
 
 impl PeerStatus {
-    fn expect(&mut self, now: Instant) {
-        self.expected = true;
-        self.due.get_or_insert(now);
+    fn mark_out_of_sync(&mut self, now: Instant) {
+        self.may_have_newer_usage = true;
+        self.next_request_at.get_or_insert(now);
         if let Some((_, outdated)) = &mut self.request {
             *outdated = true;
         }
@@ -176,13 +178,14 @@ impl LimitSync {
     /// Whether every responsive peer has the same owners as this node.
     pub(super) fn peers_agree(&self) -> bool {
         let agrees = |(peer, status): (&Actor, &PeerStatus)| {
-            !self.peers.is_responsive(*peer) || status.view == Some(self.owners.digest())
+            !self.peers.is_responsive(*peer) || status.owners_digest == Some(self.owners.digest())
         };
         !self.is_active() || self.catch_up.peers.iter().all(agrees)
     }
 
-    /// Returns `None` while `key` is being fetched from the peers that may have newer usage.
-    pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<Fetched> {
+    /// Fetches `key` from the peers that may have newer usage. Returns `None` until all of them
+    /// have responded.
+    pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
         let ttl = self.fetch_ttl();
         let CatchUp { peers, fetches, unsent, .. } = &mut self.catch_up;
         match fetches.get(&key) {
@@ -192,22 +195,22 @@ impl LimitSync {
         }
         let sources = peers
             .iter()
-            .filter(|(peer, status)| status.expected && self.peers.is_responsive(**peer));
+            .filter(|(peer, status)| status.may_have_newer_usage && self.peers.is_responsive(**peer));
         let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
         if sources.is_empty() {
-            return Some(Fetched::default());
+            return Some(FetchResult::default());
         }
         for peer in &sources {
             unsent.entry((*peer, key.0)).or_default().push(key.1.0.to_be_bytes());
         }
         let pending = sources.into_iter().map(|peer| (peer, None)).collect();
-        fetches.insert(key, Fetch { pending, result: Fetched::default(), updated_at: now });
+        fetches.insert(key, Fetch { pending, result: FetchResult::default(), updated_at: now });
         None
     }
 
     pub(super) fn send_fetches(&mut self, now: Instant) {
         for ((peer, limit), keys) in std::mem::take(&mut self.catch_up.unsent) {
-            for keys in keys.chunks(MAX_FETCHED) {
+            for keys in keys.chunks(MAX_FETCH_KEYS) {
                 let seq = self.peers.send(now, peer, Request::Fetch(limit.0, keys.to_vec()));
                 for key in keys {
                     let id = (limit, KeyHash(u64::from_be_bytes(*key)));
@@ -224,22 +227,22 @@ impl LimitSync {
         let is_active = self.is_active();
         for (peer, status) in &mut self.catch_up.peers {
             if !self.peers.is_responsive(*peer) {
-                status.due.get_or_insert(now);
+                status.next_request_at.get_or_insert(now);
             } else if !is_active {
                 continue;
             }
-            let is_legacy = self.peers.support(*peer) == Support::Legacy;
-            if !is_legacy && status.due.is_some_and(|due| due > now + STATUS_INTERVAL) {
-                status.due = Some(now);
+            let is_legacy = self.peers.support(*peer) == ProtocolSupport::Legacy;
+            if !is_legacy && status.next_request_at.is_some_and(|request_at| request_at > now + STATUS_INTERVAL) {
+                status.next_request_at = Some(now);
             }
-            if status.request.is_none() && status.due.is_some_and(|due| now >= due) {
+            if status.request.is_none() && status.next_request_at.is_some_and(|request_at| now >= request_at) {
                 status.request = Some((self.peers.send(now, *peer, Request::Status), false));
-                status.due = Some(if is_legacy { now + LEGACY_INTERVAL } else { now });
+                status.next_request_at = Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
             }
         }
     }
 
-    pub(super) fn forget_fetches(&mut self, now: Instant) {
+    pub(super) fn expire_fetches(&mut self, now: Instant) {
         let ttl = self.fetch_ttl();
         self.catch_up
             .fetches

@@ -8,7 +8,7 @@ use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
 use crate::cluster::limits::claim::{Claim, Targets};
-use crate::cluster::limits::links::Support;
+use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owners::KeyOwners;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::wire::usage::{ClaimRow, GrantRow, LimitInfo, MAX_CLAIMS, Request, Response};
@@ -40,26 +40,26 @@ impl Claims {
         !self.changed.is_empty() || !self.replies.is_empty()
     }
 
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 
     /// Returns the claim on the key of `report`, which is created if needed, and schedules it.
-    pub(super) fn edit(&mut self, now: Instant, report: UsageReport) -> &mut Claim {
+    pub(super) fn get_or_create(&mut self, now: Instant, report: UsageReport) -> &mut Claim {
         let key = (report.limit, report.key);
         self.changed.insert(key);
         &mut self.open.entry(key).or_insert_with(|| (Claim::new(now, report), None)).0
     }
 
     /// Moves the claims of limits whose ID has changed. `aliases` maps old IDs to new ones.
-    pub(super) fn rename(&mut self, aliases: &BTreeMap<LimitId, LimitId>) {
+    pub(super) fn rename_limits(&mut self, aliases: &BTreeMap<LimitId, LimitId>) {
         let renamed = |old: &LimitedKey| Some((*old, (*aliases.get(&old.0)?, old.1)));
         for (old, new) in self.open.keys().filter_map(renamed).collect::<Vec<_>>() {
             if !self.open.contains_key(&new)
                 && let Some((mut claim, timer)) = self.open.remove(&old)
             {
                 timer.map(|at| self.timers.remove(&(at, old)));
-                claim.rename(new.0);
+                claim.set_limit_id(new.0);
                 self.open.insert(new, (claim, None));
                 self.changed.insert(new);
             }
@@ -87,11 +87,11 @@ impl Claims {
     /// Sets the claim's timer, or removes the claim if it is finished.
     fn reschedule(&mut self, now: Instant, key: LimitedKey) {
         let Some((claim, timer)) = self.open.get_mut(&key) else { return };
-        let due = claim.due(now);
-        if let Some(at) = std::mem::replace(timer, due) {
+        let deadline = claim.next_deadline(now);
+        if let Some(at) = std::mem::replace(timer, deadline) {
             self.timers.remove(&(at, key));
         }
-        match due {
+        match deadline {
             Some(at) => _ = self.timers.insert((at, key)),
             None => _ = self.open.remove(&key),
         }
@@ -102,14 +102,14 @@ impl LimitSync {
     /// Requests a token for a worker. The reply appears in [`LimitSync::take_replies`].
     pub fn request_token(&mut self, now: Instant, id: RequestId, report: UsageReport) {
         self.detect_stall(now);
-        let report = UsageReport { limit: self.resolve(report.limit.0), ..report };
-        self.claims.edit(now, report).wait(now, id, report);
+        let report = UsageReport { limit: self.resolve_limit_id(report.limit.0), ..report };
+        self.claims.get_or_create(now, report).enqueue_request(now, id, report);
     }
 
     /// Releases a token that was granted to a request which no longer waits for it.
     pub fn release_token(&mut self, now: Instant, report: UsageReport) {
         let outcome = TokenOutcome { token: TokenUse::Released, report };
-        self.claims.edit(now, report).record_outcome(outcome, now);
+        self.claims.get_or_create(now, report).record_outcome(outcome, now);
     }
 
     /// Takes the replies to the workers' requests.
@@ -126,21 +126,21 @@ impl LimitSync {
         let mut outcomes = Vec::new();
         usage.take_outcomes(&mut outcomes);
         for mut outcome in outcomes {
-            outcome.report.limit = self.resolve(outcome.report.limit.0);
+            outcome.report.limit = self.resolve_limit_id(outcome.report.limit.0);
             let key = (outcome.report.limit, outcome.report.key);
-            let authority = self.exact_authority(now, key);
+            let grantor = self.token_grantor(now, key);
             // An admission that only this node knows about would be lost with it.
-            let reserved_on_peer = outcome.token == TokenUse::Taken && authority != Some(self.own);
-            let batch =
+            let reserved_on_peer = outcome.token == TokenUse::Taken && grantor != Some(self.local);
+            let next_batch_at =
                 self.claims.next_report.filter(|at| *at > now).unwrap_or(now + REPORT_DELAY);
-            self.claims.next_report = Some(batch);
-            // Requests on other nodes may be waiting to learn what became of the last token.
+            self.claims.next_report = Some(next_batch_at);
+            // Requests on other nodes may be waiting for the outcome of the last token.
             let was_last = outcome.report.level.is_some_and(|level| level < 1.0);
-            let report_at = if reserved_on_peer && !was_last { batch } else { now };
-            self.claims.edit(now, outcome.report).record_outcome(outcome, report_at);
+            let report_at = if reserved_on_peer && !was_last { next_batch_at } else { now };
+            self.claims.get_or_create(now, outcome.report).record_outcome(outcome, report_at);
             if outcome.token != TokenUse::Released {
                 self.totals.reported += 1;
-                self.report_to_legacy_owners(now, &outcome.report, authority, levels);
+                self.report_to_legacy_owners(now, &outcome.report, grantor, levels);
             }
         }
     }
@@ -148,8 +148,8 @@ impl LimitSync {
     /// Sends the rows of all claims that have changed or are due.
     pub(super) fn advance_claims(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.expire_legacy_requests(now);
-        let due = self.claims.timers.iter().take_while(|(at, _)| *at <= now);
-        self.claims.changed.extend(due.map(|(_, key)| *key));
+        let expired = self.claims.timers.iter().take_while(|(at, _)| *at <= now);
+        self.claims.changed.extend(expired.map(|(_, key)| *key));
         // Claims on this node's own keys are served immediately, and then need another pass.
         while !self.claims.changed.is_empty() {
             let mut batches: BTreeMap<(Actor, LimitId), Vec<ClaimRow>> = BTreeMap::new();
@@ -195,9 +195,9 @@ impl LimitSync {
         key: LimitedKey,
         levels: &dyn LevelSink,
     ) -> Vec<(Actor, ClaimRow)> {
-        let spec = levels.limit_spec(key.0, self.began);
-        let authority = self.exact_authority(now, key);
-        let targets = self.owners.of(key.0, key.1).map(|owners| self.targets(owners, authority));
+        let spec = levels.limit_spec(key.0, self.started_at);
+        let grantor = self.token_grantor(now, key);
+        let targets = self.owners.for_key(key.0, key.1).map(|owners| self.targets(owners, grantor));
         let Some((claim, timer)) = self.claims.open.get_mut(&key) else { return Vec::new() };
         let (Some(spec), Some(targets)) = (spec, targets) else {
             // A reload has removed the limit.
@@ -210,12 +210,12 @@ impl LimitSync {
         };
         self.claims.replies.extend(claim.expire(now).map(|id| (id, OwnerReply::Nobody)));
         let cached = claim.report.level.map_or(0.0, |level| spec.meter.burst() as f32 - level);
-        let is_responsive = |node| node == self.own || self.peers.is_responsive(node);
+        let is_responsive = |node| node == self.local || self.peers.is_responsive(node);
         let rows = claim.rows_to_send(now, &targets, is_responsive, cached);
-        if targets.authority.is_none() {
+        if targets.grantor.is_none() {
             let (report, waiting) = (claim.report, std::mem::take(&mut claim.waiting));
             for (id, _) in waiting {
-                self.request_legacy_token(now, (id, authority), report, spec.algorithm.into());
+                self.request_legacy_token(now, (id, grantor), report, spec.algorithm.into());
             }
         }
         rows
@@ -229,7 +229,7 @@ impl LimitSync {
         rows: &[ClaimRow],
         levels: &dyn LevelSink,
     ) {
-        let seq = match to == self.own {
+        let seq = match to == self.local {
             true => self.peers.next_seq(),
             false => self.peers.send(now, to, Request::Claims(*info, rows.to_vec())),
         };
@@ -238,8 +238,8 @@ impl LimitSync {
                 claim.record_sent(to, seq);
             }
         }
-        if to == self.own
-            && let Response::Grants { window_left, rows: grants } =
+        if to == self.local
+            && let Response::Grants { window_left_ms: window_left, rows: grants } =
                 self.serve_claims(now, (to, seq, true), info, rows, levels)
         {
             self.apply_grants(now, (to, seq), (info, window_left), rows.iter().zip(grants), levels);
@@ -247,25 +247,25 @@ impl LimitSync {
     }
 
     /// The node that grants the tokens of `key`: the highest-ranked member that is responsive.
-    fn exact_authority(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
-        let usable = |member| match self.peers.support(member) {
-            Support::Legacy => {
-                let owners = self.owners.of(limit, key).filter(|owners| owners.primary == member);
+    fn token_grantor(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
+        let is_usable = |member| match self.peers.support(member) {
+            ProtocolSupport::Legacy => {
+                let owners = self.owners.for_key(limit, key).filter(|owners| owners.primary == member);
                 let backup = owners.and_then(|owners| owners.backup);
-                !self.given_up(now, member)
-                    && backup.is_none_or(|backup| !self.stands_in(now, member, backup))
+                !self.is_failed_over(now, member)
+                    && backup.is_none_or(|backup| !self.backup_stands_in(now, member, backup))
             }
-            _ => member == self.own || self.peers.is_responsive(member),
+            _ => member == self.local || self.peers.is_responsive(member),
         };
-        self.owners.first_usable(limit, key, usable)
+        self.owners.first_usable(limit, key, is_usable)
     }
 
-    fn targets(&self, owners: KeyOwners, authority: Option<Actor>) -> Targets {
-        let is_legacy = |node: &Actor| self.peers.support(*node) == Support::Legacy;
-        let is_responsive = |node: &Actor| *node == self.own || self.peers.is_responsive(*node);
+    fn targets(&self, owners: KeyOwners, grantor: Option<Actor>) -> Targets {
+        let is_legacy = |node: &Actor| self.peers.support(*node) == ProtocolSupport::Legacy;
+        let is_responsive = |node: &Actor| *node == self.local || self.peers.is_responsive(*node);
         Targets {
-            authority: authority.filter(|node| !is_legacy(node)),
-            failover: authority != Some(owners.primary),
+            grantor: grantor.filter(|node| !is_legacy(node)),
+            failover: grantor != Some(owners.primary),
             owners: [Some(owners.primary), owners.backup].map(|owner| owner.filter(is_responsive)),
             owner_missing: owners.iter().any(|owner| !is_responsive(&owner) && !is_legacy(&owner)),
         }

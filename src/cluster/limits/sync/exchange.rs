@@ -5,21 +5,21 @@ use std::time::{Duration, Instant};
 
 use super::LimitSync;
 use crate::base::Actor;
-use crate::cluster::limits::links::{Received, Sent};
+use crate::cluster::limits::links::{Incoming, SentRequest};
 use crate::cluster::wire::pack;
 use crate::cluster::wire::records::Record;
 use crate::cluster::wire::usage::{Request, Response, UsageMessage};
 use crate::traffic::{LevelSink, UsageSource};
 
 /// Maximum time between two runs, so that a longer gap indicates a stall.
-const HEARTBEAT: Duration = Duration::from_millis(50);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// A gap between runs that is treated as a stall. It is shorter than the peers' timeout, so this
 /// node notices every stall during which they may have bypassed it.
-const STALL: Duration = Duration::from_millis(130);
+const STALL_THRESHOLD: Duration = Duration::from_millis(130);
 /// Sustained interval between datagrams. Under more load, messages are batched instead.
 const DATAGRAM_INTERVAL: Duration = Duration::from_micros(160);
 /// How far sending may run ahead of that interval.
-const BURST: Duration = Duration::from_millis(30);
+const PACING_BURST: Duration = Duration::from_millis(30);
 
 impl LimitSync {
     /// Sets the running peers, including those that are leaving, and whether each has sent this
@@ -41,7 +41,7 @@ impl LimitSync {
         self.catch_up.set_peers(now, peers.keys().copied());
         if peers.is_empty() {
             // The local tables decide from now on.
-            self.tables.keys().for_each(|limit| self.apply_own_levels(now, *limit, levels));
+            self.tables.keys().for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
         }
         levels.set_has_peers(!peers.is_empty());
     }
@@ -57,14 +57,14 @@ impl LimitSync {
         self.detect_stall(now);
         let origin = message
             .relay
-            .map_or(Some(sender), |relay| (relay.to == self.own).then_some(relay.from));
-        let same_view = message.view == self.owners.digest();
+            .map_or(Some(sender), |relay| (relay.to == self.local).then_some(relay.from));
+        let same_view = message.owners_digest == self.owners.digest();
         if let Some(origin) = origin {
             self.catch_up.record_header(now, origin, &message);
         }
         let was_responsive = origin.is_none_or(|origin| self.peers.is_responsive(origin));
         match self.peers.receive(now, sender, message) {
-            Some(Received::Request(from, request)) => {
+            Some(Incoming::Request(from, request)) => {
                 let response = match request {
                     Request::Status => {
                         Response::Status { in_sync: same_view && self.is_synced_to(from.actor) }
@@ -86,14 +86,14 @@ impl LimitSync {
                 };
                 self.peers.respond(from, response);
             }
-            Some(Received::Response(sent, response)) => {
+            Some(Incoming::Response(sent, response)) => {
                 self.handle_response(now, sent, response, levels)
             }
             None => {}
         }
         if !was_responsive && origin.is_some_and(|origin| self.peers.is_responsive(origin)) {
             // This node may be the one that was cut off.
-            self.catch_up.expect_all(now);
+            self.catch_up.mark_all_out_of_sync(now);
         }
     }
 
@@ -105,9 +105,9 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) -> Vec<(Actor, Vec<u8>)> {
         self.detect_stall(now);
-        self.follow_catalog(now, levels);
+        self.refresh_catalog(now, levels);
         self.take_outcomes(now, usage, levels);
-        if self.paced_until > now + BURST {
+        if self.paced_until > now + PACING_BURST {
             return Vec::new();
         }
         let failed = self.peers.poll(now);
@@ -128,19 +128,19 @@ impl LimitSync {
         payloads
     }
 
-    /// When [`LimitSync::run_exchange`] has work to do.
-    pub(super) fn exchange_due(&self) -> Option<Instant> {
+    /// Returns when [`LimitSync::run_exchange`] next has work to do.
+    pub(super) fn next_exchange_deadline(&self) -> Option<Instant> {
         let immediately = self.peers.has_output() || self.claims.has_work();
         let periodic = self.is_active() && self.peers.peers().next().is_some();
-        let due = [
+        let deadlines = [
             immediately.then_some(self.last_run),
-            self.peers.due(),
-            self.claims.due(),
-            self.catch_up.due().filter(|_| periodic),
-            periodic.then_some(self.last_run + HEARTBEAT),
+            self.peers.next_deadline(),
+            self.claims.next_deadline(),
+            self.catch_up.next_deadline().filter(|_| periodic),
+            periodic.then_some(self.last_run + HEARTBEAT_INTERVAL),
         ];
-        let earliest = self.paced_until.checked_sub(BURST).unwrap_or(self.last_run);
-        due.into_iter().flatten().min().map(|due| due.max(earliest))
+        let earliest = self.paced_until.checked_sub(PACING_BURST).unwrap_or(self.last_run);
+        deadlines.into_iter().flatten().min().map(|deadline| deadline.max(earliest))
     }
 
     /// Whether this node takes part in the usage protocol. A node without limits only responds.
@@ -149,10 +149,11 @@ impl LimitSync {
             || self.tables.values().any(|table| table.exact)
     }
 
-    /// After a stall, other nodes may have granted tokens in this node's place.
+    /// Detects that this node stalled, and if so resynchronizes, because other nodes may have
+    /// granted its tokens in the meantime.
     pub(super) fn detect_stall(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(std::mem::replace(&mut self.last_run, now));
-        if gap < STALL {
+        if gap < STALL_THRESHOLD {
             return;
         }
         for sent in self.peers.resume() {
@@ -160,22 +161,22 @@ impl LimitSync {
         }
         self.claims.postpone(gap);
         self.reservations.renew_all(now);
-        self.catch_up.expect_all(now);
+        self.catch_up.mark_all_out_of_sync(now);
     }
 
     fn handle_response(
         &mut self,
         now: Instant,
-        sent: Sent,
+        sent: SentRequest,
         response: Response,
         levels: &dyn LevelSink,
     ) {
-        let Sent { to, seq, request } = sent;
+        let SentRequest { to, seq, request } = sent;
         match (request, response) {
             (Request::Status, Response::Status { in_sync }) => {
                 self.catch_up.record_status(now, to, seq, in_sync);
             }
-            (Request::Claims(limit, claims), Response::Grants { window_left, rows })
+            (Request::Claims(limit, claims), Response::Grants { window_left_ms: window_left, rows })
                 if rows.len() == claims.len() =>
             {
                 self.apply_grants(
@@ -193,11 +194,11 @@ impl LimitSync {
                 self.catch_up.record_fetched(now, (to, seq), limit, &keys, &rows);
             }
             (Request::Store(_), Response::Stored) => self.handover.record_stored(now, to),
-            (request, _) => self.handle_failure(Sent { to, seq, request }),
+            (request, _) => self.handle_failure(SentRequest { to, seq, request }),
         }
     }
 
-    fn handle_failure(&mut self, Sent { to, seq, request }: Sent) {
+    fn handle_failure(&mut self, SentRequest { to, seq, request }: SentRequest) {
         match request {
             Request::Status => self.catch_up.record_status_failure(to, seq),
             Request::Claims(limit, rows) => self.claims.record_failure((to, seq), &limit, &rows),
@@ -209,14 +210,14 @@ impl LimitSync {
     fn pack_messages(&mut self) -> Vec<(Actor, Vec<u8>)> {
         let mut by_hop: BTreeMap<Actor, Vec<Vec<u8>>> = BTreeMap::new();
         for (hop, mut message) in self.peers.take_output() {
-            if message.relay.is_none_or(|relay| relay.from == self.own) {
-                message.view = self.owners.digest();
-                message.backlog =
+            if message.relay.is_none_or(|relay| relay.from == self.local) {
+                message.owners_digest = self.owners.digest();
+                message.has_backlog =
                     self.handover.has_queued(message.relay.map_or(hop, |relay| relay.to));
             }
-            by_hop.entry(hop).or_default().push(Record::Usage(message).bytes());
+            by_hop.entry(hop).or_default().push(Record::Usage(message).to_bytes());
         }
-        let packed = |(hop, records)| pack(records).into_iter().map(move |payload| (hop, payload));
-        by_hop.into_iter().flat_map(packed).collect()
+        let pack_for_hop = |(hop, records)| pack(records).into_iter().map(move |payload| (hop, payload));
+        by_hop.into_iter().flat_map(pack_for_hop).collect()
     }
 }

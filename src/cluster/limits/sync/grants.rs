@@ -12,10 +12,10 @@ use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
 /// A level this close to a whole token counts as that token. Levels travel as 32-bit floats.
-const ROUNDING: f64 = 1e-4;
+const ROUNDING_TOLERANCE: f64 = 1e-4;
 /// From this many tokens per second, reserved tokens count as used. Waiting to see whether one is
 /// released would take about as long as waiting for the next.
-const FAST_RATE: f64 = 50.0;
+const FAST_RATE_THRESHOLD: f64 = 50.0;
 
 impl LimitSync {
     /// Handles the claims that `from` sent in request `seq`. `from` may be this node.
@@ -27,15 +27,15 @@ impl LimitSync {
         claims: &[ClaimRow],
         levels: &dyn LevelSink,
     ) -> Response {
-        let Some((limit, meter)) = self.table_for(now, info, levels) else {
+        let Some((limit, meter)) = self.ensure_table_from_info(now, info, levels) else {
             let retry = GrantRow { retry: true, ..GrantRow::default() };
-            return Response::Grants { window_left: 0, rows: vec![retry; claims.len()] };
+            return Response::Grants { window_left_ms: 0, rows: vec![retry; claims.len()] };
         };
         if let Some(table) = self.tables.get_mut(&limit) {
             table.exact = true;
         }
         let ticks = self.table_time(now).ticks;
-        let same_window = meter.same_window(ticks, Duration::from_millis(info.window_left));
+        let same_window = meter.same_window(ticks, Duration::from_millis(info.window_left_ms));
         // A requester that uses the limit's previous ID selects other owners.
         let renamed = limit.0 != info.id;
         let same_view = same_view && !renamed;
@@ -43,21 +43,21 @@ impl LimitSync {
             let cached = if same_window { claim.cached } else { 0.0 };
             let claim = ClaimRow { cached, force: claim.force || renamed, ..*claim };
             let key = (limit, KeyHash(u64::from_be_bytes(claim.key)));
-            let added = claim.fresh > 0
+            let added = claim.unacked > 0
                 && self.count_admissions(
                     now,
                     &meter,
                     (key, from),
-                    (claim.total, claim.fresh),
+                    (claim.total, claim.unacked),
                     levels,
                 );
             if claim.forward || (added && !same_view) {
-                self.forward(key, None);
+                self.forward_to_owners(key, None);
             }
             self.reserve(now, &meter, (key, from), (seq, same_view), &claim)
         };
         let rows = claims.iter().map(serve).collect();
-        Response::Grants { window_left: meter.window_left(ticks).as_millis() as u64, rows }
+        Response::Grants { window_left_ms: meter.window_left(ticks).as_millis() as u64, rows }
     }
 
     /// Ends reservations that their holders no longer renew. If the holder is gone, its tokens
@@ -65,12 +65,12 @@ impl LimitSync {
     pub(super) fn expire_reservations(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.reservations.forget_finished(now);
         let overdue = |(_, holder, reservation): &(LimitedKey, Actor, Reservation)| {
-            now >= reservation.at + self.peers.timeout(*holder)
+            now >= reservation.renewed_at + self.peers.timeout(*holder)
         };
         let overdue: Vec<_> = self.reservations.iter().filter(overdue).collect();
         for (key, holder, reservation) in overdue {
-            let Reservation { total, tokens, at, .. } = reservation;
-            if holder != self.own && !self.peers.is_responsive(holder) {
+            let Reservation { total, tokens, renewed_at, .. } = reservation;
+            if holder != self.local && !self.peers.is_responsive(holder) {
                 if let Some(meter) = self.meter(key.0, levels) {
                     self.count_admissions(
                         now,
@@ -79,16 +79,16 @@ impl LimitSync {
                         (total.wrapping_add(tokens), tokens),
                         levels,
                     );
-                    self.forward(key, None);
+                    self.forward_to_owners(key, None);
                 }
-            } else if now < at + 6 * self.peers.timeout(holder) {
+            } else if now < renewed_at + 6 * self.peers.timeout(holder) {
                 self.catch_up.ping(now, holder);
                 continue;
             }
             self.reservations.set(
                 key,
                 holder,
-                Reservation { tokens: 0, granted: 0, at: now, ..reservation },
+                Reservation { tokens: 0, granted: 0, renewed_at: now, ..reservation },
             );
         }
     }
@@ -102,19 +102,19 @@ impl LimitSync {
         (total, fresh): (u32, u32),
         levels: &dyn LevelSink,
     ) -> bool {
-        let granted_at = self.reservations.get(key, node).map_or(now, |reservation| reservation.at);
+        let granted_at = self.reservations.get(key, node).map_or(now, |reservation| reservation.renewed_at);
         let times = (self.table_time(now), self.table_time(granted_at));
-        let Some(reporter) = self.reporters.number(now, node) else { return false };
+        let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let Some(table) = self.tables.get_mut(&key.0) else { return false };
         let Some(slot) =
             table.keys.count_admissions(times, meter, (key.1, reporter), (total, fresh))
         else {
             return false;
         };
-        self.changes += 1;
+        self.change_count += 1;
         if self.is_primary(key) {
             // Lets a node that is later cut off reject this client from its local table.
-            self.check_low(now, key.0, meter, slot, levels);
+            self.warn_if_low(now, key.0, meter, slot, levels);
         }
         true
     }
@@ -129,21 +129,21 @@ impl LimitSync {
         (seq, same_view): (u32, bool),
         claim: &ClaimRow,
     ) -> GrantRow {
-        let duplicate = self.reservations.duplicate(key, node, seq);
-        let decides = claim.wanted > 0 && duplicate.is_none();
-        let elsewhere =
-            decides.then(|| self.prepare_to_grant(now, key, claim.force, same_view)).flatten();
-        if elsewhere.is_some() {
+        let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
+        let needs_decision = claim.wanted > 0 && duplicate.is_none();
+        let reserved_elsewhere =
+            needs_decision.then(|| self.prepare_to_grant(now, key, claim.force, same_view)).flatten();
+        if reserved_elsewhere.is_some() {
             self.adopt_cached_usage(now, meter, key, claim.cached);
         }
         let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst())
-            + f64::from(self.prepaid(now, key, node, claim.total));
+            + f64::from(self.prepaid_tokens(now, key, node, claim.total));
         let reserved =
-            [self.reservations.reserved(key, Some(node)), elsewhere.unwrap_or(0), claim.held];
+            [self.reservations.reserved(key, Some(node)), reserved_elsewhere.unwrap_or(0), claim.held];
         let free = level - reserved.into_iter().map(f64::from).sum::<f64>();
-        let granted = match (duplicate, elsewhere) {
+        let granted = match (duplicate, reserved_elsewhere) {
             (Some(granted), _) => granted,
-            (None, Some(_)) => ((free + ROUNDING) as u32).min(claim.wanted),
+            (None, Some(_)) => ((free + ROUNDING_TOLERANCE) as u32).min(claim.wanted),
             (None, None) => 0,
         };
         if duplicate.is_none()
@@ -153,12 +153,12 @@ impl LimitSync {
             self.reservations.set(
                 key,
                 node,
-                Reservation { seq, total: claim.total, tokens, granted, at: now },
+                Reservation { seq, total: claim.total, tokens, granted, renewed_at: now },
             );
         }
         // Only used tokens justify a denial. Reserved tokens may still be released.
-        let level = if meter.rate() >= FAST_RATE { free - f64::from(granted) } else { level };
-        let denied = elsewhere.is_some() && level + ROUNDING < 1.0;
+        let level = if meter.rate() >= FAST_RATE_THRESHOLD { free - f64::from(granted) } else { level };
+        let denied = reserved_elsewhere.is_some() && level + ROUNDING_TOLERANCE < 1.0;
         let used = meter.burst() - if granted > 0 { free } else { level };
         GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }
     }
@@ -177,7 +177,7 @@ impl LimitSync {
             return None;
         }
         if force && !same_view {
-            self.catch_up.expect_others(now);
+            self.catch_up.mark_peers_out_of_sync(now);
         }
         self.fetch(now, key)
             .filter(|fetched| force || !fetched.contested)
@@ -197,22 +197,22 @@ impl LimitSync {
         let Some(table) = self.tables.get_mut(&limit) else { return };
         if used > 0.0 && used.is_finite() && table.keys.level_of(table_time, meter, key).is_none() {
             table.keys.merge_copy(table_time, meter, &KeyCopy { key, used, totals: Vec::new() });
-            self.forward((limit, key), None);
+            self.forward_to_owners((limit, key), None);
         }
     }
 
-    fn prepaid(
+    fn prepaid_tokens(
         &mut self,
         now: Instant,
         (limit, key): (LimitId, KeyHash),
         node: Actor,
         total: u32,
     ) -> u32 {
-        let table = self.tables.get(&limit).zip(self.reporters.number(now, node));
-        table.map_or(0, |(table, reporter)| table.keys.prepaid(key, reporter, total))
+        let table = self.tables.get(&limit).zip(self.reporters.get_or_assign(now, node));
+        table.map_or(0, |(table, reporter)| table.keys.prepaid_tokens(key, reporter, total))
     }
 
     pub(super) fn is_primary(&self, (limit, key): LimitedKey) -> bool {
-        self.owners.of(limit, key).is_some_and(|owners| owners.primary == self.own)
+        self.owners.for_key(limit, key).is_some_and(|owners| owners.primary == self.local)
     }
 }

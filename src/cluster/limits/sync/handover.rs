@@ -10,48 +10,49 @@ use std::time::{Duration, Instant};
 use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::LimitedKey;
-use crate::cluster::limits::links::Support;
+use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owners::Owners;
 use crate::cluster::wire::MAX_DATAGRAM;
 use crate::cluster::wire::usage::{MAX_RECORD_BYTES, RecordsBuilder, Request, UsageRecords};
 use crate::traffic::LevelSink;
 
-/// Delay before a legacy node receives its keys again, and the same delay on a node that is
-/// leaving.
-const REPEAT_AFTER: Duration = Duration::from_millis(500);
-const REPEAT_AFTER_LEAVING: Duration = Duration::from_millis(50);
+/// Delay before a legacy node receives its keys again.
+const LEGACY_RESEND_DELAY: Duration = Duration::from_millis(500);
+/// The same delay on a node that is leaving.
+const LEGACY_RESEND_DELAY_LEAVING: Duration = Duration::from_millis(50);
 /// Keys of optimistic limits that refill sooner are not copied, because new reports replace them.
-pub(super) const MIN_REFILL: Duration = Duration::from_secs(1);
-/// Keys scanned in one poll.
+pub(super) const MIN_REFILL_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of keys scanned in one poll.
 pub(super) const SCAN_STEP: usize = 4096;
-/// Earlier sets of owners that are remembered during a scan.
-const MAX_FORMER: usize = 8;
-/// Unacknowledged requests to one peer. Several peers together must not overflow its socket buffer.
+/// Maximum number of earlier owner sets remembered during a scan.
+const MAX_FORMER_OWNERS: usize = 8;
+/// Maximum unacknowledged requests to one peer. Several senders together must not overflow that
+/// peer's socket buffer.
 const MAX_IN_FLIGHT: usize = 16;
 /// Keys in one batch for a legacy node, which is about one datagram.
-const LEGACY_BATCH: usize = 40;
+const LEGACY_BATCH_SIZE: usize = 40;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// The owners before each change since the last complete scan.
-    former: Vec<Owners>,
+    former_owners: Vec<Owners>,
     /// Limits that are still to be scanned, and the position in the first one.
     unscanned: VecDeque<LimitId>,
     position: usize,
-    queues: BTreeMap<Actor, Queue>,
+    queues: BTreeMap<Actor, HandoverQueue>,
     last_progress: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct HandoverQueue {
     keys: KeySet,
     in_flight: usize,
     /// Keys that a legacy node has received once, and when to send them again.
-    repeat: KeySet,
-    repeat_at: Option<Instant>,
+    resend: KeySet,
+    resend_at: Option<Instant>,
 }
 
-/// Contains no empty sets.
+/// Keys grouped by limit. The map contains no empty sets.
 #[derive(Debug, Default)]
 struct KeySet(BTreeMap<LimitId, BTreeSet<KeyHash>>);
 
@@ -74,20 +75,20 @@ impl KeySet {
     }
 }
 
-impl Queue {
+impl HandoverQueue {
     fn is_empty(&self) -> bool {
-        self.keys.0.is_empty() && self.repeat.0.is_empty() && self.in_flight == 0
+        self.keys.0.is_empty() && self.resend.0.is_empty() && self.in_flight == 0
     }
 }
 
 impl Handover {
-    /// Starts a scan of `limits`, because the owners are no longer `former`.
-    pub(super) fn begin(&mut self, former: Owners, limits: impl Iterator<Item = LimitId>) {
-        if self.former.len() == MAX_FORMER {
+    /// Starts a scan of `limits`, because the owners are no longer `former_owners`.
+    pub(super) fn start_scan(&mut self, former_owners: Owners, limits: impl Iterator<Item = LimitId>) {
+        if self.former_owners.len() == MAX_FORMER_OWNERS {
             // Without any members, this entry makes every current owner count as new.
-            self.former = vec![Owners::default()];
+            self.former_owners = vec![Owners::default()];
         }
-        self.former.push(former);
+        self.former_owners.push(former_owners);
         (self.unscanned, self.position) = (limits.collect(), 0);
     }
 
@@ -96,7 +97,7 @@ impl Handover {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.unscanned.is_empty() && self.queues.values().all(Queue::is_empty)
+        self.unscanned.is_empty() && self.queues.values().all(HandoverQueue::is_empty)
     }
 
     pub(super) fn has_queued(&self, peer: Actor) -> bool {
@@ -120,20 +121,20 @@ impl Handover {
     }
 
     /// Queues `key` for each current owner that was not an owner all along.
-    fn queue_if_moved(&mut self, own: Actor, owners: &Owners, (limit, key): LimitedKey) {
-        let Some(current) = owners.of(limit, key) else { return };
+    fn queue_if_moved(&mut self, local: Actor, owners: &Owners, (limit, key): LimitedKey) {
+        let Some(current) = owners.for_key(limit, key) else { return };
         let mut is_new = [false; 2];
-        for before in self.former.iter().map(|former| former.of(limit, key)) {
+        for previous in self.former_owners.iter().map(|former_owners| former_owners.for_key(limit, key)) {
             for (owner, is_new) in current.iter().zip(&mut is_new) {
-                *is_new |= before.is_none_or(|before| !before.contains(owner));
+                *is_new |= previous.is_none_or(|previous| !previous.contains(owner));
             }
         }
         let current = current.iter().zip(is_new);
         // A node that is leaving stops sooner if it leaves such keys to the owner that remains.
-        if !owners.members().contains(&own) && current.clone().any(|(_, is_new)| !is_new) {
+        if !owners.members().contains(&local) && current.clone().any(|(_, is_new)| !is_new) {
             return;
         }
-        for (owner, _) in current.filter(|(owner, is_new)| *is_new && *owner != own) {
+        for (owner, _) in current.filter(|(owner, is_new)| *is_new && *owner != local) {
             self.queues.entry(owner).or_default().keys.insert((limit, key));
         }
     }
@@ -146,33 +147,33 @@ impl LimitSync {
     }
 
     /// Queues `key` for its other owners, apart from `except`.
-    pub(super) fn forward(&mut self, key: LimitedKey, except: Option<Actor>) {
-        let owners = self.owners.of(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
-        for owner in owners.filter(|owner| *owner != self.own && Some(*owner) != except) {
+    pub(super) fn forward_to_owners(&mut self, key: LimitedKey, except: Option<Actor>) {
+        let owners = self.owners.for_key(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
+        for owner in owners.filter(|owner| *owner != self.local && Some(*owner) != except) {
             self.handover.queues.entry(owner).or_default().keys.insert(key);
-            self.next_poll = self.next_poll.min(self.last_poll + super::BUSY);
+            self.next_poll = self.next_poll.min(self.last_poll + super::BUSY_POLL_INTERVAL);
         }
     }
 
     /// Whether `peer` has everything that this node knows about its keys.
     pub(super) fn is_synced_to(&self, peer: Actor) -> bool {
-        let moved = |(key, ..): (LimitedKey, _, _)| {
-            self.owners.of(key.0, key.1).is_some_and(|owners| owners.primary == peer)
+        let is_owned_by_peer = |(key, ..): (LimitedKey, _, _)| {
+            self.owners.for_key(key.0, key.1).is_some_and(|owners| owners.primary == peer)
         };
         self.handover.unscanned.is_empty()
             && !self.handover.has_queued(peer)
-            && !self.reservations.iter().any(moved)
+            && !self.reservations.iter().any(is_owned_by_peer)
     }
 
-    /// Continues the scan, and sends about `bytes` of queued keys.
-    pub(super) fn hand_over(&mut self, now: Instant, levels: &dyn LevelSink, bytes: usize) {
+    /// Continues the scan, and sends about `budget_bytes` of queued keys.
+    pub(super) fn hand_over(&mut self, now: Instant, levels: &dyn LevelSink, budget_bytes: usize) {
         self.scan(now, levels);
-        let mut datagrams = bytes.div_ceil(MAX_DATAGRAM);
+        let mut datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
         let mut peers: VecDeque<Actor> = self.handover.queues.keys().copied().collect();
         while let Some(peer) = peers.pop_front().filter(|_| datagrams > 0) {
             let sent = match self.peers.support(peer) {
-                Support::Legacy => self.send_legacy_batch(now, peer, levels),
-                Support::Unknown if !self.is_active() => self.send_legacy_batch(now, peer, levels),
+                ProtocolSupport::Legacy => self.send_legacy_batch(now, peer, levels),
+                ProtocolSupport::Unknown if !self.is_active() => self.send_legacy_batch(now, peer, levels),
                 _ => self.peers.is_responsive(peer) && self.send_batch(now, peer, levels),
             };
             if sent {
@@ -190,9 +191,9 @@ impl LimitSync {
             if let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) {
                 size = table.keys.capacity();
                 end = size.clamp(start, start + budget);
-                let min_refill = if table.exact { Duration::ZERO } else { MIN_REFILL };
+                let min_refill = if table.exact { Duration::ZERO } else { MIN_REFILL_TIME };
                 for key in table.keys.keys_in_use(table_time, &meter, start..end, min_refill) {
-                    self.handover.queue_if_moved(self.own, &self.owners, (limit, key));
+                    self.handover.queue_if_moved(self.local, &self.owners, (limit, key));
                 }
             }
             budget -= end - start;
@@ -204,8 +205,8 @@ impl LimitSync {
         }
         // A leaving node remembers all former owners. Otherwise, two nodes that leave together would
         // each rely on the other to copy the keys that they share.
-        if self.handover.unscanned.is_empty() && self.owners.members().contains(&self.own) {
-            self.handover.former.clear();
+        if self.handover.unscanned.is_empty() && self.owners.members().contains(&self.local) {
+            self.handover.former_owners.clear();
         }
     }
 
@@ -213,14 +214,14 @@ impl LimitSync {
     fn send_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
         let Some(mut queue) = self.handover.queues.remove(&peer) else { return false };
         // The peer may have been classified as legacy by mistake.
-        for (limit, keys) in std::mem::take(&mut queue.repeat.0) {
+        for (limit, keys) in std::mem::take(&mut queue.resend.0) {
             queue.keys.0.entry(limit).or_default().extend(keys);
         }
         let limit = queue.keys.first_limit().filter(|_| queue.in_flight < MAX_IN_FLIGHT);
         if let Some(limit) = limit {
             let mut keys = std::iter::from_fn(|| queue.keys.pop(limit));
             let keys = keys.by_ref().filter(|key| {
-                self.owners.of(limit, *key).is_some_and(|owners| owners.contains(peer))
+                self.owners.for_key(limit, *key).is_some_and(|owners| owners.contains(peer))
             });
             let (batches, left_over) = self.pack_keys(now, limit, keys, levels);
             left_over.into_iter().for_each(|key| queue.keys.insert((limit, key)));
@@ -252,15 +253,15 @@ impl LimitSync {
             (self.table_time(now), || RecordsBuilder::new(info, MAX_RECORD_BYTES));
         let (mut records, mut builder, mut left_over) = (Vec::new(), new_builder(), None);
         for copy in keys.filter_map(|key| table.keys.copy_of(table_time, &meter, key)) {
-            let totals = self.named_totals(&copy);
+            let totals = self.totals_by_actor(&copy);
             let (first, rest) = totals.split_at(totals.len().min(RecordsBuilder::MAX_TOTALS));
             if !builder.push(copy.key.0, copy.used, first) {
                 left_over = Some(copy.key);
                 break;
             }
-            for part in rest.chunks(RecordsBuilder::MAX_TOTALS) {
+            for chunk in rest.chunks(RecordsBuilder::MAX_TOTALS) {
                 let mut extra = new_builder();
-                extra.push(copy.key.0, copy.used, part);
+                extra.push(copy.key.0, copy.used, chunk);
                 records.extend(extra.finish());
             }
         }
@@ -269,19 +270,19 @@ impl LimitSync {
     }
 
     fn send_legacy_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
-        let is_leaving = !self.owners.members().contains(&self.own);
+        let is_leaving = !self.owners.members().contains(&self.local);
         let Some(queue) = self.handover.queues.get_mut(&peer) else { return false };
         let (limit, keys): (_, Vec<KeyHash>) = if let Some(limit) = queue.keys.first_limit() {
             let keys: Vec<_> =
-                std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH).collect();
-            keys.iter().for_each(|key| queue.repeat.insert((limit, *key)));
-            queue.repeat_at =
-                Some(now + if is_leaving { REPEAT_AFTER_LEAVING } else { REPEAT_AFTER });
+                std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH_SIZE).collect();
+            keys.iter().for_each(|key| queue.resend.insert((limit, *key)));
+            queue.resend_at =
+                Some(now + if is_leaving { LEGACY_RESEND_DELAY_LEAVING } else { LEGACY_RESEND_DELAY });
             (limit, keys)
         } else if let Some(limit) =
-            queue.repeat.first_limit().filter(|_| queue.repeat_at <= Some(now))
+            queue.resend.first_limit().filter(|_| queue.resend_at <= Some(now))
         {
-            (limit, std::iter::from_fn(|| queue.repeat.pop(limit)).take(LEGACY_BATCH).collect())
+            (limit, std::iter::from_fn(|| queue.resend.pop(limit)).take(LEGACY_BATCH_SIZE).collect())
         } else {
             return false;
         };
@@ -290,7 +291,7 @@ impl LimitSync {
             let table_time = self.table_time(now);
             let copies =
                 keys.into_iter().filter_map(|key| table.keys.copy_of(table_time, &meter, key));
-            self.out.copies.entry((peer, limit)).or_default().extend(copies);
+            self.outbox.copies.entry((peer, limit)).or_default().extend(copies);
         }
         true
     }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use super::LimitSync;
 use crate::base::{Actor, KeyHash, LimitId};
-use crate::cluster::limits::links::Support;
+use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::requests::RequestId;
-use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords, MOST_ACTORS, MOST_ROWS};
-use crate::cluster::wire::limits::{Counts, TokenReply, TokenRequest};
+use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords, MAX_ACTORS, MAX_ROWS_BYTES};
+use crate::cluster::wire::limits::{WireAlgorithm, TokenReply, TokenRequest};
 use crate::cluster::wire::records::Record;
 use crate::crdt::CounterReport;
 use crate::traffic::{LevelSink, OwnerReply, UsageReport};
@@ -38,13 +38,13 @@ impl LimitSync {
         request: TokenRequest,
         levels: &dyn LevelSink,
     ) {
-        let TokenRequest { ticket, limit, counts, row } = request;
-        let (limit, key) = (self.resolve(limit), KeyHash(u64::from_be_bytes(row.key)));
-        let Some(meter) = self.limit_table(now, limit, Some(counts), levels) else { return };
+        let TokenRequest { request_id: ticket, limit, algorithm, row } = request;
+        let (limit, key) = (self.resolve_limit_id(limit), KeyHash(u64::from_be_bytes(row.key)));
+        let Some(meter) = self.ensure_table(now, limit, Some(algorithm), levels) else { return };
         let (table_time, reserved) =
             (self.table_time(now), self.reservations.reserved((limit, key), None));
         let Some((table, reporter)) =
-            self.tables.get_mut(&limit).zip(self.reporters.number(now, from))
+            self.tables.get_mut(&limit).zip(self.reporters.get_or_assign(now, from))
         else {
             return;
         };
@@ -52,20 +52,20 @@ impl LimitSync {
         if let Some((granted, level)) =
             table.keys.grant(table_time, &meter, (key, reporter), counter, row.level, reserved)
         {
-            self.changes += 1;
-            self.enqueue(now, from, Record::TokenReply(TokenReply { ticket, granted, level }));
+            self.change_count += 1;
+            self.enqueue(now, from, Record::TokenReply(TokenReply { request_id: ticket, granted, level }));
         }
     }
 
     /// Handles the reply of a legacy owner.
     pub fn receive_token_reply(&mut self, now: Instant, from: Actor, reply: TokenReply) {
-        let (id, level) = (RequestId(reply.ticket), reply.level);
+        let (id, level) = (RequestId(reply.request_id), reply.level);
         let Some(request) = self.legacy_requests.get(&id).filter(|request| request.owner == from)
         else {
             return;
         };
         let reply = if reply.granted {
-            self.claims.edit(now, request.report).hold(now);
+            self.claims.get_or_create(now, request.report).hold_token(now);
             OwnerReply::Granted { level }
         } else {
             OwnerReply::Refused { level }
@@ -81,12 +81,12 @@ impl LimitSync {
         records: &KeyRecords,
         levels: &dyn LevelSink,
     ) {
-        let limit = self.resolve(records.limit);
-        let Some(meter) = self.limit_table(now, limit, Some(records.counts), levels) else {
+        let limit = self.resolve_limit_id(records.limit);
+        let Some(meter) = self.ensure_table(now, limit, Some(records.algorithm), levels) else {
             return;
         };
-        let actors = records.actors.iter().take(MOST_ACTORS);
-        let reporters: Vec<_> = actors.map(|actor| self.reporters.number(now, *actor)).collect();
+        let actors = records.actors.iter().take(MAX_ACTORS);
+        let reporters: Vec<_> = actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
         for row in records.rows.iter().filter(|row| row.level.is_finite()) {
             let totals = row.totals.iter().filter_map(|&(index, total)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
@@ -108,13 +108,13 @@ impl LimitSync {
         now: Instant,
         (id, owner): (RequestId, Option<Actor>),
         report: UsageReport,
-        counts: Counts,
+        algorithm: WireAlgorithm,
     ) {
         let Some(owner) = owner else { return self.claims.replies.push((id, OwnerReply::Nobody)) };
         let deadline = now + MIN_TIMEOUT.max(2 * self.rtt());
         self.legacy_requests.insert(id, LegacyRequest { owner, report, deadline });
-        let limit = self.id_for(owner, report.limit).0;
-        let request = TokenRequest { ticket: id.0, limit, counts, row: report.into() };
+        let limit = self.limit_id_for_peer(owner, report.limit).0;
+        let request = TokenRequest { request_id: id.0, limit, algorithm, row: report.into() };
         self.enqueue(now, owner, Record::TokenRequest(request));
     }
 
@@ -126,44 +126,44 @@ impl LimitSync {
         }
     }
 
-    /// Reports an admission to the key's legacy owners. The authority must reply, so that its
+    /// Reports an admission to the key's legacy owners. The grantor must reply, so that its
     /// silence causes a failover.
     pub(super) fn report_to_legacy_owners(
         &mut self,
         now: Instant,
         report: &UsageReport,
-        authority: Option<Actor>,
+        grantor: Option<Actor>,
         levels: &dyn LevelSink,
     ) {
         for owner in
-            self.owners.of(report.limit, report.key).into_iter().flat_map(|owners| owners.iter())
+            self.owners.for_key(report.limit, report.key).into_iter().flat_map(|owners| owners.iter())
         {
-            if self.peers.support(owner) == Support::Legacy {
-                self.deliver(now, owner, report, Some(owner) == authority, levels);
+            if self.peers.support(owner) == ProtocolSupport::Legacy {
+                self.deliver_report(now, owner, report, Some(owner) == grantor, levels);
                 self.poll_soon(now);
             }
         }
     }
 
     /// Packs copies into records that each fit a datagram.
-    pub(super) fn key_records(&self, to: Actor, limit: LimitId, copies: &[KeyCopy]) -> Vec<Record> {
+    pub(super) fn pack_legacy_records(&self, to: Actor, limit: LimitId, copies: &[KeyCopy]) -> Vec<Record> {
         let Some(table) = self.tables.get(&limit) else { return Vec::new() };
-        let (limit, counts) = (self.id_for(to, limit).0, table.counts);
-        let empty = || KeyRecords { limit, counts, actors: Vec::new(), rows: Vec::new() };
-        let (mut records, mut record, mut bytes) = (Vec::new(), empty(), 0);
+        let (limit, algorithm) = (self.limit_id_for_peer(to, limit).0, table.algorithm);
+        let new_record = || KeyRecords { limit, algorithm, actors: Vec::new(), rows: Vec::new() };
+        let (mut records, mut record, mut bytes) = (Vec::new(), new_record(), 0);
         let mut indexes: BTreeMap<Actor, u8> = BTreeMap::new();
         for copy in copies {
-            let totals = self.named_totals(copy);
-            for part in totals.chunks(MOST_ACTORS).chain(totals.is_empty().then_some(&[][..])) {
-                let new_actors = part.iter().filter(|(actor, ..)| !indexes.contains_key(actor));
-                let size = KeyRecordRow::most_bytes(part.len());
-                if indexes.len() + new_actors.count() > MOST_ACTORS || bytes + size > MOST_ROWS {
-                    records.push(Record::KeyRecords(std::mem::replace(&mut record, empty())));
+            let totals = self.totals_by_actor(copy);
+            for chunk in totals.chunks(MAX_ACTORS).chain(totals.is_empty().then_some(&[][..])) {
+                let new_actors = chunk.iter().filter(|(actor, ..)| !indexes.contains_key(actor));
+                let size = KeyRecordRow::max_encoded_size(chunk.len());
+                if indexes.len() + new_actors.count() > MAX_ACTORS || bytes + size > MAX_ROWS_BYTES {
+                    records.push(Record::KeyRecords(std::mem::replace(&mut record, new_record())));
                     indexes.clear();
                     bytes = 0;
                 }
                 bytes += size;
-                let totals = part.iter().map(|&(actor, total, _)| {
+                let totals = chunk.iter().map(|&(actor, total, _)| {
                     let index = indexes.entry(actor).or_insert_with(|| {
                         record.actors.push(actor);
                         record.actors.len() as u8 - 1

@@ -9,34 +9,34 @@ use std::time::{Duration, Instant};
 use super::LimitSync;
 use crate::base::LimitId;
 use crate::cluster::limits::owner_table::{OwnerTable, TableTime};
-use crate::cluster::wire::limits::Counts;
+use crate::cluster::wire::limits::WireAlgorithm;
 use crate::cluster::wire::usage::LimitInfo;
 use crate::traffic::LevelSink;
 use crate::traffic::limiter::meter::Meter;
 
 /// Maximum number of foreign limits.
-pub(super) const MOST_FOREIGN: usize = 4096;
+pub(super) const MAX_FOREIGN_LIMITS: usize = 4096;
 /// Maximum number of keys across all foreign limits.
-const FOREIGN_KEYS: usize = 1 << 18;
-/// The same bound for limits whose `max_keys` a peer or the usage file has stated.
-const STATED_FOREIGN_KEYS: usize = 1 << 24;
+const MAX_FOREIGN_KEYS: usize = 1 << 18;
+/// The same bound for limits whose `max_keys` a peer or the usage file has declared.
+const MAX_DECLARED_FOREIGN_KEYS: usize = 1 << 24;
 /// A foreign limit's table is dropped once it is empty and has had no report for this long.
-pub(super) const FOREIGN_KEPT: Duration = Duration::from_secs(60);
+pub(super) const FOREIGN_TABLE_RETENTION: Duration = Duration::from_secs(60);
 /// If peers disagree about a foreign limit, the first spec applies until no node has reported it
 /// for this long.
-pub(super) const AGREED: Duration = Duration::from_secs(5);
+pub(super) const FOREIGN_SPEC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Owner table of one limit.
 #[derive(Debug)]
 pub(super) struct LimitTable {
     pub(super) keys: OwnerTable,
     /// The limit's algorithm, from the local configuration or else from reports.
-    pub(super) counts: Counts,
+    pub(super) algorithm: WireAlgorithm,
     pub(super) meter: Meter,
     /// This node has served claims for the limit.
     pub(super) exact: bool,
     /// The limit's `max_keys` on another node.
-    stated_max_keys: usize,
+    declared_max_keys: usize,
     /// Set for a foreign limit.
     reported: Option<ReportedSpec>,
 }
@@ -47,7 +47,7 @@ struct ReportedSpec {
     /// Last report of any key.
     last_report: Instant,
     /// Last report whose parameters matched the table's.
-    agreed: Instant,
+    last_matching_report: Instant,
 }
 
 /// The number of foreign limits, and of their keys.
@@ -66,45 +66,45 @@ impl ForeignLimits {
 
 impl LimitTable {
     /// Applies new parameters after a reload, or after lost members have reduced the rate.
-    fn count(&mut self, now: TableTime, counts: Counts, meter: Meter) {
+    fn set_algorithm(&mut self, now: TableTime, algorithm: WireAlgorithm, meter: Meter) {
         if self.meter != meter {
-            self.keys.rewrite(now, &self.meter, &meter);
+            self.keys.convert_meter(now, &self.meter, &meter);
         }
-        (self.counts, self.meter) = (counts, meter);
+        (self.algorithm, self.meter) = (algorithm, meter);
     }
 }
 
 impl LimitSync {
     /// Creates the table of `limit` if needed, and returns its meter. The local configuration takes
     /// precedence over the `reported` parameters.
-    pub(super) fn limit_table(
+    pub(super) fn ensure_table(
         &mut self,
         now: Instant,
         limit: LimitId,
-        reported: Option<Counts>,
+        reported: Option<WireAlgorithm>,
         levels: &dyn LevelSink,
     ) -> Option<Meter> {
-        let own = levels.limit_spec(limit, self.began);
-        let (counts, meter) = match &own {
+        let local_spec = levels.limit_spec(limit, self.started_at);
+        let (algorithm, meter) = match &local_spec {
             Some(spec) => (spec.algorithm.into(), spec.meter),
             None => {
                 let reported = reported?;
-                (reported, Meter::new(reported.algorithm()?, self.unix_ms))
+                (reported, Meter::new(reported.to_algorithm()?, self.unix_ms))
             }
         };
         let table_time = self.table_time(now);
         if !self.tables.contains_key(&limit) {
-            let keys = OwnerTable::new(0, self.secret ^ limit.0, self.interval);
+            let keys = OwnerTable::new(0, self.hash_seed ^ limit.0, self.interval);
             let table = LimitTable {
                 keys,
-                counts,
+                algorithm,
                 meter,
                 exact: false,
-                stated_max_keys: 0,
+                declared_max_keys: 0,
                 reported: None,
             };
-            if own.is_none() {
-                if self.foreign.limits >= MOST_FOREIGN {
+            if local_spec.is_none() {
+                if self.foreign.limits >= MAX_FOREIGN_LIMITS {
                     return None;
                 }
                 self.foreign.add(&table);
@@ -112,33 +112,33 @@ impl LimitSync {
             self.tables.insert(limit, table);
         }
         let table = self.tables.get_mut(&limit)?;
-        if let Some(spec) = own {
+        if let Some(spec) = local_spec {
             table.keys.set_capacity(spec.keys);
-            table.count(table_time, counts, meter);
+            table.set_algorithm(table_time, algorithm, meter);
             return Some(meter);
         }
-        let room = |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
-        let max_keys = room(FOREIGN_KEYS).max(room(STATED_FOREIGN_KEYS).min(table.stated_max_keys));
+        let available = |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
+        let max_keys = available(MAX_FOREIGN_KEYS).max(available(MAX_DECLARED_FOREIGN_KEYS).min(table.declared_max_keys));
         table.keys.set_capacity(max_keys);
-        let reported = table.reported.get_or_insert(ReportedSpec { last_report: now, agreed: now });
+        let reported = table.reported.get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
         reported.last_report = now;
-        if table.counts == counts || now.saturating_duration_since(reported.agreed) > AGREED {
-            reported.agreed = now;
-            table.count(table_time, counts, meter);
+        if table.algorithm == algorithm || now.saturating_duration_since(reported.last_matching_report) > FOREIGN_SPEC_TIMEOUT {
+            reported.last_matching_report = now;
+            table.set_algorithm(table_time, algorithm, meter);
         }
         Some(table.meter)
     }
 
-    /// Like [`LimitSync::limit_table`], for a limit that a peer or the usage file describes.
-    pub(super) fn table_for(
+    /// Like [`LimitSync::ensure_table`], for a limit that a peer or the usage file describes.
+    pub(super) fn ensure_table_from_info(
         &mut self,
         now: Instant,
         info: &LimitInfo,
         levels: &dyn LevelSink,
     ) -> Option<(LimitId, Meter)> {
-        let limit = self.resolve(info.id);
-        let meter = self.limit_table(now, limit, Some(info.counts), levels)?;
-        self.tables.get_mut(&limit)?.stated_max_keys = info.max_keys as usize;
+        let limit = self.resolve_limit_id(info.id);
+        let meter = self.ensure_table(now, limit, Some(info.algorithm), levels)?;
+        self.tables.get_mut(&limit)?.declared_max_keys = info.max_keys as usize;
         Some((limit, meter))
     }
 
@@ -149,25 +149,25 @@ impl LimitSync {
         limit: LimitId,
         levels: &dyn LevelSink,
     ) -> Option<LimitInfo> {
-        let (counts, meter, max_keys) = match levels.limit_spec(limit, self.began) {
+        let (algorithm, meter, max_keys) = match levels.limit_spec(limit, self.started_at) {
             Some(spec) => (spec.algorithm.into(), spec.meter, spec.keys),
             None => self
                 .tables
                 .get(&limit)
-                .map(|table| (table.counts, table.meter, table.keys.max_keys()))?,
+                .map(|table| (table.algorithm, table.meter, table.keys.max_keys()))?,
         };
         let window_left = meter.window_left(self.table_time(now).ticks).as_millis() as u64;
         Some(LimitInfo {
             id: limit.0,
-            counts,
+            algorithm,
             max_keys: max_keys.try_into().unwrap_or(u32::MAX),
-            window_left,
+            window_left_ms: window_left,
         })
     }
 
     /// The meter of a limit, from the local configuration or else from its table.
     pub(super) fn meter(&self, limit: LimitId, levels: &dyn LevelSink) -> Option<Meter> {
-        match levels.limit_spec(limit, self.began) {
+        match levels.limit_spec(limit, self.started_at) {
             Some(spec) => Some(spec.meter),
             None => Some(self.tables.get(&limit)?.meter),
         }
@@ -175,36 +175,36 @@ impl LimitSync {
 
     /// Drops tables, keys and reporters that are not needed any more.
     pub(super) fn sweep(&mut self, now: Instant, levels: &dyn LevelSink) {
-        let (table_time, nodes) = (self.table_time(now), self.owners.members().len());
-        let (mut new, mut foreign) = (Vec::new(), ForeignLimits::default());
+        let (table_time, node_count) = (self.table_time(now), self.owners.members().len());
+        let (mut newly_configured, mut foreign) = (Vec::new(), ForeignLimits::default());
         self.tables.retain(|limit, table| {
-            match levels.limit_spec(*limit, self.began) {
+            match levels.limit_spec(*limit, self.started_at) {
                 Some(spec) => {
                     if table.reported.take().is_some() {
-                        new.push(*limit);
+                        newly_configured.push(*limit);
                     }
-                    table.count(table_time, spec.algorithm.into(), spec.meter);
+                    table.set_algorithm(table_time, spec.algorithm.into(), spec.meter);
                 }
                 // The limit is not configured here, but other nodes may still have it.
                 None => {
                     let reported = table
                         .reported
-                        .get_or_insert(ReportedSpec { last_report: now, agreed: now });
-                    let silent = now.saturating_duration_since(reported.last_report) > FOREIGN_KEPT;
-                    if silent && table.keys.held().0 == 0 {
+                        .get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
+                    let silent = now.saturating_duration_since(reported.last_report) > FOREIGN_TABLE_RETENTION;
+                    if silent && table.keys.counts().0 == 0 {
                         return false;
                     }
                     foreign.add(table);
                 }
             }
-            table.keys.sweep(table_time, &table.meter, nodes);
+            table.keys.sweep(table_time, &table.meter, node_count);
             true
         });
         self.foreign = foreign;
         let tables = &self.tables;
-        self.reporters.forget_silent(now, |number| {
+        self.reporters.release_idle(now, |number| {
             tables.values().any(|table| table.keys.has_rows_of(number))
         });
-        new.into_iter().for_each(|limit| self.apply_own_levels(now, limit, levels));
+        newly_configured.into_iter().for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
     }
 }

@@ -9,14 +9,14 @@ use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::owner_link::OwnerLink;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::wire::limits::{
-    Counts, LevelRow, Levels, LowKeyRow, LowKeys, MOST_LEVELS, MOST_LOW_KEYS, MOST_REPORTS,
+    WireAlgorithm, LevelRow, Levels, LowKeyRow, LowKeys, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS,
     ReportRow, Reports,
 };
 use crate::cluster::wire::pack;
 use crate::cluster::wire::records::Record;
 
 /// Minimum interval between datagrams of requests and replies to one peer.
-const TOGETHER: Duration = Duration::from_millis(2);
+const BATCH_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Records to send, by peer. The maps are ordered to keep seeded simulations deterministic.
 #[derive(Debug, Default)]
@@ -25,71 +25,71 @@ pub(super) struct Outbox {
     pub(super) levels: BTreeMap<(Actor, LimitId, u32), Vec<LevelRow>>,
     pub(super) low_keys: BTreeMap<(Actor, LimitId), Vec<LowKeyRow>>,
     pub(super) copies: BTreeMap<(Actor, LimitId), Vec<KeyCopy>>,
-    pub(super) counts: BTreeMap<LimitId, Counts>,
+    pub(super) algorithms: BTreeMap<LimitId, WireAlgorithm>,
 }
 
 /// Queued requests and replies for one peer.
 #[derive(Debug)]
 pub(super) struct PeerQueue {
     pub(super) records: Vec<Record>,
-    pub(super) next: Instant,
+    pub(super) next_send: Instant,
 }
 
 impl LimitSync {
     /// Queues a request or reply for `to`. It is sent immediately, or batched under load.
     pub fn enqueue(&mut self, now: Instant, to: Actor, record: Record) {
-        let empty = || PeerQueue { records: Vec::new(), next: now };
-        self.queued.entry(to).or_insert_with(empty).records.push(record);
+        let new_queue = || PeerQueue { records: Vec::new(), next_send: now };
+        self.queued.entry(to).or_insert_with(new_queue).records.push(record);
     }
 
     /// Takes the payloads that are due.
-    pub fn payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
-        let out = std::mem::take(&mut self.out);
+    pub fn take_payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
+        let outbox = std::mem::take(&mut self.outbox);
         let mut records: BTreeMap<Actor, Vec<Record>> = BTreeMap::new();
         for (to, queued) in &mut self.queued {
-            if queued.next <= now && !queued.records.is_empty() {
+            if queued.next_send <= now && !queued.records.is_empty() {
                 records.insert(*to, std::mem::take(&mut queued.records));
-                queued.next = now + TOGETHER;
+                queued.next_send = now + BATCH_INTERVAL;
             }
         }
-        for ((to, limit, wants), rows) in out.reports {
-            let Some(counts) = out.counts.get(&limit).copied() else { continue };
-            for rows in rows.chunks(MOST_REPORTS) {
-                let seq = if wants { self.record_sent(now, to, limit, rows) } else { 0 };
+        for ((to, limit, wants_response), rows) in outbox.reports {
+            let Some(algorithm) = outbox.algorithms.get(&limit).copied() else { continue };
+            for rows in rows.chunks(MAX_REPORT_ROWS) {
+                let seq = if wants_response { self.record_sent(now, to, limit, rows) } else { 0 };
                 self.totals.reported += rows.len() as u64;
                 let reports =
-                    Reports { seq, limit: self.id_for(to, limit).0, counts, rows: rows.to_vec() };
+                    Reports { seq, limit: self.limit_id_for_peer(to, limit).0, algorithm, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
         }
-        for ((to, limit, seq), rows) in out.levels {
+        for ((to, limit, seq), rows) in outbox.levels {
             self.totals.levels += rows.len() as u64;
-            for rows in rows.chunks(MOST_LEVELS) {
-                let message = Levels { seq, limit: self.id_for(to, limit).0, rows: rows.to_vec() };
+            for rows in rows.chunks(MAX_LEVEL_ROWS) {
+                let message = Levels { seq, limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::Levels(message));
             }
         }
-        for ((to, limit), rows) in out.low_keys {
+        for ((to, limit), rows) in outbox.low_keys {
             self.totals.low_keys += rows.len() as u64;
-            for rows in rows.chunks(MOST_LOW_KEYS) {
-                let low_keys = LowKeys { limit: self.id_for(to, limit).0, rows: rows.to_vec() };
+            for rows in rows.chunks(MAX_LOW_KEY_ROWS) {
+                let low_keys = LowKeys { limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::LowKeys(low_keys));
             }
         }
-        for ((to, limit), copies) in out.copies {
-            records.entry(to).or_default().extend(self.key_records(to, limit, &copies));
+        for ((to, limit), copies) in outbox.copies {
+            records.entry(to).or_default().extend(self.pack_legacy_records(to, limit, &copies));
         }
-        let packed = |(to, records): (Actor, Vec<Record>)| {
-            pack(records.iter().map(Record::bytes)).into_iter().map(move |payload| (to, payload))
+        let pack_for_peer = |(to, records): (Actor, Vec<Record>)| {
+            pack(records.iter().map(Record::to_bytes)).into_iter().map(move |payload| (to, payload))
         };
-        records.into_iter().flat_map(packed).collect()
+        records.into_iter().flat_map(pack_for_peer).collect()
     }
 
     /// Records outgoing reports that require a response, and returns their sequence number.
     fn record_sent(&mut self, now: Instant, to: Actor, limit: LimitId, rows: &[ReportRow]) -> u32 {
         self.seq = self.seq.wrapping_add(1).max(1);
         let keys = rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();
-        let link = self.links.entry(to).or_insert_with(|| OwnerLink::new(now));
+        let link = self.owner_links.entry(to).or_insert_with(|| OwnerLink::new(now));
         link.record_sent(now, self.seq, limit, keys);
         self.seq
     }

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use super::LimitSync;
-use super::handover::{MIN_REFILL, SCAN_STEP};
+use super::handover::{MIN_REFILL_TIME, SCAN_STEP};
 use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::usage_file::{self, Table, UsageFile, UsageFileError};
 use crate::cluster::wire::usage::{
-    FetchedRow, MAX_FETCHED, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
+    FetchedRow, MAX_FETCH_KEYS, MAX_RECORD_BYTES, RecordsBuilder, Response, UsageRecords,
 };
 use crate::traffic::LevelSink;
 use crate::traffic::cluster_api::SavedBuckets;
@@ -20,13 +20,13 @@ pub struct Snapshot {
     /// The blocks so far.
     pub file: UsageFile,
     /// The limit and the position in its table at which to continue.
-    next: (u64, usize),
+    cursor: (u64, usize),
 }
 
 impl LimitSync {
     /// A number that changes whenever usage is added to an owner table.
-    pub fn changes(&self) -> u64 {
-        self.changes
+    pub fn change_count(&self) -> u64 {
+        self.change_count
     }
 
     /// Adds some more keys to `snapshot`. Returns `true` when it is complete.
@@ -36,14 +36,14 @@ impl LimitSync {
         snapshot: &mut Snapshot,
         levels: &dyn LevelSink,
     ) -> bool {
-        let (first_limit, position) = snapshot.next;
+        let (first_limit, position) = snapshot.cursor;
         let Some((&limit, table)) = self.tables.range(LimitId(first_limit)..).next() else {
             return true;
         };
         let start = if limit.0 == first_limit { position } else { 0 };
         let end = start + SCAN_STEP;
         let meter = self.meter(limit, levels).unwrap_or(table.meter);
-        let mut keys = table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL);
+        let mut keys = table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL_TIME);
         let mut left_over = None;
         loop {
             let (records, next) =
@@ -57,7 +57,7 @@ impl LimitSync {
         } else {
             limit.0.checked_add(1).map(|limit| (limit, 0))
         };
-        next.map(|next| snapshot.next = next).is_none()
+        next.map(|next| snapshot.cursor = next).is_none()
     }
 
     /// Merges a usage file into the owner tables and the local tables.
@@ -71,13 +71,13 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) -> Result<(), UsageFileError> {
         usage_file::read(bytes, unix_ms, |table, records| {
-            match (table, records.limit.counts.algorithm()) {
+            match (table, records.limit.algorithm.to_algorithm()) {
                 (Table::Owned, _) => self.merge_records(now, &records, None, levels),
                 (Table::Local, Some(algorithm)) => levels.restore_buckets(SavedBuckets {
                     limit: LimitId(records.limit.id),
                     algorithm,
                     at: now,
-                    window_left: Duration::from_millis(records.limit.window_left),
+                    window_left: Duration::from_millis(records.limit.window_left_ms),
                     used: records
                         .rows
                         .iter()
@@ -98,13 +98,13 @@ impl LimitSync {
         forward_from: Option<Actor>,
         levels: &dyn LevelSink,
     ) {
-        let Some((limit, meter)) = self.table_for(now, &records.limit, levels) else { return };
-        let window_left = Duration::from_millis(records.limit.window_left);
+        let Some((limit, meter)) = self.ensure_table_from_info(now, &records.limit, levels) else { return };
+        let window_left = Duration::from_millis(records.limit.window_left_ms);
         if !meter.same_window(self.table_time(now).ticks, window_left) {
             return;
         }
         let reporters: Vec<_> =
-            records.actors.iter().map(|actor| self.reporters.number(now, *actor)).collect();
+            records.actors.iter().map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
         for row in records.rows.iter().filter(|row| row.used.is_finite()) {
             let totals = row.totals.iter().filter(|(.., share)| share.is_finite() && *share >= 0.0);
             let totals = totals.filter_map(|&(index, total, share)| {
@@ -113,7 +113,7 @@ impl LimitSync {
             let key = KeyHash(u64::from_be_bytes(row.key));
             let copy = KeyCopy { key, used: row.used, totals: totals.collect() };
             if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
-                self.forward((limit, key), forward_from);
+                self.forward_to_owners((limit, key), forward_from);
             }
         }
     }
@@ -131,7 +131,7 @@ impl LimitSync {
         let grew = table.keys.merge_copy(table_time, meter, copy) == Some(true);
         if let Some(level) = table.keys.level_of(table_time, meter, copy.key).filter(|_| grew) {
             levels.apply_low_level(now, limit, copy.key, level as f32);
-            self.changes += 1;
+            self.change_count += 1;
         }
         grew
     }
@@ -146,16 +146,16 @@ impl LimitSync {
     ) -> Response {
         /// Maximum encoded size of a [`FetchedRow`].
         const ROW_BYTES: usize = 4;
-        let (limit, table_time) = (self.resolve(limit), self.table_time(now));
+        let (limit, table_time) = (self.resolve_limit_id(limit), self.table_time(now));
         let table = self.tables.get(&limit).zip(self.meter(limit, levels));
-        let size = MAX_RECORD_BYTES - MAX_FETCHED * ROW_BYTES;
+        let size = MAX_RECORD_BYTES - MAX_FETCH_KEYS * ROW_BYTES;
         let mut builder =
             self.limit_info(now, limit, levels).map(|info| RecordsBuilder::new(info, size));
         let mut rows = Vec::new();
-        for key in keys.iter().take(MAX_FETCHED).map(|key| KeyHash(u64::from_be_bytes(*key))) {
+        for key in keys.iter().take(MAX_FETCH_KEYS).map(|key| KeyHash(u64::from_be_bytes(*key))) {
             let copy = table.and_then(|(table, meter)| table.keys.copy_of(table_time, &meter, key));
             if let Some((copy, builder)) = copy.zip(builder.as_mut()) {
-                let mut totals = self.named_totals(&copy);
+                let mut totals = self.totals_by_actor(&copy);
                 totals.truncate(RecordsBuilder::MAX_TOTALS);
                 if !builder.push(key.0, copy.used, &totals) {
                     break;
@@ -169,12 +169,12 @@ impl LimitSync {
     }
 
     /// Copies the levels of an owner table to the local table, which is about to decide on its own.
-    pub(super) fn apply_own_levels(&self, now: Instant, limit: LimitId, levels: &dyn LevelSink) {
+    pub(super) fn copy_levels_to_local_table(&self, now: Instant, limit: LimitId, levels: &dyn LevelSink) {
         let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) else {
             return;
         };
         let table_time = self.table_time(now);
-        for key in table.keys.keys_in_use(table_time, &meter, 0..usize::MAX, MIN_REFILL) {
+        for key in table.keys.keys_in_use(table_time, &meter, 0..usize::MAX, MIN_REFILL_TIME) {
             if let Some(level) = table.keys.level_of(table_time, &meter, key) {
                 levels.apply_low_level(now, limit, key, level as f32);
             }
@@ -182,9 +182,9 @@ impl LimitSync {
     }
 
     /// The totals of `copy`, with actors in place of reporter numbers.
-    pub(super) fn named_totals(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f32)> {
-        let named =
+    pub(super) fn totals_by_actor(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f32)> {
+        let with_actor =
             |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));
-        copy.totals.iter().filter_map(named).collect()
+        copy.totals.iter().filter_map(with_actor).collect()
     }
 }

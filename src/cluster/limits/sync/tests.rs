@@ -1,10 +1,10 @@
 use parking_lot::Mutex;
 
-use super::limit_tables::{AGREED, FOREIGN_KEPT, MOST_FOREIGN};
+use super::limit_tables::{FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS};
 use super::*;
 use crate::base::{BootId, NodeId, time};
-use crate::cluster::wire::limits::{Counts, LevelRow, TokenReply};
-use crate::cluster::wire::records::{Record, records};
+use crate::cluster::wire::limits::{WireAlgorithm, LevelRow, TokenReply};
+use crate::cluster::wire::records::{Record, decode_records};
 use crate::traffic::{Algorithm, ClusterSize, LimitSpec, Quota};
 
 const LIMIT: LimitId = LimitId(9);
@@ -13,16 +13,16 @@ const ALGORITHM: Algorithm = Algorithm::TokenBucket(Quota { rate: 0.001, burst: 
 
 /// A mock limiter that supplies reports and records the updates it receives.
 #[derive(Default)]
-struct Limiter {
+struct MockLimiter {
     reports: Mutex<Vec<UsageReport>>,
     levels: Mutex<Vec<(KeyHash, LevelUpdate)>>,
     low_keys: Mutex<Vec<KeyHash>>,
-    assumed: Mutex<Vec<(KeyHash, Duration)>>,
-    foreign: bool,
+    owner_silences: Mutex<Vec<(KeyHash, Duration)>>,
+    lacks_limit: bool,
 }
 
-impl Limiter {
-    fn spends(&self, key: u64, total: u64) {
+impl MockLimiter {
+    fn spend(&self, key: u64, total: u64) {
         let recent = total as u32;
         let (key, level) = (KeyHash(key), None);
         let report = UsageReport { limit: LIMIT, key, total, tenure: recent, recent, level };
@@ -30,11 +30,11 @@ impl Limiter {
     }
 }
 
-impl UsageSource for Limiter {
-    fn drain(&self, _: Instant, _: bool, most: usize, out: &mut Vec<UsageReport>) {
+impl UsageSource for MockLimiter {
+    fn drain(&self, _: Instant, _: bool, max_reports: usize, out: &mut Vec<UsageReport>) {
         let mut reports = self.reports.lock();
-        let most = most.min(reports.len());
-        out.extend(reports.drain(..most));
+        let max_reports = max_reports.min(reports.len());
+        out.extend(reports.drain(..max_reports));
     }
 
     fn report(&self, _: Instant, limit: LimitId, key: KeyHash) -> Option<UsageReport> {
@@ -42,7 +42,7 @@ impl UsageSource for Limiter {
     }
 }
 
-impl LevelSink for Limiter {
+impl LevelSink for MockLimiter {
     fn apply_level(&self, _: Instant, _: LimitId, key: KeyHash, level: LevelUpdate) {
         self.levels.lock().push((key, level));
     }
@@ -51,15 +51,15 @@ impl LevelSink for Limiter {
         self.low_keys.lock().push(key);
     }
 
-    fn apply_owner_silence(&self, _: Instant, _: LimitId, key: KeyHash, during: Duration) {
-        self.assumed.lock().push((key, during));
+    fn apply_owner_silence(&self, _: Instant, _: LimitId, key: KeyHash, elapsed: Duration) {
+        self.owner_silences.lock().push((key, elapsed));
     }
 
     fn set_cluster_size(&self, _: Instant, _: ClusterSize) {}
 
     fn limit_spec(&self, limit: LimitId, _: Instant) -> Option<LimitSpec> {
         let meter = Meter::new(ALGORITHM, 0);
-        let known = limit == LIMIT && !self.foreign;
+        let known = limit == LIMIT && !self.lacks_limit;
         known.then_some(LimitSpec { algorithm: ALGORITHM, meter, keys: 1024 })
     }
 }
@@ -70,13 +70,13 @@ fn actor(node: u64) -> Actor {
 
 struct Node {
     sync: LimitSync,
-    limiter: Limiter,
+    limiter: MockLimiter,
 }
 
 impl Node {
     fn new(node: u64, now: Instant) -> Node {
-        let mut sync = LimitSync::new(actor(node), now, 0, node, INTERVAL);
-        let limiter = Limiter::default();
+        let mut sync = LimitSync::new(actor(node), now, 0, node, REPORT_INTERVAL);
+        let limiter = MockLimiter::default();
         sync.set_members(now, &[1, 2, 3].map(|node| (actor(node), 0)), &limiter);
         // Make all members established rather than new.
         sync.newcomers = Newcomers::new(actor(node));
@@ -87,11 +87,11 @@ impl Node {
 
     fn poll(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
         self.sync.poll(now, &self.limiter, &self.limiter, 100_000);
-        self.sync.payloads(now)
+        self.sync.take_payloads(now)
     }
 
     fn receive(&mut self, now: Instant, from: u64, payload: &[u8]) {
-        for record in records(payload).unwrap() {
+        for record in decode_records(payload).unwrap() {
             match record {
                 Record::Reports(reports) => {
                     self.sync.receive_reports(now, actor(from), &reports, &self.limiter);
@@ -108,178 +108,178 @@ impl Node {
     }
 }
 
-/// A key that node `primary` owns, with `backup`.
-fn key(primary: u64, backup: u64) -> u64 {
+/// Returns a key whose owners are the nodes `primary` and `backup`.
+fn key_owned_by(primary: u64, backup: u64) -> u64 {
     let owners = Owners::new([actor(1), actor(2), actor(3)]);
-    let wanted = KeyOwners { primary: actor(primary), backup: Some(actor(backup)) };
-    (1..).find(|key| owners.of(LIMIT, KeyHash(*key)) == Some(wanted)).unwrap()
+    let expected_owners = KeyOwners { primary: actor(primary), backup: Some(actor(backup)) };
+    (1..).find(|key| owners.for_key(LIMIT, KeyHash(*key)) == Some(expected_owners)).unwrap()
 }
 
-fn to(sent: &[(Actor, Vec<u8>)], node: u64) -> Option<&[u8]> {
-    sent.iter().find(|(to, _)| *to == actor(node)).map(|(_, payload)| payload.as_slice())
+fn payload_to(sent: &[(Actor, Vec<u8>)], node: u64) -> Option<&[u8]> {
+    sent.iter().find(|(recipient, _)| *recipient == actor(node)).map(|(_, payload)| payload.as_slice())
 }
 
 #[test]
-fn a_report_goes_to_owner_and_backup_and_only_the_owner_answers() {
+fn report_goes_to_owner_and_backup_but_only_owner_responds() {
     let now = time::now();
-    let [mut one, mut two, mut three] = [1, 2, 3].map(|node| Node::new(node, now));
-    let key = key(2, 3);
-    one.limiter.spends(key, 50);
-    let sent = one.poll(now);
-    two.receive(now, 1, to(&sent, 2).unwrap());
-    three.receive(now, 1, to(&sent, 3).unwrap());
-    assert!(three.sync.payloads(now).is_empty());
+    let [mut node1, mut node2, mut node3] = [1, 2, 3].map(|node| Node::new(node, now));
+    let key = key_owned_by(2, 3);
+    node1.limiter.spend(key, 50);
+    let sent = node1.poll(now);
+    node2.receive(now, 1, payload_to(&sent, 2).unwrap());
+    node3.receive(now, 1, payload_to(&sent, 3).unwrap());
+    assert!(node3.sync.take_payloads(now).is_empty());
     // The backup's local bucket is unchanged, because it admitted nothing.
-    assert!(three.limiter.levels.lock().is_empty() && three.limiter.low_keys.lock().is_empty());
-    let answers = two.sync.payloads(now);
-    one.receive(now + MS, 2, to(&answers, 1).unwrap());
-    let sent = one.limiter.levels.lock()[0];
-    assert_eq!((sent.0, sent.1.level.round(), sent.1.acked), (KeyHash(key), 150.0, 50));
-    assert_eq!(one.sync.rtt(), MS);
+    assert!(node3.limiter.levels.lock().is_empty() && node3.limiter.low_keys.lock().is_empty());
+    let responses = node2.sync.take_payloads(now);
+    node1.receive(now + MS, 2, payload_to(&responses, 1).unwrap());
+    let update = node1.limiter.levels.lock()[0];
+    assert_eq!((update.0, update.1.level.round(), update.1.acked), (KeyHash(key), 150.0, 50));
+    assert_eq!(node1.sync.rtt(), MS);
     // Both have the same records.
-    for node in [&two, &three] {
-        assert_eq!(node.sync.rows(), (1, 1));
+    for node in [&node2, &node3] {
+        assert_eq!(node.sync.key_and_row_counts(), (1, 1));
     }
 }
 
 #[test]
-fn a_node_gets_levels_of_its_own_keys_without_a_datagram() {
+fn owner_applies_level_locally_without_datagram() {
     let now = time::now();
-    let mut one = Node::new(1, now);
-    one.limiter.spends(key(1, 2), 60);
-    let sent = one.poll(now);
-    assert_eq!(sent.len(), 1, "to the backup alone");
-    assert!(to(&sent, 2).is_some());
-    assert_eq!(one.limiter.levels.lock()[0].1.level.round(), 140.0);
+    let mut node1 = Node::new(1, now);
+    node1.limiter.spend(key_owned_by(1, 2), 60);
+    let sent = node1.poll(now);
+    assert_eq!(sent.len(), 1, "only the backup gets a datagram");
+    assert!(payload_to(&sent, 2).is_some());
+    assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 140.0);
 }
 
 #[test]
-fn reporters_get_a_level_that_fell_and_the_quiet_ones_that_it_is_low() {
+fn reporters_get_new_level_and_other_members_get_low_warning() {
     let now = time::now();
-    let [mut one, mut two, mut three] = [1, 2, 3].map(|node| Node::new(node, now));
-    let key = key(2, 1);
-    one.limiter.spends(key, 10);
-    let sent = one.poll(now);
-    two.receive(now, 1, to(&sent, 2).unwrap());
-    two.sync.payloads(now);
-    two.limiter.spends(key, 120);
-    let sent = two.poll(now + 10 * MS);
-    one.receive(now + 11 * MS, 2, to(&sent, 1).unwrap());
-    assert_eq!(one.limiter.levels.lock().last().unwrap().1.level.round(), 70.0);
-    three.receive(now + 11 * MS, 2, to(&sent, 3).unwrap());
-    assert_eq!(*three.limiter.low_keys.lock(), [KeyHash(key)]);
+    let [mut node1, mut node2, mut node3] = [1, 2, 3].map(|node| Node::new(node, now));
+    let key = key_owned_by(2, 1);
+    node1.limiter.spend(key, 10);
+    let sent = node1.poll(now);
+    node2.receive(now, 1, payload_to(&sent, 2).unwrap());
+    node2.sync.take_payloads(now);
+    node2.limiter.spend(key, 120);
+    let sent = node2.poll(now + 10 * MS);
+    node1.receive(now + 11 * MS, 2, payload_to(&sent, 1).unwrap());
+    assert_eq!(node1.limiter.levels.lock().last().unwrap().1.level.round(), 70.0);
+    node3.receive(now + 11 * MS, 2, payload_to(&sent, 3).unwrap());
+    assert_eq!(*node3.limiter.low_keys.lock(), [KeyHash(key)]);
 }
 
 #[test]
-fn levels_of_nodes_that_do_not_answer_for_the_key_are_ignored() {
+fn ignores_levels_from_nodes_other_than_responder() {
     let now = time::now();
-    let mut one = Node::new(1, now);
-    let key = key(2, 3);
+    let mut node1 = Node::new(1, now);
+    let key = key_owned_by(2, 3);
     let row = LevelRow { key: key.to_be_bytes(), level: -1e9, acked: 0, remote: 0.0 };
     let levels = LevelRows { seq: 0, limit: LIMIT.0, rows: vec![row] };
     let low_keys =
         LowKeys { limit: LIMIT.0, rows: vec![LowKeyRow { key: key.to_be_bytes(), level: -1e9 }] };
     for from in [3, 1, 77] {
-        one.sync.receive_levels(now, actor(from), &levels, &one.limiter);
-        one.sync.receive_low_keys(now, actor(from), &low_keys, &one.limiter);
+        node1.sync.receive_levels(now, actor(from), &levels, &node1.limiter);
+        node1.sync.receive_low_keys(now, actor(from), &low_keys, &node1.limiter);
     }
-    assert!(one.limiter.levels.lock().is_empty() && one.limiter.low_keys.lock().is_empty());
-    one.sync.receive_levels(now, actor(2), &levels, &one.limiter);
-    assert_eq!(one.limiter.levels.lock().len(), 1);
+    assert!(node1.limiter.levels.lock().is_empty() && node1.limiter.low_keys.lock().is_empty());
+    node1.sync.receive_levels(now, actor(2), &levels, &node1.limiter);
+    assert_eq!(node1.limiter.levels.lock().len(), 1);
 }
 
 #[test]
-fn a_silent_owner_gets_the_report_again_and_then_its_backup_answers() {
+fn silent_owner_causes_resend_then_failover_to_backup() {
     let start = time::now();
-    let [mut one, mut three] = [1, 3].map(|node| Node::new(node, start));
-    let key = key(2, 3);
-    one.limiter.spends(key, 50);
+    let [mut node1, mut node3] = [1, 3].map(|node| Node::new(node, start));
+    let key = key_owned_by(2, 3);
+    node1.limiter.spend(key, 50);
     let mut now = start;
-    let sent = one.poll(now);
+    let sent = node1.poll(now);
     // The backup receives the same report.
-    three.receive(now, 1, to(&sent, 3).unwrap());
-    let mut answers = Vec::new();
-    while answers.is_empty() {
+    node3.receive(now, 1, payload_to(&sent, 3).unwrap());
+    let mut responses = Vec::new();
+    while responses.is_empty() {
         now += 5 * MS;
-        assert!(now < start + 200 * MS, "the backup was never asked");
-        let sent = one.poll(now);
-        if let Some(payload) = to(&sent, 3) {
-            three.receive(now, 1, payload);
-            answers = three.sync.payloads(now);
+        assert!(now < start + 200 * MS, "the backup never responded");
+        let sent = node1.poll(now);
+        if let Some(payload) = payload_to(&sent, 3) {
+            node3.receive(now, 1, payload);
+            responses = node3.sync.take_payloads(now);
         }
     }
-    let took = now - start;
-    assert!((100 * MS..=110 * MS).contains(&took), "{took:?}");
-    assert!(one.limiter.assumed.lock().iter().all(|(assumed, _)| *assumed == KeyHash(key)));
-    let assumed: Duration = one.limiter.assumed.lock().iter().map(|(_, during)| *during).sum();
-    assert!(assumed >= 90 * MS, "{assumed:?}");
-    one.receive(now, 3, to(&answers, 1).unwrap());
-    assert_eq!(one.limiter.levels.lock()[0].1.level.round(), 130.0);
-    assert_eq!(one.sync.totals.failovers, 1);
+    let elapsed = now - start;
+    assert!((100 * MS..=110 * MS).contains(&elapsed), "{elapsed:?}");
+    assert!(node1.limiter.owner_silences.lock().iter().all(|(silent_key, _)| *silent_key == KeyHash(key)));
+    let total_silence: Duration = node1.limiter.owner_silences.lock().iter().map(|(_, elapsed)| *elapsed).sum();
+    assert!(total_silence >= 90 * MS, "{total_silence:?}");
+    node1.receive(now, 3, payload_to(&responses, 1).unwrap());
+    assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 130.0);
+    assert_eq!(node1.sync.totals.failovers, 1);
     // The failover lasts three seconds, and then the owner is used again.
-    assert_eq!(one.sync.authority(now, LIMIT, KeyHash(key)), Some(actor(3)));
+    assert_eq!(node1.sync.responder(now, LIMIT, KeyHash(key)), Some(actor(3)));
     let later = now + Duration::from_secs(3);
-    assert_eq!(one.sync.authority(later, LIMIT, KeyHash(key)), Some(actor(2)));
+    assert_eq!(node1.sync.responder(later, LIMIT, KeyHash(key)), Some(actor(2)));
 }
 
 #[test]
-fn an_owner_that_was_given_up_while_it_stood_still_misses_nothing() {
+fn stalled_owner_still_receives_reports_after_failover() {
     let start = time::now();
-    let [mut one, mut two, mut three] = [1, 2, 3].map(|node| Node::new(node, start));
-    let key = key(2, 3);
-    one.limiter.spends(key, 50);
+    let [mut node1, mut node2, mut node3] = [1, 2, 3].map(|node| Node::new(node, start));
+    let key = key_owned_by(2, 3);
+    node1.limiter.spend(key, 50);
     let mut now = start;
-    while one.sync.authority(now, LIMIT, KeyHash(key)) == Some(actor(2)) {
-        assert!(now < start + 200 * MS, "the owner was never given up");
-        one.poll(now);
+    while node1.sync.responder(now, LIMIT, KeyHash(key)) == Some(actor(2)) {
+        assert!(now < start + 200 * MS, "no failover happened");
+        node1.poll(now);
         now += 5 * MS;
     }
-    one.limiter.spends(key, 120);
-    let kept = one.poll(now + 5 * MS);
+    node1.limiter.spend(key, 120);
+    let queued = node1.poll(now + 5 * MS);
     // The owner resumes and receives the queued reports, so its level includes all usage.
     now += 10 * MS;
-    two.receive(now, 1, to(&kept, 2).unwrap());
-    let sent = two.sync.payloads(now);
-    assert!(to(&sent, 1).is_none(), "it was not asked");
+    node2.receive(now, 1, payload_to(&queued, 2).unwrap());
+    let sent = node2.sync.take_payloads(now);
+    assert!(payload_to(&sent, 1).is_none(), "no response was requested");
     // A node that does not use the key is still warned that it runs low.
-    three.receive(now, 2, to(&sent, 3).unwrap());
-    assert_eq!(*three.limiter.low_keys.lock(), [KeyHash(key)]);
-    two.limiter.spends(key, 30);
-    two.poll(now);
-    assert_eq!(two.limiter.levels.lock()[0].1.level.round(), 50.0);
+    node3.receive(now, 2, payload_to(&sent, 3).unwrap());
+    assert_eq!(*node3.limiter.low_keys.lock(), [KeyHash(key)]);
+    node2.limiter.spend(key, 30);
+    node2.poll(now);
+    assert_eq!(node2.limiter.levels.lock()[0].1.level.round(), 50.0);
 }
 
 #[test]
-fn a_limit_that_this_node_does_not_have_gets_a_table() {
+fn foreign_limit_gets_table_until_idle() {
     let now = time::now();
-    let [mut one, mut two] = [1, 2].map(|node| Node::new(node, now));
-    two.limiter.foreign = true;
-    one.limiter.spends(key(2, 3), 50);
-    let sent = one.poll(now);
-    two.receive(now, 1, to(&sent, 2).unwrap());
-    let answers = two.sync.payloads(now);
-    one.receive(now, 2, to(&answers, 1).unwrap());
-    assert_eq!(one.limiter.levels.lock()[0].1.level.round(), 150.0);
+    let [mut node1, mut node2] = [1, 2].map(|node| Node::new(node, now));
+    node2.limiter.lacks_limit = true;
+    node1.limiter.spend(key_owned_by(2, 3), 50);
+    let sent = node1.poll(now);
+    node2.receive(now, 1, payload_to(&sent, 2).unwrap());
+    let responses = node2.sync.take_payloads(now);
+    node1.receive(now, 2, payload_to(&responses, 1).unwrap());
+    assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 150.0);
     // The table is dropped once reports have stopped and its buckets are full.
-    let poll = |two: &mut Node, from: Duration| {
-        (0..64).for_each(|poll| {
-            two.poll(now + from + poll * INTERVAL);
+    let poll_until_swept = |node2: &mut Node, offset: Duration| {
+        (0..64).for_each(|round| {
+            node2.poll(now + offset + round * REPORT_INTERVAL);
         });
-        two.sync.rows()
+        node2.sync.key_and_row_counts()
     };
-    assert_eq!(poll(&mut two, 2 * FOREIGN_KEPT), (1, 1));
-    assert_eq!(poll(&mut two, Duration::from_secs(100_000)), (0, 0));
-    assert_eq!(two.sync.bytes(), 0);
+    assert_eq!(poll_until_swept(&mut node2, 2 * FOREIGN_TABLE_RETENTION), (1, 1));
+    assert_eq!(poll_until_swept(&mut node2, Duration::from_secs(100_000)), (0, 0));
+    assert_eq!(node2.sync.memory_usage(), 0);
 }
 
 /// Configurations may differ during a rollout, and usage must be preserved.
 #[test]
-fn the_first_spec_of_a_limit_that_this_node_does_not_have_holds_while_it_is_reported() {
+fn first_spec_of_foreign_limit_applies_while_reported() {
     let now = time::now();
-    let mut two = Node::new(2, now);
-    let key = KeyHash(key(2, 3));
+    let mut node2 = Node::new(2, now);
+    let key = KeyHash(key_owned_by(2, 3));
     let mut report = |at, from, burst: f64, total| {
-        let counts = Counts::Bucket { rate: 0.001, burst };
+        let algorithm = WireAlgorithm::Bucket { rate: 0.001, burst };
         let row = ReportRow {
             key: key.0.to_be_bytes(),
             total,
@@ -287,87 +287,87 @@ fn the_first_spec_of_a_limit_that_this_node_does_not_have_holds_while_it_is_repo
             recent: total,
             level: None,
         };
-        let reports = Reports { seq: 1, limit: 5, counts, rows: vec![row] };
-        two.sync.receive_reports(at, actor(from), &reports, &two.limiter);
-        let table = &two.sync.tables[&LimitId(5)];
-        two.sync.level(at, LimitId(5), key, &table.meter).unwrap().round()
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row] };
+        node2.sync.receive_reports(at, actor(from), &reports, &node2.limiter);
+        let table = &node2.sync.tables[&LimitId(5)];
+        node2.sync.level(at, LimitId(5), key, &table.meter).unwrap().round()
     };
     assert_eq!(report(now, 1, 20.0, 15), 5.0);
     for total in 1..4 {
         assert_eq!(report(now, 3, 10.0, total), 5.0 - f64::from(total));
     }
-    assert_eq!(report(now + AGREED, 1, 20.0, 15), 2.0);
-    assert_eq!(report(now + 3 * AGREED, 3, 10.0, 3), 0.0, "18 of 10 are used");
+    assert_eq!(report(now + FOREIGN_SPEC_TIMEOUT, 1, 20.0, 15), 2.0);
+    assert_eq!(report(now + 3 * FOREIGN_SPEC_TIMEOUT, 3, 10.0, 3), 0.0, "18 tokens are used, and the new burst is 10");
 }
 
 #[test]
-fn limits_that_this_node_does_not_have_are_bounded() {
+fn foreign_limit_count_is_bounded() {
     let now = time::now();
-    let mut two = Node::new(2, now);
-    let counts = Counts::Bucket { rate: 1.0, burst: 10.0 };
+    let mut node2 = Node::new(2, now);
+    let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
     let row = ReportRow { key: [1; 8], total: 1, tenure: 1, recent: 1, level: None };
     for limit in 100..10_000 {
-        let reports = Reports { seq: 1, limit, counts, rows: vec![row] };
-        two.sync.receive_reports(now, actor(1), &reports, &two.limiter);
+        let reports = Reports { seq: 1, limit, algorithm, rows: vec![row] };
+        node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
-    assert_eq!(two.sync.tables.len(), MOST_FOREIGN);
+    assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
     // Invalid parameters create no table.
-    for counts in [
-        Counts::Bucket { rate: f64::NAN, burst: 10.0 },
-        Counts::Bucket { rate: 1.0, burst: -1.0 },
-        Counts::Window { limit: 0, length: 1 },
+    for algorithm in [
+        WireAlgorithm::Bucket { rate: f64::NAN, burst: 10.0 },
+        WireAlgorithm::Bucket { rate: 1.0, burst: -1.0 },
+        WireAlgorithm::Window { limit: 0, window_ms: 1 },
     ] {
-        let reports = Reports { seq: 1, limit: 5, counts, rows: vec![row] };
-        two.sync.receive_reports(now, actor(1), &reports, &two.limiter);
+        let reports = Reports { seq: 1, limit: 5, algorithm, rows: vec![row] };
+        node2.sync.receive_reports(now, actor(1), &reports, &node2.limiter);
     }
-    assert_eq!(two.sync.tables.len(), MOST_FOREIGN);
+    assert_eq!(node2.sync.tables.len(), MAX_FOREIGN_LIMITS);
 }
 
 #[test]
-fn urgent_use_is_reported_at_once_but_not_more_often_than_polls_may_come() {
-    let began = time::now();
-    let mut one = Node::new(1, began);
-    let quiet = began + 2 * QUIET_AFTER;
-    one.poll(quiet);
-    assert_eq!(one.sync.due(), quiet + INTERVAL);
-    let later = quiet + 50 * MS;
-    one.limiter.spends(key(1, 2), 5);
-    one.sync.poll_soon(later);
-    assert!(!one.poll(later).is_empty());
-    one.sync.poll_soon(later + MS);
-    assert_eq!(one.sync.due(), later + BUSY);
+fn urgent_usage_is_reported_immediately_within_poll_rate() {
+    let start = time::now();
+    let mut node1 = Node::new(1, start);
+    let idle_at = start + 2 * IDLE_AFTER;
+    node1.poll(idle_at);
+    assert_eq!(node1.sync.next_deadline(), idle_at + REPORT_INTERVAL);
+    let later = idle_at + 50 * MS;
+    node1.limiter.spend(key_owned_by(1, 2), 5);
+    node1.sync.poll_soon(later);
+    assert!(!node1.poll(later).is_empty());
+    node1.sync.poll_soon(later + MS);
+    assert_eq!(node1.sync.next_deadline(), later + BUSY_POLL_INTERVAL);
 }
 
 #[test]
-fn reports_beyond_the_cap_are_sent_as_soon_as_they_may() {
+fn reports_over_budget_are_sent_at_next_poll() {
     let now = time::now();
-    let mut one = Node::new(1, now);
-    (0..100).for_each(|key| one.limiter.spends(key + 1, 10));
-    assert!(one.sync.poll(now, &one.limiter, &one.limiter, 10 * REPORTED));
-    assert_eq!(one.limiter.reports.lock().len(), 90);
-    let now = now + BUSY;
-    assert!(!one.sync.poll(now, &one.limiter, &one.limiter, 1000 * REPORTED));
-    assert!(one.limiter.reports.lock().is_empty());
+    let mut node1 = Node::new(1, now);
+    (0..100).for_each(|key| node1.limiter.spend(key + 1, 10));
+    assert!(node1.sync.poll(now, &node1.limiter, &node1.limiter, 10 * BYTES_PER_REPORT));
+    assert_eq!(node1.limiter.reports.lock().len(), 90);
+    let now = now + BUSY_POLL_INTERVAL;
+    assert!(!node1.sync.poll(now, &node1.limiter, &node1.limiter, 1000 * BYTES_PER_REPORT));
+    assert!(node1.limiter.reports.lock().is_empty());
     // With no send budget, nothing is drained.
-    one.limiter.spends(1, 20);
-    one.sync.poll(now + BUSY, &one.limiter, &one.limiter, 0);
-    assert_eq!(one.limiter.reports.lock().len(), 1);
+    node1.limiter.spend(1, 20);
+    node1.sync.poll(now + BUSY_POLL_INTERVAL, &node1.limiter, &node1.limiter, 0);
+    assert_eq!(node1.limiter.reports.lock().len(), 1);
 }
 
 #[test]
-fn requests_go_at_once_and_when_many_come_together() {
+fn queued_records_are_sent_immediately_and_batched_under_load() {
     let now = time::now();
-    let mut one = Node::new(1, now);
-    one.poll(now);
+    let mut node1 = Node::new(1, now);
+    node1.poll(now);
     let mut sent = 0;
     for n in 0..1000u32 {
         let now = now + n * Duration::from_micros(100);
-        let answer = TokenReply { ticket: n.into(), granted: true, level: 1.0 };
-        one.sync.enqueue(now, actor(2), Record::TokenReply(answer));
-        let payloads = one.sync.payloads(now);
-        assert!(n > 0 || payloads.len() == 1, "the first does not wait");
+        let reply = TokenReply { request_id: n.into(), granted: true, level: 1.0 };
+        node1.sync.enqueue(now, actor(2), Record::TokenReply(reply));
+        let payloads = node1.sync.take_payloads(now);
+        assert!(n > 0 || payloads.len() == 1, "the first record is sent immediately");
         sent += payloads.len();
     }
-    assert!((49..=52).contains(&sent), "{sent} datagrams in a tenth of a second");
-    assert!(one.sync.due() <= now + 102 * MS);
+    assert!((49..=52).contains(&sent), "{sent} datagrams in 100 ms");
+    assert!(node1.sync.next_deadline() <= now + 102 * MS);
 }

@@ -20,123 +20,123 @@ fn member(node: u64, incarnation: u16, state: State) -> Member<Identity> {
     Member::new(identity(node), incarnation, state)
 }
 
-fn state(driver: &Driver, node: u64) -> State {
+fn member_state(driver: &Driver, node: u64) -> State {
     let found = driver.membership().find(|member| *member.id() == identity(node));
-    found.expect("it is known").state()
+    found.expect("the member is known").state()
 }
 
 /// Returns a driver that gets no acks from node 2, and the time at which it first suspects it.
-fn suspecting(start: Instant) -> (Driver, Instant) {
+fn driver_with_suspect(start: Instant) -> (Driver, Instant) {
     let mut driver = driver(1);
     driver.merge_members(start, UNIX_MS, vec![member(2, 0, State::Alive)]);
     let mut at = start;
-    while state(&driver, 2) == State::Alive {
-        at = driver.due().expect("probes go on");
-        driver.run(at);
+    while member_state(&driver, 2) == State::Alive {
+        at = driver.next_deadline().expect("a probe timer is pending");
+        driver.run_timers(at);
         assert!(at < start + Duration::from_secs(5));
     }
     (driver, at)
 }
 
 /// Runs the timers until `until`, as they come due.
-fn run(driver: &mut Driver, until: Instant) {
-    while let Some(due) = driver.due().filter(|due| *due <= until) {
-        driver.run(due);
+fn run_until(driver: &mut Driver, until: Instant) {
+    while let Some(due) = driver.next_deadline().filter(|due| *due <= until) {
+        driver.run_timers(due);
     }
 }
 
 #[test]
-fn a_suspect_that_stays_silent_is_declared_dead() {
-    let (mut driver, suspected) = suspecting(now());
-    run(&mut driver, suspected + Profile::Lan.suspect());
-    assert_eq!(state(&driver, 2), State::Down);
+fn silent_suspect_is_declared_dead() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
+    run_until(&mut driver, suspected_at + Profile::Lan.suspicion_timeout());
+    assert_eq!(member_state(&driver, 2), State::Down);
 }
 
 #[test]
-fn a_suspect_is_warned_twice_before_its_time_is_up() {
-    let (mut driver, suspected) = suspecting(now());
-    let warned = |driver: &mut Driver, at: Duration| {
-        run(driver, suspected + at);
+fn suspect_is_warned_until_it_refutes() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
+    let warnings_until = |driver: &mut Driver, at: Duration| {
+        run_until(driver, suspected_at + at);
         driver.take_suspects().len()
     };
-    let time = Profile::Lan.suspect();
-    assert_eq!(warned(&mut driver, time / 3), 0);
-    assert_eq!(warned(&mut driver, time * 2 / 3), 1);
-    driver.merge_members(suspected + time * 2 / 3, UNIX_MS, vec![member(2, 1, State::Alive)]);
-    assert_eq!(warned(&mut driver, time), 0, "one that has refuted is left in peace");
+    let timeout = Profile::Lan.suspicion_timeout();
+    assert_eq!(warnings_until(&mut driver, timeout / 3), 0);
+    assert_eq!(warnings_until(&mut driver, timeout * 2 / 3), 1);
+    driver.merge_members(suspected_at + timeout * 2 / 3, UNIX_MS, vec![member(2, 1, State::Alive)]);
+    assert_eq!(warnings_until(&mut driver, timeout), 0, "no warning follows a refutation");
 }
 
 /// foca compares only incarnations when the timer fires, so it would tell a member that refuted a
 /// suspicion and kept the same incarnation that it is dead.
 #[test]
-fn a_suspicion_that_was_refuted_does_no_harm() {
-    let (mut driver, suspected) = suspecting(now());
-    let later = suspected + Duration::from_millis(100);
+fn refuted_suspect_is_not_declared_dead() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
+    let later = suspected_at + Duration::from_millis(100);
     driver.merge_members(later, UNIX_MS, vec![member(2, 1, State::Alive)]);
-    assert_eq!(state(&driver, 2), State::Alive);
-    driver.take_sends();
-    run(&mut driver, suspected + Profile::Lan.suspect());
-    assert_ne!(state(&driver, 2), State::Down);
-    let told_dead = driver.take_sends().into_iter().any(|(to, bytes)| {
+    assert_eq!(member_state(&driver, 2), State::Alive);
+    driver.take_outgoing();
+    run_until(&mut driver, suspected_at + Profile::Lan.suspicion_timeout());
+    assert_ne!(member_state(&driver, 2), State::Down);
+    let declared_dead = driver.take_outgoing().into_iter().any(|(to, bytes)| {
         let mut codec = SwimCodec(Arc::clone(&driver.observed));
         let header = foca::Codec::decode_header(&mut codec, &bytes[..]).unwrap();
         to == identity(2) && matches!(header.message, Message::TurnUndead)
     });
-    assert!(!told_dead, "a healthy node would take a new generation for nothing");
+    assert!(!declared_dead, "a healthy node would take a new generation unnecessarily");
 }
 
 #[test]
-fn updates_are_sent_often_enough_to_reach_all_members() {
-    let sent = [1, 3, 10, 100, 1000, 4096].map(|nodes| transmissions(nodes).get());
+fn transmission_limit_grows_with_cluster_size() {
+    let sent = [1, 3, 10, 100, 1000, 4096].map(|nodes| max_transmissions(nodes).get());
     assert_eq!(sent, [10, 10, 10, 12, 16, 16]);
     let mut driver = driver(1);
-    let many = (2..=150).map(|node| {
+    let members = (2..=150).map(|node| {
         let address = ([10, 0, 1, node as u8], 9090).into();
         Member::new(Identity { address, ..identity(node) }, 0, State::Alive)
     });
-    driver.merge_members(now(), UNIX_MS, many.collect());
+    driver.merge_members(now(), UNIX_MS, members.collect());
     assert_eq!(driver.config.max_transmissions.get(), 12);
 }
 
 #[test]
-fn in_doubt_of_itself_a_node_waits_and_warns_its_suspect() {
-    let (mut driver, suspected) = suspecting(now());
-    driver.health.stalled(Duration::from_secs(2));
-    run(&mut driver, suspected + Profile::Lan.suspect() + Duration::from_secs(1));
-    assert_eq!(state(&driver, 2), State::Suspect);
+fn poor_local_health_extends_suspicion_timeout() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
+    driver.health.record_stall(Duration::from_secs(2));
+    run_until(&mut driver, suspected_at + Profile::Lan.suspicion_timeout() + Duration::from_secs(1));
+    assert_eq!(member_state(&driver, 2), State::Suspect);
     assert!(driver.take_suspects().contains(&member(2, 0, State::Suspect)));
-    run(&mut driver, suspected + Profile::Lan.patience() + ASK_AGAIN);
-    assert_eq!(state(&driver, 2), State::Down);
+    run_until(&mut driver, suspected_at + Profile::Lan.max_suspicion_timeout() + SUSPECT_WARNING_INTERVAL);
+    assert_eq!(member_state(&driver, 2), State::Down);
 }
 
 /// The suspecting node may be gone, and foca would then keep the suspicion forever.
 #[test]
-fn a_suspect_that_came_with_a_peers_members_is_warned_when_its_time_is_over() {
+fn merged_suspect_is_warned_after_suspicion_timeout() {
     let start = now();
     let mut driver = driver(1);
     let suspect = member(2, 3, State::Suspect);
     driver.merge_members(start, UNIX_MS, vec![suspect.clone(), member(3, 0, State::Alive)]);
-    let mut warned = |until: Duration| {
+    let mut warnings_until = |until: Duration| {
         (0..=until.as_millis() as u64 / 50)
-            .for_each(|at| driver.run(start + Duration::from_millis(50 * at)));
+            .for_each(|at| driver.run_timers(start + Duration::from_millis(50 * at)));
         driver.take_suspects()
     };
-    assert!(warned(Profile::Lan.suspect() - CHECK_EVERY).is_empty());
-    assert!(warned(Profile::Lan.suspect() + CHECK_EVERY).contains(&suspect));
+    assert!(warnings_until(Profile::Lan.suspicion_timeout() - SUSPECT_SCAN_INTERVAL).is_empty());
+    assert!(warnings_until(Profile::Lan.suspicion_timeout() + SUSPECT_SCAN_INTERVAL).contains(&suspect));
 }
 
 /// foca discards its timers when its identity changes, and sets none until it gets an update.
 #[test]
-fn under_a_new_generation_a_node_goes_on_to_probe() {
-    let (mut driver, suspected) = suspecting(now());
+fn probing_continues_after_generation_change() {
+    let (mut driver, suspected_at) = driver_with_suspect(now());
     let renewed = Identity { generation: UNIX_MS + 5, ..identity(1) };
-    driver.change_identity(suspected, renewed);
-    run(&mut driver, suspected + 3 * Profile::Lan.suspect());
-    assert_eq!(state(&driver, 2), State::Down);
+    driver.change_identity(suspected_at, renewed);
+    run_until(&mut driver, suspected_at + 3 * Profile::Lan.suspicion_timeout());
+    assert_eq!(member_state(&driver, 2), State::Down);
 }
 
 #[test]
-fn a_stall_of_this_node_makes_no_suspects() {
+fn local_stall_does_not_create_suspects() {
     let start = now();
     let mut driver = driver(1);
     driver.merge_members(
@@ -144,29 +144,29 @@ fn a_stall_of_this_node_makes_no_suspects() {
         UNIX_MS,
         vec![member(2, 0, State::Alive), member(3, 0, State::Alive)],
     );
-    driver.run(start + Duration::from_secs(60));
-    assert_eq!((state(&driver, 2), state(&driver, 3)), (State::Alive, State::Alive));
-    assert!(driver.health.points() > 0);
-    assert!(driver.due() >= Some(start + Duration::from_secs(60)));
+    driver.run_timers(start + Duration::from_secs(60));
+    assert_eq!((member_state(&driver, 2), member_state(&driver, 3)), (State::Alive, State::Alive));
+    assert!(driver.health.score() > 0);
+    assert!(driver.next_deadline() >= Some(start + Duration::from_secs(60)));
 }
 
 #[test]
-fn a_message_under_another_senders_name_is_refused() {
+fn rejects_message_with_mismatched_sender() {
     let start = now();
-    let (mut one, mut other) = (driver(1), driver(2));
-    other.merge_members(start, UNIX_MS, vec![member(1, 0, State::Alive)]);
-    other.gossip(start);
-    let sends = other.take_sends();
-    let (_, bytes) = sends.first().expect("something to say");
+    let (mut receiver, mut sender) = (driver(1), driver(2));
+    sender.merge_members(start, UNIX_MS, vec![member(1, 0, State::Alive)]);
+    sender.gossip(start);
+    let outgoing = sender.take_outgoing();
+    let (_, bytes) = outgoing.first().expect("a message is queued");
     let actor = identity(2).actor;
-    assert_eq!(one.receive(start, UNIX_MS, identity(3).actor, bytes), Err(Reason::Undecodable));
-    assert_eq!(one.active(), 0);
-    assert_eq!(one.receive(start, UNIX_MS, actor, bytes), Ok(()));
-    assert_eq!(one.active(), 1);
+    assert_eq!(receiver.receive(start, UNIX_MS, identity(3).actor, bytes), Err(Reason::Undecodable));
+    assert_eq!(receiver.active_count(), 0);
+    assert_eq!(receiver.receive(start, UNIX_MS, actor, bytes), Ok(()));
+    assert_eq!(receiver.active_count(), 1);
 }
 
 #[test]
-fn a_node_that_has_left_does_not_come_back_when_it_learns_that_it_is_down() {
+fn departed_node_does_not_rejoin_when_declared_down() {
     let start = now();
     let mut driver = driver(1);
     driver.merge_members(start, UNIX_MS, vec![member(2, 0, State::Alive)]);
@@ -184,35 +184,35 @@ fn a_node_that_has_left_does_not_come_back_when_it_learns_that_it_is_down() {
 }
 
 #[test]
-fn a_sender_that_knows_a_former_generation_gets_the_present_one() {
+fn announces_current_generation_to_outdated_sender() {
     let start = now();
-    let (mut one, mut other) = (driver(1), driver(2));
-    other.merge_members(start, UNIX_MS, vec![member(1, 0, State::Alive)]);
-    one.merge_members(start, UNIX_MS, vec![member(2, 0, State::Alive)]);
+    let (mut receiver, mut sender) = (driver(1), driver(2));
+    sender.merge_members(start, UNIX_MS, vec![member(1, 0, State::Alive)]);
+    receiver.merge_members(start, UNIX_MS, vec![member(2, 0, State::Alive)]);
     let renewed = Identity { generation: UNIX_MS + 5, ..identity(1) };
-    one.change_identity(start, renewed);
-    one.take_sends();
-    other.gossip(start);
-    let (_, bytes) = other.take_sends().remove(0);
-    one.receive(start, UNIX_MS, identity(2).actor, &bytes).unwrap();
-    let (to, answer) = one.take_sends().remove(0);
+    receiver.change_identity(start, renewed);
+    receiver.take_outgoing();
+    sender.gossip(start);
+    let (_, bytes) = sender.take_outgoing().remove(0);
+    receiver.receive(start, UNIX_MS, identity(2).actor, &bytes).unwrap();
+    let (to, reply) = receiver.take_outgoing().remove(0);
     assert_eq!(to, identity(2));
-    other.receive(start, UNIX_MS, identity(1).actor, &answer).unwrap();
-    assert!(other.membership().any(|member| *member.id() == renewed));
+    sender.receive(start, UNIX_MS, identity(1).actor, &reply).unwrap();
+    assert!(sender.membership().any(|member| *member.id() == renewed));
 }
 
 #[test]
-fn members_are_bounded() {
+fn member_count_is_bounded() {
     let start = now();
     let mut driver = driver(1);
-    let many = |from: u64| -> Vec<Member<Identity>> {
+    let members_from = |from: u64| -> Vec<Member<Identity>> {
         let member = |node: u64| {
             let address = ([10, 1, (node >> 8) as u8, node as u8], 9090).into();
             Member::new(Identity { address, ..identity(node) }, 0, State::Alive)
         };
         (from..from + 2500).map(member).collect()
     };
-    driver.merge_members(start, UNIX_MS, many(10));
-    driver.merge_members(start, UNIX_MS, many(5000));
-    assert_eq!(driver.membership().len(), MOST_MEMBERS);
+    driver.merge_members(start, UNIX_MS, members_from(10));
+    driver.merge_members(start, UNIX_MS, members_from(5000));
+    assert_eq!(driver.membership().len(), MAX_MEMBERS);
 }

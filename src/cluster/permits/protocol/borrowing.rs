@@ -9,14 +9,14 @@ use crate::traffic::{CapKey, OwnerReply, PermitUsage};
 
 impl PermitProtocol {
     /// Queues a worker's request for a permit. It fails immediately if no owner is responsive.
-    pub(in crate::cluster) fn request(
+    pub(in crate::cluster) fn request_permit(
         &mut self,
         cx: &mut Context<'_>,
         id: RequestId,
         key: CapKey,
         cap: u32,
     ) {
-        if all_unresponsive(cx, owners_of(cx, key)) || !self.borrower.wait(cx.now, key, cap, id) {
+        if all_unresponsive(cx, owners_of(cx, key)) || !self.borrower.enqueue_request(cx.now, key, cap, id) {
             cx.reply(id, OwnerReply::Nobody);
         }
     }
@@ -24,8 +24,8 @@ impl PermitProtocol {
     /// Returns the key's idle permits, and reports any change to its owners.
     pub(super) fn update_claim(&mut self, cx: &mut Context<'_>, key: CapKey) {
         let Some(cap) = self.borrower.cap(key) else { return };
-        let unused = PermitUsage { cap, ..PermitUsage::default() };
-        let mut usage = self.store.usage(key).unwrap_or(unused);
+        let empty_usage = PermitUsage { cap, ..PermitUsage::default() };
+        let mut usage = self.store.usage(key).unwrap_or(empty_usage);
         if usage.arrived {
             self.store.clear_arrived(key);
         }
@@ -33,20 +33,20 @@ impl PermitProtocol {
         if let Some(keep) = self.borrower.permits_to_keep(cx.now, key, &usage, is_pending) {
             self.store.keep(key, keep);
             // Read the usage again, because a connection may have arrived in the meantime.
-            usage = self.store.usage(key).unwrap_or(unused);
+            usage = self.store.usage(key).unwrap_or(empty_usage);
         }
-        if let Some(contended) = self.borrower.eager_change(key) {
+        if let Some(contended) = self.borrower.take_eager_change(key) {
             self.store.set_contended(key, contended);
         }
         let owners = owners_of(cx, key);
         if all_unresponsive(cx, owners) {
-            for id in self.borrower.give_up(key) {
+            for id in self.borrower.take_waiters(key) {
                 cx.reply(id, OwnerReply::Nobody);
             }
         }
         let round_trip = cx.requests.round_trip();
-        let unresponsive = |owner| cx.ownership.unresponsive.contains(cx.now, owner);
-        let reports = self.borrower.report(cx.now, key, &usage, owners, round_trip, unresponsive);
+        let is_unresponsive = |owner| cx.ownership.unresponsive.is_presumed_dead(cx.now, owner);
+        let reports = self.borrower.build_reports(cx.now, key, &usage, owners, round_trip, is_unresponsive);
         for (to, report) in reports.into_iter().flatten() {
             if to == cx.local.actor {
                 self.loopback.push_back(LoopbackMessage::Report(key, report));
@@ -65,17 +65,17 @@ impl PermitProtocol {
         grant: &Grant,
     ) {
         let is_remote = from != cx.local.actor;
-        if !self.borrower.has(key) {
+        if !self.borrower.has_claim(key) {
             let usage = self.store.usage(key);
             if usage.is_none_or(|usage| usage.held == 0) {
-                // This node no longer uses the key, and the owner missed the report that said so.
+                // This node no longer uses the key, and the owner missed its final report.
                 let report = self.borrower.empty_report();
-                if is_remote && (grant.given > 0 || grant.recall) {
+                if is_remote && (grant.granted > 0 || grant.recall) {
                     cx.ownership.batch(from).push_report(key, &report);
                 }
                 return;
             }
-            self.borrower.touch(key, usage);
+            self.borrower.mark_changed(key, usage);
         }
         let usage = self.store.usage(key).unwrap_or_default();
         let Some(result) = self.borrower.receive(cx.now, key, from, grant, &usage) else { return };
@@ -85,15 +85,15 @@ impl PermitProtocol {
         if result.permits > 0 {
             self.store.add(key, result.cap, result.permits);
             if !is_remote {
-                // Report to the backup immediately. If this node stalls, the backup lends whatever
-                // it believes to be free.
+                // Report to the backup immediately. If this node stalls, the backup lends all
+                // permits that it believes to be free.
                 self.update_claim(cx, key);
             }
         }
         for id in result.granted {
             cx.reply(id, OwnerReply::Granted { level: 0.0 });
         }
-        for id in result.refused {
+        for id in result.rejected {
             cx.reply(id, OwnerReply::Refused { level: 0.0 });
         }
     }
@@ -105,5 +105,5 @@ fn owners_of(cx: &Context<'_>, key: CapKey) -> [Option<Actor>; 2] {
 }
 
 fn all_unresponsive(cx: &Context<'_>, owners: [Option<Actor>; 2]) -> bool {
-    owners.into_iter().flatten().all(|owner| cx.ownership.unresponsive.contains(cx.now, owner))
+    owners.into_iter().flatten().all(|owner| cx.ownership.unresponsive.is_presumed_dead(cx.now, owner))
 }

@@ -6,10 +6,10 @@ use super::{LoopbackMessage, PermitProtocol};
 use crate::base::Actor;
 use crate::cluster::limits::owners::Owners;
 use crate::cluster::membership::roster::MemberState;
-use crate::cluster::permits::lender::Part;
-use crate::cluster::permits::{Grant, HOLD, HolderReport, SETTLE};
+use crate::cluster::permits::lender::LendableFraction;
+use crate::cluster::permits::{Grant, FAILED_HOLDER_TIMEOUT, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::cluster::protocol::Context;
-use crate::cluster::wire::permits::{PermitRecords, PullPermitRecords, ROWS_IN_PART, cap_key};
+use crate::cluster::wire::permits::{PermitRecords, PullPermitRecords, MAX_ROWS_PER_PART, cap_key};
 use crate::cluster::wire::records::Record;
 use crate::traffic::CapKey;
 
@@ -20,21 +20,21 @@ const MAX_PULLS: usize = 4096;
 const UNKNOWN_HOLDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request for a key's loans, sent to the nodes that may have owned it before.
-pub(super) struct Pull {
-    pub(super) sent: Instant,
+pub(super) struct LoanPull {
+    pub(super) sent_at: Instant,
     /// Nodes whose reply is incomplete, each with the parts received so far.
     pending: Vec<(Actor, Vec<u16>)>,
     /// Whether at least one node has sent a complete reply.
     replied: bool,
 }
 
-/// What a key's primary knows about the permits that are already on loan.
-enum Loans {
-    /// It knows all of them.
+/// Whether a key's primary knows the permits that are already on loan.
+enum LoanKnowledge {
+    /// The primary knows all loans.
     Known,
-    /// It is waiting for the previous owner to send them.
+    /// The primary is waiting for the previous owner to send the loans.
     Pulling,
-    /// The nodes that knew them do not respond.
+    /// The nodes that knew the loans do not respond.
     Lost,
 }
 
@@ -48,17 +48,17 @@ impl PermitProtocol {
     ) {
         let accepted = self.lender.receive(cx.now, key, from, report).is_some();
         let local = cx.local.actor;
-        let part = match cx.ownership.owners_of(key).filter(|_| accepted) {
-            Some(owners) if owners.primary == local => self.lendable_part(cx, key),
-            Some(owners) if owners.backup == Some(local) && report.instead => {
-                cx.ownership.should_take_over(cx.now, owners.primary).then_some(Part::WHOLE)
+        let fraction = match cx.ownership.owners_of(key).filter(|_| accepted) {
+            Some(owners) if owners.primary == local => self.lendable_fraction(cx, key),
+            Some(owners) if owners.backup == Some(local) && report.failover => {
+                cx.ownership.should_take_over(cx.now, owners.primary).then_some(LendableFraction::ALL)
             }
             _ => None,
         };
         // A rejected report is acknowledged too. The holder can then tell whether its report was
         // outdated or this node's record is wrong.
-        if let Some(part) = part {
-            self.lend(cx, key, part, Some(from));
+        if let Some(fraction) = fraction {
+            self.lend(cx, key, fraction, Some(from));
         } else if let Some(grant) = self.lender.acknowledge(key, from) {
             self.send_grant(cx, from, key, grant);
         }
@@ -72,13 +72,13 @@ impl PermitProtocol {
         if cx.ownership.owners_of(key).is_none_or(|owners| owners.primary == local) {
             return;
         }
-        let mut rows = self.lender.lent(key);
+        let mut rows = self.lender.loans(key);
         rows.retain(|(holder, _)| *holder != local && *holder != to);
         if let Some(usage) = self.store.usage(key) {
             rows.push((local, usage.held));
         }
-        let parts = rows.len().div_ceil(ROWS_IN_PART).max(1) as u16;
-        let mut chunks = rows.chunks(ROWS_IN_PART);
+        let parts = rows.len().div_ceil(MAX_ROWS_PER_PART).max(1) as u16;
+        let mut chunks = rows.chunks(MAX_ROWS_PER_PART);
         for part in 0..parts {
             let rows = chunks.next().unwrap_or_default().to_vec();
             let records = PermitRecords { limit: pull.limit, key: pull.key, part, parts, rows };
@@ -91,31 +91,32 @@ impl PermitProtocol {
         &mut self,
         cx: &mut Context<'_>,
         from: Actor,
-        part: &PermitRecords,
+        records: &PermitRecords,
     ) {
-        let key = cap_key(part.limit, part.key);
+        let key = cap_key(records.limit, records.key);
         let Some(pull) = self.pulls.get_mut(&key) else { return };
         let Some(index) = pull.pending.iter().position(|(node, _)| *node == from) else { return };
         let received = &mut pull.pending[index].1;
-        if !received.contains(&part.part) {
-            received.push(part.part);
+        if !received.contains(&records.part) {
+            received.push(records.part);
         }
-        if received.len() >= usize::from(part.parts) {
+        if received.len() >= usize::from(records.parts) {
             pull.pending.swap_remove(index);
             pull.replied = true;
         }
-        self.lender.merge_records(cx.now, key, &part.rows);
+        self.lender.merge_loans(cx.now, key, &records.rows);
         if pull.pending.is_empty() && cx.ownership.is_primary(cx.local.actor, key) {
             self.pulls.remove(&key);
             self.lender.set_complete(key);
-            self.lend(cx, key, Part::WHOLE, None);
+            self.lend(cx, key, LendableFraction::ALL, None);
         }
     }
 
-    /// Takes back the permits of holders that left, or that failed at least [`HOLD`] ago.
+    /// Reclaims the permits of holders that left, or that failed at least
+    /// [`FAILED_HOLDER_TIMEOUT`] ago.
     pub(super) fn reclaim_lost_permits(&mut self, cx: &mut Context<'_>) {
         for holder in self.lender.holders() {
-            let gone = match cx.members.row(holder) {
+            let is_gone = match cx.members.row(holder) {
                 _ if holder == cx.local.actor => false,
                 None => {
                     let since = *self.unknown_holders.entry(holder).or_insert(cx.now);
@@ -126,14 +127,14 @@ impl PermitProtocol {
                 }
                 Some(row) => match row.state {
                     MemberState::Left => true,
-                    MemberState::Failed => cx.now >= row.since + HOLD,
+                    MemberState::Failed => cx.now >= row.since + FAILED_HOLDER_TIMEOUT,
                     MemberState::Alive | MemberState::Suspect => false,
                 },
             };
             self.unknown_holders.remove(&holder);
-            if gone {
-                for key in self.lender.forget(holder) {
-                    self.lend(cx, key, Part::WHOLE, None);
+            if is_gone {
+                for key in self.lender.remove_holder(holder) {
+                    self.lend(cx, key, LendableFraction::ALL, None);
                 }
             }
         }
@@ -141,17 +142,17 @@ impl PermitProtocol {
 
     pub(super) fn count_recently_failed(&mut self, cx: &Context<'_>) {
         let failed = cx.members.rows().filter(|row| row.state == MemberState::Failed);
-        self.recently_failed = failed.filter(|row| cx.now < row.since + HOLD).count();
+        self.recently_failed = failed.filter(|row| cx.now < row.since + FAILED_HOLDER_TIMEOUT).count();
     }
 
-    /// Lends up to `part` of the key's limit. `requester` always gets a reply.
-    fn lend(&mut self, cx: &mut Context<'_>, key: CapKey, part: Part, requester: Option<Actor>) {
+    /// Lends up to `fraction` of the key's limit. `requester` always gets a reply.
+    fn lend(&mut self, cx: &mut Context<'_>, key: CapKey, fraction: LendableFraction, requester: Option<Actor>) {
         // Lend without a request only if this node is certain to own the key.
         if requester.is_none() && !self.lender.is_complete(key) {
             return;
         }
         let nodes = cx.ownership.nodes().len();
-        for (to, grant) in self.lender.lend(cx.now, key, nodes, part, requester) {
+        for (to, grant) in self.lender.lend(cx.now, key, nodes, fraction, requester) {
             self.send_grant(cx, to, key, grant);
         }
     }
@@ -166,71 +167,71 @@ impl PermitProtocol {
 
     /// Returns how much of the key's limit this node may lend as its primary. If another node may
     /// have owned the key recently, nothing is lent until its loans have been pulled.
-    fn lendable_part(&mut self, cx: &mut Context<'_>, key: CapKey) -> Option<Part> {
+    fn lendable_fraction(&mut self, cx: &mut Context<'_>, key: CapKey) -> Option<LendableFraction> {
         if self.lender.is_complete(key) {
-            return Some(Part::WHOLE);
+            return Some(LendableFraction::ALL);
         }
         let (local, failed) = (cx.local.actor, self.recently_failed);
-        let settled = cx.now >= self.owners_changed_at + SETTLE;
-        let present = |node: Actor| cx.ownership.nodes().contains(&node);
-        let loans = match self.former_owners.of(key.limit, key.key) {
-            _ if settled && failed == 0 => Loans::Known,
-            Some(old) if old.primary == local => Loans::Known,
-            Some(old) if !present(old.primary) && old.backup == Some(local) => Loans::Known,
-            Some(old)
-                if failed > 0 && !present(old.primary) && !old.backup.is_some_and(present) =>
+        let settled = cx.now >= self.owners_changed_at + OWNER_CHANGE_WINDOW;
+        let is_present = |node: Actor| cx.ownership.nodes().contains(&node);
+        let loans = match self.former_owners.for_key(key.limit, key.key) {
+            _ if settled && failed == 0 => LoanKnowledge::Known,
+            Some(former) if former.primary == local => LoanKnowledge::Known,
+            Some(former) if !is_present(former.primary) && former.backup == Some(local) => LoanKnowledge::Known,
+            Some(former)
+                if failed > 0 && !is_present(former.primary) && !former.backup.is_some_and(is_present) =>
             {
-                Loans::Lost
+                LoanKnowledge::Lost
             }
             _ => self.pull_loans(cx, key),
         };
         match loans {
-            Loans::Known => {
+            LoanKnowledge::Known => {
                 self.lender.set_complete(key);
-                Some(Part::WHOLE)
+                Some(LendableFraction::ALL)
             }
-            Loans::Pulling => None,
+            LoanKnowledge::Pulling => None,
             // Unreachable nodes may still be using their permits. Assume an equal share for each.
-            Loans::Lost => {
+            LoanKnowledge::Lost => {
                 let nodes = cx.ownership.nodes();
-                let responsive =
-                    |node: &&Actor| !cx.ownership.unresponsive.contains(cx.now, **node);
-                let reachable = nodes.iter().filter(responsive).count();
-                Some(Part { nodes: reachable, of: nodes.len() + failed })
+                let is_responsive =
+                    |node: &&Actor| !cx.ownership.unresponsive.is_presumed_dead(cx.now, **node);
+                let reachable = nodes.iter().filter(is_responsive).count();
+                Some(LendableFraction { shares: reachable, total_shares: nodes.len() + failed })
             }
         }
     }
 
     /// Pulls the key's loans from the two nodes that would own it without this node.
-    fn pull_loans(&mut self, cx: &mut Context<'_>, key: CapKey) -> Loans {
+    fn pull_loans(&mut self, cx: &mut Context<'_>, key: CapKey) -> LoanKnowledge {
         let now = cx.now;
         let others = cx.ownership.nodes().iter().copied().filter(|node| *node != cx.local.actor);
-        let Some(next) = Owners::new(others).of(key.limit, key.key) else {
-            return if self.recently_failed > 0 { Loans::Lost } else { Loans::Known };
+        let Some(fallback_owners) = Owners::new(others).for_key(key.limit, key.key) else {
+            return if self.recently_failed > 0 { LoanKnowledge::Lost } else { LoanKnowledge::Known };
         };
         if self.pulls.len() >= MAX_PULLS && !self.pulls.contains_key(&key) {
-            return Loans::Pulling;
+            return LoanKnowledge::Pulling;
         }
         let pull = self.pulls.entry(key).or_insert_with(|| {
-            let nodes = std::iter::once(next.primary).chain(next.backup);
-            Pull {
-                sent: now.checked_sub(PULL_RETRY_INTERVAL).unwrap_or(now),
+            let nodes = std::iter::once(fallback_owners.primary).chain(fallback_owners.backup);
+            LoanPull {
+                sent_at: now.checked_sub(PULL_RETRY_INTERVAL).unwrap_or(now),
                 pending: nodes.map(|node| (node, Vec::new())).collect(),
                 replied: false,
             }
         });
-        pull.pending.retain(|(node, _)| !cx.ownership.unresponsive.contains(now, *node));
+        pull.pending.retain(|(node, _)| !cx.ownership.unresponsive.is_presumed_dead(now, *node));
         if pull.pending.is_empty() {
-            return if pull.replied { Loans::Known } else { Loans::Lost };
+            return if pull.replied { LoanKnowledge::Known } else { LoanKnowledge::Lost };
         }
-        if now >= pull.sent + PULL_RETRY_INTERVAL {
-            pull.sent = now;
+        if now >= pull.sent_at + PULL_RETRY_INTERVAL {
+            pull.sent_at = now;
             let request = PullPermitRecords { limit: key.limit.0, key: key.key.0 };
             for &(to, _) in &pull.pending {
                 cx.ownership.batch(to).push(Record::PullPermitRecords(request));
                 cx.ownership.unresponsive.record_request(now, to);
             }
         }
-        Loans::Pulling
+        LoanKnowledge::Pulling
     }
 }

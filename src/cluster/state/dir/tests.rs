@@ -4,7 +4,7 @@ use super::*;
 use crate::base::{Actor, BootId};
 use crate::cluster::overrides::Stamp;
 
-fn saved() -> SavedState {
+fn sample_state() -> SavedState {
     let peers = [("10.0.0.2:9090".parse().unwrap(), 4_000_000_000_000)].into();
     SavedState {
         node: NodeId(7),
@@ -13,7 +13,7 @@ fn saved() -> SavedState {
     }
 }
 
-fn files(path: &Path) -> Vec<String> {
+fn file_names(path: &Path) -> Vec<String> {
     let name = |entry: io::Result<fs::DirEntry>| entry.unwrap().file_name().into_string().unwrap();
     let mut names: Vec<String> = fs::read_dir(path).unwrap().map(name).collect();
     names.sort();
@@ -21,122 +21,122 @@ fn files(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn what_was_kept_is_read_again_and_is_for_its_owner_alone() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("made/for/it");
+fn state_round_trips_with_owner_only_permissions() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("made/for/it");
     let dir = StateDir::open(&path).unwrap();
     assert_eq!(dir.read(), None);
-    dir.write(&saved()).unwrap();
-    dir.write(&saved()).unwrap();
-    assert_eq!(dir.read(), Some(saved()));
-    assert_eq!(files(&path), ["lock", "state.json"]);
+    dir.write(&sample_state()).unwrap();
+    dir.write(&sample_state()).unwrap();
+    assert_eq!(dir.read(), Some(sample_state()));
+    assert_eq!(file_names(&path), ["lock", "state.json"]);
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-    assert_eq!((mode(&path.join(FILE)), mode(&path.join(LOCK))), (0o600, 0o600));
-    let text = fs::read_to_string(path.join(FILE)).unwrap();
+    assert_eq!((mode(&path.join(STATE_FILE)), mode(&path.join(LOCK_FILE))), (0o600, 0o600));
+    let text = fs::read_to_string(path.join(STATE_FILE)).unwrap();
     assert!(text.contains("\"node_id\": \"0000000000000007\""), "{text}");
 }
 
 #[test]
-fn a_directory_serves_one_node_at_a_time() {
-    let home = tempfile::tempdir().unwrap();
-    let first = StateDir::open(home.path()).unwrap();
-    let refused = StateDir::open(home.path()).unwrap_err().to_string();
-    assert!(refused.contains("used by another running node"), "{refused}");
+fn directory_lock_excludes_second_node() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let first = StateDir::open(temp_dir.path()).unwrap();
+    let error = StateDir::open(temp_dir.path()).unwrap_err().to_string();
+    assert!(error.contains("used by another running node"), "{error}");
     drop(first);
-    StateDir::open(home.path()).unwrap();
+    StateDir::open(temp_dir.path()).unwrap();
 }
 
 #[test]
-fn a_damaged_file_is_set_aside_and_the_node_begins_without_it() {
-    let whole = String::from_utf8(encode(&saved()).unwrap()).unwrap();
-    for bad in [
+fn corrupt_file_is_moved_aside_and_ignored() {
+    let valid = String::from_utf8(encode(&sample_state()).unwrap()).unwrap();
+    for corrupt in [
         "".to_owned(),
         "{".to_owned(),
-        whole[..whole.len() / 2].to_owned(),
-        whole.replace("\"version\": 1", "\"version\": 2"),
-        whole.replace("0000000000000007", "seven"),
-        whole.replace("0000000000000007", "0000000000000000"),
-        whole.replace("10.0.0.2:9090", "nowhere"),
+        valid[..valid.len() / 2].to_owned(),
+        valid.replace("\"version\": 1", "\"version\": 2"),
+        valid.replace("0000000000000007", "seven"),
+        valid.replace("0000000000000007", "0000000000000000"),
+        valid.replace("10.0.0.2:9090", "nowhere"),
         "\0".repeat(4096),
     ] {
-        let home = tempfile::tempdir().unwrap();
-        let dir = StateDir::open(home.path()).unwrap();
-        fs::write(home.path().join(FILE), &bad).unwrap();
-        assert_eq!(dir.read(), None, "{bad}");
-        let files = files(home.path());
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = StateDir::open(temp_dir.path()).unwrap();
+        fs::write(temp_dir.path().join(STATE_FILE), &corrupt).unwrap();
+        assert_eq!(dir.read(), None, "{corrupt}");
+        let files = file_names(temp_dir.path());
         assert_eq!(files.len(), 2, "{files:?}");
         assert!(files[1].starts_with("state.json.damaged-"), "{files:?}");
-        assert_eq!(fs::read_to_string(home.path().join(&files[1])).unwrap(), bad);
-        dir.write(&saved()).unwrap();
-        assert_eq!(dir.read(), Some(saved()));
+        assert_eq!(fs::read_to_string(temp_dir.path().join(&files[1])).unwrap(), corrupt);
+        dir.write(&sample_state()).unwrap();
+        assert_eq!(dir.read(), Some(sample_state()));
     }
 }
 
 #[test]
-fn what_a_later_version_added_is_left_alone() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = StateDir::open(home.path()).unwrap();
-    let text = String::from_utf8(encode(&saved()).unwrap()).unwrap();
-    fs::write(home.path().join(FILE), text.replace("\"peers\"", "\"later\": [1], \"peers\""))
+fn unknown_fields_are_ignored() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::open(temp_dir.path()).unwrap();
+    let text = String::from_utf8(encode(&sample_state()).unwrap()).unwrap();
+    fs::write(temp_dir.path().join(STATE_FILE), text.replace("\"peers\"", "\"later\": [1], \"peers\""))
         .unwrap();
-    assert_eq!(dir.read(), Some(saved()));
+    assert_eq!(dir.read(), Some(sample_state()));
 }
 
 #[test]
-fn a_write_that_was_cut_short_leaves_the_old_file() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = StateDir::open(home.path()).unwrap();
-    dir.write(&saved()).unwrap();
-    fs::write(home.path().join(BESIDE), "{ half").unwrap();
-    assert_eq!(dir.read(), Some(saved()));
-    dir.write(&saved()).unwrap();
-    assert_eq!(files(home.path()), ["lock", "state.json"]);
+fn interrupted_write_keeps_previous_file() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::open(temp_dir.path()).unwrap();
+    dir.write(&sample_state()).unwrap();
+    fs::write(temp_dir.path().join(TEMP_FILE), "{ half").unwrap();
+    assert_eq!(dir.read(), Some(sample_state()));
+    dir.write(&sample_state()).unwrap();
+    assert_eq!(file_names(temp_dir.path()), ["lock", "state.json"]);
 }
 
 fn ban(left_ms: Option<u64>) -> OverrideRow {
     let writer = Actor { node: NodeId(3), boot: BootId::new(0) };
-    let (by, keep_ms) = ("n1".to_owned(), left_ms.map(|left| left + 1000));
+    let (by, keep_ms) = ("n1".to_owned(), left_ms.map(|remaining_ms| remaining_ms + 1000));
     let stamp = Stamp { version: 5, writer, by, left_ms, keep_ms };
     OverrideRow::Ban(BanRow { client: "203.0.113.7/32".to_owned(), cut: Some(false), stamp })
 }
 
 /// Makes the file appear to have been written `ago_ms` earlier.
-fn aged(path: &Path, ago_ms: u64) {
-    let text = fs::read_to_string(path.join(FILE)).unwrap();
+fn backdate_file(path: &Path, ago_ms: u64) {
+    let text = fs::read_to_string(path.join(STATE_FILE)).unwrap();
     let mut value: serde_json::Value = serde_json::from_str(&text).unwrap();
-    let saved = value["saved_ms"].as_u64().unwrap();
-    value["saved_ms"] = (saved - ago_ms).into();
-    fs::write(path.join(FILE), value.to_string()).unwrap();
+    let saved_ms = value["saved_ms"].as_u64().unwrap();
+    value["saved_ms"] = (saved_ms - ago_ms).into();
+    fs::write(path.join(STATE_FILE), value.to_string()).unwrap();
 }
 
 #[test]
-fn a_bans_time_goes_on_while_the_node_is_down_and_not_when_the_clock_is_set_back() {
+fn ban_ages_during_downtime_unless_clock_is_set_back() {
     const HOUR: u64 = 3_600_000;
-    let home = tempfile::tempdir().unwrap();
-    let dir = StateDir::open(home.path()).unwrap();
-    let kept = |row: OverrideRow, ago_ms: u64| {
-        dir.write(&SavedState { overrides: vec![row], ..saved() }).unwrap();
-        aged(home.path(), ago_ms);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::open(temp_dir.path()).unwrap();
+    let restore_after = |row: OverrideRow, ago_ms: u64| {
+        dir.write(&SavedState { overrides: vec![row], ..sample_state() }).unwrap();
+        backdate_file(temp_dir.path(), ago_ms);
         dir.read().unwrap().overrides
     };
-    let left = kept(ban(Some(HOUR)), HOUR / 3)[0].stamp().left_ms.unwrap();
-    assert!((HOUR * 2 / 3 - 20_000..=HOUR * 2 / 3).contains(&left), "{left}");
-    assert_eq!(kept(ban(Some(HOUR)), 2 * HOUR)[0].stamp().left_ms, Some(0));
-    assert_eq!(kept(ban(None), 2 * HOUR)[0].stamp().left_ms, None);
+    let remaining_ms = restore_after(ban(Some(HOUR)), HOUR / 3)[0].stamp().left_ms.unwrap();
+    assert!((HOUR * 2 / 3 - 20_000..=HOUR * 2 / 3).contains(&remaining_ms), "{remaining_ms}");
+    assert_eq!(restore_after(ban(Some(HOUR)), 2 * HOUR)[0].stamp().left_ms, Some(0));
+    assert_eq!(restore_after(ban(None), 2 * HOUR)[0].stamp().left_ms, None);
     // Written in the future: the clock was set back.
-    dir.write(&SavedState { overrides: vec![ban(Some(HOUR))], ..saved() }).unwrap();
-    let text = fs::read_to_string(home.path().join(FILE)).unwrap();
+    dir.write(&SavedState { overrides: vec![ban(Some(HOUR))], ..sample_state() }).unwrap();
+    let text = fs::read_to_string(temp_dir.path().join(STATE_FILE)).unwrap();
     let text = text.replace("\"saved_ms\": 1", "\"saved_ms\": 9");
-    fs::write(home.path().join(FILE), text).unwrap();
+    fs::write(temp_dir.path().join(STATE_FILE), text).unwrap();
     assert_eq!(dir.read().unwrap().overrides[0].stamp().left_ms, Some(HOUR));
 }
 
 #[test]
-fn overrides_saved_longer_ago_than_lifted_ones_are_remembered_are_not_restored() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = StateDir::open(home.path()).unwrap();
-    dir.write(&SavedState { overrides: vec![ban(None)], ..saved() }).unwrap();
-    aged(home.path(), MEMORY.as_millis() as u64 + 1000);
-    let found = dir.read().unwrap();
-    assert_eq!((found.overrides.len(), found.node), (0, NodeId(7)));
+fn overrides_older_than_tombstone_retention_are_discarded() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = StateDir::open(temp_dir.path()).unwrap();
+    dir.write(&SavedState { overrides: vec![ban(None)], ..sample_state() }).unwrap();
+    backdate_file(temp_dir.path(), TOMBSTONE_RETENTION.as_millis() as u64 + 1000);
+    let restored = dir.read().unwrap();
+    assert_eq!((restored.overrides.len(), restored.node), (0, NodeId(7)));
 }

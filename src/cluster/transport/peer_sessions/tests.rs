@@ -22,7 +22,7 @@ fn actor(node: u64, boot: u64) -> Actor {
     Actor { node: NodeId(node), boot: BootId::new(boot) }
 }
 
-fn at() -> SocketAddr {
+fn peer_address() -> SocketAddr {
     ([10, 0, 0, 1], 9090).into()
 }
 
@@ -43,17 +43,17 @@ impl Pair {
     fn established() -> Pair {
         let mut pair = Pair::new();
         let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
-        let answer = pair.a.seal_answering(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"");
-        assert_eq!(pair.receive(&answer.unwrap()).map(|o| o.status), Ok(SenderStatus::Accepted));
+        let response = pair.a.encrypt_with_echo(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"");
+        assert_eq!(pair.receive(&response.unwrap()).map(|o| o.status), Ok(SenderStatus::Accepted));
         pair
     }
 
     fn send(&mut self, content: &[u8]) -> Vec<u8> {
-        self.a.seal(Kind::Meta, Some(actor(2, 1)), content).unwrap()
+        self.a.encrypt(Kind::Meta, Some(actor(2, 1)), content).unwrap()
     }
 
     /// Delivers a datagram to `b`.
-    fn receive(&mut self, bytes: &[u8]) -> Result<OpenedDatagram, Reason> {
+    fn receive(&mut self, bytes: &[u8]) -> Result<DecryptedDatagram, Reason> {
         receive(&mut self.b, self.now, bytes)
     }
 }
@@ -62,60 +62,60 @@ fn receive(
     sessions: &mut PeerSessions,
     now: Instant,
     bytes: &[u8],
-) -> Result<OpenedDatagram, Reason> {
-    sessions.open(now, at(), &Head::read(bytes)?, bytes)
+) -> Result<DecryptedDatagram, Reason> {
+    sessions.decrypt(now, peer_address(), &DatagramHeader::decode(bytes)?, bytes)
 }
 
 #[test]
-fn each_datagram_of_a_known_boot_counts_once() {
+fn datagram_from_known_boot_is_accepted_once() {
     let mut pair = Pair::established();
     let sent = pair.send(b"hello");
-    let opened = pair.receive(&sent).unwrap();
-    assert_eq!((opened.kind, opened.sender), (Kind::Meta, actor(1, 1)));
-    assert_eq!((opened.status, &*opened.payload), (SenderStatus::Known, &b"hello"[..]));
+    let decrypted = pair.receive(&sent).unwrap();
+    assert_eq!((decrypted.kind, decrypted.sender), (Kind::Meta, actor(1, 1)));
+    assert_eq!((decrypted.status, &*decrypted.payload), (SenderStatus::Known, &b"hello"[..]));
     assert_eq!(pair.receive(&sent), Err(Reason::Replay));
 }
 
 #[test]
-fn a_boot_stays_unknown_until_it_sends_the_nonce_back() {
+fn boot_stays_unknown_until_it_echoes_nonce() {
     let mut pair = Pair::new();
     let sent = pair.send(b"hello");
     assert_eq!(pair.receive(&sent).unwrap().status, SenderStatus::Unknown);
-    let wrong = pair.a.seal_answering(Kind::Hello, Some(actor(2, 1)), Some(7), b"").unwrap();
+    let wrong = pair.a.encrypt_with_echo(Kind::Hello, Some(actor(2, 1)), Some(7), b"").unwrap();
     assert_eq!(pair.receive(&wrong).unwrap().status, SenderStatus::Failed);
     let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
     assert_eq!(pair.receive(&wrong).unwrap().status, SenderStatus::Failed);
-    let right = pair.a.seal_answering(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"").unwrap();
+    let right = pair.a.encrypt_with_echo(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"").unwrap();
     assert_eq!(pair.receive(&right).unwrap().status, SenderStatus::Accepted);
     assert_eq!(pair.receive(&sent), Err(Reason::Replay), "it was recorded before the challenge");
     assert_eq!(pair.receive(&right), Err(Reason::Replay));
 }
 
 #[test]
-fn an_answer_counts_once_and_for_ten_seconds() {
+fn challenge_nonce_is_single_use_and_expires() {
     let mut pair = Pair::established();
     let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
     let to = Some(actor(2, 1));
-    let first = pair.a.seal_answering(Kind::Hello, to, Some(nonce), b"").unwrap();
-    let again = pair.a.seal_answering(Kind::Hello, to, Some(nonce), b"").unwrap();
+    let first = pair.a.encrypt_with_echo(Kind::Hello, to, Some(nonce), b"").unwrap();
+    let repeated = pair.a.encrypt_with_echo(Kind::Hello, to, Some(nonce), b"").unwrap();
     assert_eq!(pair.receive(&first).unwrap().status, SenderStatus::Confirmed);
-    assert_eq!(pair.receive(&again).unwrap().status, SenderStatus::Known);
+    assert_eq!(pair.receive(&repeated).unwrap().status, SenderStatus::Known);
 
     let mut pair = Pair::new();
     let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
-    let late = pair.a.seal_answering(Kind::Hello, to, Some(nonce), b"").unwrap();
-    pair.now += ANSWERABLE;
+    let late = pair.a.encrypt_with_echo(Kind::Hello, to, Some(nonce), b"").unwrap();
+    pair.now += CHALLENGE_TIMEOUT;
     assert_eq!(pair.receive(&late).unwrap().status, SenderStatus::Failed);
 }
 
 #[test]
-fn what_was_sealed_after_the_challenge_counts_in_any_order_and_what_was_before_never() {
+fn accepts_reordered_datagrams_only_if_sent_after_challenge() {
     let mut pair = Pair::new();
     let recorded = pair.send(b"before");
     let nonce = pair.b.challenge(pair.now, actor(1, 1), &mut pair.rng);
     let to = Some(actor(2, 1));
     let [one, two, three] = [b"1", b"2", b"3"]
-        .map(|sent| pair.a.seal_answering(Kind::Meta, to, Some(nonce), sent).unwrap());
+        .map(|sent| pair.a.encrypt_with_echo(Kind::Meta, to, Some(nonce), sent).unwrap());
     assert_eq!(pair.receive(&two).unwrap().status, SenderStatus::Accepted);
     assert_eq!(pair.receive(&one).unwrap().payload, b"1");
     assert_eq!(pair.receive(&three).unwrap().payload, b"3");
@@ -125,7 +125,7 @@ fn what_was_sealed_after_the_challenge_counts_in_any_order_and_what_was_before_n
 }
 
 #[test]
-fn a_restarted_receiver_knows_no_boot_and_nothing_recorded_before_counts() {
+fn restarted_receiver_treats_replayed_sender_as_unknown() {
     let mut pair = Pair::established();
     let received = pair.send(b"heard");
     pair.receive(&received).unwrap();
@@ -135,43 +135,43 @@ fn a_restarted_receiver_knows_no_boot_and_nothing_recorded_before_counts() {
     for recorded in [received, missed] {
         assert_eq!(pair.receive(&recorded).unwrap().status, SenderStatus::Unknown);
     }
-    assert!(!pair.b.knows(actor(1, 1)));
+    assert!(!pair.b.has_session(actor(1, 1)));
 }
 
 #[test]
-fn only_the_recipient_with_the_same_key_and_label_opens() {
+fn decryption_requires_matching_recipient_key_and_label() {
     let mut pair = Pair::established();
     let sent = pair.send(b"hello");
-    let elsewhere = |own, label: &str, keys: &[u8]| {
+    let receive_as = |own, label: &str, keys: &[u8]| {
         receive(&mut PeerSessions::new(own, label, ring(keys)), now(), &sent).map(|o| o.status)
     };
     let b = actor(2, 1);
-    assert_eq!(elsewhere(b, "default", &[1]), Ok(SenderStatus::Unknown));
-    assert_eq!(elsewhere(actor(3, 1), "default", &[1]), Err(Reason::BadSeal), "one for B at C");
-    assert_eq!(elsewhere(b, "other", &[1]), Err(Reason::BadSeal));
-    assert_eq!(elsewhere(b, "default", &[2]), Err(Reason::UnknownKey));
-    let same_name = Arc::new(Keyring::new([7; 16], Key::new(id(1), [9; 32])));
-    let mut wrong_key = PeerSessions::new(b, "default", same_name);
-    assert_eq!(receive(&mut wrong_key, pair.now, &sent), Err(Reason::BadSeal));
+    assert_eq!(receive_as(b, "default", &[1]), Ok(SenderStatus::Unknown));
+    assert_eq!(receive_as(actor(3, 1), "default", &[1]), Err(Reason::AuthFailed), "addressed to another node");
+    assert_eq!(receive_as(b, "other", &[1]), Err(Reason::AuthFailed));
+    assert_eq!(receive_as(b, "default", &[2]), Err(Reason::UnknownKey));
+    let same_key_id = Arc::new(Keyring::new([7; 16], Key::new(id(1), [9; 32])));
+    let mut wrong_key = PeerSessions::new(b, "default", same_key_id);
+    assert_eq!(receive(&mut wrong_key, pair.now, &sent), Err(Reason::AuthFailed));
 }
 
 #[test]
-fn a_forged_sender_changes_nothing_for_the_true_one() {
+fn forged_datagram_does_not_advance_replay_window() {
     let mut pair = Pair::established();
     let mut forged = pair.send(b"hello");
     // If accepted, a far higher sequence number would move the window past valid datagrams.
     forged[18] = 0xff;
-    assert_eq!(pair.receive(&forged), Err(Reason::BadSeal));
+    assert_eq!(pair.receive(&forged), Err(Reason::AuthFailed));
     let sent = pair.send(b"hello");
     assert_eq!(pair.receive(&sent).unwrap().status, SenderStatus::Known);
 }
 
 #[test]
-fn keys_rotate_and_known_boots_stay_known() {
+fn sessions_survive_key_rotation() {
     let mut pair = Pair::established();
     let send = |pair: &mut Pair| {
         let sent = pair.send(b"hello");
-        pair.receive(&sent).map(|opened| opened.status)
+        pair.receive(&sent).map(|decrypted| decrypted.status)
     };
     pair.a.rekey(ring(&[1, 2]));
     assert_eq!(send(&mut pair), Ok(SenderStatus::Known));
@@ -186,58 +186,58 @@ fn keys_rotate_and_known_boots_stay_known() {
 }
 
 #[test]
-fn a_challenge_is_answered_until_its_maker_sends() {
+fn nonce_is_echoed_until_challenger_sends_payload() {
     let mut pair = Pair::established();
     let nonce = pair.a.challenge(pair.now, actor(2, 1), &mut pair.rng);
     let to = Some(actor(1, 1));
-    let answer = pair.b.seal_answering(Kind::Hello, to, Some(nonce), b"").unwrap();
-    receive(&mut pair.a, pair.now, &answer).unwrap();
-    pair.a.owe_answer(actor(2, 1), 99);
-    let answers = |bytes: &[u8]| Head::read(bytes).unwrap().answers();
-    assert!(answers(&pair.send(b"")) && answers(&pair.send(b"")));
-    let sent = pair.b.seal(Kind::Meta, to, b"").unwrap();
+    let response = pair.b.encrypt_with_echo(Kind::Hello, to, Some(nonce), b"").unwrap();
+    receive(&mut pair.a, pair.now, &response).unwrap();
+    pair.a.set_nonce_to_echo(actor(2, 1), 99);
+    let echoes_nonce = |bytes: &[u8]| DatagramHeader::decode(bytes).unwrap().has_echo();
+    assert!(echoes_nonce(&pair.send(b"")) && echoes_nonce(&pair.send(b"")));
+    let sent = pair.b.encrypt(Kind::Meta, to, b"").unwrap();
     receive(&mut pair.a, pair.now, &sent).unwrap();
-    assert!(!answers(&pair.send(b"")));
+    assert!(!echoes_nonce(&pair.send(b"")));
 }
 
 #[test]
-fn a_key_is_kept_only_after_a_datagram_was_authentic() {
+fn derived_key_is_cached_only_for_known_boots() {
     let mut pair = Pair::established();
     let sent = pair.send(b"hello");
-    let head = Head::read(&sent).unwrap();
-    assert!(!pair.b.needs_new_key(&head));
+    let header = DatagramHeader::decode(&sent).unwrap();
+    assert!(!pair.b.needs_key_derivation(&header));
     let mut unknown = PeerSessions::new(actor(9, 9), "default", ring(&[1]));
-    let sent = unknown.seal(Kind::Meta, Some(actor(2, 1)), b"hello").unwrap();
+    let sent = unknown.encrypt(Kind::Meta, Some(actor(2, 1)), b"hello").unwrap();
     for _ in 0..3 {
-        let head = Head::read(&sent).unwrap();
-        assert!(pair.b.needs_new_key(&head));
+        let header = DatagramHeader::decode(&sent).unwrap();
+        assert!(pair.b.needs_key_derivation(&header));
         pair.receive(&sent).unwrap();
     }
     assert_eq!(pair.b.len(), 1);
 }
 
 #[test]
-fn boots_and_challenges_are_bounded() {
+fn sessions_and_challenges_are_bounded() {
     let mut pair = Pair::new();
-    for node in 0..MOST_KNOWN as u64 + 100 {
+    for node in 0..MAX_SESSIONS as u64 + 100 {
         let from = actor(node + 10, 1);
         let mut peer = PeerSessions::new(from, "default", ring(&[1]));
         let nonce = pair.b.challenge(pair.now, from, &mut pair.rng);
-        let answer = peer.seal_answering(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"");
-        pair.receive(&answer.unwrap()).unwrap();
+        let response = peer.encrypt_with_echo(Kind::Hello, Some(actor(2, 1)), Some(nonce), b"");
+        pair.receive(&response.unwrap()).unwrap();
     }
-    assert_eq!(pair.b.len(), MOST_KNOWN);
-    for node in 0..2 * MOST_CHALLENGES as u64 {
+    assert_eq!(pair.b.len(), MAX_SESSIONS);
+    for node in 0..2 * MAX_CHALLENGES as u64 {
         pair.b.challenge(pair.now, actor(node + 100_000, 1), &mut pair.rng);
     }
-    assert_eq!(pair.b.challenges.len(), MOST_CHALLENGES);
-    pair.b.expire(pair.now + FORGOTTEN);
+    assert_eq!(pair.b.challenges.len(), MAX_CHALLENGES);
+    pair.b.expire(pair.now + SESSION_IDLE_TIMEOUT);
     assert!(pair.b.is_empty() && pair.b.challenges.is_empty());
 }
 
 proptest! {
     #[test]
-    fn no_bytes_panic_and_none_are_accepted(bytes in vec(any::<u8>(), 0..1300)) {
+    fn arbitrary_bytes_are_rejected_without_panic(bytes in vec(any::<u8>(), 0..1300)) {
         let mut pair = Pair::established();
         let _ = pair.receive(&bytes);
         // Repeat with the same bytes after a valid header.
@@ -247,7 +247,7 @@ proptest! {
     }
 
     #[test]
-    fn a_flipped_bit_is_always_noticed(
+    fn detects_any_flipped_bit(
         content in vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(), bit in 0..8u8
     ) {
         let mut pair = Pair::established();

@@ -15,7 +15,7 @@ use bincode::serde::OwnedSerdeDecoder;
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
 /// Forwards all types except structs to bincode unchanged.
-macro_rules! as_it_is {
+macro_rules! forward_to_inner {
     ($($method:ident($($name:ident: $type:ty),*))+) => {
         $(fn $method<V: Visitor<'de>>(self, $($name: $type,)* visitor: V) -> Result<V::Value, D::Error> {
             self.inner.$method($($name,)* visitor)
@@ -29,14 +29,14 @@ pub(super) fn decode<T: DeserializeOwned>(
     config: impl Config,
 ) -> Result<T, DecodeError> {
     let rest = Cell::new(bytes);
-    let mut decoder = OwnedSerdeDecoder::from_reader(Rest(&rest), config);
-    T::deserialize(Ending { inner: decoder.as_deserializer(), rest: &rest })
+    let mut decoder = OwnedSerdeDecoder::from_reader(SharedReader(&rest), config);
+    T::deserialize(OptionalTail { inner: decoder.as_deserializer(), rest: &rest })
 }
 
 /// The unread input. It is shared so that the wrapper can see when bincode has consumed all of it.
-struct Rest<'a>(&'a Cell<&'a [u8]>);
+struct SharedReader<'a>(&'a Cell<&'a [u8]>);
 
-impl Reader for Rest<'_> {
+impl Reader for SharedReader<'_> {
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
         let rest = self.0.get();
         let Some((head, tail)) = rest.split_at_checked(bytes.len()) else {
@@ -57,12 +57,12 @@ impl Reader for Rest<'_> {
 }
 
 /// Wraps a deserializer, visitor, sequence or seed together with the unread input.
-struct Ending<'a, T> {
+struct OptionalTail<'a, T> {
     inner: T,
     rest: &'a Cell<&'a [u8]>,
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Ending<'_, D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for OptionalTail<'_, D> {
     type Error = D::Error;
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -71,11 +71,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Ending<'_, D> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        let visitor = Ending { inner: visitor, rest: self.rest };
+        let visitor = OptionalTail { inner: visitor, rest: self.rest };
         self.inner.deserialize_struct(name, fields, visitor)
     }
 
-    as_it_is! {
+    forward_to_inner! {
         deserialize_any() deserialize_bool() deserialize_i8() deserialize_i16() deserialize_i32()
         deserialize_i64() deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64()
         deserialize_f32() deserialize_f64() deserialize_char() deserialize_str() deserialize_string()
@@ -93,7 +93,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Ending<'_, D> {
     }
 }
 
-impl<'de, V: Visitor<'de>> Visitor<'de> for Ending<'_, V> {
+impl<'de, V: Visitor<'de>> Visitor<'de> for OptionalTail<'_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -101,11 +101,11 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Ending<'_, V> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, fields: A) -> Result<V::Value, A::Error> {
-        self.inner.visit_seq(Ending { inner: fields, rest: self.rest })
+        self.inner.visit_seq(OptionalTail { inner: fields, rest: self.rest })
     }
 }
 
-impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Ending<'_, A> {
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for OptionalTail<'_, A> {
     type Error = A::Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(
@@ -115,14 +115,14 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Ending<'_, A> {
         if self.rest.get().is_empty() {
             return Ok(None);
         }
-        self.inner.next_element_seed(Ending { inner: seed, rest: self.rest })
+        self.inner.next_element_seed(OptionalTail { inner: seed, rest: self.rest })
     }
 }
 
-impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Ending<'_, S> {
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for OptionalTail<'_, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, field: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(Ending { inner: field, rest: self.rest })
+        self.inner.deserialize(OptionalTail { inner: field, rest: self.rest })
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 use crate::base::{BootId, NodeId};
 use crate::cluster::wire::MAX_PAYLOAD;
-use crate::cluster::wire::records::{Record, records};
+use crate::cluster::wire::records::{Record, decode_records};
 
 fn stamp() -> Stamp {
     let writer = Actor { node: NodeId(0x0102_0304_0506_0708), boot: BootId::new(0) };
@@ -9,12 +9,12 @@ fn stamp() -> Stamp {
     Stamp { version, writer, by, left_ms: Some(600_000), keep_ms: None }
 }
 
-fn backend(change: Change) -> Record {
+fn backend_record(change: Change) -> Record {
     let (rule, backend) = ("web".to_owned(), "10.0.0.9:80".to_owned());
     Record::Backend(BackendRow { rule, backend, change, stamp: stamp() })
 }
 
-fn all() -> Vec<Record> {
+fn sample_records() -> Vec<Record> {
     let client = "203.0.113.0/24".to_owned();
     let (rule, name) = ("web".to_owned(), "app.internal:80".to_owned());
     vec![
@@ -22,52 +22,52 @@ fn all() -> Vec<Record> {
         Record::PullOverrides(PullOverrides { sums: vec![1, 2, 3, 4] }),
         Record::Ban(BanRow { client, cut: Some(true), stamp: stamp() }),
         Record::Drain(DrainRow { rule, backend: name, mark: Some(7), stamp: stamp() }),
-        backend(Change::Lifted),
-        backend(Change::Add { weight: 2 }),
-        backend(Change::Remove { mark: 7 }),
-        backend(Change::Weight { weight: 2, mark: 7 }),
+        backend_record(Change::Lifted),
+        backend_record(Change::Add { weight: 2 }),
+        backend_record(Change::Remove { mark: 7 }),
+        backend_record(Change::Weight { weight: 2, mark: 7 }),
     ]
 }
 
 #[test]
-fn overrides_are_read_as_they_were_put_and_refused_when_cut() {
+fn overrides_round_trip_and_truncation_is_rejected() {
     let mut payload = Vec::new();
-    all().iter().for_each(|record| record.put(&mut payload));
-    assert_eq!(records(&payload), Ok(all()));
-    for record in all() {
-        let bytes = record.bytes();
+    sample_records().iter().for_each(|record| record.encode_into(&mut payload));
+    assert_eq!(decode_records(&payload), Ok(sample_records()));
+    for record in sample_records() {
+        let bytes = record.to_bytes();
         for length in 1..bytes.len() {
-            assert_eq!(records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
+            assert_eq!(decode_records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
         }
     }
 }
 
 #[test]
-fn the_largest_override_and_the_sums_fit_a_datagram() {
-    let long = "r".repeat(MOST_TEXT);
+fn largest_override_and_pull_request_fit_in_datagram() {
+    let long_rule = "r".repeat(MAX_NAME_LEN);
     let name = format!("{}:80", ["a".repeat(63), "b".repeat(63), "c".repeat(63)].join("."));
     let mut stamp = stamp();
-    stamp.by = "n".repeat(MOST_BY);
+    stamp.by = "n".repeat(MAX_ISSUER_LEN);
     let largest =
-        Record::Drain(DrainRow { rule: long, backend: name, mark: Some(u64::MAX), stamp });
+        Record::Drain(DrainRow { rule: long_rule, backend: name, mark: Some(u64::MAX), stamp });
     let pull = Record::PullOverrides(PullOverrides {
-        sums: vec![255; crate::cluster::overrides::OverrideStore::no_sums().len()],
+        sums: vec![255; crate::cluster::overrides::OverrideStore::empty_sums().len()],
     });
     for record in [largest, pull] {
-        let bytes = record.bytes();
+        let bytes = record.to_bytes();
         assert!(bytes.len() <= MAX_PAYLOAD, "{} bytes", bytes.len());
-        assert_eq!(records(&bytes), Ok(vec![record]));
+        assert_eq!(decode_records(&bytes), Ok(vec![record]));
     }
 }
 
 #[test]
-fn what_could_not_be_an_override_does_not_decode() {
-    let ban = |client: &str, change: fn(&mut Stamp)| {
+fn rejects_invalid_overrides() {
+    let ban = |client: &str, modify_stamp: fn(&mut Stamp)| {
         let mut stamp = stamp();
-        change(&mut stamp);
-        Record::Ban(BanRow { client: client.to_owned(), cut: None, stamp }).bytes()
+        modify_stamp(&mut stamp);
+        Record::Ban(BanRow { client: client.to_owned(), cut: None, stamp }).to_bytes()
     };
-    assert!(records(&ban("10.0.0.1/32", |_| {})).is_ok());
+    assert!(decode_records(&ban("10.0.0.1/32", |_| {})).is_ok());
     for bytes in [
         ban("10.0.0.1", |_| {}),
         ban("10.0.0.1/33", |_| {}),
@@ -76,6 +76,6 @@ fn what_could_not_be_an_override_does_not_decode() {
         ban("10.0.0.1/32", |stamp| stamp.by = "a\nb".to_owned()),
         ban("10.0.0.1/32", |stamp| stamp.left_ms = Some(u64::MAX)),
     ] {
-        assert_eq!(records(&bytes), Err(Undecodable));
+        assert_eq!(decode_records(&bytes), Err(Undecodable));
     }
 }

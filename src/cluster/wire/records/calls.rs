@@ -5,28 +5,28 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::wire::encoding::Undecodable;
 
 /// Maximum request size in bytes.
-pub const MOST_QUESTION: usize = 4 << 10;
+pub const MAX_QUERY_SIZE: usize = 4 << 10;
 /// Maximum size of one response part in bytes. Two parts fit in a frame.
-pub const MOST_PIECE: usize = 7 << 10;
+pub const MAX_RESPONSE_PART_SIZE: usize = 7 << 10;
 
 /// A request to a node. It is opaque to the cluster layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Question {
-    /// At most [`MOST_QUESTION`] bytes.
-    pub question: Vec<u8>,
+pub struct Query {
+    /// At most [`MAX_QUERY_SIZE`] bytes.
+    pub payload: Vec<u8>,
 }
 
 /// One part of a response. A response has at least one part, and the parts arrive in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AnswerPart {
+pub struct ResponsePart {
     /// An error code, or 0 on success. It is an integer so that later versions can add codes.
-    pub refusal: u8,
-    /// At most [`MOST_PIECE`] bytes.
-    pub piece: Vec<u8>,
+    pub error_code: u8,
+    /// At most [`MAX_RESPONSE_PART_SIZE`] bytes.
+    pub payload: Vec<u8>,
 }
 
-impl Question {
-    pub(super) fn checked(self) -> Result<Question, Undecodable> {
-        if self.question.len() <= MOST_QUESTION { Ok(self) } else { Err(Undecodable) }
+impl Query {
+    pub(super) fn checked(self) -> Result<Query, Undecodable> {
+        if self.payload.len() <= MAX_QUERY_SIZE { Ok(self) } else { Err(Undecodable) }
     }
 }

@@ -8,7 +8,7 @@ pub struct CircuitRows {
     /// Sequence number, incremented every round.
     pub seq: u64,
     /// Maximum milliseconds until the next round, while a circuit is open on any node.
-    pub interval: u32,
+    pub interval_ms: u32,
     /// One row per backend.
     pub rows: Vec<CircuitRow>,
 }
@@ -19,10 +19,10 @@ pub struct CircuitRow {
     /// The backend's id.
     pub backend: u64,
     /// Whether the sender has recently sent requests to the backend.
-    pub uses: bool,
+    pub in_use: bool,
     /// One plus the milliseconds since requests failed, at send time. It is 0 if they have not
     /// failed since they last succeeded.
-    pub failed: u32,
+    pub failure_age_ms: u32,
     /// One plus the milliseconds since a probe succeeded, or 0 if none succeeded recently.
-    pub cured: u32,
+    pub recovery_age_ms: u32,
 }

@@ -4,21 +4,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::Actor;
 use crate::cluster::wire::encoding::Undecodable;
-use crate::cluster::wire::text::showable;
+use crate::cluster::wire::text::is_safe_to_display;
 
 /// Rejects a node whose clock differs from the sender's by more than a day.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OtherTime {
+pub struct ClockSkew {
     /// The rejected boot.
     pub to: Actor,
     /// The sender's Unix time in milliseconds.
     pub unix_ms: u64,
     /// The sender's name.
-    pub by: String,
+    pub sender_name: String,
 }
 
-impl OtherTime {
-    pub(super) fn checked(self) -> Result<OtherTime, Undecodable> {
-        if showable(&self.by) { Ok(self) } else { Err(Undecodable) }
+impl ClockSkew {
+    pub(super) fn checked(self) -> Result<ClockSkew, Undecodable> {
+        if is_safe_to_display(&self.sender_name) { Ok(self) } else { Err(Undecodable) }
     }
 }

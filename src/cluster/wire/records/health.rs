@@ -8,7 +8,7 @@ pub struct HealthDigest {
     /// Incremented on every change.
     pub version: u64,
     /// Maximum milliseconds until the next digest.
-    pub interval: u32,
+    pub interval_ms: u32,
 }
 
 /// Some of the verdicts of one version.
@@ -34,9 +34,9 @@ pub struct HealthRow {
     /// Increases whenever the verdict changes.
     pub seq: u64,
     /// Age of the verdict in seconds, at send time.
-    pub age: u32,
+    pub age_secs: u32,
     /// Number of consecutive check results that agree with the verdict.
     pub streak: u32,
     /// Latency of a successful check in microseconds, or 0 if there was none.
-    pub latency: u32,
+    pub latency_us: u32,
 }

@@ -8,7 +8,7 @@ pub struct LoadRows {
     /// Sequence number, incremented every round.
     pub seq: u64,
     /// Maximum milliseconds until the next round, while any connection is open.
-    pub interval: u32,
+    pub interval_ms: u32,
     /// For each backend: its ID and its connection count.
     pub rows: Vec<(u64, u32)>,
 }

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::Actor;
 use crate::cluster::membership::identity::Identity;
-use crate::cluster::transport::keyring::MOST_KEYS;
+use crate::cluster::transport::keyring::MAX_KEYS;
 use crate::cluster::wire::encoding::Undecodable;
 use crate::cluster::wire::overrides::OverridesDigest;
-use crate::cluster::wire::text::showable;
+use crate::cluster::wire::text::is_safe_to_display;
 
 /// A request to become a member. A request without a valid nonce triggers a challenge to the
 /// claimed address, so an address is accepted only if the node responds from there.
@@ -29,20 +29,20 @@ pub struct Challenge {
     /// The joiner.
     pub to: Actor,
     /// The address that the joiner claims. A node with a different address ignores the challenge.
-    pub claimed: SocketAddr,
+    pub claimed_address: SocketAddr,
     /// The source address of the join request, which may differ from the claimed address.
-    pub asked_from: SocketAddr,
+    pub source_address: SocketAddr,
     /// The joiner's name.
     pub name: String,
     /// The nonce that the joiner must echo.
     pub nonce: u64,
     /// The highest generation known for the claimed address. It supersedes any lower generation.
-    pub highest: u64,
+    pub highest_generation: u64,
 }
 
 /// Rejects a node that claims another node's address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct JoinRejection {
     /// The rejected boot.
     pub to: Actor,
     /// The name of the node that holds the claimed address.
@@ -84,7 +84,7 @@ pub struct ViewDigest {
     pub hash: u64,
     /// Whether this is a reply to a digest. If so, a recipient with a different view sends that
     /// view but no further digest.
-    pub answer: bool,
+    pub is_reply: bool,
 }
 
 /// Active members, as many as fit.
@@ -100,15 +100,15 @@ pub struct StateDigest {
     /// Active members.
     pub view: ViewDigest,
     /// Order-independent hash of the members' metadata.
-    pub metas: u64,
+    pub meta_hash: u64,
     /// Overrides.
     pub overrides: OverridesDigest,
 }
 
-/// Digest of the members that a node knows to be gone. They are not sent if the digests match.
+/// Digest of the inactive members that a node knows. They are not sent if the digests match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GoneDigest {
-    /// Order-independent hash of the members that are gone.
+pub struct InactiveDigest {
+    /// Order-independent hash of the members that failed or left.
     pub sum: u64,
     /// The same sum over the forgotten members; `None` from a version that keeps none.
     /// Only the last field may be omitted, because fields are identified by position.
@@ -116,9 +116,9 @@ pub struct GoneDigest {
     pub forgotten: Option<u64>,
 }
 
-/// A member that is gone, as its peers remember it.
+/// A member that failed or left, as its peers remember it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gone {
+pub struct InactiveMember {
     /// The member's last known identity.
     pub identity: Identity,
     /// Whether the member announced that it was leaving.
@@ -136,35 +136,35 @@ pub struct Gone {
 impl Join {
     pub(super) fn checked(self) -> Result<Join, Undecodable> {
         let meta = self.meta.checked()?;
-        let same = self.identity.actor == meta.actor;
-        if same { Ok(Join { meta, ..self }) } else { Err(Undecodable) }
+        let same_actor = self.identity.actor == meta.actor;
+        if same_actor { Ok(Join { meta, ..self }) } else { Err(Undecodable) }
     }
 }
 
 impl Meta {
     pub(super) fn checked(self) -> Result<Meta, Undecodable> {
-        let good = [&self.name, &self.digest, &self.version].into_iter().all(|text| showable(text))
-            && self.keys.len() <= MOST_KEYS;
-        if good { Ok(self) } else { Err(Undecodable) }
+        let valid = [&self.name, &self.digest, &self.version].into_iter().all(|text| is_safe_to_display(text))
+            && self.keys.len() <= MAX_KEYS;
+        if valid { Ok(self) } else { Err(Undecodable) }
     }
 }
 
-impl Gone {
-    pub(super) fn checked(self) -> Result<Gone, Undecodable> {
+impl InactiveMember {
+    pub(super) fn checked(self) -> Result<InactiveMember, Undecodable> {
         let meta = self.meta.checked()?;
-        let good = self.identity.actor == meta.actor && self.identity.plausible();
-        if good { Ok(Gone { meta, ..self }) } else { Err(Undecodable) }
+        let valid = self.identity.actor == meta.actor && self.identity.is_valid();
+        if valid { Ok(InactiveMember { meta, ..self }) } else { Err(Undecodable) }
     }
 }
 
 impl Challenge {
     pub(super) fn checked(self) -> Result<Challenge, Undecodable> {
-        if showable(&self.name) { Ok(self) } else { Err(Undecodable) }
+        if is_safe_to_display(&self.name) { Ok(self) } else { Err(Undecodable) }
     }
 }
 
-impl Refused {
-    pub(super) fn checked(self) -> Result<Refused, Undecodable> {
-        if showable(&self.holder) { Ok(self) } else { Err(Undecodable) }
+impl JoinRejection {
+    pub(super) fn checked(self) -> Result<JoinRejection, Undecodable> {
+        if is_safe_to_display(&self.holder) { Ok(self) } else { Err(Undecodable) }
     }
 }

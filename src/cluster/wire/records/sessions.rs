@@ -11,14 +11,14 @@ pub struct SessionChallenge {
     /// The nonce to echo.
     pub nonce: u64,
     /// The challenged boot. Other boots of the same node do not respond.
-    pub of: BootId,
+    pub boot: BootId,
 }
 
 /// Notice that two running boots have the same node ID, because a state directory was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DuplicateId {
     /// The first boot.
-    pub one: Actor,
+    pub first: Actor,
     /// The second boot.
-    pub other: Actor,
+    pub second: Actor,
 }

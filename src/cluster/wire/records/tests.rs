@@ -5,7 +5,7 @@ use crate::base::{Actor, BootId, NodeId};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::wire::MAX_PAYLOAD;
 use crate::cluster::wire::limits::{
-    Counts, LevelRow, LowKeyRow, MOST_LEVELS, MOST_LOW_KEYS, MOST_REPORTS, ReportRow,
+    WireAlgorithm, LevelRow, LowKeyRow, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS, ReportRow,
 };
 
 fn actor() -> Actor {
@@ -23,27 +23,27 @@ fn meta() -> Meta {
     Meta { actor: actor(), seq: 1, name, digest, version, keys: vec![2, 1], sync }
 }
 
-fn all() -> Vec<Record> {
+fn sample_records() -> Vec<Record> {
     let key = [1, 2, 3, 4, 5, 6, 7, 8];
     let row = ReportRow { key, total: 300, tenure: 298, recent: 5, level: Some(-1.5) };
     let level = LevelRow { key, level: -0.5, acked: 300, remote: 20.0 };
-    let window = Counts::Window { limit: 60, length: 60_000 };
+    let window = WireAlgorithm::Window { limit: 60, window_ms: 60_000 };
     let address = "10.0.0.2:9090".parse().unwrap();
     vec![
         Record::Join(Join { identity: identity(), nonce: 9, meta: meta() }),
         Record::Challenge(Challenge {
             to: actor(),
-            claimed: address,
-            asked_from: address,
+            claimed_address: address,
+            source_address: address,
             name: "n1".to_owned(),
             nonce: 9,
-            highest: 8,
+            highest_generation: 8,
         }),
-        Record::Refused(Refused { to: actor(), holder: "n2".to_owned() }),
-        Record::OtherTime(OtherTime { to: actor(), unix_ms: 7, by: "n2".to_owned() }),
+        Record::JoinRejection(JoinRejection { to: actor(), holder: "n2".to_owned() }),
+        Record::ClockSkew(ClockSkew { to: actor(), unix_ms: 7, sender_name: "n2".to_owned() }),
         Record::Meta(meta()),
         Record::PullMeta,
-        Record::HealthDigest(HealthDigest { version: 3, interval: 3000 }),
+        Record::HealthDigest(HealthDigest { version: 3, interval_ms: 3000 }),
         Record::HealthPart(HealthPart {
             version: 3,
             part: 0,
@@ -52,104 +52,104 @@ fn all() -> Vec<Record> {
                 backend: 5,
                 down: true,
                 seq: 2,
-                age: 60,
+                age_secs: 60,
                 streak: 20,
-                latency: 700,
+                latency_us: 700,
             }],
         }),
-        Record::Load(LoadRows { seq: 1, interval: 3000, rows: vec![(5, 7)] }),
+        Record::Load(LoadRows { seq: 1, interval_ms: 3000, rows: vec![(5, 7)] }),
         Record::PullHealth,
         Record::Leaving(Leaving { actor: actor() }),
-        Record::ViewDigest(ViewDigest { count: 3, hash: 4, answer: true }),
+        Record::ViewDigest(ViewDigest { count: 3, hash: 4, is_reply: true }),
         Record::ViewPart(ViewPart { members: vec![Member::new(identity(), 1, State::Suspect)] }),
         Record::StateDigest(StateDigest {
-            view: ViewDigest { count: 3, hash: 4, answer: false },
-            metas: 5,
+            view: ViewDigest { count: 3, hash: 4, is_reply: false },
+            meta_hash: 5,
             overrides: OverridesDigest { count: 6, hash: 7 },
         }),
         Record::Reports(Reports {
             seq: 4,
             limit: 1,
-            counts: Counts::Bucket { rate: 1000.0, burst: 200.0 },
+            algorithm: WireAlgorithm::Bucket { rate: 1000.0, burst: 200.0 },
             rows: vec![row],
         }),
-        Record::Reports(Reports { seq: 0, limit: 1, counts: window, rows: Vec::new() }),
+        Record::Reports(Reports { seq: 0, limit: 1, algorithm: window, rows: Vec::new() }),
         Record::Levels(Levels { seq: 4, limit: 1, rows: vec![level] }),
         Record::LowKeys(LowKeys { limit: 1, rows: vec![LowKeyRow { key, level: 1.5 }] }),
-        Record::TokenRequest(TokenRequest { ticket: 8, limit: 1, counts: window, row }),
-        Record::TokenReply(TokenReply { ticket: 8, granted: true, level: 0.5 }),
-        Record::SessionChallenge(SessionChallenge { nonce: 9, of: actor().boot }),
-        Record::DuplicateId(DuplicateId { one: actor(), other: actor() }),
+        Record::TokenRequest(TokenRequest { request_id: 8, limit: 1, algorithm: window, row }),
+        Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 }),
+        Record::SessionChallenge(SessionChallenge { nonce: 9, boot: actor().boot }),
+        Record::DuplicateId(DuplicateId { first: actor(), second: actor() }),
         Record::TicketsDigest(TicketsDigest {
             epoch: 83_333,
             sums: [0, 7, u64::MAX],
-            answer: true,
+            is_reply: true,
         }),
         Record::Ticket(TicketRow { epoch: 83_333, secret: [0xab; 32] }),
     ]
 }
 
 #[test]
-fn records_are_read_as_they_were_put() {
+fn records_round_trip() {
     let mut payload = Vec::new();
-    all().iter().for_each(|record| record.put(&mut payload));
-    assert_eq!(records(&payload), Ok(all()));
+    sample_records().iter().for_each(|record| record.encode_into(&mut payload));
+    assert_eq!(decode_records(&payload), Ok(sample_records()));
 }
 
 #[test]
-fn unknown_types_and_longer_tails_are_skipped() {
+fn skips_unknown_types_and_trailing_bytes() {
     let mut payload = vec![200, 0, 3, 1, 2, 3];
-    let digest = Record::ViewDigest(ViewDigest { count: 3, hash: 4, answer: true });
-    let mut longer = digest.bytes();
-    longer.extend_from_slice(b"of a later version");
-    longer[2] += 18;
-    payload.extend_from_slice(&longer);
-    Record::PullMeta.put(&mut payload);
-    assert_eq!(records(&payload), Ok(vec![digest, Record::PullMeta]));
+    let digest = Record::ViewDigest(ViewDigest { count: 3, hash: 4, is_reply: true });
+    let mut extended = digest.to_bytes();
+    extended.extend_from_slice(b"of a later version");
+    extended[2] += 18;
+    payload.extend_from_slice(&extended);
+    Record::PullMeta.encode_into(&mut payload);
+    assert_eq!(decode_records(&payload), Ok(vec![digest, Record::PullMeta]));
 }
 
 #[test]
-fn cut_records_are_refused() {
-    for record in all() {
-        let bytes = record.bytes();
+fn rejects_truncated_records() {
+    for record in sample_records() {
+        let bytes = record.to_bytes();
         for length in 1..bytes.len() {
-            assert_eq!(records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
+            assert_eq!(decode_records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
         }
     }
 }
 
 #[test]
-fn full_datagrams_are_within_the_decode_limit() {
-    let (key, most) = ([255; 8], u32::MAX);
-    let row = ReportRow { key, total: most, tenure: most, recent: most, level: Some(1.0) };
-    let (seq, limit, counts) = (most, u64::MAX, Counts::Window { limit: most, length: u64::MAX });
-    let rows = vec![row; MOST_REPORTS];
-    let reports = Record::Reports(Reports { seq, limit, counts, rows });
-    let level = LevelRow { key, level: 1.0, acked: most, remote: 1.0 };
-    let levels = Record::Levels(Levels { seq, limit, rows: vec![level; MOST_LEVELS] });
+fn full_datagrams_fit_decode_limit() {
+    let (key, max) = ([255; 8], u32::MAX);
+    let row = ReportRow { key, total: max, tenure: max, recent: max, level: Some(1.0) };
+    let (seq, limit, counts) = (max, u64::MAX, WireAlgorithm::Window { limit: max, window_ms: u64::MAX });
+    let rows = vec![row; MAX_REPORT_ROWS];
+    let reports = Record::Reports(Reports { seq, limit, algorithm: counts, rows });
+    let level = LevelRow { key, level: 1.0, acked: max, remote: 1.0 };
+    let levels = Record::Levels(Levels { seq, limit, rows: vec![level; MAX_LEVEL_ROWS] });
     let low_keys = Record::LowKeys(LowKeys {
         limit,
-        rows: vec![LowKeyRow { key, level: 1.0 }; MOST_LOW_KEYS],
+        rows: vec![LowKeyRow { key, level: 1.0 }; MAX_LOW_KEY_ROWS],
     });
     let member = Member::new(identity(), 1, State::Alive);
     let view = Record::ViewPart(ViewPart { members: vec![member; MAX_PAYLOAD / 36] });
     for full in [&reports, &levels, &low_keys] {
-        assert!(full.bytes().len() <= MAX_PAYLOAD, "{}", full.bytes().len());
+        assert!(full.to_bytes().len() <= MAX_PAYLOAD, "{}", full.to_bytes().len());
     }
     for record in [reports, levels, low_keys, view] {
-        assert_eq!(records(&record.bytes()), Ok(vec![record]));
+        assert_eq!(decode_records(&record.to_bytes()), Ok(vec![record]));
     }
 }
 
 #[test]
-fn no_ticket_secret_is_ever_shown() {
+fn debug_output_hides_ticket_secret() {
     let record = Record::Ticket(TicketRow { epoch: 83_333, secret: [171; 32] });
     assert_eq!(format!("{record:?}"), "Ticket(TicketRow(epoch 83333))");
 }
 
 #[test]
-fn a_tickets_digest_covers_three_epochs() {
-    let digest = TicketsDigest { epoch: 9, sums: [8, 9, 10], answer: false };
+fn tickets_digest_covers_three_epochs() {
+    let digest = TicketsDigest { epoch: 9, sums: [8, 9, 10], is_reply: false };
     for epoch in [0, 7, 11, u64::MAX] {
         assert_eq!(digest.sum(epoch), None);
     }
@@ -159,20 +159,20 @@ fn a_tickets_digest_covers_three_epochs() {
 }
 
 #[test]
-fn a_join_for_another_node_is_refused() {
+fn rejects_join_with_metadata_of_another_node() {
     let mut join = Join { identity: identity(), nonce: 9, meta: meta() };
     join.meta.actor.node = NodeId(5);
-    assert_eq!(records(&Record::Join(join).bytes()), Err(Undecodable));
+    assert_eq!(decode_records(&Record::Join(join).to_bytes()), Err(Undecodable));
 }
 
 #[test]
-fn a_peers_name_cannot_forge_lines_of_a_log_or_move_a_cursor() {
+fn rejects_control_characters_in_peer_name() {
     let actor = Actor { node: NodeId(1), boot: BootId::new(2) };
-    for (name, good) in [("n1", true), ("knoten ä", true), ("n\n1", false), ("\x1b[2J", false)] {
+    for (name, valid) in [("n1", true), ("knoten ä", true), ("n\n1", false), ("\x1b[2J", false)] {
         let name = name.to_owned();
         let (digest, version) = (String::new(), String::new());
-        let asked_from = ([10, 0, 0, 1], 9090).into();
-        let named = [
+        let source_address = ([10, 0, 0, 1], 9090).into();
+        let records_with_name = [
             Record::Meta(Meta {
                 actor,
                 seq: 1,
@@ -182,18 +182,18 @@ fn a_peers_name_cannot_forge_lines_of_a_log_or_move_a_cursor() {
                 keys: vec![],
                 sync: None,
             }),
-            Record::Refused(Refused { to: actor, holder: name.clone() }),
+            Record::JoinRejection(JoinRejection { to: actor, holder: name.clone() }),
             Record::Challenge(Challenge {
                 to: actor,
-                claimed: asked_from,
-                asked_from,
+                claimed_address: source_address,
+                source_address,
                 name,
                 nonce: 1,
-                highest: 0,
+                highest_generation: 0,
             }),
         ];
-        for record in named {
-            assert_eq!(records(&record.bytes()).is_ok(), good, "{record:?}");
+        for record in records_with_name {
+            assert_eq!(decode_records(&record.to_bytes()).is_ok(), valid, "{record:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub struct TicketsDigest {
     pub sums: [u64; 3],
     /// Whether this is a reply to a digest. If so, a recipient with different sums sends its
     /// secrets but no further digest.
-    pub answer: bool,
+    pub is_reply: bool,
 }
 
 /// A secret. Its ID is not sent, because it is derived from the two fields.
@@ -31,8 +31,8 @@ pub struct TicketRow {
 impl TicketsDigest {
     /// Returns the sum for `epoch`, or `None` if the digest does not cover it.
     pub fn sum(&self, epoch: u64) -> Option<u64> {
-        let at = epoch.checked_add(1)?.checked_sub(self.epoch)?;
-        self.sums.get(usize::try_from(at).ok()?).copied()
+        let index = epoch.checked_add(1)?.checked_sub(self.epoch)?;
+        self.sums.get(usize::try_from(index).ok()?).copied()
     }
 }
 

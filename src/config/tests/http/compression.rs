@@ -2,7 +2,7 @@
 
 use super::errors::errors;
 use super::*;
-use crate::http::compression::{Coding, Types};
+use crate::http::compression::{ContentEncoding, MediaTypes};
 
 const ROUTES: &str = "backends: [\"b:1\"]
 routes:
@@ -14,13 +14,13 @@ routes:
 fn a_route_compresses_as_its_rule_does_unless_it_says_otherwise() {
     let http =
         plan(&format!("compression: {{ min_size: 5KiB, algorithms: [gzip, zstd] }}\n{ROUTES}"));
-    let codings = vec![Coding::Gzip, Coding::Zstd];
-    let of_rule = CompressionPlan { codings, min_size: 5120, types: Types::default() };
+    let codings = vec![ContentEncoding::Gzip, ContentEncoding::Zstd];
+    let of_rule = CompressionPlan { encodings: codings, min_size: 5120, types: MediaTypes::default() };
     assert_eq!(http.options.compression.as_deref(), Some(&of_rule));
     let [a, b, c] = &http.routes[..] else { panic!("{:?}", http.routes) };
     assert_eq!(a.options.compression.as_deref(), Some(&of_rule));
-    let types = Types::of(vec!["*".to_owned()]);
-    let own = CompressionPlan { codings: vec![Coding::Brotli], min_size: 1024, types };
+    let types = MediaTypes::from_patterns(vec!["*".to_owned()]);
+    let own = CompressionPlan { encodings: vec![ContentEncoding::Brotli], min_size: 1024, types };
     assert_eq!(b.options.compression.as_deref(), Some(&own));
     assert_eq!(c.options.compression, None);
 }

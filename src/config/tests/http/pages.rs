@@ -11,7 +11,7 @@ fn write(dir: &Path, name: &str, text: impl AsRef<[u8]>) {
 
 /// The format and rendered body of the page for `status`.
 fn shown(options: &HttpOptions, status: u16) -> Option<(Format, String)> {
-    let page = options.error_pages.choose(status, Accept::ANYTHING)?;
+    let page = options.error_pages.choose(status, Accept::ANY)?;
     let mut text = Vec::new();
     page.write(&mut text, status, "no_route", "7");
     Some((page.format(), String::from_utf8(text).unwrap()))

@@ -8,7 +8,7 @@ use crate::config::file::{self, BackendTls};
 use crate::config::url::Url;
 use crate::config::validate::context::RuleContext;
 use crate::config::validate::{Diagnostics, listeners, originate};
-use crate::http::field_name::{Role, same};
+use crate::http::field_name::{Role, names_equal};
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::{BackendPlan, PoolPlan};
@@ -141,8 +141,8 @@ pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOpti
     for auth in options.iter().filter_map(|options| options.auth.as_ref()) {
         for name in auth.backend_headers() {
             // On other routes, these headers legitimately come from the client.
-            let own = ["authorization", "cookie"].iter().any(|known| same(known, name));
-            if !own && !reserved.iter().any(|known| same(known, name)) {
+            let own = ["authorization", "cookie"].iter().any(|known| names_equal(known, name));
+            if !own && !reserved.iter().any(|known| names_equal(known, name)) {
                 reserved.push(name.clone());
             }
         }
@@ -163,7 +163,7 @@ pub(super) fn check_headers<'a>(
 ) {
     let names: Vec<_> = auth.into_iter().flat_map(|auth| auth.backend_headers()).collect();
     for (key, edits) in [("set", &headers.set), ("add", &headers.add)] {
-        for name in edits.keys().filter(|name| names.iter().any(|known| same(known, name))) {
+        for name in edits.keys().filter(|name| names.iter().any(|known| names_equal(known, name))) {
             let message =
                 format!("{name} is also set by the auth service through `auth.backend_headers`");
             let field = context.field(&format!("request_headers.{key}"));
@@ -186,7 +186,7 @@ impl Diagnostics<'_> {
                     let message = format!("{path} has no active user, so every login is rejected");
                     self.warn(field, message, "add a user with `htpasswd -B FILE NAME`");
                 }
-                if let Some((line, count)) = read.users.weak()
+                if let Some((line, count)) = read.users.weak_hashes()
                     && self.warned.insert(read.path.clone())
                 {
                     let path = read.path.display();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::config::file;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::compression::{Coding, CompressionPlan, Types};
+use crate::http::compression::{ContentEncoding, CompressionPlan, MediaTypes};
 use crate::proxy::http_plan::HttpOptions;
 
 /// Builds the compression plan of a rule or route, inheriting from `base` if the section is absent.
@@ -25,18 +25,18 @@ pub(super) fn plan(
         diagnostics.error(&context.field("compression.algorithms"), "the list is empty", hint);
     }
     let types = match &written.types {
-        None => Types::default(),
+        None => MediaTypes::default(),
         Some(types) => {
             if types.is_empty() {
                 let hint = "write media types, or remove the key to use the default types";
                 diagnostics.error(&context.field("compression.types"), "the list is empty", hint);
             }
-            Types::of(types.iter().flatten().cloned().collect())
+            MediaTypes::from_patterns(types.iter().flatten().cloned().collect())
         }
     };
-    let codings = written.algorithms.iter().flatten().map(|coding| Coding::from(*coding));
+    let codings = written.algorithms.iter().flatten().map(|coding| ContentEncoding::from(*coding));
     Some(Arc::new(CompressionPlan {
-        codings: codings.collect(),
+        encodings: codings.collect(),
         min_size: written.min_size.0.0,
         types,
     }))

@@ -3,7 +3,7 @@
 use super::super::Diagnostics;
 use crate::config::file;
 use crate::config::validate::context::RuleContext;
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 use crate::proxy::HttpRule;
 use crate::proxy::http_plan::HeaderEdits;
 
@@ -19,7 +19,7 @@ pub(super) fn plan(
         add: written.add.clone().into_iter().collect(),
         remove: written.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
     };
-    if let Err(error) = HttpRule::check_edits(&edits) {
+    if let Err(error) = HttpRule::validate_edits(&edits) {
         let hint = "see docs/routing.md for the syntax";
         diagnostics.error(&context.field(key), error.to_string(), hint);
         return HeaderEdits::default();
@@ -30,7 +30,7 @@ pub(super) fn plan(
 /// Combines two sets of edits into one that applies the rule's first and then the route's.
 pub(super) fn joined(rule: &HeaderEdits, route: &HeaderEdits) -> HeaderEdits {
     let names = || route.set.iter().map(|(name, _)| name).chain(&route.remove);
-    let stays = |name: &str| !names().any(|own| same(own, name));
+    let stays = |name: &str| !names().any(|own| names_equal(own, name));
     let with = |of_rule: &[(String, String)], own: &[(String, String)]| {
         let of_rule = of_rule.iter().filter(|(name, _)| stays(name));
         of_rule.chain(own).cloned().collect()
@@ -56,7 +56,7 @@ mod tests {
                 .remove
                 .iter()
                 .chain(edits.set.iter().map(|(set, _)| set))
-                .any(|own| same(own, name))
+                .any(|own| names_equal(own, name))
         };
         fields.retain(|(name, _)| !gone(name));
         fields.extend(edits.set.iter().chain(&edits.add).cloned());
@@ -76,7 +76,7 @@ mod tests {
             let remove = remove.into_iter().map(str::to_lowercase).collect();
             HeaderEdits { set: owned(set), add: owned(add), remove }
         });
-        edits.prop_filter("twice", |edits| HttpRule::check_edits(edits).is_ok())
+        edits.prop_filter("twice", |edits| HttpRule::validate_edits(edits).is_ok())
     }
 
     proptest! {
@@ -90,7 +90,7 @@ mod tests {
         ) {
             let came: Vec<_> = names.iter().map(|name| ((*name).to_owned(), "x".to_owned())).collect();
             let joined = joined(&rule, &route);
-            prop_assert!(HttpRule::check_edits(&joined).is_ok(), "{:?}", joined);
+            prop_assert!(HttpRule::validate_edits(&joined).is_ok(), "{:?}", joined);
             let one_by_one = applied(&route, applied(&rule, came.clone()));
             prop_assert_eq!(applied(&joined, came), one_by_one);
         }

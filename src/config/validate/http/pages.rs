@@ -12,7 +12,7 @@ use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
 use crate::http::accept::Format;
 use crate::http::error_page::{ErrorPage, ErrorPages};
-use crate::http::status::REFUSALS;
+use crate::http::status::LOCAL_ERROR_STATUSES;
 
 /// Maximum page size. Each error response in flight holds a copy in memory.
 const MAX_BYTES: u64 = 64 << 10;
@@ -56,7 +56,7 @@ pub(super) fn pages(
             Some(class) => one.to_string().starts_with(class),
             None => one.to_string() == *status,
         };
-        REFUSALS.into_iter().filter(means).for_each(|one| pages.set(one, read.clone()));
+        LOCAL_ERROR_STATUSES.into_iter().filter(means).for_each(|one| pages.set(one, read.clone()));
     }
     Arc::new(pages)
 }

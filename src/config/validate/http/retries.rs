@@ -7,7 +7,7 @@ use crate::config::file;
 use crate::config::scalars::{RetryCause, RetryMethod};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::retry::{RetriedMethods, RetryPlan};
+use crate::http::retry::{RetryableMethods, RetryPlan};
 use crate::proxy::http_plan::HttpOptions;
 
 /// Builds the retry plan of a rule or route, inheriting from `options` if the section is absent.
@@ -54,7 +54,7 @@ fn methods(
     written: &file::Retries,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
-) -> RetriedMethods {
+) -> RetryableMethods {
     let written = file::values(&written.methods);
     let words = written.iter().filter(|one| !matches!(one, RetryMethod::One(_))).count();
     if words > 0 && written.len() > 1 {
@@ -65,12 +65,12 @@ fn methods(
     let mut listed = Vec::new();
     for method in written {
         match method {
-            RetryMethod::Idempotent => return RetriedMethods::Idempotent,
-            RetryMethod::All => return RetriedMethods::All,
+            RetryMethod::Idempotent => return RetryableMethods::Idempotent,
+            RetryMethod::All => return RetryableMethods::All,
             RetryMethod::One(method) => listed.push(method),
         }
     }
-    RetriedMethods::Listed(listed)
+    RetryableMethods::Listed(listed)
 }
 
 /// Warns if `per_try_timeout` has no effect because another timeout expires first.

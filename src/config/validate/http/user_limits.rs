@@ -3,7 +3,7 @@
 use crate::config::file::{Auth, Items, LimitKey, RateLimit};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 
 /// A destination of requests: a route, or the rule's own backends.
 struct Destination<'a> {
@@ -98,7 +98,7 @@ fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(Strin
 /// service verifies, so counting them is intended even if it replaces them.
 fn sets(auth: &Auth, header: &str) -> bool {
     let mut names = auth.backend_headers.iter().flatten().chain(&auth.user_header);
-    !matches!(header, "authorization" | "cookie") && names.any(|name| same(name, header))
+    !matches!(header, "authorization" | "cookie") && names.any(|name| names_equal(name, header))
 }
 
 #[cfg(test)]

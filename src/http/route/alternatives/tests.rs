@@ -1,5 +1,5 @@
 use super::super::super::client::{Connection, Scheme};
-use super::super::super::head::{FieldSpace, HeadLimits};
+use super::super::super::head::{FieldStorage, HeadLimits};
 use super::super::super::request::parse_request;
 use super::super::HostPattern;
 use super::*;
@@ -24,26 +24,26 @@ fn plan(text: &str) -> MatchPlan {
 /// The alternatives of a request that a trusted proxy sent to port 8443.
 fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
     let plans: Vec<_> = routes.iter().map(|text| plan(text)).enumerate().collect();
-    let router = Router::of_routes(plans.clone()).unwrap();
+    let router = Router::from_indexed(plans.clone()).unwrap();
     let (line, fields) = request.split_once('\n').unwrap_or((request, "Host: a"));
     let text = format!("{line} HTTP/1.1\n{fields}\n\n").replace('\n', "\r\n");
-    let mut space = FieldSpace::new();
+    let mut space = FieldStorage::new();
     let head = parse_request(text.as_bytes(), &mut space, &HeadLimits::default()).unwrap().unwrap();
     let peer = "10.0.0.1".parse().unwrap();
     let connection = Connection { peer, scheme: Scheme::Http, port: 8443 };
     let origin = Origin::new(connection, &head, &["10.0.0.0/8".parse().unwrap()]);
-    let (normal, readings) = (normalize(head.path).unwrap(), readings(head.path, None).unwrap());
-    let request = Routed {
+    let (normalized_path, interpretations) = (normalize(head.path).unwrap(), interpretations(head.path, None).unwrap());
+    let request = RoutedRequest {
         head: &head,
         origin: &origin,
-        normal: &normal,
-        readings: &readings,
+        normalized_path: &normalized_path,
+        interpretations: &interpretations,
         edits: Edits::NONE,
     };
     Alternatives::new(&plans, true).find(&router, &request)
 }
 
-fn reaches_first(routes: &[&str], request: &str) -> bool {
+fn reaches_first_route(routes: &[&str], request: &str) -> bool {
     alternatives(routes, request).unwrap().contains(&Alternative::Route(0))
 }
 
@@ -69,12 +69,12 @@ fn lenient_spellings_reach_the_route() {
         (&["b/"], "GET /\nHost: a\nX-Forwarded-Host: B, a"),
         (&["b/"], "GET /\nHost: a\nForwarded: host=b"),
     ] {
-        assert!(reaches_first(routes, request), "{routes:?} {request:?}");
+        assert!(reaches_first_route(routes, request), "{routes:?} {request:?}");
     }
 }
 
 #[test]
-fn spellings_that_the_configuration_distinguishes_stay_apart() {
+fn spellings_distinguished_by_config_stay_separate() {
     for (routes, request) in [
         (&["/admin", "/Admin"][..], "GET /Admin/x"),
         (&["=/a", "=/a/"], "GET /a/"),
@@ -89,12 +89,12 @@ fn spellings_that_the_configuration_distinguishes_stay_apart() {
         (&["a:9000/"], "GET /\nHost: a:8443"),
         (&["a:9000/", "a/"], "GET /\nHost: a"),
     ] {
-        assert!(!reaches_first(routes, request), "{routes:?} {request:?}");
+        assert!(!reaches_first_route(routes, request), "{routes:?} {request:?}");
     }
 }
 
 #[test]
-fn encoded_slashes_within_a_route_select_no_other() {
+fn encoded_slashes_within_route_select_no_other_route() {
     for path in [
         "/files/a%2Fb",
         "/@scope%2Fname",
@@ -108,7 +108,7 @@ fn encoded_slashes_within_a_route_select_no_other() {
 }
 
 #[test]
-fn the_number_of_interpretations_is_bounded() {
+fn interpretation_count_is_bounded() {
     let hosts = |count| format!("GET /\nHost: a\nX-Forwarded-Host: {}", "b,".repeat(count));
     assert!(alternatives(&["b/"], &hosts(MAX_OVERRIDES)).is_some());
     assert_eq!(alternatives(&["b/"], &hosts(MAX_OVERRIDES + 1)), None);
@@ -119,20 +119,20 @@ fn the_number_of_interpretations_is_bounded() {
 }
 
 #[test]
-fn a_wildcard_route_does_not_hide_a_more_specific_host_with_a_port() {
+fn wildcard_route_does_not_hide_specific_host_with_port() {
     let request = "GET /\nHost: c.b.a:1";
-    assert!(reaches_first(&["c.b.a:443/", "*.a/"], request));
-    assert!(reaches_first(&["*.b.a:443/", "*.a/"], request));
-    assert!(!reaches_first(&["*.a:443/", "*.a/"], request));
+    assert!(reaches_first_route(&["c.b.a:443/", "*.a/"], request));
+    assert!(reaches_first_route(&["*.b.a:443/", "*.a/"], request));
+    assert!(!reaches_first_route(&["*.a:443/", "*.a/"], request));
 }
 
 #[test]
-fn a_regex_ignores_case_unless_a_class_is_uppercase_only() {
+fn regex_ignores_case_unless_class_is_uppercase_only() {
     for request in ["GET /admin/users", "GET /ADMIN/users"] {
-        assert!(reaches_first(&["~^/Admin/[A-Za-z]+"], request), "{request}");
-        assert!(reaches_first(&["~^/Admin/[a-z0-9A-Z]+"], request), "{request}");
+        assert!(reaches_first_route(&["~^/Admin/[A-Za-z]+"], request), "{request}");
+        assert!(reaches_first_route(&["~^/Admin/[a-z0-9A-Z]+"], request), "{request}");
     }
-    assert!(!reaches_first(&["~^/[A-Z][a-z]+$"], "GET /page"));
+    assert!(!reaches_first_route(&["~^/[A-Z][a-z]+$"], "GET /page"));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn case_trailing_slash_and_head_are_examined_in_every_combination() {
     for method in ["GET", "HEAD"] {
         for path in ["/secret/", "/SECRET", "/SECRET/"] {
             let request = format!("{method} {path}");
-            assert!(reaches_first(&["GET =/secret", "GET,HEAD /"], &request), "{request}");
+            assert!(reaches_first_route(&["GET =/secret", "GET,HEAD /"], &request), "{request}");
         }
     }
 }

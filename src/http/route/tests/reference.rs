@@ -6,8 +6,8 @@ use super::*;
 
 pub(super) fn find(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usize> {
     let found = search(plans, head, path);
-    let is_own = |index: &usize| plans[*index].methods.contains(&"HEAD".to_owned());
-    if head.method != "HEAD" || found.as_ref().is_some_and(is_own) {
+    let lists_head = |index: &usize| plans[*index].methods.contains(&"HEAD".to_owned());
+    if head.method != "HEAD" || found.as_ref().is_some_and(lists_head) {
         return found;
     }
     search(plans, &RequestHead { method: "GET", ..*head }, path)
@@ -20,13 +20,13 @@ fn search(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usi
             None => (2, Reverse(0), false),
         };
         let by_path = path_rank(&plan.path, &path.replace("%40", "@"))?;
-        let has = |(name, values): &(String, Vec<String>)| {
-            let taken = |f: &Field<'_>| values.iter().any(|value| f.value == value.as_bytes());
-            head.fields.iter().any(|f| f.name.to_lowercase() == *name && taken(f))
+        let has_header = |(name, values): &(String, Vec<String>)| {
+            let value_matches = |f: &Field<'_>| values.iter().any(|value| f.value == value.as_bytes());
+            head.fields.iter().any(|f| f.name.to_lowercase() == *name && value_matches(f))
         };
         let method = plan.methods.is_empty() || plan.methods.contains(&head.method.to_owned());
-        let by_rest = (plan.methods.is_empty(), Reverse(plan.headers.len()), index);
-        (method && plan.headers.iter().all(has)).then_some((by_host, by_path, by_rest))
+        let by_conditions = (plan.methods.is_empty(), Reverse(plan.headers.len()), index);
+        (method && plan.headers.iter().all(has_header)).then_some((by_host, by_path, by_conditions))
     });
     matching.min().map(|(_, _, (_, _, index))| index)
 }
@@ -38,12 +38,12 @@ fn host_rank(pattern: &str, host: &str) -> Option<(u8, Reverse<usize>, bool)> {
         Some(colon) => (host[..colon].to_owned(), host[colon + 1..].to_owned()),
         None => (host.to_owned(), String::new()),
     };
-    let ((pattern, port), (host, own)) = (parts(pattern), parts(&host));
+    let ((pattern, port), (host, request_port)) = (parts(pattern), parts(&host));
     let host = host.trim_end_matches('.');
-    let same_port = port.is_empty() || port == own || own.is_empty() && port == "80";
+    let same_port = port.is_empty() || port == request_port || request_port.is_empty() && port == "80";
     let rank = match pattern.strip_prefix('*') {
         None => (host == pattern).then_some((0, Reverse(0))),
-        Some(end) => (host.ends_with(end)).then_some((1, Reverse(end.len()))),
+        Some(suffix) => (host.ends_with(suffix)).then_some((1, Reverse(suffix.len()))),
     };
     rank.filter(|_| same_port).map(|(kind, length)| (kind, length, port.is_empty()))
 }

@@ -12,35 +12,35 @@ use crate::http::route::{HostPattern, MatchPlan, PathPattern};
 const MAX_CANDIDATES: usize = 10_000;
 
 /// The host, path, methods and headers of a match.
-type Identity<'p> =
+type MatchKey<'p> =
     (&'p Option<HostPattern>, (&'p str, &'p str), &'p [String], &'p [(String, Vec<String>)]);
 
 impl MatchPlan {
     /// Returns `(shadowed, winner)` for each match that loses requests to a match with a more specific
     /// host but a broader path or fewer conditions. A host that repeats the shadowed match is exempt.
     pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
-        let mut rivals: HashMap<_, Vec<usize>> = HashMap::new();
+        let mut by_host_and_path: HashMap<_, Vec<usize>> = HashMap::new();
         let mut prefixes: HashMap<_, Vec<usize>> = HashMap::new();
         for (index, plan) in plans.iter().enumerate() {
             for host in plan.host.iter().flat_map(broader_hosts) {
                 if matches!(plan.path, PathPattern::Prefix(_)) {
                     prefixes.entry(host.clone()).or_default().push(index);
                 }
-                rivals.entry((host, place(&plan.path))).or_default().push(index);
+                by_host_and_path.entry((host, index_key(&plan.path))).or_default().push(index);
             }
         }
-        let declared: HashSet<_> = plans.iter().map(|plan| identity(&plan.host, plan)).collect();
+        let declared: HashSet<_> = plans.iter().map(|plan| match_key(&plan.host, plan)).collect();
         let find = |(index, plan): (usize, &MatchPlan)| {
             let lists =
-                places_around(&plan.path).filter_map(|at| rivals.get(&(plan.host.clone(), at)));
-            let winner = lists.flatten().take(MAX_CANDIDATES).find(|rival| {
-                let rival = &plans[**rival];
-                is_broader(rival, plan) && !declared.contains(&identity(&rival.host, plan))
+                covering_keys(&plan.path).filter_map(|key| by_host_and_path.get(&(plan.host.clone(), key)));
+            let winner = lists.flatten().take(MAX_CANDIDATES).find(|competitor| {
+                let competitor = &plans[**competitor];
+                is_broader(competitor, plan) && !declared.contains(&match_key(&competitor.host, plan))
             });
             let winner = winner.or_else(|| {
                 let mut candidates = prefixes.get(&plan.host)?.iter().take(MAX_CANDIDATES);
                 let scope = scope_at_any_depth(plan)?;
-                candidates.find(|rival| takes_subtree(&plans[**rival], plan, scope, &declared))
+                candidates.find(|competitor| shadows_subtree(&plans[**competitor], plan, scope, &declared))
             });
             Some((index, *winner?))
         };
@@ -56,18 +56,18 @@ impl MatchPlan {
         let mut regexes: HashMap<_, Vec<(usize, &str)>> = HashMap::new();
         for (index, plan) in plans.iter().enumerate() {
             if let PathPattern::Regex(regex) = &plan.path {
-                let scope = open_scope(regex.0.as_str());
+                let scope = unbounded_scope(regex.0.as_str());
                 regexes.entry(&plan.host).or_default().extend(scope.map(|scope| (index, scope)));
             }
         }
         let find = |(index, plan): (usize, &MatchPlan)| {
             let PathPattern::Prefix(prefix) = &plan.path else { return None };
             let mut candidates = regexes.get(&plan.host)?.iter().take(MAX_CANDIDATES);
-            let (winner, _) = candidates.find(|(rival, scope)| {
+            let (winner, _) = candidates.find(|(competitor, scope)| {
                 prefix.starts_with(scope)
                     && prefix != scope
-                    && overlaps(&plans[*rival], plan)
-                    && relevant(index, *rival)
+                    && overlaps(&plans[*competitor], plan)
+                    && relevant(index, *competitor)
             })?;
             Some((index, *winner))
         };
@@ -89,7 +89,7 @@ fn broader_hosts(host: &HostPattern) -> Vec<Option<HostPattern>> {
 }
 
 /// The key under which a path is indexed: its literal text, or `None` for a regular expression.
-fn place(path: &PathPattern) -> Option<&str> {
+fn index_key(path: &PathPattern) -> Option<&str> {
     match path {
         PathPattern::Any => Some(""),
         PathPattern::Exact(path) | PathPattern::Prefix(path) => Some(path),
@@ -98,34 +98,34 @@ fn place(path: &PathPattern) -> Option<&str> {
 }
 
 /// The keys of the paths that may cover `path`.
-fn places_around(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
+fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
     let text = match path {
         PathPattern::Regex(regex) => literal_prefix(regex.0.as_str()).map_or("", |(text, _)| text),
-        _ => place(path).unwrap_or_default(),
+        _ => index_key(path).unwrap_or_default(),
     };
     let parents = text.match_indices('/').map(move |(slash, _)| &text[..slash]);
     parents.chain([text]).map(Some).chain([None])
 }
 
-/// What makes `plan` the same match when it is written for `host`.
-fn identity<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> Identity<'p> {
-    (host, plan.path.signed(), &plan.methods[..], &plan.headers[..])
+/// The key that `plan` would have if it were declared for `host`.
+fn match_key<'p>(host: &'p Option<HostPattern>, plan: &'p MatchPlan) -> MatchKey<'p> {
+    (host, plan.path.modifier_and_text(), &plan.methods[..], &plan.headers[..])
 }
 
-/// Whether `rival`, whose path is indexed around that of `plan`, takes requests from it while being
-/// less specific.
-fn is_broader(rival: &MatchPlan, plan: &MatchPlan) -> bool {
-    if !overlaps(rival, plan) {
+/// Whether `competitor`, whose path may cover the path of `plan`, takes requests from `plan`
+/// despite being less specific.
+fn is_broader(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
+    if !overlaps(competitor, plan) {
         return false;
     }
-    if rival.path == plan.path {
-        return has_fewer_conditions(rival, plan);
+    if competitor.path == plan.path {
+        return has_fewer_conditions(competitor, plan);
     }
-    match (&rival.path, &plan.path) {
+    match (&competitor.path, &plan.path) {
         (PathPattern::Any | PathPattern::Prefix(_), _) => true,
         (PathPattern::Regex(regex), PathPattern::Exact(path)) => regex.0.is_match(path.as_bytes()),
         (PathPattern::Regex(regex), PathPattern::Prefix(prefix)) => {
-            let scope = open_scope(regex.0.as_str());
+            let scope = unbounded_scope(regex.0.as_str());
             scope.is_some_and(|scope| prefix.starts_with(scope))
                 || regex.0.is_match(format!("{prefix}/").as_bytes())
         }
@@ -136,44 +136,44 @@ fn is_broader(rival: &MatchPlan, plan: &MatchPlan) -> bool {
 /// The path below which `plan` selects requests at any depth, by an expression, a method or a header.
 fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
     match &plan.path {
-        PathPattern::Regex(regex) => open_scope(regex.0.as_str()),
+        PathPattern::Regex(regex) => unbounded_scope(regex.0.as_str()),
         PathPattern::Exact(_) => None,
         _ if plan.methods.is_empty() && plan.headers.is_empty() => None,
-        path => place(path),
+        path => index_key(path),
     }
 }
 
-/// Whether the prefix of `rival` lies below `scope` and takes the requests there from `plan`.
-fn takes_subtree<'p>(
-    rival: &'p MatchPlan,
+/// Whether the prefix of `competitor` is below `scope` and takes the requests there from `plan`.
+fn shadows_subtree<'p>(
+    competitor: &'p MatchPlan,
     plan: &'p MatchPlan,
     scope: &str,
-    declared: &HashSet<Identity<'p>>,
+    declared: &HashSet<MatchKey<'p>>,
 ) -> bool {
-    let Some(below) = place(&rival.path).and_then(|prefix| prefix.strip_prefix(scope)) else {
+    let Some(below) = index_key(&competitor.path).and_then(|prefix| prefix.strip_prefix(scope)) else {
         return false;
     };
-    if !overlaps(rival, plan) {
+    if !overlaps(competitor, plan) {
         return false;
     }
     if matches!(plan.path, PathPattern::Regex(_)) {
-        return !declared.contains(&identity(&rival.host, plan));
+        return !declared.contains(&match_key(&competitor.host, plan));
     }
     // A longer prefix has precedence over conditions, so a copy must repeat the prefix too.
-    let copy = (&rival.host, rival.path.signed(), &plan.methods[..], &plan.headers[..]);
-    below.starts_with('/') && has_fewer_conditions(rival, plan) && !declared.contains(&copy)
+    let copy = (&competitor.host, competitor.path.modifier_and_text(), &plan.methods[..], &plan.headers[..]);
+    below.starts_with('/') && has_fewer_conditions(competitor, plan) && !declared.contains(&copy)
 }
 
-fn has_fewer_conditions(rival: &MatchPlan, plan: &MatchPlan) -> bool {
-    let fewer_methods = rival.methods.is_empty() && !plan.methods.is_empty();
-    fewer_methods || rival.headers.len() < plan.headers.len()
+fn has_fewer_conditions(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
+    let fewer_methods = competitor.methods.is_empty() && !plan.methods.is_empty();
+    fewer_methods || competitor.headers.len() < plan.headers.len()
 }
 
 /// Whether a request can satisfy the methods and headers of both.
 fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
     let share = |a: &[String], b: &[String]| a.iter().any(|value| b.contains(value));
     let conflicts = |(name, values): &(String, Vec<String>)| {
-        other.headers.iter().any(|(same, others)| same == name && !share(values, others))
+        other.headers.iter().any(|(other_name, others)| other_name == name && !share(values, others))
     };
     (one.methods.is_empty() || other.methods.is_empty() || share(&one.methods, &other.methods))
         && !one.headers.iter().any(conflicts)
@@ -188,7 +188,7 @@ fn literal_prefix(regex: &str) -> Option<(&str, &str)> {
 
 /// The prefix below which the expression can match at any depth: empty for `\.php$`, and `/app/` for
 /// `^/app/.*\.php$`. `None` if that cannot be read from its text.
-fn open_scope(regex: &str) -> Option<&str> {
+fn unbounded_scope(regex: &str) -> Option<&str> {
     let Some((literal, rest)) = literal_prefix(regex) else {
         return (!regex.replace("[^", "").contains('^')).then_some("");
     };

@@ -8,228 +8,228 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::base::time;
-use crate::net::relay::test_streams::{Over, bytes, streams};
+use crate::net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
 use crate::net::relay::{MaybeTlsStream, splice};
 use crate::traffic::Pacer;
 
-const SOON: Duration = Duration::from_secs(20);
-const BOTH: [Over; 2] = [Over::Tcp, Over::Tls];
+const TIMEOUT: Duration = Duration::from_secs(20);
+const TRANSPORTS: [TestTransport; 2] = [TestTransport::Tcp, TestTransport::Tls];
 const MIB: usize = 1024 * 1024;
 
 type Transfer<'a> = BodyTransfer<'a>;
 
 impl Transfer<'_> {
-    fn length(length: u64) -> Self {
+    fn with_length(with_length: u64) -> Self {
         let mut transfer = Self::until_close();
-        transfer.set_length(length);
+        transfer.set_length(with_length);
         transfer
     }
 }
 
-/// A sender and a receiver, and our streams to them.
-struct Way {
+/// A sender and a receiver, and the proxy's streams to them.
+struct Fixture {
     sender: MaybeTlsStream,
     from: MessageStream,
     to: MessageStream,
     receiver: MaybeTlsStream,
 }
 
-impl Way {
-    async fn new(from: Over, to: Over) -> Way {
-        let ((sender, from), (to, receiver)) = (streams(from).await, streams(to).await);
-        Way { sender, from: from.into(), to: to.into(), receiver }
+impl Fixture {
+    async fn new(from: TestTransport, to: TestTransport) -> Fixture {
+        let ((sender, from), (to, receiver)) = (stream_pair(from).await, stream_pair(to).await);
+        Fixture { sender, from: from.into(), to: to.into(), receiver }
     }
 
-    async fn carry(&mut self, body: &mut Transfer<'_>) -> Result<(), TransferError> {
+    async fn run_transfer(&mut self, body: &mut Transfer<'_>) -> Result<(), TransferError> {
         let (from, to) = (&mut self.from, &mut self.to);
-        timeout(SOON, poll_fn(|cx| body.poll(cx, from, to))).await.expect("it never ends")
+        timeout(TIMEOUT, poll_fn(|cx| body.poll(cx, from, to))).await.expect("the transfer timed out")
     }
 
-    /// What the receiver has got when nothing more is sent.
-    async fn received(mut self) -> Vec<u8> {
+    /// Shuts down the output stream and returns everything that the receiver reads.
+    async fn finish_and_read_all(mut self) -> Vec<u8> {
         poll_fn(|cx| self.to.poll_end(cx, true)).await.unwrap();
-        let mut got = Vec::new();
-        timeout(SOON, self.receiver.read_to_end(&mut got)).await.unwrap().unwrap();
-        got
+        let mut received = Vec::new();
+        timeout(TIMEOUT, self.receiver.read_to_end(&mut received)).await.unwrap().unwrap();
+        received
     }
 }
 
 #[tokio::test]
-async fn a_body_of_a_length_ends_there_and_the_next_message_is_still_to_be_read() {
-    for (from, to) in BOTH.into_iter().flat_map(|from| BOTH.map(|to| (from, to))) {
-        let mut way = Way::new(from, to).await;
-        way.sender.write_all(b"0123456789next").await.unwrap();
-        let mut body = Transfer::length(10);
-        way.carry(&mut body).await.unwrap();
-        assert_eq!(body.moved(), 10);
+async fn fixed_length_body_leaves_the_next_message_unread() {
+    for (from, to) in TRANSPORTS.into_iter().flat_map(|from| TRANSPORTS.map(|to| (from, to))) {
+        let mut fixture = Fixture::new(from, to).await;
+        fixture.sender.write_all(b"0123456789next").await.unwrap();
+        let mut body = Transfer::with_length(10);
+        fixture.run_transfer(&mut body).await.unwrap();
+        assert_eq!(body.bytes_transferred(), 10);
         assert!(body.take_active() && !body.take_active());
-        way.carry(&mut body).await.expect("it may be polled after its end");
-        way.carry(&mut Transfer::length(4)).await.unwrap();
-        way.carry(&mut Transfer::length(0)).await.unwrap();
-        assert_eq!(way.received().await, b"0123456789next", "from {from:?} to {to:?}");
+        fixture.run_transfer(&mut body).await.expect("polling after completion failed");
+        fixture.run_transfer(&mut Transfer::with_length(4)).await.unwrap();
+        fixture.run_transfer(&mut Transfer::with_length(0)).await.unwrap();
+        assert_eq!(fixture.finish_and_read_all().await, b"0123456789next", "from {from:?} to {to:?}");
     }
 }
 
 #[tokio::test]
-async fn a_long_body_goes_through_the_kernel_from_its_first_byte_and_a_short_one_does_not() {
+async fn only_large_bodies_are_spliced() {
     for (length, spliced) in [(MIB - 1, false), (MIB, true)] {
-        let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-        let sent = bytes(length + 100, 3);
-        let Way { sender, from, to, receiver } = &mut way;
-        let mut got = vec![0; length];
-        let mut body = Transfer::length(length as u64);
-        let (written, carried, read) = timeout(SOON, async {
+        let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+        let sent = random_bytes(length + 100, 3);
+        let Fixture { sender, from, to, receiver } = &mut fixture;
+        let mut received = vec![0; length];
+        let mut body = Transfer::with_length(length as u64);
+        let (written, result, read) = timeout(TIMEOUT, async {
             tokio::join!(
                 sender.write_all(&sent),
                 poll_fn(|cx| body.poll(cx, from, to)),
-                receiver.read_exact(&mut got)
+                receiver.read_exact(&mut received)
             )
         })
         .await
         .unwrap();
-        carried.unwrap();
+        result.unwrap();
         written.and(read).unwrap();
-        assert!(got == sent[..length], "bytes were changed on the way");
-        let (open, spare) = splice::open_and_spare();
+        assert!(received == sent[..length], "data was corrupted");
+        let (open, spare) = splice::open_and_spare_counts();
         assert_eq!((open > 0, open), (spliced, spare), "{length} bytes");
-        way.carry(&mut Transfer::length(100)).await.unwrap();
-        assert!(way.received().await == sent[length..], "what follows the body was lost");
+        fixture.run_transfer(&mut Transfer::with_length(100)).await.unwrap();
+        assert!(fixture.finish_and_read_all().await == sent[length..], "data after the body was lost");
     }
 }
 
-/// Batches make a long bulk cheap, and would keep a short message waiting for ever.
+/// Wakeup batching must stop with the large body, or a short message would wait forever.
 #[tokio::test]
-async fn a_short_message_behind_a_very_long_body_is_not_held_up() {
-    let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-    let much = bytes(40 * MIB, 9);
+async fn short_message_after_a_large_body_is_not_delayed() {
+    let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+    let large_body = random_bytes(40 * MIB, 9);
     for _ in 0..2 {
-        let Way { sender, from, to, receiver } = &mut way;
-        let mut got = vec![0; much.len()];
-        let mut body = Transfer::length(much.len() as u64);
-        let all = async {
+        let Fixture { sender, from, to, receiver } = &mut fixture;
+        let mut received = vec![0; large_body.len()];
+        let mut body = Transfer::with_length(large_body.len() as u64);
+        let joined = async {
             tokio::join!(
-                sender.write_all(&much),
+                sender.write_all(&large_body),
                 poll_fn(|cx| body.poll(cx, from, to)),
-                receiver.read_exact(&mut got)
+                receiver.read_exact(&mut received)
             )
         };
-        timeout(SOON, all).await.unwrap().1.unwrap();
-        assert!(got == much, "bytes were changed on the way");
-        let Way { sender, from, to, receiver } = &mut way;
-        let (mut short, mut got) = (Transfer::length(5), [0; 5]);
-        let all = async {
+        timeout(TIMEOUT, joined).await.unwrap().1.unwrap();
+        assert!(received == large_body, "data was corrupted");
+        let Fixture { sender, from, to, receiver } = &mut fixture;
+        let (mut short_body, mut received) = (Transfer::with_length(5), [0; 5]);
+        let joined = async {
             tokio::join!(
-                // First, so that it has to be woken.
-                poll_fn(|cx| short.poll(cx, from, to)),
+                // Poll the transfer first, so that it depends on a wakeup.
+                poll_fn(|cx| short_body.poll(cx, from, to)),
                 sender.write_all(b"short"),
-                receiver.read_exact(&mut got)
+                receiver.read_exact(&mut received)
             )
         };
-        timeout(SOON, all).await.expect("five bytes are kept waiting").0.unwrap();
+        timeout(TIMEOUT, joined).await.expect("the short message was delayed").0.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_source_that_ends_within_the_body_has_truncated_it() {
-    for over in BOTH {
-        let mut body = Transfer::length(10);
-        let mut way = Way::new(over, over).await;
-        way.sender.write_all(b"01234").await.unwrap();
-        way.sender.shutdown().await.unwrap();
-        let carried = way.carry(&mut body).await;
-        assert!(matches!(carried, Err(TransferError::Truncated)), "{over:?}: {carried:?}");
-        assert_eq!(way.received().await, b"01234", "what came before is delivered");
+async fn eof_within_a_fixed_length_body_is_truncation() {
+    for transport in TRANSPORTS {
+        let mut body = Transfer::with_length(10);
+        let mut fixture = Fixture::new(transport, transport).await;
+        fixture.sender.write_all(b"01234").await.unwrap();
+        fixture.sender.shutdown().await.unwrap();
+        let result = fixture.run_transfer(&mut body).await;
+        assert!(matches!(result, Err(TransferError::Truncated)), "{transport:?}: {result:?}");
+        assert_eq!(fixture.finish_and_read_all().await, b"01234", "data before EOF must be delivered");
     }
 }
 
 #[tokio::test]
-async fn a_body_until_the_close_is_whole_only_if_the_source_says_so() {
-    for over in BOTH {
-        let mut way = Way::new(over, over).await;
-        way.sender.write_all(b"all").await.unwrap();
-        way.sender.shutdown().await.unwrap();
-        way.carry(&mut Transfer::until_close()).await.unwrap();
-        assert_eq!(way.received().await, b"all");
+async fn close_delimited_body_requires_a_clean_close() {
+    for transport in TRANSPORTS {
+        let mut fixture = Fixture::new(transport, transport).await;
+        fixture.sender.write_all(b"all").await.unwrap();
+        fixture.sender.shutdown().await.unwrap();
+        fixture.run_transfer(&mut Transfer::until_close()).await.unwrap();
+        assert_eq!(fixture.finish_and_read_all().await, b"all");
     }
-    let mut way = Way::new(Over::Tls, Over::Tcp).await;
-    way.sender.write_all(b"half").await.unwrap();
+    let mut fixture = Fixture::new(TestTransport::Tls, TestTransport::Tcp).await;
+    fixture.sender.write_all(b"half").await.unwrap();
     let _socket = {
-        let mut socket = way.sender.into_socket();
+        let mut socket = fixture.sender.into_socket();
         socket.shutdown().await.unwrap();
         socket
     };
-    let carried = poll_fn(|cx| Transfer::until_close().poll(cx, &mut way.from, &mut way.to)).await;
-    assert!(matches!(carried, Err(TransferError::Truncated)), "{carried:?}");
+    let result = poll_fn(|cx| Transfer::until_close().poll(cx, &mut fixture.from, &mut fixture.to)).await;
+    assert!(matches!(result, Err(TransferError::Truncated)), "{result:?}");
 }
 
-/// The kernel reports a reset once: here to a question that is still on its way.
+/// The kernel reports a reset only once, here to a write of more request data.
 #[tokio::test]
-async fn an_answer_until_the_close_is_truncated_by_a_reset_that_a_write_has_met() {
-    let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-    way.sender.write_all(b"half").await.unwrap();
-    let mut answer = Transfer::until_close();
-    while answer.moved() < 4 {
-        let one = poll_fn(|cx| Poll::Ready(answer.poll(cx, &mut way.from, &mut way.to)));
-        assert!(one.await.is_pending());
+async fn reset_seen_by_a_write_truncates_a_close_delimited_body() {
+    let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+    fixture.sender.write_all(b"half").await.unwrap();
+    let mut response = Transfer::until_close();
+    while response.bytes_transferred() < 4 {
+        let single_poll = poll_fn(|cx| Poll::Ready(response.poll(cx, &mut fixture.from, &mut fixture.to)));
+        assert!(single_poll.await.is_pending());
         tokio::task::yield_now().await;
     }
-    SockRef::from(way.sender.socket()).set_linger(Some(Duration::ZERO)).unwrap();
-    drop(way.sender);
-    poll_fn(|cx| Poll::Ready(way.from.send(cx, b"more"))).await.unwrap_err();
-    let carried = poll_fn(|cx| answer.poll(cx, &mut way.from, &mut way.to)).await;
-    assert!(matches!(carried, Err(TransferError::Truncated)), "{carried:?}");
+    SockRef::from(fixture.sender.socket()).set_linger(Some(Duration::ZERO)).unwrap();
+    drop(fixture.sender);
+    poll_fn(|cx| Poll::Ready(fixture.from.send(cx, b"more"))).await.unwrap_err();
+    let result = poll_fn(|cx| response.poll(cx, &mut fixture.from, &mut fixture.to)).await;
+    assert!(matches!(result, Err(TransferError::Truncated)), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_receiver_that_reads_slowly_gets_everything() {
-    for over in BOTH {
+async fn slow_receiver_gets_the_complete_body() {
+    for transport in TRANSPORTS {
         for length in [MIB - 1, 6 * MIB] {
-            let mut way = Way::new(over, over).await;
-            let sent = bytes(length, 7);
-            let Way { sender, from, to, receiver } = &mut way;
-            let mut body = Transfer::length(length as u64);
+            let mut fixture = Fixture::new(transport, transport).await;
+            let sent = random_bytes(length, 7);
+            let Fixture { sender, from, to, receiver } = &mut fixture;
+            let mut body = Transfer::with_length(length as u64);
             let read = async {
-                let mut got = Vec::new();
-                while got.len() < length {
-                    let mut piece = vec![0; 50_000];
-                    let n = receiver.read(&mut piece).await.unwrap();
-                    got.extend_from_slice(&piece[..n]);
+                let mut received = Vec::new();
+                while received.len() < length {
+                    let mut chunk = vec![0; 50_000];
+                    let n = receiver.read(&mut chunk).await.unwrap();
+                    received.extend_from_slice(&chunk[..n]);
                     for _ in 0..5 {
                         tokio::task::yield_now().await;
                     }
                 }
-                got
+                received
             };
-            let all = async {
+            let joined = async {
                 tokio::join!(sender.write_all(&sent), poll_fn(|cx| body.poll(cx, from, to)), read)
             };
-            let (written, carried, got) = timeout(SOON, all).await.unwrap();
-            carried.unwrap();
+            let (written, result, received) = timeout(TIMEOUT, joined).await.unwrap();
+            result.unwrap();
             written.unwrap();
-            assert!(got == sent, "{over:?}: bytes were changed on the way");
+            assert!(received == sent, "{transport:?}: data was corrupted");
         }
     }
 }
 
 #[tokio::test]
-async fn bodies_go_both_ways_at_once_in_one_task() {
-    for over in BOTH {
-        let mut way = Way::new(over, over).await;
-        let (up, down) = (bytes(3 * MIB, 3), bytes(2 * MIB, 5));
-        let (mut got_up, mut got_down) = (vec![0; up.len()], vec![0; down.len()]);
-        let Way { sender: client, from: near, to: far, receiver: server } = &mut way;
-        let (mut request, mut answer) =
-            (Transfer::length(up.len() as u64), Transfer::length(down.len() as u64));
-        let carry = poll_fn(|cx| {
-            let (up, down) = (request.poll(cx, near, far), answer.poll(cx, far, near));
+async fn one_task_transfers_bodies_in_both_directions() {
+    for transport in TRANSPORTS {
+        let mut fixture = Fixture::new(transport, transport).await;
+        let (up, down) = (random_bytes(3 * MIB, 3), random_bytes(2 * MIB, 5));
+        let (mut received_up, mut received_down) = (vec![0; up.len()], vec![0; down.len()]);
+        let Fixture { sender: client, from: downstream, to: upstream, receiver: server } = &mut fixture;
+        let (mut request, mut response) =
+            (Transfer::with_length(up.len() as u64), Transfer::with_length(down.len() as u64));
+        let transfers = poll_fn(|cx| {
+            let (up, down) = (request.poll(cx, downstream, upstream), response.poll(cx, upstream, downstream));
             ready!(up).unwrap();
             down
         });
         let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
             (tokio::io::split(client), tokio::io::split(server));
-        let all = async {
+        let joined = async {
             tokio::join!(
-                carry,
+                transfers,
                 async {
                     to_client.write_all(&up).await?;
                     to_client.flush().await
@@ -238,20 +238,20 @@ async fn bodies_go_both_ways_at_once_in_one_task() {
                     to_server.write_all(&down).await?;
                     to_server.flush().await
                 },
-                from_server.read_exact(&mut got_up),
-                from_client.read_exact(&mut got_down),
+                from_server.read_exact(&mut received_up),
+                from_client.read_exact(&mut received_down),
             )
         };
-        timeout(SOON, all).await.unwrap().0.unwrap();
-        assert!(got_up == up && got_down == down, "{over:?}: bytes were changed on the way");
+        timeout(TIMEOUT, joined).await.unwrap().0.unwrap();
+        assert!(received_up == up && received_down == down, "{transport:?}: data was corrupted");
     }
 }
 
 #[tokio::test]
-async fn a_receiver_that_answers_and_leaves_ends_the_transfer_and_its_answer_can_be_read() {
-    for over in BOTH {
+async fn early_response_is_readable_after_a_write_error() {
+    for transport in TRANSPORTS {
         for length in [MIB as u64 / 2, 1 << 40] {
-            let Way { mut sender, mut from, mut to, mut receiver } = Way::new(over, over).await;
+            let Fixture { mut sender, mut from, mut to, mut receiver } = Fixture::new(transport, transport).await;
             receiver.write_all(b"too large").await.unwrap();
             receiver.flush().await.unwrap();
             to.socket().unwrap().readable().await.unwrap();
@@ -261,44 +261,44 @@ async fn a_receiver_that_answers_and_leaves_ends_the_transfer_and_its_answer_can
                     tokio::task::yield_now().await;
                 }
             });
-            let mut body = Transfer::length(length);
-            let carried = timeout(SOON, poll_fn(|cx| body.poll(cx, &mut from, &mut to))).await;
-            let carried = carried.expect("it never ends");
-            assert!(matches!(carried, Err(TransferError::Write(_))), "{over:?}: {carried:?}");
-            let answer = poll_fn(|cx| to.poll_head(cx, |_, read, _| (read.len(), read.to_vec())));
-            assert_eq!(answer.await.unwrap().unwrap(), b"too large");
+            let mut body = Transfer::with_length(length);
+            let result = timeout(TIMEOUT, poll_fn(|cx| body.poll(cx, &mut from, &mut to))).await;
+            let result = result.expect("the transfer timed out");
+            assert!(matches!(result, Err(TransferError::Write(_))), "{transport:?}: {result:?}");
+            let response = poll_fn(|cx| to.poll_head(cx, |_, read, _| (read.len(), read.to_vec())));
+            assert_eq!(response.await.unwrap().unwrap(), b"too large");
             drop(from);
-            timeout(SOON, sending).await.unwrap().unwrap();
+            timeout(TIMEOUT, sending).await.unwrap().unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn short_bodies_that_share_a_pacer_are_held_back_as_a_long_one_is() {
-    let mut way = Way::new(Over::Tcp, Over::Tcp).await;
-    let began = time::now();
-    let pacer = Pacer::new(NonZeroU64::new(50_000).unwrap(), began);
+async fn shared_pacer_limits_a_series_of_short_bodies() {
+    let mut fixture = Fixture::new(TestTransport::Tcp, TestTransport::Tcp).await;
+    let started = time::now();
+    let pacer = Pacer::new(NonZeroU64::new(50_000).unwrap(), started);
     for _ in 0..20 {
-        way.sender.write_all(&[b'x'; 1000]).await.unwrap();
-        let mut body = Transfer::length(1000).paced([None, Some(&pacer), None]);
-        way.carry(&mut body).await.unwrap();
+        fixture.sender.write_all(&[b'x'; 1000]).await.unwrap();
+        let mut body = Transfer::with_length(1000).with_pacers([None, Some(&pacer), None]);
+        fixture.run_transfer(&mut body).await.unwrap();
         assert!(body.take_active());
     }
-    // 20 ms each. The last one is not waited for, and 50 ms may be made up for.
-    let took = time::now().duration_since(began);
-    assert!(took >= Duration::from_millis(330), "{took:?}");
+    // Each body takes 20 ms. The last delay is not awaited, and the pacer allows a 50 ms burst.
+    let elapsed = time::now().duration_since(started);
+    assert!(elapsed >= Duration::from_millis(330), "{elapsed:?}");
 }
 
 #[tokio::test]
 async fn inspected_bytes_are_charged_and_unused_bytes_stay_on_the_stream() {
-    let (mut sender, from) = streams(Over::Tcp).await;
+    let (mut sender, from) = stream_pair(TestTransport::Tcp).await;
     let mut from = MessageStream::from(from);
     let pacer = Pacer::new(NonZeroU64::new(10).unwrap(), time::now());
-    let mut body = Transfer::until_close().paced([Some(&pacer), None, None]);
+    let mut body = Transfer::until_close().with_pacers([Some(&pacer), None, None]);
     sender.write_all(&[b'x'; 100]).await.unwrap();
     let mut unpaced = Transfer::until_close();
     let read = poll_fn(|cx| unpaced.poll_read(cx, &mut from, 60, |_, _, read| (50, read.len())));
-    assert_eq!((read.await.unwrap(), from.ahead().len()), (60, 10));
+    assert_eq!((read.await.unwrap(), from.read_ahead().len()), (60, 10));
     let mut reads = 0;
     poll_fn(|cx| {
         while body.poll_read(cx, &mut from, 1, |_, _, read| (read.len(), ())).is_ready() {

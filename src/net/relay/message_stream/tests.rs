@@ -5,20 +5,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::*;
-use crate::net::relay::test_streams::{Over, bytes, streams};
+use crate::net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
 use crate::net::relay::{RelayEnd, RelayOptions, relay_or_reset};
 
-const SOON: Duration = Duration::from_secs(20);
-const BOTH: [Over; 2] = [Over::Tcp, Over::Tls];
+const TIMEOUT: Duration = Duration::from_secs(20);
+const TRANSPORTS: [TestTransport; 2] = [TestTransport::Tcp, TestTransport::Tls];
 
-/// A peer, and our stream to it.
-async fn peer(over: Over) -> (MaybeTlsStream, MessageStream) {
-    let (peer, ours) = streams(over).await;
-    (peer, ours.into())
+/// Returns the peer's end of a connection and the stream under test.
+async fn connected_pair(transport: TestTransport) -> (MaybeTlsStream, MessageStream) {
+    let (peer, stream) = stream_pair(transport).await;
+    (peer, stream.into())
 }
 
-/// Reads a head that ends with a full stop.
-async fn sentence(stream: &mut MessageStream) -> io::Result<Option<String>> {
+/// Reads a test head, which is terminated by a period. Returns `None` at EOF.
+async fn read_head(stream: &mut MessageStream) -> io::Result<Option<String>> {
     let read = poll_fn(|cx| {
         loop {
             let polled = stream.poll_head(cx, |_, bytes, _| {
@@ -32,24 +32,24 @@ async fn sentence(stream: &mut MessageStream) -> io::Result<Option<String>> {
             match ready!(polled)? {
                 None => return Poll::Ready(Ok(None)),
                 Some(None) => {}
-                Some(sentence) => return Poll::Ready(Ok(sentence)),
+                Some(head) => return Poll::Ready(Ok(head)),
             }
         }
     });
-    timeout(SOON, read).await.unwrap()
+    timeout(TIMEOUT, read).await.unwrap()
 }
 
 #[tokio::test]
-async fn a_head_is_read_rewritten_and_sent_on_in_one_poll() {
-    for over in BOTH {
-        let (mut client, mut from) = peer(over).await;
-        let (mut server, mut to) = peer(over).await;
+async fn head_is_read_rewritten_and_forwarded_in_one_poll() {
+    for transport in TRANSPORTS {
+        let (mut client, mut from) = connected_pair(transport).await;
+        let (mut server, mut to) = connected_pair(transport).await;
         client.write_all(b"question?and more").await.unwrap();
         let polls = std::cell::Cell::new(0);
         poll_fn(|cx| {
             let sent = from.poll_head(cx, |cx, read, outgoing| {
                 polls.set(polls.get() + 1);
-                assert!(outgoing.is_empty(), "what another head left");
+                assert!(outgoing.is_empty(), "the output buffer has stale data");
                 outgoing.extend_from_slice(&read[..8].to_ascii_uppercase());
                 (9, to.send(cx, outgoing))
             });
@@ -57,54 +57,54 @@ async fn a_head_is_read_rewritten_and_sent_on_in_one_poll() {
         })
         .await;
         assert_eq!(polls.get(), 1);
-        let mut got = [0; 8];
-        server.read_exact(&mut got).await.unwrap();
-        assert_eq!(&got, b"QUESTION");
-        assert!(from.has_ahead() && !from.is_quiet(true));
+        let mut received = [0; 8];
+        server.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"QUESTION");
+        assert!(from.has_read_ahead() && !from.is_reusable(true));
     }
 }
 
 #[tokio::test]
-async fn heads_that_come_together_are_read_one_by_one_and_one_in_parts_when_it_is_whole() {
-    for over in BOTH {
-        let (mut client, mut from) = peer(over).await;
+async fn reads_pipelined_and_fragmented_heads() {
+    for transport in TRANSPORTS {
+        let (mut client, mut from) = connected_pair(transport).await;
         client.write_all(b"one.two.th").await.unwrap();
-        assert_eq!(sentence(&mut from).await.unwrap().unwrap(), "one");
-        assert_eq!(sentence(&mut from).await.unwrap().unwrap(), "two");
-        let rest = async {
+        assert_eq!(read_head(&mut from).await.unwrap().unwrap(), "one");
+        assert_eq!(read_head(&mut from).await.unwrap().unwrap(), "two");
+        let write_rest = async {
             tokio::task::yield_now().await;
             client.write_all(b"r").await.unwrap();
             tokio::task::yield_now().await;
             client.write_all(b"ee.").await.unwrap();
         };
-        let (third, ()) = tokio::join!(sentence(&mut from), rest);
+        let (third, ()) = tokio::join!(read_head(&mut from), write_rest);
         assert_eq!(third.unwrap().unwrap(), "three");
-        assert!(!from.has_ahead() && from.is_quiet(true));
-        assert_eq!(from.ahead.capacity(), 0, "a buffer is held at rest");
+        assert!(!from.has_read_ahead() && from.is_reusable(true));
+        assert_eq!(from.read_ahead.capacity(), 0, "an idle stream holds a buffer");
 
         client.write_all(b"cut o").await.unwrap();
         client.shutdown().await.unwrap();
-        assert!(sentence(&mut from).await.unwrap().is_none());
-        assert!(from.has_ahead(), "it ended within a head");
+        assert!(read_head(&mut from).await.unwrap().is_none());
+        assert!(from.has_read_ahead(), "the partial head must remain buffered");
     }
 }
 
 #[tokio::test]
-async fn a_head_without_an_end_is_refused_before_it_takes_more_than_the_buffer() {
-    for over in BOTH {
-        let (mut client, mut from) = peer(over).await;
-        let endless = vec![b'x'; 1024 * 1024];
-        let writing = tokio::spawn(async move { client.write_all(&endless).await });
-        assert_eq!(sentence(&mut from).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
-        assert!(from.ahead.len() <= BUFFER);
+async fn rejects_head_larger_than_the_read_buffer() {
+    for transport in TRANSPORTS {
+        let (mut client, mut from) = connected_pair(transport).await;
+        let oversized_head = vec![b'x'; 1024 * 1024];
+        let writing = tokio::spawn(async move { client.write_all(&oversized_head).await });
+        assert_eq!(read_head(&mut from).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert!(from.read_ahead.len() <= READ_BUFFER_SIZE);
         writing.abort();
     }
 }
 
 #[tokio::test]
-async fn a_head_may_be_read_while_another_one_is() {
-    let (mut first, mut outer) = peer(Over::Tcp).await;
-    let (mut second, mut inner) = peer(Over::Tcp).await;
+async fn nested_head_reads_use_separate_buffers() {
+    let (mut first, mut outer) = connected_pair(TestTransport::Tcp).await;
+    let (mut second, mut inner) = connected_pair(TestTransport::Tcp).await;
     first.write_all(b"outer").await.unwrap();
     second.write_all(b"inner").await.unwrap();
     inner.socket().unwrap().readable().await.unwrap();
@@ -121,17 +121,17 @@ async fn a_head_may_be_read_while_another_one_is() {
 }
 
 #[tokio::test]
-async fn what_a_socket_does_not_take_is_sent_when_an_answer_is_awaited() {
-    for over in BOTH {
+async fn pending_output_is_flushed_while_waiting_for_a_response() {
+    for transport in TRANSPORTS {
         for with_body in [false, true] {
-            let (mut server, mut to) = peer(over).await;
-            // More than both sockets hold.
-            let (piece, mut sent) = (bytes(MOST_JOINED * 100, 5), Vec::new());
+            let (mut server, mut to) = connected_pair(transport).await;
+            // Send until the socket buffers on both ends are full.
+            let (chunk, mut sent) = (random_bytes(MAX_COALESCED_BODY * 100, 5), Vec::new());
             poll_fn(|cx| {
                 while to.unsent.is_empty() {
-                    let (head, body) = piece.split_at(if with_body { 1000 } else { piece.len() });
+                    let (head, body) = chunk.split_at(if with_body { 1000 } else { chunk.len() });
                     to.send_with_body(cx, &mut head.to_vec(), body).unwrap();
-                    sent.extend_from_slice(&piece);
+                    sent.extend_from_slice(&chunk);
                 }
                 to.send(cx, b"last").unwrap();
                 sent.extend_from_slice(b"last");
@@ -139,60 +139,60 @@ async fn what_a_socket_does_not_take_is_sent_when_an_answer_is_awaited() {
             })
             .await;
             let serve = async {
-                let mut got = vec![0; sent.len()];
-                server.read_exact(&mut got).await.unwrap();
-                assert!(got == sent, "{over:?}: bytes were changed on the way");
+                let mut received = vec![0; sent.len()];
+                server.read_exact(&mut received).await.unwrap();
+                assert!(received == sent, "{transport:?}: data was corrupted");
                 server.write_all(b"answer.").await.unwrap();
             };
-            let (answer, ()) = tokio::join!(sentence(&mut to), serve);
-            assert_eq!(answer.unwrap().unwrap(), "answer");
-            assert_eq!(to.unsent.capacity(), 0, "a buffer is held at rest");
+            let (response, ()) = tokio::join!(read_head(&mut to), serve);
+            assert_eq!(response.unwrap().unwrap(), "answer");
+            assert_eq!(to.unsent.capacity(), 0, "an idle stream holds a buffer");
         }
     }
 }
 
-/// As after an upgrade to another protocol, whose first bytes may come with the request.
+/// After a protocol upgrade, the first bytes of the new protocol may arrive with the request.
 #[tokio::test]
-async fn a_relay_begins_with_what_was_read_ahead() {
-    for over in BOTH {
-        let (mut client, mut near) = peer(over).await;
-        let (mut server, mut far) = peer(over).await;
+async fn relay_forwards_read_ahead_bytes_first() {
+    for transport in TRANSPORTS {
+        let (mut client, mut downstream) = connected_pair(transport).await;
+        let (mut server, mut upstream) = connected_pair(transport).await;
         client.write_all(b"upgrade.first").await.unwrap();
-        assert_eq!(sentence(&mut near).await.unwrap().unwrap(), "upgrade");
-        let relaying = relay_or_reset(&mut near, &mut far, RelayOptions::default(), &());
-        let play = async {
+        assert_eq!(read_head(&mut downstream).await.unwrap().unwrap(), "upgrade");
+        let relaying = relay_or_reset(&mut downstream, &mut upstream, RelayOptions::default(), &());
+        let script = async {
             client.write_all(b" second").await.unwrap();
             client.shutdown().await.unwrap();
-            let mut got = Vec::new();
-            server.read_to_end(&mut got).await.unwrap();
+            let mut received = Vec::new();
+            server.read_to_end(&mut received).await.unwrap();
             server.shutdown().await.unwrap();
-            got
+            received
         };
-        let (end, got) = timeout(SOON, async { tokio::join!(relaying, play) }).await.unwrap();
+        let (end, received) = timeout(TIMEOUT, async { tokio::join!(relaying, script) }).await.unwrap();
         assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
-        assert_eq!(got, b"first second");
+        assert_eq!(received, b"first second");
     }
 }
 
 #[tokio::test]
-async fn what_came_to_a_closed_connection_is_known_to_be_unheard() {
-    let question = b"question.";
-    for over in BOTH {
-        for heard in [false, true] {
-            let (mut server, mut ours) = peer(over).await;
-            if heard {
-                poll_fn(|cx| Poll::Ready(ours.send(cx, question))).await.unwrap();
+async fn detects_request_sent_after_the_peer_closed() {
+    let request = b"question.";
+    for transport in TRANSPORTS {
+        for server_reads in [false, true] {
+            let (mut server, mut stream) = connected_pair(transport).await;
+            if server_reads {
+                poll_fn(|cx| Poll::Ready(stream.send(cx, request))).await.unwrap();
                 server.read_exact(&mut [0; 9]).await.unwrap();
             }
             server.end().await.unwrap();
             drop(server);
-            // Its end has come.
-            timeout(SOON, ours.socket().unwrap().readable()).await.unwrap().unwrap();
-            if !heard {
-                poll_fn(|cx| Poll::Ready(ours.send(cx, question))).await.unwrap();
+            // Wait for the server's EOF to arrive.
+            timeout(TIMEOUT, stream.socket().unwrap().readable()).await.unwrap().unwrap();
+            if !server_reads {
+                poll_fn(|cx| Poll::Ready(stream.send(cx, request))).await.unwrap();
             }
-            assert_eq!(sentence(&mut ours).await.unwrap(), None);
-            assert_eq!(ours.was_unheard(question.len()), !heard, "over {over:?}, heard {heard}");
+            assert_eq!(read_head(&mut stream).await.unwrap(), None);
+            assert_eq!(stream.closed_before_receiving(request.len()), !server_reads, "over {transport:?}, server reads: {server_reads}");
         }
     }
 }

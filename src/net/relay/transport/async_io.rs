@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::relay::buffer::with_shared_buffer;
-use crate::net::tls::WHOLE_RECORD;
+use crate::net::tls::MAX_RECORD_SIZE;
 
 use super::{MaybeTlsStream, RelayIo, TlsStream};
 
@@ -75,20 +75,20 @@ impl TlsStream {
             return Poll::Ready(Ok(()));
         }
         let TlsStream { stream, session } = self;
-        let read = if capacity >= WHOLE_RECORD {
+        let read = if capacity >= MAX_RECORD_SIZE {
             let read = ready!(session.poll_read(cx, stream, buf.initialize_unfilled(), capacity))?;
             buf.advance(read);
             read
         } else {
-            ready!(with_shared_buffer(|shared| {
-                let read = ready!(session.poll_read(cx, stream, shared, capacity))?;
-                let taken = read.min(capacity);
-                buf.put_slice(&shared[..taken]);
-                session.put_back(&shared[taken..read]);
+            ready!(with_shared_buffer(|buffer| {
+                let read = ready!(session.poll_read(cx, stream, buffer, capacity))?;
+                let copied = read.min(capacity);
+                buf.put_slice(&buffer[..copied]);
+                session.put_back(&buffer[copied..read]);
                 Poll::Ready(io::Result::Ok(read))
             }))?
         };
-        if read == 0 && !session.peer_ended() {
+        if read == 0 && !session.has_received_close_notify() {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
         Poll::Ready(Ok(()))

@@ -22,30 +22,30 @@ impl MaybeTlsStream {
     /// With `query_kernel`, this makes one system call. Otherwise it relies on the runtime's last
     /// readiness state, which is free on an idle connection. A task that is waiting to read must
     /// poll the stream again afterwards.
-    pub(crate) fn is_quiet(&mut self, query_kernel: bool) -> bool {
+    pub(crate) fn is_reusable(&mut self, query_kernel: bool) -> bool {
         match self {
             MaybeTlsStream::Bare(stream) => has_no_input(stream, query_kernel),
-            MaybeTlsStream::Sealed(tls) => tls.is_quiet(query_kernel),
+            MaybeTlsStream::Sealed(tls) => tls.is_reusable(query_kernel),
         }
     }
 
     /// Whether the peer has sent unread data. This queries the kernel, because a peer may send
     /// immediately after connecting. A task that is waiting to read must poll the stream again
     /// afterwards.
-    pub(crate) fn has_spoken(&mut self) -> bool {
+    pub(crate) fn has_unread_data(&mut self) -> bool {
         match self {
             MaybeTlsStream::Bare(stream) => {
                 matches!(SockRef::from(&*stream).peek(&mut [MaybeUninit::uninit()]), Ok(1..))
             }
             // A partial record is usually a TLS control message, so it does not count.
-            MaybeTlsStream::Sealed(tls) => tls.read_records() == Records::Data,
+            MaybeTlsStream::Sealed(tls) => tls.read_records() == PendingRecords::Data,
         }
     }
 }
 
 /// The result of reading the pending TLS records.
 #[derive(PartialEq, Eq)]
-enum Records {
+enum PendingRecords {
     /// No records, or only control messages.
     NoData,
     /// Application data, which remains unread.
@@ -55,26 +55,26 @@ enum Records {
 }
 
 impl TlsStream {
-    fn is_quiet(&mut self, query_kernel: bool) -> bool {
-        if !has_no_input(&self.stream, query_kernel) && self.read_records() != Records::NoData {
+    fn is_reusable(&mut self, query_kernel: bool) -> bool {
+        if !has_no_input(&self.stream, query_kernel) && self.read_records() != PendingRecords::NoData {
             return false;
         }
         // A partial record could be application data. The second check catches data that the
         // runtime has not seen yet.
-        self.session.is_at_rest() && has_no_input(&self.stream, query_kernel)
+        self.session.has_no_pending_input() && has_no_input(&self.stream, query_kernel)
     }
 
     /// Processes the records that have arrived, without blocking.
-    fn read_records(&mut self) -> Records {
+    fn read_records(&mut self) -> PendingRecords {
         let TlsStream { stream, session } = self;
         let mut cx = Context::from_waker(Waker::noop());
-        with_shared_buffer(|shared| match session.poll_read(&mut cx, stream, shared, usize::MAX) {
-            Poll::Pending => Records::NoData,
+        with_shared_buffer(|buffer| match session.poll_read(&mut cx, stream, buffer, usize::MAX) {
+            Poll::Pending => PendingRecords::NoData,
             Poll::Ready(Ok(read @ 1..)) => {
-                session.put_back(&shared[..read]);
-                Records::Data
+                session.put_back(&buffer[..read]);
+                PendingRecords::Data
             }
-            Poll::Ready(_) => Records::Closed,
+            Poll::Ready(_) => PendingRecords::Closed,
         })
     }
 }

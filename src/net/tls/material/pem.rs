@@ -18,29 +18,29 @@ const DASHES: &[u8] = b"-----";
 /// A parse error with a hint on how to fix it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PemError {
-    pub(super) what: String,
+    pub(super) message: String,
     pub(super) hint: &'static str,
 }
 
 /// Returns the DER encoding of every item in the file that is relevant to `role`.
-pub(super) fn read(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, PemError> {
-    let text = text(bytes);
+pub(super) fn parse(bytes: &[u8], role: FileRole) -> Result<Vec<Vec<u8>>, PemError> {
+    let text = decode_text(bytes);
     if is_der(bytes) {
         return Ok(vec![bytes.to_vec()]);
     }
-    let mut wanted = Vec::new();
+    let mut items = Vec::new();
     let mut rest = &*text;
     while let Some(block) = next_block(&mut rest)? {
         if is_relevant(block.label, role)? {
-            wanted.push(block.der()?);
+            items.push(block.decode_der()?);
         }
     }
-    Ok(wanted)
+    Ok(items)
 }
 
 /// Whether the file contains a private key of any type.
 pub(super) fn has_key(bytes: &[u8]) -> bool {
-    find(&text(bytes), b"PRIVATE KEY-----").is_some()
+    find(&decode_text(bytes), b"PRIVATE KEY-----").is_some()
 }
 
 /// Whether the file is a DER sequence. A long-form length is enough evidence, since it does not
@@ -50,7 +50,7 @@ fn is_der(bytes: &[u8]) -> bool {
 }
 
 /// The content as UTF-8 without any byte-order marks. UTF-16 is recognized by its leading mark.
-pub(super) fn text(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn decode_text(bytes: &[u8]) -> Cow<'_, [u8]> {
     const BOM: &str = "\u{feff}";
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
@@ -92,7 +92,7 @@ fn next_block<'a>(text: &mut &'a [u8]) -> Result<Option<Block<'a>>, PemError> {
 }
 
 impl Block<'_> {
-    fn der(&self) -> Result<Vec<u8>, PemError> {
+    fn decode_der(&self) -> Result<Vec<u8>, PemError> {
         // Rebuild a canonical block for rustls, whose decoder runs in constant time for keys.
         let label = if self.label.ends_with("KEY") { "PRIVATE KEY" } else { "CERTIFICATE" };
         let body: Vec<u8> =
@@ -114,34 +114,34 @@ impl Block<'_> {
 /// Whether a block with this label is relevant to `role`. Keys, parameters and signing requests are
 /// skipped, because they are often kept in the same file.
 fn is_relevant(label: &str, role: FileRole) -> Result<bool, PemError> {
-    let certificates = matches!(role, FileRole::Cert | FileRole::Ca);
+    let wants_certificates = matches!(role, FileRole::Cert | FileRole::Ca);
     match label {
-        "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => Ok(certificates),
+        "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => Ok(wants_certificates),
         "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => Ok(role == FileRole::Key),
         "X509 CRL" if role == FileRole::Ca => Err(PemError {
-            what: "contains a revocation list, which would be ignored in a CA file".to_owned(),
+            message: "contains a revocation list, which would be ignored in a CA file".to_owned(),
             hint: "move it to a separate file, and specify that file as the CRL",
         }),
         "X509 CRL" => Ok(role == FileRole::Crl),
         other if other.ends_with("KEY") || other.ends_with("PARAMETERS") => Ok(false),
         other if other.ends_with("CERTIFICATE REQUEST") => Ok(false),
         other => Err(PemError {
-            what: format!("contains an unsupported PEM block `{other}`"),
+            message: format!("contains an unsupported PEM block `{other}`"),
             hint: "remove the block, or extract its certificates; for PKCS#7, use \
                      `openssl pkcs7 -print_certs`",
         }),
     }
 }
 
-fn invalid_pem(why: &str) -> PemError {
+fn invalid_pem(reason: &str) -> PemError {
     PemError {
-        what: format!("is not a valid PEM file: {why}"),
+        message: format!("is not a valid PEM file: {reason}"),
         hint: "copy the complete file again",
     }
 }
 
-fn find(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    text.windows(wanted.len()).position(|window| window == wanted)
+fn find(text: &[u8], needle: &[u8]) -> Option<usize> {
+    text.windows(needle.len()).position(|window| window == needle)
 }
 
 #[cfg(test)]
@@ -149,68 +149,68 @@ mod tests {
     use super::*;
 
     /// A stand-in for a certificate: a sequence with one integer.
-    fn der(number: u8) -> Vec<u8> {
+    fn fake_der(number: u8) -> Vec<u8> {
         vec![0x30, 0x03, 0x02, 0x01, number]
     }
 
-    const ONE: &str = "-----BEGIN CERTIFICATE-----\nMAMC\nAQE=\n-----END CERTIFICATE-----";
-    const TWO: &str = "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
+    const FIRST_PEM: &str = "-----BEGIN CERTIFICATE-----\nMAMC\nAQE=\n-----END CERTIFICATE-----";
+    const SECOND_PEM: &str = "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
 
-    fn certificates(text: &[u8]) -> Vec<Vec<u8>> {
-        read(text, FileRole::Ca).unwrap_or_else(|error| panic!("{error:?}"))
+    fn parse_certificates(text: &[u8]) -> Vec<Vec<u8>> {
+        parse(text, FileRole::Ca).unwrap_or_else(|error| panic!("{error:?}"))
     }
 
     #[test]
     fn reads_every_certificate_in_any_encoding() {
-        let both = [der(1), der(2)];
-        let joined = format!("{ONE}{TWO}");
-        assert_eq!(certificates(joined.as_bytes()), both, "joined without a newline");
-        let marked = format!("\u{feff}{ONE}\n\u{feff}{TWO}");
-        assert_eq!(certificates(marked.as_bytes()), both, "with byte order marks");
-        let indented = format!("# ours\n  {}\n  {TWO}", ONE.replace('\n', "\n  "));
-        assert_eq!(certificates(indented.as_bytes()), both, "pasted out of YAML");
-        let wide = |bytes: fn(u16) -> [u8; 2]| {
+        let expected = [fake_der(1), fake_der(2)];
+        let joined = format!("{FIRST_PEM}{SECOND_PEM}");
+        assert_eq!(parse_certificates(joined.as_bytes()), expected, "joined without a newline");
+        let with_boms = format!("\u{feff}{FIRST_PEM}\n\u{feff}{SECOND_PEM}");
+        assert_eq!(parse_certificates(with_boms.as_bytes()), expected, "with byte order marks");
+        let indented = format!("# ours\n  {}\n  {SECOND_PEM}", FIRST_PEM.replace('\n', "\n  "));
+        assert_eq!(parse_certificates(indented.as_bytes()), expected, "pasted out of YAML");
+        let encode_utf16 = |bytes: fn(u16) -> [u8; 2]| {
             format!("\u{feff}{joined}").encode_utf16().flat_map(bytes).collect::<Vec<u8>>()
         };
-        assert_eq!(certificates(&wide(u16::to_le_bytes)), both, "saved by PowerShell");
-        assert_eq!(certificates(&wide(u16::to_be_bytes)), both);
-        assert_eq!(certificates(&der(1)), [der(1)], "DER");
-        let x509 = ONE.replace(" CERTIFICATE", " X509 CERTIFICATE");
-        assert_eq!(certificates(x509.as_bytes()), [der(1)]);
+        assert_eq!(parse_certificates(&encode_utf16(u16::to_le_bytes)), expected, "saved by PowerShell");
+        assert_eq!(parse_certificates(&encode_utf16(u16::to_be_bytes)), expected);
+        assert_eq!(parse_certificates(&fake_der(1)), [fake_der(1)], "DER");
+        let x509 = FIRST_PEM.replace(" CERTIFICATE", " X509 CERTIFICATE");
+        assert_eq!(parse_certificates(x509.as_bytes()), [fake_der(1)]);
         // The certificate is followed by an empty sequence.
         let trusted =
             "-----BEGIN TRUSTED CERTIFICATE-----\nMAMCAQEwAA==\n-----END TRUSTED CERTIFICATE-----";
-        assert_eq!(certificates(trusted.as_bytes()), [der(1)]);
+        assert_eq!(parse_certificates(trusted.as_bytes()), [fake_der(1)]);
     }
 
     #[test]
-    fn a_certificate_and_its_key_may_share_a_file() {
+    fn certificate_and_key_can_share_a_file() {
         let key = "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n\
                    -----BEGIN EC PRIVATE KEY-----\nMAMCAQM=\n-----END EC PRIVATE KEY-----\n";
-        let file = format!("{key}{ONE}");
-        assert_eq!(read(file.as_bytes(), FileRole::Cert), Ok(vec![der(1)]));
-        assert_eq!(read(file.as_bytes(), FileRole::Key), Ok(vec![der(3)]));
-        assert_eq!(read(file.as_bytes(), FileRole::Crl), Ok(vec![]));
-        assert!(has_key(file.as_bytes()) && !has_key(ONE.as_bytes()));
+        let file = format!("{key}{FIRST_PEM}");
+        assert_eq!(parse(file.as_bytes(), FileRole::Cert), Ok(vec![fake_der(1)]));
+        assert_eq!(parse(file.as_bytes(), FileRole::Key), Ok(vec![fake_der(3)]));
+        assert_eq!(parse(file.as_bytes(), FileRole::Crl), Ok(vec![]));
+        assert!(has_key(file.as_bytes()) && !has_key(FIRST_PEM.as_bytes()));
     }
 
     #[test]
     fn malformed_or_unknown_blocks_are_errors() {
-        let list = ONE.replace("CERTIFICATE", "X509 CRL");
-        for (file, why) in [
-            (ONE.replace("-----END", "----END"), "no END"),
-            (format!("{}{TWO}", ONE.replace("-----END CERTIFICATE-----", "")), "no END"),
-            (ONE.replace("-----BEGIN", "----BEGIN"), "no BEGIN"),
-            (format!("{TWO}{}", ONE.replace("-----BEGIN", "BEGIN")), "no BEGIN"),
-            (ONE.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "BEGIN line is malformed"),
-            (ONE.replace("MAMC", "M*MC"), "base64"),
-            (ONE.replace("CERTIFICATE", "PKCS7"), "`PKCS7`"),
-            (format!("{ONE}\n{list}"), "revocation list"),
+        let crl = FIRST_PEM.replace("CERTIFICATE", "X509 CRL");
+        for (file, reason) in [
+            (FIRST_PEM.replace("-----END", "----END"), "no END"),
+            (format!("{}{SECOND_PEM}", FIRST_PEM.replace("-----END CERTIFICATE-----", "")), "no END"),
+            (FIRST_PEM.replace("-----BEGIN", "----BEGIN"), "no BEGIN"),
+            (format!("{SECOND_PEM}{}", FIRST_PEM.replace("-----BEGIN", "BEGIN")), "no BEGIN"),
+            (FIRST_PEM.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "BEGIN line is malformed"),
+            (FIRST_PEM.replace("MAMC", "M*MC"), "base64"),
+            (FIRST_PEM.replace("CERTIFICATE", "PKCS7"), "`PKCS7`"),
+            (format!("{FIRST_PEM}\n{crl}"), "revocation list"),
         ] {
-            let error = read(file.as_bytes(), FileRole::Ca).expect_err(&file);
-            assert!(error.what.contains(why), "{why}: {error:?}");
+            let error = parse(file.as_bytes(), FileRole::Ca).expect_err(&file);
+            assert!(error.message.contains(reason), "{reason}: {error:?}");
         }
-        assert_eq!(read(format!("{ONE}\n{list}").as_bytes(), FileRole::Crl), Ok(vec![der(1)]));
-        assert_eq!(read(b"0 s:CN=nothing", FileRole::Ca), Ok(vec![]));
+        assert_eq!(parse(format!("{FIRST_PEM}\n{crl}").as_bytes(), FileRole::Crl), Ok(vec![fake_der(1)]));
+        assert_eq!(parse(b"0 s:CN=nothing", FileRole::Ca), Ok(vec![]));
     }
 }

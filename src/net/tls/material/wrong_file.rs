@@ -6,7 +6,7 @@ use super::{FileRole, MaterialError};
 use crate::base::file_kind::FileKind;
 
 /// Returns the error for the file at `path`, or `None` if `found` is what `role` needs.
-pub(super) fn error(role: FileRole, path: &Path, found: FileKind) -> Option<MaterialError> {
+pub(super) fn wrong_kind_error(role: FileRole, path: &Path, found: FileKind) -> Option<MaterialError> {
     let (expected, name) = match role {
         FileRole::Cert | FileRole::Ca => (FileKind::Certificate, "certificate"),
         FileRole::Key => (FileKind::PrivateKey, "key"),
@@ -39,8 +39,8 @@ pub(super) fn error(role: FileRole, path: &Path, found: FileKind) -> Option<Mate
         (_, FileKind::EscapedPem) => "replace each `\\n` with a line break",
         _ => &format!("specify the PEM file that contains the {name}"),
     };
-    let what = format!("{} contains no {name}: it is {}", path.display(), describe(found));
-    Some(MaterialError::new(role, what, hint))
+    let message = format!("{} contains no {name}: it is {}", path.display(), describe(found));
+    Some(MaterialError::new(role, message, hint))
 }
 
 fn describe(kind: FileKind) -> &'static str {
@@ -75,7 +75,7 @@ mod tests {
     const PKCS12: &[u8] =
         b"\x30\x10\x02\x01\x03\x30\x0b\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01";
 
-    fn read(cert: &[u8], key: &[u8]) -> Result<Certificate, String> {
+    fn load_certificate(cert: &[u8], key: &[u8]) -> Result<Certificate, String> {
         let dir = tempfile::tempdir().unwrap();
         let [cert, key] = [("cert", cert), ("key", key)].map(|(name, content)| {
             fs::write(dir.path().join(name), content).unwrap();
@@ -85,11 +85,11 @@ mod tests {
     }
 
     #[test]
-    fn the_error_names_what_the_file_contains() {
-        let pair = KeyPair::generate().unwrap();
+    fn error_describes_the_actual_file_content() {
+        let key_pair = KeyPair::generate().unwrap();
         let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        let (signed, csr) = (params.self_signed(&pair).unwrap(), params.serialize_request(&pair));
-        let (cert, key, csr) = (signed.pem(), pair.serialize_pem(), csr.unwrap());
+        let (signed, csr) = (params.self_signed(&key_pair).unwrap(), params.serialize_request(&key_pair));
+        let (cert, key, csr) = (signed.pem(), key_pair.serialize_pem(), csr.unwrap());
         let base64 = |bytes: &[u8]| Base64::encode_string(bytes).into_bytes();
         for (content, cause) in [
             (PKCS12.to_vec(), "PKCS#12"),
@@ -97,8 +97,8 @@ mod tests {
             (b"\xfe\xed\xfe\xed\0\0\0\x02".to_vec(), "Java keystore"),
             (csr.pem().unwrap().into_bytes(), "CSR"),
             (csr.der().to_vec(), "CSR"),
-            (pair.public_key_pem().into_bytes(), "public key"),
-            (pair.subject_public_key_info(), "public key"),
+            (key_pair.public_key_pem().into_bytes(), "public key"),
+            (key_pair.subject_public_key_info(), "public key"),
             (base64(cert.as_bytes()), "Kubernetes Secret"),
             (base64(format!("\n{key}").as_bytes()), "Kubernetes Secret"),
             (base64(format!("\r\n{key}").as_bytes()), "Kubernetes Secret"),
@@ -106,22 +106,22 @@ mod tests {
             ([&*cert, &key].concat().replace('\n', "\\n").into_bytes(), "line breaks"),
             (Vec::new(), "empty"),
         ] {
-            for error in [read(&content, key.as_bytes()), read(cert.as_bytes(), &content)] {
+            for error in [load_certificate(&content, key.as_bytes()), load_certificate(cert.as_bytes(), &content)] {
                 let error = error.unwrap_err();
                 assert!(error.contains(cause), "{cause}: {error}");
             }
         }
         for error in [
-            read(key.as_bytes(), cert.as_bytes()),
-            read(&pair.serialize_der(), signed.der()),
-            read(cert.as_bytes(), cert.as_bytes()),
+            load_certificate(key.as_bytes(), cert.as_bytes()),
+            load_certificate(&key_pair.serialize_der(), signed.der()),
+            load_certificate(cert.as_bytes(), cert.as_bytes()),
         ] {
             assert!(error.unwrap_err().contains("swapped"));
         }
     }
 
     #[test]
-    fn a_pkcs12_archive_is_read_rather_than_reported_as_a_missing_key() {
+    fn pkcs12_archive_counts_as_containing_a_key() {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, PKCS12).unwrap();
         assert!(CertificateFiles::has_key(file.path()));
@@ -129,9 +129,9 @@ mod tests {
 
     #[test]
     fn byte_order_marks_are_ignored_anywhere() {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let [cert, key] = [made.cert.pem(), made.signing_key.serialize_pem()]
+        let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let [cert, key] = [issued.cert.pem(), issued.signing_key.serialize_pem()]
             .map(|pem| pem.replace('\n', "\n\u{feff}").replace("BEGIN", "\u{feff}BEGIN"));
-        assert_eq!(read(cert.as_bytes(), key.as_bytes()).map(drop), Ok(()));
+        assert_eq!(load_certificate(cert.as_bytes(), key.as_bytes()).map(drop), Ok(()));
     }
 }

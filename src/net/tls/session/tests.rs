@@ -13,10 +13,10 @@ use crate::net::tls::{
     Terminator, TicketKeys, TlsVersion, Trust,
 };
 
-const NAME: &str = "web.example";
+const SERVER_NAME: &str = "web.example";
 
 /// Returns both ends of a loopback connection.
-async fn sockets() -> (TcpStream, TcpStream) {
+async fn socket_pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client_socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     (client_socket, listener.accept().await.unwrap().0)
@@ -34,8 +34,8 @@ impl SessionPair {
     async fn establish() -> SessionPair {
         let dir = tempfile::tempdir().unwrap();
         let CertifiedKey { cert, signing_key } =
-            generate_simple_self_signed([NAME.to_owned()]).unwrap();
-        let file = |end: &str| dir.path().join(end);
+            generate_simple_self_signed([SERVER_NAME.to_owned()]).unwrap();
+        let file = |name: &str| dir.path().join(name);
         std::fs::write(file("crt"), cert.pem()).unwrap();
         std::fs::write(file("key"), signing_key.serialize_pem()).unwrap();
         let files = CertificateFiles { cert: file("crt"), key: file("key"), ocsp: None };
@@ -48,9 +48,9 @@ impl SessionPair {
         };
         // Tickets are disabled, so the only data in flight is what the test sends.
         let terminator = Terminator::new(&plan, TicketKeys::new().ticketer(b"")).unwrap();
-        let server_name = Some(NAME.to_owned());
+        let server_name = Some(SERVER_NAME.to_owned());
         let plan = OriginatePlan { trust: Trust::Anybody, server_name, certificate: None };
-        let (mut client_socket, mut server_socket) = sockets().await;
+        let (mut client_socket, mut server_socket) = socket_pair().await;
         let endpoint = Endpoint::from(client_socket.peer_addr().unwrap());
         let originator = Originator::new(&plan, &endpoint);
         let (client, server) = tokio::join!(
@@ -65,12 +65,12 @@ impl SessionPair {
         }
     }
 
-    /// Encrypts `plain` with the client session, without delivering the records to the server.
-    async fn encrypt(&mut self, plain: &[u8]) -> Vec<u8> {
-        let (mut client_socket, mut server_socket) = sockets().await;
+    /// Encrypts `plaintext` with the client session, without delivering the records to the server.
+    async fn encrypt(&mut self, plaintext: &[u8]) -> Vec<u8> {
+        let (mut client_socket, mut server_socket) = socket_pair().await;
         let mut records = Vec::new();
         let encrypting = async {
-            self.client.write_all(&mut client_socket, plain).await.unwrap();
+            self.client.write_all(&mut client_socket, plaintext).await.unwrap();
             client_socket.shutdown().await.unwrap();
         };
         tokio::join!(encrypting, async { server_socket.read_to_end(&mut records).await.unwrap() });
@@ -92,12 +92,12 @@ impl SessionPair {
     }
 }
 
-fn bytes(n: usize) -> Vec<u8> {
+fn test_bytes(n: usize) -> Vec<u8> {
     (0..n).map(|i| (i * 7 + i / 251) as u8).collect()
 }
 
 fn has_no_buffers(session: &Session) -> bool {
-    let Session { partial, unsent, unread, .. } = session;
+    let Session { partial_input: partial, unsent, unread, .. } = session;
     (partial.capacity(), unsent.capacity(), unread.capacity()) == (0, 0, 0)
 }
 
@@ -107,14 +107,14 @@ async fn idle_session_has_no_buffers() {
     assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server));
     let mut buf = vec![0; 64 * 1024];
     for length in [1, MAX_RECORD_PLAINTEXT, 3 * MAX_RECORD_PLAINTEXT] {
-        let plain = bytes(length);
-        pair.client.write_all(&mut pair.client_socket, &plain).await.unwrap();
-        let mut got = Vec::new();
-        while got.len() < length {
+        let plaintext = test_bytes(length);
+        pair.client.write_all(&mut pair.client_socket, &plaintext).await.unwrap();
+        let mut received = Vec::new();
+        while received.len() < length {
             let n = pair.read(&mut buf, usize::MAX).await.unwrap();
-            got.extend_from_slice(&buf[..n]);
+            received.extend_from_slice(&buf[..n]);
         }
-        assert!(got == plain);
+        assert!(received == plaintext);
         assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server), "after {length}");
     }
 }
@@ -122,23 +122,23 @@ async fn idle_session_has_no_buffers() {
 #[tokio::test]
 async fn partial_record_is_buffered_until_complete() {
     let mut pair = SessionPair::establish().await;
-    let plain = bytes(10_000);
-    let records = pair.encrypt(&plain).await;
+    let plaintext = test_bytes(10_000);
+    let records = pair.encrypt(&plaintext).await;
     let mut buf = vec![0; 64 * 1024];
     let (last, head) = records.split_last().unwrap();
     let mut sent = 0;
-    for piece in head.chunks(997) {
-        pair.client_socket.write_all(piece).await.unwrap();
-        sent += piece.len();
-        while pair.server.partial.len() < sent {
-            assert!(pair.try_read(&mut buf).await.is_none(), "plaintext of half a record");
+    for chunk in head.chunks(997) {
+        pair.client_socket.write_all(chunk).await.unwrap();
+        sent += chunk.len();
+        while pair.server.partial_input.len() < sent {
+            assert!(pair.try_read(&mut buf).await.is_none(), "a partial record produced plaintext");
             tokio::task::yield_now().await;
         }
-        assert!(pair.server.partial == records[..sent]);
+        assert!(pair.server.partial_input == records[..sent]);
     }
     pair.client_socket.write_all(&[*last]).await.unwrap();
     let n = pair.read(&mut buf, usize::MAX).await.unwrap();
-    assert!(buf[..n] == plain && has_no_buffers(&pair.server));
+    assert!(buf[..n] == plaintext && has_no_buffers(&pair.server));
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn plaintext_from_the_handshake_is_read_first() {
     assert_eq!(pair.read(&mut small, usize::MAX).await.unwrap(), 2);
     assert_eq!(&small[..2], b"ef");
     assert!(has_no_buffers(&pair.server));
-    let mut buf = vec![0; WHOLE_RECORD];
+    let mut buf = vec![0; MAX_RECORD_SIZE];
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 2);
     assert_eq!(&buf[..2], b"gh");
 }
@@ -160,59 +160,59 @@ async fn plaintext_from_the_handshake_is_read_first() {
 #[tokio::test]
 async fn read_returns_at_least_one_record_and_respects_the_limit() {
     let mut pair = SessionPair::establish().await;
-    let plain = bytes(7 * MAX_RECORD_PLAINTEXT);
-    let records = pair.encrypt(&plain).await;
+    let plaintext = test_bytes(7 * MAX_RECORD_PLAINTEXT);
+    let records = pair.encrypt(&plaintext).await;
     pair.client_socket.write_all(&records).await.unwrap();
     let mut buf = vec![0; 64 * 1024];
-    let (mut got, mut largest) = (Vec::new(), 0);
-    while got.len() < 2 * MAX_RECORD_PLAINTEXT {
+    let (mut received, mut largest) = (Vec::new(), 0);
+    while received.len() < 2 * MAX_RECORD_PLAINTEXT {
         let n = pair.read(&mut buf, 1).await.unwrap();
-        assert!((1..=WHOLE_RECORD).contains(&n), "{n}");
-        got.extend_from_slice(&buf[..n]);
+        assert!((1..=MAX_RECORD_SIZE).contains(&n), "{n}");
+        received.extend_from_slice(&buf[..n]);
     }
     // A buffer for one maximum-size record is enough to read any stream.
-    let mut small = vec![0; WHOLE_RECORD];
-    while got.len() < 4 * MAX_RECORD_PLAINTEXT {
+    let mut small = vec![0; MAX_RECORD_SIZE];
+    while received.len() < 4 * MAX_RECORD_PLAINTEXT {
         let n = pair.read(&mut small, usize::MAX).await.unwrap();
-        got.extend_from_slice(&small[..n]);
+        received.extend_from_slice(&small[..n]);
     }
-    while got.len() < plain.len() {
+    while received.len() < plaintext.len() {
         let n = pair.read(&mut buf, usize::MAX).await.unwrap();
         largest = largest.max(n);
-        got.extend_from_slice(&buf[..n]);
+        received.extend_from_slice(&buf[..n]);
     }
-    assert!(got == plain && has_no_buffers(&pair.server));
+    assert!(received == plaintext && has_no_buffers(&pair.server));
     assert!(largest > MAX_RECORD_PLAINTEXT, "an unlimited read returns several records");
 }
 
 #[tokio::test]
 async fn unsent_output_is_bounded_and_flushed_later() {
     let mut pair = SessionPair::establish().await;
-    let plain = bytes(MAX_WRITE);
-    let mut taken = 0;
+    let plaintext = test_bytes(MAX_WRITE_SIZE);
+    let mut accepted = 0;
     loop {
         let SessionPair { client, client_socket, .. } = &mut pair;
-        let write = poll_fn(|cx| match client.poll_write(cx, client_socket, &plain) {
+        let write = poll_fn(|cx| match client.poll_write(cx, client_socket, &plaintext) {
             Poll::Ready(n) => Poll::Ready(Some(n.unwrap())),
             Poll::Pending => Poll::Ready(None),
         });
         let Some(n) = write.await else { break };
-        taken += n;
+        accepted += n;
     }
     assert!(!pair.client.unsent.is_empty());
     assert!(pair.client.unsent.len() <= CIPHERTEXT_SIZE, "{}", pair.client.unsent.len());
     let mut buf = vec![0; 64 * 1024];
-    let mut got = Vec::new();
-    while got.len() < taken {
+    let mut received = Vec::new();
+    while received.len() < accepted {
         let SessionPair { client, server, client_socket, server_socket } = &mut pair;
         let n = poll_fn(|cx| {
             let _ = client.poll_flush(cx, client_socket)?;
             server.poll_read(cx, server_socket, &mut buf, usize::MAX)
         });
         let n = n.await.unwrap();
-        got.extend_from_slice(&buf[..n]);
+        received.extend_from_slice(&buf[..n]);
     }
-    assert!(got.chunks(MAX_WRITE).all(|chunk| chunk == plain));
+    assert!(received.chunks(MAX_WRITE_SIZE).all(|chunk| chunk == plaintext));
     assert!(has_no_buffers(&pair.client) && has_no_buffers(&pair.server));
 }
 
@@ -220,12 +220,12 @@ async fn unsent_output_is_bounded_and_flushed_later() {
 async fn data_after_close_notify_is_discarded() {
     let mut pair = SessionPair::establish().await;
     let SessionPair { client, client_socket, .. } = &mut pair;
-    poll_fn(|cx| client.poll_end(cx, client_socket)).await.unwrap();
-    assert!(client.has_sent_end());
+    poll_fn(|cx| client.poll_close_notify(cx, client_socket)).await.unwrap();
+    assert!(client.has_sent_close_notify());
     client_socket.write_all(&[23; 1000]).await.unwrap();
     let mut buf = vec![0; 64 * 1024];
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 0);
-    assert!(pair.server.peer_ended() && has_no_buffers(&pair.server));
+    assert!(pair.server.has_received_close_notify() && has_no_buffers(&pair.server));
     assert_eq!(pair.read(&mut buf, usize::MAX).await.unwrap(), 0);
     // The other direction stays open.
     let SessionPair { client, server, client_socket, server_socket } = &mut pair;
@@ -256,7 +256,7 @@ async fn reads_succeed_after_the_write_side_fails() {
     // Simulates a peer that responded early to a large request and closed, so that the buffered
     // output can never be sent.
     pair.server_socket.shutdown().await.unwrap();
-    pair.server.unsent = bytes(1000);
+    pair.server.unsent = test_bytes(1000);
     let n = pair.read(&mut buf, usize::MAX).await.unwrap();
     assert_eq!(&buf[..n], b"answer");
     let sent = poll_fn(|cx| pair.server.poll_flush(cx, &mut pair.server_socket)).await;

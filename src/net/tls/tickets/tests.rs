@@ -19,7 +19,7 @@ fn secret(number: u8) -> TicketSecret {
 }
 
 /// The first of `numbers` is the encryption secret.
-fn set(numbers: &[u8]) -> TicketSet {
+fn ticket_set(numbers: &[u8]) -> TicketSet {
     TicketSet {
         secrets: numbers.iter().map(|number| secret(*number)).collect(),
         sealing: numbers.first().map(|number| [*number; 16]),
@@ -28,21 +28,21 @@ fn set(numbers: &[u8]) -> TicketSet {
     }
 }
 
-fn keys(numbers: &[u8]) -> Arc<TicketKeys> {
+fn ticket_keys(numbers: &[u8]) -> Arc<TicketKeys> {
     let keys = TicketKeys::new();
-    keys.publish(set(numbers));
+    keys.publish(ticket_set(numbers));
     keys
 }
 
 #[test]
 fn ticket_decrypts_only_with_its_secret_and_context() {
-    let (node_a, node_b) = (keys(&[1]), keys(&[2, 1]));
+    let (node_a, node_b) = (ticket_keys(&[1]), ticket_keys(&[2, 1]));
     let ticket = node_a.ticketer(b"web").encrypt(b"a session").unwrap();
     assert!(!ticket.windows(9).any(|part| part == b"a session"));
     assert_eq!(node_b.ticketer(b"web").decrypt(&ticket).unwrap(), b"a session");
     assert_eq!(node_a.ticketer(b"admin").decrypt(&ticket), None);
     assert_eq!(node_a.ticketer(b"").decrypt(&ticket), None);
-    assert_eq!(keys(&[2]).ticketer(b"web").decrypt(&ticket), None);
+    assert_eq!(ticket_keys(&[2]).ticketer(b"web").decrypt(&ticket), None);
     // Identical tickets would let an observer track a client.
     assert_ne!(node_a.ticketer(b"web").encrypt(b"a session").unwrap(), ticket);
 }
@@ -53,14 +53,14 @@ fn ticketer_follows_secret_rotation() {
     let ticketer = keys.ticketer(b"web");
     assert!(!ticketer.enabled());
     assert_eq!(ticketer.encrypt(b"x"), None);
-    keys.publish(set(&[1]));
+    keys.publish(ticket_set(&[1]));
     assert!(ticketer.enabled());
     let first = ticketer.encrypt(b"x").unwrap();
-    keys.publish(set(&[2, 1]));
+    keys.publish(ticket_set(&[2, 1]));
     let second = ticketer.encrypt(b"x").unwrap();
     assert_eq!((first[0], second[0]), (1, 2));
     assert!(ticketer.decrypt(&first).is_some() && ticketer.decrypt(&second).is_some());
-    keys.publish(set(&[2]));
+    keys.publish(ticket_set(&[2]));
     assert_eq!(ticketer.decrypt(&first), None, "its secret was removed");
     assert!(ticketer.decrypt(&second).is_some());
     keys.publish(TicketSet::default());
@@ -70,32 +70,32 @@ fn ticketer_follows_secret_rotation() {
 
 #[test]
 fn keys_are_derived_once_per_set() {
-    let keys = keys(&[1]);
+    let keys = ticket_keys(&[1]);
     let derived = ArcSwap::from_pointee(DerivedKeys::new(keys.current(), b"web"));
     let ticketer = Ticketer { keys: Arc::clone(&keys), context: b"web".as_slice().into(), derived };
-    let before = ticketer.derived();
-    keys.publish(set(&[1]));
-    assert!(Arc::ptr_eq(&before, &ticketer.derived()), "an unchanged set keeps the derived keys");
-    keys.publish(set(&[1, 2]));
-    let after = ticketer.derived();
+    let before = ticketer.current_keys();
+    keys.publish(ticket_set(&[1]));
+    assert!(Arc::ptr_eq(&before, &ticketer.current_keys()), "an unchanged set keeps the derived keys");
+    keys.publish(ticket_set(&[1, 2]));
+    let after = ticketer.current_keys();
     assert!(!Arc::ptr_eq(&before, &after));
-    assert!(Arc::ptr_eq(&after, &ticketer.derived()));
+    assert!(Arc::ptr_eq(&after, &ticketer.current_keys()));
 }
 
 #[test]
 fn corrupt_and_oversized_tickets_are_rejected() {
-    let ticketer = keys(&[1]).ticketer(b"web");
-    let good = ticketer.encrypt(&[7; 100]).unwrap();
-    assert!(ticketer.decrypt(&good).is_some());
-    for length in 0..good.len() {
-        assert_eq!(ticketer.decrypt(&good[..length]), None, "cut to {length}");
+    let ticketer = ticket_keys(&[1]).ticketer(b"web");
+    let valid = ticketer.encrypt(&[7; 100]).unwrap();
+    assert!(ticketer.decrypt(&valid).is_some());
+    for length in 0..valid.len() {
+        assert_eq!(ticketer.decrypt(&valid[..length]), None, "cut to {length}");
     }
-    for bit in 0..good.len() * 8 {
-        let mut corrupted = good.clone();
+    for bit in 0..valid.len() * 8 {
+        let mut corrupted = valid.clone();
         corrupted[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(ticketer.decrypt(&corrupted), None, "bit {bit}");
     }
-    assert_eq!(ticketer.decrypt(&[good.clone(), vec![0]].concat()), None);
+    assert_eq!(ticketer.decrypt(&[valid.clone(), vec![0]].concat()), None);
     assert_eq!(ticketer.decrypt(&[1; MOST_TICKET + 1]), None);
     assert_eq!(ticketer.encrypt(&[0; MOST_TICKET]), None);
     let largest = ticketer.encrypt(&[0; MOST_TICKET - 44]).unwrap();
@@ -114,7 +114,7 @@ fn id_depends_on_epoch_and_secret() {
 #[test]
 fn debug_output_omits_secrets() {
     // Every byte of the secret is 171 (0xab).
-    let keys = keys(&[84]);
+    let keys = ticket_keys(&[84]);
     let printed = format!("{:?} {keys:?} {:?}", secret(84), keys.ticketer(b"web"));
     assert!(!printed.contains("171") && !printed.contains("ab"), "{printed}");
     assert!(printed.contains("TicketSecret(54545454, epoch 84)"), "{printed}");
@@ -146,7 +146,7 @@ impl TestCa {
         (vec![certificate.der().clone()], PrivateKeyDer::try_from(key.serialize_der()).unwrap())
     }
 
-    fn server(
+    fn server_config(
         &self,
         tls_version: &'static SupportedProtocolVersion,
         mtls: bool,
@@ -171,7 +171,7 @@ impl TestCa {
     }
 
     /// Returns a client that stores tickets and has no certificate.
-    fn client(&self, tls_version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
+    fn client_config(&self, tls_version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         let config = ClientConfig::builder_with_provider(Arc::clone(provider()));
         let config = config.with_protocol_versions(&[tls_version]).unwrap();
         let mut config = config.with_root_certificates(self.roots()).with_no_client_auth();
@@ -218,12 +218,12 @@ const VERSIONS: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS
 fn session_resumes_on_another_node() {
     let ca = TestCa::new();
     for tls_version in VERSIONS {
-        let (node_a, node_b) = (keys(&[1]), keys(&[2, 1]));
-        let client = ca.client(tls_version);
-        let one = ca.server(tls_version, false, node_a.ticketer(b"web"));
-        let other = ca.server(tls_version, false, node_b.ticketer(b"web"));
-        assert_eq!(handshake(&client, &one), Ok(HandshakeKind::Full));
-        assert_eq!(handshake(&client, &other), Ok(HandshakeKind::Resumed), "{tls_version:?}");
+        let (node_a, node_b) = (ticket_keys(&[1]), ticket_keys(&[2, 1]));
+        let client = ca.client_config(tls_version);
+        let server_a = ca.server_config(tls_version, false, node_a.ticketer(b"web"));
+        let server_b = ca.server_config(tls_version, false, node_b.ticketer(b"web"));
+        assert_eq!(handshake(&client, &server_a), Ok(HandshakeKind::Full));
+        assert_eq!(handshake(&client, &server_b), Ok(HandshakeKind::Resumed), "{tls_version:?}");
     }
 }
 
@@ -232,20 +232,20 @@ fn session_resumes_on_another_node() {
 fn session_without_client_auth_does_not_resume_on_an_mtls_rule() {
     let ca = TestCa::new();
     for tls_version in VERSIONS {
-        let keys = keys(&[1]);
+        let keys = ticket_keys(&[1]);
         // Control case: with a shared context, the session resumes without any certificate.
         let shared = keys.ticketer(b"one for all");
-        let client = ca.client(tls_version);
-        let open = ca.server(tls_version, false, Arc::clone(&shared));
-        let mtls = ca.server(tls_version, true, shared);
-        assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Full));
+        let client = ca.client_config(tls_version);
+        let no_auth = ca.server_config(tls_version, false, Arc::clone(&shared));
+        let mtls = ca.server_config(tls_version, true, shared);
+        assert_eq!(handshake(&client, &no_auth), Ok(HandshakeKind::Full));
         assert_eq!(handshake(&client, &mtls), Ok(HandshakeKind::Resumed), "{tls_version:?}");
 
-        let client = ca.client(tls_version);
-        let open = ca.server(tls_version, false, keys.ticketer(b"open"));
-        let mtls = ca.server(tls_version, true, keys.ticketer(b"demanding"));
-        assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Full));
-        assert_eq!(handshake(&client, &open), Ok(HandshakeKind::Resumed), "it has a good ticket");
+        let client = ca.client_config(tls_version);
+        let no_auth = ca.server_config(tls_version, false, keys.ticketer(b"open"));
+        let mtls = ca.server_config(tls_version, true, keys.ticketer(b"demanding"));
+        assert_eq!(handshake(&client, &no_auth), Ok(HandshakeKind::Full));
+        assert_eq!(handshake(&client, &no_auth), Ok(HandshakeKind::Resumed), "the ticket is valid for its own rule");
         assert_eq!(
             handshake(&client, &mtls),
             Err(Error::NoCertificatesPresented),

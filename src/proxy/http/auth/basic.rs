@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::auth::{Credentials, CredentialsTag, KnownCredentials, PasswordHash, TagKey};
+use crate::auth::{Credentials, CredentialsTag, CredentialsCache, PasswordHash, TagKey};
 use crate::base::time;
 use crate::proxy::auth_plan::UserFile;
 
@@ -48,7 +48,7 @@ struct Shared {
 }
 
 struct Cache {
-    known: KnownCredentials,
+    verified: CredentialsCache,
     /// Credentials that are being verified, with their waiters. A browser sends many requests with
     /// the same credentials concurrently.
     pending: HashMap<CredentialsTag, Vec<oneshot::Sender<Verdict>>>,
@@ -62,8 +62,8 @@ impl BasicAuth {
         previous: Option<&BasicAuth>,
     ) -> Arc<Self> {
         let shared = previous.map(|previous| Arc::clone(&previous.shared)).unwrap_or_else(|| {
-            let known = KnownCredentials::new(MAX_CACHED, CACHE_TTL);
-            let cache = Mutex::new(Cache { known, pending: HashMap::new() });
+            let verified = CredentialsCache::new(MAX_CACHED, CACHE_TTL);
+            let cache = Mutex::new(Cache { verified, pending: HashMap::new() });
             Arc::new(Shared { key: TagKey::new(rand::random()), cache })
         });
         Arc::new(BasicAuth { file, threads, shared })
@@ -78,7 +78,7 @@ impl BasicAuth {
     pub(in crate::proxy::http) fn is_cached(&self, credentials: &Credentials) -> bool {
         let Some(hash) = self.file.users.get(credentials.user()) else { return false };
         let tag = self.shared.key.tag(credentials, hash);
-        self.shared.cache.lock().known.contains(&tag, time::now())
+        self.shared.cache.lock().verified.contains(&tag, time::now())
     }
 
     /// Verifies the `credentials` of `client` on a password thread.
@@ -100,16 +100,16 @@ impl BasicAuth {
         client: IpAddr,
     ) -> Option<oneshot::Receiver<Verdict>> {
         let (sender, receiver) = oneshot::channel();
-        let (hash, _) = self.hash(credentials)?;
+        let (hash, _) = self.hash_to_verify(credentials)?;
         let tag = self.shared.key.tag(credentials, hash);
         let mut cache = self.shared.cache.lock();
         match cache.pending.entry(tag) {
-            Entry::Occupied(others) => others.into_mut().push(sender),
+            Entry::Occupied(occupied) => occupied.into_mut().push(sender),
             Entry::Vacant(entry) => {
-                let (own, credentials) = (Arc::clone(self), credentials.clone());
+                let (this, credentials) = (Arc::clone(self), credentials.clone());
                 // The job needs the lock, so it cannot run before the entry is inserted.
-                let runs = self.threads.run(client, move || own.verify_blocking(tag, &credentials));
-                if !runs {
+                let is_queued = self.threads.try_submit(client, move || this.verify_blocking(tag, &credentials));
+                if !is_queued {
                     return None;
                 }
                 entry.insert(vec![sender]);
@@ -120,11 +120,11 @@ impl BasicAuth {
 
     /// The hash to verify against, and whether the user exists. An unknown user gets another user's
     /// hash, so that timing does not reveal which names exist.
-    fn hash(&self, credentials: &Credentials) -> Option<(&PasswordHash, bool)> {
+    fn hash_to_verify(&self, credentials: &Credentials) -> Option<(&PasswordHash, bool)> {
         let users = &self.file.users;
         match users.get(credentials.user()) {
             Some(hash) => Some((hash, true)),
-            None => Some((users.decoy(self.shared.key.number(credentials.user()))?, false)),
+            None => Some((users.decoy_hash(self.shared.key.decoy_seed(credentials.user()))?, false)),
         }
     }
 
@@ -132,24 +132,24 @@ impl BasicAuth {
     fn verify_blocking(&self, tag: CredentialsTag, credentials: &Credentials) {
         {
             let mut cache = self.shared.cache.lock();
-            let waiting = cache.pending.get(&tag);
-            if waiting.is_none_or(|all| all.iter().all(oneshot::Sender::is_closed)) {
+            let waiters = cache.pending.get(&tag);
+            if waiters.is_none_or(|senders| senders.iter().all(oneshot::Sender::is_closed)) {
                 cache.pending.remove(&tag);
                 return;
             }
         }
         let _guard = RemoveOnPanic { cache: &self.shared.cache, tag };
-        let hash = self.hash(credentials);
+        let hash = self.hash_to_verify(credentials);
         let is_valid =
-            hash.is_some_and(|(hash, exists)| hash.is_of(credentials.password()) && exists);
+            hash.is_some_and(|(hash, exists)| hash.verify(credentials.password()) && exists);
         let mut cache = self.shared.cache.lock();
         if is_valid {
-            cache.known.insert(tag, time::now());
+            cache.verified.insert(tag, time::now());
         }
         let verdict = if is_valid { Verdict::Valid } else { Verdict::Invalid };
-        for waiting in cache.pending.remove(&tag).into_iter().flatten() {
+        for waiter in cache.pending.remove(&tag).into_iter().flatten() {
             // The waiter may have given up.
-            let _ = waiting.send(verdict);
+            let _ = waiter.send(verdict);
         }
     }
 }
@@ -186,17 +186,17 @@ mod tests {
         Credentials::parse(value.as_bytes()).unwrap()
     }
 
-    fn file(text: &str) -> Arc<UserFile> {
+    fn user_file(text: &str) -> Arc<UserFile> {
         Arc::new(UserFile { path: "users".into(), users: Users::parse(text).unwrap() })
     }
 
-    fn basic(text: &str) -> Arc<BasicAuth> {
-        BasicAuth::new(file(text), Arc::default(), None)
+    fn basic_auth(text: &str) -> Arc<BasicAuth> {
+        BasicAuth::new(user_file(text), Arc::default(), None)
     }
 
     #[tokio::test]
-    async fn only_the_correct_password_is_valid_and_cached() {
-        let basic = basic(ALICE);
+    async fn only_correct_password_is_valid_and_cached() {
+        let basic = basic_auth(ALICE);
         for wrong in ["alice:secrets", "alice:", "bob:secret", ":secret"] {
             assert_eq!(
                 basic.verify(&credentials(wrong), CLIENT).await,
@@ -205,16 +205,16 @@ mod tests {
             );
             assert!(!basic.is_cached(&credentials(wrong)));
         }
-        let right = credentials("alice:secret");
-        assert!(!basic.is_cached(&right));
-        assert_eq!(basic.verify(&right, CLIENT).await, Verdict::Valid);
-        assert!(basic.is_cached(&right) && !basic.is_cached(&credentials("alice:secrets")));
+        let correct = credentials("alice:secret");
+        assert!(!basic.is_cached(&correct));
+        assert_eq!(basic.verify(&correct, CLIENT).await, Verdict::Valid);
+        assert!(basic.is_cached(&correct) && !basic.is_cached(&credentials("alice:secrets")));
         assert!(basic.shared.cache.lock().pending.is_empty());
     }
 
     #[tokio::test]
-    async fn a_repeated_wrong_password_is_rejected_each_time() {
-        let basic = basic("alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=");
+    async fn repeated_wrong_password_is_rejected_each_time() {
+        let basic = basic_auth("alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=");
         for n in 0..5000 {
             let verdict = basic.verify(&credentials("alice:secrets"), CLIENT).await;
             assert_eq!(verdict, Verdict::Invalid, "{n}");
@@ -223,30 +223,30 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_requests_of_one_user_share_one_verification() {
-        let basic = basic(ALICE);
-        let right = credentials("alice:secret");
-        // More than may wait for a thread.
-        let all: Vec<_> = (0..500).map(|_| basic.enqueue(&right, CLIENT).unwrap()).collect();
+        let basic = basic_auth(ALICE);
+        let correct = credentials("alice:secret");
+        // More requests than the per-client queue holds.
+        let receivers: Vec<_> = (0..500).map(|_| basic.enqueue(&correct, CLIENT).unwrap()).collect();
         assert!(basic.shared.cache.lock().pending.len() <= 1);
-        for receiver in all {
+        for receiver in receivers {
             assert_eq!(receiver.await, Ok(Verdict::Valid));
         }
     }
 
     #[tokio::test]
     async fn cached_credentials_stay_valid_until_the_password_changes() {
-        let old = basic(ALICE);
-        let right = credentials("alice:secret");
-        assert_eq!(old.verify(&right, CLIENT).await, Verdict::Valid);
-        let after = |text: &str| BasicAuth::new(file(text), Arc::default(), Some(&old));
+        let old = basic_auth(ALICE);
+        let correct = credentials("alice:secret");
+        assert_eq!(old.verify(&correct, CLIENT).await, Verdict::Valid);
+        let reload_with = |text: &str| BasicAuth::new(user_file(text), Arc::default(), Some(&old));
         assert!(
-            after(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}")).is_cached(&right)
+            reload_with(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}")).is_cached(&correct)
         );
         let changed = "alice:{SHA}6en6G6MezRroT3XKqkdPOmY/BfQ=";
         for text in [changed, &ALICE.replace("alice", "bob")] {
-            let new = after(text);
-            assert!(!new.is_cached(&right), "{text}");
-            assert_eq!(new.verify(&right, CLIENT).await, Verdict::Invalid, "{text}");
+            let new = reload_with(text);
+            assert!(!new.is_cached(&correct), "{text}");
+            assert_eq!(new.verify(&correct, CLIENT).await, Verdict::Invalid, "{text}");
         }
     }
 }

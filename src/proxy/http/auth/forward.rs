@@ -8,7 +8,7 @@ use std::time::Instant;
 use tokio::time::timeout_at;
 
 use crate::http::body::Frame;
-use crate::http::forward::{copy_fields, has_conditions};
+use crate::http::forward::{copy_fields, has_conditional_headers};
 use crate::http::head::HeadLimits;
 use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
@@ -17,7 +17,7 @@ use crate::net::body::BodyTransfer;
 use crate::proxy::auth_plan::ForwardPlan;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::{
-    Attempt, BodyEnd, Caller, CallerIo, Connections, FetchRequest, Received, RetryPolicy, fetch,
+    Attempt, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchRequest, ReceivedResponse, RetryPolicy, fetch,
 };
 use crate::proxy::http::reply::BufferedResponse;
 use crate::proxy::http::request::Request;
@@ -28,18 +28,18 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::http::timer::Timer;
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
-use crate::upstream::{Choice, Owner, Pool, PrivateConnections, PrivateScope};
+use crate::upstream::{SelectionParams, ConnectionOwner, Pool, PrivateConnections, PrivateScope};
 
 /// Maximum size of a response body. A denial with a larger one reaches the client without it.
-const MAX_BODY: u64 = 64 * 1024;
+const MAX_BODY_SIZE: u64 = 64 * 1024;
 /// A subrequest has no side effects, so it can go to another instance if one fails.
 const RETRY_POLICY: RetryPolicy<'static> = RetryPolicy::Failover { max_backends: 3 };
 
 /// The decision of an auth service.
 pub(in crate::proxy::http) enum Decision {
     Allow {
-        backend_fields: HeaderList,
-        client_fields: HeaderList,
+        backend_headers: HeaderList,
+        client_headers: HeaderList,
         user: Option<String>,
     },
     /// The client gets this response.
@@ -55,24 +55,24 @@ pub(in crate::proxy::http) struct AuthRequest<'a> {
     pub(in crate::proxy::http) rule: &'a HttpRule,
     pub(in crate::proxy::http) worker: &'a WorkerContext,
     /// The private connections of the client's connection.
-    pub(in crate::proxy::http) private: &'a PrivateConnections,
+    pub(in crate::proxy::http) private_connections: &'a PrivateConnections,
 }
 
 impl<'a> AuthRequest<'a> {
-    /// Gets the decision from an instance in `pool`, by `deadline`.
+    /// Sends the subrequest to an instance in `pool`, and waits for its decision until `deadline`.
     pub(in crate::proxy::http) async fn send(
         self,
         pool: &Arc<Pool>,
         timer: &'a mut Timer,
         deadline: Instant,
     ) -> Result<Decision, ProxyError> {
-        let has_login = self.request.sends_login(self.route, |out| self.write_head(out, false));
-        let scope = self.private.scope_for(self.owner(), has_login, || std::iter::once(pool));
+        let has_connection_auth = self.request.sends_connection_auth(self.route, |out| self.write_head(out, false));
+        let private_scope = self.private_connections.scope_for(self.owner(), has_connection_auth, || std::iter::once(pool));
         let mut subrequest =
-            Subrequest { auth: self, timer, scope, is_unconditional: false, decision: None };
-        let decided = timeout_at(deadline.into(), subrequest.decide(pool)).await;
-        let decided = decided.unwrap_or(Err(RequestReason::AuthTimeout));
-        decided.map_err(|reason| ProxyError::upstream(503, reason))
+            Subrequest { auth: self, timer, private_scope, is_unconditional: false, decision: None };
+        let result = timeout_at(deadline.into(), subrequest.decide(pool)).await;
+        let result = result.unwrap_or(Err(RequestReason::AuthTimeout));
+        result.map_err(|reason| ProxyError::upstream(503, reason))
     }
 
     fn write_head(&self, out: &mut impl HeadSink, is_unconditional: bool) {
@@ -80,8 +80,8 @@ impl<'a> AuthRequest<'a> {
         self.request.write_auth_head(out, (self.route, self.plan), reserved, is_unconditional);
     }
 
-    fn owner(&self) -> Owner {
-        Owner { client: self.request.client.ip(), is_auth_service: true }
+    fn owner(&self) -> ConnectionOwner {
+        ConnectionOwner { client: self.request.client.ip(), is_auth_service: true }
     }
 }
 
@@ -89,24 +89,25 @@ impl<'a> AuthRequest<'a> {
 struct Subrequest<'a> {
     auth: AuthRequest<'a>,
     timer: &'a mut Timer,
-    scope: Option<Box<PrivateScope>>,
+    private_scope: Option<Box<PrivateScope>>,
     is_unconditional: bool,
     decision: Option<Decision>,
 }
 
 /// The rest of the auth service's response.
 enum Body {
-    Wanted { reader: BodyReader, ends_with_connection: bool },
-    Unwanted,
+    Reading { reader: BodyReader, ends_with_connection: bool },
+    Abandoned,
 }
 
 impl Subrequest<'_> {
+    /// Fetches the decision, and again without conditional headers if those caused the denial.
     async fn decide(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
         let decision = self.fetch_decision(pool).await?;
         // The client's conditions are about the backend's resource, not about this response.
         if let Decision::Deny(denial) = &decision
             && matches!(denial.cause.status, 304 | 412 | 416)
-            && self.auth.request.head.with_head(has_conditions)
+            && self.auth.request.head.with_head(has_conditional_headers)
         {
             self.is_unconditional = true;
             return self.fetch_decision(pool).await;
@@ -132,13 +133,13 @@ impl Subrequest<'_> {
         if !(200..300).contains(&head.status) {
             return Decision::Deny(Box::new(BufferedResponse {
                 cause: ProxyError::client(head.status, RequestReason::AuthDenied),
-                phrase: head.reason.to_owned(),
+                reason_phrase: head.reason.to_owned(),
                 fields: head.fields.iter().copied().collect(),
                 body: (head.body != Framing::None).then(Vec::new),
             }));
         }
         let plan = self.auth.plan;
-        let copy = |names: &[String]| {
+        let copy_named_fields = |names: &[String]| {
             let mut fields = HeaderList::default();
             copy_fields(&mut fields, head.fields, names);
             fields
@@ -147,17 +148,17 @@ impl Subrequest<'_> {
             let field = head.fields.iter().find(|field| field.name.eq_ignore_ascii_case(name))?;
             Some(String::from_utf8_lossy(field.value).into_owned())
         });
-        let (backend_fields, client_fields) =
-            (copy(&plan.backend_headers), copy(&plan.client_headers));
-        Decision::Allow { backend_fields, client_fields, user }
+        let (backend_headers, client_headers) =
+            (copy_named_fields(&plan.backend_headers), copy_named_fields(&plan.client_headers));
+        Decision::Allow { backend_headers, client_headers, user }
     }
 
     /// Stores `frame` as part of a denial. Returns `false` if the body is too large to keep.
-    fn append(&mut self, frame: Frame<'_>) -> bool {
+    fn append_denial_body(&mut self, frame: Frame<'_>) -> bool {
         let Some(Decision::Deny(denial)) = &mut self.decision else { return true };
         let Some(body) = &mut denial.body else { return true };
         body.extend_from_slice(frame.data);
-        let fits = body.len() as u64 <= MAX_BODY;
+        let fits = body.len() as u64 <= MAX_BODY_SIZE;
         if !fits {
             // Part of a page would be worse than none.
             *body = Vec::new();
@@ -172,14 +173,14 @@ impl Caller for Subrequest<'_> {
     fn request(&self) -> FetchRequest<'_> {
         FetchRequest {
             worker: self.auth.worker,
-            connections: Connections {
+            connections: ConnectionPolicy {
                 may_reuse: true,
                 keeps_alive: true,
-                scope: self.scope.as_deref(),
-                private: self.auth.private,
+                private_scope: self.private_scope.as_deref(),
+                private_connections: self.auth.private_connections,
                 owner: self.auth.owner(),
             },
-            timeouts: Timeouts::none(self.auth.request.started),
+            timeouts: Timeouts::none(self.auth.request.started_at),
             response_limits: HeadLimits::for_responses(self.auth.rule.options.max_header),
             framing: Framing::None,
             is_head: false,
@@ -202,14 +203,14 @@ impl Caller for Subrequest<'_> {
         self.auth.write_head(out, self.is_unconditional);
     }
 
-    fn choice(&self, _: &Pool) -> Choice<'_> {
-        Choice::of(self.auth.request.client)
+    fn choice(&self, _: &Pool) -> SelectionParams<'_> {
+        SelectionParams::for_client(self.auth.request.client)
     }
 
     fn on_response(
         &mut self,
         cx: &mut Context<'_>,
-        Received { head, body: start, .. }: Received<'_, '_>,
+        ReceivedResponse { head, body: start, .. }: ReceivedResponse<'_, '_>,
     ) -> Result<Option<Body>, RequestReason> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
@@ -219,15 +220,15 @@ impl Caller for Subrequest<'_> {
         let rules = BodyRules { max_header, ..BodyRules::default() };
         let Some(mut reader) = BodyReader::new(head.body, &start, rules) else { return Ok(None) };
         // The body of an approval is read only to reuse the connection, so it must be short.
-        let is_short = reader.remaining().is_some_and(|length| length <= MAX_BODY);
+        let is_short = reader.remaining().is_some_and(|length| length <= MAX_BODY_SIZE);
         if matches!(self.decision, Some(Decision::Allow { .. })) && !is_short {
-            return Ok(Some(Body::Unwanted));
+            return Ok(Some(Body::Abandoned));
         }
         let ends_with_connection = head.body == Framing::UntilClose;
-        match reader.read_start(cx, start, |_, frame| self.append(frame)) {
-            Ok(false) => Ok(Some(Body::Unwanted)),
+        match reader.read_start(cx, start, |_, frame| self.append_denial_body(frame)) {
+            Ok(false) => Ok(Some(Body::Abandoned)),
             Ok(true) if reader.has_ended() => Ok(None),
-            Ok(true) => Ok(Some(Body::Wanted { reader, ends_with_connection })),
+            Ok(true) => Ok(Some(Body::Reading { reader, ends_with_connection })),
             Err(_) => Err(RequestReason::BadResponseChunk),
         }
     }
@@ -239,17 +240,17 @@ impl Caller for Subrequest<'_> {
     ) -> impl Future<Output = Result<BodyEnd, ProxyError>> + Send {
         let mut transfer = BodyTransfer::until_close();
         poll_fn(move |cx| {
-            let Body::Wanted { reader, ends_with_connection } = &mut body else {
+            let Body::Reading { reader, ends_with_connection } = &mut body else {
                 return Poll::Ready(Ok(BodyEnd::Abandoned));
             };
             while !reader.has_ended() {
-                let append = |_: &mut Context<'_>, frame: Frame<'_>| self.append(frame);
+                let append_denial_body = |_: &mut Context<'_>, frame: Frame<'_>| self.append_denial_body(frame);
                 match ready!(reader.poll_frame(
                     cx,
                     &mut transfer,
                     attempt.backend,
                     usize::MAX,
-                    append
+                    append_denial_body
                 )) {
                     Ok(true) => {}
                     Ok(false) => return Poll::Ready(Ok(BodyEnd::Abandoned)),

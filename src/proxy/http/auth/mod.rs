@@ -25,27 +25,27 @@ pub(super) enum Method {
 }
 
 impl Authenticator {
-    /// Builds the authenticator for `plan`. Passwords are verified on `threads`, and `start` creates
-    /// the pool of an auth service. The credential cache is inherited from an `old` authenticator
-    /// with the same password file.
+    /// Builds the authenticator for `plan`. Passwords are verified on `threads`, and `start_pool`
+    /// creates the pool of an auth service. The credential cache is inherited from a previous
+    /// authenticator with the same password file.
     pub fn new<'a>(
         plan: Arc<AuthPlan>,
         threads: &Arc<PasswordThreads>,
-        old: impl IntoIterator<Item = &'a Arc<Authenticator>>,
-        start: impl FnOnce(&PoolPlan) -> Arc<Pool>,
+        previous_authenticators: impl IntoIterator<Item = &'a Arc<Authenticator>>,
+        start_pool: impl FnOnce(&PoolPlan) -> Arc<Pool>,
     ) -> Arc<Authenticator> {
         let method = match &plan.by {
             AuthMethod::Basic { file, .. } => {
-                let mut old = old.into_iter().filter_map(|auth| auth.basic());
-                let previous = old.find(|previous| previous.path() == file.path);
+                let mut candidates = previous_authenticators.into_iter().filter_map(|auth| auth.basic());
+                let previous = candidates.find(|previous| previous.path() == file.path);
                 Method::Basic(BasicAuth::new(Arc::clone(file), Arc::clone(threads), previous))
             }
-            AuthMethod::Forward(forward) => Method::Forward(start(&forward.pool)),
+            AuthMethod::Forward(forward) => Method::Forward(start_pool(&forward.pool)),
         };
         Arc::new(Authenticator { plan, method })
     }
 
-    /// The settings that it was built from.
+    /// The settings from which the authenticator was built.
     pub fn plan(&self) -> &Arc<AuthPlan> {
         &self.plan
     }

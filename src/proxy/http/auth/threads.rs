@@ -26,23 +26,23 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct PasswordThreads {
     max_threads: usize,
     state: Mutex<State>,
-    work: Condvar,
+    job_available: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<(IpAddr, Job)>,
-    threads: usize,
-    idle: usize,
+    queue: VecDeque<(IpAddr, Job)>,
+    thread_count: usize,
+    idle_count: usize,
     /// The client whose job started last. Other clients go first.
-    last: Option<IpAddr>,
+    last_client: Option<IpAddr>,
 }
 
 impl State {
-    fn next(&mut self) -> Option<Job> {
-        let other = self.waiting.iter().position(|(client, _)| Some(*client) != self.last);
-        let (client, job) = self.waiting.remove(other.unwrap_or(0))?;
-        self.last = Some(client);
+    fn next_job(&mut self) -> Option<Job> {
+        let other_client_index = self.queue.iter().position(|(client, _)| Some(*client) != self.last_client);
+        let (client, job) = self.queue.remove(other_client_index.unwrap_or(0))?;
+        self.last_client = Some(client);
         Some(job)
     }
 }
@@ -53,7 +53,7 @@ impl Default for PasswordThreads {
         PasswordThreads {
             max_threads: cores.div_ceil(2).min(8),
             state: Mutex::default(),
-            work: Condvar::new(),
+            job_available: Condvar::new(),
         }
     }
 }
@@ -61,46 +61,46 @@ impl Default for PasswordThreads {
 impl PasswordThreads {
     /// Queues `job`. Returns `false` if the queue is full, overall or for `client`, or if no thread
     /// can be started.
-    pub(super) fn run(
+    pub(super) fn try_submit(
         self: &Arc<Self>,
         client: IpAddr,
         job: impl FnOnce() + Send + 'static,
     ) -> bool {
         let mut state = self.state.lock();
-        let from_client = state.waiting.iter().filter(|(other, _)| *other == client).count();
-        if state.waiting.len() >= MAX_QUEUED || from_client >= MAX_QUEUED_PER_CLIENT {
+        let client_job_count = state.queue.iter().filter(|(other, _)| *other == client).count();
+        if state.queue.len() >= MAX_QUEUED || client_job_count >= MAX_QUEUED_PER_CLIENT {
             return false;
         }
-        if state.idle <= state.waiting.len() && state.threads < self.max_threads {
-            let own = Arc::clone(self);
+        if state.idle_count <= state.queue.len() && state.thread_count < self.max_threads {
+            let this = Arc::clone(self);
             let thread = thread::Builder::new().name("passwords".to_owned());
-            match thread.spawn(move || own.serve()) {
-                Ok(_) => state.threads += 1,
-                Err(_) if state.threads == 0 => return false,
+            match thread.spawn(move || this.run_jobs()) {
+                Ok(_) => state.thread_count += 1,
+                Err(_) if state.thread_count == 0 => return false,
                 Err(_) => {}
             }
         }
-        state.waiting.push_back((client, Box::new(job)));
-        self.work.notify_one();
+        state.queue.push_back((client, Box::new(job)));
+        self.job_available.notify_one();
         true
     }
 
-    fn serve(&self) {
+    fn run_jobs(&self) {
         lower_thread_priority();
         let mut state = self.state.lock();
         loop {
-            if let Some(job) = state.next() {
+            if let Some(job) = state.next_job() {
                 drop(state);
                 // The panic hook has logged the panic, and other clients' jobs must still run.
                 let _ = catch_unwind(AssertUnwindSafe(job));
                 state = self.state.lock();
                 continue;
             }
-            state.idle += 1;
-            let timed_out = self.work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
-            state.idle -= 1;
-            if timed_out && state.waiting.is_empty() {
-                state.threads -= 1;
+            state.idle_count += 1;
+            let timed_out = self.job_available.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
+            state.idle_count -= 1;
+            if timed_out && state.queue.is_empty() {
+                state.thread_count -= 1;
                 return;
             }
         }
@@ -114,15 +114,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_with_many_checks_does_not_hold_up_another() {
+    fn client_with_many_jobs_does_not_starve_others() {
         let (sender, receiver) = mpsc::channel();
         let mut state = State::default();
         for client in [1, 1, 1, 1, 2, 3] {
             let sender = sender.clone();
             let job = Box::new(move || sender.send(client).unwrap());
-            state.waiting.push_back((IpAddr::from([192, 0, 2, client]), job));
+            state.queue.push_back((IpAddr::from([192, 0, 2, client]), job));
         }
-        while let Some(job) = state.next() {
+        while let Some(job) = state.next_job() {
             job();
         }
         assert_eq!(receiver.try_iter().collect::<Vec<u8>>(), [1, 2, 1, 3, 1, 1]);
@@ -131,37 +131,37 @@ mod tests {
     #[test]
     fn threads_and_queue_are_bounded_and_survive_a_panic() {
         let threads = Arc::new(PasswordThreads { max_threads: 2, ..PasswordThreads::default() });
-        let (begin, begun) = mpsc::channel();
-        let (go_on, wait) = mpsc::channel::<()>();
-        let wait = Arc::new(Mutex::new(wait));
-        let held = |begin: mpsc::Sender<()>| {
-            let wait = Arc::clone(&wait);
+        let (started_tx, started_rx) = mpsc::channel();
+        let (release_tx, release_rx) = mpsc::channel::<()>();
+        let release_rx = Arc::new(Mutex::new(release_rx));
+        let blocking_job = |started_tx: mpsc::Sender<()>| {
+            let release_rx = Arc::clone(&release_rx);
             move || {
-                begin.send(()).unwrap();
-                let _ = wait.lock().recv();
-                panic!("as it may happen");
+                started_tx.send(()).unwrap();
+                let _ = release_rx.lock().recv();
+                panic!("simulated job panic");
             }
         };
-        let client = |last: usize| IpAddr::from([192, 0, 2, last as u8]);
+        let client = |last_octet: usize| IpAddr::from([192, 0, 2, last_octet as u8]);
         for _ in 0..2 {
-            assert!(threads.run(client(0), held(begin.clone())));
-            begun.recv().unwrap();
+            assert!(threads.try_submit(client(0), blocking_job(started_tx.clone())));
+            started_rx.recv().unwrap();
         }
-        let (done, all_done) = mpsc::channel();
+        let (done_tx, done_rx) = mpsc::channel();
         for n in 0..MAX_QUEUED {
-            let done = done.clone();
-            assert!(threads.run(client(n / MAX_QUEUED_PER_CLIENT), move || done.send(n).unwrap()));
+            let done_tx = done_tx.clone();
+            assert!(threads.try_submit(client(n / MAX_QUEUED_PER_CLIENT), move || done_tx.send(n).unwrap()));
             assert!(
-                n + 1 < MAX_QUEUED_PER_CLIENT || !threads.run(client(0), || {}),
-                "too many of one"
+                n + 1 < MAX_QUEUED_PER_CLIENT || !threads.try_submit(client(0), || {}),
+                "the per-client queue limit must apply"
             );
         }
-        assert!(!threads.run(client(9), || {}), "too many wait");
-        assert!(all_done.try_recv().is_err(), "more than two run");
-        drop(go_on);
-        let mut served: Vec<_> = all_done.iter().take(MAX_QUEUED).collect();
-        served.sort_unstable();
-        assert!(served.into_iter().eq(0..MAX_QUEUED));
-        assert_eq!(threads.state.lock().threads, 2);
+        assert!(!threads.try_submit(client(9), || {}), "the total queue limit must apply");
+        assert!(done_rx.try_recv().is_err(), "more than two jobs are running");
+        drop(release_tx);
+        let mut completed: Vec<_> = done_rx.iter().take(MAX_QUEUED).collect();
+        completed.sort_unstable();
+        assert!(completed.into_iter().eq(0..MAX_QUEUED));
+        assert_eq!(threads.state.lock().thread_count, 2);
     }
 }

@@ -13,26 +13,26 @@ use crate::http::message::ResponseHead;
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::stream::{
-    BodyStart, BodyWriter, Handled, OutgoingHead, Polled, poll_response,
+    BodyStart, BodyWriter, HandledHead, OutgoingHead, PolledHead, poll_response,
 };
 use crate::proxy::outcome::Reason;
 
-use super::caller::{Attempt, BodyEnd, Caller, CallerIo, Event, Received};
+use super::caller::{Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse};
 use super::report::ResponseTiming;
-use super::state::{AttemptError, Completed, Connection, Fetch, Reuse};
+use super::state::{AttemptError, CompletedAttempt, BackendConnection, Fetch, ReuseInfo};
 use super::upload::{Upload, UploadError};
 
 /// A final head that the caller has accepted.
-struct Accepted<B> {
+struct AcceptedHead<B> {
     status: u16,
-    at: Instant,
-    reuse: Reuse,
+    received_at: Instant,
+    reuse: ReuseInfo,
     finishes_upload: bool,
     body: Option<B>,
 }
 
 /// The state of the wait for the head of the response.
-struct Wait {
+struct HeadWait {
     last_activity: Instant,
     /// Another backend may be tried if this one fails or is slow.
     may_retry: bool,
@@ -45,34 +45,34 @@ struct Wait {
 impl<C: Caller> Fetch<'_, C> {
     pub(super) async fn attempt(
         &mut self,
-        connection: &mut Connection,
-    ) -> Result<Completed, AttemptError> {
+        connection: &mut BackendConnection,
+    ) -> Result<CompletedAttempt, AttemptError> {
         let bandwidth = self.caller.bandwidth();
         let is_resumed = connection.upload.has_sent_head;
         // A resumed backend cannot get the part of the body that another attempt did not buffer.
-        let has_gap = is_resumed && !connection.upload.is_complete && self.is_body_lost;
+        let is_body_incomplete = is_resumed && !connection.upload.is_complete && self.is_body_lost;
         let mut wait = self.prepare(connection);
         let mut attempt = {
-            let Connection { backend, lease, upload, started, .. } = connection;
+            let BackendConnection { backend, lease, upload, started_at, .. } = connection;
             let (lease, bandwidth) = (&*lease, bandwidth.as_deref());
-            let [rule, route] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
+            let [rule_pacer, route_pacer] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
             let body = self.caller.io().body.filter(|_| !(is_resumed && self.is_body_lost));
-            let upload = Upload::new(upload, body.as_deref(), [rule, route, lease.upload()]);
-            Attempt { backend, lease, started: *started, upload, bandwidth }
+            let upload = Upload::new(upload, body.as_deref(), [rule_pacer, route_pacer, lease.upload()]);
+            Attempt { backend, lease, started_at: *started_at, upload, bandwidth }
         };
-        // The time that a client takes to send its body says nothing about the backend.
-        connection.is_timed = attempt.upload.is_complete() && !is_resumed && !self.is_internal();
-        if connection.is_timed {
-            attempt.lease.asked();
+        // The time that a client takes to send its body is not backend latency.
+        connection.measures_latency = attempt.upload.is_complete() && !is_resumed && !self.is_internal();
+        if connection.measures_latency {
+            attempt.lease.report_request_sent();
         }
         let (is_new, mut is_sent) = (!connection.is_reused && !is_resumed, false);
         let accepted = poll_fn(|cx| {
-            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started) {
+            if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
                 return Poll::Ready(Err(AttemptError::Cut(reason)));
             }
             if !std::mem::replace(&mut is_sent, true) {
                 // A pooled connection was checked when it was taken from the pool.
-                if is_new && attempt.backend.has_spoken() {
+                if is_new && attempt.backend.has_unread_data() {
                     let error = AttemptError::bad_gateway(RequestReason::UnsolicitedResponse);
                     return Poll::Ready(Err(error));
                 }
@@ -80,58 +80,58 @@ impl<C: Caller> Fetch<'_, C> {
             }
             self.poll_head(cx, &mut attempt, &mut wait)
         });
-        let Accepted { status, at, reuse, finishes_upload, body } = accepted.await?;
+        let AcceptedHead { status, received_at, reuse, finishes_upload, body } = accepted.await?;
 
         let timing = ResponseTiming {
             status,
-            at,
-            timed_since: connection.is_timed.then_some(connection.connected),
-            sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected),
+            received_at,
+            timed_since: connection.measures_latency.then_some(connection.connected_at),
+            sent_at: (!attempt.upload.state.has_streamed).then_some(connection.connected_at),
         };
         let report = self.report_head(&attempt, &timing, connection.has_response);
         // No retry follows, so the rest of the request body is not buffered.
         attempt.upload.state.is_replayable = false;
-        let mut completed = Completed { reuse: Some(reuse), at };
+        let mut completed = CompletedAttempt { reuse: Some(reuse), completed_at: received_at };
         let mut result = Ok(BodyEnd::Complete);
         if let Some(body) = body {
             // Boxed, because it is larger than everything before it, and most bodies arrive with
             // their head.
             result = Box::pin(self.caller.receive_body(body, &mut attempt)).await;
-            completed.at = time::now();
+            completed.completed_at = time::now();
         }
         self.report_body(&attempt, &timing, report, result.err());
         if result.map_err(AttemptError::Body)? == BodyEnd::Abandoned {
             completed.reuse = None;
         } else if finishes_upload {
             Box::pin(self.finish_upload(&mut attempt)).await;
-            completed.at = time::now();
+            completed.completed_at = time::now();
         }
-        attempt.upload.state.is_complete &= !has_gap;
+        attempt.upload.state.is_complete &= !is_body_incomplete;
         Ok(completed)
     }
 
     /// Sets up the upload and the timer for an attempt on `connection`.
-    fn prepare(&mut self, connection: &mut Connection) -> Wait {
+    fn prepare(&mut self, connection: &mut BackendConnection) -> HeadWait {
         let request = self.caller.request();
         let (framing, timeouts) = (request.framing, request.timeouts);
-        // No other connection has the login of a private one, so a retry would only get a 401.
-        let has_login = connection.is_reused && request.connections.scope.is_some();
+        // No other connection shares a private connection's login, so a retry would only get a 401.
+        let has_connection_auth = connection.is_reused && request.connections.private_scope.is_some();
         let plan = self.plan_with_attempts_left();
-        let plan = plan.filter(|plan| !has_login && plan.methods.contain(self.caller.method()));
-        let first_byte = timeouts.first_byte();
+        let plan = plan.filter(|plan| !has_connection_auth && plan.methods.contains(self.caller.method()));
+        let first_byte_timeout = timeouts.first_byte();
         let attempt_timeout = plan.map(|plan| plan.per_try_timeout).filter(|timeout| {
-            !timeout.is_zero() && (first_byte.is_zero() || *timeout < first_byte)
+            !timeout.is_zero() && (first_byte_timeout.is_zero() || *timeout < first_byte_timeout)
         });
-        let may_resend = self.plan().is_some() || connection.backend.is_shared();
+        let may_resend = self.plan().is_some() || connection.backend.is_multiplexed();
         connection.upload.is_replayable = may_resend && !self.is_body_lost;
         let CallerIo { timer, body, .. } = self.caller.io();
         if !connection.upload.has_sent_head {
             let reader = body.map(|body| &mut body.reader);
             connection.upload.writer = BodyWriter::new(&connection.backend, framing, reader, None);
         }
-        timer.set(timeouts.due(connection.connected, attempt_timeout.unwrap_or(first_byte)));
-        Wait {
-            last_activity: connection.connected,
+        timer.set(timeouts.deadline_after(connection.connected_at, attempt_timeout.unwrap_or(first_byte_timeout)));
+        HeadWait {
+            last_activity: connection.connected_at,
             may_retry: plan.is_some(),
             has_attempt_timeout: attempt_timeout.is_some(),
             has_interim: false,
@@ -149,7 +149,7 @@ impl<C: Caller> Fetch<'_, C> {
         attempt.upload.start(cx, attempt.backend, head, body.as_deref());
     }
 
-    /// Forwards the request body. Returns whether anything moved.
+    /// Forwards the request body. Returns whether any bytes were transferred.
     fn poll_upload(
         &mut self,
         cx: &mut Context<'_>,
@@ -160,7 +160,7 @@ impl<C: Caller> Fetch<'_, C> {
         };
         let result = attempt.upload.poll(cx, client, attempt.backend, body);
         let progress = attempt.upload.take_progress(body);
-        self.caller.observe(Event::Uploaded(progress));
+        self.caller.observe(FetchEvent::Uploaded(progress));
         result
     }
 
@@ -169,9 +169,9 @@ impl<C: Caller> Fetch<'_, C> {
         &mut self,
         cx: &mut Context<'_>,
         attempt: &mut Attempt<'_>,
-        wait: &mut Wait,
-    ) -> Poll<Result<Accepted<C::Body>, AttemptError>> {
-        self.caller.observe(Event::Waiting { is_request_sent: attempt.upload.is_complete() });
+        wait: &mut HeadWait,
+    ) -> Poll<Result<AcceptedHead<C::Body>, AttemptError>> {
+        self.caller.observe(FetchEvent::Waiting { is_request_sent: attempt.upload.is_complete() });
         match self.poll_upload(cx, attempt) {
             Err(UploadError::ClientGone) => return Poll::Ready(Err(AttemptError::ClientGone)),
             Err(UploadError::Invalid(error)) => {
@@ -186,7 +186,7 @@ impl<C: Caller> Fetch<'_, C> {
         {
             let request = self.caller.request();
             let (is_head, limits) = (request.is_head, request.response_limits);
-            let progress = Progress {
+            let progress = AttemptProgress {
                 is_paced: attempt.pacers().iter().any(Option::is_some),
                 is_request_sent: attempt.upload.is_complete(),
                 is_replayable: attempt.upload.state.is_replayable,
@@ -197,21 +197,21 @@ impl<C: Caller> Fetch<'_, C> {
             });
             let error = match polled {
                 Poll::Pending => break,
-                Poll::Ready(Ok(Polled::Partial)) => continue,
-                Poll::Ready(Ok(Polled::Head(Some(result)))) => return Poll::Ready(result),
-                Poll::Ready(Ok(Polled::Head(None))) => {
+                Poll::Ready(Ok(PolledHead::Partial)) => continue,
+                Poll::Ready(Ok(PolledHead::Head(Some(result)))) => return Poll::Ready(result),
+                Poll::Ready(Ok(PolledHead::Head(None))) => {
                     wait.has_interim = true;
                     self.restart_timer(wait);
                     // An endless series of interim responses must not outlast the deadline.
-                    if self.has_expired() { break } else { continue }
+                    if self.is_past_deadline() { break } else { continue }
                 }
-                Poll::Ready(Ok(Polled::Invalid(error))) => {
+                Poll::Ready(Ok(PolledHead::Invalid(error))) => {
                     AttemptError::bad_gateway(RequestReason::Head(error))
                 }
-                Poll::Ready(_) if wait.has_interim || attempt.backend.has_ahead() => {
+                Poll::Ready(_) if wait.has_interim || attempt.backend.has_read_ahead() => {
                     AttemptError::bad_gateway(Reason::AnswerTruncated)
                 }
-                Poll::Ready(Ok(Polled::Closed)) => classify_close(attempt),
+                Poll::Ready(Ok(PolledHead::Closed)) => classify_close(attempt),
                 Poll::Ready(Err(_)) => AttemptError::Closed,
             };
             return Poll::Ready(Err(error));
@@ -220,9 +220,9 @@ impl<C: Caller> Fetch<'_, C> {
         if wait.watches_client
             && attempt.upload.is_complete()
             && let Some(client) = self.caller.io().client
-            && let Poll::Ready(is_gone) = client.poll_gone(cx, wait.last_activity)
+            && let Poll::Ready(is_disconnected) = client.poll_disconnected(cx, wait.last_activity)
         {
-            if is_gone {
+            if is_disconnected {
                 return Poll::Ready(Err(AttemptError::ClientGone));
             }
             wait.watches_client = false;
@@ -230,7 +230,7 @@ impl<C: Caller> Fetch<'_, C> {
         self.poll_timeout(cx, attempt, wait).map(Err)
     }
 
-    fn restart_timer(&mut self, wait: &mut Wait) {
+    fn restart_timer(&mut self, wait: &mut HeadWait) {
         wait.last_activity = time::now();
         let timeout = match self.plan() {
             Some(plan) if wait.has_attempt_timeout => plan.per_try_timeout,
@@ -239,16 +239,17 @@ impl<C: Caller> Fetch<'_, C> {
         self.set_timer(wait.last_activity, timeout);
     }
 
-    fn set_timer(&mut self, from: Instant, timeout: Duration) {
-        let due = self.caller.request().timeouts.due(from, timeout);
-        self.caller.io().timer.set(due);
+    fn set_timer(&mut self, start: Instant, timeout: Duration) {
+        let deadline = self.caller.request().timeouts.deadline_after(start, timeout);
+        self.caller.io().timer.set(deadline);
     }
 
+    /// Resolves to the attempt's error once the applicable timeout has expired.
     fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
         attempt: &Attempt<'_>,
-        wait: &mut Wait,
+        wait: &mut HeadWait,
     ) -> Poll<AttemptError> {
         ready!(self.caller.io().timer.poll(cx));
         let request = self.caller.request();
@@ -260,21 +261,21 @@ impl<C: Caller> Fetch<'_, C> {
             self.set_timer(wait.last_activity, timeouts.idle());
             ready!(self.caller.io().timer.poll(cx));
         }
-        if wait.has_attempt_timeout && !self.has_expired() {
+        if wait.has_attempt_timeout && !self.is_past_deadline() {
             if attempt.upload.state.is_replayable && !is_client_late {
-                return Poll::Ready(AttemptError::Slow);
+                return Poll::Ready(AttemptError::PerTryTimeout);
             }
             wait.has_attempt_timeout = false;
             self.set_timer(wait.last_activity, timeouts.first_byte());
             ready!(self.caller.io().timer.poll(cx));
         }
-        let reason = |other: RequestReason| timeouts.reason(time::now(), other);
+        let timeout_reason = |default_reason: RequestReason| timeouts.timeout_reason(time::now(), default_reason);
         Poll::Ready(match is_client_late {
             true => {
-                AttemptError::Rejected(ProxyError::client(408, reason(RequestReason::BodyTimeout)))
+                AttemptError::Rejected(ProxyError::client(408, timeout_reason(RequestReason::BodyTimeout)))
             }
             false => {
-                let reason = reason(RequestReason::FirstByteTimeout);
+                let reason = timeout_reason(RequestReason::FirstByteTimeout);
                 AttemptError::Backend(ProxyError::upstream(504, reason))
             }
         })
@@ -286,24 +287,24 @@ impl<C: Caller> Fetch<'_, C> {
         cx: &mut Context<'_>,
         head: &ResponseHead<'_>,
         body: BodyStart<'_>,
-        progress: Progress,
-    ) -> Handled<Option<Result<Accepted<C::Body>, AttemptError>>> {
+        progress: AttemptProgress,
+    ) -> HandledHead<Option<Result<AcceptedHead<C::Body>, AttemptError>>> {
         if head.status < 200 && head.status != 101 {
             self.caller.on_interim(cx, head);
-            return Handled::Consumed(None);
+            return HandledHead::Consumed(None);
         }
         if let Some(error) = self.retryable_status(head, progress) {
-            return Handled::Unread(Some(Err(error)));
+            return HandledHead::Unread(Some(Err(error)));
         }
         if let Some(call) = self.caller.request().grpc {
             call.set_status_from(head.fields.iter().copied());
         }
-        let Progress { is_paced, is_request_sent, .. } = progress;
-        let (reuse, at) = (self.reuse_after(head), time::now());
+        let AttemptProgress { is_paced, is_request_sent, .. } = progress;
+        let (reuse, received_at) = (self.reuse_from_response(head), time::now());
         let finishes_upload = !is_request_sent && self.finishes_upload(reuse);
-        let received = Received { head, body, at, is_paced, is_request_sent, finishes_upload };
-        Handled::Consumed(Some(match self.caller.on_response(cx, received) {
-            Ok(body) => Ok(Accepted { status: head.status, at, reuse, finishes_upload, body }),
+        let received = ReceivedResponse { head, body, received_at, is_paced, is_request_sent, finishes_upload };
+        HandledHead::Consumed(Some(match self.caller.on_response(cx, received) {
+            Ok(body) => Ok(AcceptedHead { status: head.status, received_at, reuse, finishes_upload, body }),
             Err(reason) => Err(AttemptError::bad_gateway(reason)),
         }))
     }
@@ -312,14 +313,14 @@ impl<C: Caller> Fetch<'_, C> {
     fn retryable_status(
         &self,
         head: &ResponseHead<'_>,
-        progress: Progress,
+        progress: AttemptProgress,
     ) -> Option<AttemptError> {
         let plan = self.plan_with_attempts_left().filter(|_| progress.is_replayable)?;
         let header = |name: &str| {
             let field = head.fields.iter().find(|field| field.name.eq_ignore_ascii_case(name));
             field.map(|field| field.value)
         };
-        let grpc = self.caller.request().grpc.and_then(|_| GrpcStatus::by(head.fields));
+        let grpc = self.caller.request().grpc.and_then(|_| GrpcStatus::from_fields(head.fields));
         if let Some(status) = grpc.filter(|status| plan.grpc.contains(status)) {
             let pushback = header("grpc-retry-pushback-ms");
             // Any value but a number forbids a retry (gRFC A6).
@@ -341,7 +342,7 @@ impl<C: Caller> Fetch<'_, C> {
         self.set_timer(time::now(), timeout);
         poll_fn(|cx| {
             if let Some(client) = self.caller.io().client {
-                // A write error also shows when the body is read.
+                // A write error recurs when the body is read.
                 let _ = client.poll_flush(cx);
             }
             match self.poll_upload(cx, attempt) {
@@ -357,7 +358,7 @@ impl<C: Caller> Fetch<'_, C> {
 
 /// The state of an attempt when a head arrives.
 #[derive(Clone, Copy)]
-struct Progress {
+struct AttemptProgress {
     is_paced: bool,
     is_request_sent: bool,
     is_replayable: bool,
@@ -368,9 +369,9 @@ struct Progress {
 fn classify_close(attempt: &Attempt<'_>) -> AttemptError {
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);
-    if !state.is_replayable || !attempt.backend.was_unheard(written) {
+    if !state.is_replayable || !attempt.backend.closed_before_receiving(written) {
         AttemptError::Closed
-    } else if attempt.backend.was_turned_away() {
+    } else if attempt.backend.was_refused_for_overload() {
         AttemptError::RefusedStream
     } else {
         AttemptError::StaleConnection

@@ -8,7 +8,7 @@ use std::time::Instant;
 use crate::base::{Endpoint, Identity};
 use crate::http::head::HeadLimits;
 use crate::http::message::{Framing, ResponseHead};
-use crate::http::upgrade::Offer;
+use crate::http::upgrade::UpgradeOffer;
 use crate::net::{HeaderVersion, MessageStream};
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::error::{ProxyError, RequestReason};
@@ -20,7 +20,7 @@ use crate::proxy::retry_counts::RetryResult;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::{Authorization, Destination, Pacer, Permission};
 use crate::upstream::{
-    Choice, DialError, Lease, Owner, Pool, PrivateConnections, PrivateScope, Reached,
+    SelectionParams, DialError, Lease, ConnectionOwner, Pool, PrivateConnections, PrivateScope, AcquiredConnection,
 };
 
 use super::upload::Upload;
@@ -41,7 +41,7 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
     fn write_head(&self, out: &mut OutgoingHead);
 
     /// How `pool` should choose a backend for this request.
-    fn choice(&self, pool: &Pool) -> Choice<'_>;
+    fn choice(&self, pool: &Pool) -> SelectionParams<'_>;
 
     /// Consumes the head of the final response. Returns the state for [`Caller::receive_body`], or
     /// `None` if the response is complete.
@@ -51,7 +51,7 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
     fn on_response(
         &mut self,
         cx: &mut Context<'_>,
-        response: Received<'_, '_>,
+        response: ReceivedResponse<'_, '_>,
     ) -> Result<Option<Self::Body>, RequestReason>;
 
     /// Reads the rest of the response.
@@ -65,7 +65,7 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
     fn on_interim(&mut self, _: &mut Context<'_>, _: &ResponseHead<'_>) {}
 
     /// Reports progress, for logs and metrics.
-    fn observe(&mut self, _: Event<'_>) {}
+    fn observe(&mut self, _: FetchEvent<'_>) {}
 
     /// The client, whose disconnection cancels the request.
     fn client(&self) -> Option<&MessageStream> {
@@ -106,7 +106,7 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
 #[derive(Clone, Copy)]
 pub(in crate::proxy::http) struct FetchRequest<'a> {
     pub(in crate::proxy::http) worker: &'a WorkerContext,
-    pub(in crate::proxy::http) connections: Connections<'a>,
+    pub(in crate::proxy::http) connections: ConnectionPolicy<'a>,
     pub(in crate::proxy::http) timeouts: Timeouts,
     pub(in crate::proxy::http) response_limits: HeadLimits,
     pub(in crate::proxy::http) framing: Framing,
@@ -115,22 +115,22 @@ pub(in crate::proxy::http) struct FetchRequest<'a> {
     pub(in crate::proxy::http) is_repeatable: bool,
     /// The client is waiting for a 100 response before it sends the body.
     pub(in crate::proxy::http) awaits_continue: bool,
-    pub(in crate::proxy::http) upgrade: Option<&'a Offer>,
+    pub(in crate::proxy::http) upgrade: Option<&'a UpgradeOffer>,
     pub(in crate::proxy::http) grpc: Option<&'a GrpcCall>,
 }
 
 /// Which connections a request may use. See [`crate::http::connection_auth`] for private ones.
 #[derive(Clone, Copy)]
-pub(in crate::proxy::http) struct Connections<'a> {
+pub(in crate::proxy::http) struct ConnectionPolicy<'a> {
     /// The request may use the worker's pooled connections.
     pub(in crate::proxy::http) may_reuse: bool,
     /// The request asks the backend to keep the connection open.
     pub(in crate::proxy::http) keeps_alive: bool,
     /// Set if the request starts or continues a connection-bound login.
-    pub(in crate::proxy::http) scope: Option<&'a PrivateScope>,
+    pub(in crate::proxy::http) private_scope: Option<&'a PrivateScope>,
     /// Where a connection is stored if its response starts such a login.
-    pub(in crate::proxy::http) private: &'a PrivateConnections,
-    pub(in crate::proxy::http) owner: Owner,
+    pub(in crate::proxy::http) private_connections: &'a PrivateConnections,
+    pub(in crate::proxy::http) owner: ConnectionOwner,
 }
 
 /// The caller's state that an attempt changes.
@@ -142,10 +142,10 @@ pub(in crate::proxy::http) struct CallerIo<'a> {
 }
 
 /// The head of a final response.
-pub(in crate::proxy::http) struct Received<'a, 'b> {
+pub(in crate::proxy::http) struct ReceivedResponse<'a, 'b> {
     pub(in crate::proxy::http) head: &'a ResponseHead<'a>,
     pub(in crate::proxy::http) body: BodyStart<'b>,
-    pub(in crate::proxy::http) at: Instant,
+    pub(in crate::proxy::http) received_at: Instant,
     /// A bandwidth limit applies, so the body must be read through [`Attempt::pacers`].
     pub(in crate::proxy::http) is_paced: bool,
     /// The backend has the whole request.
@@ -159,7 +159,7 @@ pub(in crate::proxy::http) struct Attempt<'a> {
     pub(in crate::proxy::http) backend: &'a mut MessageStream,
     pub(in crate::proxy::http) lease: &'a Lease,
     /// When the backend was selected.
-    pub(in crate::proxy::http) started: Instant,
+    pub(in crate::proxy::http) started_at: Instant,
     pub(in crate::proxy::http) upload: Upload<'a>,
     pub(in crate::proxy::http) bandwidth: Option<&'a ClientBandwidth>,
 }
@@ -167,8 +167,8 @@ pub(in crate::proxy::http) struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     /// The bandwidth limits on the response body: the rule's, the route's and the backend's.
     pub(in crate::proxy::http) fn pacers(&self) -> [Option<&'a Pacer>; 3] {
-        let [rule, route] = self.bandwidth.map_or([None; 2], ClientBandwidth::download);
-        [rule, route, self.lease.download()]
+        let [rule_pacer, route_pacer] = self.bandwidth.map_or([None; 2], ClientBandwidth::download);
+        [rule_pacer, route_pacer, self.lease.download()]
     }
 }
 
@@ -182,10 +182,10 @@ pub(in crate::proxy::http) enum BodyEnd {
 }
 
 /// A step of a fetch.
-pub(in crate::proxy::http) enum Event<'a> {
+pub(in crate::proxy::http) enum FetchEvent<'a> {
     Connected {
         pool: &'a Pool,
-        reached: &'a Reached,
+        reached: &'a AcquiredConnection,
     },
     ConnectFailed(&'a DialError),
     /// The attempt is waiting for the response.

@@ -9,21 +9,21 @@ use crate::proxy::outcome::{Reason, Side};
 use crate::proxy::retry_counts::RetryResult;
 use crate::upstream::BackendProtocol;
 
-use super::caller::{Attempt, Caller, Event};
-use super::state::{AttemptError, Connection, Fetch, RetryPolicy};
+use super::caller::{Attempt, Caller, FetchEvent};
+use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy};
 
 /// The status of an accepted response, and the times from which its latency is measured.
 pub(super) struct ResponseTiming {
     pub(super) status: u16,
     /// When the head arrived.
-    pub(super) at: Instant,
+    pub(super) received_at: Instant,
     /// When the request was sent, if the attempt counts toward adaptive concurrency.
     pub(super) timed_since: Option<Instant>,
     /// When the request was sent, if none of its body was streamed afterwards.
     pub(super) sent_at: Option<Instant>,
 }
 
-/// What was reported when the head arrived.
+/// The result that was reported when the head arrived.
 #[derive(Clone, Copy)]
 pub(super) enum HeadReport {
     Success,
@@ -43,7 +43,7 @@ impl<C: Caller> Fetch<'_, C> {
         };
         if uses_budget {
             let request = self.caller.request();
-            self.pool.retry_budget().count_request(request.worker.index, request.timeouts.started);
+            self.pool.retry_budget().count_request(request.worker.index, request.timeouts.started_at);
         }
     }
 
@@ -63,13 +63,13 @@ impl<C: Caller> Fetch<'_, C> {
             && !attempt.lease.is_probe();
         if is_deferred {
             if !was_parked {
-                attempt.lease.answering(timing.at, timing.timed_since);
+                attempt.lease.report_response_started(timing.received_at, timing.timed_since);
             }
             self.release_parked();
             return HeadReport::Deferred;
         }
         if !was_parked {
-            attempt.lease.answered(self.health_status(timing), timing.at, timing.timed_since);
+            attempt.lease.report_response(self.health_status(timing), timing.received_at, timing.timed_since);
         }
         self.report_response(attempt, timing)
     }
@@ -92,21 +92,21 @@ impl<C: Caller> Fetch<'_, C> {
                 if let Some(call) = call.filter(|_| backend_error.is_some()) {
                     call.set_status(GrpcStatus::Unavailable);
                 }
-                attempt.lease.answer_ended(self.health_status(timing));
+                attempt.lease.report_response_ended(self.health_status(timing));
                 self.report_response(attempt, timing);
             }
             (_, Some(error)) => {
                 let response = (timing.status, matches!(report, HeadReport::Failure));
-                let sent = self.sent(attempt.started);
-                attempt.lease.report_cut_answer(sent, response, &error.reason.label());
+                let stamp = self.request_stamp(attempt.started_at);
+                attempt.lease.report_truncated_response(stamp, response, &error.reason.label());
             }
             (_, None) => {}
         }
     }
 
     /// Reports an attempt that produced no response for the caller.
-    pub(super) fn report_failure(&self, error: &AttemptError, connection: &Connection) {
-        let (lease, sent) = (&connection.lease, self.sent(connection.started));
+    pub(super) fn report_failure(&self, error: &AttemptError, connection: &BackendConnection) {
+        let (lease, stamp) = (&connection.lease, self.request_stamp(connection.started_at));
         if self.is_internal() {
             // A pooled connection may have been closed just before it was used.
             if !connection.is_reused {
@@ -115,67 +115,67 @@ impl<C: Caller> Fetch<'_, C> {
             return;
         }
         let was_abandoned = error.is_timeout() || matches!(error, AttemptError::ClientGone);
-        match (error, connection.is_timed.then_some(connection.connected)) {
-            (AttemptError::RetryableStatus { status, .. }, since) => {
-                lease.answered(*status, time::now(), since);
+        match (error, connection.measures_latency.then_some(connection.connected_at)) {
+            (AttemptError::RetryableStatus { status, .. }, timed_since) => {
+                lease.report_response(*status, time::now(), timed_since);
             }
-            (_, Some(since)) => {
-                lease.unanswered(since, was_abandoned || matches!(error, AttemptError::Slow));
+            (_, Some(timed_since)) => {
+                lease.report_no_response(timed_since, was_abandoned || matches!(error, AttemptError::PerTryTimeout));
             }
             (_, None) => {}
         }
         // Most gRPC clients cancel a call themselves when its deadline passes.
         let request = self.caller.request();
-        let elapsed = time::now().saturating_duration_since(request.timeouts.started);
-        if let Some(grpc) = request.grpc.filter(|grpc| grpc.call.has_run_out(elapsed))
+        let elapsed = time::now().saturating_duration_since(request.timeouts.started_at);
+        if let Some(grpc) = request.grpc.filter(|grpc| grpc.call.is_expired(elapsed))
             && was_abandoned
         {
-            if grpc.call.is_patient() {
-                lease.report_request(sent, Err(&Reason::GrpcTimeout.label()));
+            if grpc.call.has_reasonable_timeout() {
+                lease.report_request(stamp, Err(&Reason::GrpcTimeout.label()));
             }
             return;
         }
         let backend = &connection.backend;
         match error {
             AttemptError::Backend(error) => {
-                lease.report_request(sent, Err(&error.reason.label()));
+                lease.report_request(stamp, Err(&error.reason.label()));
             }
-            AttemptError::ClientGone => lease.count_given_up(sent),
+            AttemptError::ClientGone => lease.record_client_abort(stamp),
             // An HTTP/2 backend announces an orderly close, so any other close is a failure.
             AttemptError::Closed | AttemptError::StaleConnection => {
-                let is_failure = match backend.is_shared() {
+                let is_failure = match backend.is_multiplexed() {
                     true if matches!(error, AttemptError::StaleConnection) => false,
-                    true => !connection.is_reused || !backend.was_unheard(0),
+                    true => !connection.is_reused || !backend.closed_before_receiving(0),
                     false => !connection.is_reused,
                 };
                 if is_failure {
-                    lease.report_request(sent, Err(&"connection closed without a response"));
+                    lease.report_request(stamp, Err(&"connection closed without a response"));
                 }
             }
             _ => {}
         }
     }
 
-    /// Identifies a request that started at `started` in the backend's counters.
-    pub(super) fn sent(&self, started: Instant) -> (usize, Instant) {
-        (self.caller.request().worker.index, started)
+    /// Identifies a request that started at `started_at` in the backend's counters.
+    pub(super) fn request_stamp(&self, started_at: Instant) -> (usize, Instant) {
+        (self.caller.request().worker.index, started_at)
     }
 
     fn report_response(&mut self, attempt: &Attempt<'_>, timing: &ResponseTiming) -> HeadReport {
-        let (status, sent) = (self.health_status(timing), self.sent(attempt.started));
+        let (status, stamp) = (self.health_status(timing), self.request_stamp(attempt.started_at));
         let latency =
-            timing.sent_at.map_or(Duration::ZERO, |sent| timing.at.saturating_duration_since(sent));
+            timing.sent_at.map_or(Duration::ZERO, |sent_at| timing.received_at.saturating_duration_since(sent_at));
         let is_retryable = self.plan().is_some_and(|plan| {
             let grpc = self.caller.request().grpc.and_then(|call| call.status());
             plan.is_failure(status) || grpc.is_some_and(|status| plan.grpc.contains(&status))
         });
         let is_failure = match is_retryable {
-            true => attempt.lease.report_failed_answer(sent, status, latency),
-            false => attempt.lease.report_request(sent, Ok((status, latency))),
+            true => attempt.lease.report_failed_response(stamp, status, latency),
+            false => attempt.lease.report_request(stamp, Ok((status, latency))),
         };
         if self.failures > 0 && !self.is_exhausted {
             let result = if is_retryable { RetryResult::Failed } else { RetryResult::Ok };
-            self.caller.observe(Event::Retried(result));
+            self.caller.observe(FetchEvent::Retried(result));
         }
         self.release_parked();
         if is_failure { HeadReport::Failure } else { HeadReport::Success }

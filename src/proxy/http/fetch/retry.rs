@@ -5,76 +5,76 @@ use crate::http::retry::{Failure, RetryPlan};
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::Reason;
 use crate::proxy::retry_counts::RetryResult;
-use crate::upstream::Reached;
+use crate::upstream::AcquiredConnection;
 
-use super::caller::{Caller, Event};
-use super::state::{AttemptError, Connection, Fetch, RetryPolicy, Step};
+use super::caller::{Caller, FetchEvent};
+use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy, Step};
 use super::upload::UploadState;
 
-/// How often one request is resent after HTTP/2 backends did not process it.
+/// Maximum number of times that one request is resent after HTTP/2 backends did not process it.
 const MAX_REFUSED_STREAMS: u8 = 8;
 
 impl<C: Caller> Fetch<'_, C> {
     /// Prepares a new attempt. It replaces a parked attempt that exceeded `per_try_timeout`.
-    pub(super) fn start_connection(&mut self, reached: Reached) -> Connection {
+    pub(super) fn start_connection(&mut self, acquired: AcquiredConnection) -> BackendConnection {
         if self.awaits_slow_backend()
-            && let Some(slow) = self.parked.pop()
+            && let Some(slow_attempt) = self.parked.pop()
         {
-            slow.lease.report_request(self.sent(slow.started), Err(&"response timed out"));
+            slow_attempt.lease.report_request(self.request_stamp(slow_attempt.started_at), Err(&"response timed out"));
         }
-        let Reached { stream, lease, reused, at, connect, .. } = reached;
-        Connection {
+        let AcquiredConnection { stream, lease, reused, acquired_at: connected_at, connect_time: connect, .. } = acquired;
+        BackendConnection {
             backend: stream,
             lease,
             is_reused: reused,
             is_repeatable: self.caller.request().is_repeatable,
             has_response: false,
-            is_timed: false,
-            started: at.checked_sub(connect).unwrap_or(at),
-            connected: at,
+            measures_latency: false,
+            started_at: connected_at.checked_sub(connect).unwrap_or(connected_at),
+            connected_at: connected_at,
             upload: UploadState::default(),
         }
     }
 
     /// Takes the connection for [`Step::Resume`].
-    pub(super) fn resume_parked(&mut self) -> Result<Connection, ProxyError> {
+    pub(super) fn resume_parked(&mut self) -> Result<BackendConnection, ProxyError> {
         let connection = self.parked.pop().ok_or(AttemptError::Closed)?;
-        self.caller.observe(Event::Resumed { pool: self.pool, lease: &connection.lease });
+        self.caller.observe(FetchEvent::Resumed { pool: self.pool, lease: &connection.lease });
         Ok(connection)
     }
 
-    /// The step after no connection could be established. `has_backed_off` is set if the selection
-    /// already included the backends that failed before.
+    /// Returns the next step after no connection could be established. `has_backed_off` is set if the
+    /// selection already included the backends that failed before.
     pub(super) fn after_select_error(&mut self, error: AttemptError, has_backed_off: bool) -> Step {
-        let previous = self.last_error;
+        let previous_error = self.last_error;
         let Some(plan) = self.plan() else {
             let is_backend_error = matches!(error, AttemptError::Backend(_));
-            return self.give_up(previous.filter(|_| is_backend_error).unwrap_or(error));
+            return self.give_up(previous_error.filter(|_| is_backend_error).unwrap_or(error));
         };
         // If every backend has failed, one may be restarting, so they are tried once more. That
         // excludes backends that were slow or sent `Retry-After`.
         if let AttemptError::Backend(error) = error
-            && (error.is(Reason::NoBackend) || error.is(Reason::CircuitOpen))
+            && (error.has_reason(Reason::NoBackend) || error.has_reason(Reason::CircuitOpen))
             && !has_backed_off
-            && !matches!(previous, Some(AttemptError::Slow))
+            && !matches!(previous_error, Some(AttemptError::PerTryTimeout))
         {
-            let has_candidates = self.tried.len() > self.busy.len();
-            self.tried.clone_from(&self.busy);
+            let has_candidates = self.tried.len() > self.overloaded.len();
+            self.tried.clone_from(&self.overloaded);
             if has_candidates {
                 return Step::BackOff;
             }
         }
         let is_connect_error =
             matches!(error, AttemptError::Backend(ProxyError { status: 502 | 504, .. }))
-                && !self.has_expired();
-        match (previous, error) {
-            // No backend is left, so the result of the previous attempt stands.
-            (Some(previous), AttemptError::Backend(_) | AttemptError::Rejected(_))
+                && !self.is_past_deadline();
+        match (previous_error, error) {
+            // No backend is left, so the result of the previous attempt applies.
+            (Some(previous_error), AttemptError::Backend(_) | AttemptError::Rejected(_))
                 if !is_connect_error =>
             {
-                self.give_up(previous)
+                self.give_up(previous_error)
             }
-            // A slow backend has had the request all along, so it is worth waiting for.
+            // A slow backend already has the request, so keep waiting for its response.
             _ if self.awaits_slow_backend() => self.retry(plan, error, None),
             _ => self.retry(plan, error, is_connect_error.then_some(Failure::Connect)),
         }
@@ -84,17 +84,17 @@ impl<C: Caller> Fetch<'_, C> {
     pub(super) fn after_attempt_error(
         &mut self,
         error: AttemptError,
-        mut connection: Connection,
+        mut connection: BackendConnection,
     ) -> Step {
         if let (AttemptError::Body(error), false) = (error, self.is_internal()) {
             return Step::Fail(error);
         }
-        self.caller.observe(Event::AttemptEnded);
+        self.caller.observe(FetchEvent::AttemptEnded);
         self.report_failure(&error, &connection);
         if !connection.upload.is_replayable {
             self.is_body_lost = true;
             if !connection.upload.is_complete {
-                self.caller.observe(Event::BodyAbandoned);
+                self.caller.observe(FetchEvent::BodyAbandoned);
             }
         }
         if !self.is_exhausted && self.may_resend(&error, &connection) {
@@ -103,15 +103,15 @@ impl<C: Caller> Fetch<'_, C> {
         let address = connection.lease.address().0;
         self.tried.push(address);
         if let AttemptError::RetryableStatus { has_retry_after: true, .. } = error {
-            self.busy.push(address);
+            self.overloaded.push(address);
         }
-        if let AttemptError::RetryableStatus { .. } | AttemptError::Slow = error {
-            connection.has_response = !matches!(error, AttemptError::Slow);
+        if let AttemptError::RetryableStatus { .. } | AttemptError::PerTryTimeout = error {
+            connection.has_response = !matches!(error, AttemptError::PerTryTimeout);
             self.parked.push(connection);
         }
         match self.policy {
             RetryPolicy::Configured(plan) if !self.is_exhausted => {
-                self.retry(plan, error, failure_of(&error))
+                self.retry(plan, error, retry_condition(&error))
             }
             RetryPolicy::Failover { max_backends } if self.tried.len() < max_backends => {
                 self.last_error = Some(error);
@@ -121,10 +121,10 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Whether the failure is one of the connection rather than the backend, and the request is safe
-    /// to send on another connection. This does not count as a retry.
-    fn may_resend(&mut self, error: &AttemptError, connection: &Connection) -> bool {
-        let is_http2 = connection.backend.is_shared();
+    /// Whether the connection failed rather than the backend, and the request is safe to send on
+    /// another connection. This does not count as a retry.
+    fn may_resend(&mut self, error: &AttemptError, connection: &BackendConnection) -> bool {
+        let is_http2 = connection.backend.is_multiplexed();
         let is_unprocessed = self.refused_streams < MAX_REFUSED_STREAMS
             && match error {
                 AttemptError::StaleConnection => is_http2,
@@ -142,7 +142,7 @@ impl<C: Caller> Fetch<'_, C> {
             (RetryPolicy::Configured(_), _) if self.is_body_lost || !self.may_reuse => false,
             (RetryPolicy::Configured(_), AttemptError::StaleConnection) => true,
             (RetryPolicy::Configured(plan), AttemptError::Closed) => {
-                plan.methods.contain(self.caller.method())
+                plan.methods.contains(self.caller.method())
             }
             _ => false,
         };
@@ -161,7 +161,7 @@ impl<C: Caller> Fetch<'_, C> {
         let is_granted = self.pool.retry_budget().take(budget, time::now());
         // With a plan, `retry` follows and counts the result.
         if !is_granted && self.plan().is_none() {
-            self.caller.observe(Event::Retried(RetryResult::NoBudget));
+            self.caller.observe(FetchEvent::Retried(RetryResult::NoBudget));
         }
         is_granted
     }
@@ -170,22 +170,22 @@ impl<C: Caller> Fetch<'_, C> {
     fn retry(&mut self, plan: &RetryPlan, error: AttemptError, failure: Option<Failure>) -> Step {
         self.failures += 1;
         if self.failures > 1 {
-            self.caller.observe(Event::Retried(RetryResult::Failed));
+            self.caller.observe(FetchEvent::Retried(RetryResult::Failed));
         }
         let is_allowed = failure.is_some_and(|failure| {
             self.failures < plan.attempts
                 && !self.is_body_lost
                 && plan.allows(failure, self.caller.method())
-                && !self.has_expired()
+                && !self.is_past_deadline()
                 // Do not retry a backend that timed out.
-                && (failure != Failure::Slow
+                && (failure != Failure::Timeout
                     || self.caller.backend_count(self.pool) > self.tried.len())
         });
         if !is_allowed {
             return self.give_up(error);
         }
         if adds_load(&error) && !self.pool.retry_budget().take(plan.budget, time::now()) {
-            self.caller.observe(Event::Retried(RetryResult::NoBudget));
+            self.caller.observe(FetchEvent::Retried(RetryResult::NoBudget));
             return self.give_up(error);
         }
         // Only the latest unread response is kept.
@@ -219,14 +219,14 @@ impl<C: Caller> Fetch<'_, C> {
 }
 
 /// The retry condition that `error` meets, or `None` if no other backend would help.
-fn failure_of(error: &AttemptError) -> Option<Failure> {
+fn retry_condition(error: &AttemptError) -> Option<Failure> {
     use AttemptError::*;
     match error {
-        StaleConnection | RefusedStream => Some(Failure::Unheard),
-        Closed | Cut(_) => Some(Failure::Refused),
+        StaleConnection | RefusedStream => Some(Failure::StaleConnection),
+        Closed | Cut(_) => Some(Failure::ClosedWithoutResponse),
         RetryableStatus { grpc: Some(status), .. } => Some(Failure::Grpc(*status)),
         RetryableStatus { status, .. } => Some(Failure::Status(*status)),
-        Slow => Some(Failure::Slow),
+        PerTryTimeout => Some(Failure::Timeout),
         // After `first_byte_timeout`, the client has waited long enough.
         Backend(ProxyError { status: 504, .. }) | ClientGone | Rejected(_) | Body(_) => None,
         Backend(error) => Some(Failure::Status(error.status)),
@@ -238,7 +238,7 @@ fn failure_of(error: &AttemptError) -> Option<Failure> {
 fn adds_load(error: &AttemptError) -> bool {
     match error {
         AttemptError::Backend(error) => {
-            !error.is(Reason::ConnectFailed) && !error.is(Reason::ConnectTimeout)
+            !error.has_reason(Reason::ConnectFailed) && !error.has_reason(Reason::ConnectTimeout)
         }
         error => !matches!(error, AttemptError::StaleConnection),
     }

@@ -8,41 +8,42 @@ use crate::base::time;
 use crate::http::connection_auth::is_challenge;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::{Framing, ResponseHead};
-use crate::proxy::http::stream::{BodyReader, BodyRules, Handled, Polled, poll_response};
+use crate::proxy::http::stream::{BodyReader, BodyRules, HandledHead, PolledHead, poll_response};
 
 use super::caller::Caller;
-use super::state::{Completed, Connection, Fetch, Fetched, Reuse};
+use super::state::{CompletedAttempt, BackendConnection, Fetch, FetchOutcome, ReuseInfo};
 
 impl<C: Caller> Fetch<'_, C> {
-    pub(super) fn reuse_after(&self, head: &ResponseHead<'_>) -> Reuse {
-        let names_scheme = head.fields.iter().any(is_challenge);
+    /// Determines from the response headers how the connection can be reused.
+    pub(super) fn reuse_from_response(&self, head: &ResponseHead<'_>) -> ReuseInfo {
+        let has_connection_auth = head.fields.iter().any(is_challenge);
         // A private connection has no substitute, so it is kept even if the backend's timeout is short.
-        let is_private = self.caller.request().connections.scope.is_some();
-        Reuse {
-            idle_seconds: head.rest.max(u8::from(head.keep_alive && is_private)),
-            names_scheme,
-            is_challenge: names_scheme && matches!(head.status, 401 | 407),
+        let is_private = self.caller.request().connections.private_scope.is_some();
+        ReuseInfo {
+            idle_seconds: head.max_idle_secs.max(u8::from(head.keep_alive && is_private)),
+            has_connection_auth,
+            is_challenge: has_connection_auth && matches!(head.status, 401 | 407),
         }
     }
 
     /// Whether the rest of the request body is forwarded after an early response. The next leg of a
     /// login needs both connections, so neither may be closed with the upload incomplete.
-    pub(super) fn finishes_upload(&self, reuse: Reuse) -> bool {
+    pub(super) fn finishes_upload(&self, reuse: ReuseInfo) -> bool {
         let request = self.caller.request();
         reuse.is_challenge
             && reuse.idle_seconds > 0
-            && request.connections.scope.is_some()
+            && request.connections.private_scope.is_some()
             // Without a 100 response, the client may never send the body.
             && !request.awaits_continue
     }
 
     /// Ends a successful fetch.
-    pub(super) fn complete(&mut self, connection: Connection, completed: Completed) -> Fetched {
+    pub(super) fn complete(&mut self, connection: BackendConnection, completed: CompletedAttempt) -> FetchOutcome {
         let is_request_sent = connection.upload.is_complete;
         if let Some(reuse) = completed.reuse {
-            self.release(connection, reuse, completed.at);
+            self.release_connection(connection, reuse, completed.completed_at);
         }
-        Fetched { is_request_sent, last_failure: self.last_failure }
+        FetchOutcome { is_request_sent, last_failure: self.last_failure }
     }
 
     /// Discards the parked responses.
@@ -54,46 +55,46 @@ impl<C: Caller> Fetch<'_, C> {
 
     /// Reports and discards an unread response. If all of it has arrived, the connection is reused:
     /// an overloaded backend must not also get a new connection for each retry.
-    fn discard_response(&self, mut connection: Connection) {
+    fn discard_response(&self, mut connection: BackendConnection) {
         let cx = &mut Context::from_waker(Waker::noop());
         let (request, backend) = (self.caller.request(), &mut connection.backend);
         let limits = &request.response_limits;
         let polled = poll_response(cx, backend, request.is_head, limits, |_, head, start| {
-            let grpc = request.grpc.zip(GrpcStatus::by(head.fields));
-            let status = grpc.map_or(head.status, |(grpc, status)| grpc.call.judge(status));
+            let grpc = request.grpc.zip(GrpcStatus::from_fields(head.fields));
+            let status = grpc.map_or(head.status, |(grpc, status)| grpc.call.health_status(status));
             let reader = BodyReader::new(head.body, &start, BodyRules::default());
-            let reuse = (head.body != Framing::UntilClose).then(|| self.reuse_after(head));
-            Handled::Consumed((status, reader, reuse))
+            let reuse = (head.body != Framing::UntilClose).then(|| self.reuse_from_response(head));
+            HandledHead::Consumed((status, reader, reuse))
         });
-        let Poll::Ready(Ok(Polled::Head((status, reader, reuse)))) = polled else { return };
-        let sent = self.sent(connection.started);
-        connection.lease.report_failed_answer(sent, status, Duration::ZERO);
+        let Poll::Ready(Ok(PolledHead::Head((status, reader, reuse)))) = polled else { return };
+        let stamp = self.request_stamp(connection.started_at);
+        connection.lease.report_failed_response(stamp, status, Duration::ZERO);
         if let Some(reuse) = reuse
             && reader.is_none_or(|mut reader| {
                 reader.poll_discard(cx, &mut connection.backend) == Poll::Ready(Ok(()))
             })
         {
-            self.release(connection, reuse, time::now());
+            self.release_connection(connection, reuse, time::now());
         }
     }
 
     /// Stores a connection whose response was read completely, or closes it.
-    fn release(&self, connection: Connection, reuse: Reuse, now: Instant) {
+    fn release_connection(&self, connection: BackendConnection, reuse: ReuseInfo, now: Instant) {
         let request = self.caller.request();
-        let Connection { mut backend, lease, upload, .. } = connection;
+        let BackendConnection { mut backend, lease, upload, .. } = connection;
         let connections = request.connections;
-        let may_keep = upload.is_complete && (connections.scope.is_some() || connections.may_reuse);
-        if !may_keep || reuse.idle_seconds == 0 || !backend.is_quiet(false) {
+        let may_keep = upload.is_complete && (connections.private_scope.is_some() || connections.may_reuse);
+        if !may_keep || reuse.idle_seconds == 0 || !backend.is_reusable(false) {
             return;
         }
         let Some((stream, _)) = backend.into_connection() else { return };
         let idle = (now, reuse.idle_seconds);
-        if let Some(scope) = connections.scope {
+        if let Some(scope) = connections.private_scope {
             scope.put(lease, stream, idle, reuse.is_challenge);
-        } else if !reuse.names_scheme {
+        } else if !reuse.has_connection_auth {
             request.worker.http.lock().connections.idle.put(lease, stream, now, reuse.idle_seconds);
         } else if connections.keeps_alive {
-            let scope = connections.private.scope(connections.owner);
+            let scope = connections.private_connections.scope(connections.owner);
             scope.put(lease, stream, idle, reuse.is_challenge);
         }
     }

@@ -18,7 +18,7 @@ use super::upload::UploadState;
 /// stale or its HTTP/2 stream was refused, provided that resending is safe.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::proxy::http) enum RetryPolicy<'a> {
-    /// No other failure.
+    /// No other failure is retried.
     Never,
     /// The route's `retries`.
     Configured(&'a RetryPlan),
@@ -29,10 +29,10 @@ pub(in crate::proxy::http) enum RetryPolicy<'a> {
 
 /// The result of a successful fetch.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::proxy::http) struct Fetched {
+pub(in crate::proxy::http) struct FetchOutcome {
     /// The whole request body was read and sent.
     pub(in crate::proxy::http) is_request_sent: bool,
-    /// Why the last attempt failed, if the response is that of an earlier attempt.
+    /// Why the last attempt failed, if the response comes from an earlier attempt.
     pub(in crate::proxy::http) last_failure: Option<RequestReason>,
 }
 
@@ -54,18 +54,18 @@ pub(super) struct Fetch<'f, C> {
     /// Failed attempts that count toward `retries.attempts`.
     pub(super) failures: u32,
     pub(super) last_error: Option<AttemptError>,
-    /// See [`Fetched::last_failure`].
+    /// See [`FetchOutcome::last_failure`].
     pub(super) last_failure: Option<RequestReason>,
     /// Backends that failed and are not selected again.
     pub(super) tried: Vec<SocketAddr>,
     /// The subset of `tried` that responded with `Retry-After`.
-    pub(super) busy: Vec<SocketAddr>,
-    /// Connections that wait while another backend is tried: the one with the latest unread
-    /// response, and on top of it one that exceeded `per_try_timeout`.
-    pub(super) parked: Vec<Connection>,
+    pub(super) overloaded: Vec<SocketAddr>,
+    /// Connections that wait while another backend is tried. The stack holds the connection with the
+    /// latest unread response and, on top of it, a connection that exceeded `per_try_timeout`.
+    pub(super) parked: Vec<BackendConnection>,
 }
 
-/// What the retry loop does next.
+/// The next step of the retry loop.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     Select,
@@ -77,36 +77,36 @@ pub(super) enum Step {
 }
 
 /// A backend connection, and how much of the request it has received.
-pub(super) struct Connection {
+pub(super) struct BackendConnection {
     pub(super) backend: MessageStream,
     pub(super) lease: Lease,
     pub(super) is_reused: bool,
     /// The request could be sent twice when this attempt started.
     pub(super) is_repeatable: bool,
-    /// Its response has arrived and is unread.
+    /// The response has arrived and is unread.
     pub(super) has_response: bool,
     /// The request was sent in one piece, so the time to the response is the backend's latency.
-    pub(super) is_timed: bool,
+    pub(super) measures_latency: bool,
     /// When the backend was selected.
-    pub(super) started: Instant,
-    pub(super) connected: Instant,
+    pub(super) started_at: Instant,
+    pub(super) connected_at: Instant,
     pub(super) upload: UploadState,
 }
 
 /// An attempt whose response the caller has consumed.
-pub(super) struct Completed {
+pub(super) struct CompletedAttempt {
     /// `None` if the connection cannot be reused.
-    pub(super) reuse: Option<Reuse>,
-    pub(super) at: Instant,
+    pub(super) reuse: Option<ReuseInfo>,
+    pub(super) completed_at: Instant,
 }
 
-/// What a response says about further use of its connection.
+/// The conditions under which a response allows its connection to be reused.
 #[derive(Clone, Copy)]
-pub(super) struct Reuse {
+pub(super) struct ReuseInfo {
     /// Seconds within which the backend accepts another request; 0 if it accepts none.
     pub(super) idle_seconds: u8,
     /// The response names a connection-bound authentication scheme.
-    pub(super) names_scheme: bool,
+    pub(super) has_connection_auth: bool,
     /// The response is a challenge, so the login is not complete.
     pub(super) is_challenge: bool,
 }
@@ -127,7 +127,7 @@ pub(super) enum AttemptError {
         grpc: Option<GrpcStatus>,
     },
     /// `per_try_timeout` expired.
-    Slow,
+    PerTryTimeout,
     /// The backend could not be reached, timed out or sent an invalid response.
     Backend(ProxyError),
     /// The request cannot be served, through no failure of this backend.
@@ -155,7 +155,7 @@ impl From<AttemptError> for ProxyError {
             Backend(error) | Rejected(error) | Body(error) => error,
             ClientGone => ProxyError::CLIENT_GONE,
             Cut(reason) => reason.into(),
-            Closed | StaleConnection | RefusedStream | RetryableStatus { .. } | Slow => {
+            Closed | StaleConnection | RefusedStream | RetryableStatus { .. } | PerTryTimeout => {
                 ProxyError::upstream(502, RequestReason::NoResponse)
             }
         }
@@ -178,7 +178,7 @@ impl<'f, C: Caller> Fetch<'f, C> {
             last_error: None,
             last_failure: None,
             tried: Vec::new(),
-            busy: Vec::new(),
+            overloaded: Vec::new(),
             parked: Vec::new(),
         }
     }
@@ -200,7 +200,7 @@ impl<'f, C: Caller> Fetch<'f, C> {
     }
 
     /// Whether the deadline of the whole request has passed.
-    pub(super) fn has_expired(&self) -> bool {
+    pub(super) fn is_past_deadline(&self) -> bool {
         self.caller.request().timeouts.deadline().is_some_and(|deadline| deadline <= time::now())
     }
 

@@ -9,7 +9,7 @@ use crate::proxy::http::stream::{BodyError, BodyWriter, OutgoingHead, Pump, Requ
 use crate::traffic::Pacer;
 
 /// Maximum size of a request body that is buffered for a retry.
-const MAX_REPLAY: usize = 64 * 1024;
+const MAX_REPLAY_BYTES: usize = 64 * 1024;
 
 /// The progress of a request on one connection. It persists while the connection is parked.
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct UploadState {
     /// Bytes of the body's buffer that were sent.
     offset: usize,
     /// Bytes of content that were reported by [`Upload::take_progress`].
-    reported: u64,
+    reported_bytes: u64,
     pub(super) has_sent_head: bool,
     pub(super) is_complete: bool,
     /// Everything that was sent is still buffered, so the request can be retried.
@@ -37,7 +37,7 @@ pub(in crate::proxy::http) enum UploadError {
 
 impl UploadError {
     /// Classifies an error in reading a request body.
-    pub(in crate::proxy::http) fn of(error: BodyError) -> Self {
+    pub(in crate::proxy::http) fn from_body_error(error: BodyError) -> Self {
         let malformed =
             |error: ChunkedError| ProxyError::client(400, RequestReason::Chunked(error));
         match error {
@@ -113,8 +113,8 @@ impl<'a> Upload<'a> {
         };
     }
 
-    /// Forwards what the client has sent, and returns whether anything moved. A replayable body is
-    /// also buffered, until it exceeds [`MAX_REPLAY`].
+    /// Forwards the bytes that the client has sent, and returns whether there was any progress. A
+    /// replayable body is also buffered, until it exceeds [`MAX_REPLAY_BYTES`].
     ///
     /// # Errors
     /// The client disconnected, or the body is invalid.
@@ -128,9 +128,9 @@ impl<'a> Upload<'a> {
         let (Some(pump), state) = (&mut self.pump, &mut *self.state) else { return Ok(false) };
         let mut polled = Poll::Pending;
         if state.is_replayable {
-            polled = pump.poll_buffer(cx, client, body, MAX_REPLAY);
+            polled = pump.poll_buffer(cx, client, body, MAX_REPLAY_BYTES);
             let _ = state.writer.send(cx, backend, body.replay(&mut state.offset));
-            state.is_replayable = polled.is_ready() || !body.is_full(MAX_REPLAY);
+            state.is_replayable = polled.is_ready() || !body.is_full(MAX_REPLAY_BYTES);
         }
         if !state.is_replayable {
             body.release_buffer();
@@ -146,13 +146,13 @@ impl<'a> Upload<'a> {
         state.is_replayable &= result.is_ok();
         match result {
             Ok(()) | Err(BodyError::Write) => Ok(true),
-            Err(error) => Err(UploadError::of(error)),
+            Err(error) => Err(UploadError::from_body_error(error)),
         }
     }
 
     /// Bytes of content that were sent since the last call.
     pub(in crate::proxy::http) fn take_progress(&mut self, body: &RequestBody) -> u64 {
         let length = body.reader.length();
-        length - std::mem::replace(&mut self.state.reported, length)
+        length - std::mem::replace(&mut self.state.reported_bytes, length)
     }
 }

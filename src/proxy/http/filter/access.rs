@@ -1,8 +1,8 @@
 //! Rejects requests that the route does not accept: by method, client address, path or body size.
 
 use crate::http::message::Framing;
-use crate::http::path::readings;
-use crate::http::route::{Alternative, Routed};
+use crate::http::path::interpretations;
+use crate::http::route::{Alternative, RoutedRequest};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::route::Route;
 use crate::proxy::http_plan::RoutePlan;
@@ -36,7 +36,7 @@ impl AccessFilter {
         if !self.access.allows(client) || cx.origin.trusted && !cx.rule.access.allows(client) {
             return Err(ProxyError::client(403, Reason::AccessDenied));
         }
-        if cx.route.forwards() && is_ambiguous(cx) {
+        if cx.route.is_forwarding() && is_ambiguous(cx) {
             return Err(ProxyError::client(400, RequestReason::AmbiguousPath));
         }
         match (cx.head.body, self.max_body) {
@@ -55,10 +55,10 @@ fn is_ambiguous(cx: &HeadersContext<'_>) -> bool {
     if rule.routes.is_empty() && route.prefix.is_none() {
         return false;
     }
-    let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.with));
-    let Some(readings) = readings(cx.forwarded_path, prefix) else { return true };
-    let (head, normal, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
-    let request = Routed { head, origin, normal, readings: &readings, edits };
+    let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.replacement));
+    let Some(interpretations) = interpretations(cx.forwarded_path, prefix) else { return true };
+    let (head, normal_path, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
+    let request = RoutedRequest { head, origin, normalized_path: normal_path, interpretations: &interpretations, edits };
     let Some(alternatives) = rule.alternatives.find(&rule.router, &request) else { return true };
     let is_stricter = |other: &Route| other.is_stricter_than(route, origin.client);
     alternatives.into_iter().any(|alternative| match (alternative, &rule.fallback) {

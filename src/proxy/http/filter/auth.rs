@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::auth::Credentials;
 use crate::base::time;
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 use crate::http::local::describes_content;
 use crate::http::message::{Field, Framing, RequestHead};
 use crate::http::overrides;
@@ -32,7 +32,7 @@ const LOGIN_HEADERS: [&str; 5] =
 
 pub(in crate::proxy::http) struct AuthFilter {
     plan: Arc<AuthPlan>,
-    /// Without one, every request is rejected.
+    /// If this is `None`, every request is rejected.
     authenticator: Option<Arc<Authenticator>>,
     /// The route's limits, if one of them has `key: user`.
     user_limits: Option<RateLimitFilter>,
@@ -44,14 +44,14 @@ impl AuthFilter {
         Some(AuthFilter {
             plan: options.auth.clone()?,
             authenticator: parts.auth.clone(),
-            user_limits: RateLimitFilter::new(options, parts).filter(|limits| limits.follows_auth),
+            user_limits: RateLimitFilter::new(options, parts).filter(|limits| limits.is_enforced_by_auth),
         })
     }
 
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let is_exempt = self.plan.allow_preflight && is_preflight(cx.head);
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
-        let credentials = is_basic.then(|| credentials(cx.head.fields)).flatten();
+        let credentials = is_basic.then(|| parse_credentials(cx.head.fields)).flatten();
         request.auth = Some(Box::new(AuthState { is_exempt, credentials, ..Default::default() }));
     }
 
@@ -67,18 +67,18 @@ impl AuthFilter {
         if let AuthMethod::Basic { realm, .. } = &self.plan.by {
             response.realm = Some(realm);
         }
-        // A session cookie that was just rotated must arrive, whatever became of the request.
-        if let Some(auth) = request.auth.as_ref().filter(|auth| !auth.client_fields.is_empty()) {
-            response.added.add_all(auth.client_fields.iter());
-            response.is_personal = true;
+        // A session cookie that was just rotated must reach the client, however the request ended.
+        if let Some(auth) = request.auth.as_ref().filter(|auth| !auth.client_headers.is_empty()) {
+            response.added_headers.add_all(auth.client_headers.iter());
+            response.is_private = true;
         }
         if let ResponseSource::Local(Reply::Relayed(denial)) = response.source {
             // A cached denial would send a user who has logged in to the login page again.
-            response.added.add("Cache-Control", b"no-store");
+            response.added_headers.add("Cache-Control", b"no-store");
             response.exempt_from_edits(|name| {
-                let is_sent = || denial.fields.iter().any(|field| same(field.name, name));
+                let is_sent = || denial.fields.iter().any(|field| names_equal(field.name, name));
                 describes_content(name)
-                    || LOGIN_HEADERS.iter().any(|login| same(login, name)) && is_sent()
+                    || LOGIN_HEADERS.iter().any(|login| names_equal(login, name)) && is_sent()
             });
         }
     }
@@ -86,13 +86,13 @@ impl AuthFilter {
     /// Returns the user that the auth service named, if there is one.
     async fn authenticate(&self, cx: &mut RequestContext<'_>) -> Result<Option<String>, Reply> {
         let (Some(authenticator), Some(state)) = (&self.authenticator, &cx.request.auth) else {
-            return Err(unavailable());
+            return Err(unavailable_reply());
         };
         match (&authenticator.method, &authenticator.plan().by) {
             _ if state.is_exempt => Ok(None),
             (Method::Basic(basic), _) => verify_password(basic, cx).await.map(|()| None),
-            (Method::Forward(pool), AuthMethod::Forward(plan)) => query(plan, pool, cx).await,
-            (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable()),
+            (Method::Forward(pool), AuthMethod::Forward(plan)) => query_auth_service(plan, pool, cx).await,
+            (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable_reply()),
         }
     }
 }
@@ -105,7 +105,7 @@ async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) ->
         return Ok(());
     }
     let verifying = basic.verify(credentials, cx.request.client.ip());
-    let error = match cx.client.watch().unless_gone(verifying).await {
+    let error = match cx.client.watch().run_until_disconnect(verifying).await {
         Some(Verdict::Valid) => return Ok(()),
         Some(Verdict::Invalid) => ProxyError::client(401, RequestReason::AuthFailed),
         Some(Verdict::Busy) => ProxyError::proxy(503, RequestReason::AuthBusy),
@@ -115,84 +115,84 @@ async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) ->
 }
 
 /// Queries the auth service, and returns the user that it named.
-async fn query(
+async fn query_auth_service(
     plan: &ForwardPlan,
     pool: &Arc<Pool>,
     cx: &mut RequestContext<'_>,
 ) -> Result<Option<String>, Reply> {
-    let deadline = Timeouts { grpc: None, ..cx.timeouts() }.due(time::now(), plan.timeout);
+    let deadline = Timeouts { grpc: None, ..cx.timeouts() }.deadline_after(time::now(), plan.timeout);
     let subrequest = AuthRequest {
         plan,
         request: cx.request,
-        route: cx.request.route.as_deref().ok_or_else(unavailable)?,
+        route: cx.request.route.as_deref().ok_or_else(unavailable_reply)?,
         rule: cx.http,
         worker: &cx.session.listener.worker,
-        private: &cx.facts.private,
+        private_connections: &cx.info.private_connections,
     };
     let decision = subrequest.send(pool, cx.timer, deadline);
-    let decision = cx.client.watch().unless_gone(decision).await;
+    let decision = cx.client.watch().run_until_disconnect(decision).await;
     match decision.unwrap_or(Err(ProxyError::CLIENT_GONE))? {
-        Decision::Allow { backend_fields, client_fields, user } => {
-            cx.request.edits.added.add_all(backend_fields.iter());
-            cx.request.auth.get_or_insert_default().client_fields = client_fields;
+        Decision::Allow { backend_headers, client_headers, user } => {
+            cx.request.edits.added_headers.add_all(backend_headers.iter());
+            cx.request.auth.get_or_insert_default().client_headers = client_headers;
             if let Some(user) = &user {
                 cx.record.set_user(user);
             }
             Ok(user)
         }
-        Decision::Deny(denial) => Err(deny(denial, cx.request)),
+        Decision::Deny(denial) => Err(denial_reply(denial, cx.request)),
     }
 }
 
 /// The reply for a denial. A gRPC client gets a status instead, with the cookies and challenges.
-fn deny(mut denial: Box<BufferedResponse>, request: &mut Request) -> Reply {
+fn denial_reply(mut denial: Box<BufferedResponse>, request: &mut Request) -> Reply {
     if request.grpc.is_none() {
         return Reply::Relayed(denial);
     }
-    denial.fields.retain(|name| same(name, "set-cookie") || same(name, "www-authenticate"));
-    request.auth.get_or_insert_default().client_fields = denial.fields;
+    denial.fields.retain(|name| names_equal(name, "set-cookie") || names_equal(name, "www-authenticate"));
+    request.auth.get_or_insert_default().client_headers = denial.fields;
     denial.cause.into()
 }
 
-fn unavailable() -> Reply {
+fn unavailable_reply() -> Reply {
     ProxyError::upstream(503, RequestReason::AuthUnavailable).into()
 }
 
 /// The credentials of a request that has exactly one `Authorization` header. With two, the backend
 /// might trust the one that was not verified.
-fn credentials(fields: &[Field<'_>]) -> Option<Credentials> {
-    let mut all = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("authorization"));
-    let first = all.next()?;
-    all.next().is_none().then(|| Credentials::parse(first.value)).flatten()
+fn parse_credentials(fields: &[Field<'_>]) -> Option<Credentials> {
+    let mut authorizations = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("authorization"));
+    let first = authorizations.next()?;
+    authorizations.next().is_none().then(|| Credentials::parse(first.value)).flatten()
 }
 
 /// Whether the request is a CORS preflight, which has neither a body nor credentials (Fetch,
 /// section 4.8).
 fn is_preflight(head: &RequestHead<'_>) -> bool {
-    let has = |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
+    let has_header = |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
     head.method == "OPTIONS"
         && head.body == Framing::None
-        && has("origin")
-        && has("access-control-request-method")
-        && !has("authorization")
-        && !has("cookie")
+        && has_header("origin")
+        && has_header("access-control-request-method")
+        && !has_header("authorization")
+        && !has_header("cookie")
         && overrides::methods(head).next().is_none()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::head::{FieldSpace, HeadLimits};
+    use crate::http::head::{FieldStorage, HeadLimits};
     use crate::http::request::parse_request;
 
     fn with_head<T>(lines: &str, f: impl FnOnce(&RequestHead<'_>) -> T) -> T {
-        let mut space = FieldSpace::new();
+        let mut space = FieldStorage::new();
         let text = format!("{lines}\r\nHost: a\r\n\r\n");
         f(&parse_request(text.as_bytes(), &mut space, &HeadLimits::default()).unwrap().unwrap())
     }
 
     #[test]
-    fn only_a_request_without_body_and_credentials_is_a_preflight() {
+    fn preflight_requires_no_body_and_no_credentials() {
         let preflight = "OPTIONS / HTTP/1.1\r\nOrigin: b\r\nAccess-Control-Request-Method: PUT";
         assert!(with_head(preflight, is_preflight));
         for lines in [
@@ -209,10 +209,10 @@ mod tests {
     }
 
     #[test]
-    fn two_authorization_headers_count_as_none() {
-        let one = "GET / HTTP/1.1\r\nAuthorization: Basic YTpi";
-        let user = |lines: &str| with_head(lines, |head| credentials(head.fields).is_some());
-        assert!(user(one));
-        assert!(!user(&format!("{one}\r\nauthorization: Basic YTpi")));
+    fn duplicate_authorization_headers_are_ignored() {
+        let single_header = "GET / HTTP/1.1\r\nAuthorization: Basic YTpi";
+        let has_credentials = |lines: &str| with_head(lines, |head| parse_credentials(head.fields).is_some());
+        assert!(has_credentials(single_header));
+        assert!(!has_credentials(&format!("{single_header}\r\nauthorization: Basic YTpi")));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{sleep, sleep_until};
 
 use crate::base::time;
-use crate::proxy::admission::{self, ABORTED};
+use crate::proxy::admission::{self, CLIENT_DISCONNECTED};
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::outcome::{Outcome, Reason, Side};
@@ -33,7 +33,7 @@ impl ConcurrencyFilter {
             Some(Err(denial)) => Some(denial),
             None => None,
         };
-        let acquired = Box::pin(acquire_slowly(cx, caps, denial)).await;
+        let acquired = Box::pin(wait_for_permit(cx, caps, denial)).await;
         cx.permit = acquired.map_err(|outcome| self.reject(cx, outcome))?;
         Ok(())
     }
@@ -42,10 +42,10 @@ impl ConcurrencyFilter {
         if outcome.reason == Reason::ClientGone {
             return ProxyError::CLIENT_GONE;
         }
-        if let Some(expiry) = cx.timeouts().expiry(time::now()) {
+        if let Some(expiry) = cx.timeouts().expired_reason(time::now()) {
             return ProxyError::proxy(504, expiry);
         }
-        admission::record_cap_refusal(&self.0, cx.request.client.ip(), outcome.reason);
+        admission::record_cap_rejection(&self.0, cx.request.client.ip(), outcome.reason);
         match outcome.reason {
             Reason::ClientCap => ProxyError::from_outcome(429, outcome),
             _ => ProxyError::from_outcome(503, outcome)
@@ -56,7 +56,7 @@ impl ConcurrencyFilter {
 
 /// Gets a permit from the cluster after a local `denial`, or else from the queue. Returns `None` if
 /// a reload removes the limit in the meantime.
-async fn acquire_slowly(
+async fn wait_for_permit(
     cx: &RequestContext<'_>,
     caps: &Arc<ConnectionCaps>,
     denial: Option<CapDenial>,
@@ -75,26 +75,26 @@ async fn wait_in_queue(
     cx: &RequestContext<'_>,
     mut caps: Arc<ConnectionCaps>,
 ) -> Result<Option<Permit>, Outcome> {
-    let full = || Outcome::new(Reason::QueueFull, Side::Proxy);
+    let queue_full = || Outcome::new(Reason::QueueFull, Side::Proxy);
     let ip = cx.request.client.ip();
-    let mut entry = caps.enter_queue(time::now()).ok_or_else(full)?;
-    let mut gone = pin!(cx.client.watch().gone());
-    let due = time::now() + caps.queue().timeout;
-    let due = cx.timeouts().deadline().map_or(due, |deadline| deadline.min(due));
-    let mut timeout = pin!(sleep_until(due.into()));
+    let mut entry = caps.enter_queue(time::now()).ok_or_else(queue_full)?;
+    let mut disconnected = pin!(cx.client.watch().wait_for_disconnect());
+    let wait_deadline = time::now() + caps.queue().timeout;
+    let wait_deadline = cx.timeouts().deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline));
+    let mut timeout = pin!(sleep_until(wait_deadline.into()));
     loop {
         tokio::select! {
             // A client that has disconnected gets no permit, even if one has just become free.
             biased;
-            () = &mut gone => return Err(ABORTED),
+            () = &mut disconnected => return Err(CLIENT_DISCONNECTED),
             () = poll_fn(|cx| entry.poll_turn(cx)) => {}
             () = &mut timeout => return Err(Outcome::new(Reason::QueueTimeout, Side::Proxy)),
-            reloaded = reloaded_caps(cx, &caps) => {
-                let Some(reloaded) = reloaded else { return Ok(None) };
-                if !reloaded.is_waited_for(&entry) {
-                    entry = reloaded.enter_queue(time::now()).ok_or_else(full)?;
+            new_caps = wait_for_new_caps(cx, &caps) => {
+                let Some(new_caps) = new_caps else { return Ok(None) };
+                if !new_caps.is_waited_for(&entry) {
+                    entry = new_caps.enter_queue(time::now()).ok_or_else(queue_full)?;
                 }
-                caps = reloaded;
+                caps = new_caps;
                 caps.recheck_queue();
                 continue;
             }
@@ -124,18 +124,18 @@ async fn wait_in_queue(
 }
 
 /// Resolves when a reload has replaced or removed `caps`.
-async fn reloaded_caps(
+async fn wait_for_new_caps(
     cx: &RequestContext<'_>,
     caps: &Arc<ConnectionCaps>,
 ) -> Option<Arc<ConnectionCaps>> {
     loop {
         // Created before the rule is read, so that no reload is missed.
         let reloaded = cx.session.listener.worker.reloaded.notified();
-        let rule = cx.session.next_rule(cx.rule);
+        let rule = cx.session.reloaded_rule(cx.rule);
         let http = rule.as_ref().and_then(|rule| rule.http.as_ref());
         // If the route was removed, the request was admitted by the old one and keeps waiting.
         if let Some(route) = http.and_then(|http| http.route(&cx.request.route.as_ref()?.name))
-            && route.parts.caps.as_ref().is_none_or(|next| !Arc::ptr_eq(next, caps))
+            && route.parts.caps.as_ref().is_none_or(|new_caps| !Arc::ptr_eq(new_caps, caps))
         {
             return route.parts.caps.clone();
         }

@@ -1,4 +1,4 @@
-//! What filters can see and change while a request is admitted.
+//! The state that filters can read and modify while a request is admitted.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::net::MessageStream;
 use crate::net::h2::ServerStream;
 use crate::proxy::http::disposition::Disposition;
 use crate::proxy::http::error::{ProxyError, RequestReason};
-use crate::proxy::http::facts::ClientFacts;
+use crate::proxy::http::client_info::ClientInfo;
 use crate::proxy::http::record::RequestRecord;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::Route;
@@ -41,7 +41,7 @@ pub(in crate::proxy::http) struct HeadersContext<'a> {
 /// A request in flight, with its client connection.
 pub(in crate::proxy::http) struct RequestContext<'c> {
     pub(in crate::proxy::http) client: &'c mut MessageStream,
-    pub(in crate::proxy::http) facts: &'c ClientFacts,
+    pub(in crate::proxy::http) info: &'c ClientInfo,
     pub(in crate::proxy::http) session: &'c SessionRecord,
     pub(in crate::proxy::http) rule: &'c Arc<Rule>,
     pub(in crate::proxy::http) http: &'c HttpRule,
@@ -61,7 +61,7 @@ impl RequestContext<'_> {
     #[inline]
     pub(in crate::proxy::http) fn timeouts(&self) -> Timeouts {
         Timeouts {
-            started: self.request.started,
+            started_at: self.request.started_at,
             request: self.options().request_timeout,
             grpc: self.request.grpc.as_ref().and_then(|grpc| grpc.call.timeout),
             first_byte: self.options().first_byte_timeout,
@@ -77,7 +77,7 @@ impl RequestContext<'_> {
             && !self.session.listener.worker.is_draining()
     }
 
-    /// What was wrong with the request, if its HTTP/2 stream was reset for a malformed body.
+    /// The request's error, if its HTTP/2 stream was reset for a malformed body.
     pub(in crate::proxy::http) fn stream_error(&mut self) -> Option<RequestReason> {
         let is_malformed = self.client.downcast_mut::<ServerStream>()?.is_malformed();
         is_malformed.then_some(match self.request.head.body {

@@ -13,7 +13,7 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
         300..=399 => 401,
         status => status,
     };
-    let status = GrpcStatus::of_refusal(status, error.is(Reason::ConnectTimeout));
+    let status = GrpcStatus::from_local_error(status, error.has_reason(Reason::ConnectTimeout));
     call.set_status(status);
     response.grpc_status = Some(status);
 }

@@ -14,7 +14,7 @@ use super::context::HeadersContext;
 use super::response::{Response, ResponseSource};
 
 pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Result<(), ProxyError> {
-    if !cx.route.forwards() {
+    if !cx.route.is_forwarding() {
         return Ok(());
     }
     if let Some((status, cause)) = last_hop(cx.head) {
@@ -34,7 +34,7 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Resu
 
 /// Keeps shared caches from storing a response with headers that are meant for one client.
 pub(super) fn on_response(response: &mut Response<'_>) {
-    let needs_directive = response.is_personal
+    let needs_directive = response.is_private
         && match response.source {
             // The backend's own directive counts only if the route leaves it in place.
             ResponseSource::Backend(head) => {
@@ -46,6 +46,6 @@ pub(super) fn on_response(response: &mut Response<'_>) {
             ResponseSource::Local(Reply::Error(_) | Reply::Relayed(_)) => false,
         };
     if needs_directive {
-        response.added.add("Cache-Control", b"private");
+        response.added_headers.add("Cache-Control", b"private");
     }
 }

@@ -9,7 +9,7 @@ use super::response::Response;
 use super::{Filter, grpc, headers, sticky};
 
 impl Filter {
-    /// Inspects the head, and stores what later hooks need in `request`.
+    /// Inspects the head, and stores the state for later hooks in `request`.
     ///
     /// # Errors
     /// The request is rejected. It does not count against rate limits.

@@ -3,7 +3,7 @@
 use crate::base::time;
 use crate::http::client::Origin;
 use crate::http::field_name::{Role, is_alias};
-use crate::http::local::{RateLimit, write_limits};
+use crate::http::local::{RateLimit, write_rate_limit_headers};
 use crate::http::message::Field;
 use crate::proxy::admission;
 use crate::proxy::http::error::{ProxyError, RequestReason};
@@ -13,7 +13,7 @@ use crate::proxy::http::route::RouteParts;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::outcome::Reason;
-use crate::traffic::request_limits::{LimitExceeded, QuotaLeft, RequestLimits};
+use crate::traffic::request_limits::{LimitExceeded, RemainingQuota, RequestLimits};
 use crate::traffic::{Action, LimitSubject};
 
 use super::context::{HeadersContext, RequestContext};
@@ -22,33 +22,33 @@ use super::response::{Response, ResponseSource};
 pub(in crate::proxy::http) struct RateLimitFilter {
     pub(super) limits: RequestLimits,
     /// A limit has `key: user`, so the auth filter enforces all limits.
-    pub(super) follows_auth: bool,
+    pub(super) is_enforced_by_auth: bool,
 }
 
 impl RateLimitFilter {
     /// Returns `None` if the route has no limits.
     pub(super) fn new(options: &HttpOptions, parts: &RouteParts) -> Option<Self> {
         let limits = RequestLimits::new(parts.limits.iter().cloned());
-        let follows_auth = options.auth.is_some() && limits.has_user_limit();
-        (!limits.is_empty()).then_some(RateLimitFilter { limits, follows_auth })
+        let is_enforced_by_auth = options.auth.is_some() && limits.has_user_limit();
+        (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
     }
 
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let client = LimitSubject { address: cx.origin.client, identity: cx.identity };
         let fields = cx.head.fields.iter().copied();
-        let header = |name: &str| key_header(cx.http, cx.origin, fields.clone(), name);
+        let header = |name: &str| limit_key_header(cx.http, cx.origin, fields.clone(), name);
         request.limit_keys = Some(self.limits.keys(client, header));
     }
 
-    /// Requests that the route responds to itself count as well.
+    /// Admits or rejects the request. Redirects and fixed responses count toward the limits too.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-        let Some(keys) = cx.request.limit_keys.as_ref().filter(|_| !self.follows_auth) else {
+        let Some(keys) = cx.request.limit_keys.as_ref().filter(|_| !self.is_enforced_by_auth) else {
             return Ok(());
         };
         match admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await {
-            Ok(shadowed) if shadowed.is_empty() => Ok(()),
-            Ok(shadowed) => {
-                shadowed.limits().for_each(|limit| self.record_rejection(cx, limit));
+            Ok(shadow_rejections) if shadow_rejections.is_empty() => Ok(()),
+            Ok(shadow_rejections) => {
+                shadow_rejections.limits().for_each(|limit| self.record_rejection(cx, limit));
                 Ok(())
             }
             Err(None) => Err(ProxyError::CLIENT_GONE.into()),
@@ -60,24 +60,24 @@ impl RateLimitFilter {
     }
 
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
-        let rejection = response.error().filter(|error| error.is(Reason::RateLimited));
+        let rejection = response.error().filter(|error| error.has_reason(Reason::RateLimited));
         let keys = request.limit_keys.as_ref();
-        let Some(keys) = keys.filter(|_| rejection.is_some() || self.limits.are_told()) else {
+        let Some(keys) = keys.filter(|_| rejection.is_some() || self.limits.any_advertised()) else {
             return;
         };
         let quotas = self.limits.quotas(keys, time::now()).filter_map(|quota| {
-            let QuotaLeft { limit, quota, window, remaining, mut reset } = quota;
+            let RemainingQuota { limit, quota, window, remaining, mut reset } = quota;
             // A bucket has its next token long before it is full, and that is when to retry.
             if let (0, Some(seconds)) = (remaining, rejection.and_then(|error| error.retry_after)) {
                 reset = reset.min(seconds.max(1).into());
             }
             let limit = self.limits.get(limit);
             let reported = RateLimit { name: limit.name(), quota, window, remaining, reset };
-            (rejection.is_some() || limit.plan().told).then_some(reported)
+            (rejection.is_some() || limit.plan().advertise_quota).then_some(reported)
         });
         match response.source {
             ResponseSource::Backend(_) => {
-                write_limits(&mut response.added, &Vec::from_iter(quotas))
+                write_rate_limit_headers(&mut response.added_headers, &Vec::from_iter(quotas))
             }
             ResponseSource::Local(Reply::Redirect { .. } | Reply::Relayed(_)) => {}
             ResponseSource::Local(Reply::Error(error))
@@ -99,22 +99,22 @@ impl RateLimitFilter {
     pub(super) fn record_rejection(&self, cx: &RequestContext<'_>, index: usize) {
         let request = &*cx.request;
         let Some(keys) = &request.limit_keys else { return };
-        let client = LimitSubject { address: request.client.ip(), identity: cx.facts.identity() };
+        let client = LimitSubject { address: request.client.ip(), identity: cx.info.identity() };
         // A header that is withheld from the backend is not shown to operators either.
-        let is_shown = |name: &str| {
+        let is_visible = |name: &str| {
             request.route.as_ref().is_some_and(|route| !route.request_edits.edits.replaces(name))
         };
         let origin = request.origin();
         let header = |name: &str| {
-            key_header(cx.http, &origin, request.head.fields(), name).filter(|_| is_shown(name))
+            limit_key_header(cx.http, &origin, request.head.fields(), name).filter(|_| is_visible(name))
         };
-        self.limits.record_refusal(index, keys, client, header, time::now());
+        self.limits.record_rejection(index, keys, client, header, time::now());
     }
 }
 
 /// The value of the header `name`, or else of a spelling that the backend may accept in its place.
 /// Returns `None` if the client could have forged a header that only trusted proxies may send.
-fn key_header<'f>(
+fn limit_key_header<'f>(
     rule: &HttpRule,
     origin: &Origin<'_>,
     mut fields: impl Iterator<Item = Field<'f>> + Clone,

@@ -1,9 +1,9 @@
-//! What filters can see and change in a response.
+//! The state that filters can read and modify in a response.
 
 use std::borrow::Cow;
 
 use crate::http::body::BodyFilter;
-use crate::http::compression::Change;
+use crate::http::compression::HeaderChanges;
 use crate::http::edits::Edits;
 use crate::http::grpc::GrpcStatus;
 use crate::http::header_list::HeaderList;
@@ -28,13 +28,14 @@ pub(in crate::proxy::http) struct Response<'r> {
     /// The worker that sends it.
     pub(in crate::proxy::http) worker: &'r WorkerContext,
     /// Headers to append.
-    pub(in crate::proxy::http) added: HeaderList,
-    /// `added` has headers for this client alone, so shared caches must not store the response.
-    pub(in crate::proxy::http) is_personal: bool,
-    /// The route's `response_headers`. [`Edits::withhold`] removes more of the source's headers.
+    pub(in crate::proxy::http) added_headers: HeaderList,
+    /// `added_headers` has headers for this client only, so shared caches must not store the
+    /// response.
+    pub(in crate::proxy::http) is_private: bool,
+    /// The route's `response_headers`. [`Edits::also_remove`] removes more of the source's headers.
     pub(in crate::proxy::http) edits: Cow<'r, Edits>,
     /// How a backend's head changes for its content encoding.
-    pub(in crate::proxy::http) encoding: Option<Change>,
+    pub(in crate::proxy::http) encoding: Option<HeaderChanges>,
     /// Transforms a backend's body.
     pub(in crate::proxy::http) body_filter: Option<Box<dyn BodyFilter>>,
     /// The rate limits that a local response reports.
@@ -54,8 +55,8 @@ impl<'r> Response<'r> {
         Response {
             source,
             worker,
-            added: HeaderList::default(),
-            is_personal: false,
+            added_headers: HeaderList::default(),
+            is_private: false,
             edits: Cow::Borrowed(edits),
             encoding: None,
             body_filter: None,
@@ -79,7 +80,7 @@ impl<'r> Response<'r> {
 
     /// Keeps the route's edits from changing the headers for which `is_exempt` returns true.
     pub(super) fn exempt_from_edits(&mut self, is_exempt: impl Fn(&str) -> bool) {
-        if let Cow::Owned(edits) = self.edits.sparing(is_exempt) {
+        if let Cow::Owned(edits) = self.edits.excluding(is_exempt) {
             self.edits = Cow::Owned(edits);
         }
     }

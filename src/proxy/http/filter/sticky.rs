@@ -7,7 +7,7 @@ use crate::http::client::Scheme;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Action, Groups, Route};
 use crate::proxy::http::sticky::Binding;
-use crate::upstream::{Choice, Pool};
+use crate::upstream::{SelectionParams, Pool};
 
 use super::context::HeadersContext;
 use super::response::Response;
@@ -16,9 +16,9 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     let (Some(sticky), Action::Forward(groups)) = (&cx.route.sticky, &cx.route.action) else {
         return;
     };
-    let (choice, now) = (Choice::of(request.client), (time::unix_ms() / 1000) as u32);
+    let (choice, now) = (SelectionParams::for_client(request.client), (time::unix_ms() / 1000) as u32);
     let binding = sticky
-        .read(cx.head.fields, &choice, now, |backend| groups.pools().any(|pool| pool.has(backend)));
+        .read_binding(cx.head.fields, &choice, now, |backend| groups.pools().any(|pool| pool.contains(backend)));
     request.binding = Some(binding);
 }
 
@@ -28,9 +28,9 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
         (sticky, &request.binding, response.backend_head())
     {
         let (is_secure, worker) = (request.origin().scheme == Scheme::Https, response.worker);
-        let nonce = || worker.http.lock().nonce();
-        response.is_personal |=
-            sticky.set_cookie(&mut response.added, binding, head.status, is_secure, nonce);
+        let nonce = || worker.http.lock().new_cookie_nonce();
+        response.is_private |=
+            sticky.set_cookie(&mut response.added_headers, binding, head.status, is_secure, nonce);
     }
 }
 
@@ -49,9 +49,9 @@ pub(in crate::proxy::http) fn sticky_pool<'r>(
         });
     }
     let (backend, group) = binding.placement()?;
-    let is_same_group = |pool: &&Arc<Pool>| route.group_of(pool) == group;
-    let with_backend = || groups.pools().filter(|pool| pool.has(backend));
+    let is_same_group = |pool: &&Arc<Pool>| route.group_index(pool) == group;
+    let pools_with_backend = || groups.pools().filter(|pool| pool.contains(backend));
     // The backend may be in two groups, may have moved to another group, or may be gone.
-    let pool = with_backend().find(is_same_group).or_else(|| with_backend().next());
-    pool.or_else(|| groups.pools().find(is_same_group)).filter(|pool| pool.has_hope())
+    let pool = pools_with_backend().find(is_same_group).or_else(|| pools_with_backend().next());
+    pool.or_else(|| groups.pools().find(is_same_group)).filter(|pool| pool.has_available_backend())
 }

@@ -1,4 +1,4 @@
-//! What follows the head of a response: the rest of both bodies, or a tunnel.
+//! Relays the data that follows the head of a response: the rest of both bodies, or a tunnel.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,7 +19,7 @@ use crate::proxy::outcome::{Outcome, Reason};
 /// Streams both bodies until the response has ended.
 ///
 /// # Errors
-/// The response is incomplete. Its status was already sent, so that of the error is not used.
+/// The response is incomplete. Its status was already sent, so the error's status is not used.
 pub(super) async fn stream_bodies(
     cx: &mut RequestContext<'_>,
     attempt: &mut Attempt<'_>,
@@ -30,7 +30,7 @@ pub(super) async fn stream_bodies(
     let mut last_activity = None;
     let mut watches_client = true;
     poll_fn(|task| {
-        if let Some(reason) = attempt.lease.cut_reason(|| attempt.started) {
+        if let Some(reason) = attempt.lease.cut_reason(|| attempt.started_at) {
             return Poll::Ready(Err(reason.into()));
         }
         cx.record.report(Activity::Relaying, |_| ());
@@ -46,8 +46,8 @@ pub(super) async fn stream_bodies(
                 Err(_) => {}
             }
         }
-        let (from, to) = (&mut *attempt.backend, &mut *cx.client);
-        let polled = pump.poll(task, (from, &mut download.reader), (to, &mut download.writer));
+        let (source, destination) = (&mut *attempt.backend, &mut *cx.client);
+        let polled = pump.poll(task, (source, &mut download.reader), (destination, &mut download.writer));
         download.record(&cx.record, cx.request);
         if polled.is_ready() {
             return polled.map_err(|error| match error {
@@ -59,20 +59,20 @@ pub(super) async fn stream_bodies(
             (Some(last_activity), false) => last_activity,
             _ => {
                 let now = time::now();
-                cx.timer.set(timeouts.due(now, timeouts.idle()));
+                cx.timer.set(timeouts.deadline_after(now, timeouts.idle()));
                 *last_activity.insert(now)
             }
         };
         // A response may pause for hours, during which no write would detect a disconnection.
-        if watches_client && (attempt.upload.is_complete() || cx.client.is_shared()) {
-            match cx.client.poll_gone(task, last_activity) {
+        if watches_client && (attempt.upload.is_complete() || cx.client.is_multiplexed()) {
+            match cx.client.poll_disconnected(task, last_activity) {
                 Poll::Ready(true) => return Poll::Ready(Err(ProxyError::CLIENT_GONE)),
                 Poll::Ready(false) => watches_client = false,
                 Poll::Pending => {}
             }
         }
         ready!(cx.timer.poll(task));
-        Poll::Ready(Err(ProxyError::proxy(504, timeouts.reason(time::now(), Reason::IdleTimeout))))
+        Poll::Ready(Err(ProxyError::proxy(504, timeouts.timeout_reason(time::now(), Reason::IdleTimeout))))
     })
     .await
 }
@@ -92,12 +92,12 @@ pub(super) async fn tunnel(cx: &mut RequestContext<'_>, attempt: &mut Attempt<'_
     let route_pacers = [route_upload, route_download];
     let (client, backend) = (&mut *cx.client, &mut *attempt.backend);
     let relay = net::relay_paced(client, backend, options, route_pacers, &cx.record);
-    let end = lease.unless_cut(attempt.started, pin!(relay)).await;
+    let end = lease.run_until_cut(attempt.started_at, pin!(relay)).await;
     let outcome = match &end {
         Ok(end) => Outcome::from(end),
         Err(reason) => Outcome::from(*reason),
     };
-    cx.record.finish_as(outcome.reason.into(), outcome.side);
+    cx.record.finish_with_sent_status(outcome.reason.into(), outcome.side);
     match end {
         Ok(RelayEnd::Done { .. }) => Disposition::Ended(outcome),
         _ => Disposition::Reset(outcome),

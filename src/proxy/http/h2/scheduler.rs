@@ -5,8 +5,9 @@
 //!                                           └── the rest ──▶ next turn, after the reactor
 //! ```
 //!
-//! A turn ends before tokio's cooperative budget runs out. tokio wakes the operations that it
-//! deferred in reverse order, so with hundreds of requests the first ones would always come last.
+//! A turn is one poll of the connection's task. It ends before tokio's cooperative budget runs out.
+//! tokio wakes the operations that it deferred in reverse order, so with hundreds of requests the
+//! first ones would always come last.
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -19,26 +20,26 @@ use parking_lot::Mutex;
 /// tokio allows 128 reads and writes per poll of a task, and the connection needs some of them.
 const POLLS_PER_TURN: usize = 32;
 /// Slots that an idle connection keeps for later requests.
-const SPARE_SLOTS: usize = 16;
+const MAX_SPARE_SLOTS: usize = 16;
 /// The queue entry for the connection itself.
-const CONNECTION: usize = usize::MAX;
+const CONNECTION_SLOT: usize = usize::MAX;
 
 /// The request futures of one connection.
 pub(super) struct Scheduler<F> {
     slots: Vec<Slot<F>>,
-    free: Vec<usize>,
-    queue: Arc<Queue>,
-    connection: Arc<SlotWaker>,
+    free_slots: Vec<usize>,
+    queue: Arc<ReadyQueue>,
+    connection_waker: Arc<SlotWaker>,
     /// Polls left in this turn.
     budget: usize,
-    /// Queue entries to process before the connection is polled. What a request has sent must be
-    /// flushed before that request is polled again.
-    due: Option<usize>,
+    /// Queue entries to process before the connection is polled. A request's output must be flushed
+    /// before that request is polled again.
+    entries_left: Option<usize>,
 }
 
 struct Slot<F> {
     request: Option<Pin<Box<F>>>,
-    signal: Arc<SlotWaker>,
+    slot_waker: Arc<SlotWaker>,
     waker: Waker,
 }
 
@@ -46,21 +47,21 @@ struct Slot<F> {
 struct SlotWaker {
     slot: usize,
     is_queued: AtomicBool,
-    queue: Arc<Queue>,
+    queue: Arc<ReadyQueue>,
 }
 
 #[derive(Default)]
-struct Queue(Mutex<Waiting>);
+struct ReadyQueue(Mutex<ReadyQueueState>);
 
 #[derive(Default)]
-struct Waiting {
+struct ReadyQueueState {
     slots: VecDeque<usize>,
     /// The connection's task, while it waits for an entry.
     task: Option<Waker>,
 }
 
 impl SlotWaker {
-    fn new(slot: usize, queue: &Arc<Queue>) -> Arc<SlotWaker> {
+    fn new(slot: usize, queue: &Arc<ReadyQueue>) -> Arc<SlotWaker> {
         Arc::new(SlotWaker { slot, is_queued: AtomicBool::new(false), queue: Arc::clone(queue) })
     }
 }
@@ -75,9 +76,9 @@ impl Wake for SlotWaker {
             return;
         }
         let task = {
-            let mut waiting = self.queue.0.lock();
-            waiting.slots.push_back(self.slot);
-            waiting.task.take()
+            let mut state = self.queue.0.lock();
+            state.slots.push_back(self.slot);
+            state.task.take()
         };
         if let Some(task) = task {
             task.wake();
@@ -87,60 +88,60 @@ impl Wake for SlotWaker {
 
 impl<F: Future> Scheduler<F> {
     pub(super) fn new() -> Self {
-        let queue = Arc::<Queue>::default();
-        let connection = SlotWaker::new(CONNECTION, &queue);
+        let queue = Arc::<ReadyQueue>::default();
+        let connection_waker = SlotWaker::new(CONNECTION_SLOT, &queue);
         Scheduler {
             slots: Vec::new(),
-            free: Vec::new(),
+            free_slots: Vec::new(),
             queue,
-            connection,
+            connection_waker,
             budget: POLLS_PER_TURN,
-            due: None,
+            entries_left: None,
         }
     }
 
     /// The waker for the connection itself. It is always polled after its requests, so their writes
     /// need not wake its task.
     pub(super) fn waker(&self) -> Waker {
-        Arc::clone(&self.connection).into()
+        Arc::clone(&self.connection_waker).into()
     }
 
     /// Queues every request, for an event that woke only the connection's task.
     pub(super) fn wake_all(&self) {
-        let live = self.slots.iter().filter(|slot| slot.request.is_some());
-        live.for_each(|slot| slot.waker.wake_by_ref());
+        let occupied = self.slots.iter().filter(|slot| slot.request.is_some());
+        occupied.for_each(|slot| slot.waker.wake_by_ref());
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.free.len() == self.slots.len()
+        self.free_slots.len() == self.slots.len()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.slots.len() - self.free.len()
+        self.slots.len() - self.free_slots.len()
     }
 
     /// Adds a request. The caller must call [`Scheduler::poll_next`] afterwards.
     pub(super) fn push(&mut self, request: Pin<Box<F>>) {
-        let slot = self.free.pop().unwrap_or_else(|| {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             let slot = self.slots.len();
-            let signal = SlotWaker::new(slot, &self.queue);
-            self.slots.push(Slot { request: None, waker: Arc::clone(&signal).into(), signal });
+            let slot_waker = SlotWaker::new(slot, &self.queue);
+            self.slots.push(Slot { request: None, waker: Arc::clone(&slot_waker).into(), slot_waker });
             slot
         });
-        let free = &mut self.slots[slot];
-        free.request = Some(request);
+        let entry = &mut self.slots[slot];
+        entry.request = Some(request);
         // The task is running, so it needs no wakeup.
         self.queue.0.lock().task = None;
-        free.waker.wake_by_ref();
+        entry.waker.wake_by_ref();
     }
 
     /// Resets the budget. Call this each time the connection's task is polled.
-    pub(super) fn begin_turn(&mut self) {
+    pub(super) fn reset_budget(&mut self) {
         self.budget = POLLS_PER_TURN;
     }
 
     /// Resets the budget so that every request can be polled in this turn.
-    pub(super) fn begin_full_turn(&mut self) {
+    pub(super) fn reset_budget_for_all(&mut self) {
         self.budget = POLLS_PER_TURN + self.len();
     }
 
@@ -148,23 +149,23 @@ impl<F: Future> Scheduler<F> {
     /// Pending if none is queued or the turn is over. The caller must poll the connection next.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<F::Output>> {
         while let Some(slot) = self.next_slot(cx) {
-            if slot == CONNECTION {
-                self.connection.is_queued.store(false, Ordering::Release);
+            if slot == CONNECTION_SLOT {
+                self.connection_waker.is_queued.store(false, Ordering::Release);
                 continue;
             }
             // Wakers may outlive their requests.
-            let Some(Slot { request, signal, waker }) = self.slots.get_mut(slot) else { continue };
-            signal.is_queued.store(false, Ordering::Release);
-            let Some(running) = request else { continue };
-            let polled = running.as_mut().poll(&mut Context::from_waker(waker));
+            let Some(Slot { request, slot_waker, waker }) = self.slots.get_mut(slot) else { continue };
+            slot_waker.is_queued.store(false, Ordering::Release);
+            let Some(future) = request else { continue };
+            let polled = future.as_mut().poll(&mut Context::from_waker(waker));
             self.budget = self.budget.saturating_sub(1);
-            if let Poll::Ready(ended) = polled {
+            if let Poll::Ready(output) = polled {
                 *request = None;
-                self.free.push(slot);
-                if self.is_empty() && self.slots.len() > SPARE_SLOTS {
-                    (self.slots, self.free) = (Vec::new(), Vec::new());
+                self.free_slots.push(slot);
+                if self.is_empty() && self.slots.len() > MAX_SPARE_SLOTS {
+                    (self.slots, self.free_slots) = (Vec::new(), Vec::new());
                 }
-                return Poll::Ready(Some(ended));
+                return Poll::Ready(Some(output));
             }
         }
         if self.is_empty() { Poll::Ready(None) } else { Poll::Pending }
@@ -172,19 +173,19 @@ impl<F: Future> Scheduler<F> {
 
     /// The next queued slot. After `None`, the task is woken when there is one.
     fn next_slot(&mut self, cx: &mut Context<'_>) -> Option<usize> {
-        let mut waiting = self.queue.0.lock();
-        let due = self.due.unwrap_or(waiting.slots.len());
-        if due > 0 && self.budget > 0 {
-            self.due = Some(due - 1);
-            return waiting.slots.pop_front();
+        let mut state = self.queue.0.lock();
+        let entries_left = self.entries_left.unwrap_or(state.slots.len());
+        if entries_left > 0 && self.budget > 0 {
+            self.entries_left = Some(entries_left - 1);
+            return state.slots.pop_front();
         }
-        self.due = None;
-        waiting.slots.retain(|slot| *slot != CONNECTION);
-        self.connection.is_queued.store(false, Ordering::Release);
-        if waiting.slots.is_empty() {
-            waiting.task = Some(cx.waker().clone());
+        self.entries_left = None;
+        state.slots.retain(|slot| *slot != CONNECTION_SLOT);
+        self.connection_waker.is_queued.store(false, Ordering::Release);
+        if state.slots.is_empty() {
+            state.task = Some(cx.waker().clone());
         } else {
-            drop(waiting);
+            drop(state);
             // Yield, so that socket events are processed first.
             let _ = pin!(tokio::task::yield_now()).poll(cx);
         }
@@ -204,10 +205,10 @@ mod tests {
     use super::*;
 
     /// Runs all requests to completion.
-    async fn run<F: Future>(requests: &mut Scheduler<F>) {
+    async fn run_to_completion<F: Future>(requests: &mut Scheduler<F>) {
         loop {
             let next = poll_fn(|cx| {
-                requests.begin_turn();
+                requests.reset_budget();
                 requests.poll_next(cx)
             });
             if next.await.is_none() {
@@ -222,7 +223,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (order, mut requests) = (Rc::new(RefCell::new(Vec::new())), Scheduler::new());
         let mut clients = Vec::new();
-        for nth in 0..400 {
+        for index in 0..400 {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let (mut accepted, _) = listener.accept().await.unwrap();
             accepted.write_all(b"both").await.unwrap();
@@ -232,12 +233,12 @@ mod tests {
             requests.push(Box::pin(async move {
                 for _ in 0..2 {
                     client.read_exact(&mut [0; 2]).await.unwrap();
-                    order.borrow_mut().push(nth);
+                    order.borrow_mut().push(index);
                     tokio::task::yield_now().await;
                 }
             }));
         }
-        run(&mut requests).await;
+        run_to_completion(&mut requests).await;
         let order = order.borrow();
         assert_eq!(order.len(), 800);
         assert!(order[..400].iter().copied().eq(0..400), "{:?}", &order[..400]);
@@ -245,15 +246,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pending_request_causes_no_extra_polls() {
+    async fn pending_request_causes_no_extra_polls() {
         let (mut requests, mut polls) = (Scheduler::new(), 0);
         requests.push(Box::pin(std::future::pending::<()>()));
-        let waiting = poll_fn(|cx| {
+        let next_request = poll_fn(|cx| {
             polls += 1;
-            requests.begin_turn();
+            requests.reset_budget();
             requests.poll_next(cx)
         });
-        assert!(tokio::time::timeout(std::time::Duration::from_millis(20), waiting).await.is_err());
+        assert!(tokio::time::timeout(std::time::Duration::from_millis(20), next_request).await.is_err());
         // The second poll is for the timeout.
         assert_eq!(polls, 2);
     }

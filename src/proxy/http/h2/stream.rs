@@ -18,7 +18,7 @@ use crate::http::h2::flood::StreamRejection;
 use crate::http::h2::request::{Tunnel, join_cookies, read, read_partial};
 use crate::http::message::{RequestHead, Version};
 use crate::http::partial;
-use crate::net::h2::{Link, ServerStream};
+use crate::net::h2::{ClientTransport, ServerStream};
 use crate::net::{MessageStream, SharedStream};
 use crate::proxy::http::connection_access;
 use crate::proxy::http::disposition::Disposition;
@@ -35,7 +35,7 @@ use crate::proxy::outcome::Reason;
 use super::Http2Client;
 
 /// A stream that is reset within this time counts as a rapid reset.
-const RAPID_RESET: Duration = Duration::from_millis(100);
+const RAPID_RESET_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// How long a client that got its response while it was still sending has to read it.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,21 +52,21 @@ pub(super) fn accept<'c>(
     task: &mut Context<'_>,
     (request, response): (::http::Request<RecvStream>, SendResponse<Bytes>),
     client: &Http2Client<'c>,
-    link: &Link,
+    link: &ClientTransport,
     timer: Option<Timer>,
 ) -> Pin<Box<impl Future<Output = (StreamEnd, Timer)> + use<'c>>> {
-    let Http2Client { session, facts, .. } = *client;
+    let Http2Client { session, info, .. } = *client;
     let (mut parts, body) = request.into_parts();
     join_cookies(&mut parts.headers);
     let mut stream = ServerStream::new(body, response, link.clone());
-    let is_bodiless = stream.is_bodiless(task);
+    let is_bodiless = stream.has_no_body(task);
     let mut stream = MessageStream::from(Box::new(stream) as Box<dyn SharedStream>);
     let worker = &session.listener.worker;
     let snapshot = worker.snapshot.load();
     let reader = RequestReader {
-        connection: facts.connection,
+        connection: info.connection,
         client: session.client,
-        identity: facts.identity(),
+        identity: info.identity(),
         rule: &client.rule,
         http: &client.http,
         worker,
@@ -74,7 +74,7 @@ pub(super) fn accept<'c>(
         accepts_http2: false,
     };
     let protocol = parts.extensions.get::<Protocol>();
-    let websocket = protocol.map(|_| worker.http.lock().websocket());
+    let websocket = protocol.map(|_| worker.http.lock().new_websocket_handshake());
     let tunnel = protocol.zip(websocket.as_ref());
     let tunnel = tunnel
         .map(|(protocol, websocket)| Tunnel { protocol: protocol.as_str(), key: &websocket.key });
@@ -85,28 +85,28 @@ pub(super) fn accept<'c>(
         Err(error) => {
             let mut request = reader.malformed(error, &read_partial(&parts));
             let content_type = parts.headers.get(CONTENT_TYPE);
-            let is_call = content_type.is_some_and(|value| is_grpc(value.as_bytes()));
-            request.grpc = is_call.then(|| GrpcCall::new(&[]));
+            let is_grpc_call = content_type.is_some_and(|value| is_grpc(value.as_bytes()));
+            request.grpc = is_grpc_call.then(|| GrpcCall::new(&[]));
             request
         }
     };
     match client.revoked {
         Some(revoked) => request.rejection = Some(revoked.error()),
-        None => connection_access::enforce(&mut request, facts, &client.rule, &snapshot),
+        None => connection_access::enforce(&mut request, info, &client.rule, &snapshot),
     }
     request.websocket_accept = websocket.map(|websocket| websocket.accept.into());
     let (rule, http) = (Arc::clone(&client.rule), Arc::clone(&client.http));
     Box::pin(async move {
-        let due = request.started + http.options.header_timeout;
-        let mut timer = timer.map_or_else(|| Timer::new(due), |timer| timer.reuse(due));
-        let started = request.started;
-        // No backend needs to hear of a stream that is already reset.
+        let header_deadline = request.started_at + http.options.header_timeout;
+        let mut timer = timer.map_or_else(|| Timer::new(header_deadline), |timer| timer.reuse(header_deadline));
+        let started = request.started_at;
+        // A stream that is already reset is not forwarded to a backend.
         let is_reset =
-            poll_fn(|task| Poll::Ready(stream.poll_gone(task, started).is_ready())).await;
+            poll_fn(|task| Poll::Ready(stream.poll_disconnected(task, started).is_ready())).await;
         let serving = {
             let mut cx = RequestContext {
                 client: &mut stream,
-                facts,
+                info,
                 session,
                 rule: &rule,
                 http: &http,
@@ -130,9 +130,9 @@ pub(super) fn accept<'c>(
 
 /// Records a request that the `h2` crate rejected. Its head is not available.
 pub(super) fn record_rejection(client: &Http2Client<'_>, rejection: StreamRejection) {
-    let Http2Client { session, facts, rule, .. } = client;
-    let head = RequestHead { version: Version::Http2, ..partial::of("", "", None) };
-    let (error, peer) = (ProxyError::from(rejection), (session.client, facts.connection));
+    let Http2Client { session, info, rule, .. } = client;
+    let head = RequestHead { version: Version::Http2, ..partial::minimal_head("", "", None) };
+    let (error, peer) = (ProxyError::from(rejection), (session.client, info.connection));
     let request = Request::malformed(error, &head, peer, &session.listener.worker);
     RequestRecord::new(session, rule, &request).finish(error.status, error.reason, error.side);
 }
@@ -145,29 +145,29 @@ async fn finish(
     timer: &mut Timer,
     timeout: Duration,
 ) -> StreamEnd {
-    let elapsed = || time::now().saturating_duration_since(request.started);
+    let elapsed = || time::now().saturating_duration_since(request.started_at);
     let is_complete = match (disposition, &request.grpc) {
         (Disposition::Ended(outcome), _) if outcome.reason == Reason::ClientGone => {
-            return if elapsed() < RAPID_RESET { StreamEnd::RapidReset } else { StreamEnd::Served };
+            return if elapsed() < RAPID_RESET_THRESHOLD { StreamEnd::RapidReset } else { StreamEnd::Served };
         }
-        // A status tells a gRPC client more than a reset.
+        // A status is more informative to a gRPC client than a reset.
         (Disposition::Reset(outcome), Some(call)) if stream.unsent_len() == 0 => stream
             .downcast_mut::<ServerStream>()
-            .is_some_and(|stream| stream.abort_with(call.abort_trailers(elapsed(), outcome))),
+            .is_some_and(|stream| stream.abort_with_trailers(call.abort_trailers(elapsed(), outcome))),
         (disposition, _) => !matches!(disposition, Disposition::Reset(_)),
     };
-    wait(timer, timeout, |task| stream.poll_end(task, is_complete).map(drop)).await;
+    poll_with_timeout(timer, timeout, |task| stream.poll_end(task, is_complete).map(drop)).await;
     // Dropping a stream that the client has not ended would reset it. Many clients end a body with a
     // separate frame, and some that are still sending would not read their response. A full window
     // stops them.
     if let Some(stream) = stream.downcast_mut::<ServerStream>() {
-        wait(timer, LINGER_TIMEOUT, |task| stream.poll_discard(task)).await;
+        poll_with_timeout(timer, LINGER_TIMEOUT, |task| stream.poll_discard(task)).await;
     }
     StreamEnd::Served
 }
 
-/// Waits at most `timeout` for `poll`. It is usually ready at once, and the timer is not touched.
-async fn wait(
+/// Waits at most `timeout` for `poll`. It is usually ready immediately, and the timer stays unset.
+async fn poll_with_timeout(
     timer: &mut Timer,
     timeout: Duration,
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<()>,

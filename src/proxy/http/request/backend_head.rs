@@ -15,23 +15,23 @@ use crate::proxy::http::route::Route;
 use super::Request;
 
 impl Request {
-    /// Writes the head for a backend of `route`. `certificate` is the identity in the client's
-    /// certificate, and `keep_alive` says whether the backend should keep its connection open.
+    /// Writes the head for a backend of `route`. `cert_identity` comes from the client's certificate,
+    /// and `keep_alive` is whether the backend should keep its connection open.
     pub(in crate::proxy::http) fn write_backend_head(
         &self,
         out: &mut impl HeadSink,
         route: &Route,
-        certificate: Option<&str>,
+        cert_identity: Option<&str>,
         keep_alive: bool,
     ) {
-        let hides = |name: &[u8]| self.hides_cookie(route, name);
+        let is_hidden_cookie = |name: &[u8]| self.hides_cookie(route, name);
         self.head.with_head(|head| {
             let (origin, disclosure) = (self.origin(), route.options.disclosure);
-            let routed =
-                route.has_forward_auth().then(|| RoutedHost::of(head, &origin, disclosure));
-            let routed = routed.flatten();
-            let (fields, origin, disclosure) = match &routed {
-                Some(routed) => (&routed.fields[..], &routed.origin, routed.disclosure),
+            let routed_host =
+                route.has_forward_auth().then(|| RoutedHost::new(head, &origin, disclosure));
+            let routed_host = routed_host.flatten();
+            let (fields, origin, disclosure) = match &routed_host {
+                Some(routed_host) => (&routed_host.fields[..], &routed_host.origin, routed_host.forwarded_headers),
                 None => (head.fields, &origin, disclosure),
             };
             let hop = RequestHop {
@@ -41,18 +41,18 @@ impl Request {
                 default_host: self.default_host.as_deref().unwrap_or_default(),
                 request_id: self.head.request_id(),
                 keep_alive,
-                disclosure,
-                hidden_cookies: self.binding.is_some().then_some(&hides as CookieFilter<'_>),
+                forwarded_headers: disclosure,
+                hidden_cookies: self.binding.is_some().then_some(&is_hidden_cookie as CookieFilter<'_>),
                 edits: if origin.trusted {
                     &route.trusted_edits
                 } else {
                     &route.request_edits.edits
                 },
                 values: &|out, index| {
-                    let values = Values { host: head.host, ..self.values(certificate) };
+                    let values = Values { host: head.host, ..self.template_values(cert_identity) };
                     route.request_edits.write(out, index, &values);
                 },
-                added_fields: &self.edits.added,
+                added_fields: &self.edits.added_headers,
             };
             write_request(out, &RequestHead { fields, ..*head }, &hop);
         });
@@ -66,18 +66,18 @@ impl Request {
         reserved: &[String],
         is_unconditional: bool,
     ) {
-        let hides = |name: &[u8]| self.hides_cookie(route, name);
+        let is_hidden_cookie = |name: &[u8]| self.hides_cookie(route, name);
         self.head.with_head(|head| {
             // A path that cannot be normalized was rejected before routing.
-            let normal = path::normalize(head.path).unwrap_or_default();
+            let normal_path = path::normalize(head.path).unwrap_or_default();
             let subrequest = Subrequest {
                 target: &plan.target,
                 host: &plan.host,
                 origin: &self.origin(),
-                path: &normal,
+                path: &normal_path,
                 request_id: self.head.request_id(),
                 reserved,
-                hidden_cookies: self.binding.is_some().then_some(&hides as CookieFilter<'_>),
+                hidden_cookies: self.binding.is_some().then_some(&is_hidden_cookie as CookieFilter<'_>),
                 is_unconditional,
             };
             write_subrequest(out, head, &subrequest);
@@ -86,12 +86,12 @@ impl Request {
 
     /// Whether the head that `write` encodes carries connection-bound credentials. Edits can add or
     /// remove them, so the head is encoded if there is any source for them.
-    pub(in crate::proxy::http) fn sends_login(
+    pub(in crate::proxy::http) fn sends_connection_auth(
         &self,
         route: &Route,
         write: impl FnOnce(&mut HeadBuilder),
     ) -> bool {
-        let mut fields = self.head.fields().chain(self.edits.added.iter());
+        let mut fields = self.head.fields().chain(self.edits.added_headers.iter());
         if !fields.any(|field| is_login(&field)) && !route.sets_authorization {
             return false;
         }
@@ -102,6 +102,6 @@ impl Request {
 
     fn hides_cookie(&self, route: &Route, name: &[u8]) -> bool {
         let bound = route.sticky.as_ref().zip(self.binding.as_ref());
-        bound.is_some_and(|(sticky, binding)| sticky.hides(name, binding))
+        bound.is_some_and(|(sticky, binding)| sticky.hides_cookie(name, binding))
     }
 }

@@ -8,7 +8,7 @@ use crate::base::ClientAddr;
 use crate::http::client::{Connection, Origin};
 use crate::http::error::HeadError;
 use crate::http::h2::PREFACE;
-use crate::http::head::{FieldSpace, HeadLimits, PROXY_BYTES, lower_version, worth_reading};
+use crate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES, downgrade_minor_version, should_reparse};
 use crate::http::message::{Field, Framing, RequestHead};
 use crate::http::partial::read_partial;
 use crate::http::request::parse_request;
@@ -25,10 +25,10 @@ use crate::proxy::worker_context::WorkerContext;
 use super::Request;
 
 /// Upper bound on `max_header`: a stream's read buffer holds a head of at most 46 KiB.
-const MAX_HEAD: usize = 46 * 1024 - PROXY_BYTES;
+const MAX_HEAD_BYTES: usize = 46 * 1024 - PROXY_BYTES;
 
-/// What the bytes on an HTTP/1 connection turned out to be.
-pub(in crate::proxy::http) enum Read {
+/// The result of parsing the bytes on an HTTP/1 connection.
+pub(in crate::proxy::http) enum ReadOutcome {
     /// An incomplete head.
     Partial,
     Request(Box<Request>),
@@ -52,52 +52,52 @@ pub(in crate::proxy::http) struct RequestReader<'c> {
 }
 
 impl RequestReader<'_> {
-    /// Reads the HTTP/1 request at the start of `bytes`, of which `seen` were passed before.
-    /// Returns how many bytes it consumed, and what they were.
+    /// Reads the HTTP/1 request at the start of `bytes`, of which `bytes_seen` were passed before.
+    /// Returns the number of bytes consumed, and the result.
     pub(in crate::proxy::http) fn read_http1(
         &self,
         cx: &mut Context<'_>,
         bytes: &mut [u8],
-        seen: &mut usize,
-    ) -> (usize, Read) {
+        bytes_seen: &mut usize,
+    ) -> (usize, ReadOutcome) {
         let limits = self.limits();
-        if !worth_reading(bytes, std::mem::replace(seen, bytes.len()), &limits) {
-            return (0, Read::Partial);
+        if !should_reparse(bytes, std::mem::replace(bytes_seen, bytes.len()), &limits) {
+            return (0, ReadOutcome::Partial);
         }
-        let mut space = FieldSpace::new();
+        let mut space = FieldStorage::new();
         let error = match parse_request(bytes, &mut space, &limits) {
-            Ok(None) => return (0, Read::Partial),
+            Ok(None) => return (0, ReadOutcome::Partial),
             Ok(Some(head)) => {
-                let mut used = 0;
-                let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
+                let mut body_bytes_used = 0;
+                let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut body_bytes_used };
                 let request = self.read(cx, &head, start);
-                return (head.length + used, Read::Request(request));
+                return (head.length + body_bytes_used, ReadOutcome::Request(request));
             }
             Err(error) => error,
         };
         if self.accepts_http2 && bytes.starts_with(&PREFACE[..bytes.len().min(PREFACE.len())]) {
-            return (0, if bytes.len() < PREFACE.len() { Read::Partial } else { Read::Http2 });
+            return (0, if bytes.len() < PREFACE.len() { ReadOutcome::Partial } else { ReadOutcome::Http2 });
         }
-        if error == HeadError::VersionNotSupported && lower_version(bytes) {
+        if error == HeadError::VersionNotSupported && downgrade_minor_version(bytes) {
             return self.read_http1(cx, bytes, &mut 0);
         }
-        (bytes.len(), Read::Request(self.malformed(error, &read_partial(bytes))))
+        (bytes.len(), ReadOutcome::Request(self.malformed(error, &read_partial(bytes))))
     }
 
-    /// The request with this `head`. The part of its body that has arrived is buffered.
+    /// Builds the request with this `head`, and buffers the part of its body that has arrived.
     pub(in crate::proxy::http) fn read(
         &self,
         cx: &mut Context<'_>,
         head: &RequestHead<'_>,
         body: BodyStart<'_>,
     ) -> Box<Request> {
-        let origin = Origin::new(self.connection, head, &self.http.trusted);
-        let generated;
-        let id = match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::given) {
-            Some(given) => given,
+        let origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
+        let generated_id;
+        let id = match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::from_header) {
+            Some(provided_id) => provided_id,
             None => {
-                generated = self.worker.http.lock().request_id();
-                generated.as_str()
+                generated_id = self.worker.http.lock().new_request_id();
+                generated_id.as_str()
             }
         };
         let client = match origin.client == self.connection.peer.to_canonical() {
@@ -111,7 +111,7 @@ impl RequestReader<'_> {
         request
     }
 
-    /// The request for a head that failed validation.
+    /// Builds the request for a head that failed validation.
     pub(in crate::proxy::http) fn malformed(
         &self,
         error: HeadError,
@@ -122,7 +122,7 @@ impl RequestReader<'_> {
 
     /// The rule's limits on a request head.
     pub(in crate::proxy::http) fn limits(&self) -> HeadLimits {
-        HeadLimits { head: self.http.options.max_header.min(MAX_HEAD), ..HeadLimits::default() }
+        HeadLimits { head: self.http.options.max_header.min(MAX_HEAD_BYTES), ..HeadLimits::default() }
     }
 
     /// Finds the route and runs [`Filter::on_headers`](crate::proxy::http::filter::Filter::on_headers).
@@ -140,10 +140,10 @@ impl RequestReader<'_> {
         let (trusted_fields, mut routed_head);
         routed_head = *head;
         if !origin.trusted && self.http.matches_trusted_header {
-            let needs_trust =
-                |field: &&Field<'_>| self.http.identity_headers.needs_trust(field.name);
+            let requires_trusted_proxy =
+                |field: &&Field<'_>| self.http.identity_headers.requires_trusted_proxy(field.name);
             trusted_fields =
-                Vec::from_iter(head.fields.iter().filter(|f| !needs_trust(f)).copied());
+                Vec::from_iter(head.fields.iter().filter(|f| !requires_trusted_proxy(f)).copied());
             routed_head.fields = &trusted_fields;
         }
         let index = self.http.router.find(&routed_head, &normal_path);
@@ -168,6 +168,7 @@ impl RequestReader<'_> {
         route.filters.iter().try_for_each(|filter| filter.on_headers(&cx, request))
     }
 
+    /// Sets up the request's body reader, and buffers the bytes that arrived with the head.
     fn start_body(&self, cx: &mut Context<'_>, request: &mut Request, start: BodyStart<'_>) {
         if !matches!(start, BodyStart::Http2(_)) && request.head.body == Framing::None {
             return;
@@ -183,14 +184,14 @@ impl RequestReader<'_> {
         };
         let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
         let mut body = RequestBody::new(reader);
-        let forwarding = route.filter(|route| route.forwards() && request.rejection.is_none());
-        // Under a bandwidth limit, the bytes that have arrived wait for their turn like the rest.
-        let is_paced = forwarding.is_some_and(|route| {
+        let forwarding_route = route.filter(|route| route.is_forwarding() && request.rejection.is_none());
+        // Under a bandwidth limit, the bytes that have already arrived are paced like the rest.
+        let is_paced = forwarding_route.is_some_and(|route| {
             route.paces_uploads || self.rule.plan.bandwidth.client.upload.is_some()
         });
         if !is_paced && let Err(error) = body.read_start(cx, start) {
-            if forwarding.is_some() {
-                request.rejection = Some(UploadError::of(error).into());
+            if forwarding_route.is_some() {
+                request.rejection = Some(UploadError::from_body_error(error).into());
             }
             request.keep_alive = false;
             return;

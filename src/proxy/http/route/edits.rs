@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use crate::http::authority::Authority;
 use crate::http::edits::Edits;
-use crate::http::field_name::same;
+use crate::http::field_name::names_equal;
 use crate::http::overrides::PATH_HEADERS;
 use crate::http::path;
 use crate::http::template::{Template, Values};
 use crate::proxy::auth_plan::AuthMethod;
-use crate::proxy::http::fault::HttpFault;
+use crate::proxy::http::plan_error::HttpPlanError;
 use crate::proxy::http_plan::{HeaderEdits, HttpOptions};
 
 /// Header edits with the templates for their values.
@@ -22,13 +22,13 @@ pub(in crate::proxy::http) struct RouteEdits {
 }
 
 /// `strip_prefix` and `rewrite_prefix`.
-pub(in crate::proxy::http) struct PrefixChange {
+pub(in crate::proxy::http) struct PrefixRewrite {
     pub(in crate::proxy::http) strip: String,
-    pub(in crate::proxy::http) with: String,
+    pub(in crate::proxy::http) replacement: String,
 }
 
 impl RouteEdits {
-    pub(in crate::proxy::http) fn new(plan: &HeaderEdits) -> Result<Self, HttpFault> {
+    pub(in crate::proxy::http) fn new(plan: &HeaderEdits) -> Result<Self, HttpPlanError> {
         fn names(edits: &[(String, String)]) -> Vec<&str> {
             edits.iter().map(|(name, _)| name.as_str()).collect()
         }
@@ -36,10 +36,10 @@ impl RouteEdits {
         let edits = Edits::new(&names(&plan.set), &names(&plan.add), &remove)?;
         let values = plan.set.iter().chain(&plan.add).map(|(_, value)| Template::parse(value));
         let values = values.collect::<Result<Vec<_>, _>>()?;
-        let host = plan.set.iter().zip(&values).find(|((name, _), _)| same(name, "host"));
+        let host = plan.set.iter().zip(&values).find(|((name, _), _)| names_equal(name, "host"));
         match host {
-            Some(((_, written), value)) if !can_be_host(value) => {
-                Err(HttpFault::HostValue(written.clone()))
+            Some(((_, host_text), value)) if !can_be_host(value) => {
+                Err(HttpPlanError::HostValue(host_text.clone()))
             }
             _ => Ok(RouteEdits { edits: Arc::new(edits), values }),
         }
@@ -49,16 +49,16 @@ impl RouteEdits {
     pub(super) fn for_requests(
         plan: &HeaderEdits,
         options: &HttpOptions,
-    ) -> Result<Self, HttpFault> {
+    ) -> Result<Self, HttpPlanError> {
         let mut compiled = RouteEdits::new(plan)?;
         let edits = Arc::make_mut(&mut compiled.edits);
-        edits.withhold(options.reserved_headers.iter().map(String::as_str));
+        edits.also_remove(options.reserved_headers.iter().map(String::as_str));
         if let Some(auth) = &options.auth {
-            edits.withhold(auth.backend_headers().iter().map(String::as_str));
-            edits.withhold(auth.hide_credentials.then_some("Authorization"));
+            edits.also_remove(auth.backend_headers().iter().map(String::as_str));
+            edits.also_remove(auth.hide_credentials.then_some("Authorization"));
             if matches!(auth.by, AuthMethod::Forward(_)) {
                 // The backend must serve the path that the auth service evaluated.
-                edits.withhold(PATH_HEADERS);
+                edits.also_remove(PATH_HEADERS);
             }
         }
         Ok(compiled)
@@ -77,28 +77,28 @@ impl RouteEdits {
     }
 }
 
-impl PrefixChange {
-    pub(super) fn new(strip: Option<&str>, with: Option<&str>) -> Option<Self> {
-        let with = with.unwrap_or_default().to_owned();
-        Some(PrefixChange { strip: strip?.to_owned(), with })
+impl PrefixRewrite {
+    pub(super) fn new(strip: Option<&str>, replacement: Option<&str>) -> Option<Self> {
+        let replacement = replacement.unwrap_or_default().to_owned();
+        Some(PrefixRewrite { strip: strip?.to_owned(), replacement })
     }
 
     pub(in crate::proxy::http) fn replace<'p>(&self, path: &'p str) -> Cow<'p, str> {
-        path::replace_prefix(path, &self.strip, &self.with).unwrap_or(Cow::Borrowed(path))
+        path::replace_prefix(path, &self.strip, &self.replacement).unwrap_or(Cow::Borrowed(path))
     }
 }
 
 /// Whether `value` can expand to a valid host. An empty value leaves the client's `Host` in place.
 fn can_be_host(value: &Template) -> bool {
-    let word = "a";
+    let placeholder = "a";
     let sample = Values {
-        scheme: word,
-        host: word,
+        scheme: placeholder,
+        host: placeholder,
         path: "/",
         query: None,
         client: Ipv4Addr::LOCALHOST.into(),
-        identity: word,
-        request_id: word,
+        identity: placeholder,
+        request_id: placeholder,
     };
     let mut host = Vec::new();
     value.write(&mut host, &sample);

@@ -18,20 +18,20 @@ impl Groups {
         self.weighted.iter().map(|(_, pool)| pool)
     }
 
-    /// The pool for one request, or `None` if there is no group. The share of a group whose backends
-    /// are all down goes to the others by weight. `random` returns a number below its argument, and
-    /// is called only if there is a choice.
+    /// Picks the pool for one request, or `None` if there is no group. The share of a group whose
+    /// backends are all down goes to the others by weight. `random_below` returns a number below its
+    /// argument, and is called only if there is a choice.
     pub(in crate::proxy::http) fn pick(
         &self,
-        mut random: impl FnMut(u32) -> u32,
+        mut random_below: impl FnMut(u32) -> u32,
     ) -> Option<&Arc<Pool>> {
         if let [(_, only)] = &self.weighted[..] {
             return Some(only);
         }
-        let chosen = pick_by_weight(self.weighted.iter(), &mut random)?;
-        match chosen.has_hope() {
+        let chosen = pick_by_weight(self.weighted.iter(), &mut random_below)?;
+        match chosen.has_available_backend() {
             true => Some(chosen),
-            false => self.pick_except(&[], random).or(Some(chosen)),
+            false => self.pick_except(&[], random_below).or(Some(chosen)),
         }
     }
 
@@ -39,17 +39,17 @@ impl Groups {
     pub(in crate::proxy::http) fn pick_except(
         &self,
         tried: &[Arc<Pool>],
-        random: impl FnMut(u32) -> u32,
+        random_below: impl FnMut(u32) -> u32,
     ) -> Option<&Arc<Pool>> {
         // Collected, because health can change between two passes.
         let usable =
-            self.weighted.iter().filter(|(_, pool)| !contains(tried, pool) && pool.has_hope());
-        pick_by_weight(Vec::from_iter(usable).into_iter(), random)
+            self.weighted.iter().filter(|(_, pool)| !contains(tried, pool) && pool.has_available_backend());
+        pick_by_weight(Vec::from_iter(usable).into_iter(), random_below)
     }
 
-    /// If every group is down, the next one that is not in `tried` and may have restarted.
+    /// If every group is down, returns the next pool that is not in `tried` and may have restarted.
     pub(in crate::proxy::http) fn last_resort(&self, tried: &[Arc<Pool>]) -> Option<&Arc<Pool>> {
-        if self.pools().any(|pool| pool.has_hope()) {
+        if self.pools().any(|pool| pool.has_available_backend()) {
             return None;
         }
         self.pools().find(|pool| pool.is_last_resort() && !contains(tried, pool))
@@ -58,10 +58,10 @@ impl Groups {
 
 fn pick_by_weight<'g>(
     mut weighted: impl Iterator<Item = &'g (u32, Arc<Pool>)> + Clone,
-    mut random: impl FnMut(u32) -> u32,
+    mut random_below: impl FnMut(u32) -> u32,
 ) -> Option<&'g Arc<Pool>> {
     let total = weighted.clone().map(|(weight, _)| *weight).reduce(u32::saturating_add)?;
-    let (point, mut sum) = (random(total), 0_u32);
+    let (point, mut sum) = (random_below(total), 0_u32);
     weighted.find_map(|(weight, pool)| {
         sum = sum.saturating_add(*weight);
         (point < sum).then_some(pool)

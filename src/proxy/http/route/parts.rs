@@ -9,7 +9,7 @@ use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{ClientPacers, ConnectionCaps};
 use crate::upstream::Pool;
 
-/// What a route needs besides its plan. These objects can persist across reloads.
+/// The objects that a route needs besides its plan. They can persist across reloads.
 #[derive(Clone, Default)]
 pub struct RouteParts {
     /// The pool of each group, in the order of the plan. Empty if the route does not forward.

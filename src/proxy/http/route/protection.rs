@@ -1,5 +1,5 @@
-//! What makes a route protected. A request must not evade a protection by matching another route
-//! with a path that its backend reads as the protected one.
+//! The protections that a route enforces. A request must not evade a protection by matching another
+//! route with a path that its backend reads as the protected one.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::proxy::http_plan::{RouteAction, RoutePlan};
 use crate::traffic::request_limits::RequestLimit;
 use crate::traffic::{Access, AccessPlan, AuthorizationPlan};
 
-/// Something that a route enforces, and that another route of its rule may lack.
+/// A restriction that a route enforces, and that another route of its rule may lack.
 pub(super) enum Protection {
     /// The route responds with an error status.
     Blocked,
@@ -21,7 +21,7 @@ pub(super) enum Protection {
 
 impl Protection {
     /// The protections of the route of `plan`, which has these rate `limits`.
-    pub(super) fn of(plan: &RoutePlan, limits: &[Arc<RequestLimit>]) -> Vec<Protection> {
+    pub(super) fn for_route(plan: &RoutePlan, limits: &[Arc<RequestLimit>]) -> Vec<Protection> {
         let is_blocked = matches!(plan.action, RouteAction::Respond { status: 400.., .. });
         let has_access = plan.access != AccessPlan::default();
         let protections = [
@@ -35,23 +35,23 @@ impl Protection {
         protections.into_iter().flatten().collect()
     }
 
-    /// Whether `client` evades this on a route with the protections `others` and these `limits`.
+    /// Whether `client` evades this protection on a route with `other_protections` and `limits`.
     pub(super) fn is_evaded(
         &self,
-        others: &[Protection],
+        other_protections: &[Protection],
         limits: &[Arc<RequestLimit>],
         client: IpAddr,
     ) -> bool {
         match self {
             Protection::Blocked => true,
             Protection::Access(access) => !access.allows(client),
-            Protection::Auth(auth) => !others
+            Protection::Auth(auth) => !other_protections
                 .iter()
                 .any(|other| matches!(other, Protection::Auth(other) if implies(other, auth))),
-            Protection::Authorization(plan) => !others
+            Protection::Authorization(plan) => !other_protections
                 .iter()
                 .any(|other| matches!(other, Protection::Authorization(other) if other == plan)),
-            Protection::RateLimits(own) => own.iter().any(|limit| {
+            Protection::RateLimits(required_limits) => required_limits.iter().any(|limit| {
                 !limit.plan().limit.shadow && !limits.iter().any(|other| Arc::ptr_eq(other, limit))
             }),
         }

@@ -15,120 +15,120 @@ fn plan(ttl: u32) -> StickyPlan {
     })
 }
 
-fn sticky(owner: &str, ttl: u32) -> Sticky {
-    Sticky::new(&plan(ttl), owner, &Arc::default())
+fn sticky(pool_name: &str, ttl: u32) -> StickySessions {
+    StickySessions::new(&plan(ttl), pool_name, &Arc::default())
 }
 
-/// A cookie of `owner` that names the backend `address`, set `age` seconds ago.
-fn cookie_of(owner: &str, address: u64, age: u32) -> String {
+/// A cookie of `pool_name` that names the backend `address`, set `age` seconds ago.
+fn make_cookie(pool_name: &str, address: u64, age: u32) -> String {
     let keys = CookieKeys::default();
-    let name = format!("tg-{:08x}", keys.scope(owner));
-    let placement = Placement { address, name: 0, group: 1, since: NOW - age };
+    let name = format!("tg-{:08x}", keys.scope(pool_name));
+    let placement = Placement { address, name: 0, group: 1, issued_at: NOW - age };
     let mut value = Vec::new();
     keys.write(&mut value, name.as_bytes(), placement, [0; 12]);
     format!("{name}={}", String::from_utf8(value).unwrap())
 }
 
-fn choice() -> Choice<'static> {
-    Choice::of(crate::base::ClientAddr(([127, 0, 0, 1], 1).into()))
+fn choice() -> SelectionParams<'static> {
+    SelectionParams::for_client(crate::base::ClientAddr(([127, 0, 0, 1], 1).into()))
 }
 
-/// What `sticky` reads of a client with these `cookies`, where 1 and 2 are its backends.
-fn read(sticky: &Sticky, cookies: &[String]) -> Option<Found> {
+/// Returns the cookie that `sticky` selects from `cookies`. The route's backends are 1 and 2.
+fn read_cookie(sticky: &StickySessions, cookies: &[String]) -> Option<ParsedCookie> {
     let cookies = cookies.join("; ");
     let fields = [Field { name: "Cookie", value: cookies.as_bytes() }];
-    match sticky.read(&fields, &choice(), NOW, |kept| kept.address < 3) {
-        Binding::Cookie(cookie) => cookie.found,
+    match sticky.read_binding(&fields, &choice(), NOW, |backend| backend.address_hash < 3) {
+        Binding::Cookie(cookie) => cookie.current,
         Binding::Hash(_) => panic!("no cookie was read"),
     }
 }
 
-fn address(found: Option<Found>) -> Option<u64> {
+fn address(found: Option<ParsedCookie>) -> Option<u64> {
     found.map(|found| found.placement.address)
 }
 
 #[test]
-fn a_cookie_counts_for_its_time_and_is_renewed_in_the_second_half() {
+fn cookie_is_valid_until_ttl_and_renewed_after_half() {
     let sticky = sticky("web", HOUR);
-    for (age, counts, due) in
+    for (age, is_valid, needs_renewal) in
         [(0, true, false), (HOUR / 2 - 1, true, false), (HOUR / 2, true, true), (HOUR, true, true)]
     {
-        let found = read(&sticky, &[cookie_of("web", 1, age)]);
-        assert_eq!(found.map(|found| found.is_due), counts.then_some(due), "{age}");
+        let found = read_cookie(&sticky, &[make_cookie("web", 1, age)]);
+        assert_eq!(found.map(|found| found.needs_renewal), is_valid.then_some(needs_renewal), "{age}");
     }
-    assert_eq!(address(read(&sticky, &[cookie_of("web", 1, HOUR + 1)])), None);
-    // One without an end has none here either.
-    let endless = Sticky::new(&plan(0), "web", &Arc::default());
-    let found = read(&endless, &[cookie_of("web", 1, 100 * HOUR)]);
-    assert_eq!(found.map(|found| found.is_due), Some(false));
+    assert_eq!(address(read_cookie(&sticky, &[make_cookie("web", 1, HOUR + 1)])), None);
+    // A cookie without a TTL never expires and is never renewed.
+    let without_ttl = StickySessions::new(&plan(0), "web", &Arc::default());
+    let found = read_cookie(&without_ttl, &[make_cookie("web", 1, 100 * HOUR)]);
+    assert_eq!(found.map(|found| found.needs_renewal), Some(false));
 }
 
 #[test]
-fn routes_with_the_same_backends_share_a_cookie_and_others_leave_it_alone() {
-    for owner in ["web", "web/a", "other"] {
-        assert_eq!(address(read(&sticky(owner, HOUR), &[cookie_of("web/a", 2, 0)])), Some(2));
+fn cookie_is_shared_only_by_routes_with_same_backends() {
+    for pool_name in ["web", "web/a", "other"] {
+        assert_eq!(address(read_cookie(&sticky(pool_name, HOUR), &[make_cookie("web/a", 2, 0)])), Some(2));
     }
-    let foreign = cookie_of("web/a", 9, 0);
-    assert_eq!(address(read(&sticky("web/b", HOUR), std::slice::from_ref(&foreign))), None);
-    // Its own backend is gone, and its group is still known.
-    let own = read(&sticky("web/a", HOUR), std::slice::from_ref(&foreign)).unwrap();
-    assert!(!own.known && own.placement.group == 1);
-    let both = [foreign, cookie_of("web/b", 1, 5)];
-    assert_eq!(address(read(&sticky("web/b", HOUR), &both)), Some(1));
-    assert_eq!(address(read(&sticky("web/a", HOUR), &both)), Some(1), "a living one is better");
+    let foreign = make_cookie("web/a", 9, 0);
+    assert_eq!(address(read_cookie(&sticky("web/b", HOUR), std::slice::from_ref(&foreign))), None);
+    // The route's own cookie names a removed backend, but still identifies the group.
+    let own_cookie = read_cookie(&sticky("web/a", HOUR), std::slice::from_ref(&foreign)).unwrap();
+    assert!(!own_cookie.is_route_backend && own_cookie.placement.group == 1);
+    let both = [foreign, make_cookie("web/b", 1, 5)];
+    assert_eq!(address(read_cookie(&sticky("web/b", HOUR), &both)), Some(1));
+    assert_eq!(address(read_cookie(&sticky("web/a", HOUR), &both)), Some(1), "an existing backend wins");
 }
 
 #[test]
-fn of_several_cookies_the_latest_counts_in_any_order() {
+fn newest_cookie_wins_in_any_order() {
     let mut cookies =
-        vec![cookie_of("web", 2, 50), cookie_of("web", 1, 10), cookie_of("web/a", 2, 30)];
+        vec![make_cookie("web", 2, 50), make_cookie("web", 1, 10), make_cookie("web/a", 2, 30)];
     for _ in 0..3 {
         cookies.rotate_left(1);
-        for owner in ["web", "web/a", "web/b"] {
-            assert_eq!(address(read(&sticky(owner, HOUR), &cookies)), Some(1));
+        for pool_name in ["web", "web/a", "web/b"] {
+            assert_eq!(address(read_cookie(&sticky(pool_name, HOUR), &cookies)), Some(1));
         }
     }
 }
 
 #[test]
-fn what_is_no_cookie_of_this_kind_says_nothing() {
-    let good = cookie_of("web", 1, 0);
-    let value = good.split_once('=').unwrap().1;
+fn ignores_malformed_and_unrelated_cookies() {
+    let valid = make_cookie("web", 1, 0);
+    let value = valid.split_once('=').unwrap().1;
     for text in [
         String::new(),
-        good.replace("tg-", "TG-"),
-        good.replace("tg-", "tg"),
+        valid.replace("tg-", "TG-"),
+        valid.replace("tg-", "tg"),
         format!("tg={value}"),
         format!("tg-0000000={value}"),
         format!("tg-0000000G={value}"),
-        format!("{good}x"),
-        good.replace('=', ""),
+        format!("{valid}x"),
+        valid.replace('=', ""),
         "tg-00000000=".to_owned(),
         "a=b; ".repeat(1600),
     ] {
         assert_eq!(
-            address(read(&sticky("web", HOUR), std::slice::from_ref(&text))),
+            address(read_cookie(&sticky("web", HOUR), std::slice::from_ref(&text))),
             None,
             "{text}"
         );
     }
-    let among = ["a=b; ".repeat(1600), good.replace('=', "=\"") + "\"", "c=d".to_owned()];
-    assert_eq!(address(read(&sticky("web", HOUR), &among)), Some(1));
+    let with_other_cookies = ["a=b; ".repeat(1600), valid.replace('=', "=\"") + "\"", "c=d".to_owned()];
+    assert_eq!(address(read_cookie(&sticky("web", HOUR), &with_other_cookies)), Some(1));
 }
 
 #[test]
-fn a_header_binds_by_its_value_and_the_address_where_there_is_none() {
-    let by = |value: Option<&str>| {
-        let sticky = Sticky::new(&StickyPlan::Header("x-user".into()), "web", &Arc::default());
+fn header_binding_hashes_value_or_falls_back_to_address() {
+    let hash_for = |value: Option<&str>| {
+        let sticky = StickySessions::new(&StickyPlan::Header("x-user".into()), "web", &Arc::default());
         let field = value.map(|value| Field { name: "X-User", value: value.as_bytes() });
         let fields: Vec<_> = field.into_iter().collect();
-        match sticky.read(&fields, &choice(), NOW, |_| false) {
+        match sticky.read_binding(&fields, &choice(), NOW, |_| false) {
             Binding::Hash(hash) => hash,
             Binding::Cookie(_) => panic!("no header was read"),
         }
     };
-    assert_eq!(by(Some("a")), by(Some("a")));
-    assert_ne!(by(Some("a")), by(Some("b")));
-    // Else all who send none would share one backend.
-    assert_eq!((by(None), by(Some(""))), (choice().key, choice().key));
+    assert_eq!(hash_for(Some("a")), hash_for(Some("a")));
+    assert_ne!(hash_for(Some("a")), hash_for(Some("b")));
+    // Otherwise, all clients without the header would share one backend.
+    assert_eq!((hash_for(None), hash_for(Some(""))), (choice().hash_key, choice().hash_key));
 }

@@ -5,22 +5,22 @@ use std::io;
 use crate::http::h2::encode::HeadBuilder;
 use crate::http::sink::{FieldSink, HeadSink};
 use crate::net::MessageStream;
-use crate::net::h2::{AskedStream, ServerStream};
+use crate::net::h2::{ClientStream, ServerStream};
 
-use super::scratch::Scratch;
+use super::scratch::ScratchBuffer;
 
 /// A head that is being encoded. [`BodyWriter::start`](super::BodyWriter::start) sends it.
 pub(in crate::proxy::http) enum OutgoingHead {
-    Http1(Scratch),
+    Http1(ScratchBuffer),
     Http2(HeadBuilder),
 }
 
 impl OutgoingHead {
     /// An empty head in the HTTP version of `stream`.
     pub(in crate::proxy::http) fn for_stream(stream: &MessageStream) -> Self {
-        match stream.is_shared() {
+        match stream.is_multiplexed() {
             true => OutgoingHead::Http2(HeadBuilder::default()),
-            false => OutgoingHead::Http1(Scratch::take()),
+            false => OutgoingHead::Http1(ScratchBuffer::take()),
         }
     }
 }
@@ -36,7 +36,7 @@ pub(super) fn send_http2(
         let response = head.into_response().ok_or(io::ErrorKind::InvalidData)?;
         return client.send_response(response, has_body, is_tunnel);
     }
-    let backend = stream.downcast_mut::<AskedStream>().ok_or(io::ErrorKind::InvalidInput)?;
+    let backend = stream.downcast_mut::<ClientStream>().ok_or(io::ErrorKind::InvalidInput)?;
     let offers_websocket = head.offers_websocket();
     backend.send_request(|scheme| head.into_request(scheme), has_body, offers_websocket)
 }

@@ -10,8 +10,8 @@ use super::reader::{BodyError, BodyReader};
 use super::request_body::RequestBody;
 use super::writer::BodyWriter;
 
-/// Bytes to move before other connections of the thread get a turn.
-const BUDGET: usize = 512 * 1024;
+/// Bytes to transfer before yielding to the thread's other connections.
+const YIELD_BUDGET_BYTES: usize = 512 * 1024;
 /// How many times more it costs to filter a byte than to forward it.
 const FILTER_COST: usize = 8;
 
@@ -27,13 +27,13 @@ pub(in crate::proxy::http) struct Pump<'a> {
 impl<'a> Pump<'a> {
     /// A pump that is limited to the rate of the slowest of `pacers`.
     pub(in crate::proxy::http) fn new(pacers: [Option<&'a Pacer>; 3]) -> Self {
-        let transfer = BodyTransfer::until_close().paced(pacers);
+        let transfer = BodyTransfer::until_close().with_pacers(pacers);
         Pump { transfer, is_copying: false, is_flushing: false, has_flushed_bytes: false }
     }
 
-    /// Whether it is waiting for the destination rather than the source.
+    /// Whether the pump is waiting for the destination rather than the source.
     pub(in crate::proxy::http) fn is_blocked(&self) -> bool {
-        self.is_flushing || self.transfer.is_stuck()
+        self.is_flushing || self.transfer.is_write_blocked()
     }
 
     /// Whether bytes moved, or a pacer held them back, since the last call.
@@ -41,23 +41,23 @@ impl<'a> Pump<'a> {
         self.transfer.take_active() | std::mem::take(&mut self.has_flushed_bytes)
     }
 
-    /// Moves what it can. Ready when `to` has the whole body.
+    /// Transfers as much as possible. Ready when `destination` has the complete body.
     ///
     /// # Errors
     /// One side failed, or the body is invalid. It must not be polled again then.
     pub(in crate::proxy::http) fn poll(
         &mut self,
         cx: &mut Context<'_>,
-        (from, reader): (&mut MessageStream, &mut BodyReader),
-        (to, writer): (&mut MessageStream, &mut BodyWriter),
+        (source, reader): (&mut MessageStream, &mut BodyReader),
+        (destination, writer): (&mut MessageStream, &mut BodyWriter),
     ) -> Poll<Result<(), BodyError>> {
         if reader.is_plain() && writer.is_plain() {
-            return self.poll_copy(cx, from, reader, to);
+            return self.poll_copy(cx, source, reader, destination);
         }
         let cost = if writer.filtered_length().is_some() { FILTER_COST } else { 1 };
-        let mut budget = BUDGET;
+        let mut budget = YIELD_BUDGET_BYTES;
         loop {
-            ready!(self.poll_flush(cx, to))?;
+            ready!(self.poll_flush(cx, destination))?;
             if reader.has_ended() {
                 return Poll::Ready(Ok(()));
             }
@@ -65,12 +65,12 @@ impl<'a> Pump<'a> {
                 return yield_to_reactor(cx);
             }
             let polled =
-                reader.poll_frame(cx, &mut self.transfer, from, usize::MAX, |cx, frame| {
-                    writer.send(cx, to, frame).map(|()| frame.data.len())
+                reader.poll_frame(cx, &mut self.transfer, source, usize::MAX, |cx, frame| {
+                    writer.send(cx, destination, frame).map(|()| frame.data.len())
                 });
             let Poll::Ready(sent) = polled else {
-                writer.flush_filter(cx, to)?;
-                ready!(self.poll_flush(cx, to))?;
+                writer.flush_filter(cx, destination)?;
+                ready!(self.poll_flush(cx, destination))?;
                 return Poll::Pending;
             };
             budget = budget.saturating_sub(sent??.max(1) * cost);
@@ -84,7 +84,7 @@ impl<'a> Pump<'a> {
     pub(in crate::proxy::http) fn poll_buffer(
         &mut self,
         cx: &mut Context<'_>,
-        from: &mut MessageStream,
+        source: &mut MessageStream,
         body: &mut RequestBody,
         limit: usize,
     ) -> Poll<Result<(), BodyError>> {
@@ -94,7 +94,7 @@ impl<'a> Pump<'a> {
             }
             let RequestBody { reader, buffer } = body;
             let max = limit.saturating_sub(buffer.len()).max(1);
-            ready!(reader.poll_frame(cx, &mut self.transfer, from, max, |_, frame| {
+            ready!(reader.poll_frame(cx, &mut self.transfer, source, max, |_, frame| {
                 buffer.extend_from_slice(frame.data);
             }))?;
         }
@@ -104,18 +104,18 @@ impl<'a> Pump<'a> {
     fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,
-        from: &mut MessageStream,
+        source: &mut MessageStream,
         reader: &mut BodyReader,
-        to: &mut MessageStream,
+        destination: &mut MessageStream,
     ) -> Poll<Result<(), BodyError>> {
         if !std::mem::replace(&mut self.is_copying, true)
             && let Some(remaining) = reader.remaining()
         {
             self.transfer.set_length(remaining);
         }
-        let before = self.transfer.moved();
-        let polled = self.transfer.poll(cx, from, to);
-        reader.skip(self.transfer.moved() - before, matches!(polled, Poll::Ready(Ok(()))));
+        let previous_total = self.transfer.bytes_transferred();
+        let polled = self.transfer.poll(cx, source, destination);
+        reader.skip(self.transfer.bytes_transferred() - previous_total, matches!(polled, Poll::Ready(Ok(()))));
         polled.map_err(|error| match error {
             TransferError::Write(_) => BodyError::Write,
             _ => BodyError::Read,
@@ -125,11 +125,11 @@ impl<'a> Pump<'a> {
     fn poll_flush(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        destination: &mut MessageStream,
     ) -> Poll<Result<(), BodyError>> {
-        let unsent = to.unsent_len();
-        let flushed = to.poll_flush(cx);
-        self.has_flushed_bytes |= to.unsent_len() < unsent;
+        let unsent_before = destination.unsent_len();
+        let flushed = destination.poll_flush(cx);
+        self.has_flushed_bytes |= destination.unsent_len() < unsent_before;
         self.is_flushing = flushed.is_pending();
         flushed.map_err(|_| BodyError::Write)
     }

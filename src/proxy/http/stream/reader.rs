@@ -11,9 +11,9 @@ use crate::http::message::Framing;
 use crate::net::body::BodyTransfer;
 use crate::net::{MessageStream, h2};
 
-use super::scratch::Scratch;
+use super::scratch::ScratchBuffer;
 
-/// Where the part of a body that arrived with its head is.
+/// The location of the body bytes that arrived with the head.
 pub(in crate::proxy::http) enum BodyStart<'a> {
     /// The head ended its HTTP/2 stream.
     None,
@@ -39,14 +39,14 @@ pub(in crate::proxy::http) enum BodyError {
     Filter,
 }
 
-/// What a [`BodyReader`] enforces, and the form of its output.
+/// The limits that a [`BodyReader`] enforces, and the form of its output.
 #[derive(Clone, Debug, Default)]
 pub(in crate::proxy::http) struct BodyRules {
     /// Limit on a body that does not declare its length.
     pub(in crate::proxy::http) max_length: Option<u64>,
     /// Raises the limit on trailers; see [`ChunkedBody::with_max_header`].
     pub(in crate::proxy::http) max_header: usize,
-    /// The trailers are gRPC metadata; see [`ChunkedBody::with_metadata`].
+    /// The trailers are gRPC metadata; see [`ChunkedBody::with_grpc_metadata`].
     pub(in crate::proxy::http) has_metadata: bool,
     /// Trailers that these edits replace are dropped. Some backends merge trailers into the
     /// headers, where they would undo the edits.
@@ -91,9 +91,9 @@ impl BodyReader {
             (BodyStart::None, _) | (_, Framing::None) => return None,
             (_, Framing::Length(_) | Framing::UntilClose) => Source::Plain,
             (_, Framing::Chunked) => {
-                let output = if rules.keeps_chunks { Output::Chunks } else { Output::Apart };
+                let output = if rules.keeps_chunks { Output::Chunks } else { Output::ContentAndTrailers };
                 let body = ChunkedBody::new(output).with_max_header(rules.max_header);
-                Source::Chunked(if rules.has_metadata { body.with_metadata() } else { body })
+                Source::Chunked(if rules.has_metadata { body.with_grpc_metadata() } else { body })
             }
         };
         let remaining = match framing {
@@ -124,8 +124,8 @@ impl BodyReader {
         self.trailers.as_deref()
     }
 
-    /// Decodes what arrived with the head and passes it to `consume`, as an empty frame if that is
-    /// nothing.
+    /// Decodes the bytes that arrived with the head and passes them to `consume`. The frame is empty
+    /// if none arrived.
     ///
     /// # Errors
     /// The body is invalid. `consume` is not called then.
@@ -143,7 +143,7 @@ impl BodyReader {
             }
             BodyStart::Http1 { bytes, used } => {
                 // Chunks are decoded in place, and the head still borrows the read buffer.
-                let mut copy = Scratch::take();
+                let mut copy = ScratchBuffer::take();
                 copy.extend_from_slice(bytes);
                 let length;
                 (length, *used) = self.decode(&mut copy)?;
@@ -179,16 +179,16 @@ impl BodyReader {
         &mut self,
         cx: &mut Context<'_>,
         transfer: &mut BodyTransfer<'_>,
-        from: &mut MessageStream,
+        stream: &mut MessageStream,
         max: usize,
         consume: impl FnOnce(&mut Context<'_>, Frame<'_>) -> T,
     ) -> Poll<Result<T, BodyError>> {
         let max = match self.remaining.filter(|_| self.is_plain()) {
-            Some(remaining) => usize::try_from(remaining).map_or(max, |rest| rest.min(max)),
+            Some(remaining) => usize::try_from(remaining).map_or(max, |remaining_len| remaining_len.min(max)),
             None => max,
         };
-        let polled = transfer.poll_read(cx, from, max, |cx, from, bytes| {
-            match self.decode_read(from, bytes) {
+        let polled = transfer.poll_read(cx, stream, max, |cx, stream, bytes| {
+            match self.decode_read(stream, bytes) {
                 Ok((length, used)) => (used, Ok(consume(cx, self.frame(&bytes[..length])))),
                 Err(error) => (bytes.len(), Err(error)),
             }
@@ -196,18 +196,18 @@ impl BodyReader {
         Poll::Ready(ready!(polled).unwrap_or(Err(BodyError::Read)))
     }
 
-    /// Discards the rest of the body. Ready when the next message follows on `from`.
+    /// Discards the rest of the body. Ready when the next message follows on `stream`.
     ///
     /// # Errors
     /// The start of the next message is unknown.
     pub(in crate::proxy::http) fn poll_discard(
         &mut self,
         cx: &mut Context<'_>,
-        from: &mut MessageStream,
+        stream: &mut MessageStream,
     ) -> Poll<Result<(), BodyError>> {
         let transfer = &mut BodyTransfer::until_close();
         while !self.has_ended {
-            ready!(self.poll_frame(cx, transfer, from, usize::MAX, |_, _| ()))?;
+            ready!(self.poll_frame(cx, transfer, stream, usize::MAX, |_, _| ()))?;
         }
         Poll::Ready(Ok(()))
     }
@@ -242,31 +242,31 @@ impl BodyReader {
         Frame { data, trailers: self.trailers(), end: self.has_ended }
     }
 
-    /// Like [`BodyReader::decode`] for one read of `from`, which may have reached its end.
+    /// Like [`BodyReader::decode`] for one read of `stream`, which may have reached its end.
     fn decode_read(
         &mut self,
-        from: &mut MessageStream,
+        stream: &mut MessageStream,
         bytes: &mut [u8],
     ) -> Result<(usize, usize), BodyError> {
         let (length, used) = self.decode(bytes)?;
         let is_http2 = matches!(self.source, Source::Http2 { .. });
-        if self.has_ended || !(bytes.is_empty() || is_http2 && from.has_ended_cleanly()) {
+        if self.has_ended || !(bytes.is_empty() || is_http2 && stream.has_ended_cleanly()) {
             return Ok((length, used));
         }
         // Over TLS a close can be forged, and a reset can look like a close.
         let is_complete = !matches!(self.source, Source::Chunked(_))
             && self.remaining.is_none_or(|remaining| remaining == 0)
-            && from.has_ended_cleanly();
+            && stream.has_ended_cleanly();
         if !is_complete {
             // The data is still delivered, and the next read reports the truncation.
             return if bytes.is_empty() { Err(BodyError::Read) } else { Ok((length, used)) };
         }
         let BodyRules { has_metadata, max_header, .. } = self.rules;
-        let trailers = h2::take_trailers(from).map(|trailers| {
+        let trailers = h2::take_trailers(stream).map(|trailers| {
             filter_trailers(crate::http::h2::fields(&trailers), has_metadata, max_header)
         });
         let trailers = trailers.transpose().map_err(BodyError::Malformed)?;
-        self.end(trailers);
+        self.finish(trailers);
         Ok((length, used))
     }
 
@@ -278,19 +278,19 @@ impl BodyReader {
         };
         let decoded = body.filter(bytes).map_err(BodyError::Malformed)?;
         let trailers = body.trailer_fields();
-        self.count(decoded.content)?;
+        self.add_content_length(decoded.content)?;
         if decoded.ended {
-            self.end(trailers);
+            self.finish(trailers);
         }
-        Ok((decoded.forward, decoded.used))
+        Ok((decoded.forward, decoded.consumed))
     }
 
     /// Returns how many of `available` unframed bytes belong to the body.
     fn take_data(&mut self, available: usize) -> Result<usize, BodyError> {
         let Some(remaining) = &mut self.remaining else {
-            return self.count(available).map(|()| available);
+            return self.add_content_length(available).map(|()| available);
         };
-        let length = usize::try_from(*remaining).map_or(available, |rest| rest.min(available));
+        let length = usize::try_from(*remaining).map_or(available, |remaining_len| remaining_len.min(available));
         *remaining -= length as u64;
         self.length += length as u64;
         self.has_ended =
@@ -298,7 +298,7 @@ impl BodyReader {
         Ok(length)
     }
 
-    fn count(&mut self, content: usize) -> Result<(), BodyError> {
+    fn add_content_length(&mut self, content: usize) -> Result<(), BodyError> {
         self.length += content as u64;
         match self.rules.max_length {
             Some(max) if self.length > max => Err(BodyError::TooLarge),
@@ -306,7 +306,7 @@ impl BodyReader {
         }
     }
 
-    fn end(&mut self, mut trailers: Option<HeaderList>) {
+    fn finish(&mut self, mut trailers: Option<HeaderList>) {
         if let (Some(trailers), Some(edits)) = (&mut trailers, &self.rules.edits) {
             trailers.retain(|name| !edits.replaces(name));
         }

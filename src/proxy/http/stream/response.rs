@@ -5,16 +5,16 @@ use std::task::{Context, Poll, ready};
 
 use crate::http::error::HeadError;
 use crate::http::h2::response::{self as h2_response, StreamState, may_have_body};
-use crate::http::head::{FieldSpace, HeadLimits};
+use crate::http::head::{FieldStorage, HeadLimits};
 use crate::http::message::{Framing, ResponseHead};
-use crate::http::response::{clarify, parse_response};
+use crate::http::response::{repair_head, parse_response};
 use crate::net::MessageStream;
-use crate::net::h2::AskedStream;
+use crate::net::h2::ClientStream;
 
 use super::reader::BodyStart;
 
-/// What [`poll_response`] found.
-pub(in crate::proxy::http) enum Polled<T> {
+/// The result of [`poll_response`].
+pub(in crate::proxy::http) enum PolledHead<T> {
     /// Part of a head. Poll again.
     Partial,
     /// A head, and the result of handling it.
@@ -25,7 +25,7 @@ pub(in crate::proxy::http) enum Polled<T> {
 }
 
 /// The result of the handler of [`poll_response`].
-pub(in crate::proxy::http) enum Handled<T> {
+pub(in crate::proxy::http) enum HandledHead<T> {
     Consumed(T),
     /// The next poll returns the same head again. Only a final head can be left unread.
     Unread(T),
@@ -43,9 +43,9 @@ pub(in crate::proxy::http) fn poll_response<T>(
     backend: &mut MessageStream,
     is_head: bool,
     limits: &HeadLimits,
-    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> Handled<T>,
-) -> Poll<io::Result<Polled<T>>> {
-    if backend.is_shared() {
+    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> HandledHead<T>,
+) -> Poll<io::Result<PolledHead<T>>> {
+    if backend.is_multiplexed() {
         return poll_http2(cx, backend, is_head, limits, handle);
     }
     // No other method affects the framing of a response.
@@ -53,31 +53,31 @@ pub(in crate::proxy::http) fn poll_response<T>(
     let mut is_unread = false;
     let polled = backend.poll_head(cx, |cx, bytes, _| {
         loop {
-            let mut space = FieldSpace::new();
+            let mut space = FieldStorage::new();
             let error = match parse_response(bytes, &mut space, limits, method) {
-                Ok(None) => return (0, Polled::Partial),
+                Ok(None) => return (0, PolledHead::Partial),
                 Ok(Some(head)) => {
                     let mut used = 0;
                     let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
                     return match handle(cx, &head, start) {
-                        Handled::Consumed(result) => (head.length + used, Polled::Head(result)),
-                        Handled::Unread(result) => {
+                        HandledHead::Consumed(result) => (head.length + used, PolledHead::Head(result)),
+                        HandledHead::Unread(result) => {
                             is_unread = true;
-                            (0, Polled::Head(result))
+                            (0, PolledHead::Head(result))
                         }
                     };
                 }
                 Err(error) => error,
             };
-            if !clarify(bytes, error) {
-                return (bytes.len(), Polled::Invalid(error));
+            if !repair_head(bytes, error) {
+                return (bytes.len(), PolledHead::Invalid(error));
             }
         }
     });
     if is_unread {
-        backend.show_again();
+        backend.reparse_buffered();
     }
-    polled.map_ok(|polled| polled.unwrap_or(Polled::Closed))
+    polled.map_ok(|polled| polled.unwrap_or(PolledHead::Closed))
 }
 
 fn poll_http2<T>(
@@ -85,13 +85,13 @@ fn poll_http2<T>(
     backend: &mut MessageStream,
     is_head: bool,
     limits: &HeadLimits,
-    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> Handled<T>,
-) -> Poll<io::Result<Polled<T>>> {
+    handle: impl FnOnce(&mut Context<'_>, &ResponseHead<'_>, BodyStart<'_>) -> HandledHead<T>,
+) -> Poll<io::Result<PolledHead<T>>> {
     // The backend may have responded before a write failed, so the error is ignored.
     let _ = backend.poll_flush(cx);
-    let stream = backend.downcast_mut::<AskedStream>().ok_or(io::ErrorKind::InvalidInput);
+    let stream = backend.downcast_mut::<ClientStream>().ok_or(io::ErrorKind::InvalidInput);
     let Some(received) = ready!(stream.map_err(io::Error::from)?.poll_response(cx))? else {
-        return Poll::Ready(Ok(Polled::Closed));
+        return Poll::Ready(Ok(PolledHead::Closed));
     };
     let state = StreamState {
         has_ended: received.has_ended,
@@ -101,22 +101,22 @@ fn poll_http2<T>(
     let mut fields = Vec::with_capacity(received.parts.headers.len() + 2);
     let head = match h2_response::read(&received.parts, state, &mut fields, limits) {
         Ok(head) => head,
-        Err(error) => return Poll::Ready(Ok(Polled::Invalid(error))),
+        Err(error) => return Poll::Ready(Ok(PolledHead::Invalid(error))),
     };
     // Trailers can follow even an empty body.
-    let continues = !received.has_ended && may_have_body(head.status, is_head);
-    let start = match continues || head.body != Framing::None {
+    let may_have_frames = !received.has_ended && may_have_body(head.status, is_head);
+    let start = match may_have_frames || head.body != Framing::None {
         true => BodyStart::Http2(&mut *backend),
         false => BodyStart::None,
     };
     let result = match handle(cx, &head, start) {
-        Handled::Consumed(result) => result,
-        Handled::Unread(result) => {
-            if let Some(stream) = backend.downcast_mut::<AskedStream>() {
-                stream.unread(received);
+        HandledHead::Consumed(result) => result,
+        HandledHead::Unread(result) => {
+            if let Some(stream) = backend.downcast_mut::<ClientStream>() {
+                stream.put_back_head(received);
             }
             result
         }
     };
-    Poll::Ready(Ok(Polled::Head(result)))
+    Poll::Ready(Ok(PolledHead::Head(result)))
 }

@@ -8,28 +8,28 @@ const MAX_CAPACITY: usize = 128 * 1024;
 
 thread_local! {
     /// Holds as many buffers as were ever in use at the same time, which is at most three.
-    static FREE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+    static FREE_BUFFERS: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// An initially empty buffer that returns to its thread on drop. Do not hold it across an `await`.
-pub(in crate::proxy::http) struct Scratch(Vec<u8>);
+pub(in crate::proxy::http) struct ScratchBuffer(Vec<u8>);
 
-impl Scratch {
+impl ScratchBuffer {
     pub(super) fn take() -> Self {
-        Scratch(FREE.with_borrow_mut(Vec::pop).unwrap_or_default())
+        ScratchBuffer(FREE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default())
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchBuffer {
     fn drop(&mut self) {
         let mut buffer = std::mem::take(&mut self.0);
         buffer.clear();
         buffer.shrink_to(MAX_CAPACITY);
-        FREE.with_borrow_mut(|free| free.push(buffer));
+        FREE_BUFFERS.with_borrow_mut(|free| free.push(buffer));
     }
 }
 
-impl Deref for Scratch {
+impl Deref for ScratchBuffer {
     type Target = Vec<u8>;
 
     fn deref(&self) -> &Vec<u8> {
@@ -37,7 +37,7 @@ impl Deref for Scratch {
     }
 }
 
-impl DerefMut for Scratch {
+impl DerefMut for ScratchBuffer {
     fn deref_mut(&mut self) -> &mut Vec<u8> {
         &mut self.0
     }

@@ -8,43 +8,44 @@ use tokio::net::{TcpListener, TcpStream};
 use super::*;
 use crate::http::body::BodyFilter;
 use crate::http::chunked::{ChunkedBody, Output};
-use crate::http::compression::{Coding, Encoder};
+use crate::http::compression::{ContentEncoding, Encoder};
 use crate::http::message::Framing;
 use crate::net::{MaybeTlsStream, MessageStream};
 use crate::proxy::http::filter::Compressor;
 
-async fn connection() -> (TcpStream, MessageStream) {
+async fn connected_pair() -> (TcpStream, MessageStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     peer.set_nodelay(true).unwrap();
     (peer, MaybeTlsStream::from(listener.accept().await.unwrap().0).into())
 }
 
-/// What a transfer produced.
-struct Transferred {
+/// The result and the output of a transfer.
+struct TransferOutcome {
     result: Result<(), BodyError>,
     output: Vec<u8>,
     /// The bytes that were left on the source.
-    rest: Vec<u8>,
+    leftover: Vec<u8>,
 }
 
-/// Transfers a body that arrives in pieces ending at `cuts`. The first piece arrives with the head.
+/// Transfers a body that arrives in pieces ending at `split_points`. The first piece arrives with
+/// the head.
 async fn transfer(
-    (from, to): (Framing, Framing),
+    (input_framing, output_framing): (Framing, Framing),
     compresses: bool,
     input: &[u8],
-    cuts: &[usize],
-) -> Transferred {
+    split_points: &[usize],
+) -> TransferOutcome {
     let ((mut sender, mut source), (mut receiver, mut sink)) =
-        (connection().await, connection().await);
-    let (mut used, first) = (0, cuts.first().copied().unwrap_or(0));
+        (connected_pair().await, connected_pair().await);
+    let (mut used, first) = (0, split_points.first().copied().unwrap_or(0));
     let start = BodyStart::Http1 { bytes: &input[..first], used: &mut used };
-    let keeps_chunks = to == Framing::Chunked && !compresses;
+    let keeps_chunks = output_framing == Framing::Chunked && !compresses;
     let rules = BodyRules { keeps_chunks, ..BodyRules::default() };
-    let mut reader = BodyReader::new(from, &start, rules).unwrap();
-    let gzip = || Box::new(Compressor::new(Encoder::new(Coding::Gzip, None).unwrap()));
+    let mut reader = BodyReader::new(input_framing, &start, rules).unwrap();
+    let gzip = || Box::new(Compressor::new(Encoder::new(ContentEncoding::Gzip, None).unwrap()));
     let filter = compresses.then(|| gzip() as Box<dyn BodyFilter>);
-    let mut writer = BodyWriter::new(&sink, to, Some(&mut reader), filter);
+    let mut writer = BodyWriter::new(&sink, output_framing, Some(&mut reader), filter);
     let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
     let head = OutgoingHead::for_stream(&sink);
     let started =
@@ -53,7 +54,7 @@ async fn transfer(
 
     let send = async {
         let mut start = first;
-        for end in cuts.iter().copied().chain([input.len()]) {
+        for end in split_points.iter().copied().chain([input.len()]) {
             sender.write_all(&input[std::mem::replace(&mut start, end)..end]).await.unwrap();
             tokio::task::yield_now().await;
         }
@@ -63,12 +64,12 @@ async fn transfer(
     let pumped = poll_fn(|cx| pump.poll(cx, (&mut source, &mut reader), (&mut sink, &mut writer)));
     let (result, ()) = tokio::join!(pumped, send);
     drop(sink);
-    let (mut output, mut rest) = (Vec::new(), input[used..first].to_vec());
+    let (mut output, mut leftover) = (Vec::new(), input[used..first].to_vec());
     receiver.read_to_end(&mut output).await.unwrap();
-    let (source, ahead) = source.into_connection().unwrap();
-    rest.extend(ahead);
-    source.into_socket().read_to_end(&mut rest).await.unwrap();
-    Transferred { result, output, rest }
+    let (source, read_ahead) = source.into_connection().unwrap();
+    leftover.extend(read_ahead);
+    source.into_socket().read_to_end(&mut leftover).await.unwrap();
+    TransferOutcome { result, output, leftover }
 }
 
 fn gunzip(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
@@ -78,9 +79,9 @@ fn gunzip(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
 
 /// The content and the trailers of a complete chunked body.
 fn dechunk(mut bytes: Vec<u8>) -> (Vec<u8>, String) {
-    let mut body = ChunkedBody::new(Output::Apart);
+    let mut body = ChunkedBody::new(Output::ContentAndTrailers);
     let decoded = body.filter(&mut bytes).unwrap();
-    assert!(decoded.ended && decoded.used == bytes.len(), "{decoded:?}");
+    assert!(decoded.ended && decoded.consumed == bytes.len(), "{decoded:?}");
     bytes.truncate(decoded.forward);
     (bytes, String::from_utf8(body.trailers().to_vec()).unwrap())
 }
@@ -89,50 +90,50 @@ const WITH_TRAILERS: &[u8] =
     b"5\r\nhello\r\n0\r\nServer-Timing: a\r\nDigest: b\r\nContent-MD5: c\r\nx-b: d\r\n\r\nnext";
 
 #[tokio::test]
-async fn chunks_and_trailers_pass_unchanged_and_the_next_message_stays() {
-    for cut in 0..=WITH_TRAILERS.len() {
-        let done =
-            transfer((Framing::Chunked, Framing::Chunked), false, WITH_TRAILERS, &[cut]).await;
-        assert_eq!(done.result, Ok(()));
-        assert_eq!([done.output, b"next".to_vec()].concat(), WITH_TRAILERS, "cut at {cut}");
-        assert_eq!(done.rest, b"next");
+async fn chunked_body_passes_unchanged_and_keeps_next_message() {
+    for split in 0..=WITH_TRAILERS.len() {
+        let outcome =
+            transfer((Framing::Chunked, Framing::Chunked), false, WITH_TRAILERS, &[split]).await;
+        assert_eq!(outcome.result, Ok(()));
+        assert_eq!([outcome.output, b"next".to_vec()].concat(), WITH_TRAILERS, "cut at {split}");
+        assert_eq!(outcome.leftover, b"next");
     }
 }
 
 #[tokio::test]
-async fn compression_keeps_the_trailers_except_for_digests() {
-    let done = transfer((Framing::Chunked, Framing::Chunked), true, WITH_TRAILERS, &[]).await;
-    let (compressed, trailers) = dechunk(done.output);
+async fn compression_keeps_trailers_except_digests() {
+    let outcome = transfer((Framing::Chunked, Framing::Chunked), true, WITH_TRAILERS, &[]).await;
+    let (compressed, trailers) = dechunk(outcome.output);
     assert_eq!(gunzip(&compressed).unwrap(), b"hello");
     assert_eq!(trailers, "Server-Timing: a\r\nx-b: d\r\n\r\n");
-    let done = transfer((Framing::Chunked, Framing::UntilClose), true, WITH_TRAILERS, &[]).await;
-    assert_eq!(gunzip(&done.output).unwrap(), b"hello", "HTTP/1.0 has neither chunks nor trailers");
+    let outcome = transfer((Framing::Chunked, Framing::UntilClose), true, WITH_TRAILERS, &[]).await;
+    assert_eq!(gunzip(&outcome.output).unwrap(), b"hello", "HTTP/1.0 has neither chunks nor trailers");
 }
 
 #[tokio::test]
-async fn a_truncated_body_does_not_look_complete() {
-    for (from, input) in
+async fn truncated_body_does_not_look_complete() {
+    for (input_framing, input) in
         [(Framing::Length(10), &b"hello"[..]), (Framing::Chunked, b"5\r\nhello\r\n")]
     {
         for compresses in [false, true] {
-            let done = transfer((from, Framing::Chunked), compresses, input, &[]).await;
-            assert_eq!(done.result, Err(BodyError::Read));
-            assert!(!done.output.ends_with(b"0\r\n\r\n"), "{:?}", done.output);
+            let outcome = transfer((input_framing, Framing::Chunked), compresses, input, &[]).await;
+            assert_eq!(outcome.result, Err(BodyError::Read));
+            assert!(!outcome.output.ends_with(b"0\r\n\r\n"), "{:?}", outcome.output);
         }
         assert!(
-            gunzip(&transfer((from, Framing::UntilClose), true, input, &[]).await.output).is_err()
+            gunzip(&transfer((input_framing, Framing::UntilClose), true, input, &[]).await.output).is_err()
         );
     }
 }
 
 #[tokio::test]
-async fn a_discarded_body_leaves_the_next_message() {
+async fn discarding_body_keeps_next_message() {
     for (framing, input, expected) in [
         (Framing::Length(5), &b"hellonext"[..], Ok(())),
         (Framing::Chunked, WITH_TRAILERS, Ok(())),
         (Framing::Length(10), b"half", Err(BodyError::Read)),
     ] {
-        let (mut sender, mut source) = connection().await;
+        let (mut sender, mut source) = connected_pair().await;
         sender.write_all(input).await.unwrap();
         sender.shutdown().await.unwrap();
         let start = BodyStart::Http1 { bytes: &[], used: &mut 0 };
@@ -147,16 +148,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_content_is_the_same_for_any_framing_and_any_pieces(
+    fn content_is_preserved_for_any_framing_and_split(
         content in prop::collection::vec(prop::sample::select(b"ab \r\n0".to_vec()), 1..6000),
         chunk_size in 1..2000_usize,
-        mut cuts in prop::collection::vec(0..7000_usize, 0..8),
+        mut split_points in prop::collection::vec(0..7000_usize, 0..8),
         source in 0..3,
         is_chunked in any::<bool>(),
         compresses in any::<bool>(),
     ) {
-        let to = if is_chunked { Framing::Chunked } else { Framing::UntilClose };
-        let (from, mut input) = match source {
+        let output_framing = if is_chunked { Framing::Chunked } else { Framing::UntilClose };
+        let (input_framing, mut input) = match source {
             0 => (Framing::Length(content.len() as u64), content.clone()),
             1 => (Framing::UntilClose, content.clone()),
             _ => {
@@ -167,14 +168,14 @@ proptest! {
                 (Framing::Chunked, chunks.flat_map(encode).collect())
             }
         };
-        let next: &[u8] = if from == Framing::UntilClose { b"" } else { b"HTTP/1.1 200 OK\r\n" };
+        let next: &[u8] = if input_framing == Framing::UntilClose { b"" } else { b"HTTP/1.1 200 OK\r\n" };
         input.extend(next);
-        cuts.iter_mut().for_each(|cut| *cut = (*cut).min(input.len()));
-        cuts.sort_unstable();
+        split_points.iter_mut().for_each(|split| *split = (*split).min(input.len()));
+        split_points.sort_unstable();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let done = runtime.block_on(transfer((from, to), compresses, &input, &cuts));
-        prop_assert_eq!((done.result, &done.rest[..]), (Ok(()), next));
-        let output = if is_chunked { dechunk(done.output).0 } else { done.output };
+        let outcome = runtime.block_on(transfer((input_framing, output_framing), compresses, &input, &split_points));
+        prop_assert_eq!((outcome.result, &outcome.leftover[..]), (Ok(()), next));
+        let output = if is_chunked { dechunk(outcome.output).0 } else { outcome.output };
         let output = if compresses { gunzip(&output).unwrap() } else { output };
         prop_assert!(output == content);
     }

@@ -13,14 +13,14 @@ use crate::net::{MessageStream, h2};
 
 use super::outgoing_head::{OutgoingHead, send_http2};
 use super::reader::{BodyError, BodyReader};
-use super::scratch::Scratch;
+use super::scratch::ScratchBuffer;
 
-/// The encoding state of one message. Writes never wait: the stream keeps what its socket does not
-/// accept, so the caller must flush the stream before it reads more.
+/// The encoding state of one message. Writes never wait: the stream buffers the bytes that its
+/// socket does not accept, so the caller must flush the stream before it reads more.
 #[derive(Default)]
 pub(in crate::proxy::http) struct BodyWriter {
     encoding: Encoding,
-    filter: Option<Box<Filtering>>,
+    filter: Option<Box<FilterState>>,
     /// Bytes passed to the stream. For HTTP/1 they include the head and the chunk framing.
     written: u64,
     has_ended: bool,
@@ -38,22 +38,22 @@ enum Encoding {
     Http2(Option<Box<ChunkedBody>>),
 }
 
-struct Filtering {
+struct FilterState {
     filter: Box<dyn BodyFilter>,
     output_length: u64,
 }
 
 impl BodyWriter {
-    /// A writer for a message with this `framing` on `to`. Its body comes from `reader`, if any.
+    /// A writer for a message with this `framing` on `stream`. Its body comes from `reader`, if any.
     pub(in crate::proxy::http) fn new(
-        to: &MessageStream,
+        stream: &MessageStream,
         framing: Framing,
         reader: Option<&mut BodyReader>,
         filter: Option<Box<dyn BodyFilter>>,
     ) -> Self {
         let is_prechunked = reader.as_ref().is_some_and(|reader| reader.yields_chunks());
         let encoding = match framing {
-            _ if to.is_shared() => {
+            _ if stream.is_multiplexed() => {
                 Encoding::Http2(is_prechunked.then(|| Box::new(ChunkedBody::new(Output::Content))))
             }
             Framing::Chunked if is_prechunked => Encoding::Prechunked,
@@ -63,28 +63,28 @@ impl BodyWriter {
         if let (Encoding::Plain, Some(reader)) = (&encoding, reader) {
             reader.ignore_trailers();
         }
-        let filter = filter.map(|filter| Box::new(Filtering { filter, output_length: 0 }));
+        let filter = filter.map(|filter| Box::new(FilterState { filter, output_length: 0 }));
         BodyWriter { encoding, filter, written: 0, has_ended: false }
     }
 
-    /// Sends `head` with the `first` frame of its body, or alone if the message has no body.
+    /// Sends `head` with the first frame of its body, or alone if the message has no body.
     ///
     /// # Errors
     /// The stream or the filter failed.
     pub(in crate::proxy::http) fn start(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        stream: &mut MessageStream,
         head: OutgoingHead,
-        first: Option<Frame<'_>>,
+        first_frame: Option<Frame<'_>>,
     ) -> Result<(), BodyError> {
-        self.has_ended = first.is_none();
-        match (head, first) {
-            (OutgoingHead::Http1(text), None) => self.write_bytes(cx, to, &text),
-            (OutgoingHead::Http1(text), Some(frame)) => self.filter(cx, to, Some(text), frame),
+        self.has_ended = first_frame.is_none();
+        match (head, first_frame) {
+            (OutgoingHead::Http1(text), None) => self.write_bytes(cx, stream, &text),
+            (OutgoingHead::Http1(text), Some(frame)) => self.filter_and_encode(cx, stream, Some(text), frame),
             (OutgoingHead::Http2(head), _) => {
-                send_http2(head, to, first.is_some()).map_err(|_| BodyError::Write)?;
-                first.map_or(Ok(()), |frame| self.send(cx, to, frame))
+                send_http2(head, stream, first_frame.is_some()).map_err(|_| BodyError::Write)?;
+                first_frame.map_or(Ok(()), |frame| self.send(cx, stream, frame))
             }
         }
     }
@@ -96,10 +96,10 @@ impl BodyWriter {
     pub(in crate::proxy::http) fn send(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        stream: &mut MessageStream,
         frame: Frame<'_>,
     ) -> Result<(), BodyError> {
-        if self.has_ended { Ok(()) } else { self.filter(cx, to, None, frame) }
+        if self.has_ended { Ok(()) } else { self.filter_and_encode(cx, stream, None, frame) }
     }
 
     /// Bytes passed to the stream.
@@ -109,7 +109,7 @@ impl BodyWriter {
 
     /// Bytes of content that the filter produced, or `None` without a filter.
     pub(in crate::proxy::http) fn filtered_length(&self) -> Option<u64> {
-        self.filter.as_ref().map(|filtering| filtering.output_length)
+        self.filter.as_ref().map(|filter_state| filter_state.output_length)
     }
 
     /// Whether data goes to the socket unchanged.
@@ -121,56 +121,56 @@ impl BodyWriter {
     pub(super) fn flush_filter(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        stream: &mut MessageStream,
     ) -> Result<(), BodyError> {
-        let Some(filtering) = &mut self.filter else { return Ok(()) };
-        let mut data = Scratch::take();
-        filtering.filter.flush(&mut data).map_err(|_| BodyError::Filter)?;
-        filtering.output_length += data.len() as u64;
-        self.encode(cx, to, None, Frame { data: &data, ..Frame::default() })
+        let Some(filter_state) = &mut self.filter else { return Ok(()) };
+        let mut data = ScratchBuffer::take();
+        filter_state.filter.flush(&mut data).map_err(|_| BodyError::Filter)?;
+        filter_state.output_length += data.len() as u64;
+        self.encode(cx, stream, None, Frame { data: &data, ..Frame::default() })
     }
 
-    fn filter(
+    fn filter_and_encode(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
-        head: Option<Scratch>,
+        stream: &mut MessageStream,
+        head: Option<ScratchBuffer>,
         frame: Frame<'_>,
     ) -> Result<(), BodyError> {
-        let Some(filtering) = &mut self.filter else { return self.encode(cx, to, head, frame) };
-        let mut data = Scratch::take();
-        filtering
+        let Some(filter_state) = &mut self.filter else { return self.encode(cx, stream, head, frame) };
+        let mut data = ScratchBuffer::take();
+        filter_state
             .filter
             .on_data(frame.data, frame.end, &mut data)
             .map_err(|_| BodyError::Filter)?;
-        filtering.output_length += data.len() as u64;
+        filter_state.output_length += data.len() as u64;
         let mut trailers = frame.trailers.cloned();
         if let Some(trailers) = &mut trailers {
-            filtering.filter.on_trailers(trailers);
+            filter_state.filter.on_trailers(trailers);
         }
-        self.encode(cx, to, head, Frame { data: &data, trailers: trailers.as_ref(), ..frame })
+        self.encode(cx, stream, head, Frame { data: &data, trailers: trailers.as_ref(), ..frame })
     }
 
     /// Writes `frame`, after the HTTP/1 `head` if there is one, in a single call.
     fn encode(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
-        head: Option<Scratch>,
+        stream: &mut MessageStream,
+        head: Option<ScratchBuffer>,
         frame: Frame<'_>,
     ) -> Result<(), BodyError> {
         self.has_ended = frame.end;
         let Frame { data, trailers, end } = frame;
         match (&mut self.encoding, trailers) {
-            (Encoding::Http2(None), _) => self.write_http2(cx, to, frame),
+            (Encoding::Http2(None), _) => self.write_http2(cx, stream, frame),
             (Encoding::Http2(Some(decoder)), _) => {
-                let mut content = Scratch::take();
+                let mut content = ScratchBuffer::take();
                 content.extend_from_slice(data);
                 let length = decoder.filter(&mut content).map_err(BodyError::Malformed)?.forward;
-                self.write_http2(cx, to, Frame { data: &content[..length], ..frame })
+                self.write_http2(cx, stream, Frame { data: &content[..length], ..frame })
             }
             (Encoding::Chunked, _) => {
-                let mut out = head.unwrap_or_else(Scratch::take);
+                let mut out = head.unwrap_or_else(ScratchBuffer::take);
                 if !data.is_empty() {
                     // Writing to a vector cannot fail.
                     let _ = write!(out, "{:x}\r\n", data.len());
@@ -181,19 +181,19 @@ impl BodyWriter {
                     out.extend_from_slice(b"0\r\n");
                     write_trailers(&mut out, trailers.unwrap_or(HeaderList::EMPTY));
                 }
-                self.write_bytes(cx, to, &out)
+                self.write_bytes(cx, stream, &out)
             }
             // Without trailers, the final empty line is part of the data.
             (Encoding::Prechunked, Some(trailers)) => {
-                let mut out = head.unwrap_or_else(Scratch::take);
+                let mut out = head.unwrap_or_else(ScratchBuffer::take);
                 out.extend_from_slice(data);
                 write_trailers(&mut out, trailers);
-                self.write_bytes(cx, to, &out)
+                self.write_bytes(cx, stream, &out)
             }
             (Encoding::Plain | Encoding::Prechunked, _) => {
-                let Some(mut head) = head else { return self.write_bytes(cx, to, data) };
+                let Some(mut head) = head else { return self.write_bytes(cx, stream, data) };
                 self.written += (head.len() + data.len()) as u64;
-                to.send_with_body(cx, &mut head, data).map_err(|_| BodyError::Write)
+                stream.send_with_body(cx, &mut head, data).map_err(|_| BodyError::Write)
             }
         }
     }
@@ -201,25 +201,25 @@ impl BodyWriter {
     fn write_http2(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        stream: &mut MessageStream,
         frame: Frame<'_>,
     ) -> Result<(), BodyError> {
         if frame.end {
             let trailers = frame.trailers.filter(|trailers| !trailers.is_empty()).cloned();
             let length = self.written + frame.data.len() as u64;
-            h2::end_body(to, length, trailers.map(header_map)).map_err(|_| BodyError::Write)?;
+            h2::end_body(stream, length, trailers.map(header_map)).map_err(|_| BodyError::Write)?;
         }
-        self.write_bytes(cx, to, frame.data)
+        self.write_bytes(cx, stream, frame.data)
     }
 
     fn write_bytes(
         &mut self,
         cx: &mut Context<'_>,
-        to: &mut MessageStream,
+        stream: &mut MessageStream,
         bytes: &[u8],
     ) -> Result<(), BodyError> {
         self.written += bytes.len() as u64;
-        to.send(cx, bytes).map_err(|_| BodyError::Write)
+        stream.send(cx, bytes).map_err(|_| BodyError::Write)
     }
 }
 

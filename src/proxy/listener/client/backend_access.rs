@@ -9,14 +9,14 @@ use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 use crate::proxy::listener::handshake;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::plan::RulePlan;
-use crate::proxy::refusal::Refusal;
+use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::{Destination, Permission};
 
 use super::Authenticated;
 
 /// The log target, which `log.level` filters can name.
-const LOG: &str = "tidegate::proxy::life";
+const LOG_TARGET: &str = "tidegate::proxy::life";
 
 impl Authenticated {
     fn server_name(&self) -> Option<&str> {
@@ -30,43 +30,43 @@ impl Authenticated {
     /// The route that matches the client's SNI name and ALPN protocols. `None` selects the rule's
     /// default backends.
     pub(in crate::proxy) fn route<'a>(&self, record: &'a SessionRecord) -> Option<&'a TlsRoute> {
-        let offered = self.client_tls.as_ref().map_or(&[][..], |client_tls| &client_tls.alpn);
-        route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered)
+        let offered_alpn = self.client_tls.as_ref().map_or(&[][..], |client_tls| &client_tls.alpn);
+        route::route(&record.rule.tls.as_ref()?.routes, self.server_name(), offered_alpn)
     }
 
     /// Whether `route` leads to the backend configured as `name`, and the client's identity is
     /// authorized to use it.
-    pub(in crate::proxy) fn may_use(
+    pub(in crate::proxy) fn may_use_backend(
         &self,
         record: &SessionRecord,
         route: Option<&TlsRoute>,
         name: &Endpoint,
         address: SocketAddr,
     ) -> bool {
-        if !leads_to(route, &record.rule.plan, name) {
+        if !routes_to_backend(route, &record.rule.plan, name) {
             return false;
         }
         let Some(authorization) = &record.rule.authorization else { return true };
-        let destination = Destination { name, address, route: name_of(route) };
+        let destination = Destination { name, address, route: route_name(route) };
         authorization.judge(self.identity(), destination).permission == Permission::Allow
     }
 
-    /// The PROXY header for a backend. `spoken` overrides the protocol negotiated with the
-    /// client.
+    /// Builds the PROXY header for a backend. `alpn_override` replaces the protocol negotiated with
+    /// the client.
     pub(in crate::proxy) fn proxy_header(
         &self,
         version: HeaderVersion,
-        spoken: Option<&[u8]>,
+        alpn_override: Option<&[u8]>,
     ) -> Vec<u8> {
         let client = &self.admitted.client;
         let source = client.address.0;
-        let local = || client.peer.0.stream.local_addr().unwrap_or(source);
+        let local_address = || client.peer.0.stream.local_addr().unwrap_or(source);
         let client_tls = self.client_tls.as_deref();
         let identity = self.identity();
         let session = client_tls.and_then(|client_tls| client_tls.session.as_ref());
         // With passthrough there is no session, because the backend negotiates the protocol.
-        let agreed = session.and_then(|session| session.agreed().alpn_protocol());
-        let alpn = spoken.or(agreed);
+        let negotiated = session.and_then(|session| session.agreed().alpn_protocol());
+        let alpn = alpn_override.or(negotiated);
         let cipher = session.and_then(|session| session.cipher());
         let tls = session.map(|session| ProxyTlsInfo {
             version: session.version(),
@@ -75,65 +75,64 @@ impl Authenticated {
             verified: identity.is_some(),
             resumed: session.resumed(),
         });
-        let destination = client.destination.unwrap_or_else(local);
+        let destination = client.destination.unwrap_or_else(local_address);
         let server_name = self.server_name();
         write_header(version, &ProxyInfo { source, destination, server_name, alpn, tls })
     }
 
     /// Rejects a client that may use no backend, because either no route matches or its identity is
     /// not authorized.
-    pub(in crate::proxy) fn refuse_without_backend(self, record: &mut SessionRecord) -> Refusal {
+    pub(in crate::proxy) fn reject_without_backend(self, record: &mut SessionRecord) -> PendingClose {
         let route = self.route(record);
-        let routed = |name: &Endpoint| leads_to(route, &record.rule.plan, name);
+        let is_routed = |name: &Endpoint| routes_to_backend(route, &record.rule.plan, name);
         let members = record.rule.pool.members();
         let configured = record.rule.pool.plan().backends.iter().map(|backend| &backend.address);
-        if !configured.chain(members.iter().map(|(name, _)| name)).any(routed) {
+        if !configured.chain(members.iter().map(|(name, _)| name)).any(is_routed) {
             let passthrough =
                 self.client_tls.as_ref().is_some_and(|client_tls| client_tls.session.is_none());
             if let Some(tls) = record.rule.tls.as_ref().filter(|_| passthrough) {
-                let known = tls.routes.iter().any(|route| route.matches_name(self.server_name()));
-                handshake::send_no_route_alert(&self.admitted.client.peer.0.stream, known);
+                let server_name_matched = tls.routes.iter().any(|route| route.matches_name(self.server_name()));
+                handshake::send_no_route_alert(&self.admitted.client.peer.0.stream, server_name_matched);
             }
-            return self.refuse(Outcome::new(Reason::NoRoute, Side::Client));
+            return self.reject(Outcome::new(Reason::NoRoute, Side::Client));
         }
         if let Some(authorization) = &record.rule.authorization {
-            let route = name_of(route);
-            // Prefer to log an explicit deny entry over the default, which may have denied the
-            // others.
-            let by = members.iter().find_map(|(name, address)| {
+            let route = route_name(route);
+            // Log an explicit deny entry if one matched, even if the default denied other backends.
+            let deny_entry = members.iter().find_map(|(name, address)| {
                 let destination = Destination { name, address: *address, route };
-                authorization.judge(self.identity(), destination).rule.filter(|_| routed(name))
+                authorization.judge(self.identity(), destination).rule.filter(|_| is_routed(name))
             });
-            let by: Box<str> = by.map_or("default", |rule| &rule.text).into();
-            if let Some(unsaid) = record.rule.stats.may_warn(time::unix_ms()) {
+            let denied_by: Box<str> = deny_entry.map_or("default", |rule| &rule.text).into();
+            if let Some(suppressed) = record.rule.stats.throttle_warning(time::unix_ms()) {
                 tracing::warn!(
-                    target: LOG,
+                    target: LOG_TARGET,
                     rule = %record.rule.plan.name,
                     client = %record.client,
                     identity = record.identity().unwrap_or("none"),
-                    by = &*by,
-                    unsaid,
+                    by = &*denied_by,
+                    unsaid = suppressed,
                     "client is not authorized for any backend"
                 );
             }
-            record.tls.get_or_insert_default().denied_by = Some(by);
+            record.tls.get_or_insert_default().denied_by = Some(denied_by);
         }
-        self.refuse(Outcome::new(Reason::NotAuthorized, Side::Client))
+        self.reject(Outcome::new(Reason::NotAuthorized, Side::Client))
     }
 }
 
 /// The name by which authorization entries refer to a route.
-fn name_of(route: Option<&TlsRoute>) -> Option<&str> {
+fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
     route?.server_name.as_deref()
 }
 
 /// Whether `route`, or the default if there is none, leads to the backend configured as `name`.
-fn leads_to(route: Option<&TlsRoute>, plan: &RulePlan, name: &Endpoint) -> bool {
+fn routes_to_backend(route: Option<&TlsRoute>, plan: &RulePlan, name: &Endpoint) -> bool {
     match route {
         Some(route) => route.backends.contains(name),
         None => {
-            let mut routed = plan.pool.backends.iter().filter(|backend| backend.routed);
-            !routed.any(|backend| backend.address == *name)
+            let mut routed_backends = plan.pool.backends.iter().filter(|backend| backend.routed);
+            !routed_backends.any(|backend| backend.address == *name)
         }
     }
 }

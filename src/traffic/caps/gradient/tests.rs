@@ -18,28 +18,28 @@ struct Server {
     /// The overhead that each request beyond the CPU count adds to all requests.
     overhead: f64,
     /// Milliseconds that each request waits for a dependency such as a database.
-    wait: f64,
+    dependency_wait: f64,
 }
 
 impl Server {
     /// Returns the CPU time that each request receives per millisecond.
-    fn speed(&self, working: usize) -> f64 {
-        let working = working as f64;
-        let beyond = (working - self.cpus).max(0.0);
-        (self.cpus / working.max(self.cpus)) / (1.0 + self.overhead * beyond)
+    fn speed(&self, active: usize) -> f64 {
+        let active = active as f64;
+        let excess = (active - self.cpus).max(0.0);
+        (self.cpus / active.max(self.cpus)) / (1.0 + self.overhead * excess)
     }
 }
 
-const SERVER: Server = Server { cpus: 20.0, work: 20.0, overhead: 0.01, wait: 0.0 };
+const SERVER: Server = Server { cpus: 20.0, work: 20.0, overhead: 0.01, dependency_wait: 0.0 };
 
 /// An in-flight request.
 #[derive(Clone, Copy)]
 struct Request {
     node: usize,
-    arrived: f64,
+    arrived_at: f64,
     /// The remaining CPU time, or `None` for a long poll.
     work: Option<f64>,
-    until: f64,
+    ends_at: f64,
 }
 
 /// Several nodes, each with its own limit, that send requests to one server. Times are in
@@ -52,7 +52,7 @@ struct Simulation {
     nodes: Vec<Gradient>,
     started: Vec<u64>,
     /// A fixed limit to use instead of the adaptive one.
-    fixed: Option<u32>,
+    fixed_limit: Option<u32>,
     in_flight: Vec<Request>,
     /// The in-flight count that each node last gossiped.
     gossiped: Vec<u32>,
@@ -60,7 +60,7 @@ struct Simulation {
     /// Response latencies since the last measurement started.
     latencies: Vec<f64>,
     rejected: u32,
-    next: f64,
+    next_arrival: f64,
     /// Requests per second.
     rate: f64,
 }
@@ -75,28 +75,28 @@ impl Simulation {
             server: SERVER,
             nodes: (0..nodes).map(|_| Gradient::new(max, origin, Duration::ZERO)).collect(),
             started: vec![0; nodes],
-            fixed: None,
+            fixed_limit: None,
             in_flight: Vec::new(),
             gossiped: vec![0; nodes],
             next_gossip: 0.0,
             latencies: Vec::new(),
             rejected: 0,
-            next: 0.0,
+            next_arrival: 0.0,
             rate,
         }
     }
 
     /// Changes the random seed.
-    fn seeded(mut self, seed: u64) -> Simulation {
+    fn with_seed(mut self, seed: u64) -> Simulation {
         self.rng = StdRng::seed_from_u64(seed);
         self
     }
 
-    fn random(&mut self) -> f64 {
+    fn sample_exponential(&mut self) -> f64 {
         -self.rng.random::<f64>().max(1e-12).ln()
     }
 
-    fn at(&self, ms: f64) -> Instant {
+    fn instant_at(&self, ms: f64) -> Instant {
         self.origin + Duration::from_secs_f64(ms / 1000.0)
     }
 
@@ -105,14 +105,14 @@ impl Simulation {
     }
 
     /// Admits a request on `node` if its limit allows.
-    fn arrive(&mut self, node: usize, work: Option<f64>, until: f64) -> bool {
-        let now = self.at(self.now);
-        let limit = self.fixed.unwrap_or_else(|| self.nodes[node].limit());
+    fn try_admit(&mut self, node: usize, work: Option<f64>, ends_at: f64) -> bool {
+        let now = self.instant_at(self.now);
+        let limit = self.fixed_limit.unwrap_or_else(|| self.nodes[node].limit());
         let admitted = self.in_flight_on(node) < limit
-            || self.fixed.is_none() && self.nodes[node].has_room_after_all(now);
+            || self.fixed_limit.is_none() && self.nodes[node].raise_limit_if_stalled(now);
         if admitted {
             self.started[node] += 1;
-            self.in_flight.push(Request { node, arrived: self.now, work, until });
+            self.in_flight.push(Request { node, arrived_at: self.now, work, ends_at });
         }
         admitted
     }
@@ -120,55 +120,55 @@ impl Simulation {
     fn run(&mut self, seconds: f64) {
         let end = self.now + seconds * 1000.0;
         while self.now < end {
-            let working = |r: &&Request| r.work.is_some_and(|work| work > 0.0);
-            let speed = self.server.speed(self.in_flight.iter().filter(working).count());
-            let due = |r: &Request| match r.work {
+            let needs_cpu = |r: &&Request| r.work.is_some_and(|work| work > 0.0);
+            let speed = self.server.speed(self.in_flight.iter().filter(needs_cpu).count());
+            let next_event_of = |r: &Request| match r.work {
                 Some(work) if work > 0.0 => self.now + work / speed,
-                _ => r.until,
+                _ => r.ends_at,
             };
-            let first = self.in_flight.iter().map(due).fold(f64::INFINITY, f64::min);
-            let then = first.min(self.next).min(end).max(self.now);
-            let passed = then - self.now;
-            self.now = then;
+            let earliest_event = self.in_flight.iter().map(next_event_of).fold(f64::INFINITY, f64::min);
+            let event_time = earliest_event.min(self.next_arrival).min(end).max(self.now);
+            let elapsed = event_time - self.now;
+            self.now = event_time;
             for request in &mut self.in_flight {
                 if let Some(work) = &mut request.work
                     && *work > 0.0
                 {
-                    *work -= passed * speed;
+                    *work -= elapsed * speed;
                     if *work < 1e-9 {
                         *work = 0.0;
-                        request.until = then + self.server.wait;
+                        request.ends_at = event_time + self.server.dependency_wait;
                     }
                 }
             }
             while let Some(index) = self
                 .in_flight
                 .iter()
-                .position(|r| r.until <= then + 1e-9 && r.work.is_none_or(|work| work == 0.0))
+                .position(|r| r.ends_at <= event_time + 1e-9 && r.work.is_none_or(|work| work == 0.0))
             {
-                let Request { node, arrived, work, .. } = self.in_flight[index];
-                let (count, took) = (self.in_flight_on(node), then - arrived);
-                let now = self.at(then);
-                let took_time = Duration::from_secs_f64(took / 1000.0);
-                let ending = Ending { took: took_time, tells: Tells::Latency };
+                let Request { node, arrived_at, work, .. } = self.in_flight[index];
+                let (count, latency_ms) = (self.in_flight_on(node), event_time - arrived_at);
+                let now = self.instant_at(event_time);
+                let latency = Duration::from_secs_f64(latency_ms / 1000.0);
+                let ending = Ending { took: latency, tells: Tells::Latency };
                 let remote_in_flight = self.gossiped.iter().sum::<u32>() - self.gossiped[node];
-                let load = Load { started: self.started[node], in_flight: count, remote_in_flight };
-                self.nodes[node].ended(now, ending, load);
+                let load = RequestCounts { started: self.started[node], in_flight: count, remote_in_flight };
+                self.nodes[node].record_completion(now, ending, load);
                 self.in_flight.swap_remove(index);
                 if work.is_some() {
-                    self.latencies.push(took);
+                    self.latencies.push(latency_ms);
                 }
             }
-            if self.next_gossip <= then {
-                self.next_gossip = then + 200.0;
+            if self.next_gossip <= event_time {
+                self.next_gossip = event_time + 200.0;
                 self.gossiped = (0..self.nodes.len()).map(|node| self.in_flight_on(node)).collect();
             }
-            if self.next <= then {
-                self.next = then + 1000.0 / self.rate * self.random();
+            if self.next_arrival <= event_time {
+                self.next_arrival = event_time + 1000.0 / self.rate * self.sample_exponential();
                 // The work varies by a factor of about ten.
-                let work = self.server.work * (0.25 + 0.75 * self.random());
+                let work = self.server.work * (0.25 + 0.75 * self.sample_exponential());
                 let node = self.rng.random_range(0..self.nodes.len());
-                if !self.arrive(node, Some(work), f64::INFINITY) {
+                if !self.try_admit(node, Some(work), f64::INFINITY) {
                     self.rejected += 1;
                 }
             }
@@ -176,26 +176,26 @@ impl Simulation {
     }
 
     /// Measures throughput, median and p99 latency, and the rejected fraction over `seconds`.
-    fn measure(&mut self, seconds: f64) -> Measured {
+    fn measure(&mut self, seconds: f64) -> Measurement {
         (self.latencies, self.rejected) = (Vec::new(), 0);
         self.run(seconds);
         self.latencies.sort_by(f64::total_cmp);
         let quantile = |share: f64| {
-            let at = (self.latencies.len() as f64 * share) as usize;
-            self.latencies.get(at).copied().unwrap_or(f64::INFINITY)
+            let index = (self.latencies.len() as f64 * share) as usize;
+            self.latencies.get(index).copied().unwrap_or(f64::INFINITY)
         };
-        let all = self.latencies.len() as f64 + f64::from(self.rejected);
-        Measured {
+        let total = self.latencies.len() as f64 + f64::from(self.rejected);
+        Measurement {
             rate: self.latencies.len() as f64 / seconds,
             median: quantile(0.5),
             p99: quantile(0.99),
-            rejected: f64::from(self.rejected) / all,
+            rejected: f64::from(self.rejected) / total,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct Measurement {
     rate: f64,
     median: f64,
     p99: f64,
@@ -224,14 +224,14 @@ fn server_below_capacity_is_never_limited() {
 #[test]
 fn overloaded_server_keeps_its_throughput() {
     // Include a server that is overloaded from the start, so that its baseline was never observed.
-    for (nodes, before) in [(1, 0.7), (3, 0.7), (10, 0.7), (1, 2.0), (3, 2.0)] {
-        let mut sim = Simulation::new(nodes, 1000, CAPACITY * before);
+    for (nodes, initial_load) in [(1, 0.7), (3, 0.7), (10, 0.7), (1, 2.0), (3, 2.0)] {
+        let mut sim = Simulation::new(nodes, 1000, CAPACITY * initial_load);
         sim.run(20.0);
         sim.rate = CAPACITY * 2.0;
         sim.run(10.0);
         for _ in 0..5 {
             let measured = sim.measure(20.0);
-            println!("{nodes} nodes, {before} before: {measured:?}");
+            println!("{nodes} nodes, {initial_load} before: {measured:?}");
             // Without a limit, it serves 200 requests per second with a median latency above one
             // second.
             let (rate, median) = if nodes > 3 { (0.65, 80.0) } else { (0.75, 60.0) };
@@ -245,22 +245,22 @@ fn overloaded_server_keeps_its_throughput() {
 
 #[test]
 fn intrinsic_slowdown_limits_only_briefly() {
-    for (wait, seconds) in [(30.0, 1.0), (100.0, 1.0), (200.0, 2.0), (1000.0, 6.0)] {
+    for (dependency_wait, seconds) in [(30.0, 1.0), (100.0, 1.0), (200.0, 2.0), (1000.0, 6.0)] {
         let mut sim = Simulation::new(1, 1000, CAPACITY * 0.5);
         sim.run(10.0);
-        sim.server.wait = wait;
+        sim.server.dependency_wait = dependency_wait;
         sim.run(seconds);
         let measured = sim.measure(10.0);
-        assert!(measured.rejected < 0.001, "{wait} ms: {measured:?}");
+        assert!(measured.rejected < 0.001, "{dependency_wait} ms: {measured:?}");
         // The server recovers.
-        sim.server.wait = 0.0;
+        sim.server.dependency_wait = 0.0;
         sim.run(5.0);
         sim.rate = CAPACITY * 2.0;
         sim.run(20.0);
         let measured = sim.measure(20.0);
         assert!(
             measured.rate > CAPACITY * 0.75 && measured.median < 60.0,
-            "after {wait} ms: {measured:?}"
+            "after {dependency_wait} ms: {measured:?}"
         );
     }
 }
@@ -268,13 +268,13 @@ fn intrinsic_slowdown_limits_only_briefly() {
 #[test]
 fn long_polls_do_not_displace_other_requests() {
     let rates = (0..10).map(|seed| {
-        let mut sim = Simulation::new(1, 1000, CAPACITY * 2.0).seeded(seed);
+        let mut sim = Simulation::new(1, 1000, CAPACITY * 2.0).with_seed(seed);
         sim.run(5.0);
         // A 10-second long poll starts every 50 ms, so 200 are in flight.
         for second in 0..40 {
             for _ in 0..20 {
-                let until = sim.now + 10_000.0;
-                sim.arrive(0, None, until);
+                let ends_at = sim.now + 10_000.0;
+                sim.try_admit(0, None, ends_at);
                 sim.run(0.05);
             }
             if second == 19 {
@@ -285,7 +285,7 @@ fn long_polls_do_not_displace_other_requests() {
     });
     let mut rates: Vec<f64> = rates.collect();
     rates.sort_by(f64::total_cmp);
-    println!("others a second: {rates:?}");
+    println!("other requests per second: {rates:?}");
     assert!(rates[0] > CAPACITY * 0.25 && rates[5] > CAPACITY * 0.65, "{rates:?}");
 }
 
@@ -294,8 +294,8 @@ fn long_polls_do_not_displace_other_requests() {
 #[test]
 fn queuing_backend_is_limited_to_acceptable_latency() {
     let in_flight = (0..20).map(|seed| {
-        let mut sim = Simulation::new(1, 500, 32.0).seeded(seed);
-        sim.server = Server { cpus: 8.0, work: 50.0, overhead: 0.0, wait: 0.0 };
+        let mut sim = Simulation::new(1, 500, 32.0).with_seed(seed);
+        sim.server = Server { cpus: 8.0, work: 50.0, overhead: 0.0, dependency_wait: 0.0 };
         sim.run(2.0);
         sim.rate = 1600.0;
         sim.run(15.0);
@@ -307,7 +307,7 @@ fn queuing_backend_is_limited_to_acceptable_latency() {
     });
     let mut in_flight: Vec<u32> = in_flight.collect();
     in_flight.sort_unstable();
-    println!("under way: {in_flight:?}");
+    println!("in flight: {in_flight:?}");
     // Twice the baseline latency is acceptable, which corresponds to 16 concurrent requests.
     assert!(in_flight[10] < 20 && in_flight[19] < 64, "{in_flight:?}");
 }
@@ -317,7 +317,7 @@ fn limit_grows_when_long_polls_fill_it() {
     let mut sim = Simulation::new(1, 1000, CAPACITY * 0.2);
     sim.nodes[0].limit = 10.0;
     for _ in 0..10 {
-        assert!(sim.arrive(0, None, 30_000.0));
+        assert!(sim.try_admit(0, None, 30_000.0));
     }
     sim.run(5.0);
     let measured = sim.measure(5.0);
@@ -340,23 +340,23 @@ fn limit_falls_during_timeouts_and_recovers() {
     let (origin, timeout) = (Instant::now(), Duration::from_secs(5));
     let mut gradient = Gradient::new(1000, origin, Duration::ZERO);
     let (mut now, mut started, mut in_flight) = (origin, 0, 0);
-    let mut round = |gradient: &mut Gradient, took, tells| {
+    let mut run_round = |gradient: &mut Gradient, took, tells| {
         // Fill the limit, then end all requests at the same time.
         while in_flight < gradient.limit() {
             (in_flight, started) = (in_flight + 1, started + 1);
         }
         now += took;
         while in_flight > 0 {
-            let load = Load { started, in_flight, remote_in_flight: 0 };
-            gradient.ended(now, Ending { took, tells }, load);
+            let load = RequestCounts { started, in_flight, remote_in_flight: 0 };
+            gradient.record_completion(now, Ending { took, tells }, load);
             in_flight -= 1;
         }
     };
-    (0..20).for_each(|_| round(&mut gradient, Duration::from_millis(100), Tells::Latency));
+    (0..20).for_each(|_| run_round(&mut gradient, Duration::from_millis(100), Tells::Latency));
     assert_eq!(gradient.limit(), 1000);
-    (0..100).for_each(|_| round(&mut gradient, timeout, Tells::AtLeast));
+    (0..100).for_each(|_| run_round(&mut gradient, timeout, Tells::AtLeast));
     assert!(gradient.limit() < 20, "{}", gradient.limit());
-    (0..100).for_each(|_| round(&mut gradient, Duration::from_millis(100), Tells::Latency));
+    (0..100).for_each(|_| run_round(&mut gradient, Duration::from_millis(100), Tells::Latency));
     assert_eq!(gradient.limit(), 1000);
 }
 
@@ -366,9 +366,9 @@ fn limit_falls_during_timeouts_and_recovers() {
 #[ignore = "prints a table"]
 fn adaptive_beside_fixed() {
     let limits = [Some(10), Some(40), Some(400), None];
-    let mut worlds = limits.map(|fixed| {
+    let mut simulations = limits.map(|fixed_limit| {
         let mut sim = Simulation::new(1, 400, CAPACITY * 0.7);
-        sim.fixed = fixed;
+        sim.fixed_limit = fixed_limit;
         sim.run(10.0);
         sim
     });
@@ -381,12 +381,12 @@ fn adaptive_beside_fixed() {
         (
             "has them back, asked for 0.7, and waits 100 ms for a database",
             0.7,
-            Server { wait: 100.0, ..SERVER },
+            Server { dependency_wait: 100.0, ..SERVER },
         ),
     ] {
-        let cells = worlds.each_mut().map(|sim| {
+        let cells = simulations.each_mut().map(|sim| {
             (sim.rate, sim.server) = (CAPACITY * rate, server);
-            let Measured { rate, median, p99, .. } = sim.measure(60.0);
+            let Measurement { rate, median, p99, .. } = sim.measure(60.0);
             format!("{rate:.0}/s; {median:.0}, {p99:.0} ms")
         });
         println!("| {scenario} | {} |", cells.join(" | "));

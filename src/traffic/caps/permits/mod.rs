@@ -29,7 +29,7 @@ use crate::traffic::limiter::owner_client::{OwnerClient, OwnerFuture, OwnerReply
 use crate::traffic::wakeup::CoalescedWakeup;
 
 #[cfg(feature = "node")]
-pub(crate) use permit_count::spare;
+pub(crate) use permit_count::spare_permits;
 
 use permit_count::PermitCount;
 
@@ -132,7 +132,7 @@ pub struct SharedCap {
 
 /// The permits of one client.
 #[derive(Debug, Default)]
-struct Client {
+struct ClientPermits {
     count: PermitCount,
     cap: u32,
 }
@@ -148,7 +148,7 @@ struct AgentLink {
 
 /// All permits of a node.
 pub struct PermitStore {
-    clients: Box<[Mutex<HashMap<CapKey, Client>>]>,
+    clients: Box<[Mutex<HashMap<CapKey, ClientPermits>>]>,
     shared: Mutex<HashMap<CapKey, Weak<SharedCap>>>,
     agent: Arc<AgentLink>,
     owner_client: OnceLock<Arc<dyn OwnerClient>>,
@@ -213,10 +213,10 @@ impl PermitStore {
     /// Acquires a permit for the client `key` when no owner responds, up to this node's equal
     /// share.
     pub fn acquire_unconfirmed(&self, key: CapKey, cap: u32) -> bool {
-        let even_share = self.agent.even_share(cap);
-        let taken = self.change(key, cap, |count| count.acquire_unconfirmed(even_share));
-        self.unconfirmed.fetch_add(u64::from(taken), Ordering::Relaxed);
-        taken
+        let equal_share = self.agent.equal_share(cap);
+        let acquired = self.change(key, cap, |count| count.acquire_unconfirmed(equal_share));
+        self.unconfirmed.fetch_add(u64::from(acquired), Ordering::Relaxed);
+        acquired
     }
 
     /// Releases a permit of the client `key`.
@@ -224,20 +224,20 @@ impl PermitStore {
         let mut shard = self.shard(key).lock();
         let Some(client) = shard.get_mut(&key) else { return };
         client.count = client.count.release();
-        let mark = client.count.needs_agent(self.agent.reserve(client.cap)) && !client.count.marked;
-        client.count.marked |= mark;
+        let should_mark = client.count.needs_agent(self.agent.reserve(client.cap)) && !client.count.marked;
+        client.count.marked |= should_mark;
         drop(shard);
-        if mark {
+        if should_mark {
             self.agent.mark(key);
         }
     }
 
     /// Like [`PermitStore::acquire_unconfirmed`], for a shared cap.
     pub fn acquire_shared_unconfirmed(&self, shared_cap: &SharedCap) -> bool {
-        let max = self.agent.even_share(shared_cap.cap.load(Ordering::Relaxed));
-        let taken = shared_cap.change(|count| count.acquire_unconfirmed(max)).is_some();
-        self.unconfirmed.fetch_add(u64::from(taken), Ordering::Relaxed);
-        taken
+        let max = self.agent.equal_share(shared_cap.cap.load(Ordering::Relaxed));
+        let acquired = shared_cap.change(|count| count.acquire_unconfirmed(max)).is_some();
+        self.unconfirmed.fetch_add(u64::from(acquired), Ordering::Relaxed);
+        acquired
     }
 
     /// Returns the number of current and very recent clients.
@@ -283,16 +283,16 @@ impl PermitStore {
             return false;
         };
         client.count = count;
-        let mark = count.needs_agent(self.agent.reserve(cap)) && !count.marked;
-        client.count.marked |= mark;
+        let should_mark = count.needs_agent(self.agent.reserve(cap)) && !count.marked;
+        client.count.marked |= should_mark;
         drop(shard);
-        if mark {
+        if should_mark {
             self.agent.mark(key);
         }
         true
     }
 
-    fn shard(&self, key: CapKey) -> &Mutex<HashMap<CapKey, Client>> {
+    fn shard(&self, key: CapKey) -> &Mutex<HashMap<CapKey, ClientPermits>> {
         // The key is already a salted hash.
         &self.clients[(key.key.0 >> 58) as usize % SHARDS]
     }
@@ -304,7 +304,7 @@ impl PermitStore {
     /// Changes the count of a shared cap or client without marking it for the agent.
     fn update(&self, key: CapKey, change: impl Fn(PermitCount) -> PermitCount) {
         if let Some(shared_cap) = self.find_shared(key) {
-            shared_cap.set(change);
+            shared_cap.update(change);
             return;
         }
         let mut shard = self.shard(key).lock();
@@ -321,8 +321,8 @@ impl PermitControl for PermitStore {
     fn drain(&self, max: usize, out: &mut Vec<CapKey>) {
         self.agent.wakeup.rearm();
         let mut keys = self.agent.keys.lock();
-        let (start, taken) = (out.len(), keys.len().min(max));
-        out.extend(keys.drain(..taken));
+        let (start, batch_size) = (out.len(), keys.len().min(max));
+        out.extend(keys.drain(..batch_size));
         let has_more = !keys.is_empty();
         drop(keys);
         for key in &out[start..] {
@@ -352,11 +352,11 @@ impl PermitControl for PermitStore {
     fn add(&self, key: CapKey, cap: u32, permits: u32) {
         let Some(shared_cap) = self.find_shared(key) else {
             let mut shard = self.shard(key).lock();
-            let client = shard.entry(key).or_insert(Client { count: PermitCount::default(), cap });
+            let client = shard.entry(key).or_insert(ClientPermits { count: PermitCount::default(), cap });
             client.count = client.count.add(permits);
             return;
         };
-        shared_cap.set(|count| count.add(permits));
+        shared_cap.update(|count| count.add(permits));
         if let Some(on_added) = shared_cap.on_added.get() {
             on_added();
         }
@@ -377,11 +377,11 @@ impl PermitControl for PermitStore {
 
     fn mark_all(&self) {
         let shared: Vec<CapKey> = self.shared.lock().keys().copied().collect();
-        let mut all = shared;
+        let mut keys = shared;
         for shard in &self.clients {
-            all.extend(shard.lock().keys().copied());
+            keys.extend(shard.lock().keys().copied());
         }
-        self.agent.keys.lock().extend(all);
+        self.agent.keys.lock().extend(keys);
         self.agent.wakeup.notify();
     }
 
@@ -392,7 +392,7 @@ impl PermitControl for PermitStore {
 
 impl AgentLink {
     /// Returns this node's equal share of `cap`, rounded up.
-    fn even_share(&self, cap: u32) -> u32 {
+    fn equal_share(&self, cap: u32) -> u32 {
         cap.div_ceil(self.nodes.load(Ordering::Relaxed))
     }
 
@@ -437,23 +437,24 @@ impl SharedCap {
         PermitCount::from_bits(self.count.load(Ordering::SeqCst))
     }
 
-    fn set(&self, change: impl Fn(PermitCount) -> PermitCount) {
-        let changed = |bits| Some(change(PermitCount::from_bits(bits)).bits());
-        let _ = self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, changed);
+    fn update(&self, change: impl Fn(PermitCount) -> PermitCount) {
+        let apply = |bits| Some(change(PermitCount::from_bits(bits)).to_bits());
+        let _ = self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, apply);
     }
 
-    /// Sequential consistency prevents lost wakeups in `upstream::queue`.
+    /// Applies `change` atomically, and marks the key for the agent if necessary. Sequential
+    /// consistency prevents lost wakeups in `upstream::queue`.
     fn change(&self, change: impl Fn(PermitCount) -> Option<PermitCount>) -> Option<()> {
         let reserve = self.agent.reserve(self.cap.load(Ordering::Relaxed));
-        let mut mark = false;
-        let changed = |bits| {
+        let mut should_mark = false;
+        let apply = |bits| {
             let mut count = change(PermitCount::from_bits(bits))?;
-            mark = count.needs_agent(reserve) && !count.marked;
-            count.marked |= mark;
-            Some(count.bits())
+            should_mark = count.needs_agent(reserve) && !count.marked;
+            count.marked |= should_mark;
+            Some(count.to_bits())
         };
-        self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, changed).ok()?;
-        if mark {
+        self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, apply).ok()?;
+        if should_mark {
             self.agent.mark(self.key);
         }
         Some(())

@@ -22,7 +22,7 @@ const MARKED: u64 = 1 << 63;
 
 /// Returns how many free permits to keep so that new connections need not wait. The number grows
 /// with `used` and is at least `min_reserve`.
-pub(crate) fn spare(used: u32, min_reserve: u32) -> u32 {
+pub(crate) fn spare_permits(used: u32, min_reserve: u32) -> u32 {
     (used / 4 + 1).min(64).max(min_reserve)
 }
 
@@ -66,7 +66,7 @@ impl PermitCount {
 
     /// Whether the agent should fetch or return permits. `min_reserve` is the minimum reserve.
     pub(super) fn needs_agent(self, min_reserve: u32) -> bool {
-        let spare = spare(self.used, min_reserve);
+        let spare = spare_permits(self.used, min_reserve);
         let too_few = self.free() < spare.div_ceil(2);
         let too_many = self.free() > 2 * spare || self.used == 0;
         too_few || too_many || self.contended && self.free() > 0
@@ -77,7 +77,7 @@ impl PermitCount {
         self.held == 0
     }
 
-    pub(super) fn bits(self) -> u64 {
+    pub(super) fn to_bits(self) -> u64 {
         let flags = [(self.arrived, ARRIVED), (self.contended, CONTENDED), (self.marked, MARKED)];
         let flags = flags.iter().map(|(set, flag)| u64::from(*set) * flag).sum::<u64>();
         (u64::from(self.used) << 30) | u64::from(self.held) | flags
@@ -104,7 +104,7 @@ mod tests {
             for flags in 0..8 {
                 let (arrived, contended, marked) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
                 let count = PermitCount { used, held: MAX_PERMITS, arrived, contended, marked };
-                assert_eq!(PermitCount::from_bits(count.bits()), count);
+                assert_eq!(PermitCount::from_bits(count.to_bits()), count);
             }
         }
     }
@@ -117,7 +117,7 @@ mod tests {
         assert_eq!(count.keep(0).held, 2);
         assert_eq!(count.release().keep(0).held, 1);
         assert_eq!(count.acquire_unconfirmed(2), None);
-        let beyond = count.acquire_unconfirmed(3).unwrap();
-        assert_eq!((beyond.used, beyond.held), (3, 3));
+        let unconfirmed = count.acquire_unconfirmed(3).unwrap();
+        assert_eq!((unconfirmed.used, unconfirmed.held), (3, 3));
     }
 }

@@ -11,7 +11,7 @@ fn usage(store: &PermitStore, key: CapKey) -> Option<(u32, u32, u32)> {
     store.usage(key).map(|PermitUsage { used, held, cap, .. }| (used, held, cap))
 }
 
-fn drained(store: &PermitStore) -> Vec<CapKey> {
+fn drain_keys(store: &PermitStore) -> Vec<CapKey> {
     let mut out = Vec::new();
     store.drain(1000, &mut out);
     out
@@ -21,7 +21,7 @@ fn drained(store: &PermitStore) -> Vec<CapKey> {
 fn admission_requires_a_held_permit() {
     let store = PermitStore::default();
     assert!(!store.acquire(key(1), CAP));
-    assert_eq!(store.clients(), 0, "a client that was not admitted leaves nothing behind");
+    assert_eq!(store.clients(), 0, "a rejected client has no entry");
     store.add(key(1), CAP, 2);
     assert!(store.acquire(key(1), CAP) && store.acquire(key(1), CAP));
     assert!(!store.acquire(key(1), CAP) && !store.acquire(key(2), CAP));
@@ -29,7 +29,7 @@ fn admission_requires_a_held_permit() {
 }
 
 #[test]
-fn used_permits_are_never_revoked_and_empty_clients_are_removed() {
+fn keeps_used_permits_and_removes_empty_clients() {
     let store = PermitStore::default();
     store.add(key(1), CAP, 3);
     assert!(store.acquire(key(1), CAP));
@@ -50,14 +50,14 @@ fn key_is_marked_once_until_drained() {
         assert!(shared_cap.acquire() && store.acquire(key(2), CAP));
     }
     // Both keys were marked when their free permits ran low.
-    let mut marked = drained(&store);
+    let mut marked = drain_keys(&store);
     marked.sort();
     assert_eq!(marked, [key(1), key(2)]);
-    assert!(drained(&store).is_empty());
+    assert!(drain_keys(&store).is_empty());
     for _ in 0..3 {
         shared_cap.release();
     }
-    assert_eq!(drained(&store), [key(1)], "nothing is in use");
+    assert_eq!(drain_keys(&store), [key(1)], "nothing is in use");
 }
 
 #[test]
@@ -70,11 +70,11 @@ fn large_limit_keeps_a_reserve_and_tracks_arrivals() {
     assert!(usage.arrived && usage.reserve == 100, "{usage:?}");
     store.clear_arrived(key(1));
     assert!(!store.usage(key(1)).unwrap().arrived);
-    drained(&store);
+    drain_keys(&store);
     (0..49).for_each(|_| assert!(store.acquire(key(1), 8000)));
-    assert_eq!(drained(&store), [], "half of it is left");
+    assert_eq!(drain_keys(&store), [], "half of the reserve remains");
     assert!(store.acquire(key(1), 8000));
-    assert_eq!(drained(&store), [key(1)]);
+    assert_eq!(drain_keys(&store), [key(1)]);
 }
 
 #[test]
@@ -85,14 +85,14 @@ fn every_release_is_reported_under_contention() {
     for _ in 0..10 {
         assert!(shared_cap.acquire());
     }
-    drained(&store);
+    drain_keys(&store);
     shared_cap.release();
-    drained(&store);
+    drain_keys(&store);
     shared_cap.release();
-    assert_eq!(drained(&store), [], "two free permits are within the reserve");
+    assert_eq!(drain_keys(&store), [], "two free permits are within the reserve");
     store.set_contended(key(1), true);
     shared_cap.release();
-    assert_eq!(drained(&store), [key(1)]);
+    assert_eq!(drain_keys(&store), [key(1)]);
 }
 
 #[test]
@@ -104,21 +104,21 @@ fn node_admits_an_equal_share_without_an_owner() {
     let shared_cap = store.shared_cap(key(2), CAP);
     let admitted = (0..20).filter(|_| store.acquire_shared_unconfirmed(&shared_cap)).count();
     assert_eq!((admitted, store.unconfirmed()), (3, 6));
-    assert_eq!(store.sums(), (6, 6), "they are held like others, and are reported");
+    assert_eq!(store.sums(), (6, 6), "unconfirmed permits count as held and used");
 }
 
 #[test]
 fn shared_cap_lives_until_its_last_reference_is_dropped() {
     let store = PermitStore::default();
-    let before = store.shared_cap(key(1), 5);
+    let old_cap = store.shared_cap(key(1), 5);
     store.add(key(1), 5, 2);
-    assert!(before.acquire());
-    let after = store.shared_cap(key(1), 7);
-    drop(before);
+    assert!(old_cap.acquire());
+    let new_cap = store.shared_cap(key(1), 7);
+    drop(old_cap);
     assert_eq!(usage(&store, key(1)), Some((1, 2, 7)));
-    drained(&store);
-    drop(after);
-    assert_eq!((drained(&store), store.usage(key(1))), (vec![key(1)], None));
+    drain_keys(&store);
+    drop(new_cap);
+    assert_eq!((drain_keys(&store), store.usage(key(1))), (vec![key(1)], None));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::set::{Entry, KeyState};
-use super::{Spot, TableKey};
+use super::{Location, TableKey};
 use crate::traffic::limiter::meter::BucketState;
 
 /// Approximate memory per key, including the tree's unused slots.
@@ -18,17 +18,17 @@ const BYTES_PER_KEY: usize = 110;
 pub(super) struct Overflow(BTreeMap<(u64, u64), KeyState>);
 
 impl Overflow {
-    pub(super) fn find(&mut self, at: Spot, key: TableKey) -> Option<Entry<'_>> {
-        self.0.get_mut(&(at.within, key.0)).map(KeyState::entry)
+    pub(super) fn find(&mut self, location: Location, key: TableKey) -> Option<Entry<'_>> {
+        self.0.get_mut(&(location.offset, key.0)).map(KeyState::entry)
     }
 
-    pub(super) fn insert(&mut self, at: Spot, state: KeyState) -> Entry<'_> {
-        self.0.entry((at.within, state.key.0)).or_insert(state).entry()
+    pub(super) fn insert(&mut self, location: Location, state: KeyState) -> Entry<'_> {
+        self.0.entry((location.offset, state.key.0)).or_insert(state).entry()
     }
 
-    /// Removes the key that follows `at`, unless it has used more than `max_used`.
-    pub(super) fn evict_near(&mut self, at: Spot, max_used: BucketState) -> Option<KeyState> {
-        let (index, state) = self.0.range((at.within, 0)..).next().or(self.0.first_key_value())?;
+    /// Removes the key that follows `location`, unless it has used more than `max_used`.
+    pub(super) fn evict_near(&mut self, location: Location, max_used: BucketState) -> Option<KeyState> {
+        let (index, state) = self.0.range((location.offset, 0)..).next().or(self.0.first_key_value())?;
         let index = (state.slot.used <= max_used).then_some(*index)?;
         self.0.remove(&index)
     }

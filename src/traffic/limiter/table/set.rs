@@ -14,10 +14,10 @@ use crate::traffic::limiter::meter::BucketState;
 /// Slots per set: their keys fill one cache line.
 pub(super) const WAYS: usize = 8;
 /// Bytes of a set that a decision may read: up to the last slot.
-pub(super) const DECISION: usize = 5 * 64;
+pub(super) const PREFETCH_BYTES: usize = 5 * 64;
 /// Differences between totals are clamped once per this many tokens, so they stay below twice this
 /// value.
-const SPAN: u64 = 1 << 31;
+const CLAMP_INTERVAL: u64 = 1 << 31;
 
 /// The slots of one set, aligned to a cache line.
 #[derive(Clone, Debug, Default)]
@@ -37,26 +37,26 @@ pub(in crate::traffic) struct Slot {
     /// Tokens used by all nodes together.
     pub(in crate::traffic) used: BucketState,
     /// Tokens used by this node, leaking at its share of the rate.
-    pub(in crate::traffic) own: BucketState,
+    pub(in crate::traffic) local_usage: BucketState,
     /// Tokens admitted by this node. It never decreases, even if the key is evicted and returns.
     pub(in crate::traffic) total: u64,
     /// The low bits of the `total` that was reported last.
     reported: u32,
-    /// When a report went out last, in milliseconds, wrapping.
+    /// When the key was last reported, in wrapping milliseconds.
     pub(in crate::traffic) reported_at: u16,
     /// When the owner last reported that the key runs low, in wrapping tenths of a second.
-    pub(in crate::traffic) low_at: u16,
+    pub(in crate::traffic) low_level_at: u16,
 }
 
 /// The additional state of one key that reports need.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::traffic) struct ReportState {
     /// The low bits of `total` when the key was inserted, which starts its tenure.
-    began: u32,
+    initial_total: u32,
     /// The low bits of the latest `total` that the owner has acknowledged.
     acked: u32,
     /// Other nodes' usage per second, according to the owner's last level.
-    pub(in crate::traffic) remote: f32,
+    pub(in crate::traffic) remote_rate: f32,
     /// When the owner last denied a token, in wrapping milliseconds. 0 means never.
     pub(in crate::traffic) denied_at: u32,
 }
@@ -78,13 +78,13 @@ pub(in crate::traffic) struct KeyState {
 
 impl Set {
     /// The index of the slot that holds `key`.
-    pub(super) fn way_of(&self, key: TableKey) -> Option<usize> {
-        self.keys.iter().position(|known| *known == key.0)
+    pub(super) fn find_way(&self, key: TableKey) -> Option<usize> {
+        self.keys.iter().position(|stored| *stored == key.0)
     }
 
     /// The slot for a new key: a free one, or else the one with the fullest bucket.
-    pub(super) fn way_for(&self, key: TableKey) -> usize {
-        self.keys.iter().position(|known| *known == 0).unwrap_or_else(|| {
+    pub(super) fn choose_way(&self, key: TableKey) -> usize {
+        self.keys.iter().position(|stored| *stored == 0).unwrap_or_else(|| {
             // Break ties by the new key's hash. If the first slot always lost, its key would never
             // stay long enough to be limited.
             let first = key.0 as usize % WAYS;
@@ -94,7 +94,7 @@ impl Set {
         })
     }
 
-    /// The key in the slot, with its state; `None` when it is free.
+    /// The key and state in slot `way`, or `None` if the slot is free.
     pub(super) fn key_state(&self, way: usize) -> Option<KeyState> {
         let key = TableKey(self.keys[way]);
         (key.0 != 0).then(|| KeyState { key, slot: self.slots[way], reports: self.reports[way] })
@@ -130,12 +130,12 @@ impl Set {
 impl KeyState {
     /// Creates the state of a newly inserted key, starting at `total`.
     pub(super) fn new(key: TableKey, used: BucketState, total: u64) -> Self {
-        let low = total as u32;
-        let slot = Slot { used, total, reported: low, ..Slot::default() };
+        let low_bits = total as u32;
+        let slot = Slot { used, total, reported: low_bits, ..Slot::default() };
         KeyState {
             key,
             slot,
-            reports: ReportState { began: low, acked: low, ..Default::default() },
+            reports: ReportState { initial_total: low_bits, acked: low_bits, ..Default::default() },
         }
     }
 
@@ -159,7 +159,7 @@ impl Slot {
 impl ReportState {
     /// Tokens admitted since the key was inserted. Saturates somewhere above 2³¹.
     pub(in crate::traffic) fn tenure(&self, slot: &Slot) -> u32 {
-        (slot.total as u32).wrapping_sub(self.began)
+        (slot.total as u32).wrapping_sub(self.initial_total)
     }
 
     /// Tokens that the owner has not acknowledged. Saturates somewhere above 2³¹.
@@ -175,20 +175,20 @@ impl ReportState {
 
 impl Entry<'_> {
     /// Counts an admitted token.
-    pub(in crate::traffic) fn count(&mut self) {
+    pub(in crate::traffic) fn record_admission(&mut self) {
         self.slot.total += 1;
-        if self.slot.total.is_multiple_of(SPAN) {
-            self.forget();
+        if self.slot.total.is_multiple_of(CLAMP_INTERVAL) {
+            self.clamp_differences();
         }
     }
 
-    /// Clamps the differences between totals to below `SPAN`, so they cannot wrap before the next
-    /// call.
+    /// Clamps the differences between totals to below `CLAMP_INTERVAL`, so they cannot wrap before
+    /// the next call.
     #[cold]
-    fn forget(&mut self) {
-        let now = self.slot.total as u32;
-        for then in [&mut self.slot.reported, &mut self.reports.began, &mut self.reports.acked] {
-            *then = now.wrapping_sub(now.wrapping_sub(*then).min(SPAN as u32 - 1));
+    fn clamp_differences(&mut self) {
+        let total = self.slot.total as u32;
+        for earlier_total in [&mut self.slot.reported, &mut self.reports.initial_total, &mut self.reports.acked] {
+            *earlier_total = total.wrapping_sub(total.wrapping_sub(*earlier_total).min(CLAMP_INTERVAL as u32 - 1));
         }
     }
 }
@@ -198,35 +198,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_reported_for_billions_of_tokens_stays_much() {
+    fn unreported_count_saturates_instead_of_wrapping() {
         let mut set = Set::default();
         set.put(0, KeyState::new(TableKey::new(1), BucketState::default(), 12));
         let mut entry = set.entry(0);
-        for span in 1..6 {
-            entry.slot.total = span * SPAN - 1;
-            entry.count();
+        for round in 1..6 {
+            entry.slot.total = round * CLAMP_INTERVAL - 1;
+            entry.record_admission();
             let (slot, reports) = (&*entry.slot, &*entry.reports);
-            let most = [slot.unreported(), reports.tenure(slot), reports.unacked(slot)];
-            assert!(most.iter().all(|most| *most == SPAN as u32 - 1 || span == 1), "{most:?}");
+            let differences = [slot.unreported(), reports.tenure(slot), reports.unacked(slot)];
+            assert!(differences.iter().all(|differences| *differences == CLAMP_INTERVAL as u32 - 1 || round == 1), "{differences:?}");
             // Advance to the highest total before the next clamp.
-            entry.slot.total += SPAN - 1;
-            assert!(entry.reports.tenure(entry.slot) > SPAN as u32, "span {span}");
+            entry.slot.total += CLAMP_INTERVAL - 1;
+            assert!(entry.reports.tenure(entry.slot) > CLAMP_INTERVAL as u32, "span {round}");
         }
         entry.slot.mark_reported(7);
         entry.reports.ack(entry.slot, 3);
-        entry.count();
+        entry.record_admission();
         assert_eq!((entry.slot.unreported(), entry.reports.unacked(entry.slot)), (1, 4));
     }
 
     #[test]
-    fn a_decision_reads_two_cache_lines() {
-        let line = |at: *const u8| at.addr() / 64;
+    fn decision_reads_two_cache_lines() {
+        let cache_line = |pointer: *const u8| pointer.addr() / 64;
         let set = Set::default();
-        let first = line((&raw const set).cast());
-        assert_eq!(line((&raw const set.keys[WAYS - 1]).cast()), first);
+        let first = cache_line((&raw const set).cast());
+        assert_eq!(cache_line((&raw const set.keys[WAYS - 1]).cast()), first);
         for slot in &set.slots {
-            let at: *const u8 = (&raw const *slot).cast();
-            assert_eq!(line(at), line(at.wrapping_add(size_of::<Slot>() - 1)));
+            let pointer: *const u8 = (&raw const *slot).cast();
+            assert_eq!(cache_line(pointer), cache_line(pointer.wrapping_add(size_of::<Slot>() - 1)));
         }
     }
 }

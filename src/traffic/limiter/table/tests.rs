@@ -8,13 +8,13 @@ fn meter(burst: f64) -> Meter {
     Meter::new(Algorithm::TokenBucket(Quota { rate: 1.0, burst }), 0)
 }
 
-/// Room for `keys` keys whose buckets hold a hundred tokens.
+/// A table with room for `keys` keys whose buckets hold 100 tokens.
 fn table(keys: usize) -> Table {
     Table::new(&spec(keys), 1)
 }
 
 fn spec(keys: usize) -> TableSpec {
-    TableSpec { meter: meter(100.0), since: 0, keys }
+    TableSpec { meter: meter(100.0), effective_at: 0, max_keys: keys }
 }
 
 fn used(tokens: u64) -> BucketState {
@@ -29,18 +29,18 @@ fn full() -> BucketState {
 /// Inserts a new key that has used `tokens`, and returns the outcome.
 fn insert(table: &Table, key: u64, tokens: u64, full: BucketState) -> Option<Option<KeyState>> {
     let key = TableKey::new(key);
-    let at = table.spot(key);
-    match table.find_or_insert(&mut table.lock(at), (at, key), used(tokens), full) {
+    let location = table.locate(key);
+    match table.find_or_insert(&mut table.lock(location), (location, key), used(tokens), full) {
         Insertion::New(_, evicted) => Some(evicted),
         Insertion::NoRoom => None,
-        Insertion::Found(_) => panic!("{key:?} is known"),
+        Insertion::Found(_) => panic!("{key:?} is already in the table"),
     }
 }
 
-fn find<T>(table: &Table, key: u64, look: impl FnOnce(Entry<'_>) -> T) -> Option<T> {
+fn find<T>(table: &Table, key: u64, inspect: impl FnOnce(Entry<'_>) -> T) -> Option<T> {
     let key = TableKey::new(key);
-    let at = table.spot(key);
-    table.lock(at).find(at, key).map(look)
+    let location = table.locate(key);
+    table.lock(location).find(location, key).map(inspect)
 }
 
 /// A table with one set, in which keys 1 to 8 have used `tokens`.
@@ -53,24 +53,24 @@ fn full_set(tokens: [u64; WAYS]) -> Table {
 }
 
 #[test]
-fn memory_follows_the_keys_that_are_needed_up_to_the_bound() {
+fn memory_grows_with_key_count_up_to_max_keys() {
     const KEYS: usize = 1 << 17;
     let table = table(KEYS);
     let empty = table.bytes();
     assert!(empty <= 4096, "{empty} B without keys");
-    let mut held = 0;
-    for number in [10, 1000, 15_000] {
-        (held..number).for_each(|key| assert!(insert(&table, key + 1, 1, full()).is_some()));
-        held = number;
+    let mut inserted = 0;
+    for key_count in [10, 1000, 15_000] {
+        (inserted..key_count).for_each(|key| assert!(insert(&table, key + 1, 1, full()).is_some()));
+        inserted = key_count;
         let bytes = table.bytes() - empty;
-        assert!(bytes <= 600 * number as usize, "{bytes} B for {number} keys");
-        assert_eq!(table.held(), number, "none had to leave");
+        assert!(bytes <= 600 * key_count as usize, "{bytes} B for {key_count} keys");
+        assert_eq!(table.key_count(), key_count, "no key was evicted");
     }
-    for key in held..1_000_000 {
+    for key in inserted..1_000_000 {
         insert(&table, key + 1, 1, full());
     }
     assert!(table.bytes() <= 60 * KEYS, "{} B", table.bytes());
-    assert_eq!(table.held(), KEYS as u64);
+    assert_eq!(table.key_count(), KEYS as u64);
 }
 
 #[test]
@@ -108,14 +108,14 @@ fn refilled_buckets_make_room_before_the_table_grows() {
         let now = key * ticks_of(Duration::from_millis(1));
         let full = meter(100.0).full(now);
         let (used, key) = (meter(100.0).debit(full, now, 1.0), TableKey::new(key + 1));
-        let at = table.spot(key);
-        table.find_or_insert(&mut table.lock(at), (at, key), used, full);
+        let location = table.locate(key);
+        table.find_or_insert(&mut table.lock(location), (location, key), used, full);
     }
     assert!(table.bytes() <= 1 << 20, "{} B", table.bytes());
 }
 
 #[test]
-fn a_key_is_found_as_it_was_however_the_table_grew() {
+fn key_state_survives_table_growth() {
     let table = table(1 << 16);
     for key in 1..5000 {
         insert(&table, key, key % 50 + 1, full());
@@ -129,7 +129,7 @@ fn a_key_is_found_as_it_was_however_the_table_grew() {
 }
 
 #[test]
-fn a_mark_leads_to_its_key_whatever_the_shards_size() {
+fn dirty_bit_covers_its_key_at_any_shard_size() {
     for keys in [1, 8, 1000, 3000, 1 << 14] {
         let table = table(keys);
         for key in 1..3000 {
@@ -137,9 +137,9 @@ fn a_mark_leads_to_its_key_whatever_the_shards_size() {
                 continue;
             }
             let (key, mut seen) = (TableKey::new(key), false);
-            let at = table.spot(key);
-            assert!(at.mark() < table.marks());
-            table.visit(at.mark(), |_, other, _| {
+            let location = table.locate(key);
+            assert!(location.dirty_bit() < table.dirty_bit_count());
+            table.visit(location.dirty_bit(), |_, other, _| {
                 seen |= other == key;
                 true
             });
@@ -149,90 +149,90 @@ fn a_mark_leads_to_its_key_whatever_the_shards_size() {
 }
 
 #[test]
-fn the_fullest_bucket_leaves_first() {
+fn fullest_bucket_is_evicted_first() {
     let table = full_set([9, 5, 7, 2, 4, 8, 3, 6]);
-    for gone in [4, 7] {
-        let evicted = insert(&table, 100 + gone, 50, full()).flatten().expect("no key was evicted");
-        assert_eq!(evicted.key, TableKey::new(gone));
+    for expected_key in [4, 7] {
+        let evicted = insert(&table, 100 + expected_key, 50, full()).flatten().expect("no key was evicted");
+        assert_eq!(evicted.key, TableKey::new(expected_key));
     }
 }
 
 #[test]
-fn no_bucket_emptier_than_the_newcomers_leaves() {
+fn new_key_never_evicts_emptier_bucket() {
     let table = full_set([9, 5, 7, 2, 4, 8, 3, 6]);
     assert!(insert(&table, 100, 1, full()).is_none());
     assert!(insert(&table, 100, 2, full()).flatten().is_some());
 }
 
 #[test]
-fn among_equally_full_buckets_it_is_not_always_the_same_slots_turn() {
+fn eviction_ties_are_spread_over_all_slots() {
     let mut set = Set::default();
     (0..WAYS).for_each(|way| {
         let key = TableKey::new(way as u64 + 1);
         set.put(way, KeyState::new(key, used(1), 0));
     });
-    let ways = (100..200u8).map(|key| set.way_for(TableKey::new(stable_hash(0, &[key]))));
+    let ways = (100..200u8).map(|key| set.choose_way(TableKey::new(stable_hash(0, &[key]))));
     assert_eq!(ways.collect::<std::collections::BTreeSet<_>>().len(), WAYS);
 }
 
 #[test]
-fn totals_only_grow_over_evictions() {
+fn totals_never_decrease_across_evictions() {
     let table = full_set([1; WAYS]);
     for key in 1..=WAYS as u64 {
         find(&table, key, |entry| entry.slot.total = 500).unwrap();
     }
     // Two evicted keys return, and start at or above their earlier totals.
-    let left = [100, 101]
+    let evicted_keys = [100, 101]
         .map(|key| insert(&table, key, 60, full()).flatten().expect("no key was evicted"));
-    for KeyState { key, .. } in left {
+    for KeyState { key, .. } in evicted_keys {
         assert!(insert(&table, key.hash(), 60, full()).flatten().is_some());
         let (total, tenure) =
             find(&table, key.hash(), |entry| (entry.slot.total, entry.reports.tenure(entry.slot)))
                 .unwrap();
         assert_eq!((total, tenure), (500, 0));
     }
-    table.raise_floor(9_000);
+    table.raise_total_floor(9_000);
     insert(&table, 200, 60, full());
     assert_eq!(find(&table, 200, |entry| entry.slot.total), Some(9_000));
 }
 
 #[test]
-fn a_smaller_table_keeps_the_emptiest_and_no_total_comes_back() {
+fn shrinking_keeps_emptiest_buckets_and_monotonic_totals() {
     let table = table(1 << 14);
     for key in 1..=2000 {
         insert(&table, key, 1 + key % 90, full());
         find(&table, key, |entry| entry.slot.total = 1000 + key).unwrap();
     }
     table.set_spec(&spec(512), 1);
-    assert!(table.held() <= 512 && table.bytes() <= 57 * 512 + 5 * 1024, "{} keys", table.held());
-    let kept = (1..=2000).filter(|key| find(&table, *key, |_| ()).is_some());
-    let sum: u64 = kept.map(|key| 1 + key % 90).sum();
-    assert!(sum / table.held() > 70, "{} tokens on average", sum / table.held());
+    assert!(table.key_count() <= 512 && table.bytes() <= 57 * 512 + 5 * 1024, "{} keys", table.key_count());
+    let retained = (1..=2000).filter(|key| find(&table, *key, |_| ()).is_some());
+    let sum: u64 = retained.map(|key| 1 + key % 90).sum();
+    assert!(sum / table.key_count() > 70, "{} tokens on average", sum / table.key_count());
     // A returning key starts at or above its reported total.
-    let gone = (1..=2000).find(|key| find(&table, *key, |_| ()).is_none()).unwrap();
-    assert!(insert(&table, gone, 95, full()).is_some());
-    assert!(find(&table, gone, |entry| entry.slot.total).unwrap() >= 1000 + gone);
+    let evicted_key = (1..=2000).find(|key| find(&table, *key, |_| ()).is_none()).unwrap();
+    assert!(insert(&table, evicted_key, 95, full()).is_some());
+    assert!(find(&table, evicted_key, |entry| entry.slot.total).unwrap() >= 1000 + evicted_key);
 }
 
 #[test]
-fn keys_in_any_row_spread_evenly_over_the_sets() {
+fn evenly_spaced_keys_spread_evenly_over_sets() {
     let table = table(1 << 13);
-    let number = table.marks();
+    let bit_count = table.dirty_bit_count();
     // The keys are consecutive, far apart, or differ only in their highest bits.
     for step in [1, 1 << 20, 0x9e37_79b9_7f4a_7c15, 1 << 48] {
-        let mut keys = vec![0u32; number];
-        for n in 1..=10 * number as u64 {
-            keys[table.spot(TableKey::new(n.wrapping_mul(step))).mark()] += 1;
+        let mut keys = vec![0u32; bit_count];
+        for n in 1..=10 * bit_count as u64 {
+            keys[table.locate(TableKey::new(n.wrapping_mul(step))).dirty_bit()] += 1;
         }
-        let most = *keys.iter().max().unwrap();
-        assert!(most <= 40, "{most} of 10 in one set, {step} apart");
+        let max_count = *keys.iter().max().unwrap();
+        assert!(max_count <= 40, "{max_count} keys in one set (mean 10), {step} apart");
     }
 }
 
 #[test]
-fn two_nodes_place_keys_differently() {
-    let (one, other) = (table(10_000), Table::new(&spec(10_000), 2));
+fn key_location_differs_between_nodes() {
+    let (first, second) = (table(10_000), Table::new(&spec(10_000), 2));
     let same =
-        (1..1000).map(TableKey::new).filter(|key| one.spot(*key).mark() == other.spot(*key).mark());
+        (1..1000).map(TableKey::new).filter(|key| first.locate(*key).dirty_bit() == second.locate(*key).dirty_bit());
     assert!(same.count() < 20);
 }

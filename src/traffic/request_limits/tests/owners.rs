@@ -4,14 +4,15 @@ use super::*;
 use crate::traffic::Consistency;
 use crate::traffic::cluster_api::TokenUse;
 
-/// Strict limits of 10 nodes that hardly refill.
-fn strict(id: u64, key: LimitKey, burst: f64) -> RequestLimitPlan {
+/// A strict limit that takes a day to refill.
+fn strict_plan(id: u64, key: LimitKey, burst: f64) -> RequestLimitPlan {
     let mut plan = plan(id, key, bucket(burst / 86_400.0, burst));
     plan.limit.sharing.consistency = Consistency::Strict;
     plan
 }
 
-fn node(plans: &[RequestLimitPlan], start: Instant) -> (RequestLimits, LimiterRegistry) {
+/// Loads `plans` on one node of a 10-node cluster.
+fn clustered_limits(plans: &[RequestLimitPlan], start: Instant) -> (RequestLimits, LimiterRegistry) {
     let limits = limits(plans.iter().cloned(), start);
     let registry = LimiterRegistry::new();
     registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
@@ -27,10 +28,10 @@ fn decide(
     mut reply: impl FnMut(u64, OwnerRequest) -> OwnerReply,
 ) -> RequestDecision {
     let mut decision = limits.admit(keys, now);
-    let mut waiting = limits.wait(keys, now);
-    while let RequestDecision::Ask { limit, request } = decision {
+    let mut pending = limits.wait_for_owners(keys, now);
+    while let RequestDecision::QueryOwner { limit, request } = decision {
         let reply = reply(limits.get(limit).plan().limit.id.0, request);
-        decision = waiting.answered(limit, request, reply, now);
+        decision = pending.apply_reply(limit, request, reply, now);
     }
     decision
 }
@@ -38,18 +39,18 @@ fn decide(
 #[test]
 fn all_owners_grant_before_any_token_is_taken() {
     let start = time::now();
-    let plans = [strict(1, LimitKey::Rule, 5.0), strict(2, LimitKey::Client, 2.0)];
-    let (limits, _registry) = node(&plans, start);
+    let plans = [strict_plan(1, LimitKey::Rule, 5.0), strict_plan(2, LimitKey::Client, 2.0)];
+    let (limits, _registry) = clustered_limits(&plans, start);
     let keys = keys(&limits, 1, None);
-    let mut asked = Vec::new();
+    let mut queried = Vec::new();
     let decision = decide(&limits, &keys, start, |id, _| {
-        asked.push((id, total(&limits, 1) + total(&limits, 2)));
+        queried.push((id, admitted_total(&limits, 1) + admitted_total(&limits, 2)));
         OwnerReply::Granted { level: 1.0 }
     });
     assert_eq!(decision, RequestDecision::Admit);
-    asked.sort_unstable();
-    assert_eq!(asked, [(1, 0), (2, 0)]);
-    assert_eq!((total(&limits, 1), total(&limits, 2)), (1, 1));
+    queried.sort_unstable();
+    assert_eq!(queried, [(1, 0), (2, 0)]);
+    assert_eq!((admitted_total(&limits, 1), admitted_total(&limits, 2)), (1, 1));
 }
 
 /// The limit and result of each outcome that was reported to the cluster.
@@ -61,64 +62,64 @@ fn outcomes(registry: &LimiterRegistry) -> Vec<(u64, TokenUse)> {
 
 /// Limit 1 is 100 per day, and limit 2 is 5 per second.
 fn daily_and_per_second() -> [RequestLimitPlan; 2] {
-    let mut per_second = strict(2, LimitKey::Client, 5.0);
+    let mut per_second = strict_plan(2, LimitKey::Client, 5.0);
     per_second.limit.algorithm = bucket(5.0, 5.0);
-    [strict(1, LimitKey::Client, 100.0), per_second]
+    [strict_plan(1, LimitKey::Client, 100.0), per_second]
 }
 
 #[test]
-fn the_limit_that_refills_fastest_is_queried_first() {
+fn fastest_refilling_limit_is_queried_first() {
     let start = time::now();
-    let (limits, registry) = node(&daily_and_per_second(), start);
-    let mut asked = Vec::new();
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
+    let mut queried = Vec::new();
     let decision = decide(&limits, &keys(&limits, 1, None), start, |id, _| {
-        asked.push(id);
+        queried.push(id);
         OwnerReply::Refused { level: 0.0 }
     });
-    assert_eq!((asked, refused(decision).retry_after), (vec![2], 200 * MS));
+    assert_eq!((queried, expect_rejection(decision).retry_after), (vec![2], 200 * MS));
     assert_eq!(outcomes(&registry), []);
 }
 
 #[test]
-fn a_rejected_request_releases_its_other_tokens() {
+fn rejected_request_releases_its_other_tokens() {
     let start = time::now();
-    let (limits, registry) = node(&daily_and_per_second(), start);
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let decision = decide(&limits, &keys(&limits, 1, None), start, |id, _| match id {
         2 => OwnerReply::Granted { level: 4.0 },
         _ => OwnerReply::Refused { level: 0.0 },
     });
-    assert_eq!(refused(decision).limit, position(&limits, 1));
-    assert_eq!((total(&limits, 1), total(&limits, 2)), (0, 0));
+    assert_eq!(expect_rejection(decision).limit, position(&limits, 1));
+    assert_eq!((admitted_total(&limits, 1), admitted_total(&limits, 2)), (0, 0));
     assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
 }
 
 #[test]
-fn a_canceled_request_releases_its_tokens() {
+fn canceled_request_releases_its_tokens() {
     let start = time::now();
-    let (limits, registry) = node(&daily_and_per_second(), start);
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let keys = keys(&limits, 1, None);
-    let RequestDecision::Ask { limit, request } = limits.admit(&keys, start) else { panic!() };
-    let mut waiting = limits.wait(&keys, start);
-    let next = waiting.answered(limit, request, OwnerReply::Granted { level: 1.0 }, start);
-    assert!(matches!(next, RequestDecision::Ask { .. }));
-    drop(waiting);
+    let RequestDecision::QueryOwner { limit, request } = limits.admit(&keys, start) else { panic!() };
+    let mut pending = limits.wait_for_owners(&keys, start);
+    let next = pending.apply_reply(limit, request, OwnerReply::Granted { level: 1.0 }, start);
+    assert!(matches!(next, RequestDecision::QueryOwner { .. }));
+    drop(pending);
     assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
 }
 
 #[test]
 fn retry_after_covers_an_exhausted_limit_that_was_not_queried() {
     let start = time::now();
-    let (limits, _registry) = node(&daily_and_per_second(), start);
+    let (limits, _registry) = clustered_limits(&daily_and_per_second(), start);
     let keys = keys(&limits, 1, None);
     decide(&limits, &keys, start, |_, _| OwnerReply::Granted { level: 0.0 });
     let decision = decide(&limits, &keys, start, |_, _| OwnerReply::Refused { level: 0.0 });
-    assert_eq!(refused(decision).retry_after_seconds(), 864);
+    assert_eq!(expect_rejection(decision).retry_after_seconds(), 864);
 }
 
 #[test]
-fn an_admission_without_an_owner_is_still_reported() {
+fn admission_without_owner_is_still_reported() {
     let start = time::now();
-    let (limits, registry) = node(&daily_and_per_second(), start);
+    let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let decision = decide(&limits, &keys(&limits, 1, None), start, |_, _| OwnerReply::Nobody);
     assert_eq!(decision, RequestDecision::Admit);
     let mut reported = outcomes(&registry);

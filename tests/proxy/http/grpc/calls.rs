@@ -8,11 +8,11 @@ use tonic::codegen::tokio_stream::StreamExt as _;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request};
 
-use super::super::counts::logged;
+use super::super::metrics::start_with_access_log;
 use super::super::*;
-use crate::grpc_peers::{GrpcClient, Server, failure};
-use crate::support::backend::nobody;
-use crate::support::until;
+use crate::grpc_peers::{GrpcClient, Server, error_status};
+use crate::support::backend::closed_address;
+use crate::support::wait_until;
 
 /// A rule for gRPC backends.
 pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RulePlan {
@@ -21,64 +21,64 @@ pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RulePlan {
     plan
 }
 
-async fn pair() -> (Server, Proxy, GrpcClient) {
+async fn setup() -> (Server, Proxy, GrpcClient) {
     let server = Server::start().await;
-    let proxy = Proxy::of(grpc_plan(&[server.address])).await;
-    let client = GrpcClient::of(proxy.address).await;
+    let proxy = Proxy::start(grpc_plan(&[server.address])).await;
+    let client = GrpcClient::connect(proxy.address).await;
     (server, proxy, client)
 }
 
 #[tokio::test]
-async fn calls_of_all_kinds_pass_with_their_metadata() {
-    let (_server, _proxy, mut client) = pair().await;
+async fn forwards_unary_and_streaming_calls_with_metadata() {
+    let (_server, _proxy, mut client) = setup().await;
     let mut request = Request::new(Bytes::from_static(b"hello"));
     request.metadata_mut().insert("x-own", "a".parse().unwrap());
     request.metadata_mut().insert_bin("x-own-bin", MetadataValue::from_bytes(&[0, 255, 13, 10]));
-    let answer = client.unary("Echo", request).await.unwrap();
-    assert_eq!(answer.metadata().get("x-own").unwrap(), "a");
-    let binary = answer.metadata().get_bin("x-own-bin").unwrap().to_bytes().unwrap();
+    let response = client.unary("Echo", request).await.unwrap();
+    assert_eq!(response.metadata().get("x-own").unwrap(), "a");
+    let binary = response.metadata().get_bin("x-own-bin").unwrap().to_bytes().unwrap();
     assert_eq!(&binary[..], [0, 255, 13, 10]);
-    assert_eq!(answer.into_inner(), "hello");
+    assert_eq!(response.into_inner(), "hello");
 
     let joined = client.join(vec!["a".into(), "".into(), "bc".into()]).await.unwrap();
     assert_eq!(joined, "abc");
 
-    let answers = client.repeat(b"x"[..].into()).await.unwrap();
-    assert_eq!(answers, vec![Bytes::from("x"); 100]);
+    let responses = client.repeat(b"x"[..].into()).await.unwrap();
+    assert_eq!(responses, vec![Bytes::from("x"); 100]);
 }
 
 /// Some proxies delay small messages until a buffer fills.
 #[tokio::test]
-async fn messages_of_a_stream_come_one_by_one_both_ways() {
-    let (server, _proxy, mut client) = pair().await;
-    let (sender, answer) = client.begin("Echo").await;
-    let mut answers = answer.unwrap().into_inner();
+async fn forwards_stream_messages_without_buffering() {
+    let (server, _proxy, mut client) = setup().await;
+    let (sender, response) = client.start_call("Echo").await;
+    let mut responses = response.unwrap().into_inner();
     for number in 0..50_u8 {
         sender.send(vec![number].into()).unwrap();
-        let answer = timeout(SOON, answers.next()).await.expect("it is held back");
-        assert_eq!(answer.unwrap().unwrap(), vec![number]);
+        let response = timeout(TEST_TIMEOUT, responses.next()).await.expect("the message was buffered");
+        assert_eq!(response.unwrap().unwrap(), vec![number]);
     }
     drop(sender);
-    assert!(timeout(SOON, answers.next()).await.unwrap().is_none());
-    until("the call has ended", || server.live.load(Ordering::SeqCst) == 0).await;
+    assert!(timeout(TEST_TIMEOUT, responses.next()).await.unwrap().is_none());
+    wait_until("the call has ended", || server.in_flight.load(Ordering::SeqCst) == 0).await;
 }
 
 #[tokio::test]
-async fn large_messages_pass_whole() {
-    let (_server, _proxy, mut client) = pair().await;
+async fn forwards_large_messages() {
+    let (_server, _proxy, mut client) = setup().await;
     let large: Bytes = (0..3_000_000_u32).map(|number| (number % 251) as u8).collect();
     assert_eq!(client.unary("Echo", large.clone()).await.unwrap().into_inner(), large);
 }
 
 #[tokio::test]
-async fn what_went_wrong_comes_in_full_with_or_without_messages_before() {
-    let (_server, _proxy, mut client) = pair().await;
+async fn forwards_error_status_details_and_metadata() {
+    let (_server, _proxy, mut client) = setup().await;
     for method in ["Fail", "FailLate"] {
         let status = client.unary(method, Bytes::new()).await.unwrap_err();
         assert_eq!((status.code(), status.message()), (Code::NotFound, "100 % ☃\n"), "{method}");
-        assert_eq!(status.details(), failure().details(), "{method}");
+        assert_eq!(status.details(), error_status().details(), "{method}");
         for name in ["retry-after", "location"] {
-            assert_eq!(status.metadata().get(name), failure().metadata().get(name), "{method}");
+            assert_eq!(status.metadata().get(name), error_status().metadata().get(name), "{method}");
         }
         let trace = status.metadata().get_bin("x-trace-bin").unwrap().to_bytes().unwrap();
         assert_eq!(&trace[..], [0, 1, 254, 255], "{method}");
@@ -90,25 +90,25 @@ async fn what_went_wrong_comes_in_full_with_or_without_messages_before() {
 }
 
 #[tokio::test]
-async fn a_call_that_its_client_gives_up_ends_at_the_server() {
-    let (server, _proxy, client) = pair().await;
+async fn client_cancellation_reaches_server() {
+    let (server, _proxy, client) = setup().await;
     for method in ["Hang", "Echo"] {
-        let mut calling = client.clone();
+        let mut caller = client.clone();
         let call = tokio::spawn(async move {
-            let (_sender, answer) = calling.begin(method).await;
-            let mut answers = answer.unwrap().into_inner();
-            answers.next().await
+            let (_sender, response) = caller.start_call(method).await;
+            let mut responses = response.unwrap().into_inner();
+            responses.next().await
         });
-        until("it has begun", || server.live.load(Ordering::SeqCst) == 1).await;
+        wait_until("the call has started", || server.in_flight.load(Ordering::SeqCst) == 1).await;
         call.abort();
-        until("it has ended", || server.live.load(Ordering::SeqCst) == 0).await;
+        wait_until("the call has ended", || server.in_flight.load(Ordering::SeqCst) == 0).await;
     }
 }
 
 #[tokio::test]
-async fn refusals_are_statuses_that_clients_understand() {
-    let proxy = Proxy::of(grpc_plan(&[nobody().await])).await;
-    let mut client = GrpcClient::of(proxy.address).await;
+async fn local_errors_map_to_grpc_statuses() {
+    let proxy = Proxy::start(grpc_plan(&[closed_address().await])).await;
+    let mut client = GrpcClient::connect(proxy.address).await;
     let status = client.unary("Echo", Bytes::new()).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "connect_failed"));
     assert!(status.metadata().get("x-request-id").is_some());
@@ -116,36 +116,36 @@ async fn refusals_are_statuses_that_clients_understand() {
     let server = Server::start().await;
     let mut plan = grpc_plan(&[server.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
-    let proxy = Proxy::of(plan).await;
-    let mut client = GrpcClient::of(proxy.address).await;
+    let proxy = Proxy::start(plan).await;
+    let mut client = GrpcClient::connect(proxy.address).await;
     let status = client.unary("Join", Bytes::from(vec![0; 100_000])).await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "body_too_large"));
 }
 
 /// Otherwise the server would wait forever for the rest of the call.
 #[tokio::test]
-async fn a_stream_that_becomes_too_long_ends() {
+async fn stream_over_max_body_is_aborted() {
     let server = Server::start().await;
     let mut plan = grpc_plan(&[server.address]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
-    let proxy = Proxy::of(plan).await;
-    let (sender, answer) = GrpcClient::of(proxy.address).await.begin("Echo").await;
-    let mut answers = answer.unwrap().into_inner();
+    let proxy = Proxy::start(plan).await;
+    let (sender, response) = GrpcClient::connect(proxy.address).await.start_call("Echo").await;
+    let mut responses = response.unwrap().into_inner();
     sender.send(vec![0; 500].into()).unwrap();
-    assert_eq!(timeout(SOON, answers.next()).await.unwrap().unwrap().unwrap().len(), 500);
+    assert_eq!(timeout(TEST_TIMEOUT, responses.next()).await.unwrap().unwrap().unwrap().len(), 500);
     sender.send(vec![0; 600].into()).unwrap();
-    let end = timeout(SOON, answers.next()).await.expect("no end in time");
+    let end = timeout(TEST_TIMEOUT, responses.next()).await.expect("no end in time");
     assert!(matches!(end, Some(Err(_))), "{end:?}");
-    until("it has ended", || server.live.load(Ordering::SeqCst) == 0).await;
+    wait_until("the call has ended", || server.in_flight.load(Ordering::SeqCst) == 0).await;
 }
 
 #[tokio::test]
-async fn log_and_counts_have_the_status_of_a_call_wherever_it_stood() {
+async fn logs_and_counts_grpc_status_from_headers_or_trailers() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start().await;
     let plan = grpc_plan(&[server.address]);
-    let proxy = logged(plan, dir.path(), tidegate::proxy::AccessLogFormat::Json).await;
-    let mut client = GrpcClient::of(proxy.address).await;
+    let proxy = start_with_access_log(plan, dir.path(), tidegate::proxy::AccessLogFormat::Json).await;
+    let mut client = GrpcClient::connect(proxy.address).await;
     client.unary("Echo", Bytes::new()).await.unwrap();
     for method in ["Fail", "FailLate", "Nothing"] {
         client.unary(method, Bytes::new()).await.unwrap_err();
@@ -159,7 +159,7 @@ async fn log_and_counts_have_the_status_of_a_call_wherever_it_stood() {
         let http = snapshot.rules[0].http.as_ref().unwrap();
         http.routes().last().unwrap().parts.stats.counts()
     };
-    until("all have ended", || counts().requests() == 5).await;
+    wait_until("all have ended", || counts().requests() == 5).await;
     let counts = counts();
     let [ok, deadline, not_found, unimplemented] =
         [0, 4, 5, 12].map(|number| counts.by_grpc_status[number]);

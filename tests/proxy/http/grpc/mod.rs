@@ -1,4 +1,4 @@
 //! gRPC calls between third-party peers, and as raw text where the exact bytes matter.
 
 mod calls;
-mod text;
+mod wire_format;

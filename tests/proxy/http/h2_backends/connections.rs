@@ -8,39 +8,39 @@ use tidegate::http::retry::RetryPlan;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_come_at_once_share_one_connection_of_each_worker() {
-    let all = Arc::new(tokio::sync::Barrier::new(1000));
-    let backend = H2Backend::start(Builder::new(), move |_, mut reply| {
-        let all = Arc::clone(&all);
+async fn concurrent_requests_share_one_connection_per_worker() {
+    let barrier = Arc::new(tokio::sync::Barrier::new(1000));
+    let backend = H2Backend::start(Builder::new(), move |_, mut respond| {
+        let barrier = Arc::clone(&barrier);
         async move {
-            all.wait().await;
-            answer_with(&mut reply, "hello");
+            barrier.wait().await;
+            respond_with(&mut respond, "hello");
         }
     })
     .await;
-    let proxy = Proxy::of(h2_plan(&[backend.address])).await;
-    let answers = all_at_once(&proxy, 1000, GET).await;
-    assert!(answers.iter().all(|answer| answer.ends_with("hello")));
+    let proxy = Proxy::start(h2_plan(&[backend.address])).await;
+    let responses = send_concurrently(&proxy, 1000, GET).await;
+    assert!(responses.iter().all(|response| response.ends_with("hello")));
     assert!(backend.connections() <= 2, "{} connections", backend.connections());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backend_gets_no_more_streams_on_a_connection_than_it_takes() {
+async fn respects_backend_max_concurrent_streams() {
     let mut builder = Builder::new();
     builder.max_concurrent_streams(1);
-    let all = Arc::new(tokio::sync::Barrier::new(20));
-    let backend = H2Backend::start(builder, move |_, mut reply| {
-        let all = Arc::clone(&all);
+    let barrier = Arc::new(tokio::sync::Barrier::new(20));
+    let backend = H2Backend::start(builder, move |_, mut respond| {
+        let barrier = Arc::clone(&barrier);
         async move {
-            all.wait().await;
-            answer_with(&mut reply, "hello");
+            barrier.wait().await;
+            respond_with(&mut respond, "hello");
         }
     })
     .await;
-    let proxy = Proxy::of(h2_plan(&[backend.address])).await;
+    let proxy = Proxy::start(h2_plan(&[backend.address])).await;
     for _ in 0..3 {
-        let answers = all_at_once(&proxy, 20, GET).await;
-        assert!(answers.iter().all(|answer| answer.ends_with("hello")), "{answers:?}");
+        let responses = send_concurrently(&proxy, 20, GET).await;
+        assert!(responses.iter().all(|response| response.ends_with("hello")), "{responses:?}");
     }
     // No request was rejected, and later rounds reused the connections of the first.
     assert_eq!(backend.requests(), 60);
@@ -48,26 +48,26 @@ async fn a_backend_gets_no_more_streams_on_a_connection_than_it_takes() {
 }
 
 #[tokio::test]
-async fn who_may_reuse_no_connection_gets_one_of_its_own() {
+async fn opens_connection_per_request_without_reuse() {
     let backend = H2Backend::echo().await;
     let mut plan = h2_plan(&[backend.address]);
     plan.http.as_mut().unwrap().options.reuse_backends = false;
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
     for count in 1..4 {
-        assert!(client.ask(GET).await.starts_with("HTTP/1.1 200 "));
+        assert!(client.request(GET).await.starts_with("HTTP/1.1 200 "));
         assert_eq!(backend.connections(), count);
     }
 }
 
 #[tokio::test]
-async fn a_backend_that_speaks_something_else_is_named_so() {
+async fn http1_only_backend_is_logged_as_http2_failure() {
     let backend = Backend::echo().await;
     let dir = tempfile::tempdir().unwrap();
     let format = tidegate::proxy::AccessLogFormat::Json;
-    let proxy = super::super::counts::logged(h2_plan(&[backend.address]), dir.path(), format).await;
-    let answer = Client::of(&proxy).await.ask(GET).await;
-    assert!(answer.starts_with("HTTP/1.1 502 "), "{answer}");
+    let proxy = super::super::metrics::start_with_access_log(h2_plan(&[backend.address]), dir.path(), format).await;
+    let response = Client::connect(&proxy).await.request(GET).await;
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     drop(proxy);
     let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();
     assert!(text.contains("\"backend_http2_failed\""), "{text}");
@@ -75,7 +75,7 @@ async fn a_backend_that_speaks_something_else_is_named_so() {
 
 /// An HTTP/1.1 health check would never pass on this backend.
 #[tokio::test]
-async fn a_check_speaks_as_requests_do() {
+async fn health_check_uses_http2() {
     let backend = H2Backend::echo().await;
     let mut plan = h2_plan(&[backend.address]);
     let kind = CheckKind::Http {
@@ -87,11 +87,11 @@ async fn a_check_speaks_as_requests_do() {
     plan.pool.check = CheckPlan {
         kind: Some(kind),
         interval: Duration::from_millis(20),
-        timeout: SOON,
+        timeout: TEST_TIMEOUT,
         ..CheckPlan::default()
     };
-    let proxy = Proxy::of(plan).await;
-    until("it is checked", || backend.requests() >= 3).await;
+    let proxy = Proxy::start(plan).await;
+    wait_until("three health checks have run", || backend.requests() >= 3).await;
     let snapshot = proxy.snapshot.current();
     let status = snapshot.rules[0].pool.snapshot();
     let message = format!("{:?}", status.backends);
@@ -99,21 +99,21 @@ async fn a_check_speaks_as_requests_do() {
 }
 
 #[tokio::test]
-async fn a_failed_answer_leads_to_another_backend() {
-    let failing = H2Backend::start(Builder::new(), |_, mut reply| async move {
+async fn failed_response_is_retried_on_another_backend() {
+    let failing = H2Backend::start(Builder::new(), |_, mut respond| async move {
         let head = Response::builder().status(503).body(()).unwrap();
-        reply.send_response(head, true).unwrap();
+        respond.send_response(head, true).unwrap();
     })
     .await;
-    let good = H2Backend::echo().await;
-    let mut plan = h2_plan(&[failing.address, good.address]);
+    let healthy = H2Backend::echo().await;
+    let mut plan = h2_plan(&[failing.address, healthy.address]);
     plan.pool.backends[1].backup = true;
     plan.http.as_mut().unwrap().options.retries = Some(Arc::new(RetryPlan::default()));
-    let proxy = Proxy::of(plan).await;
-    let mut client = Client::of(&proxy).await;
+    let proxy = Proxy::start(plan).await;
+    let mut client = Client::connect(&proxy).await;
     for _ in 0..3 {
-        let answer = client.ask(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        let response = client.request(GET).await;
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     }
-    assert_eq!((failing.requests(), good.requests()), (3, 3));
+    assert_eq!((failing.requests(), healthy.requests()), (3, 3));
 }

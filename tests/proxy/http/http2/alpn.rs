@@ -10,83 +10,83 @@ fn protocols(names: &[&[u8]]) -> Vec<Vec<u8>> {
     names.iter().map(|name| name.to_vec()).collect()
 }
 
-/// `plan` with TLS that offers `alpn`.
-pub(super) fn by_tls(plan: RulePlan, authority: &Authority, alpn: &[&[u8]]) -> RulePlan {
-    let pair = authority.pair(&["localhost"]);
-    let tls = TerminatePlan { alpn: protocols(alpn), ..terminate(&[&pair]) };
-    RulePlan { tls: Some(terminated(tls)), ..plan }
+/// Adds TLS termination that offers `alpn` to `plan`.
+pub(super) fn with_tls(plan: RulePlan, ca: &TestCa, alpn: &[&[u8]]) -> RulePlan {
+    let cert = ca.issue(&["localhost"]);
+    let tls = TerminatePlan { alpn: protocols(alpn), ..terminate_plan(&[&cert]) };
+    RulePlan { tls: Some(terminating_tls(tls)), ..plan }
 }
 
-pub(super) fn client(authority: &Authority, alpn: &[&[u8]]) -> Arc<ClientConfig> {
-    let mut config = authority.client(TLS13, None);
+pub(super) fn alpn_client_config(ca: &TestCa, alpn: &[&[u8]]) -> Arc<ClientConfig> {
+    let mut config = ca.client_config(TLS13, None);
     config.alpn_protocols = protocols(alpn);
     Arc::new(config)
 }
 
 #[tokio::test]
-async fn clients_speak_what_was_agreed_on() {
-    let (backend, authority) = (Backend::echo().await, Authority::new());
-    let proxy = Proxy::of(by_tls(http_plan(&[backend.address]), &authority, &BOTH)).await;
+async fn uses_protocol_negotiated_by_alpn() {
+    let (backend, ca) = (Backend::echo().await, TestCa::new());
+    let proxy = Proxy::start(with_tls(http_plan(&[backend.address]), &ca, &DEFAULT_ALPN)).await;
     for offered in [&[&b"h2"[..], b"http/1.1"][..], &[b"http/1.1", b"h2"], &[b"h2"]] {
-        let config = client(&authority, offered);
-        let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
+        let config = alpn_client_config(&ca, offered);
+        let stream = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-        let answer = H2Client::over(stream).await.get("https://localhost/a").await;
-        assert_eq!(answer.head.status(), 200);
+        let response = H2Client::handshake(stream).await.get("https://localhost/a").await;
+        assert_eq!(response.head.status(), 200);
         assert!(
-            answer.body.starts_with("GET /a HTTP/1.1\r\nHost: localhost\r\n"),
+            response.body.starts_with("GET /a HTTP/1.1\r\nHost: localhost\r\n"),
             "{}",
-            answer.body
+            response.body
         );
     }
     for offered in [&[&b"http/1.1"[..]][..], &[b"http/1.0"], &[]] {
-        let config = client(&authority, offered);
-        let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
-        let answer = Client(stream).ask("GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await;
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+        let config = alpn_client_config(&ca, offered);
+        let stream = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
+        let response = Client(stream).request("GET /a HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         // A client that did not negotiate `h2` must not switch to HTTP/2.
-        let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
-        let answer = Client(stream).ask(PREFACE).await;
-        assert!(answer.starts_with("HTTP/1.1 505 "), "{answer}");
+        let stream = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
+        let response = Client(stream).request(PREFACE).await;
+        assert!(response.starts_with("HTTP/1.1 505 "), "{response}");
     }
 }
 
 #[tokio::test]
-async fn a_rule_without_http2_takes_none() {
-    let (backend, authority) = (Backend::echo().await, Authority::new());
-    let plan = by_tls(http_plan(&[backend.address]), &authority, &BOTH[1..]);
-    let proxy = Proxy::of(plan).await;
-    let config = client(&authority, &[b"h2", b"http/1.1"]);
-    let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
+async fn rule_without_h2_rejects_http2() {
+    let (backend, ca) = (Backend::echo().await, TestCa::new());
+    let plan = with_tls(http_plan(&[backend.address]), &ca, &DEFAULT_ALPN[1..]);
+    let proxy = Proxy::start(plan).await;
+    let config = alpn_client_config(&ca, &[b"h2", b"http/1.1"]);
+    let stream = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
-    let answer = Client(stream).ask(PREFACE).await;
-    assert!(answer.starts_with("HTTP/1.1 505 "), "{answer}");
-    let refused = over(&client(&authority, &[b"h2"]), proxy.connect().await, "localhost").await;
-    assert!(refused.is_err());
+    let response = Client(stream).request(PREFACE).await;
+    assert!(response.starts_with("HTTP/1.1 505 "), "{response}");
+    let rejected = connect_over(&alpn_client_config(&ca, &[b"h2"]), proxy.connect().await, "localhost").await;
+    assert!(rejected.is_err());
 }
 
 /// A backend that trusts the ALPN value in the PROXY header would wait for HTTP/2 frames.
 #[tokio::test]
-async fn a_proxy_header_names_what_the_backend_will_hear() {
-    let (backend, authority) = (Played::new().await, Authority::new());
-    let mut plan = by_tls(http_plan(&[backend.address]), &authority, &BOTH);
+async fn proxy_header_reports_backend_protocol() {
+    let (backend, ca) = (ManualBackend::new().await, TestCa::new());
+    let mut plan = with_tls(http_plan(&[backend.address]), &ca, &DEFAULT_ALPN);
     plan.pool.send_proxy = Some(HeaderVersion::V2);
-    let proxy = Proxy::of(plan).await;
-    let config = client(&authority, &[b"h2"]);
-    let stream = over(&config, proxy.connect().await, "localhost").await.unwrap();
-    let mut client = H2Client::over(stream).await;
+    let proxy = Proxy::start(plan).await;
+    let config = alpn_client_config(&ca, &[b"h2"]);
+    let stream = connect_over(&config, proxy.connect().await, "localhost").await.unwrap();
+    let mut client = H2Client::handshake(stream).await;
     // Each request uses a separate connection, which starts with the PROXY header.
     for path in ["/a", "/b"] {
         let uri = format!("https://localhost{path}");
-        let asking = client.get(&uri);
-        let answering = async {
+        let client_side = client.get(&uri);
+        let backend_side = async {
             let mut upstream = backend.accept().await;
-            let begun = upstream.until(&format!("GET {path} HTTP/1.1\r\n")).await;
-            assert!(begun.contains("\x01\0\x08http/1.1"), "{begun:?}");
-            upstream.head().await;
+            let received = upstream.read_until(&format!("GET {path} HTTP/1.1\r\n")).await;
+            assert!(received.contains("\x01\0\x08http/1.1"), "{received:?}");
+            upstream.read_head().await;
             upstream.send(&ok("done")).await;
         };
-        let (answer, ()) = tokio::join!(asking, answering);
-        assert_eq!(answer.body, "done");
+        let (response, ()) = tokio::join!(client_side, backend_side);
+        assert_eq!(response.body, "done");
     }
 }

@@ -5,7 +5,7 @@ use super::*;
 
 /// Sends `round` repeatedly until the proxy closes the connection, and returns the error code.
 async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'static) -> u32 {
-    let Frames(stream) = Frames::of(proxy).await;
+    let RawH2Client(stream) = RawH2Client::connect(proxy).await;
     let (read, mut write) = stream.into_split();
     let sending = tokio::spawn(async move {
         for number in 0.. {
@@ -22,9 +22,9 @@ async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'st
         while read.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
             while let Some(head) = bytes.get(..9) {
                 let length = 9 + u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-                let Some(whole) = bytes.get(..length) else { break };
-                if whole[3] == GOAWAY {
-                    goaway = Some(u32::from_be_bytes(whole[13..17].try_into().unwrap()));
+                let Some(raw_frame) = bytes.get(..length) else { break };
+                if raw_frame[3] == GOAWAY {
+                    goaway = Some(u32::from_be_bytes(raw_frame[13..17].try_into().unwrap()));
                 }
                 bytes.drain(..length);
             }
@@ -33,26 +33,26 @@ async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'st
             }
         }
     };
-    timeout(SOON, reading).await.expect("the flood goes on");
+    timeout(TEST_TIMEOUT, reading).await.expect("the flood was not stopped");
     sending.abort();
-    goaway.expect("an end without a word")
+    goaway.expect("closed without GOAWAY")
 }
 
-fn stream(number: u32) -> u32 {
+fn stream_id(number: u32) -> u32 {
     2 * number + 1
 }
 
-fn request(number: u32, flags: u8) -> Vec<u8> {
-    frame(HEADERS, flags, stream(number), &block(&GET))
+fn headers_frame(number: u32, flags: u8) -> Vec<u8> {
+    frame(HEADERS, flags, stream_id(number), &header_block(&GET))
 }
 
 #[tokio::test]
-async fn floods_end_the_connection_and_are_counted() {
+async fn floods_close_connection_and_are_counted() {
     let backend = Backend::echo().await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut counted = 0;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut flood_count = 0;
     // The first round opens the stream that later frames refer to.
-    let first = |number: u32| if number == 0 { request(0, END_HEADERS) } else { Vec::new() };
+    let open_stream = |number: u32| if number == 0 { headers_frame(0, END_HEADERS) } else { Vec::new() };
     type Round = Box<dyn FnMut(u32) -> Vec<u8> + Send>;
     let rounds: [(&str, Round); 11] = [
         ("PING", Box::new(|_| frame(PING, 0, 0, &[0; 8]))),
@@ -60,62 +60,62 @@ async fn floods_end_the_connection_and_are_counted() {
         ("PRIORITY", Box::new(|_| frame(PRIORITY, 0, 1, &[0, 0, 0, 0, 1]))),
         ("WINDOW_UPDATE", Box::new(|_| frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]))),
         ("an unknown type", Box::new(|_| frame(0xfa, 0, 0, &[]))),
-        ("empty DATA", Box::new(move |n| [first(n), frame(DATA, 0, 1, &[])].concat())),
-        ("tiny DATA", Box::new(move |n| [first(n), frame(DATA, 0, 1, b"a")].concat())),
+        ("empty DATA", Box::new(move |n| [open_stream(n), frame(DATA, 0, 1, &[])].concat())),
+        ("tiny DATA", Box::new(move |n| [open_stream(n), frame(DATA, 0, 1, b"a")].concat())),
         (
             "resets",
             Box::new(move |n| {
-                let reset = frame(RST_STREAM, 0, stream(n), &8_u32.to_be_bytes());
-                [request(n, END_HEADERS | END_STREAM), reset].concat()
+                let reset = frame(RST_STREAM, 0, stream_id(n), &8_u32.to_be_bytes());
+                [headers_frame(n, END_HEADERS | END_STREAM), reset].concat()
             }),
         ),
         (
-            "requests that are none",
+            "malformed requests",
             Box::new(|n| {
-                let fields = block(&[GET[0], GET[1]]);
-                frame(HEADERS, END_HEADERS | END_STREAM, stream(n), &fields)
+                let fields = header_block(&[GET[0], GET[1]]);
+                frame(HEADERS, END_HEADERS | END_STREAM, stream_id(n), &fields)
             }),
         ),
         (
             "CONTINUATION",
             Box::new(move |n| match n {
-                0 => request(0, 0),
+                0 => headers_frame(0, 0),
                 _ => frame(CONTINUATION, 0, 1, &[]),
             }),
         ),
         (
-            "a bomb of fields",
+            "HPACK bomb",
             Box::new(move |n| {
                 // Add one field to the HPACK dynamic table. Each later reference costs only one
                 // byte.
                 let field = [&[0x40, 1, b'x', 127, 129, 30][..], &[b'y'; 4096 - 128]].concat();
                 let bomb = if n == 0 { field } else { Vec::new() };
-                let block = [block(&GET), bomb, vec![0x80 | 62; 12_000]].concat();
-                frame(HEADERS, END_HEADERS | END_STREAM, stream(n), &block)
+                let block = [header_block(&GET), bomb, vec![0x80 | 62; 12_000]].concat();
+                frame(HEADERS, END_HEADERS | END_STREAM, stream_id(n), &block)
             }),
         ),
     ];
     for (name, round) in rounds {
         assert_eq!(flood(&proxy, round).await, ENHANCE_YOUR_CALM, "{name}");
-        counted += 1;
-        proxy.has_ended("http2_flood", counted).await;
+        flood_count += 1;
+        proxy.wait_for_outcome("http2_flood", flood_count).await;
     }
 }
 
 #[tokio::test]
-async fn a_client_may_send_what_its_answers_call_for() {
+async fn legitimate_control_frames_are_not_a_flood() {
     let body = "x".repeat(8 * 1024 * 1024);
-    let backend = Backend::answering(move |_| ok(&body)).await;
-    let proxy = Proxy::of(http_plan(&[backend.address])).await;
-    let mut client = Frames::of(&proxy).await;
-    client.ask(1, END_STREAM, &[]).await;
-    let (mut left, mut updates) = (8 * 1024 * 1024, 0);
-    while left > 0 {
-        let data = client.until(&[DATA, GOAWAY, RST_STREAM]).await;
-        assert_eq!(data.kind, DATA, "{data:?} behind {updates} updates");
-        left -= data.content.len();
+    let backend = Backend::with_handler(move |_| ok(&body)).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    client.send_request(1, END_STREAM, &[]).await;
+    let (mut remaining, mut updates) = (8 * 1024 * 1024, 0);
+    while remaining > 0 {
+        let data = client.wait_for_frame(&[DATA, GOAWAY, RST_STREAM]).await;
+        assert_eq!(data.kind, DATA, "{data:?} after{updates} updates");
+        remaining -= data.payload.len();
         // Update both windows and send a PING for every frame.
-        let length = (data.content.len() as u32).to_be_bytes();
+        let length = (data.payload.len() as u32).to_be_bytes();
         if length != [0; 4] {
             client.send(&frame(WINDOW_UPDATE, 0, 0, &length)).await;
             client.send(&frame(WINDOW_UPDATE, 0, 1, &length)).await;
@@ -123,11 +123,11 @@ async fn a_client_may_send_what_its_answers_call_for() {
         }
         client.send(&frame(PING, 0, 0, &[0; 8])).await;
     }
-    assert!(updates > 1000, "{updates} are no test");
+    assert!(updates > 1000, "{updates} updates are too few for this test");
     // A browser that leaves a page cancels all of its requests.
     for page in 0..2 {
         for number in 0..200 {
-            client.ask(3 + 2 * (200 * page + number), END_STREAM, &[]).await;
+            client.send_request(3 + 2 * (200 * page + number), END_STREAM, &[]).await;
         }
         for number in 0..200 {
             let reset = 8_u32.to_be_bytes();
@@ -135,5 +135,5 @@ async fn a_client_may_send_what_its_answers_call_for() {
         }
     }
     client.send(&frame(PING, 0, 0, b"the last")).await;
-    while client.until(&[PING]).await.content != b"the last" {}
+    while client.wait_for_frame(&[PING]).await.payload != b"the last" {}
 }

@@ -27,28 +27,28 @@ pub(super) struct Frame {
     pub(super) kind: u8,
     pub(super) flags: u8,
     pub(super) stream: u32,
-    pub(super) content: Vec<u8>,
+    pub(super) payload: Vec<u8>,
 }
 
 impl Frame {
     /// The error code at the end of a RST_STREAM or GOAWAY frame.
-    pub(super) fn reason(&self) -> u32 {
-        let at = if self.kind == GOAWAY { 4 } else { 0 };
-        u32::from_be_bytes(self.content[at..at + 4].try_into().unwrap())
+    pub(super) fn error_code(&self) -> u32 {
+        let offset = if self.kind == GOAWAY { 4 } else { 0 };
+        u32::from_be_bytes(self.payload[offset..offset + 4].try_into().unwrap())
     }
 }
 
 /// Encodes a frame.
-pub(super) fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
-    let mut frame = (content.len() as u32).to_be_bytes()[1..].to_vec();
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
     frame.extend([kind, flags]);
     frame.extend(stream.to_be_bytes());
-    frame.extend(content);
+    frame.extend(payload);
     frame
 }
 
 /// Encodes header fields as HPACK literals, without indexing or Huffman coding.
-pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
+pub(super) fn header_block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = Vec::new();
     for (name, value) in fields {
         block.push(0);
@@ -75,15 +75,15 @@ pub(super) const GET: [(&str, &str); 4] =
     [(":method", "GET"), (":scheme", "http"), (":authority", "a"), (":path", "/")];
 
 /// A raw HTTP/2 client connection.
-pub(super) struct Frames(pub(super) TcpStream);
+pub(super) struct RawH2Client(pub(super) TcpStream);
 
-impl Frames {
+impl RawH2Client {
     /// Connects and sends the preface and SETTINGS.
-    pub(super) async fn of(proxy: &Proxy) -> Frames {
-        let mut frames = Frames(proxy.connect().await);
+    pub(super) async fn connect(proxy: &Proxy) -> RawH2Client {
+        let mut client = RawH2Client(proxy.connect().await);
         let settings = frame(SETTINGS, 0, 0, &[]);
-        frames.send(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat()).await;
-        frames
+        client.send(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat()).await;
+        client
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) {
@@ -91,30 +91,30 @@ impl Frames {
     }
 
     /// Sends a request with the fields of [`GET`], followed by `fields`.
-    pub(super) async fn ask(&mut self, stream: u32, flags: u8, fields: &[(&str, &str)]) {
-        let block = block(&[&GET, fields].concat());
+    pub(super) async fn send_request(&mut self, stream: u32, flags: u8, fields: &[(&str, &str)]) {
+        let block = header_block(&[&GET, fields].concat());
         self.send(&frame(HEADERS, flags | END_HEADERS, stream, &block)).await;
     }
 
     /// Returns the next frame, or `None` if the connection closed.
-    pub(super) async fn next(&mut self) -> Option<Frame> {
+    pub(super) async fn read_frame(&mut self) -> Option<Frame> {
         let read = async {
             let mut head = [0; 9];
             self.0.read_exact(&mut head).await.ok()?;
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
-            let mut content = vec![0; length];
-            self.0.read_exact(&mut content).await.ok()?;
+            let mut payload = vec![0; length];
+            self.0.read_exact(&mut payload).await.ok()?;
             let stream = u32::from_be_bytes(head[5..].try_into().unwrap());
-            Some(Frame { kind: head[3], flags: head[4], stream, content })
+            Some(Frame { kind: head[3], flags: head[4], stream, payload })
         };
-        timeout(SOON, read).await.expect("no frame in time")
+        timeout(TEST_TIMEOUT, read).await.expect("no frame in time")
     }
 
     /// Returns the next frame whose type is in `kinds`.
-    pub(super) async fn until(&mut self, kinds: &[u8]) -> Frame {
+    pub(super) async fn wait_for_frame(&mut self, kinds: &[u8]) -> Frame {
         loop {
             let next =
-                self.next().await.unwrap_or_else(|| panic!("the end before any of {kinds:?}"));
+                self.read_frame().await.unwrap_or_else(|| panic!("connection closed before any of {kinds:?}"));
             if kinds.contains(&next.kind) {
                 return next;
             }
@@ -122,24 +122,24 @@ impl Frames {
     }
 
     /// Returns the HEADERS frame (not decoded) and the body of the next response.
-    pub(super) async fn answer(&mut self) -> (Frame, Vec<u8>) {
-        let head = self.until(&[HEADERS]).await;
+    pub(super) async fn read_response(&mut self) -> (Frame, Vec<u8>) {
+        let head = self.wait_for_frame(&[HEADERS]).await;
         let (mut body, mut ended) = (Vec::new(), head.flags & END_STREAM != 0);
         while !ended {
-            let next = self.until(&[DATA, HEADERS, RST_STREAM]).await;
+            let next = self.wait_for_frame(&[DATA, HEADERS, RST_STREAM]).await;
             assert_ne!(next.kind, RST_STREAM, "{next:?}");
             ended = next.flags & END_STREAM != 0;
-            body.extend(next.content);
+            body.extend(next.payload);
         }
         (head, body)
     }
 }
 
 /// Decodes the status at the start of an HPACK header block (RFC 7541).
-pub(super) fn status(block: &[u8]) -> u16 {
-    let known = [200, 204, 206, 304, 400, 404, 500];
+pub(super) fn decode_status(block: &[u8]) -> u16 {
+    let static_statuses = [200, 204, 206, 304, 400, 404, 500];
     if block[0] & 0x80 != 0 {
-        return known[usize::from(block[0] & 0x7f) - 8];
+        return static_statuses[usize::from(block[0] & 0x7f) - 8];
     }
     assert_eq!(block[0] & 0x0f, 8, "{block:?}");
     let text = &block[2..][..usize::from(block[1] & 0x7f)];
@@ -147,13 +147,13 @@ pub(super) fn status(block: &[u8]) -> u16 {
         return std::str::from_utf8(text).unwrap().parse().unwrap();
     }
     let mut bits =
-        text.iter().flat_map(|byte| (0..8).rev().map(move |at| u16::from(byte >> at & 1)));
-    let mut next = |count| (0..count).fold(0, |all, _| all << 1 | bits.next().unwrap());
+        text.iter().flat_map(|byte| (0..8).rev().map(move |bit| u16::from(byte >> bit & 1)));
+    let mut read_bits = |count| (0..count).fold(0, |value, _| value << 1 | bits.next().unwrap());
     // The Huffman codes for digits 0 to 2 have five bits. The other digits have six.
     (0..3).fold(0, |status, _| {
-        let digit = match next(5) {
+        let digit = match read_bits(5) {
             short @ ..=2 => short,
-            long => (long << 1 | next(1)) - 0x19 + 3,
+            long => (long << 1 | read_bits(1)) - 0x19 + 3,
         };
         status * 10 + digit
     })

@@ -8,68 +8,68 @@ use rustls::ClientConfig;
 use tidegate::net::tls::TerminatePlan;
 
 use super::*;
-use crate::support::tls::{Authority, TLS13, over, terminate, terminated};
+use crate::support::tls::{TestCa, TLS13, connect_over, terminate_plan, terminating_tls};
 
 mod alpn;
-mod ends;
+mod shutdown;
 mod floods;
-mod flow;
+mod flow_control;
 mod frames;
 mod messages;
 mod websocket;
 
 /// The default ALPN protocols of a rule.
-const BOTH: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
+const DEFAULT_ALPN: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
 
 /// A client connection that uses the `h2` library.
 pub(super) struct H2Client {
-    requests: SendRequest<Bytes>,
+    sender: SendRequest<Bytes>,
 }
 
 /// A complete response.
-pub(super) struct Answer {
+pub(super) struct H2Response {
     pub(super) head: Response<()>,
     pub(super) body: String,
     trailers: Option<HeaderMap>,
 }
 
 impl H2Client {
-    async fn over(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> H2Client {
-        let (requests, connection) = h2::client::handshake(stream).await.unwrap();
+    async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> H2Client {
+        let (sender, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(connection);
-        H2Client { requests }
+        H2Client { sender }
     }
 
-    pub(super) async fn of(proxy: &Proxy) -> H2Client {
-        H2Client::over(proxy.connect().await).await
+    pub(super) async fn connect(proxy: &Proxy) -> H2Client {
+        H2Client::handshake(proxy.connect().await).await
     }
 
     /// Starts `request`. The caller sends the body on the returned stream.
-    pub(super) async fn begin(
+    pub(super) async fn start_request(
         &mut self,
         request: Request<()>,
     ) -> (ResponseFuture, SendStream<Bytes>) {
-        let requests = timeout(SOON, self.requests.clone().ready()).await.expect("no room in time");
-        requests.unwrap().send_request(request, false).unwrap()
+        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready()).await.expect("no stream available in time");
+        sender.unwrap().send_request(request, false).unwrap()
     }
 
-    pub(super) async fn ask(&mut self, request: Request<()>) -> Result<Answer, h2::Error> {
-        let requests = timeout(SOON, self.requests.clone().ready()).await.expect("no room in time");
-        let (answer, _) = requests?.send_request(request, true)?;
-        whole(answer).await
+    pub(super) async fn request(&mut self, request: Request<()>) -> Result<H2Response, h2::Error> {
+        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready()).await.expect("no stream available in time");
+        let (response, _) = sender?.send_request(request, true)?;
+        read_response(response).await
     }
 
-    pub(super) async fn get(&mut self, uri: &str) -> Answer {
-        self.ask(Request::get(uri).body(()).unwrap()).await.unwrap()
+    pub(super) async fn get(&mut self, uri: &str) -> H2Response {
+        self.request(Request::get(uri).body(()).unwrap()).await.unwrap()
     }
 }
 
 /// Reads a complete response.
-async fn whole(answer: ResponseFuture) -> Result<Answer, h2::Error> {
-    let answer = timeout(SOON, answer).await.expect("no answer in time")?;
-    let (head, mut body) = answer.into_parts();
-    let (text, trailers) = timeout(SOON, read_body(&mut body)).await.expect("no end in time")?;
-    Ok(Answer { head: Response::from_parts(head, ()), body: text, trailers })
+async fn read_response(response: ResponseFuture) -> Result<H2Response, h2::Error> {
+    let response = timeout(TEST_TIMEOUT, response).await.expect("no response in time")?;
+    let (head, mut body) = response.into_parts();
+    let (text, trailers) = timeout(TEST_TIMEOUT, read_body(&mut body)).await.expect("the body did not end")?;
+    Ok(H2Response { head: Response::from_parts(head, ()), body: text, trailers })
 }
 
 async fn read_body(body: &mut RecvStream) -> Result<(String, Option<HeaderMap>), h2::Error> {

@@ -23,30 +23,30 @@ impl AuthFilter {
         filter: &RateLimitFilter,
         cx: &mut RequestContext<'_>,
     ) -> Result<(), Reply> {
-        let Some(anonymous) = cx.request.limit_keys else {
+        let Some(anonymous_keys) = cx.request.limit_keys else {
             return self.authenticate(cx).await.map(drop);
         };
         let limits = &filter.limits;
-        let failed_login = limits.keys_for_failed_login(&anonymous);
-        check_login(filter, cx, failed_login)?;
+        let failed_login_keys = limits.keys_for_failed_login(&anonymous_keys);
+        check_login_limits(filter, cx, failed_login_keys)?;
         match self.authenticate(cx).await {
             Ok(forward_auth_user) => {
                 // Concurrent attempts all pass the first check. Without a second one, the correct
                 // guess among them would succeed however many had failed.
-                check_login(filter, cx, failed_login)?;
+                check_login_limits(filter, cx, failed_login_keys)?;
                 let user = forward_auth_user.or_else(|| cx.request.user().map(str::to_owned));
                 let user = user.as_deref().filter(|user| !user.is_empty());
-                let keys = user.map_or(anonymous, |user| limits.keys_for_user(&anonymous, user));
+                let keys = user.map_or(anonymous_keys, |user| limits.keys_for_user(&anonymous_keys, user));
                 charge_limits(filter, cx, keys, user).await
             }
             Err(denial) => {
                 let keys = match denial {
                     // An outage of the auth service must not lock clients out after it ends.
                     Reply::Error(ProxyError { side: Side::Upstream, .. }) => {
-                        limits.keys_without_user_limits(&anonymous)
+                        limits.keys_without_user_limits(&anonymous_keys)
                     }
                     // An abandoned attempt counts too: a slow response already reveals a wrong guess.
-                    _ => failed_login,
+                    _ => failed_login_keys,
                 };
                 charge_limits(filter, cx, keys, None).await?;
                 Err(denial)
@@ -55,7 +55,8 @@ impl AuthFilter {
     }
 }
 
-fn check_login(
+/// Rejects the request if `keys` are already over a limit. Nothing is charged.
+fn check_login_limits(
     filter: &RateLimitFilter,
     cx: &mut RequestContext<'_>,
     keys: RequestKeys,
@@ -67,6 +68,7 @@ fn check_login(
     Err(filter.reject(exceeded))
 }
 
+/// Charges the request to all limits under `keys`, or rejects it if one is exceeded.
 async fn charge_limits(
     filter: &RateLimitFilter,
     cx: &mut RequestContext<'_>,
@@ -78,17 +80,17 @@ async fn charge_limits(
     // Without a user the request may be a failed login, which a disconnect must not erase.
     let client = user.map(|_| cx.client.watch());
     let admitted = admission::admit_request(&filter.limits, &keys, client).await;
-    let record = |limit: usize| match user.filter(|_| filter.limits.get(limit).plan().per_user) {
-        Some(user) => filter.limits.record_user_refusal(limit, user, time::now()),
+    let record_rejection = |limit: usize| match user.filter(|_| filter.limits.get(limit).plan().per_user) {
+        Some(user) => filter.limits.record_user_rejection(limit, user, time::now()),
         None => filter.record_rejection(cx, limit),
     };
     match admitted {
-        Ok(shadowed) => {
-            shadowed.limits().for_each(record);
+        Ok(shadow_rejections) => {
+            shadow_rejections.limits().for_each(record_rejection);
             Ok(())
         }
         Err(Some(exceeded)) => {
-            record(exceeded.limit);
+            record_rejection(exceeded.limit);
             if user.is_none() {
                 discard_auth_response(cx);
             }
@@ -102,6 +104,6 @@ async fn charge_limits(
 /// login.
 fn discard_auth_response(cx: &mut RequestContext<'_>) {
     if let Some(auth) = &mut cx.request.auth {
-        auth.client_fields = HeaderList::default();
+        auth.client_headers = HeaderList::default();
     }
 }

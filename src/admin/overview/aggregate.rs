@@ -1,0 +1,368 @@
+//! Builds the overview from the queried node's views and the reports of all nodes.
+
+mod rates;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+
+use super::history::{SeriesKey, TrafficRates, round_significant};
+use super::summary::summarize;
+use super::{
+    BackendRow, CertificateRow, Occupancy, LimitRow, NodeReport, NodeRow, Overview, SeriesByName, RuleRow,
+};
+use crate::admin::api_types::{
+    Backend, BackendOverride, Backends, Bans, Limit, Limits, Member, Members, Rules, Status,
+};
+use crate::admin::humanize::{self, natural_order};
+use crate::admin::limited_clients::{LimitedClient, LimitedClients};
+use crate::base::time;
+
+/// Maximum number of limited clients in the overview, and in each node's report.
+pub const MAX_OVERVIEW_CLIENTS: usize = 50;
+
+/// The queried node's own API views.
+#[derive(Clone, Debug, Default)]
+pub struct LocalViews {
+    /// Node status.
+    pub status: Status,
+    /// Cluster members; empty for a standalone node.
+    pub members: Members,
+    /// Rules and routes.
+    pub rules: Rules,
+    /// Backends, with the votes of all nodes.
+    pub backends: Backends,
+    /// Rate limits.
+    pub limits: Limits,
+    /// Bans.
+    pub bans: Bans,
+}
+
+/// One node's response.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReportResponse {
+    /// The node's name.
+    pub node: String,
+    /// The node's report, or the reason why it is missing.
+    pub report: Result<NodeReport, String>,
+}
+
+/// Builds the overview and its health summary. `now` is in Unix milliseconds.
+pub fn build_overview(views: &LocalViews, responses: &[ReportResponse], now: u64) -> Overview {
+    let now = now as f64 / 1000.0;
+    let mut reports: Vec<(String, &NodeReport)> = responses
+        .iter()
+        .filter_map(|response| Some((response.node.clone(), response.report.as_ref().ok()?)))
+        .collect();
+    // Sort by name, so that every node produces the same overview.
+    reports.sort_by(|(left, _), (right, _)| natural_order(left, right));
+    let mut traffic: HashMap<&SeriesKey, TrafficRates> = HashMap::new();
+    for (key, node_traffic) in reports.iter().flat_map(|(_, report)| &report.traffic) {
+        traffic.entry(key).or_default().add(node_traffic);
+    }
+    let traffic = |key: &SeriesKey| traffic.get(key).cloned().unwrap_or_default();
+    let mut occupancy_by_key: HashMap<&SeriesKey, Occupancy> = HashMap::new();
+    for (key, node_occupancy) in reports.iter().flat_map(|(_, report)| &report.fullness) {
+        occupancy_by_key.entry(key).or_default().add(node_occupancy);
+    }
+    let mut overview = Overview {
+        node: views.status.node.clone(),
+        version: views.status.version.clone(),
+        read_only: None,
+        rules: rule_rows(views, &reports, &traffic, &occupancy_by_key),
+        backends: backend_rows(views, &reports, now),
+        limits: limit_rows(views, &traffic),
+        clients: top_limited_clients(&reports),
+        nodes: node_rows(views, responses, now),
+        bans: views.bans.bans.clone(),
+        certificates: certificate_rows(&reports, now),
+        ..Overview::default()
+    };
+    rates::fill_backend_rates(&mut overview.backends, &reports);
+    rates::fill_node_rates(&mut overview.nodes, &reports);
+    let routes = views.rules.rules.iter().flat_map(|rule| &rule.routes);
+    let groups: Vec<_> = routes.map(|route| &route.groups).collect();
+    overview.verdict = summarize(&overview, &groups, &reports, now);
+    overview
+}
+
+/// Merges the time series of all nodes.
+pub fn merge_time_series<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> SeriesByName {
+    let mut merged = SeriesByName::new();
+    for (key, points) in reports.flat_map(|report| &report.points) {
+        let name = match &key.route {
+            None => key.rule.clone(),
+            Some(route) => format!("{}/{route}", key.rule),
+        };
+        merged.entry(name).or_default().add(points);
+    }
+    merged
+}
+
+/// The series key of each limit, in order. A rule can have several limits.
+pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
+    let mut counts_by_rule: HashMap<&str, usize> = HashMap::new();
+    let key_for =
+        |limit: &Limit, index| SeriesKey { rule: limit.rule.clone(), route: None, limit: Some(index) };
+    let keys = limits.iter().map(|limit| {
+        let index = counts_by_rule.entry(&limit.rule).or_default();
+        *index += 1;
+        key_for(limit, *index - 1)
+    });
+    keys.collect()
+}
+
+fn rule_rows(
+    views: &LocalViews,
+    reports: &[(String, &NodeReport)],
+    traffic: &dyn Fn(&SeriesKey) -> TrafficRates,
+    occupancy_by_key: &HashMap<&SeriesKey, Occupancy>,
+) -> Vec<RuleRow> {
+    let row = |rule: &str, route: Option<&str>| {
+        let route = route.map(str::to_owned);
+        let key = SeriesKey { rule: rule.to_owned(), route: route.clone(), limit: None };
+        let current = traffic(&key);
+        let occupancy = occupancy_by_key.get(&key).copied().unwrap_or_default();
+        let quantile_ms = |quantile| Some(current.times.quantile(quantile)?.as_secs_f64() * 1000.0);
+        let (p50, p99) = (quantile_ms(0.5), quantile_ms(0.99));
+        RuleRow {
+            rule: rule.to_owned(),
+            route,
+            rate: round_significant(current.rate),
+            errors: round_significant(current.errors),
+            failing_since: current.failing_since,
+            p50: p50.map(round_significant),
+            p99: p99.map(round_significant),
+            active: occupancy.limit.map(|_| occupancy.active),
+            limit: occupancy.limit,
+            waiting: occupancy.waiting,
+            longest_wait_s: round_significant(occupancy.longest_wait_s),
+            up: round_significant(current.up),
+            down: round_significant(current.down),
+            statuses: rates::status_rates(&current),
+            ..RuleRow::default()
+        }
+    };
+    let mut rows = Vec::new();
+    for rule in &views.rules.rules {
+        let active = reports.iter().filter_map(|(_, report)| report.active.get(&rule.name)).sum();
+        let protocol = Some(if rule.requests.is_some() { "http" } else { "tcp" }.to_owned());
+        rows.push(RuleRow {
+            protocol: protocol.clone(),
+            listen: rule.listen.join(", "),
+            active: Some(active),
+            backends_up: rule.backends_up,
+            backends_total: rule.backends_total,
+            ..row(&rule.name, None)
+        });
+        // A single route would only repeat the rule's row.
+        if rule.routes.len() > 1 {
+            let routes = rule.routes.iter().map(|route| row(&rule.name, Some(&route.name)));
+            rows.extend(routes.map(|route| RuleRow { protocol: protocol.clone(), ..route }));
+        }
+    }
+    rows
+}
+
+fn backend_rows(views: &LocalViews, reports: &[(String, &NodeReport)], now: f64) -> Vec<BackendRow> {
+    // If several nodes check a backend, use the first node's reason.
+    let mut down_reasons: HashMap<(&str, &str), &str> = HashMap::new();
+    for down in reports.iter().flat_map(|(_, report)| &report.down) {
+        down_reasons.entry((&down.rule, &down.address)).or_insert(&down.why);
+    }
+    let overrides: HashMap<(&str, &str, &str), &BackendOverride> = views
+        .status
+        .overlay
+        .iter()
+        .filter(|applied| applied.idle.is_none())
+        .map(|applied| ((&*applied.rule, &*applied.backend, &*applied.act), applied))
+        .collect();
+    let row = |backend: &Backend| {
+        let local_result = backend.opinions.get(&views.status.node);
+        // A streak of 0 means that the last check failed, although the backend is still up.
+        let last_check_failed = local_result.is_some_and(|result| result.verdict == "up" && result.streak == 0);
+        let last_check = &backend.last_check;
+        let failure = match &*backend.state {
+            "down" => down_reasons.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned),
+            "ejected" => Some("too many failed connections or requests".to_owned()),
+            "up" if last_check_failed => Some(format!("last health check failed: {last_check}")),
+            _ => None,
+        };
+        let action = if backend.state == "drain" { "drain" } else { "weight" };
+        // An override can target either the configured name or one resolved address.
+        let find_override = |name: &str| overrides.get(&(&*backend.rule, name, action)).copied();
+        let applied = find_override(&backend.name).or_else(|| find_override(&backend.address));
+        self::backend_row(backend, failure, applied, now)
+    };
+    views.backends.backends.iter().map(row).collect()
+}
+
+/// Builds the row of one backend. `failure` is the health check failure, and `applied` the override
+/// that drained or reweighted the backend.
+fn backend_row(
+    backend: &Backend,
+    failure: Option<String>,
+    applied: Option<&BackendOverride>,
+    now: f64,
+) -> BackendRow {
+    let verdict = if backend.state == "up" { "up" } else { "down" };
+    let agreeing = || backend.opinions.values().filter(|opinion| opinion.verdict == verdict);
+    let open_circuit = backend.circuit.as_ref().filter(|circuit| circuit.state != "closed");
+    let disabling_override = applied.filter(|_| backend.state == "drain" || backend.weight == 0);
+    let (elapsed, reason) = match (disabling_override, open_circuit) {
+        (Some(applied), _) => {
+            let since = time::of_rfc3339(&applied.since).map(|ms| now - ms as f64 / 1000.0);
+            (since, Some(format!("override issued on {}", applied.by)))
+        }
+        (None, Some(circuit)) => (circuit.open_s, circuit.reason.clone().or(failure)),
+        (None, None) => {
+            let last_check = || (backend.state == "down").then(|| backend.last_check.clone());
+            (None, failure.or_else(last_check))
+        }
+    };
+    let elapsed = elapsed.or_else(|| backend.time_in_state(verdict));
+    BackendRow {
+        rule: backend.rule.clone(),
+        address: backend.address.clone(),
+        name: backend.name.clone(),
+        state: backend.state.clone(),
+        since: elapsed.map(|elapsed| (now - elapsed).round()),
+        since_s: elapsed,
+        why: reason.filter(|reason| !reason.is_empty()),
+        check: backend.last_check.clone(),
+        latency_ms: agreeing()
+            .filter_map(|opinion| opinion.latency_ms)
+            .reduce(f64::min)
+            .map(round_significant),
+        votes: backend.votes.clone(),
+        active: backend.cluster_active.max(backend.active),
+        limit: backend.limit,
+        weight: backend.weight,
+        backup: backend.backup,
+        ..BackendRow::default()
+    }
+}
+
+fn limit_rows(views: &LocalViews, traffic: &dyn Fn(&SeriesKey) -> TrafficRates) -> Vec<LimitRow> {
+    let limits = &views.limits.limits;
+    let row = |(limit, key): (&Limit, SeriesKey)| {
+        let current = traffic(&key);
+        LimitRow {
+            rule: limit.rule.clone(),
+            counts: limit.counts.clone(),
+            allowed: limit.rate,
+            allowed_text: humanize::limit(&limit.rate_text, limit.rate),
+            shared: limit.shared,
+            burst: limit.burst,
+            per_node: limit.scope == "node",
+            admitted: round_significant(current.rate),
+            refused: round_significant(current.errors),
+        }
+    };
+    limits.iter().zip(limit_series_keys(limits)).map(row).collect()
+}
+
+/// The most rejected clients, merged across nodes.
+fn top_limited_clients(reports: &[(String, &NodeReport)]) -> Vec<LimitedClient> {
+    let mut merged = LimitedClients::default();
+    reports.iter().for_each(|(_, report)| merged.merge(report.limited.clone()));
+    merged.retain_top(|_| true, Some(MAX_OVERVIEW_CLIENTS));
+    merged.clients
+}
+
+fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<NodeRow> {
+    let responses: HashMap<&str, &ReportResponse> =
+        responses.iter().map(|response| (response.node.as_str(), response)).collect();
+    let status = &views.status;
+    // A standalone node has no member list, so synthesize its entry.
+    let standalone = Member {
+        name: status.node.clone(),
+        address: String::new(),
+        state: "alive".to_owned(),
+        own: true,
+        config_digest: status.config.digest.clone(),
+        version: status.version.clone(),
+        since_s: status.uptime_s,
+        ..Member::default()
+    };
+    let members = match &views.members.members[..] {
+        [] => std::slice::from_ref(&standalone),
+        members => members,
+    };
+    let mut members: Vec<&Member> = members.iter().collect();
+    members.sort_by(|left, right| natural_order(&left.name, &right.name));
+    let majority = majority_digest(&members);
+    let loaded_at =
+        |member: &Member| responses.get(member.name.as_str())?.report.as_ref().ok()?.config_since;
+    // Use the earliest load time, because other nodes may have restarted since.
+    let majority_since = members
+        .iter()
+        .filter(|member| Some(member.config_digest.as_str()) == majority)
+        .filter_map(|member| loaded_at(member))
+        .reduce(f64::min);
+    let row = |member: &Member| {
+        let response = responses.get(member.name.as_str());
+        let report = response.and_then(|response| response.report.as_ref().ok());
+        let query_error = match response {
+            Some(response) => response.report.as_ref().err().map(String::as_str),
+            None => Some("has not responded yet"),
+        };
+        let not_ready = report.map(|report| report.not_ready.join(", ")).filter(|reason| !reason.is_empty());
+        let is_gone = ["failed", "left"].contains(&member.state.as_str());
+        let drift = !is_gone
+            && !member.config_digest.is_empty()
+            && majority.is_some_and(|majority| majority != member.config_digest);
+        NodeRow {
+            name: member.name.clone(),
+            address: member.address.clone(),
+            own: member.own,
+            state: member.state.clone(),
+            since: (now - member.since_s).round(),
+            since_s: member.since_s,
+            // A node that does not respond to this query may still be serving traffic.
+            ready: !is_gone && not_ready.is_none(),
+            why: not_ready.or_else(|| query_error.filter(|_| !is_gone).map(str::to_owned)),
+            connections: report.map(|report| report.connections),
+            round_trip_ms: member.round_trip_ms,
+            config: member.config_digest.clone(),
+            drift,
+            // The drift began when the later of the two configurations was loaded.
+            drift_since: loaded_at(member)
+                .filter(|_| drift)
+                .map(|since| majority_since.map_or(since, |majority| majority.max(since)).round()),
+            version: member.version.clone(),
+            ..NodeRow::default()
+        }
+    };
+    members.into_iter().map(row).collect()
+}
+
+/// The digest that most active members have. Ties go to the first member, so that all nodes flag
+/// the same members as drifting.
+fn majority_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
+    let mut counts: HashMap<&str, (usize, Reverse<usize>)> = HashMap::new();
+    let alive =
+        members.iter().filter(|member| ["alive", "suspect"].contains(&member.state.as_str()));
+    for (index, member) in alive.filter(|member| !member.config_digest.is_empty()).enumerate() {
+        counts.entry(&member.config_digest).or_insert((0, Reverse(index))).0 += 1;
+    }
+    counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(digest, _)| digest)
+}
+
+fn certificate_rows(reports: &[(String, &NodeReport)], now: f64) -> Vec<CertificateRow> {
+    let mut rows: BTreeMap<(u64, &str, &str), CertificateRow> = BTreeMap::new();
+    for (node, report) in reports {
+        for status in &report.certificates {
+            let key = (status.expires_s as u64, status.name.as_str(), status.serial.as_str());
+            let row = rows.entry(key).or_insert_with(|| CertificateRow {
+                status: status.clone(),
+                left_s: status.expires_s - now,
+                nodes: Vec::new(),
+            });
+            row.nodes.push(node.clone());
+        }
+    }
+    rows.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,51 @@
+//! The running configuration, as returned by the API.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::commands::CommandError;
+use super::query::Query;
+
+/// The parameters of `GET /api/v1/config`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConfigQuery {
+    /// Omit values that equal their defaults.
+    pub changed: bool,
+    /// Only this rule.
+    pub rule: Option<String>,
+}
+
+impl ConfigQuery {
+    /// Parses the query parameters.
+    ///
+    /// # Errors
+    /// A value is invalid.
+    pub(super) fn parse(query: &Query) -> Result<ConfigQuery, CommandError> {
+        let changed = match query.get("changed") {
+            None | Some("false") => false,
+            Some("" | "true") => true,
+            Some(_) => {
+                return Err(CommandError::Invalid(
+                    "`changed` must be `true` or `false`".to_owned(),
+                ));
+            }
+        };
+        let rule = query.get("rule").filter(|rule| !rule.is_empty()).map(str::to_owned);
+        Ok(ConfigQuery { changed, rule })
+    }
+}
+
+/// `GET /api/v1/config`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct RunningConfig {
+    /// The digest of the entire configuration, as in `GET /api/v1/status`.
+    pub digest: String,
+    /// The configuration, with its defaults and without secrets.
+    pub config: serde_json::Value,
+    /// The source of each non-default value, by path, such as `rules[0].listen`.
+    pub origins: BTreeMap<String, String>,
+    /// The configuration as commented YAML, for `?format=yaml`.
+    #[serde(skip)]
+    pub yaml: String,
+}

@@ -1,0 +1,24 @@
+//! The connect benchmark: opens a connection and closes it.
+
+use std::sync::Arc;
+
+use super::{ExchangeOutcome, Exchange};
+use crate::cli::bench::connector::Connector;
+use crate::cli::bench::failure::Failure;
+
+/// Connects, completes the TLS handshake if any, and closes.
+pub(in crate::cli::bench) struct Connect(pub(in crate::cli::bench) Arc<Connector>);
+
+impl Exchange for Connect {
+    type Connection = ();
+    const REUSES_CONNECTIONS: bool = false;
+
+    /// Only checks that the target is reachable.
+    async fn open(&self) -> Result<(), Failure> {
+        self.0.open().await.map(drop)
+    }
+
+    async fn exchange(&self, _: &mut Option<()>) -> Result<ExchangeOutcome, Failure> {
+        self.open().await.map(|()| ExchangeOutcome::default())
+    }
+}

@@ -1,0 +1,107 @@
+//! Extracts the settings that the host checks need from the configuration file.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use crate::base::time;
+use crate::cli::check::unwritable_path_errors;
+use crate::config::{self, Plan};
+use crate::net::disk_space;
+use crate::net::tls::Expiring;
+use crate::proxy::AccessLogOutput;
+use crate::proxy::http_plan::HttpPlan;
+
+/// The result of loading the configuration file.
+#[derive(Clone, Debug)]
+pub enum ConfigFileState {
+    /// No file was found.
+    Missing,
+    /// The file is invalid. Contains its name and the number of errors.
+    Invalid(String, usize),
+    /// The file is valid.
+    Valid(ConfigFacts),
+}
+
+/// The settings of a valid configuration that depend on the host.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigFacts {
+    /// `tcp.backlog`.
+    pub backlog: u64,
+    /// Backends that are configured by IP address.
+    pub backends: Vec<SocketAddr>,
+    /// The port of `cluster.bind_addr`.
+    pub gossip_port: Option<u16>,
+    /// `cluster.label`, if the cluster has no keys.
+    pub plaintext_label: Option<String>,
+    /// All ports that the node binds.
+    pub ports: BTreeSet<u16>,
+    /// Expired or expiring certificates: file, problem and hint.
+    pub expiring: Vec<(PathBuf, String, &'static str)>,
+    /// Disks that the node writes to.
+    pub disks: Vec<Disk>,
+}
+
+/// Free space on the file system of a directory.
+#[derive(Clone, Debug, Default)]
+pub struct Disk {
+    /// The configuration key that names the directory.
+    pub key: &'static str,
+    /// The directory, or its nearest existing ancestor.
+    pub path: PathBuf,
+    /// Free and total bytes.
+    pub space: (u64, u64),
+}
+
+impl ConfigFileState {
+    pub(super) fn load(path: &Path) -> ConfigFileState {
+        let errors = match config::load(path) {
+            Ok(loaded) => match unwritable_path_errors(&loaded.plan, None).len() {
+                0 => return ConfigFileState::Valid(ConfigFacts::from_plan(&loaded.plan)),
+                errors => errors,
+            },
+            Err(errors) => errors.len(),
+        };
+        ConfigFileState::Invalid(path.display().to_string(), errors)
+    }
+}
+
+impl ConfigFacts {
+    fn from_plan(plan: &Plan) -> ConfigFacts {
+        let pools = plan.rules.iter().flat_map(|rule| {
+            let routes = rule.http.iter().flat_map(HttpPlan::pools);
+            std::iter::once(&rule.pool).chain(routes)
+        });
+        let backends = pools.flat_map(|pool| &pool.backends);
+        let literal = backends.filter_map(|backend| backend.address.literal());
+        let now = time::unix_ms();
+        let describe_expiry = |certificate: Expiring| Some((certificate.file.clone(), certificate.trouble(now)?, certificate.remedy()));
+        let log = match plan.access_log.as_ref().map(|log| &log.output) {
+            Some(AccessLogOutput::File(log)) => log.parent(),
+            _ => None,
+        };
+        let state_dir = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_deref());
+        let admin = [Some(plan.admin.listen), plan.admin.health];
+        let cluster = plan.cluster.iter().flat_map(|cluster| [cluster.bind, cluster.sync_bind]);
+        let rules = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
+        let bound = rules.chain(cluster).chain(admin.into_iter().flatten());
+        let disks = [("cluster.state_dir", state_dir), ("access_log.output", log)];
+        let plaintext = plan.cluster.as_ref().filter(|cluster| cluster.keys.is_none());
+        ConfigFacts {
+            backlog: plan.tcp.backlog.into(),
+            backends: literal.collect(),
+            gossip_port: plan.cluster.as_ref().map(|cluster| cluster.bind.port()),
+            plaintext_label: plaintext.map(|cluster| cluster.label.clone()),
+            ports: bound.map(|address| address.port()).collect(),
+            expiring: plan.expiring().into_iter().filter_map(describe_expiry).collect(),
+            disks: disks.into_iter().filter_map(|(key, path)| disk_usage(key, path?)).collect(),
+        }
+    }
+}
+
+/// Returns `None` if the free space is unknown.
+fn disk_usage(key: &'static str, path: &Path) -> Option<Disk> {
+    let path = std::path::absolute(path).ok()?;
+    let existing = path.ancestors().find(|path| path.exists())?;
+    Some(Disk { key, path: existing.to_owned(), space: disk_space(existing).ok()? })
+}

@@ -1,0 +1,90 @@
+//! Connected sockets to one name server. The UDP sockets of hickory are unconnected, so they would
+//! wait for a timeout if the server is down. A connected socket gets the ICMP error immediately.
+
+use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hickory_resolver::net::runtime::{DnsUdpSocket, RuntimeProvider, TokioRuntimeProvider};
+use tokio::io::ReadBuf;
+use tokio::net::UdpSocket;
+
+type BoxedIoFuture<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
+
+/// Connects every socket to `server`. The address that hickory passes lacks the IPv6 scope ID,
+/// which a link-local server requires.
+#[derive(Clone)]
+pub(super) struct ConnectedProvider {
+    pub(super) server: SocketAddr,
+    pub(super) tokio: TokioRuntimeProvider,
+}
+
+impl RuntimeProvider for ConnectedProvider {
+    type Handle = <TokioRuntimeProvider as RuntimeProvider>::Handle;
+    type Timer = <TokioRuntimeProvider as RuntimeProvider>::Timer;
+    type Udp = ConnectedUdp;
+    type Tcp = <TokioRuntimeProvider as RuntimeProvider>::Tcp;
+
+    fn create_handle(&self) -> Self::Handle {
+        self.tokio.create_handle()
+    }
+
+    fn connect_tcp(
+        &self,
+        _server: SocketAddr,
+        local: Option<SocketAddr>,
+        timeout: Option<Duration>,
+    ) -> BoxedIoFuture<'static, Self::Tcp> {
+        self.tokio.connect_tcp(self.server, local, timeout)
+    }
+
+    fn bind_udp(&self, local: SocketAddr, _server: SocketAddr) -> BoxedIoFuture<'static, ConnectedUdp> {
+        let server = self.server;
+        Box::pin(async move {
+            let socket = UdpSocket::bind(local).await?;
+            socket.connect(server).await?;
+            Ok(ConnectedUdp(socket))
+        })
+    }
+}
+
+pub(super) struct ConnectedUdp(UdpSocket);
+
+impl DnsUdpSocket for ConnectedUdp {
+    type Time = <TokioRuntimeProvider as RuntimeProvider>::Timer;
+
+    fn poll_recv_from(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<io::Result<(usize, SocketAddr)>> {
+        let mut buf = ReadBuf::new(buf);
+        self.0.poll_recv_from(cx, &mut buf).map_ok(|from| (buf.filled().len(), from))
+    }
+
+    /// The default implementation uses Tokio's `poll_recv_from`, which a socket error does not
+    /// wake.
+    fn recv_from<'socket, 'buf, 'both>(
+        &'socket self,
+        buf: &'buf mut [u8],
+    ) -> BoxedIoFuture<'both, (usize, SocketAddr)>
+    where
+        'socket: 'both,
+        'buf: 'both,
+        Self: 'both,
+    {
+        Box::pin(self.0.recv_from(buf))
+    }
+
+    fn poll_send_to(
+        &self,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+        target: SocketAddr,
+    ) -> Poll<io::Result<usize>> {
+        self.0.poll_send_to(cx, buf, target)
+    }
+}

@@ -1,0 +1,125 @@
+//! HTTP cases. nginx and HAProxy use typical HTTP settings, with keep-alive to the backend.
+
+use super::{Case, Metric, Workload, metric};
+use crate::peers::Peer;
+use crate::process::CpuSet;
+use crate::servers::ServerKind;
+use crate::steady::SteadyLoad;
+use crate::http1::WrkLoad;
+
+/// Small responses on 64 keep-alive connections.
+const KEEPALIVE_LOAD: WrkLoad =
+    WrkLoad { path: "/", connections: 64, close_connections: false, routes: None, gzip: false, seconds: 5 };
+
+/// A case that compares tidegate with the other proxies, one worker each.
+fn http_case(name: &'static str, title: &'static str, target: &'static str, load: WrkLoad) -> Case {
+    Case {
+        name,
+        title,
+        peers: vec![Peer::Tidegate, Peer::Nginx, Peer::NginxNoForwardingHeaders, Peer::Haproxy],
+        baseline: Peer::Nginx,
+        metrics: metrics(target, "≤ 1.0 × nginx"),
+        workload: Workload::Wrk(load),
+        kind: ServerKind::Http,
+        cpus: (CpuSet::Proxy, CpuSet::Others),
+    }
+}
+
+/// A case with the same load for every proxy: the highest that CPU 1 can serve without becoming the
+/// bottleneck.
+fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate: u64) -> Case {
+    Case {
+        metrics: super::steady_rate_metrics("≤ 1.0 × nginx"),
+        workload: Workload::SteadyHttp1(path, SteadyLoad { rate, connections: KEEPALIVE_LOAD.connections, seconds: 5 }),
+        ..http_case(name, title, "", KEEPALIVE_LOAD)
+    }
+}
+
+fn metrics(cpu_target: &'static str, p99_target: &'static str) -> Vec<Metric> {
+    vec![
+        metric("µs CPU per request", 2, cpu_target),
+        metric("ms, 99 of 100 answers", 2, p99_target),
+        metric("requests/s", 0, ""),
+    ]
+}
+
+pub(super) fn cases() -> Vec<Case> {
+    vec![
+        http_case("http", "HTTP, small answers: wrk -t1 -c64", "≤ 0.85 × nginx", KEEPALIVE_LOAD),
+        Case {
+            kind: ServerKind::Https,
+            ..http_case("http-tls", "the same over TLS 1.3", "≤ 0.85 × nginx", KEEPALIVE_LOAD)
+        },
+        http_case(
+            "http-16k",
+            "HTTP, answers of 16 KiB: wrk -t1 -c64",
+            "≤ 0.85 × nginx",
+            WrkLoad { path: "/16k", ..KEEPALIVE_LOAD },
+        ),
+        http_case(
+            "http-1m",
+            "HTTP, answers of 1 MiB: wrk -t1 -c64",
+            "≤ 0.60 × nginx",
+            WrkLoad { path: "/1m", ..KEEPALIVE_LOAD },
+        ),
+        http_case(
+            "http-connect",
+            "HTTP, a connection for each request: wrk -t1 -c64 -H 'Connection: close'",
+            "≤ 1.0 × nginx",
+            WrkLoad { close_connections: true, ..KEEPALIVE_LOAD },
+        ),
+        steady_case(
+            "http-steady",
+            "HTTP, small answers, 8000 requests a second at random moments",
+            "/",
+            8000,
+        ),
+        Case {
+            kind: ServerKind::Https,
+            ..steady_case("http-tls-steady", "the same over TLS 1.3", "/", 8000)
+        },
+        steady_case(
+            "http-16k-steady",
+            "HTTP, answers of 16 KiB, 5000 requests a second at random moments",
+            "/16k",
+            5000,
+        ),
+        Case {
+            peers: vec![Peer::Tidegate, Peer::Nginx],
+            metrics: metrics("≤ 1.0 × nginx", "")
+                .into_iter()
+                .chain([metric("KB of an answer", 1, "≤ 1.05 × nginx")])
+                .collect(),
+            kind: ServerKind::HttpGzip,
+            ..http_case(
+                "http-gzip",
+                "HTTP, 64 KiB of JSON by gzip at level 2: wrk -t1 -c64 -H 'Accept-Encoding: gzip'",
+                "",
+                WrkLoad { path: "/records", gzip: true, ..KEEPALIVE_LOAD },
+            )
+        },
+        Case {
+            metrics: super::idle_metrics("≤ 2 KB"),
+            workload: Workload::Idle,
+            ..http_case("http-idle", "HTTP connections at rest (each was answered once)", "", KEEPALIVE_LOAD)
+        },
+        Case {
+            peers: vec![Peer::Tidegate, Peer::TidegateTwoWorkers],
+            baseline: Peer::Tidegate,
+            metrics: metrics("≤ 1.05 × one worker", ""),
+            cpus: (CpuSet::Both, CpuSet::Both),
+            ..http_case(
+                "http-workers",
+                "HTTP, two workers against one, nothing pinned: wrk -t1 -c400",
+                "",
+                WrkLoad { connections: 400, ..KEEPALIVE_LOAD },
+            )
+        },
+        Case {
+            peers: vec![Peer::TidegateRoutes, Peer::TidegateManyRoutes],
+            baseline: Peer::TidegateRoutes,
+            metrics: metrics("≤ 1.10 × 20 routes", ""),
+            ..http_case("http-routes", "HTTP, 2000 routes against 20, asked in turn", "", KEEPALIVE_LOAD)
+        },
+    ]
+}

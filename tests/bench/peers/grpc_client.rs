@@ -1,0 +1,54 @@
+//! Unary gRPC calls at a steady rate.
+
+use bytes::Bytes;
+use h2::client::SendRequest;
+use http::Request;
+
+use crate::BoxError;
+use crate::http2::Client;
+use crate::steady::{SteadyLoad, Latencies};
+
+/// The request and response message: uncompressed, 5 bytes.
+const MESSAGE: &str = "\0\0\0\0\u{5}hello";
+
+/// Makes the calls, distributed round-robin over the connections.
+pub(crate) fn run_calls(client: &Client, load: SteadyLoad) -> Result<Latencies, BoxError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut connections = Vec::new();
+        for _ in 0..load.connections {
+            let connection = client.open().await?;
+            call_once(connection.clone()).await?;
+            connections.push(connection);
+        }
+        let mut round_robin = (0..load.connections).cycle();
+        load.run(async || connections[round_robin.next().unwrap_or_default()].clone(), call_once).await
+    })
+}
+
+/// Makes one call and checks the response.
+async fn call_once(connection: SendRequest<Bytes>) -> Result<(), String> {
+    let exchange = async {
+        let request = Request::post("http://bench/bench.Greeter/Greet")
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(())?;
+        let (response, mut body) = connection.ready().await?.send_request(request, false)?;
+        body.send_data(Bytes::from_static(MESSAGE.as_bytes()), true)?;
+        let (head, mut body) = response.await?.into_parts();
+        let mut message = Vec::new();
+        while let Some(chunk) = body.data().await {
+            let chunk = chunk?;
+            message.extend_from_slice(&chunk);
+            body.flow_control().release_capacity(chunk.len())?;
+        }
+        let trailers = body.trailers().await?.unwrap_or_default();
+        let status = trailers.get("grpc-status").map(|status| status.as_bytes().to_vec());
+        Ok::<_, Box<dyn std::error::Error + Send + Sync>>((head, message, status))
+    };
+    match exchange.await {
+        Ok((_, message, Some(status))) if message == MESSAGE.as_bytes() && status == b"0" => Ok(()),
+        Ok(other) => Err(format!("unexpected gRPC response: {other:?}")),
+        Err(error) => Err(format!("a call failed: {error}")),
+    }
+}

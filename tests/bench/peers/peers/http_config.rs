@@ -1,0 +1,112 @@
+//! HTTP configurations for the proxies. All use keep-alive connections to the backend.
+
+use std::net::SocketAddr;
+
+use crate::host;
+use crate::servers::{WorkDir, ServerKind};
+use crate::tls::Certificates;
+use crate::http1::temporary_paths;
+
+use super::{Peer, nginx_tls_config};
+
+/// An HTTP rule. If the peer has routes, they all share the backend.
+pub(super) fn tidegate_rule(peer: Peer, kind: ServerKind, server: SocketAddr) -> String {
+    let extra_config = match kind {
+        ServerKind::Http2 => format!("http: {{ max_streams: {MAX_STREAMS} }}"),
+        ServerKind::Grpc => "http: { backend_protocol: h2 }".to_owned(),
+        ServerKind::HttpGzip => "compression: { algorithms: [gzip] }".to_owned(),
+        _ => String::new(),
+    };
+    let routes = match peer {
+        Peer::TidegateRoutes => 20,
+        Peer::TidegateManyRoutes => 2000,
+        _ => return format!("\n    protocol: http\n    {extra_config}"),
+    };
+    let mut rule = "\n    protocol: http\n    routes:".to_owned();
+    for route in 0..routes {
+        rule += &format!(
+            "\n      - {{ name: r{route}, match: {{ path_prefix: /r{route} }}, backends: [\"{server}\"], \
+             health_check: {{ type: none }} }}"
+        );
+    }
+    rule
+}
+
+/// The headers that tidegate sends to a backend by default.
+const FORWARDED_HEADERS: [(&str, &str); 4] = [
+    ("Host", "$http_host"),
+    ("X-Forwarded-For", "$proxy_add_x_forwarded_for"),
+    ("X-Forwarded-Proto", "$scheme"),
+    ("X-Request-Id", "$request_id"),
+];
+
+/// The concurrent stream limit for all proxies, high enough for every case.
+const MAX_STREAMS: usize = 1000;
+
+/// The nginx settings for backend keep-alive. [`Peer::Nginx`] also sends the same forwarding
+/// headers as tidegate.
+pub(super) fn nginx(
+    peer: Peer,
+    kind: ServerKind,
+    listen: SocketAddr,
+    server: SocketAddr,
+    dir: &WorkDir,
+    certificates: Option<&Certificates>,
+) -> String {
+    let (ssl, files) = match certificates {
+        None => ("", String::new()),
+        Some(certificates) => (" ssl", nginx_tls_config(certificates)),
+    };
+    let connections = host::soft_descriptor_limit().saturating_sub(50);
+    let name = format!("{}-{}", peer.name(), listen.port());
+    let http2 = if kind.is_http2() { " http2" } else { "" };
+    // Use the same compression level as tidegate.
+    let gzip = match kind {
+        ServerKind::HttpGzip => "gzip on; gzip_comp_level 2; gzip_proxied any; gzip_types text/plain;",
+        _ => "",
+    };
+    // Both modules have the same directives, prefixed with the module name.
+    let (module, pass) = match kind {
+        ServerKind::Grpc => ("grpc", "grpc_pass grpc://backend;"),
+        _ => (
+            "proxy",
+            "proxy_pass http://backend; proxy_http_version 1.1; proxy_set_header Connection \"\";",
+        ),
+    };
+    let header_directives: String = FORWARDED_HEADERS
+        .iter()
+        .filter(|_| peer == Peer::Nginx)
+        .map(|(name, value)| format!(" {module}_set_header {name} {value};"))
+        .collect();
+    format!(
+        "daemon off;\nworker_processes 1;\npid {pid};\nerror_log stderr error;\n\
+         events {{ worker_connections {connections}; }}\n\
+         http {{\n  access_log off; keepalive_requests 1000000000; http2_max_concurrent_streams {MAX_STREAMS}; {gzip}\n{temporary}  \
+         upstream backend {{ server {server}; keepalive {MAX_STREAMS}; keepalive_requests 1000000000; }}\n  \
+         server {{ listen {listen} backlog=4096{ssl}{http2}; {files}location / {{\n    \
+         {pass}{header_directives}\n  }} }}\n}}\n",
+        pid = dir.path(&format!("{name}.pid")).display(),
+        temporary = temporary_paths(dir, &name),
+    )
+}
+
+pub(super) fn haproxy(
+    kind: ServerKind,
+    listen: SocketAddr,
+    server: SocketAddr,
+    certificates: Option<&Certificates>,
+) -> String {
+    let tls = certificates.map(|certificates| format!(" ssl crt {}", certificates.combined_pem())).unwrap_or_default();
+    let (bind_options, server_options) = match kind {
+        ServerKind::Http2 => (" alpn h2", ""),
+        ServerKind::Grpc => (" proto h2", " proto h2"),
+        _ => ("", ""),
+    };
+    let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
+    format!(
+        "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n  tune.h2.max-concurrent-streams {MAX_STREAMS}\n\
+         defaults\n  mode http\n  timeout connect 2s\n  timeout client 10m\n  timeout server 10m\n  \
+         option splice-auto\n  option forwardfor\n  http-reuse always\n\
+         listen bench\n  bind {listen} backlog 4096{tls}{bind_options}\n  server backend {server}{server_options}\n"
+    )
+}

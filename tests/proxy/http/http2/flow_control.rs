@@ -1,0 +1,164 @@
+//! Flow control and fairness between streams on one connection.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::frames::*;
+use super::*;
+
+/// A transfer with no progress for this long is considered stalled.
+const STALL_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Sends data until the flow-control windows are exhausted.
+async fn fill_window(body: &mut SendStream<Bytes>) -> usize {
+    let mut sent = 0;
+    loop {
+        body.reserve_capacity(64 * 1024);
+        let capacity = std::future::poll_fn(|cx| body.poll_capacity(cx));
+        let Ok(capacity) = timeout(STALL_TIMEOUT, capacity).await else { return sent };
+        let capacity = capacity.unwrap().unwrap();
+        body.send_data(vec![b'x'; capacity].into(), false).unwrap();
+        sent += capacity;
+    }
+}
+
+#[tokio::test]
+async fn stalled_uploads_do_not_block_other_streams() {
+    let (stalled, echo) = (ManualBackend::new().await, Backend::echo().await);
+    let proxy = Proxy::start(http_plan(&[stalled.address])).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let mut uploads = Vec::new();
+    for _ in 0..8 {
+        let (response, mut body) = client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+        let upstream = stalled.accept().await;
+        assert!(fill_window(&mut body).await > 500_000);
+        uploads.push((response, body, upstream));
+    }
+    proxy.reload(http_plan(&[echo.address])).await;
+    let (response, mut body) = client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+    body.reserve_capacity(300_000);
+    while body.capacity() < 300_000 {
+        let capacity = std::future::poll_fn(|cx| body.poll_capacity(cx));
+        timeout(TEST_TIMEOUT, capacity).await.expect("no window capacity in time").unwrap().unwrap();
+    }
+    body.send_data(vec![b'y'; 300_000].into(), true).unwrap();
+    assert!(read_response(response).await.unwrap().body.matches('y').count() >= 300_000);
+}
+
+#[tokio::test]
+async fn responses_are_interleaved_across_streams() {
+    const STREAMS: u32 = 200;
+    const LENGTH: usize = 128 * 1024;
+    let body = "x".repeat(LENGTH);
+    let backend = Backend::with_handler(move |_| ok(&body)).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    // Maximize the flow-control windows.
+    client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff])).await;
+    client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
+    for number in 0..STREAMS {
+        client.send_request(2 * number + 1, END_STREAM, &[]).await;
+    }
+    let (mut received, mut ended) = (HashMap::<u32, usize>::new(), 0);
+    let mut bytes_at_half = None;
+    while ended < STREAMS {
+        let data = client.wait_for_frame(&[DATA, RST_STREAM, GOAWAY]).await;
+        assert_eq!(data.kind, DATA, "{data:?}");
+        *received.entry(data.stream).or_default() += data.payload.len();
+        ended += u32::from(data.flags & END_STREAM != 0);
+        if ended == STREAMS / 2 {
+            bytes_at_half.get_or_insert_with(|| received.values().sum::<usize>());
+        }
+    }
+    assert!(received.values().all(|length| *length == LENGTH));
+    // If streams were served sequentially, only half of the bytes would have arrived when half of
+    // the streams had ended.
+    let share = bytes_at_half.unwrap() as f64 / (LENGTH * STREAMS as usize) as f64;
+    assert!(share > 0.6, "{share}");
+}
+
+#[tokio::test]
+async fn response_passes_through_one_byte_window() {
+    let backend = Backend::with_handler(|_| ok("hello")).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    // Set the stream window to one byte.
+    client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1])).await;
+    client.send_request(1, END_STREAM, &[]).await;
+    let mut body = Vec::<u8>::new();
+    loop {
+        let data = client.wait_for_frame(&[DATA, RST_STREAM, GOAWAY]).await;
+        assert_eq!(data.kind, DATA, "{data:?}");
+        body.extend(&data.payload);
+        if data.flags & END_STREAM != 0 {
+            break;
+        }
+        client.send(&frame(WINDOW_UPDATE, 0, 1, &[0, 0, 0, 1])).await;
+    }
+    assert_eq!(body, b"hello");
+}
+
+#[tokio::test]
+async fn long_upload_grows_window() {
+    let sink = Backend::with_handler(|request| ok(&request.len().to_string())).await;
+    let proxy = Proxy::start(http_plan(&[sink.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    let initial_settings = client.wait_for_frame(&[SETTINGS]).await;
+    let window = |settings: &Frame| {
+        let value = settings.payload.chunks(6).find(|setting| setting[..2] == [0, 4]);
+        value.map(|setting| u32::from_be_bytes(setting[2..].try_into().unwrap()))
+    };
+    client.send(&frame(SETTINGS, ACK, 0, &[])).await;
+    client.send_request(1, 0, &[("content-length", "4194304")]).await;
+    let mut remaining = window(&initial_settings).unwrap() as usize;
+    for _ in 0..256 {
+        while remaining < 16 * 1024 {
+            let update = client.wait_for_frame(&[WINDOW_UPDATE, SETTINGS]).await;
+            match update.kind {
+                WINDOW_UPDATE if update.stream == 1 => remaining += update.error_code() as usize,
+                SETTINGS if update.flags & ACK == 0 => {
+                    assert!(window(&update) > window(&initial_settings));
+                    return;
+                }
+                _ => {}
+            }
+        }
+        client.send(&frame(DATA, 0, 1, &[b'x'; 16 * 1024])).await;
+        remaining -= 16 * 1024;
+    }
+    panic!("the window did not grow");
+}
+
+#[tokio::test]
+async fn stream_over_max_streams_gets_refused_stream() {
+    let backend = ManualBackend::new().await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.http.as_mut().unwrap().options.max_streams = 1;
+    let proxy = Proxy::start(plan).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    let settings = client.wait_for_frame(&[SETTINGS]).await;
+    assert!(settings.payload.chunks(6).any(|setting| setting == [0, 3, 0, 0, 0, 1]));
+    client.send_request(1, END_STREAM, &[]).await;
+    let mut upstream = backend.accept().await;
+    upstream.read_head().await;
+    client.send_request(3, END_STREAM, &[]).await;
+    let rejected = client.wait_for_frame(&[RST_STREAM]).await;
+    assert_eq!((rejected.stream, rejected.error_code()), (3, REFUSED_STREAM));
+    upstream.send(&ok("one")).await;
+    assert_eq!(client.read_response().await.1, b"one");
+}
+
+/// Some clients discard a response if the stream is reset while they are still sending.
+#[tokio::test]
+async fn early_response_does_not_reset_stream_immediately() {
+    let mut plan = http_plan(&[]);
+    plan.http.as_mut().unwrap().options.max_body = Some(1000);
+    let proxy = Proxy::start(plan).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    client.send_request(1, 0, &[("content-length", "5000000")]).await;
+    let response = client.wait_for_frame(&[HEADERS]).await;
+    assert_eq!(response.stream, 1);
+    client.send(&frame(DATA, 0, 1, &[0; 16_384])).await;
+    client.send(&frame(PING, 0, 0, b"12345678")).await;
+    assert_eq!(client.wait_for_frame(&[RST_STREAM, PING]).await.kind, PING);
+}
