@@ -1,18 +1,34 @@
-//! The deserialized configuration file: one type per section, with the default of each key. This is
-//! the only module that uses `serde_yaml`.
+//! The sections of the configuration file. Each key is declared once, with its type, default and
+//! schema entry; `file/macros.rs` describes the syntax. This is the only module that uses
+//! `serde_yaml`.
 //!
 //! A `rate_limit:`, `bandwidth_limit:`, `tls:`, `backend_tls:` or `cluster:` section that is
 //! present is enabled unless it sets `enabled: false`.
 
+#[macro_use]
+mod macros;
+
+mod admin;
 mod auth;
+mod authorization;
+mod cluster;
 mod compression;
+mod headers;
+mod health_check;
 mod http;
 mod limits;
+mod logging;
 mod pool;
+mod proxy_protocol;
+mod rate_limit;
+mod retries;
+mod route;
 mod rule;
 mod sticky;
+mod tcp;
 mod tls;
 
+// The section files share these imports through `use super::*`.
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,21 +36,34 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::scalars::{ConfigScalar, Size, Timestamp};
-use super::url::Url;
-use crate::base::Endpoint;
-use crate::health::ALL_BELOW;
+use super::scalars::{ConfigScalar, Size};
+use super::schema::Kind::{
+    AnyOf, Bool, Int, List, OneOrMore, Section, Shorthand, Text, Verbatim, Words,
+};
+use super::schema::parsers::any;
+use super::schema::*;
 use crate::proxy::http_plan::HttpOptions;
 
+pub(super) use admin::*;
 pub(super) use auth::*;
+pub(super) use authorization::*;
+pub(super) use cluster::*;
 pub(super) use compression::*;
+pub(super) use headers::*;
+pub(super) use health_check::*;
 pub(super) use http::*;
 pub(super) use limits::*;
+pub(super) use logging::*;
 pub(super) use pool::*;
+pub(super) use proxy_protocol::*;
+pub(super) use rate_limit::*;
+pub(super) use retries::*;
+pub(super) use route::*;
 pub(super) use rule::*;
 /// The output types of the schema check.
 pub(super) use serde_yaml::{Mapping, Number, Value as Yaml};
 pub(super) use sticky::*;
+pub(super) use tcp::*;
 pub(super) use tls::*;
 
 /// A value that is written as text.
@@ -84,54 +113,41 @@ const fn seconds(seconds: u64) -> Scalar<Duration> {
     Scalar(Duration::from_secs(seconds))
 }
 
-/// The whole file.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct File {
-    pub(super) workers: Option<u64>,
-    pub(super) shutdown_timeout: Scalar<Duration>,
-    pub(super) drain_delay: Scalar<Duration>,
-    pub(super) log: Log,
-    pub(super) access_log: Option<AccessLog>,
-    pub(super) admin: Admin,
-    pub(super) trusted_proxies: Items<Scalar<IpNet>>,
-    pub(super) tcp: Tcp,
-    pub(super) rules: Items<Rule>,
-    pub(super) cluster: Option<Cluster>,
-    /// The same values as they were written, without defaults, for checks that apply to every key.
-    #[serde(skip)]
-    pub(super) written: Yaml,
+fn is_false(value: &bool) -> bool {
+    !value
 }
 
-impl Default for File {
-    fn default() -> Self {
-        File {
-            workers: None,
-            shutdown_timeout: seconds(30),
-            drain_delay: seconds(0),
-            log: Log::default(),
-            access_log: None,
-            admin: Admin::default(),
-            trusted_proxies: Vec::new(),
-            tcp: Tcp::default(),
-            rules: Vec::new(),
-            cluster: None,
-            written: Yaml::Null,
-        }
+/// The type of a reserved key, whose value is never stored.
+type Reserved = ();
+
+section! {
+    /// The whole file.
+    struct File {
+        workers: Option<u64> => optional(Int(1, 1024));
+        shutdown_timeout: Scalar<Duration> = seconds(30) => optional(DURATION);
+        drain_delay: Scalar<Duration> = seconds(0) => optional(DURATION);
+        log: Log => optional(Section(Log::KEYS));
+        access_log: Option<AccessLog> => optional(Shorthand(AccessLog::KEYS));
+        admin: Admin => optional(Section(Admin::KEYS));
+        trusted_proxies: Items<Scalar<IpNet>> => optional(NETWORKS);
+        tcp: Tcp => optional(Section(Tcp::KEYS));
+        rules: Items<Rule> => required(List(&Section(Rule::KEYS)));
+        cluster: Option<Cluster> => optional(Section(Cluster::KEYS));
+        #[serde(skip)]
+        _tracing as "tracing": Reserved => later();
     }
 }
 
 impl File {
     /// Deserializes the output of the schema check. An error means that the schema and these types
     /// disagree.
-    pub(super) fn take(checked: Yaml) -> Result<File, String> {
-        let file = File::deserialize(&checked).map_err(|error| error.to_string())?;
-        Ok(File { written: checked, ..file.without_disabled() })
+    pub(super) fn take(checked: &Yaml) -> Result<File, String> {
+        File::deserialize(checked).map(File::without_disabled).map_err(|error| error.to_string())
     }
 
     /// A copy of the settings outside the rules.
     pub(super) fn without_rules(&self) -> File {
-        File { rules: Vec::new(), written: Yaml::Null, ..self.clone() }
+        File { rules: Vec::new(), ..self.clone() }
     }
 
     /// Round-trips `checked` through the file types to fill in defaults.
@@ -206,149 +222,5 @@ fn enabled_tls(own: Option<BackendTls>, by_tls: bool) -> Option<BackendTls> {
         Some(tls) if tls.enabled => Some(tls),
         Some(_) if by_tls => Some(BackendTls::off()),
         _ => None,
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Log {
-    pub(super) level: String,
-    pub(super) format: LogFormat,
-}
-
-impl Default for Log {
-    fn default() -> Self {
-        Log { level: "info".to_owned(), format: LogFormat::Text }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum LogFormat {
-    Text,
-    Json,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct AccessLog {
-    /// `stdout`, `off` or a path.
-    pub(super) output: Option<String>,
-    pub(super) format: AccessLogFormat,
-}
-
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum AccessLogFormat {
-    #[default]
-    Json,
-    Text,
-    Combined,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Admin {
-    pub(super) listen: Scalar<SocketAddr>,
-    pub(super) token_file: Option<PathBuf>,
-    pub(super) health_endpoint: Option<Scalar<SocketAddr>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) tls: Option<AdminTls>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) trusted_origins: Items<Scalar<Url>>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct AdminTls {
-    pub(super) cert: Option<PathBuf>,
-    pub(super) key: Option<PathBuf>,
-}
-
-impl Default for Admin {
-    fn default() -> Self {
-        Admin {
-            listen: Scalar(SocketAddr::from(([127, 0, 0, 1], 9900))),
-            token_file: None,
-            health_endpoint: None,
-            tls: None,
-            trusted_origins: Vec::new(),
-        }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Tcp {
-    pub(super) nodelay: bool,
-    pub(super) keepalive: Keepalive,
-    pub(super) backlog: u32,
-    pub(super) max_handshakes: u32,
-}
-
-impl Default for Tcp {
-    fn default() -> Self {
-        Tcp { nodelay: true, keepalive: Keepalive::default(), backlog: 4096, max_handshakes: 1024 }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Keepalive {
-    pub(super) idle: Scalar<Duration>,
-    pub(super) interval: Scalar<Duration>,
-    pub(super) count: u32,
-}
-
-impl Default for Keepalive {
-    fn default() -> Self {
-        Keepalive { idle: seconds(60), interval: seconds(10), count: 6 }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Profile {
-    Lan,
-    Wan,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Cluster {
-    pub(super) enabled: bool,
-    pub(super) bind_addr: Scalar<SocketAddr>,
-    pub(super) sync_addr: Option<Scalar<SocketAddr>>,
-    pub(super) peers: Items<Scalar<Endpoint>>,
-    pub(super) node_name: Option<String>,
-    pub(super) advertise_addr: Option<Scalar<SocketAddr>>,
-    pub(super) label: String,
-    pub(super) profile: Profile,
-    pub(super) traffic_cap: Scalar<Size>,
-    pub(super) keys_file: Option<PathBuf>,
-    pub(super) insecure: bool,
-    pub(super) state_dir: Option<PathBuf>,
-    pub(super) probe_all_below: u64,
-    pub(super) accept_plaintext_until: Option<Scalar<Timestamp>>,
-}
-
-impl Default for Cluster {
-    fn default() -> Self {
-        Cluster {
-            enabled: true,
-            bind_addr: Scalar(SocketAddr::from(([0, 0, 0, 0], 9090))),
-            sync_addr: None,
-            peers: Vec::new(),
-            node_name: None,
-            advertise_addr: None,
-            label: "default".to_owned(),
-            profile: Profile::Lan,
-            traffic_cap: Scalar(Size(3 << 20)),
-            keys_file: None,
-            insecure: false,
-            state_dir: None,
-            probe_all_below: ALL_BELOW as u64,
-            accept_plaintext_until: None,
-        }
     }
 }

@@ -1,4 +1,4 @@
-//! Translates the table in `schema.rs` into a JSON Schema (draft 2020-12) for editors.
+//! Translates the key declarations into a JSON Schema (draft 2020-12) for editors.
 //!
 //! The result describes the documented spelling of keys and values. The loader is more lenient (it
 //! ignores case, for example), and only the loader checks files and conflicts between keys.
@@ -10,13 +10,14 @@ mod tests;
 
 use serde_json::{Map, Value, json};
 
-use super::schema::{self, Key, Kind, Presence, Word};
+use super::file::File;
+use super::schema::{Key, Kind, Presence, Word};
 use descriptions::{Reference, Scope};
 
 /// The JSON Schema of a configuration file.
 pub fn json_schema() -> Value {
     let mut builder = Builder { reference: Reference::load(), definitions: Map::new() };
-    let mut root = builder.object(schema::FILE, &Scope::top_level());
+    let mut root = builder.object(File::KEYS, &Scope::top_level());
     let variable = json!({ "type": "string", "pattern": r"\$\{.+\}" });
     builder.definitions.insert("variable".to_owned(), variable);
     // In a configuration directory, the rules may be in another file.

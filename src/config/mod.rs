@@ -57,7 +57,7 @@ pub use written::Written;
 
 use crate::base::file::{open, open_typed};
 use documents::Texts;
-use file::File;
+use file::{File, Yaml};
 use positions::Positions;
 use scalars::ConfigScalar as _;
 use variables::Environment;
@@ -182,6 +182,8 @@ fn parse_with(
 /// A deserialized file that has not been validated yet.
 struct Draft {
     file: File,
+    /// The same values as they were written, without defaults.
+    written: Yaml,
     positions: Positions,
     errors: Vec<Fault>,
 }
@@ -191,9 +193,9 @@ impl Draft {
         let (mut tree, files) =
             documents::parse(texts).map_err(|errors| Faults::new(name, errors))?;
         variables::fill(&mut tree, environment);
-        let (checked, positions, mut errors) = schema_check::check(&tree, schema::FILE, files);
-        match File::take(checked) {
-            Ok(file) => Ok(Draft { file, positions, errors }),
+        let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
+        match File::take(&checked) {
+            Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
             Err(message) => {
                 errors.push(file_error(message, ""));
                 Err(Faults::new(name, errors))
@@ -203,7 +205,7 @@ impl Draft {
 
     fn plan(self, name: &str, dir: &Path, copies: &Copies) -> Result<Loaded, Faults> {
         let validate::Validated { plan, errors, mut warnings, fingerprints } =
-            validate::plan(&self.file, &self.positions, dir, copies);
+            validate::plan(&self.file, &self.written, &self.positions, dir, copies);
         let all: Vec<Fault> = self.errors.into_iter().chain(errors).collect();
         if !all.is_empty() {
             return Err(Faults::new(name, all).with_fingerprints(fingerprints));

@@ -239,7 +239,7 @@ fn every_key_of_the_schema_stands_in_the_reference_and_reaches_the_file() {
     write_referenced_files(&reference, dir.path());
     let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|f| panic!("{f}"));
     assert_eq!(loaded.plan.rules.len(), 10);
-    for key in robust::keys(schema::FILE, &mut Vec::new()) {
+    for key in robust::keys(File::KEYS, &mut Vec::new()) {
         // Unsupported keys must not appear in the reference.
         let shown =
             [&*reference, http::EVERY_KEY].iter().any(|text| text.contains(&format!("{key}:")));

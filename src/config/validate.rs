@@ -107,8 +107,14 @@ pub(super) struct Validated {
 }
 
 /// Builds the plan. Relative paths are resolved against `dir`, and files listed in `copies` are
-/// read from their copy.
-pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copies) -> Validated {
+/// read from their copy. `written` has the values of `file` as they were written, without defaults.
+pub(super) fn plan(
+    file: &File,
+    written: &file::Yaml,
+    positions: &Positions,
+    dir: &Path,
+    copies: &Copies,
+) -> Validated {
     let mut diagnostics = Diagnostics {
         positions,
         errors: Vec::new(),
@@ -120,7 +126,7 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         warned: HashSet::new(),
         system_roots: None,
     };
-    foreign_syntax::check(&file.written, &mut diagnostics);
+    foreign_syntax::check(written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
     let cluster =
         file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));

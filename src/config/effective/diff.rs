@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::base::RuleName;
 use crate::config::file::{File, Yaml};
 use crate::config::plan::Plan;
+use crate::config::schema::Kind;
 use crate::config::schema::walk::{for_each_text, join};
-use crate::config::schema::{self, Kind};
 use crate::config::written::{ContentHash, Written};
 use crate::config::{documents, schema_check, variables};
 
@@ -70,6 +70,8 @@ type Files = BTreeMap<String, (PathBuf, Option<ContentHash>)>;
 /// One side of a comparison.
 pub(in crate::config) struct Parsed {
     file: File,
+    /// The same values as they were written, without defaults.
+    written: Yaml,
     /// By rule index; `None` for files outside the rules.
     files: HashMap<Option<usize>, Files>,
 }
@@ -79,7 +81,7 @@ impl Parsed {
     pub(in crate::config) fn of(written: &Written) -> Option<Parsed> {
         let (mut tree, names) = documents::parse(written.source.texts()).ok()?;
         variables::fill(&mut tree, &|name| written.source.variable(name));
-        let (checked, ..) = schema_check::check(&tree, schema::FILE, names);
+        let (checked, ..) = schema_check::check(&tree, File::KEYS, names);
         let mut files: HashMap<_, Files> = HashMap::new();
         for_each_text(&checked, |value| {
             if matches!(value.kind, Kind::Path) {
@@ -88,14 +90,14 @@ impl Parsed {
                 files.entry(rule).or_default().insert(field.to_owned(), file);
             }
         });
-        Some(Parsed { file: File::take(checked).ok()?, files })
+        Some(Parsed { file: File::take(&checked).ok()?, written: checked, files })
     }
 
     fn global_settings(&self, basis: Basis) -> Value {
         let mut settings = match basis {
             Basis::FilesOnly => Value::Null,
             Basis::Canonical => json(&self.file.without_rules()),
-            Basis::Written => json(&self.file.written),
+            Basis::Written => json(&self.written),
         };
         if let Some(settings) = settings.as_object_mut() {
             settings.remove("rules");
@@ -104,7 +106,7 @@ impl Parsed {
     }
 
     fn written_rule(&self, index: usize) -> &Yaml {
-        &self.file.written["rules"][index]
+        &self.written["rules"][index]
     }
 
     fn rule_settings(&self, index: usize, basis: Basis) -> Value {
@@ -134,7 +136,7 @@ pub(in crate::config) fn compare(
     let mut diff = Diff::default();
     changed_values(&old.global_settings(basis), &new.global_settings(basis), "", &mut diff.global);
     changed_files(old.files.get(&None), new.files.get(&None), &mut diff.global);
-    diff.global.sort_by_key(|path| schema::FILE.iter().position(|key| key.name == first_key(path)));
+    diff.global.sort_by_key(|path| File::KEYS.iter().position(|key| key.name == first_key(path)));
     for &(name, before, after) in rules {
         let mut paths = Vec::new();
         if old.written_rule(before) != new.written_rule(after) {

@@ -15,7 +15,7 @@ use super::error::Faults;
 use super::file::File;
 use super::plan::Plan;
 use super::written::Written;
-use super::{documents, schema, schema_check, variables};
+use super::{documents, schema_check, variables};
 
 pub use overridden::{BackendChange, OverriddenBackend};
 pub use render::Shown;
@@ -58,7 +58,7 @@ fn show_with(
     let environment = |variable: &str| source.variable(variable);
     let named = secrets::with_variables(&tree, &environment);
     variables::fill(&mut tree, &environment);
-    let (checked, positions, _) = schema_check::check(&tree, schema::FILE, files);
+    let (checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
     let walk = Walk {
         plan,
         positions: &positions,

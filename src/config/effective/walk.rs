@@ -7,11 +7,11 @@ use super::defaults::{Fill, fill};
 use super::overridden::{OverriddenBackend, with_overrides};
 use super::render::{Content, Node, percentage};
 use super::secrets::Secrets;
-use crate::config::file::{Mapping, Yaml};
+use crate::config::file::{File, Mapping, Yaml};
 use crate::config::plan::Plan;
 use crate::config::positions::Positions;
 use crate::config::scalars::{boolean, is_word};
-use crate::config::schema::{self, Key, Kind, Presence};
+use crate::config::schema::{Key, Kind, Presence};
 use crate::config::yaml::Position;
 
 /// Controls whether unset keys and keys set to their default are shown.
@@ -58,7 +58,7 @@ impl Walk<'_> {
     pub(super) fn file(&self, checked: &Yaml, filled: Filled<'_>, mode: Mode) -> Node {
         let empty = Mapping::new();
         let written = checked.as_mapping().unwrap_or(&empty);
-        Node::of(Content::Section(self.section(schema::FILE, written, filled, "", mode)))
+        Node::of(Content::Section(self.section(File::KEYS, written, filled, "", mode)))
     }
 
     fn section(

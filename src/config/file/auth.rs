@@ -1,47 +1,26 @@
 //! The `auth:` section.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use super::{BackendTls, Items, Scalar, seconds};
+use super::*;
+use crate::config::schema::parsers::{header_name, realm};
 use crate::config::url::Url;
 
-/// Authentication settings of a rule or route. A route's settings replace the rule's.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Auth {
-    pub(in crate::config) enabled: bool,
-    pub(in crate::config) basic: Option<PathBuf>,
-    pub(in crate::config) realm: Option<String>,
-    pub(in crate::config) forward: Option<Scalar<Url>>,
-    pub(in crate::config) tls: Option<BackendTls>,
-    pub(in crate::config) timeout: Scalar<Duration>,
-    pub(in crate::config) backend_headers: Items<String>,
-    pub(in crate::config) client_headers: Items<String>,
-    pub(in crate::config) user_header: Option<String>,
-    pub(in crate::config) allow_preflight: bool,
-    pub(in crate::config) hide_credentials: bool,
-}
-
-impl Default for Auth {
-    fn default() -> Self {
-        Auth {
-            enabled: true,
-            basic: None,
-            realm: None,
-            forward: None,
-            tls: None,
-            timeout: seconds(10),
-            backend_headers: Vec::new(),
-            client_headers: Vec::new(),
-            user_header: None,
-            allow_preflight: false,
-            hide_credentials: false,
-        }
+section! {
+    struct Auth {
+        enabled: bool = true => optional(Bool);
+        basic: Option<PathBuf> => guard(PATH, NO_AUTHENTICATION);
+        realm: Option<String> => optional(Text(realm));
+        forward: Option<Scalar<Url>> => guard(Text(any::<Url>), NO_AUTHENTICATION);
+        tls: Option<BackendTls> => guard(Section(BackendTls::KEYS), ANY_CA);
+        timeout: Scalar<Duration> = seconds(10) => optional(TIMEOUT);
+        backend_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
+        client_headers: Items<String> => optional(OneOrMore(&Text(header_name)));
+        user_header: Option<String> => optional(Text(header_name));
+        allow_preflight: bool => optional(Bool);
+        hide_credentials: bool => guard(Bool, "backends receive the clients' passwords");
     }
 }
+
+pub(super) const NO_AUTHENTICATION: &str = "clients are not authenticated";
 
 impl Auth {
     /// A disabled section, whose other keys are ignored.

@@ -1,20 +1,19 @@
 //! The `compression:` section.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Items, Scalar};
-use crate::config::scalars::Size;
+use super::*;
+use crate::config::schema::parsers::media_type;
 use crate::http::compression::{Coding, CompressionPlan};
 
-/// Compression settings of a rule or route.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Compression {
-    pub(in crate::config) enabled: bool,
-    pub(in crate::config) algorithms: Items<Algorithm>,
-    pub(in crate::config) min_size: Scalar<Size>,
-    /// `None` selects the default compressible types.
-    pub(in crate::config) types: Option<Items<String>>,
+section! {
+    struct Compression {
+        enabled: bool = true => optional(Bool);
+        algorithms: Items<Algorithm> = default_algorithms()
+            => optional(OneOrMore(&Algorithm::KIND));
+        min_size: Scalar<Size> = Scalar(Size(CompressionPlan::default().min_size))
+            => optional(Text(any::<Size>));
+        /// `None` selects the default compressible types.
+        types: Option<Items<String>> => optional(OneOrMore(&Text(media_type)));
+    }
 }
 
 impl Compression {
@@ -24,24 +23,13 @@ impl Compression {
     }
 }
 
-impl Default for Compression {
-    fn default() -> Self {
-        let plan = CompressionPlan::default();
-        Compression {
-            enabled: true,
-            algorithms: plan.codings.into_iter().map(|coding| Some(coding.into())).collect(),
-            min_size: Scalar(Size(plan.min_size)),
-            types: None,
-        }
-    }
+fn default_algorithms() -> Items<Algorithm> {
+    CompressionPlan::default().codings.into_iter().map(|coding| Some(coding.into())).collect()
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum Algorithm {
-    Zstd,
-    Br,
-    Gzip,
+keywords! {
+    enum Algorithm { Zstd = "zstd", Br = "br", Gzip = "gzip" }
+    aliases { "brotli" => "br" }
 }
 
 impl From<Coding> for Algorithm {

@@ -1,65 +1,45 @@
-//! The `routes:` and `http:` sections.
+//! The `http:` and `error_pages:` sections.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::time::Duration;
 
-use serde::{Deserialize, Serialize, Serializer};
-
-use super::{
-    Access, Auth, Authorization, Backend, BackendConnectionLimit, BackendQueue, BackendTls,
-    Balance, BandwidthLimit, CircuitBreaker, Compression, ConnectionLimit, HealthCheck, Items,
-    Outlier, RateLimit, Scalar, ServerName, Sticky, single_or_list,
-};
-use crate::base::Ratio;
-use crate::config::scalars::{RetryCause, RetryMethod, Size};
-use crate::http::retry::RetryPlan;
+use super::*;
+use crate::config::schema::parsers::{error_status, forwarded_header, header_size, opt_in_method};
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream;
 
-/// Backend settings that a route inherits from its rule unless it overrides them.
-pub(in crate::config) const INHERITED: &[&str] = &[
-    "balance",
-    "health_check",
-    "outlier",
-    "circuit_breaker",
-    "panic_threshold",
-    "slow_start",
-    "connect_timeout",
-    "connect_attempts",
-    "backend_connection_limit",
-    "backend_queue",
-    "backend_tls",
-    "retries",
-    "sticky",
-    "compression",
-];
-
-/// `error_pages:`, by status or class.
-pub(in crate::config) type ErrorPages = BTreeMap<String, Items<PathBuf>>;
-
-/// Serializes only the statuses, because file paths may differ between nodes.
-pub(super) fn names<S: Serializer>(pages: &ErrorPages, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(pages.keys())
+section! {
+    /// `http:` of a rule or route. Unset keys use the rule's value or the default.
+    struct Http {
+        path: Option<PathForm> => optional(PathForm::KIND);
+        backend_reuse: Option<BackendReuse> => optional(BackendReuse::KIND);
+        backend_protocol: Option<BackendProtocol> => optional(BackendProtocol::KIND);
+        /// 0 means unlimited.
+        max_body: Option<Scalar<Size>> => optional(Text(any::<Size>));
+        header_timeout: Option<Scalar<Duration>> => optional(TIMEOUT);
+        request_timeout: Option<Scalar<Duration>> => optional(DURATION);
+        first_byte_timeout: Option<Scalar<Duration>> => optional(DURATION);
+        keep_alive: Option<Scalar<Duration>> => optional(DURATION);
+        max_streams: Option<u32> => optional(Int(1, 10_000));
+        max_header: Option<Scalar<Size>> => optional(Text(header_size));
+        allow_methods: Option<Items<String>> => optional(OneOrMore(&Text(opt_in_method)));
+        forwarded_headers: Option<Items<String>> => optional(OneOrMore(&Text(forwarded_header)));
+    }
 }
 
-/// `http:` of a rule or route. Unset keys use the rule's value or the default.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Http {
-    pub(in crate::config) path: Option<PathForm>,
-    pub(in crate::config) backend_reuse: Option<BackendReuse>,
-    pub(in crate::config) backend_protocol: Option<BackendProtocol>,
-    /// 0 means unlimited.
-    pub(in crate::config) max_body: Option<Scalar<Size>>,
-    pub(in crate::config) max_header: Option<Scalar<Size>>,
-    pub(in crate::config) header_timeout: Option<Scalar<Duration>>,
-    pub(in crate::config) request_timeout: Option<Scalar<Duration>>,
-    pub(in crate::config) first_byte_timeout: Option<Scalar<Duration>>,
-    pub(in crate::config) keep_alive: Option<Scalar<Duration>>,
-    pub(in crate::config) max_streams: Option<u32>,
-    pub(in crate::config) allow_methods: Option<Items<String>>,
-    pub(in crate::config) forwarded_headers: Option<Items<String>>,
+impl Http {
+    /// The keys that apply after routing, which a route can therefore set.
+    pub(super) const ROUTE_KEYS: &[Key] = &select(
+        Http::KEYS,
+        [
+            "path",
+            "backend_reuse",
+            "backend_protocol",
+            "max_body",
+            "request_timeout",
+            "first_byte_timeout",
+            "forwarded_headers",
+        ],
+    );
 }
 
 impl From<HttpOptions> for Http {
@@ -85,27 +65,9 @@ impl From<HttpOptions> for Http {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::config) enum PathForm {
-    AsIs,
-    Normalize,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum BackendReuse {
-    Idle,
-    Never,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum BackendProtocol {
-    H1,
-    H2,
-    Auto,
-}
+keywords! { enum PathForm { AsIs = "as_is", Normalize = "normalize" } }
+keywords! { enum BackendReuse { Idle = "idle", Never = "never" } }
+keywords! { enum BackendProtocol { H1 = "h1", H2 = "h2", Auto = "auto" } }
 
 impl From<BackendProtocol> for upstream::BackendProtocol {
     fn from(protocol: BackendProtocol) -> Self {
@@ -117,163 +79,12 @@ impl From<BackendProtocol> for upstream::BackendProtocol {
     }
 }
 
-/// A route. Backend settings that are `None` are inherited from the rule.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Route {
-    pub(in crate::config) name: Option<String>,
-    #[serde(rename = "match")]
-    pub(in crate::config) matches: Match,
-    pub(in crate::config) backends: Option<Items<Backend>>,
-    pub(in crate::config) groups: Option<Items<Group>>,
-    pub(in crate::config) redirect: Option<Redirect>,
-    pub(in crate::config) respond: Option<Respond>,
-    pub(in crate::config) strip_prefix: Option<String>,
-    pub(in crate::config) rewrite_prefix: Option<String>,
-    pub(in crate::config) request_headers: Headers,
-    pub(in crate::config) response_headers: Headers,
-    pub(in crate::config) balance: Option<Balance>,
-    pub(in crate::config) health_check: Option<HealthCheck>,
-    pub(in crate::config) outlier: Option<Outlier>,
-    pub(in crate::config) circuit_breaker: Option<CircuitBreaker>,
-    pub(in crate::config) panic_threshold: Option<Scalar<Ratio>>,
-    pub(in crate::config) slow_start: Option<Scalar<Duration>>,
-    pub(in crate::config) connect_timeout: Option<Scalar<Duration>>,
-    pub(in crate::config) connect_attempts: Option<u32>,
-    pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
-    pub(in crate::config) backend_queue: Option<BackendQueue>,
-    /// A disabled section overrides the rule's backend TLS.
-    pub(in crate::config) backend_tls: Option<BackendTls>,
-    #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) rate_limit: Items<RateLimit>,
-    pub(in crate::config) connection_limit: ConnectionLimit,
-    pub(in crate::config) bandwidth_limit: Option<BandwidthLimit>,
-    pub(in crate::config) access: Access,
-    pub(in crate::config) authorization: Option<Authorization>,
-    pub(in crate::config) sticky: Option<Sticky>,
-    pub(in crate::config) http: Http,
-    #[serde(serialize_with = "names", skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::config) error_pages: ErrorPages,
-    /// Replaces the rule's `auth`. A disabled section turns authentication off for this route.
-    pub(in crate::config) auth: Option<Auth>,
-    pub(in crate::config) retries: Option<Retries>,
-    /// A disabled section overrides the rule's compression.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) compression: Option<Compression>,
-}
+/// `error_pages:`, by status or class.
+pub(in crate::config) type ErrorPages = BTreeMap<String, Items<PathBuf>>;
 
-/// Retries of a rule or a route.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Retries {
-    pub(in crate::config) on: Items<Scalar<RetryCause>>,
-    pub(in crate::config) attempts: u32,
-    pub(in crate::config) per_try_timeout: Scalar<Duration>,
-    pub(in crate::config) budget: Scalar<Ratio>,
-    pub(in crate::config) methods: Items<Scalar<RetryMethod>>,
-}
+pub(super) const ERROR_PAGES: Kind = Kind::Map(error_status, &OneOrMore(&PATH));
 
-impl Default for Retries {
-    fn default() -> Self {
-        let plan = RetryPlan::default();
-        let statuses = plan.statuses.iter().map(|(from, to)| RetryCause::Statuses(*from, *to));
-        let causes = [RetryCause::Connect, RetryCause::Refused].into_iter().chain(statuses);
-        Retries {
-            on: causes.map(|cause| Some(Scalar(cause))).collect(),
-            attempts: plan.attempts,
-            per_try_timeout: Scalar(plan.per_try_timeout),
-            budget: Scalar(plan.budget),
-            methods: vec![Some(Scalar(RetryMethod::Idempotent))],
-        }
-    }
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Match {
-    #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) host: Items<ServerName>,
-    #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) path: Items<String>,
-    #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) path_prefix: Items<String>,
-    #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) path_regex: Items<String>,
-    pub(in crate::config) method: Items<String>,
-    pub(in crate::config) headers: BTreeMap<String, HeaderValues>,
-}
-
-/// The values that a header may have.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(untagged)]
-pub(in crate::config) enum HeaderValues {
-    One(String),
-    Any(Items<String>),
-}
-
-impl HeaderValues {
-    pub(in crate::config) fn all(&self) -> Vec<String> {
-        match self {
-            HeaderValues::One(value) => vec![value.clone()],
-            HeaderValues::Any(values) => values.iter().flatten().cloned().collect(),
-        }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Group {
-    pub(in crate::config) weight: u32,
-    /// `None` if the value was rejected.
-    pub(in crate::config) backends: Option<Items<Backend>>,
-}
-
-impl Default for Group {
-    fn default() -> Self {
-        Group { weight: 1, backends: None }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Redirect {
-    /// `None` if the value was rejected.
-    pub(in crate::config) to: Option<String>,
-    pub(in crate::config) status: u16,
-}
-
-impl Default for Redirect {
-    fn default() -> Self {
-        Redirect { to: None, status: 308 }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Respond {
-    pub(in crate::config) status: u16,
-    pub(in crate::config) body: Option<String>,
-    pub(in crate::config) content_type: String,
-}
-
-impl Default for Respond {
-    fn default() -> Self {
-        let content_type = "text/plain; charset=utf-8".to_owned();
-        Respond { status: 200, body: None, content_type }
-    }
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Headers {
-    pub(in crate::config) set: BTreeMap<String, String>,
-    pub(in crate::config) add: BTreeMap<String, String>,
-    pub(in crate::config) remove: Items<String>,
-}
-
-impl Headers {
-    /// Whether there are no header edits.
-    pub(super) fn is_empty(&self) -> bool {
-        self.set.is_empty() && self.add.is_empty() && self.remove.is_empty()
-    }
+/// Serializes only the statuses, because file paths may differ between nodes.
+pub(super) fn names<S: Serializer>(pages: &ErrorPages, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(pages.keys())
 }

@@ -1,194 +1,95 @@
 //! Backend and pool settings.
 
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use super::{BackendTls, Items, Scalar, Scope, ServerName, is_false, seconds};
+use super::*;
 use crate::base::Ratio;
-use crate::config::scalars::{BackendAddress, Statuses};
-use crate::health::{BreakerPlan, CheckPlan, OutlierPlan};
+use crate::config::scalars::BackendAddress;
+use crate::config::schema::parsers::tls_name;
+use crate::health::{BreakerPlan, OutlierPlan};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::config) enum Balance {
-    WeightedRoundRobin,
-    LeastConnections,
-    PowerOfTwo,
-    ConsistentHash,
-    Random,
-    PeakEwma,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Backend {
-    /// `None` if the value was rejected.
-    pub(in crate::config) address: Option<Scalar<BackendAddress>>,
-    pub(in crate::config) weight: u32,
-    pub(in crate::config) backup: bool,
-    pub(in crate::config) max_connections: Option<u32>,
-    pub(in crate::config) server_name: Option<ServerName>,
-    pub(in crate::config) tls: Option<BackendTls>,
-}
-
-impl Default for Backend {
-    fn default() -> Self {
-        Backend {
-            address: None,
-            weight: 1,
-            backup: false,
-            max_connections: None,
-            server_name: None,
-            tls: None,
-        }
+keywords! {
+    enum Balance {
+        WeightedRoundRobin = "weighted_round_robin",
+        LeastConnections = "least_connections",
+        PowerOfTwo = "power_of_two",
+        ConsistentHash = "consistent_hash",
+        Random = "random",
+        PeakEwma = "peak_ewma",
+    }
+    aliases {
+        "round_robin" => "weighted_round_robin",
+        "roundrobin" => "weighted_round_robin",
+        "least_conn" => "least_connections",
+        "leastconn" => "least_connections",
+        "ip_hash" => "consistent_hash",
+        // HAProxy.
+        "static_rr" => "weighted_round_robin",
+        "source" => "consistent_hash",
+        "random(1)" => "random",
+        "random(2)" => "power_of_two",
+        // nginx. Hashes of anything but the client address are configured with `sticky`.
+        "hash" => "consistent_hash",
+        "hash $remote_addr" => "consistent_hash",
+        "hash $remote_addr consistent" => "consistent_hash",
+        "hash $binary_remote_addr" => "consistent_hash",
+        "hash $binary_remote_addr consistent" => "consistent_hash",
+        "random two" => "power_of_two",
+        "random two least_conn" => "power_of_two",
+        "least_time" => "peak_ewma",
+        "least_time header" => "peak_ewma",
     }
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct HealthCheck {
-    #[serde(rename = "type")]
-    pub(in crate::config) kind: CheckType,
-    pub(in crate::config) interval: Scalar<Duration>,
-    pub(in crate::config) timeout: Scalar<Duration>,
-    pub(in crate::config) rise: u32,
-    pub(in crate::config) fall: u32,
-    pub(in crate::config) port: Option<u16>,
-    pub(in crate::config) path: Option<String>,
-    pub(in crate::config) host: Option<String>,
-    pub(in crate::config) expect_status: Option<Items<Scalar<Statuses>>>,
-    pub(in crate::config) expect_body: Option<String>,
-    // Omitted at their defaults, so that the digest matches released versions that lack these keys.
-    #[serde(skip_serializing_if = "OnDown::is_default")]
-    pub(in crate::config) on_down: OnDown,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) send: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) expect: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) user: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) password: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) database: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) service: Option<String>,
-}
+pub(super) const BACKENDS: Kind = List(&Shorthand(Backend::KEYS));
 
-impl Default for HealthCheck {
-    fn default() -> Self {
-        let plan = CheckPlan::default();
-        HealthCheck {
-            kind: CheckType::Tcp,
-            interval: Scalar(plan.interval),
-            timeout: Scalar(plan.timeout),
-            rise: plan.rise,
-            fall: plan.fall,
-            port: None,
-            path: None,
-            host: None,
-            expect_status: None,
-            expect_body: None,
-            on_down: OnDown::Keep,
-            send: None,
-            expect: None,
-            user: None,
-            password: None,
-            database: None,
-            service: None,
-        }
+section! {
+    struct Backend {
+        address: Option<Scalar<BackendAddress>> => required(Text(any::<BackendAddress>));
+        weight: u32 = 1 => optional(Int(0, 65_535));
+        backup: bool => optional(Bool);
+        max_connections: Option<u32> => guard(COUNT, "this backend has no limit of its own");
+        server_name: Option<ServerName> => optional(Text(tls_name));
+        tls: Option<BackendTls> => guard(
+            Section(BackendTls::KEYS),
+            "this backend uses the rule's `backend_tls` setting",
+        );
+        #[serde(skip)]
+        _zone as "zone": Reserved => later();
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum OnDown {
-    #[default]
-    Keep,
-    Reset,
-}
-
-impl OnDown {
-    fn is_default(&self) -> bool {
-        *self == OnDown::default()
+section! {
+    struct Outlier {
+        failures: u32 = OutlierPlan::default().failures => optional(COUNT_OR_NONE);
+        eject_for: Scalar<Duration> = Scalar(OutlierPlan::default().eject_for) => optional(TIMEOUT);
+        max_ejected: Scalar<Ratio> = Scalar(OutlierPlan::default().max_ejected)
+            => optional(Kind::Ratio);
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum CheckType {
-    Tcp,
-    Http,
-    Grpc,
-    Mysql,
-    Postgresql,
-    Redis,
-    None,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Outlier {
-    pub(in crate::config) failures: u32,
-    pub(in crate::config) eject_for: Scalar<Duration>,
-    pub(in crate::config) max_ejected: Scalar<Ratio>,
-}
-
-impl Default for Outlier {
-    fn default() -> Self {
-        let OutlierPlan { failures, eject_for, max_ejected } = OutlierPlan::default();
-        Outlier { failures, eject_for: Scalar(eject_for), max_ejected: Scalar(max_ejected) }
+section! {
+    struct CircuitBreaker {
+        failures: u32 = BreakerPlan::default().failures => optional(COUNT_OR_NONE);
+        open_for: Scalar<Duration> = Scalar(BreakerPlan::default().open_for) => optional(TIMEOUT);
+        max_requests: Option<u32> => guard(COUNT, "concurrent requests are not limited");
+        error_rate: Option<Scalar<Ratio>> => optional(Kind::Ratio);
+        min_requests: u32 = BreakerPlan::default().min_requests => optional(COUNT);
+        max_latency: Option<Scalar<Duration>> => optional(TIMEOUT);
     }
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct CircuitBreaker {
-    pub(in crate::config) failures: u32,
-    pub(in crate::config) open_for: Scalar<Duration>,
-    pub(in crate::config) max_requests: Option<u32>,
-    pub(in crate::config) error_rate: Option<Scalar<Ratio>>,
-    pub(in crate::config) min_requests: u32,
-    pub(in crate::config) max_latency: Option<Scalar<Duration>>,
-}
-
-impl Default for CircuitBreaker {
-    fn default() -> Self {
-        let plan = BreakerPlan::default();
-        CircuitBreaker {
-            failures: plan.failures,
-            open_for: Scalar(plan.open_for),
-            max_requests: None,
-            error_rate: None,
-            min_requests: plan.min_requests,
-            max_latency: None,
-        }
+section! {
+    /// `100`, or `{ limit: 100 }`.
+    struct BackendConnectionLimit {
+        limit: Option<u32> => required(COUNT);
+        scope: Option<Scope> => SCOPE;
+        adaptive: bool => guard(Bool, "the limit is fixed"), omit_if "is_false";
     }
 }
 
-/// `100`, or `{ limit: 100 }`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
-pub(in crate::config) struct BackendConnectionLimit {
-    #[serde(default)]
-    pub(in crate::config) limit: Option<u32>,
-    #[serde(default)]
-    pub(in crate::config) scope: Option<Scope>,
-    // Omitted at its default, so that the digest matches released versions.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(in crate::config) adaptive: bool,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct BackendQueue {
-    pub(in crate::config) size: u32,
-    pub(in crate::config) timeout: Scalar<Duration>,
-}
-
-impl Default for BackendQueue {
-    fn default() -> Self {
-        BackendQueue { size: 0, timeout: seconds(1) }
+section! {
+    /// The queue of a backend connection limit or of a route's request limit.
+    struct BackendQueue {
+        size: u32 => optional(COUNT_OR_NONE);
+        timeout: Scalar<Duration> = seconds(1) => optional(TIMEOUT);
     }
 }

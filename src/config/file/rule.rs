@@ -1,118 +1,108 @@
-//! An item of `rules:`.
+//! The keys of rules and routes.
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use super::{
-    Access, Auth, Authorization, Backend, BackendConnectionLimit, BackendQueue, BackendTls,
-    Balance, BandwidthLimit, CircuitBreaker, Compression, ConnectionLimit, ErrorPages, Headers,
-    HealthCheck, Http, Items, Outlier, ProxyProtocol, RateLimit, Retries, Route, Scalar, Sticky,
-    Tls, names, seconds, single_or_list,
-};
+use super::*;
 use crate::base::Ratio;
+use crate::config::schema::parsers::{route_name, route_path};
 use crate::upstream::PoolPlan;
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Rule {
-    pub(in crate::config) name: Option<String>,
-    pub(in crate::config) listen: Items<Scalar<SocketAddr>>,
-    pub(in crate::config) protocol: Protocol,
-    pub(in crate::config) balance: Balance,
-    /// `None` if the value is absent or was rejected.
-    pub(in crate::config) backends: Option<Items<Backend>>,
-    pub(in crate::config) health_check: HealthCheck,
-    pub(in crate::config) outlier: Outlier,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) circuit_breaker: Option<CircuitBreaker>,
-    pub(in crate::config) panic_threshold: Scalar<Ratio>,
-    pub(in crate::config) slow_start: Scalar<Duration>,
-    pub(in crate::config) connect_timeout: Scalar<Duration>,
-    pub(in crate::config) connect_attempts: u32,
-    pub(in crate::config) idle_timeout: Scalar<Duration>,
-    pub(in crate::config) backend_connection_limit: Option<BackendConnectionLimit>,
-    pub(in crate::config) backend_queue: BackendQueue,
-    /// An HTTP rule may have multiple limits.
+rule_and_route! {
+    route name: Option<String> => optional(Text(route_name));
+    route matches as "match": Match => guard(Match::KIND, "the route matches every request");
+    route backends: Option<Items<Backend>> => optional(BACKENDS);
+    route groups: Option<Items<Group>> => optional(List(&Section(Group::KEYS)));
+    route redirect: Option<Redirect> => optional(Shorthand(Redirect::KEYS));
+    route respond: Option<Respond> => optional(Shorthand(Respond::KEYS));
+
+    rule name: Option<String> => optional(NAME);
+    rule listen: Items<Scalar<SocketAddr>> => required(OneOrMore(&SOCKET_ADDRESS));
+    rule protocol: Protocol = Protocol::Tcp => optional(Protocol::KIND);
+
+    inherited balance: Balance = Balance::WeightedRoundRobin => optional(Balance::KIND);
+    rule backends: Option<Items<Backend>> => required_unless(BACKENDS, "routes");
+    inherited health_check: HealthCheck => optional(Section(HealthCheck::KEYS));
+    inherited outlier: Outlier => optional(Section(Outlier::KEYS));
+    inherited panic_threshold: Scalar<Ratio> = Scalar(default_pool().panic_threshold)
+        => optional(Kind::Ratio);
+    inherited slow_start: Scalar<Duration> = Scalar(default_pool().slow_start)
+        => optional(DURATION);
+    inherited connect_timeout: Scalar<Duration> = Scalar(default_pool().connect_timeout)
+        => optional(TIMEOUT);
+    inherited connect_attempts: u32 = default_pool().connect_attempts => optional(Int(1, 100));
+    rule idle_timeout: Scalar<Duration> = seconds(600) => optional(DURATION);
+    inherited backend_connection_limit: Option<BackendConnectionLimit>
+        => guard(Shorthand(BackendConnectionLimit::KEYS), "backends have no connection limit");
+    inherited backend_queue: BackendQueue => optional(Section(BackendQueue::KEYS));
+
+    /// An HTTP rule or route may have multiple limits.
     #[serde(serialize_with = "single_or_list")]
-    pub(in crate::config) rate_limit: Items<RateLimit>,
-    pub(in crate::config) connection_limit: ConnectionLimit,
-    pub(in crate::config) bandwidth_limit: Option<BandwidthLimit>,
-    pub(in crate::config) access: Access,
-    pub(in crate::config) proxy_protocol: ProxyProtocol,
-    pub(in crate::config) tls: Option<Tls>,
-    pub(in crate::config) backend_tls: Option<BackendTls>,
-    pub(in crate::config) authorization: Option<Authorization>,
-    // Omitted when unset, so that the digest matches released versions that lack this key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) sticky: Option<Sticky>,
-    pub(in crate::config) http: Http,
-    #[serde(serialize_with = "names", skip_serializing_if = "BTreeMap::is_empty")]
-    pub(in crate::config) error_pages: ErrorPages,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) auth: Option<Auth>,
-    #[serde(skip_serializing_if = "Headers::is_empty")]
-    pub(in crate::config) request_headers: Headers,
-    #[serde(skip_serializing_if = "Headers::is_empty")]
-    pub(in crate::config) response_headers: Headers,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) strip_prefix: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) rewrite_prefix: Option<String>,
-    pub(in crate::config) routes: Items<Route>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) retries: Option<Retries>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(in crate::config) compression: Option<Compression>,
+    shared rate_limit: Items<RateLimit>
+        => guard(OneOrMore(&Section(RateLimit::KEYS)), "there is no rate limit");
+    shared connection_limit: ConnectionLimit
+        => guard(AnyOf(&["per_client", "total"], ConnectionLimit::KEYS), NO_CONNECTION_LIMIT);
+    shared bandwidth_limit: Option<BandwidthLimit>
+        => guard(AnyOf(&["client", "backend"], BandwidthLimit::KEYS), NO_BANDWIDTH_LIMIT);
+    shared access: Access
+        => guard(AnyOf(&["allow", "deny"], Access::KEYS), "every client can connect");
+
+    rule proxy_protocol: ProxyProtocol => guard(
+        AnyOf(&["accept", "send"], ProxyProtocol::KEYS),
+        "no PROXY header is read or sent",
+    );
+    rule tls: Option<Tls> => guard(Section(Tls::KEYS), "clients are served in plaintext");
+    inherited backend_tls: Option<BackendTls>
+        => guard(Section(BackendTls::KEYS), "connections to backends are not encrypted");
+    shared authorization: Option<Authorization> => guard(
+        AnyOf(&["default", "rules"], Authorization::KEYS),
+        "every client can use every backend",
+    );
+
+    inherited sticky: Option<Sticky>
+        => optional(Shorthand(Sticky::KEYS)).http_only(), omit_if "Option::is_none";
+    shared strip_prefix: Option<String>
+        => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
+    shared rewrite_prefix: Option<String>
+        => optional(Text(route_path)).http_only(), omit_if "Option::is_none";
+    shared request_headers: Headers
+        => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
+    shared response_headers: Headers
+        => optional(Section(Headers::KEYS)).http_only(), omit_if "Headers::is_empty";
+    rule routes: Items<Route> => optional(List(&Section(ROUTE_KEYS))).http_only();
+    rule http: Http => optional(Section(Http::KEYS)).http_only();
+    route http: Http => optional(Section(Http::ROUTE_KEYS));
+    #[serde(serialize_with = "names")]
+    shared error_pages: ErrorPages
+        => optional(ERROR_PAGES).http_only(), omit_if "ErrorPages::is_empty";
+    inherited retries: Option<Retries>
+        => optional(Section(Retries::KEYS)).http_only(), omit_if "Option::is_none";
+    inherited circuit_breaker: Option<CircuitBreaker> => guard(
+        Section(CircuitBreaker::KEYS),
+        "a backend that returns errors keeps receiving requests",
+    ).http_only(), omit_if "Option::is_none";
+    /// A route's section replaces the rule's. If it is disabled, the route has no authentication.
+    shared auth: Option<Auth>
+        => guard(AnyOf(&["basic", "forward"], Auth::KEYS), NO_AUTHENTICATION).http_only(),
+        omit_if "Option::is_none";
+    #[serde(skip)]
+    shared _cache as "cache": Reserved => no_op(Kind::Disabled);
+    inherited compression: Option<Compression>
+        => optional(Shorthand(Compression::KEYS)).http_only(), omit_if "Option::is_none";
 }
 
-impl Default for Rule {
-    fn default() -> Self {
-        let pool = PoolPlan::new("");
-        Rule {
-            name: None,
-            listen: Vec::new(),
-            protocol: Protocol::Tcp,
-            balance: Balance::WeightedRoundRobin,
-            backends: None,
-            health_check: HealthCheck::default(),
-            outlier: Outlier::default(),
-            circuit_breaker: None,
-            panic_threshold: Scalar(pool.panic_threshold),
-            slow_start: Scalar(pool.slow_start),
-            connect_timeout: Scalar(pool.connect_timeout),
-            connect_attempts: pool.connect_attempts,
-            idle_timeout: seconds(600),
-            backend_connection_limit: None,
-            backend_queue: BackendQueue::default(),
-            rate_limit: Vec::new(),
-            connection_limit: ConnectionLimit::default(),
-            bandwidth_limit: None,
-            access: Access::default(),
-            proxy_protocol: ProxyProtocol::default(),
-            tls: None,
-            backend_tls: None,
-            authorization: None,
-            sticky: None,
-            http: Http::default(),
-            error_pages: ErrorPages::new(),
-            auth: None,
-            request_headers: Headers::default(),
-            response_headers: Headers::default(),
-            strip_prefix: None,
-            rewrite_prefix: None,
-            routes: Vec::new(),
-            retries: None,
-            compression: None,
-        }
-    }
-}
+/// The schema of a route. `config show` and error messages list a few of its keys earlier than
+/// they do for a rule.
+const ROUTE_KEYS: &[Key] = &move_before::<{ Route::KEYS.len() }>(
+    Route::KEYS,
+    &[
+        ("strip_prefix", "balance"),
+        ("rewrite_prefix", "balance"),
+        ("request_headers", "balance"),
+        ("response_headers", "balance"),
+        ("backend_tls", "rate_limit"),
+    ],
+);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum Protocol {
-    Tcp,
-    Http,
+keywords! { enum Protocol { Tcp = "tcp", Http = "http" } }
+
+fn default_pool() -> PoolPlan {
+    PoolPlan::new("")
 }

@@ -1,36 +1,19 @@
 //! The `sticky:` section.
 
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use super::{Scalar, ServerName, seconds};
+use super::*;
+use crate::config::schema::parsers::{cookie_domain, cookie_name, cookie_path, header_name};
 use crate::http::cookie;
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Sticky {
-    pub(in crate::config) by: StickyBy,
-    pub(in crate::config) name: String,
-    /// 0 means a session cookie.
-    pub(in crate::config) ttl: Scalar<Duration>,
-    pub(in crate::config) path: String,
-    pub(in crate::config) domain: Option<ServerName>,
-    pub(in crate::config) secure: Option<bool>,
-    pub(in crate::config) same_site: SameSite,
-}
-
-impl Default for Sticky {
-    fn default() -> Self {
-        Sticky {
-            by: StickyBy::Cookie,
-            name: "tg".to_owned(),
-            ttl: seconds(3600),
-            path: "/".to_owned(),
-            domain: None,
-            secure: None,
-            same_site: SameSite::Lax,
-        }
+section! {
+    struct Sticky {
+        by: StickyBy = StickyBy::Cookie => optional(StickyBy::KIND);
+        name: String = "tg".to_owned() => optional(Text(cookie_name));
+        /// 0 means a session cookie.
+        ttl: Scalar<Duration> = seconds(3600) => optional(DURATION);
+        path: String = "/".to_owned() => optional(Text(cookie_path));
+        domain: Option<ServerName> => optional(Text(cookie_domain));
+        secure: Option<bool> => optional(Bool);
+        same_site: SameSite = SameSite::Lax => optional(SameSite::KIND);
     }
 }
 
@@ -43,6 +26,15 @@ pub(in crate::config) enum StickyBy {
     Header(String),
     /// Disables the sticky sessions inherited from the rule.
     None,
+}
+
+impl StickyBy {
+    const KIND: Kind = Words(&[
+        Word::Name("cookie"),
+        Word::Name("client"),
+        Word::Prefix("header:", "\"header:NAME\"", header_name),
+        Word::Name("none"),
+    ]);
 }
 
 impl From<String> for StickyBy {
@@ -70,13 +62,7 @@ impl From<StickyBy> for String {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum SameSite {
-    Strict,
-    Lax,
-    None,
-}
+keywords! { enum SameSite { Strict = "strict", Lax = "lax", None = "none" } }
 
 impl From<SameSite> for cookie::SameSite {
     fn from(written: SameSite) -> Self {

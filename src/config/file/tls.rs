@@ -1,13 +1,80 @@
-//! TLS, authorization and PROXY protocol sections.
+//! The `tls:` and `backend_tls:` sections.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
-use serde::{Deserialize, Serialize};
-
-use super::{Items, Scalar, seconds};
+use super::*;
 use crate::base::Endpoint;
-use crate::traffic::{self, ShorthandError, parse_short};
+use crate::config::schema::parsers::{application_protocol, sni_pattern, tls_name, tls_version};
+
+section! {
+    struct Tls {
+        enabled: bool = true => optional(Bool);
+        mode: Mode = Mode::Terminate => optional(Mode::KIND);
+        cert: Option<PathBuf> => optional(PATH);
+        key: Option<PathBuf> => optional(PATH);
+        ocsp: Option<PathBuf> => optional(PATH);
+        certificates: Items<Certificate> => optional(List(&Section(Certificate::KEYS)));
+        client_ca: Option<PathBuf> => guard(PATH, NO_CLIENT_AUTH);
+        client_auth: Option<ClientAuth>
+            => guard_unless(ClientAuth::KIND, ("client_ca", None), NO_CLIENT_AUTH);
+        client_crl: Option<PathBuf> => guard(PATH, "revoked certificates are accepted");
+        min_version: Option<MinVersion> => guard(Text(tls_version), "TLS 1.2 is allowed");
+        alpn: Items<String> => optional(List(&Text(application_protocol)));
+        handshake_timeout: Scalar<Duration> = seconds(5) => optional(TIMEOUT);
+        routes: Items<TlsRoute> => optional(List(&Section(TlsRoute::KEYS)));
+    }
+}
+
+const NO_CLIENT_AUTH: &str = "client certificates are not requested";
+
+keywords! { enum Mode { Terminate = "terminate", Passthrough = "passthrough" } }
+keywords! { enum ClientAuth { Required = "required", Optional = "optional" } }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(in crate::config) enum MinVersion {
+    #[serde(rename = "1.2")]
+    Tls12,
+    #[serde(rename = "1.3")]
+    Tls13,
+}
+
+section! {
+    struct Certificate {
+        server_name: Option<ServerName> => optional(Text(sni_pattern));
+        cert: Option<PathBuf> => required(PATH);
+        key: Option<PathBuf> => optional(PATH);
+        ocsp: Option<PathBuf> => optional(PATH);
+    }
+}
+
+section! {
+    struct TlsRoute {
+        server_name: Option<ServerName>
+            => guard(Text(sni_pattern), "the route matches any server name");
+        alpn: Items<String>
+            => guard(List(&Text(application_protocol)), "the route matches any protocol");
+        backends: Items<Scalar<Endpoint>> => required(List(&Text(any::<Endpoint>)));
+    }
+}
+
+section! {
+    struct BackendTls {
+        enabled: bool = true => optional(Bool);
+        ca: Option<PathBuf> => guard(PATH, ANY_CA);
+        pinned_cert: Option<PathBuf> => guard(PATH, ANY_CA);
+        server_name: Option<ServerName> => optional(Text(tls_name));
+        cert: Option<PathBuf> => optional(PATH);
+        key: Option<PathBuf> => optional(PATH);
+        insecure_skip_verify: bool => optional(Bool);
+    }
+}
+
+pub(super) const ANY_CA: &str = "every system CA is trusted";
+
+impl BackendTls {
+    /// A disabled section, whose other keys are ignored.
+    pub(in crate::config) fn off() -> Self {
+        BackendTls { enabled: false, ..BackendTls::default() }
+    }
+}
 
 /// A server's name, in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -24,200 +91,4 @@ impl From<ServerName> for String {
     fn from(name: ServerName) -> Self {
         name.0
     }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Tls {
-    pub(in crate::config) enabled: bool,
-    pub(in crate::config) mode: Mode,
-    pub(in crate::config) cert: Option<PathBuf>,
-    pub(in crate::config) key: Option<PathBuf>,
-    pub(in crate::config) ocsp: Option<PathBuf>,
-    pub(in crate::config) certificates: Items<Certificate>,
-    pub(in crate::config) client_ca: Option<PathBuf>,
-    pub(in crate::config) client_auth: Option<ClientAuth>,
-    pub(in crate::config) client_crl: Option<PathBuf>,
-    pub(in crate::config) min_version: Option<MinVersion>,
-    pub(in crate::config) alpn: Items<String>,
-    pub(in crate::config) handshake_timeout: Scalar<Duration>,
-    pub(in crate::config) routes: Items<TlsRoute>,
-}
-
-impl Default for Tls {
-    fn default() -> Self {
-        Tls {
-            enabled: true,
-            mode: Mode::Terminate,
-            cert: None,
-            key: None,
-            ocsp: None,
-            certificates: Vec::new(),
-            client_ca: None,
-            client_auth: None,
-            client_crl: None,
-            min_version: None,
-            alpn: Vec::new(),
-            handshake_timeout: seconds(5),
-            routes: Vec::new(),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum Mode {
-    Terminate,
-    Passthrough,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum ClientAuth {
-    Required,
-    Optional,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-pub(in crate::config) enum MinVersion {
-    #[serde(rename = "1.2")]
-    Tls12,
-    #[serde(rename = "1.3")]
-    Tls13,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Certificate {
-    pub(in crate::config) server_name: Option<ServerName>,
-    /// `None` if the value was rejected, as for `key`.
-    pub(in crate::config) cert: Option<PathBuf>,
-    pub(in crate::config) key: Option<PathBuf>,
-    pub(in crate::config) ocsp: Option<PathBuf>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct TlsRoute {
-    pub(in crate::config) server_name: Option<ServerName>,
-    pub(in crate::config) alpn: Items<String>,
-    pub(in crate::config) backends: Items<Scalar<Endpoint>>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct BackendTls {
-    pub(in crate::config) enabled: bool,
-    pub(in crate::config) ca: Option<PathBuf>,
-    pub(in crate::config) pinned_cert: Option<PathBuf>,
-    pub(in crate::config) server_name: Option<ServerName>,
-    pub(in crate::config) cert: Option<PathBuf>,
-    pub(in crate::config) key: Option<PathBuf>,
-    pub(in crate::config) insecure_skip_verify: bool,
-}
-
-impl Default for BackendTls {
-    fn default() -> Self {
-        BackendTls {
-            enabled: true,
-            ca: None,
-            pinned_cert: None,
-            server_name: None,
-            cert: None,
-            key: None,
-            insecure_skip_verify: false,
-        }
-    }
-}
-
-impl BackendTls {
-    /// A disabled section, whose other keys are ignored.
-    pub(in crate::config) fn off() -> Self {
-        BackendTls { enabled: false, ..BackendTls::default() }
-    }
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct Authorization {
-    pub(in crate::config) default: Permission,
-    pub(in crate::config) rules: Items<AuthorizationRule>,
-}
-
-impl Default for Authorization {
-    fn default() -> Self {
-        Authorization { default: Permission::Allow, rules: Vec::new() }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum Permission {
-    Allow,
-    Deny,
-}
-
-/// An authorization rule, parsed from the short or the long form.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(try_from = "WrittenRule")]
-pub(in crate::config) struct AuthorizationRule {
-    /// `None` if the value was rejected, as for `action`.
-    pub(in crate::config) identity: Option<String>,
-    pub(in crate::config) action: Option<Permission>,
-    pub(in crate::config) backend: Option<Scalar<Endpoint>>,
-    pub(in crate::config) route: Option<ServerName>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum WrittenRule {
-    Shorthand(String),
-    Long {
-        identity: Option<String>,
-        action: Option<Permission>,
-        backend: Option<Scalar<Endpoint>>,
-        route: Option<ServerName>,
-    },
-}
-
-impl TryFrom<WrittenRule> for AuthorizationRule {
-    type Error = ShorthandError;
-
-    fn try_from(written: WrittenRule) -> Result<Self, ShorthandError> {
-        match written {
-            WrittenRule::Shorthand(text) => parse_short(&text).map(|rule| AuthorizationRule {
-                identity: Some(rule.identity),
-                action: Some(match rule.action {
-                    traffic::Permission::Allow => Permission::Allow,
-                    traffic::Permission::Deny => Permission::Deny,
-                }),
-                backend: rule.backend.map(Scalar),
-                route: None,
-            }),
-            WrittenRule::Long { identity, action, backend, route } => {
-                Ok(AuthorizationRule { identity, action, backend, route })
-            }
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(default, deny_unknown_fields)]
-pub(in crate::config) struct ProxyProtocol {
-    pub(in crate::config) accept: bool,
-    pub(in crate::config) send: SendProxy,
-}
-
-impl Default for ProxyProtocol {
-    fn default() -> Self {
-        ProxyProtocol { accept: false, send: SendProxy::None }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(in crate::config) enum SendProxy {
-    None,
-    V1,
-    V2,
 }

@@ -44,7 +44,7 @@ fn description<'a>(root: &'a Value, path: &[&str]) -> &'a str {
 #[test]
 fn the_reference_describes_every_key() {
     let (root, mut count, mut missing) = (json_schema(), 0, Vec::new());
-    leaves(&[], &Kind::Section(schema::FILE), &mut |path, _| {
+    leaves(&[], &Kind::Section(File::KEYS), &mut |path, _| {
         count += 1;
         if description(&root, path).is_empty() {
             missing.push(path.join("."));
@@ -78,7 +78,7 @@ fn patterns_match_every_sample_that_the_parser_accepts() {
                    https://app.internal|tcp://192.0.2.1:80|192.0.2.1|10.0.0.0/8|2001:db8::/32|::1|/|\
                    /café|1.2|1.3|text|GET|200-299|2026-12-01T00:00:00Z";
     let mut checked = 0;
-    leaves(&[], &Kind::Section(schema::FILE), &mut |path, kind| {
+    leaves(&[], &Kind::Section(File::KEYS), &mut |path, kind| {
         let Kind::Text(parser) = kind else { return };
         let Some(format) = formats::recognize(*parser) else { return };
         let pattern = Regex::new(format.pattern).unwrap();

@@ -16,7 +16,7 @@ use crate::http::route::HostPattern;
 use crate::http::status::REFUSALS;
 use crate::traffic::{check_name, parse_short};
 
-pub(super) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn any<T: ConfigScalar>(text: &str) -> Result<(), Problem> {
     T::read(text).map(drop)
 }
 
@@ -36,15 +36,15 @@ fn at_least(text: &str, min: Duration) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn timeout(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn timeout(text: &str) -> Result<(), Problem> {
     at_least(text, Duration::from_millis(1))
 }
 
-pub(super) fn interval(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn interval(text: &str) -> Result<(), Problem> {
     at_least(text, Duration::from_millis(10))
 }
 
-pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn keepalive_time(text: &str) -> Result<(), Problem> {
     let range = Duration::from_secs(1)..=Duration::from_secs(32_767);
     if !range.contains(&read_duration(text, range.clone())?) {
         let message = format!("{} is out of range for a keepalive time", quote(text));
@@ -53,7 +53,7 @@ pub(super) fn keepalive_time(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn bytes(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn bytes(text: &str) -> Result<(), Problem> {
     let zero = Problem::new(
         "a limit of 0 would block all traffic",
         "write a size above 0, or remove the limit",
@@ -61,7 +61,7 @@ pub(super) fn bytes(text: &str) -> Result<(), Problem> {
     Size::read_within(text, 1..=u64::MAX, zero).map(drop)
 }
 
-pub(super) fn name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn name(text: &str) -> Result<(), Problem> {
     let fine = |c: char| !c.is_whitespace() && !c.is_control();
     // Allow spaces, but no characters that would break tables, labels or log lines.
     if text.is_empty() || text.len() > 128 || !text.chars().all(|c| fine(c) || c == ' ') {
@@ -76,7 +76,7 @@ pub(super) fn name(text: &str) -> Result<(), Problem> {
 }
 
 /// A value of a `Host` field.
-pub(super) fn host(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn host(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|b| b.is_ascii_graphic()) {
         let message = format!("{} is not a host name", quote(text));
         return Err(Problem::new(message, "write a name, for example `app.internal`"));
@@ -84,7 +84,7 @@ pub(super) fn host(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn non_empty(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn non_empty(text: &str) -> Result<(), Problem> {
     if text.is_empty() {
         return Err(Problem::new("the value is empty", "write a value, or remove the key"));
     }
@@ -92,13 +92,13 @@ pub(super) fn non_empty(text: &str) -> Result<(), Problem> {
 }
 
 /// A health check payload, which may contain escape sequences.
-pub(super) fn escaped(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn escaped(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     unescape(text).map(drop)
 }
 
 /// The name of a user or of a database.
-pub(super) fn account_name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn account_name(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 128 || text.chars().any(char::is_control) {
         let message = format!("{} is not a valid name", quote(text));
         return Err(Problem::new(message, "write 1 to 128 printable characters"));
@@ -107,7 +107,7 @@ pub(super) fn account_name(text: &str) -> Result<(), Problem> {
 }
 
 /// A gRPC service name, including its package.
-pub(super) fn grpc_service(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn grpc_service(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let message = format!("{} is not a gRPC service name", quote(text));
         return Err(Problem::new(
@@ -126,7 +126,7 @@ pub(in crate::config) fn path(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn request_path(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn request_path(text: &str) -> Result<(), Problem> {
     if !text.starts_with('/') || !text.bytes().all(|b| b.is_ascii_graphic()) {
         let message = format!("{} is not a request path", quote(text));
         return Err(Problem::new(
@@ -138,7 +138,7 @@ pub(super) fn request_path(text: &str) -> Result<(), Problem> {
 }
 
 /// A web origin, as sent in the `Origin` header.
-pub(super) fn origin(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn origin(text: &str) -> Result<(), Problem> {
     let hint = "write an origin, for example `https://lb.example.com`";
     let url = Url::read(text).map_err(|problem| Problem::new(problem.message, hint))?;
     if url.target != "/" {
@@ -150,7 +150,7 @@ pub(super) fn origin(text: &str) -> Result<(), Problem> {
 }
 
 /// A path or path prefix to match requests against.
-pub(super) fn route_path(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn route_path(text: &str) -> Result<(), Problem> {
     if let Some(at) = text.find(['?', '#']) {
         // The hint repeats the path, so the path must be valid.
         route_path(&text[..at])?;
@@ -163,7 +163,7 @@ pub(super) fn route_path(text: &str) -> Result<(), Problem> {
 
 /// A route name. `/` and `#` are reserved: commands and metrics use `rule/route`, and `#` numbers a
 /// route's groups.
-pub(super) fn route_name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn route_name(text: &str) -> Result<(), Problem> {
     name(text)?;
     if text.contains(['/', '#']) {
         let message = format!("{} is not a valid route name", quote(text));
@@ -173,14 +173,14 @@ pub(super) fn route_name(text: &str) -> Result<(), Problem> {
 }
 
 /// A request host, exact or `*.example.com`, with an optional port.
-pub(super) fn host_pattern(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn host_pattern(text: &str) -> Result<(), Problem> {
     let parsed = HostPattern::parse(text).map(drop);
     parsed
         .map_err(|error| Problem::new(error.to_string(), "write `example.com` or `*.example.com`"))
 }
 
 /// A status code or class that can have an error page.
-pub(super) fn error_status(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn error_status(text: &str) -> Result<(), Problem> {
     if ["4xx", "5xx"].contains(&text) || REFUSALS.iter().any(|status| status.to_string() == text) {
         return Ok(());
     }
@@ -195,7 +195,7 @@ fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(fine)
 }
 
-pub(super) fn method(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn method(text: &str) -> Result<(), Problem> {
     if !is_token(text) {
         let message = format!("{} is not an HTTP method", quote(text));
         return Err(Problem::new(message, "write a method, for example `GET`"));
@@ -209,7 +209,7 @@ pub(super) fn method(text: &str) -> Result<(), Problem> {
 }
 
 /// A method that is rejected unless explicitly allowed.
-pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn opt_in_method(text: &str) -> Result<(), Problem> {
     // Case is checked last, so that its hint never suggests a method that is rejected here.
     let upper = text.to_ascii_uppercase();
     if upper == "CONNECT" {
@@ -226,7 +226,7 @@ pub(super) fn opt_in_method(text: &str) -> Result<(), Problem> {
 }
 
 /// A header that passes client information to backends.
-pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn forwarded_header(text: &str) -> Result<(), Problem> {
     let mut all = Disclosure::NONE;
     if all.add(text) {
         return Ok(());
@@ -238,7 +238,7 @@ pub(super) fn forwarded_header(text: &str) -> Result<(), Problem> {
 }
 
 /// A cookie name, to which a number is appended.
-pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn cookie_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 64 {
         let message = format!("{} is not a valid cookie name", quote(text));
         return Err(Problem::new(message, "write up to 64 letters, digits, `-` and `_`"));
@@ -247,7 +247,7 @@ pub(super) fn cookie_name(text: &str) -> Result<(), Problem> {
 }
 
 /// A cookie's `Domain` attribute. A leading dot is accepted.
-pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn cookie_domain(text: &str) -> Result<(), Problem> {
     if !is_dns_name(text.strip_prefix('.').unwrap_or(text)) {
         let message = format!("{} is not a domain", quote(text));
         return Err(Problem::new(message, "write a DNS name, for example `example.com`"));
@@ -256,7 +256,7 @@ pub(super) fn cookie_domain(text: &str) -> Result<(), Problem> {
 }
 
 /// A cookie's `Path` attribute.
-pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn cookie_path(text: &str) -> Result<(), Problem> {
     request_path(text)?;
     if text.contains([';', ',']) {
         let message = format!("{} is not a valid cookie path", quote(text));
@@ -266,7 +266,7 @@ pub(super) fn cookie_path(text: &str) -> Result<(), Problem> {
 }
 
 /// The name of a header field.
-pub(super) fn header_name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn header_name(text: &str) -> Result<(), Problem> {
     if !is_token(text) || text.len() > 256 {
         let message = format!("{} is not a valid header name", quote(text));
         return Err(Problem::new(message, "write a name such as `X-Api-Key`"));
@@ -275,7 +275,7 @@ pub(super) fn header_name(text: &str) -> Result<(), Problem> {
 }
 
 /// The value of a header field, or a text that becomes part of one.
-pub(super) fn header_value(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn header_value(text: &str) -> Result<(), Problem> {
     // Do not quote the value: it may be a secret, and errors are logged.
     if let Some((at, c)) = text.chars().enumerate().find(|(_, c)| c.is_control() && *c != '\t') {
         let message = format!(
@@ -289,7 +289,7 @@ pub(super) fn header_value(text: &str) -> Result<(), Problem> {
 }
 
 /// The realm that browsers show in a password prompt.
-pub(super) fn realm(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn realm(text: &str) -> Result<(), Problem> {
     if text.is_empty() || !text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         let message = format!("{} is not a valid realm", quote(text));
         return Err(Problem::new(message, "write printable ASCII characters"));
@@ -298,20 +298,20 @@ pub(super) fn realm(text: &str) -> Result<(), Problem> {
 }
 
 /// As [`header_value`], and not empty.
-pub(super) fn non_empty_header_value(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn non_empty_header_value(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     header_value(text)
 }
 
 /// The header size limit. The minimum fits ordinary requests, and the maximum fits a worker's
 /// buffer.
-pub(super) fn header_size(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn header_size(text: &str) -> Result<(), Problem> {
     let message = format!("{} is out of range for the header size limit", quote(text));
     let out_of_range = Problem::new(message, "write a size from `1KiB` to `44KiB`");
     Size::read_within(text, 1 << 10..=44 << 10, out_of_range).map(drop)
 }
 
-pub(super) fn reachable(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn reachable(text: &str) -> Result<(), Problem> {
     let addr = SocketAddr::read(text).map_err(|problem| {
         let hint = "write this node's own address and gossip port, for example `10.0.0.1:9090` or \
                     `[fd00::1]:9090` in quotes";
@@ -325,7 +325,7 @@ pub(super) fn reachable(text: &str) -> Result<(), Problem> {
 }
 
 /// An SNI name, exact or `*.example.com`.
-pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn sni_pattern(text: &str) -> Result<(), Problem> {
     let wrong = |why: &str, hint: &str| {
         Err(Problem::new(format!("{} is not a server name: {why}", quote(text)), hint))
     };
@@ -345,7 +345,7 @@ pub(super) fn sni_pattern(text: &str) -> Result<(), Problem> {
 }
 
 /// A TLS server name: a DNS name or an IP address.
-pub(super) fn tls_name(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn tls_name(text: &str) -> Result<(), Problem> {
     if text.parse::<IpAddr>().is_ok() || is_dns_name(text) {
         return Ok(());
     }
@@ -369,7 +369,7 @@ fn is_dns_name(text: &str) -> bool {
         })
 }
 
-pub(super) fn tls_version(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn tls_version(text: &str) -> Result<(), Problem> {
     let hint = "write \"1.2\" or \"1.3\"";
     match text {
         "1.2" | "1.3" => Ok(()),
@@ -381,7 +381,7 @@ pub(super) fn tls_version(text: &str) -> Result<(), Problem> {
     }
 }
 
-pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn application_protocol(text: &str) -> Result<(), Problem> {
     if text.is_empty() || text.len() > 255 {
         let message = format!("{} is not an ALPN protocol name", quote(text));
         return Err(Problem::new(message, "write 1 to 255 bytes, for example `http/1.1`"));
@@ -399,7 +399,7 @@ pub(super) fn application_protocol(text: &str) -> Result<(), Problem> {
 }
 
 /// A network that is denied.
-pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn denied_network(text: &str) -> Result<(), Problem> {
     let network = IpNet::read(text)?;
     if network.addr().is_unspecified() && network.prefix_len() == network.max_prefix_len() {
         let message = format!("{} matches no client", quote(text));
@@ -412,18 +412,18 @@ pub(super) fn denied_network(text: &str) -> Result<(), Problem> {
 }
 
 /// The identity that an authorization rule applies to.
-pub(super) fn identity(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn identity(text: &str) -> Result<(), Problem> {
     non_empty(text)?;
     check_name(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))
 }
 
-pub(super) fn short_permission(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn short_permission(text: &str) -> Result<(), Problem> {
     let rule =
         parse_short(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))?;
     rule.backend.map_or(Ok(()), |backend| any::<Endpoint>(&backend.to_string()))
 }
 
-pub(super) fn log_level(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn log_level(text: &str) -> Result<(), Problem> {
     let parsed = tracing_subscriber::EnvFilter::builder().parse(text);
     // The filter parser treats a single unknown word as a target, but it is likely a mistyped
     // level.
@@ -438,7 +438,7 @@ pub(super) fn log_level(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-pub(super) fn media_type(text: &str) -> Result<(), Problem> {
+pub(in crate::config) fn media_type(text: &str) -> Result<(), Problem> {
     Types::check(text).map_err(|error| {
         let hint = "write it without parameters; a `*` stands for any text: `text/html`, `text/*`";
         Problem::new(format!("{} {error}", quote(text)), hint)

@@ -1,7 +1,7 @@
 //! Visits the text values of a checked configuration together with their schema types.
 
-use super::{FILE, Key, Kind, Presence};
-use crate::config::file::Yaml;
+use super::{Key, Kind, Presence};
+use crate::config::file::{File, Yaml};
 
 /// One text value.
 pub(in crate::config) struct TextValue<'a> {
@@ -15,7 +15,7 @@ pub(in crate::config) struct TextValue<'a> {
 
 /// Calls `visit` for each text in `file`, in schema order.
 pub(in crate::config) fn for_each_text(file: &Yaml, mut visit: impl FnMut(TextValue<'_>)) {
-    Walker { keys: Vec::new(), visit: &mut visit }.section(FILE, file, "");
+    Walker { keys: Vec::new(), visit: &mut visit }.section(File::KEYS, file, "");
 }
 
 struct Walker<'v> {

@@ -6,7 +6,8 @@ use crate::base::Ratio;
 use crate::config::error::{Problem, quote};
 use crate::config::file::{Number, Yaml};
 use crate::config::scalars::{ConfigScalar as _, boolean, is_word};
-use crate::config::schema::{Kind, Word, path};
+use crate::config::schema::parsers::path;
+use crate::config::schema::{Kind, Word};
 use crate::config::yaml::{SpannedNode, Value};
 
 pub(super) fn scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Problem> {

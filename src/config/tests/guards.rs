@@ -86,7 +86,7 @@ impl Place {
     pub(super) fn reported(&self, value: &str) -> Vec<Fault> {
         let text = self.file(value);
         let (_, _, mut errors) =
-            schema_check::check(&yaml::read(&text).unwrap(), schema::FILE, Vec::new());
+            schema_check::check(&yaml::read(&text).unwrap(), File::KEYS, Vec::new());
         errors.retain(|error| error.field == self.field);
         errors
     }
@@ -132,7 +132,7 @@ pub(super) fn positions() -> Vec<Place> {
         }
     }
     let mut all = Vec::new();
-    walk(schema::FILE, "{ ", " }", "", &mut all);
+    walk(File::KEYS, "{ ", " }", "", &mut all);
     all
 }
 

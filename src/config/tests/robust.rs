@@ -85,7 +85,7 @@ proptest! {
 
     #[test]
     fn no_value_under_any_key_makes_it_panic(
-        key in prop::sample::select(keys(schema::FILE, &mut Vec::new())),
+        key in prop::sample::select(keys(File::KEYS, &mut Vec::new())),
         value in "\\PC{0,20}|-?[0-9]{1,25}(\\.[0-9]{1,5})?(ms|s|m|h|KiB|GiB|%)?|\\[[a-z0-9,]{0,9}\\]|\\{[a-z]{0,5}: [0-9]{1,3}\\}",
     ) {
         // Replace the value on this key's line of the reference.

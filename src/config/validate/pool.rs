@@ -7,7 +7,6 @@ use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, backends, check, limits};
 use crate::balance::Policy;
-use crate::base::Ratio;
 use crate::config::file::{self, Balance, SendProxy};
 use crate::health::{BreakerPlan, CheckKind, OutlierPlan, most_out};
 use crate::net::tls::TlsRoute;
@@ -51,109 +50,60 @@ pub(super) fn plan(
         tcp,
         ..PoolPlan::new(context.name.clone())
     };
-    Settings::from(rule).apply(&mut pool, context, diagnostics);
+    apply(rule.into(), &mut pool, context, diagnostics);
     check_queue(&pool, context, diagnostics);
     check_breaker(&pool, context, diagnostics);
     check::warn_of_mysql(&pool, &context.field("health_check"), diagnostics);
     pool
 }
 
-/// The pool settings of a rule or route. `None` keeps the current value.
-pub(super) struct Settings<'a> {
-    balance: Option<Balance>,
-    health_check: Option<&'a file::HealthCheck>,
-    outlier: Option<&'a file::Outlier>,
-    breaker: Option<&'a file::CircuitBreaker>,
-    panic_threshold: Option<Ratio>,
-    slow_start: Option<Duration>,
-    connect_timeout: Option<Duration>,
-    connect_attempts: Option<u32>,
-    connection_limit: Option<&'a file::BackendConnectionLimit>,
-    queue: Option<&'a file::BackendQueue>,
-}
-
-impl<'a> From<&'a file::Rule> for Settings<'a> {
-    fn from(rule: &'a file::Rule) -> Self {
-        Settings {
-            balance: Some(rule.balance),
-            health_check: Some(&rule.health_check),
-            outlier: Some(&rule.outlier),
-            breaker: rule.circuit_breaker.as_ref(),
-            panic_threshold: Some(rule.panic_threshold.0),
-            slow_start: Some(rule.slow_start.0),
-            connect_timeout: Some(rule.connect_timeout.0),
-            connect_attempts: Some(rule.connect_attempts),
-            connection_limit: rule.backend_connection_limit.as_ref(),
-            queue: Some(&rule.backend_queue),
-        }
+/// Copies the settings of a rule or route into `pool`. An unset key keeps the current value.
+pub(super) fn apply(
+    settings: file::InheritedSettings<'_>,
+    pool: &mut PoolPlan,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    pool.policy = settings.balance.copied().map_or(pool.policy, policy);
+    if let Some(written) = settings.health_check {
+        pool.check = check::plan(written, &context.field("health_check"), diagnostics);
+        pool.on_down = match written.on_down {
+            file::OnDown::Keep => OnDown::Keep,
+            file::OnDown::Reset => OnDown::Reset,
+        };
     }
-}
-
-impl<'a> From<&'a file::Route> for Settings<'a> {
-    fn from(route: &'a file::Route) -> Self {
-        Settings {
-            balance: route.balance,
-            health_check: route.health_check.as_ref(),
-            outlier: route.outlier.as_ref(),
-            breaker: route.circuit_breaker.as_ref(),
-            panic_threshold: route.panic_threshold.as_ref().map(|ratio| ratio.0),
-            slow_start: route.slow_start.as_ref().map(|time| time.0),
-            connect_timeout: route.connect_timeout.as_ref().map(|time| time.0),
-            connect_attempts: route.connect_attempts,
-            connection_limit: route.backend_connection_limit.as_ref(),
-            queue: route.backend_queue.as_ref(),
-        }
+    if let Some(file::Outlier { failures, eject_for, max_ejected }) = settings.outlier {
+        let (eject_for, max_ejected) = (eject_for.0, max_ejected.0);
+        pool.outlier = OutlierPlan { failures: *failures, eject_for, max_ejected };
     }
-}
-
-impl Settings<'_> {
-    /// Overrides the settings of `pool`.
-    pub(super) fn apply(
-        self,
-        pool: &mut PoolPlan,
-        context: RuleContext<'_>,
-        diagnostics: &mut Diagnostics<'_>,
-    ) {
-        pool.policy = self.balance.map_or(pool.policy, policy);
-        if let Some(written) = self.health_check {
-            pool.check = check::plan(written, &context.field("health_check"), diagnostics);
-            pool.on_down = match written.on_down {
-                file::OnDown::Keep => OnDown::Keep,
-                file::OnDown::Reset => OnDown::Reset,
-            };
+    pool.breaker = settings.circuit_breaker.map(breaker).or(pool.breaker);
+    pool.panic_threshold = settings.panic_threshold.map_or(pool.panic_threshold, |ratio| ratio.0);
+    pool.slow_start = settings.slow_start.map_or(pool.slow_start, |time| time.0);
+    let written = |at: &str| diagnostics.positions.has(&format!("{at}.slow_start"));
+    if !written(context.at) && !written(context.rule_at) {
+        // Without slow start, a new backend would receive all new connections.
+        let prefers_idle = pool.policy.counts_load();
+        pool.slow_start = if prefers_idle { WARM_UP } else { Duration::ZERO };
+    }
+    pool.connect_timeout = settings.connect_timeout.map_or(pool.connect_timeout, |time| time.0);
+    pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
+    if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) =
+        settings.backend_connection_limit
+    {
+        if *adaptive && *scope == Some(file::Scope::Cluster) {
+            let message =
+                "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
+            let hint = "remove it, or write `scope: node`";
+            let field = context.field("backend_connection_limit.adaptive");
+            diagnostics.error(&field, message, hint);
         }
-        if let Some(file::Outlier { failures, eject_for, max_ejected }) = self.outlier {
-            let (eject_for, max_ejected) = (eject_for.0, max_ejected.0);
-            pool.outlier = OutlierPlan { failures: *failures, eject_for, max_ejected };
-        }
-        pool.breaker = self.breaker.map(breaker).or(pool.breaker);
-        pool.panic_threshold = self.panic_threshold.unwrap_or(pool.panic_threshold);
-        pool.slow_start = self.slow_start.unwrap_or(pool.slow_start);
-        let written = |at: &str| diagnostics.positions.has(&format!("{at}.slow_start"));
-        if !written(context.at) && !written(context.rule_at) {
-            // Without slow start, a new backend would receive all new connections.
-            let prefers_idle = pool.policy.counts_load();
-            pool.slow_start = if prefers_idle { WARM_UP } else { Duration::ZERO };
-        }
-        pool.connect_timeout = self.connect_timeout.unwrap_or(pool.connect_timeout);
-        pool.connect_attempts = self.connect_attempts.unwrap_or(pool.connect_attempts);
-        if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) = self.connection_limit
-        {
-            if *adaptive && *scope == Some(file::Scope::Cluster) {
-                let message =
-                    "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
-                let hint = "remove it, or write `scope: node`";
-                let field = context.field("backend_connection_limit.adaptive");
-                diagnostics.error(&field, message, hint);
-            }
-            pool.adaptive = *adaptive;
-            pool.connection_limit = limit.and_then(NonZeroU32::new);
-            pool.shared_caps =
-                limits::cluster_limit_id(*scope, "backend_connection_limit", context, diagnostics);
-        }
-        if let Some(file::BackendQueue { size, timeout }) = self.queue {
-            pool.queue = QueuePlan { size: *size, timeout: timeout.0 };
-        }
+        pool.adaptive = *adaptive;
+        pool.connection_limit = limit.and_then(NonZeroU32::new);
+        pool.shared_caps =
+            limits::cluster_limit_id(*scope, "backend_connection_limit", context, diagnostics);
+    }
+    if let Some(file::BackendQueue { size, timeout }) = settings.backend_queue {
+        pool.queue = QueuePlan { size: *size, timeout: timeout.0 };
     }
 }
 

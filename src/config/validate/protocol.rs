@@ -22,30 +22,15 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     }
 }
 
-/// Rule keys that apply only to HTTP requests.
-const OF_REQUESTS: &[&str] = &[
-    "routes",
-    "http",
-    "strip_prefix",
-    "rewrite_prefix",
-    "request_headers",
-    "response_headers",
-    "sticky",
-    "circuit_breaker",
-    "auth",
-    "error_pages",
-    "retries",
-    "compression",
-];
-
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
     let of_requests = |limit: &file::RateLimit| {
         limit.headers || matches!(limit.key, LimitKey::Header(_) | LimitKey::User)
     };
     let limits = || rule.rate_limit.iter().flatten();
-    let has = |key: &&&str| diagnostics.positions.has(&context.field(key));
-    let mut written: Vec<_> = OF_REQUESTS.iter().filter(has).copied().collect();
+    let http_keys = file::Rule::KEYS.iter().filter(|key| key.http_only).map(|key| key.name);
+    let mut written: Vec<_> =
+        http_keys.filter(|key| diagnostics.positions.has(&context.field(key))).collect();
     // A disabled section requests nothing, and has already been dropped from `rule`.
     written.retain(|key| match *key {
         "compression" => rule.compression.is_some(),

@@ -17,7 +17,7 @@ fn items_of(keys: &'static [Key], name: &str) -> &'static [Key] {
 #[test]
 fn every_policy_of_a_route_may_stand_on_its_rule() {
     const OF_A_ROUTE: [&str; 4] = ["match", "groups", "redirect", "respond"];
-    let rule = items_of(schema::FILE, "rules");
+    let rule = items_of(File::KEYS, "rules");
     let missing = items_of(rule, "routes").iter().map(|key| key.name);
     let missing: Vec<_> =
         missing.filter(|name| !rule.iter().any(|key| key.name == *name)).collect();

@@ -224,7 +224,7 @@ fn groups(
     if bandwidth.backend != Rates::default() {
         (pool.bandwidth, pool.shared_bandwidth) = (bandwidth.backend, bandwidth.shared);
     }
-    pool::Settings::from(route).apply(&mut pool, context, diagnostics);
+    pool::apply(route.into(), &mut pool, context, diagnostics);
     if let Some(protocol) = route.http.backend_protocol {
         pool.protocol = protocol.into();
     }

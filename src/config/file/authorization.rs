@@ -1,0 +1,67 @@
+//! The `authorization:` section.
+
+use super::*;
+use crate::base::Endpoint;
+use crate::config::schema::parsers::{identity, short_permission, sni_pattern};
+use crate::traffic::{self, ShorthandError, parse_short};
+
+section! {
+    struct Authorization {
+        default: Permission = Permission::Allow
+            => guard(Permission::KIND, "clients that match no rule can use every backend");
+        #[serde(deserialize_with = "short_or_long")]
+        rules: Items<AuthorizationRule> => guard_unless(
+            List(&Kind::TextOr(short_permission, AuthorizationRule::KEYS)),
+            ("default", Some("deny")),
+            "no client is denied",
+        );
+    }
+}
+
+keywords! { enum Permission { Allow = "allow", Deny = "deny" } }
+
+section! {
+    struct AuthorizationRule {
+        identity: Option<String> => required(Text(identity));
+        action: Option<Permission> => required(Permission::KIND);
+        backend: Option<Scalar<Endpoint>>
+            => guard_unless(Text(any::<Endpoint>), DENIES, "this allows every backend");
+        route: Option<ServerName>
+            => guard_unless(Text(sni_pattern), DENIES, "this allows every route");
+    }
+}
+
+/// An empty value in a deny rule denies more than intended, which is safe.
+const DENIES: (&str, Option<&str>) = ("action", Some("deny"));
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum WrittenRule {
+    Shorthand(String),
+    Long(AuthorizationRule),
+}
+
+impl TryFrom<WrittenRule> for AuthorizationRule {
+    type Error = ShorthandError;
+
+    fn try_from(written: WrittenRule) -> Result<Self, ShorthandError> {
+        match written {
+            WrittenRule::Shorthand(text) => parse_short(&text).map(|rule| AuthorizationRule {
+                identity: Some(rule.identity),
+                action: Some(match rule.action {
+                    traffic::Permission::Allow => Permission::Allow,
+                    traffic::Permission::Deny => Permission::Deny,
+                }),
+                backend: rule.backend.map(Scalar),
+                route: None,
+            }),
+            WrittenRule::Long(rule) => Ok(rule),
+        }
+    }
+}
+
+fn short_or_long<'de, D: Deserializer<'de>>(from: D) -> Result<Items<AuthorizationRule>, D::Error> {
+    let written = Items::<WrittenRule>::deserialize(from)?.into_iter();
+    let rules = written.map(|rule| rule.map(AuthorizationRule::try_from).transpose());
+    rules.collect::<Result<_, _>>().map_err(serde::de::Error::custom)
+}

@@ -1,0 +1,30 @@
+//! The `cluster:` section.
+
+use super::*;
+use crate::base::Endpoint;
+use crate::config::scalars::Timestamp;
+use crate::config::schema::parsers::reachable;
+use crate::health::ALL_BELOW;
+
+section! {
+    struct Cluster {
+        enabled: bool = true => optional(Bool);
+        bind_addr: Scalar<SocketAddr> = Scalar(SocketAddr::from(([0, 0, 0, 0], 9090)))
+            => optional(SOCKET_ADDRESS);
+        sync_addr: Option<Scalar<SocketAddr>> => optional(SOCKET_ADDRESS);
+        peers: Items<Scalar<Endpoint>> => optional(List(&Text(any::<Endpoint>)));
+        node_name: Option<String> => optional(NAME);
+        advertise_addr: Option<Scalar<SocketAddr>> => optional(Text(reachable));
+        label: String = "default".to_owned() => optional(NAME);
+        state_dir: Option<PathBuf> => guard(PATH, "bans are lost when all nodes restart");
+        probe_all_below: u64 = ALL_BELOW as u64 => optional(Int(1, 4096));
+        traffic_cap: Scalar<Size> = Scalar(Size(3 << 20)) => optional(BYTES);
+        keys_file: Option<PathBuf>
+            => guard(PATH, "gossip is plaintext, and anyone who can reach the port can join");
+        insecure: bool => optional(Bool);
+        profile: Profile = Profile::Lan => optional(Profile::KIND);
+        accept_plaintext_until: Option<Scalar<Timestamp>> => optional(Text(any::<Timestamp>));
+    }
+}
+
+keywords! { enum Profile { Lan = "lan", Wan = "wan" } }

@@ -1,0 +1,53 @@
+//! The `health_check:` section.
+
+use super::*;
+use crate::config::scalars::Statuses;
+use crate::config::schema::parsers::{
+    account_name, escaped, grpc_service, host, interval, non_empty, request_path,
+};
+use crate::health::CheckPlan;
+
+section! {
+    struct HealthCheck {
+        kind as "type": CheckType = CheckType::Tcp => optional(CheckType::KIND);
+        interval: Scalar<Duration> = Scalar(CheckPlan::default().interval)
+            => optional(Text(interval));
+        timeout: Scalar<Duration> = Scalar(CheckPlan::default().timeout) => optional(TIMEOUT);
+        rise: u32 = CheckPlan::default().rise => optional(Int(1, 1000));
+        fall: u32 = CheckPlan::default().fall => optional(Int(1, 1000));
+        port: Option<u16> => optional(PORT);
+        path: Option<String> => optional(Text(request_path));
+        host: Option<String> => optional(Text(host));
+        expect_status: Option<Items<Scalar<Statuses>>>
+            => optional(OneOrMore(&Text(any::<Statuses>)));
+        expect_body: Option<String> => optional(NON_EMPTY);
+        on_down: OnDown = OnDown::Keep => optional(OnDown::KIND), omit_if "OnDown::is_keep";
+        send: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
+        expect: Option<String> => optional(Verbatim(escaped)), omit_if "Option::is_none";
+        user: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
+        password: Option<String> => optional(Kind::Secret(non_empty)), omit_if "Option::is_none";
+        database: Option<String> => optional(Verbatim(account_name)), omit_if "Option::is_none";
+        service: Option<String> => optional(Text(grpc_service)), omit_if "Option::is_none";
+    }
+}
+
+keywords! {
+    enum CheckType {
+        Tcp = "tcp",
+        Http = "http",
+        Grpc = "grpc",
+        Mysql = "mysql",
+        Postgresql = "postgresql",
+        Redis = "redis",
+        None = "none",
+    }
+    aliases { "mariadb" => "mysql", "postgres" => "postgresql", "pgsql" => "postgresql" }
+}
+
+keywords! { enum OnDown { Keep = "keep", Reset = "reset" } }
+
+impl OnDown {
+    fn is_keep(&self) -> bool {
+        *self == OnDown::Keep
+    }
+}
