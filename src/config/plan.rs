@@ -1,6 +1,6 @@
 //! The plan: the validated configuration, expressed in the types of the runtime modules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::written::Written;
-use crate::base::LimitId;
+use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{AccessLogPlan, RulePlan};
 
 /// A valid configuration.
@@ -36,6 +37,8 @@ pub struct Plan {
     pub tcp: TcpOptions,
     /// The rules, in file order.
     pub rules: Vec<RulePlan>,
+    /// The filter settings of each HTTP rule.
+    pub filters: HashMap<RuleName, RuleFilterSettings>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,

@@ -6,6 +6,7 @@ mod backends;
 mod check;
 mod cluster;
 mod context;
+mod filters;
 mod foreign_syntax;
 mod http;
 mod limits;
@@ -132,6 +133,7 @@ pub(super) fn plan(
         file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));
     let trusted = values(&file.trusted_proxies);
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
+    let filters = filters::plans(file, &rules, &mut diagnostics);
     let admin = admin(&file.admin, &mut diagnostics);
     let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync));
     let health = admin.health.map(|health| ("admin.health_endpoint", health));
@@ -161,6 +163,7 @@ pub(super) fn plan(
         tcp,
         rates: rates::collect(file, &rules),
         rules: rules.into_iter().map(|(_, rule)| in_binding_order(rule)).collect(),
+        filters,
         cluster,
         digest: digest(file),
         written: Written::default(),

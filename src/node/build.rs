@@ -16,6 +16,7 @@ use crate::http::sticky_cookie::CookieKeys;
 use crate::net::tls::TicketKeys;
 use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{
     AccessLog, AccessLogPlan, HttpFault, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
 };
@@ -75,7 +76,11 @@ pub(super) fn snapshot(
         rule.http.as_ref().map_or(Ok(()), http::check).map_err(|fault| http_error(rule, fault))?;
     }
     let rules = plan.rules.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, previous, deps));
+    let no_filters = RuleFilterSettings::default();
+    let rules = rules.map(|(rule, tls)| {
+        let filters = plan.filters.get(&rule.name).unwrap_or(&no_filters);
+        build_rule(rule, filters, tls, previous, deps)
+    });
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
 }
@@ -159,12 +164,15 @@ fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
 
 fn build_rule(
     plan: &RulePlan,
+    filters: &RuleFilterSettings,
     tls: Option<Arc<RuleTls>>,
     previous: &Snapshot,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
     let old = previous.rule(&plan.name);
-    if let Some(old) = old.filter(|old| old.plan == *plan) {
+    let same_filters =
+        |old: &Rule| old.http.as_ref().is_none_or(|http| http.filter_settings() == filters);
+    if let Some(old) = old.filter(|old| old.plan == *plan && same_filters(old)) {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
@@ -175,7 +183,7 @@ fn build_rule(
         None => start(&plan.pool, old.map(|old| &*old.pool), deps),
     };
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, &pool, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, filters, &pool, old.map(|old| &**old), deps);
         built.map(Arc::new).map_err(|fault| http_error(plan, fault))
     });
     Ok(Arc::new(Rule {
@@ -385,6 +393,20 @@ mod tests {
             plan.rules[0].authorization = Some(rules.clone());
             assert_eq!(kept(&snapshot(&plan, &first, &deps).unwrap()), !replaced);
         }
+    }
+
+    #[tokio::test]
+    async fn a_change_in_filter_settings_rebuilds_the_rule_and_keeps_its_pool() {
+        let text = "rules: [{ listen: \"127.0.0.1:8001\", protocol: http, \
+                    backends: [\"127.0.0.1:8002\"] }]";
+        let (mut plan, deps) =
+            (config::parse(text, "lb.yaml", Path::new("")).unwrap().plan, rule_deps());
+        let first = snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+        assert!(Arc::ptr_eq(&first.rules[0], &snapshot(&plan, &first, &deps).unwrap().rules[0]));
+        plan.filters.values_mut().for_each(|filters| filters.routes.push(Default::default()));
+        let next = snapshot(&plan, &first, &deps).unwrap();
+        assert!(!Arc::ptr_eq(&first.rules[0], &next.rules[0]));
+        assert!(Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool));
     }
 
     #[tokio::test]

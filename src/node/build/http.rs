@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::net::prefetch;
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::proxy::{HttpFault, HttpRule, Route, RouteParts, Rule, RulePlan};
 use crate::traffic::request_limits::{PreviousLimits, RequestLimit, RequestLimitPlan, load_limits};
@@ -23,6 +24,7 @@ pub(super) fn check(plan: &HttpPlan) -> Result<(), HttpFault> {
 pub(super) fn build(
     plan: &RulePlan,
     http: &HttpPlan,
+    filters: &RuleFilterSettings,
     pool: &Arc<Pool>,
     old: Option<&Rule>,
     deps: &RuleDeps,
@@ -55,7 +57,7 @@ pub(super) fn build(
         stats: before.stats(""),
         cookie_keys: Arc::clone(&deps.cookie_keys),
     });
-    let mut rule = HttpRule::new(http, own, routes)?;
+    let mut rule = HttpRule::with_filter_settings(http, own, routes, filters)?;
     if let Some(old) = before.rule {
         rule.unrouted = Arc::clone(&old.unrouted);
     }

@@ -8,6 +8,8 @@
 //!    instead of the backend.
 //! 3. [`Filter::on_response`] runs for every final response, whether proxied or local. It also runs
 //!    if an earlier filter ended the request before this filter's other hooks.
+//!
+//! [`RuleFilters::on_route`] runs before these hooks, for decisions that involve all routes of a rule.
 
 mod access;
 mod auth;
@@ -21,7 +23,7 @@ mod rate_limit;
 mod response;
 mod sticky;
 
-use crate::proxy::http_plan::RoutePlan;
+use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 
 use super::route::RouteParts;
 use access::AccessFilter;
@@ -31,9 +33,48 @@ use compression::CompressionFilter;
 pub(super) use compression::Compressor;
 use concurrency::ConcurrencyFilter;
 pub(super) use context::{HeadersContext, RequestContext};
+pub(super) use hooks::RoutingContext;
 use rate_limit::RateLimitFilter;
 pub(super) use response::{Response, ResponseSource};
 pub(super) use sticky::sticky_pool;
+
+/// The settings of a route that are not in its [`RoutePlan`]. The plan types are released with public
+/// fields and cannot gain any, so new filters are configured here.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct FilterSettings {}
+
+/// The filter settings of a rule and of its routes.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RuleFilterSettings {
+    /// For the rule's own backends, and for requests that match no route.
+    pub rule: FilterSettings,
+    /// In the order of the plan's routes, with inheritance resolved. A route without an entry uses
+    /// the rule's settings.
+    pub routes: Vec<FilterSettings>,
+}
+
+impl RuleFilterSettings {
+    /// The settings of the route at `index`.
+    pub fn route(&self, index: usize) -> &FilterSettings {
+        self.routes.get(index).unwrap_or(&self.rule)
+    }
+}
+
+/// The filters of a rule that belong to no route.
+pub(super) struct RuleFilters {
+    /// The filters for the responses to requests that match no route. Only
+    /// [`Filter::on_response`] runs for them.
+    pub(super) unrouted: Box<[Filter]>,
+}
+
+impl RuleFilters {
+    pub(super) fn new(_plan: &HttpPlan, _settings: &RuleFilterSettings) -> Self {
+        RuleFilters { unrouted: Box::new([Filter::Grpc]) }
+    }
+}
 
 /// One filter of a route.
 pub(super) enum Filter {
@@ -48,12 +89,13 @@ pub(super) enum Filter {
 }
 
 impl Filter {
-    /// The filters for the responses to requests that match no route.
-    pub(super) const UNROUTED: &'static [Filter] = &[Filter::Grpc];
-
     /// The filters of a route. Their order is the documented order of checks, and the order of the
     /// headers that they add.
-    pub(super) fn for_route(plan: &RoutePlan, parts: &RouteParts) -> Box<[Filter]> {
+    pub(super) fn for_route(
+        plan: &RoutePlan,
+        parts: &RouteParts,
+        _settings: &FilterSettings,
+    ) -> Box<[Filter]> {
         let options = &plan.options;
         let filters = [
             Some(Filter::Access(AccessFilter::new(plan))),

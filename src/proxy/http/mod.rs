@@ -20,7 +20,7 @@ mod exchange;
 mod facts;
 mod fault;
 mod fetch;
-mod filter;
+pub mod filter;
 mod forward;
 mod grpc_call;
 mod h2;

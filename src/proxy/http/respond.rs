@@ -15,7 +15,7 @@ use crate::http::message::{Framing, ResponseHead, Version};
 use crate::net::ByteCounter as _;
 
 use super::error::RequestReason;
-use super::filter::{Filter, RequestContext, Response, ResponseSource};
+use super::filter::{RequestContext, Response, ResponseSource};
 use super::record::RequestRecord;
 use super::reply::Reply;
 use super::request::Request;
@@ -87,7 +87,7 @@ pub(super) fn send_response(
     let request = &*cx.request;
     let (filters, edits) = match request.route.as_deref() {
         Some(route) => (&*route.filters, &route.response_edits),
-        None => (Filter::UNROUTED, &cx.http.response_edits),
+        None => (&*cx.http.filters.unrouted, &cx.http.response_edits),
     };
     let status = match source {
         ResponseSource::Backend(head) => head.status,

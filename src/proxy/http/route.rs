@@ -16,7 +16,7 @@ use crate::traffic::Authorization;
 use crate::upstream::Pool;
 
 use super::fault::HttpFault;
-use super::filter::Filter;
+use super::filter::{Filter, FilterSettings};
 use super::identity_headers::IdentityHeaders;
 use super::matches::matches_delimiter;
 use super::reply::FixedResponse;
@@ -68,6 +68,7 @@ impl Route {
     pub(super) fn new(
         plan: &RoutePlan,
         parts: RouteParts,
+        settings: &FilterSettings,
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpFault> {
         let (options, pools) = (&plan.options, &parts.pools);
@@ -97,7 +98,7 @@ impl Route {
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
-            filters: Filter::for_route(plan, &parts),
+            filters: Filter::for_route(plan, &parts, settings),
             prefix: PrefixChange::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
             sets_authorization: request_edits.edits.writes("Authorization"),
             request_edits,

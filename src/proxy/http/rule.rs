@@ -15,6 +15,7 @@ use crate::proxy::http_plan::{
 use crate::traffic::request_limits::RequestLimit;
 
 use super::fault::HttpFault;
+use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::{Hidden, hidden, match_plans};
 use super::route::{Route, RouteEdits, RouteParts};
@@ -38,6 +39,8 @@ pub struct HttpRule {
     pub(super) fallback: Option<Arc<Route>>,
     /// The edits for responses to requests without a route.
     pub(super) response_edits: RouteEdits,
+    pub(super) filters: RuleFilters,
+    filter_settings: RuleFilterSettings,
     /// The counters for requests without a route. They persist across reloads.
     pub unrouted: Arc<RequestStats>,
 }
@@ -53,6 +56,20 @@ impl HttpRule {
         own: Option<RouteParts>,
         parts: Vec<RouteParts>,
     ) -> Result<HttpRule, HttpFault> {
+        HttpRule::with_filter_settings(plan, own, parts, &RuleFilterSettings::default())
+    }
+
+    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for.
+    ///
+    /// # Errors
+    /// The plan has an invalid pattern, template or header edit.
+    #[doc(hidden)]
+    pub fn with_filter_settings(
+        plan: &HttpPlan,
+        own: Option<RouteParts>,
+        parts: Vec<RouteParts>,
+        settings: &RuleFilterSettings,
+    ) -> Result<HttpRule, HttpFault> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
             matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
@@ -61,11 +78,14 @@ impl HttpRule {
         let identity_headers = IdentityHeaders::of(plan);
         let mut matched = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header = matched.any(|(name, _)| identity_headers.needs_trust(name));
-        let build =
-            |plan: &RoutePlan, parts| Route::new(plan, parts, &identity_headers).map(Arc::new);
-        let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
+        let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
+            Route::new(plan, parts, settings, &identity_headers).map(Arc::new)
+        };
+        let routes = plan.routes.iter().zip(parts).enumerate();
+        let routes =
+            routes.map(|(index, (route, parts))| build(route, parts, settings.route(index)));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback = own.map(|parts| build(&fallback_plan(plan), parts)).transpose()?;
+        let fallback = own.map(|parts| build(&fallback_plan(plan), parts, &settings.rule));
         Ok(HttpRule {
             options: plan.options.clone(),
             trusted: plan.trusted_proxies.clone(),
@@ -77,10 +97,18 @@ impl HttpRule {
             identity_headers,
             matches_trusted_header,
             routes,
-            fallback,
+            fallback: fallback.transpose()?,
             response_edits: RouteEdits::new(&plan.response_headers)?,
+            filters: RuleFilters::new(plan, settings),
+            filter_settings: settings.clone(),
             unrouted: Arc::default(),
         })
+    }
+
+    /// The settings that the rule was built with, in addition to its plan.
+    #[doc(hidden)]
+    pub fn filter_settings(&self) -> &RuleFilterSettings {
+        &self.filter_settings
     }
 
     /// Validates `route`.
@@ -89,7 +117,8 @@ impl HttpRule {
     /// It has an invalid pattern, template or header edit.
     pub fn check(route: &RoutePlan) -> Result<(), HttpFault> {
         match_plans(&route.matches)?;
-        Route::new(route, RouteParts::default(), &IdentityHeaders::default()).map(drop)
+        let (parts, settings) = (RouteParts::default(), FilterSettings::default());
+        Route::new(route, parts, &settings, &IdentityHeaders::default()).map(drop)
     }
 
     /// Validates `edits`.

@@ -1,12 +1,44 @@
 //! Dispatches each hook to the filters that implement it.
 
+use crate::http::client::Origin;
+use crate::http::message::RequestHead;
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
+use crate::proxy::http::rule::HttpRule;
+use crate::proxy::rule::Rule;
 
 use super::context::{HeadersContext, RequestContext};
 use super::response::Response;
-use super::{Filter, grpc, headers, sticky};
+use super::{Filter, RuleFilters, grpc, headers, sticky};
+
+impl RuleFilters {
+    /// Inspects a request after the route lookup, whether or not a route matched.
+    ///
+    /// # Errors
+    /// The request ends with this response, which passes through the filters of `request.route`.
+    #[inline]
+    pub(in crate::proxy::http) fn on_route(
+        &self,
+        _cx: &RoutingContext<'_>,
+        _request: &mut Request,
+    ) -> Result<(), ProxyError> {
+        Ok(())
+    }
+}
+
+/// A request and the result of its route lookup.
+#[expect(dead_code, reason = "no filter implements `on_route` yet")]
+pub(in crate::proxy::http) struct RoutingContext<'a> {
+    /// The head as the router saw it.
+    pub(in crate::proxy::http) head: &'a RequestHead<'a>,
+    pub(in crate::proxy::http) origin: &'a Origin<'a>,
+    pub(in crate::proxy::http) normal_path: &'a str,
+    /// The index of the route that matched.
+    pub(in crate::proxy::http) matched: Option<usize>,
+    pub(in crate::proxy::http) rule: &'a Rule,
+    pub(in crate::proxy::http) http: &'a HttpRule,
+}
 
 impl Filter {
     /// Inspects the head, and stores what later hooks need in `request`.

@@ -15,7 +15,7 @@ use crate::http::request::parse_request;
 use crate::http::{path, request_id};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::UploadError;
-use crate::proxy::http::filter::HeadersContext;
+use crate::proxy::http::filter::{HeadersContext, RoutingContext};
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::stream::{BodyReader, BodyRules, BodyStart, RequestBody};
 use crate::proxy::outcome::Reason;
@@ -147,6 +147,15 @@ impl RequestReader<'_> {
             routed_head.fields = &trusted_fields;
         }
         let index = self.http.router.find(&routed_head, &normal_path);
+        let routing = RoutingContext {
+            head: &routed_head,
+            origin,
+            normal_path: &normal_path,
+            matched: index,
+            rule: self.rule,
+            http: self.http,
+        };
+        self.http.filters.on_route(&routing, request)?;
         let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
         request.route = Some(Arc::clone(route));

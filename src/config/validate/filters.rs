@@ -1,0 +1,51 @@
+//! Builds the filter settings, which travel next to the released plan types.
+
+use std::collections::HashMap;
+
+use super::Diagnostics;
+use super::context::RuleContext;
+use crate::base::RuleName;
+use crate::config::file::{self, File};
+use crate::proxy::RulePlan;
+use crate::proxy::http::filter::{FilterSettings, RuleFilterSettings};
+
+/// The settings of each HTTP rule. `rules` has each rule's plan with its index in the file.
+pub(super) fn plans(
+    file: &File,
+    rules: &[(usize, RulePlan)],
+    diagnostics: &mut Diagnostics<'_>,
+) -> HashMap<RuleName, RuleFilterSettings> {
+    let mut plans = HashMap::new();
+    for (i, plan) in rules.iter().filter(|(_, plan)| plan.http.is_some()) {
+        let Some(rule) = &file.rules[*i] else { continue };
+        let (at, clustered) = (format!("rules[{i}]"), file.cluster.is_some());
+        let context = RuleContext { rule, rule_at: &at, name: &plan.name, at: &at, clustered };
+        let base = for_rule(context, diagnostics);
+        let mut routes = Vec::with_capacity(rule.routes.len());
+        // The plan also omits rejected routes, so the indexes agree.
+        let written = rule.routes.iter().enumerate();
+        let written = written.filter_map(|(j, route)| Some((j, route.as_ref()?)));
+        for ((j, route), route_plan) in written.zip(plan.http.iter().flat_map(|http| &http.routes))
+        {
+            let name = super::http::full_name(&plan.name, &route_plan.name);
+            let context = RuleContext { name: &name, at: &format!("{at}.routes[{j}]"), ..context };
+            routes.push(for_route(route, &base, context, diagnostics));
+        }
+        plans.insert(plan.name.clone(), RuleFilterSettings { rule: base, routes });
+    }
+    plans
+}
+
+fn for_rule(_context: RuleContext<'_>, _diagnostics: &mut Diagnostics<'_>) -> FilterSettings {
+    FilterSettings {}
+}
+
+/// `base` has the rule's settings, which the route inherits.
+fn for_route(
+    _route: &file::Route,
+    base: &FilterSettings,
+    _context: RuleContext<'_>,
+    _diagnostics: &mut Diagnostics<'_>,
+) -> FilterSettings {
+    base.clone()
+}
