@@ -13,6 +13,7 @@ mod auth;
 mod authorization;
 mod cluster;
 mod compression;
+mod cors;
 mod headers;
 mod health_check;
 mod http;
@@ -49,6 +50,7 @@ pub(super) use auth::*;
 pub(super) use authorization::*;
 pub(super) use cluster::*;
 pub(super) use compression::*;
+pub(super) use cors::*;
 pub(super) use headers::*;
 pub(super) use health_check::*;
 pub(super) use http::*;
@@ -173,6 +175,7 @@ impl File {
             tls_of_backends(rule.backends.iter_mut().flatten(), by_tls);
             rule.auth = rule.auth.take().filter(|auth| auth.enabled);
             rule.compression = rule.compression.take().filter(|compression| compression.enabled);
+            Cors::remove_disabled(rule);
             for route in rule.routes.iter_mut().flatten() {
                 settle_limits(&mut route.rate_limit);
                 // A disabled `auth` is kept if it overrides the rule's `auth`.

@@ -1,7 +1,7 @@
 //! Tests the dashboard in a real browser: what it shows and how quickly it updates.
 
 mod acts;
-mod browser;
+pub(crate) mod browser;
 mod cluster;
 mod day;
 mod heard;

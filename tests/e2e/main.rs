@@ -18,6 +18,7 @@ mod cluster;
 mod coming_from;
 mod command;
 mod compose;
+mod cors;
 mod crowd;
 mod dashboard;
 mod databases;

@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod commands;
 mod connections;
+mod cors;
 mod ending;
 mod events;
 #[path = "../support/pages.rs"]

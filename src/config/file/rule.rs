@@ -86,6 +86,9 @@ rule_and_route! {
     shared _cache as "cache": Reserved => no_op(Kind::Disabled);
     inherited compression: Option<Compression>
         => optional(Shorthand(Compression::KEYS)).http_only(), omit_if "Option::is_none";
+    /// A route's section replaces the rule's. If it is disabled, the route has no CORS policy.
+    shared cors: Option<Cors>
+        => optional(Shorthand(Cors::KEYS)).http_only(), omit_if "Option::is_none";
 }
 
 /// The schema of a route. `config show` and error messages list a few of its keys earlier than

@@ -43,6 +43,8 @@ rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout 
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
 rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
+rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
+rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
 rule.auth.allow_preflight rule.auth.tls.enabled rule.auth.tls.server_name rule.auth.tls.cert rule.auth.tls.key
 rule.auth.tls.insecure_skip_verify

@@ -2,6 +2,7 @@
 
 mod auth;
 mod compression;
+mod cors;
 mod errors;
 mod inherited;
 mod matches;

@@ -1,5 +1,7 @@
 //! Builds the filter settings, which travel next to the released plan types.
 
+mod cors;
+
 use std::collections::HashMap;
 
 use super::Diagnostics;
@@ -36,16 +38,19 @@ pub(super) fn plans(
     plans
 }
 
-fn for_rule(_context: RuleContext<'_>, _diagnostics: &mut Diagnostics<'_>) -> FilterSettings {
-    FilterSettings {}
+fn for_rule(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) -> FilterSettings {
+    let rule = context.rule;
+    let cors = cors::plan(rule.cors.as_ref(), None, &rule.response_headers, context, diagnostics);
+    FilterSettings { cors }
 }
 
 /// `base` has the rule's settings, which the route inherits.
 fn for_route(
-    _route: &file::Route,
+    route: &file::Route,
     base: &FilterSettings,
-    _context: RuleContext<'_>,
-    _diagnostics: &mut Diagnostics<'_>,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
 ) -> FilterSettings {
-    base.clone()
+    let (written, edits) = (route.cors.as_ref(), &route.response_headers);
+    FilterSettings { cors: cors::plan(written, base.cors.as_ref(), edits, context, diagnostics) }
 }

@@ -16,12 +16,15 @@ mod auth;
 mod compression;
 mod concurrency;
 mod context;
+pub mod cors;
 mod grpc;
 mod headers;
 mod hooks;
 mod rate_limit;
 mod response;
 mod sticky;
+
+use std::sync::Arc;
 
 use crate::proxy::http_plan::{HttpPlan, RoutePlan};
 
@@ -33,6 +36,7 @@ use compression::CompressionFilter;
 pub(super) use compression::Compressor;
 use concurrency::ConcurrencyFilter;
 pub(super) use context::{HeadersContext, RequestContext};
+use cors::{CorsFilter, CorsPolicy, Preflights};
 pub(super) use hooks::RoutingContext;
 use rate_limit::RateLimitFilter;
 pub(super) use response::{Response, ResponseSource};
@@ -43,7 +47,10 @@ pub(super) use sticky::sticky_pool;
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
-pub struct FilterSettings {}
+pub struct FilterSettings {
+    /// The CORS policy. `None` leaves CORS to the backend.
+    pub cors: Option<Arc<CorsPolicy>>,
+}
 
 /// The filter settings of a rule and of its routes.
 #[doc(hidden)]
@@ -68,11 +75,16 @@ pub(super) struct RuleFilters {
     /// The filters for the responses to requests that match no route. Only
     /// [`Filter::on_response`] runs for them.
     pub(super) unrouted: Box<[Filter]>,
+    preflights: Option<Preflights>,
 }
 
 impl RuleFilters {
-    pub(super) fn new(_plan: &HttpPlan, _settings: &RuleFilterSettings) -> Self {
-        RuleFilters { unrouted: Box::new([Filter::Grpc]) }
+    pub(super) fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Self {
+        let cors = settings.rule.cors.clone().map(CorsFilter).map(Filter::Cors);
+        RuleFilters {
+            unrouted: cors.into_iter().chain([Filter::Grpc]).collect(),
+            preflights: Preflights::new(plan, settings),
+        }
     }
 }
 
@@ -85,6 +97,7 @@ pub(super) enum Filter {
     Sticky,
     Headers,
     Compression(CompressionFilter),
+    Cors(CorsFilter),
     Grpc,
 }
 
@@ -94,7 +107,7 @@ impl Filter {
     pub(super) fn for_route(
         plan: &RoutePlan,
         parts: &RouteParts,
-        _settings: &FilterSettings,
+        settings: &FilterSettings,
     ) -> Box<[Filter]> {
         let options = &plan.options;
         let filters = [
@@ -105,6 +118,7 @@ impl Filter {
             options.sticky.is_some().then_some(Filter::Sticky),
             Some(Filter::Headers),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
+            settings.cors.clone().map(CorsFilter).map(Filter::Cors),
             Some(Filter::Grpc),
         ];
         filters.into_iter().flatten().collect()

@@ -11,7 +11,7 @@ use crate::harness::node::SOON;
 use crate::harness::server::{Server, directory, loopback, text};
 use crate::harness::{Need, run, until_or};
 
-pub(super) const CHROMIUM: [Need; 2] =
+pub(crate) const CHROMIUM: [Need; 2] =
     [Need::Tool("chromium", "chromium"), Need::Tool("chromedriver", "chromium-driver")];
 
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
@@ -25,17 +25,17 @@ pub(super) fn own_address() -> IpAddr {
 }
 
 /// A browser with one window per page. Its profile is deleted on drop.
-pub(super) struct Browser {
+pub(crate) struct Browser {
     driver: Server,
     session: String,
 }
 
 /// A window.
 #[derive(Clone, Debug)]
-pub(super) struct Page(String);
+pub(crate) struct Page(String);
 
 impl Browser {
-    pub(super) fn start() -> Browser {
+    pub(crate) fn start() -> Browser {
         let (address, directory) = (loopback(), directory());
         let profile = format!("--user-data-dir={}", text(&directory.path().join("profile")));
         // Restrict the browser to this host.
@@ -73,7 +73,7 @@ impl Browser {
     }
 
     /// Opens `url` in a new window.
-    pub(super) fn open(&self, url: &str) -> Page {
+    pub(crate) fn open(&self, url: &str) -> Page {
         let opened = self.ask("POST", "/window/new", &json!({ "type": "window" }));
         let page = Page(opened["handle"].as_str().expect("a window").to_owned());
         self.turn_to(&page);
@@ -103,7 +103,7 @@ impl Browser {
     }
 
     /// Like `run`, but waits for a promise to settle.
-    pub(super) fn wait_for(&self, script: &str) -> Value {
+    pub(crate) fn wait_for(&self, script: &str) -> Value {
         let script =
             format!("const done = arguments[0]; (async () => {{ {script} }})().then(done)");
         self.ask("POST", "/execute/async", &json!({ "script": script, "args": [] }))
@@ -158,7 +158,7 @@ impl Browser {
     }
 
     /// Returns new entries of the `browser` or `performance` log since the last call.
-    pub(super) fn log(&self, kind: &str) -> Vec<String> {
+    pub(crate) fn log(&self, kind: &str) -> Vec<String> {
         let entries = self.ask("POST", "/se/log", &json!({ "type": kind }));
         let entries = entries.as_array().cloned().unwrap_or_default();
         let message = |entry: &Value| entry["message"].as_str().unwrap_or_default().to_owned();

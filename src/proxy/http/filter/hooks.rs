@@ -20,15 +20,14 @@ impl RuleFilters {
     #[inline]
     pub(in crate::proxy::http) fn on_route(
         &self,
-        _cx: &RoutingContext<'_>,
-        _request: &mut Request,
+        cx: &RoutingContext<'_>,
+        request: &mut Request,
     ) -> Result<(), ProxyError> {
-        Ok(())
+        self.preflights.as_ref().map_or(Ok(()), |preflights| preflights.on_route(cx, request))
     }
 }
 
 /// A request and the result of its route lookup.
-#[expect(dead_code, reason = "no filter implements `on_route` yet")]
 pub(in crate::proxy::http) struct RoutingContext<'a> {
     /// The head as the router saw it.
     pub(in crate::proxy::http) head: &'a RequestHead<'a>,
@@ -90,6 +89,7 @@ impl Filter {
             Filter::Sticky => sticky::on_response(request, response),
             Filter::Headers => headers::on_response(response),
             Filter::Compression(filter) => filter.on_response(request, response),
+            Filter::Cors(filter) => filter.on_response(request, response),
             Filter::Grpc => grpc::on_response(request, response),
             _ => {}
         }

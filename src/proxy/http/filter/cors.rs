@@ -1,0 +1,79 @@
+//! Cross-origin resource sharing (CORS), as defined by the Fetch standard.
+//!
+//! [`Preflights`] ends preflight requests before a route's filters see them. [`CorsFilter`] writes
+//! the CORS headers of every response, including the response to a preflight. The decisions are
+//! made by [`CorsPolicy`], which depends only on the request's headers.
+
+mod origin;
+mod policy;
+mod preflight;
+mod vary;
+
+use std::sync::Arc;
+
+use crate::http::field_name::same;
+use crate::http::message::Field;
+use crate::http::sink::FieldSink as _;
+use crate::proxy::http::reply::Reply;
+use crate::proxy::http::request::Request;
+
+use super::response::{Response, ResponseSource};
+pub use origin::{AllowedOrigins, OriginError, OriginPattern};
+use policy::has_cors_prefix;
+pub use policy::{AllowedNames, CorsPolicy, is_managed_header};
+pub(super) use preflight::Preflights;
+
+pub(in crate::proxy::http) struct CorsFilter(pub(super) Arc<CorsPolicy>);
+
+impl CorsFilter {
+    /// Must run after the filters that add to `Vary` or pass on an auth service's headers.
+    pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
+        // Browsers reject a response with two values for `Access-Control-Allow-Origin`.
+        response.exempt_from_edits(is_managed_header);
+        response.added.retain(|name| !has_cors_prefix(name));
+        for field in source_fields(response.source).filter(|field| has_cors_prefix(field.name)) {
+            response.edits.to_mut().withhold([field.name]);
+        }
+        let is_preflight = response.error() == Some(preflight::no_content());
+        if is_preflight {
+            // The default list of methods would contradict the policy.
+            response.edits.to_mut().withhold(["Allow"]);
+            self.0.write_preflight(request.head.fields(), &mut response.added);
+        } else {
+            self.0.write_response(request.head.fields(), &mut response.added);
+        }
+        add_vary(response, self.0.vary(is_preflight));
+    }
+}
+
+/// Combines `names` and the response's other `Vary` values in one header, because some caches read
+/// only one.
+fn add_vary(response: &mut Response<'_>, names: &str) {
+    if names.is_empty() {
+        return;
+    }
+    let is_vary = |field: &Field<'_>| same(field.name, "vary");
+    let is_replaced = response.edits.replaces("Vary");
+    let of_source = source_fields(response.source).filter(|field| !is_replaced && is_vary(field));
+    let has_source_value = response.encoding.is_some() || of_source.clone().next().is_some();
+    let of_source = of_source.map(|field| field.value);
+    let of_filters = response.added.iter().filter(is_vary).map(|field| field.value);
+    let of_encoding = response.encoding.as_ref().map(|_| &b"Accept-Encoding"[..]);
+    let merged =
+        vary::merge(of_source.chain(of_filters).chain(of_encoding).chain([names.as_bytes()]));
+    if has_source_value {
+        response.edits.to_mut().withhold(["Vary"]);
+    }
+    response.added.retain(|name| !same(name, "vary"));
+    response.added.add("Vary", &merged);
+}
+
+/// The headers that a backend or an auth service sent.
+fn source_fields(source: ResponseSource<'_>) -> impl Iterator<Item = Field<'_>> + Clone {
+    let (backend, relayed) = match source {
+        ResponseSource::Backend(head) => (head.fields, None),
+        ResponseSource::Local(Reply::Relayed(relayed)) => (&[][..], Some(relayed.fields.iter())),
+        ResponseSource::Local(_) => (&[][..], None),
+    };
+    backend.iter().copied().chain(relayed.into_iter().flatten())
+}
