@@ -203,10 +203,15 @@ pub fn main() -> ExitCode {
         Command::Members(args) => print_view(&args, "/api/v1/members", tables::render_members),
         Command::Backends(args) => backends::backends(&args),
         Command::Limits(args) => limits::limits(&args),
-        Command::Rules(args) => {
-            all_nodes::print_scoped_view(&args, "/api/v1/rules", tables::render_rules, tables::render_rules_all_nodes)
+        Command::Rules(args) => all_nodes::print_scoped_view(
+            &args,
+            "/api/v1/rules",
+            tables::render_rules,
+            tables::render_rules_all_nodes,
+        ),
+        Command::Status(args) => {
+            print_view(&args, "/api/v1/status", |status, _| tables::render_status(status))
         }
-        Command::Status(args) => print_view(&args, "/api/v1/status", |status, _| tables::render_status(status)),
         Command::Connections(args) => connections::run(&args),
         Command::Events(args) => events::events(&args),
         Command::Top(args) => top::top(&args),

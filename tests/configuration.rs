@@ -21,7 +21,7 @@ use tidegate::cli::certs::{self, CertsOptions};
 use tidegate::config::effective::{ShowOptions, show};
 use tidegate::config::{Loaded, load, parse};
 
-use pages::{all_pages, fenced_blocks, examples};
+use pages::{all_pages, examples, fenced_blocks};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -11,7 +11,7 @@ mod requests;
 mod rules;
 mod status;
 
-pub use all_nodes::{NodeResponses, NodeResponse, MissingNode};
+pub use all_nodes::{MissingNode, NodeResponse, NodeResponses};
 pub use backends::{Backend, Backends, CheckResult, Circuit};
 pub use events::{Event, Events};
 pub use limits::{Limit, Limits};

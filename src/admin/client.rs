@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::api_types::{ConfigStatus, NodeResponses, NodeResponse, Status};
+use super::api_types::{ConfigStatus, NodeResponse, NodeResponses, Status};
 use super::commands::CommandKind;
 use super::connections::{self, ConnectionFilter, KillResult};
 use crate::net::tls::Trust;
@@ -77,7 +77,10 @@ impl Client {
     ///
     /// # Errors
     /// The request failed or was rejected.
-    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<(String, T), ClientError> {
+    pub async fn get_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<(String, T), ClientError> {
         let (status, body) = self.send(Method::GET, path, None).await?;
         self.expect_status(StatusCode::OK, status, &body)?;
         let parsed = serde_json::from_str(&body)
@@ -205,7 +208,9 @@ impl Client {
             Ok(body) if actual == StatusCode::UNAUTHORIZED => {
                 ClientError::Unauthorized(target, body.error)
             }
-            Ok(body) if !body.last_of.is_empty() => ClientError::LastUsableBackend(target, body.last_of),
+            Ok(body) if !body.last_of.is_empty() => {
+                ClientError::LastUsableBackend(target, body.last_of)
+            }
             Ok(body) => ClientError::Rejected(target, body.error),
             Err(_) => ClientError::NotTidegate(target, format!("it returned {actual}")),
         })
@@ -231,7 +236,10 @@ mod tests {
         Target { endpoint: listener.local_addr().unwrap().into(), tls: false }
     }
 
-    async fn start_fake_node(fake: FakeNode, token: Option<&str>) -> (Arc<FakeNode>, Target, DrainSignal) {
+    async fn start_fake_node(
+        fake: FakeNode,
+        token: Option<&str>,
+    ) -> (Arc<FakeNode>, Target, DrainSignal) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let target = plaintext_target(&listener);
         let fake = Arc::new(fake);
@@ -293,7 +301,8 @@ mod tests {
         let client = Client::new(target, Some("t".into()));
         assert_eq!(client.run_command(CommandKind::Ban, &body).await.unwrap(), "done");
         let (client_net, duration) = ("203.0.113.7/32".parse().unwrap(), Duration::from_secs(600));
-        let expected = Command::Ban { client: client_net, duration: Some(duration), close_connections: true };
+        let expected =
+            Command::Ban { client: client_net, duration: Some(duration), close_connections: true };
         assert_eq!(fake.commands.lock()[..], [expected]);
         let error = client.run_command(CommandKind::Drain, &body).await.unwrap_err().to_string();
         assert!(error.contains("unknown field `client`"), "{error}");
@@ -311,7 +320,9 @@ mod tests {
         let unready = FakeNode { not_ready: vec!["draining".into()], ..FakeNode::sample() };
         let (_fake, target, _signal) = start_fake_node(unready, Some("t")).await;
         let client = Client::new(target, None);
-        assert!(message(client.check_ready().await.unwrap_err()).ends_with("is not ready: draining"));
+        assert!(
+            message(client.check_ready().await.unwrap_err()).ends_with("is not ready: draining")
+        );
         let error = client.get_json::<Members>("/api/v1/members").await.unwrap_err();
         assert!(message(error).contains("--token-file"));
         let error = client.leave().await.unwrap_err();
@@ -333,7 +344,8 @@ mod tests {
         let target = plaintext_target(&silent);
         let client = Client::new(target, None).with_timeout(Duration::from_millis(100));
         assert!(
-            message(client.check_ready().await.unwrap_err()).contains("did not respond within 100ms")
+            message(client.check_ready().await.unwrap_err())
+                .contains("did not respond within 100ms")
         );
     }
 }

@@ -272,7 +272,9 @@ impl CommandKind {
                 let selector = parse_selector(BackendBody { backend, rule, route })?;
                 Ok(Command::Drain { selector, keep_last, close_connections: cut })
             }
-            CommandKind::Forget => Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node }),
+            CommandKind::Forget => {
+                Ok(Command::Forget { node: parse_body::<ForgetBody>(body)?.node })
+            }
             CommandKind::Undrain => Ok(Command::Undrain(parse_selector(parse_body(body)?)?)),
             CommandKind::Remove => {
                 let RemoveBody { backend, rule, route, keep_last } = parse_body(body)?;
@@ -344,7 +346,8 @@ fn parse_ban_duration(text: &str) -> Result<Duration, CommandError> {
             "`{text}` {problem}; {hint}, or omit `--for` for a permanent ban"
         ))
     };
-    let duration = parse_duration(text).map_err(|e| invalid_duration(&e.to_string(), &e.remedy()))?;
+    let duration =
+        parse_duration(text).map_err(|e| invalid_duration(&e.to_string(), &e.remedy()))?;
     if duration < Duration::from_secs(1) {
         return Err(invalid_duration("is shorter than a second", "use at least 1s"));
     }
@@ -395,7 +398,11 @@ mod tests {
         ] {
             let command = parse_ban(&format!(r#"{{"client": "{input}"}}"#)).unwrap();
             let client = expected.parse().unwrap();
-            assert_eq!(command, Command::Ban { client, duration: None, close_connections: false }, "{input}");
+            assert_eq!(
+                command,
+                Command::Ban { client, duration: None, close_connections: false },
+                "{input}"
+            );
         }
         for (with_port, expected) in
             [("10.0.0.1:80", "`10.0.0.1`"), ("[2001:db8::1]:80", "`2001:db8::1`")]
@@ -420,11 +427,12 @@ mod tests {
 
     #[test]
     fn ban_durations_are_parsed_and_bounded() {
-        let ban_duration =
-            |text: &str| match parse_ban(&format!(r#"{{"client": "10.0.0.1", "for": "{text}"}}"#)) {
-                Ok(Command::Ban { duration, .. }) => duration,
-                _ => None,
-            };
+        let ban_duration = |text: &str| match parse_ban(&format!(
+            r#"{{"client": "10.0.0.1", "for": "{text}"}}"#
+        )) {
+            Ok(Command::Ban { duration, .. }) => duration,
+            _ => None,
+        };
         assert_eq!(ban_duration("10m"), Some(Duration::from_secs(600)));
         assert_eq!(ban_duration("1h 30m"), Some(Duration::from_secs(5400)));
         for invalid in ["", "10", "soon", "0s", "10ms", "2y", "-1m"] {
@@ -442,7 +450,8 @@ mod tests {
                 "{body:?}"
             );
         }
-        let weight_error = |body: &str| CommandKind::SetWeight.parse_command(body.as_bytes()).unwrap_err();
+        let weight_error =
+            |body: &str| CommandKind::SetWeight.parse_command(body.as_bytes()).unwrap_err();
         assert!(weight_error(r#"{"backend": "a:1"}"#).message().contains("`weight` is missing"));
         assert!(weight_error(r#"{"backend": "a:1", "weight": 70000}"#).message().contains("65535"));
         assert!(weight_error(r#"{"backend": "a", "weight": 1}"#).message().contains("no port"));

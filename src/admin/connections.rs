@@ -167,7 +167,8 @@ impl ConnectionFilter {
     pub(super) fn from_body(body: &[u8]) -> Result<ConnectionFilter, CommandError> {
         let filter: ConnectionFilter = parse_body(body)?;
         if filter == ConnectionFilter::default() {
-            let message = "select the connections to close with `id`, `client`, `backend` or `rule`";
+            let message =
+                "select the connections to close with `id`, `client`, `backend` or `rule`";
             return Err(CommandError::Invalid(message.to_owned()));
         }
         filter.to_selector().map(|_| filter)
@@ -186,7 +187,8 @@ impl ConnectionQuery {
         let [id, client, backend, rule] = ["id", "client", "backend", "rule"].map(param);
         let filter = ConnectionFilter { id, client, backend, rule };
         filter.to_selector()?;
-        let sort = query.get("sort").map(|sort| ConnectionOrder::deserialize(str_deserializer(sort)));
+        let sort =
+            query.get("sort").map(|sort| ConnectionOrder::deserialize(str_deserializer(sort)));
         let sort = sort.transpose().map_err(|_| {
             let valid_values = "`bytes`, `upload`, `download`, `oldest`, `newest` or `idle`";
             CommandError::Invalid(format!("`sort` must be {valid_values}"))

@@ -52,7 +52,10 @@ impl EventQuery {
         // A browser sends its last cursor in this header when it reconnects.
         let last_event_id = headers.get("last-event-id").and_then(|id| id.to_str().ok());
         Ok(EventQuery {
-            after: last_event_id.or(query.get("after")).filter(|after| !after.is_empty()).map(str::to_owned),
+            after: last_event_id
+                .or(query.get("after"))
+                .filter(|after| !after.is_empty())
+                .map(str::to_owned),
             since: duration("since", DEFAULT_SINCE)?,
             kinds,
             wait: duration("wait", Duration::ZERO)?.min(MAX_WAIT),

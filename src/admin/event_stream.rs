@@ -61,23 +61,26 @@ fn named_stream(
     let preamble = format!("retry: {RETRY_MS}\n\n{}", encode(&first, name));
     let first_frame = Frame::data(Bytes::from(preamble));
     let query = EventQuery { after: Some(first.next), wait: KEEPALIVE_INTERVAL, ..query };
-    unfold((api, query, Some(first_frame), deadline), move |(api, mut query, first_frame, deadline)| async move {
-        if let Some(first_frame) = first_frame {
-            return Some((Ok(first_frame), (api, query, None, deadline)));
-        }
-        if time::now() >= deadline {
-            return None;
-        }
-        let started = time::now();
-        let events = timeout_at(deadline.into(), api.events(&query)).await.ok()?.ok()?;
-        // A node that is shutting down returns early without events. End the stream then.
-        let is_shutting_down =
-            events.events.is_empty() && time::now() - started < KEEPALIVE_INTERVAL / 2;
-        let deadline = if is_shutting_down { started } else { deadline };
-        let frame = Frame::data(Bytes::from(encode(&events, name)));
-        query.after = Some(events.next);
-        Some((Ok(frame), (api, query, None, deadline)))
-    })
+    unfold(
+        (api, query, Some(first_frame), deadline),
+        move |(api, mut query, first_frame, deadline)| async move {
+            if let Some(first_frame) = first_frame {
+                return Some((Ok(first_frame), (api, query, None, deadline)));
+            }
+            if time::now() >= deadline {
+                return None;
+            }
+            let started = time::now();
+            let events = timeout_at(deadline.into(), api.events(&query)).await.ok()?.ok()?;
+            // A node that is shutting down returns early without events. End the stream then.
+            let is_shutting_down =
+                events.events.is_empty() && time::now() - started < KEEPALIVE_INTERVAL / 2;
+            let deadline = if is_shutting_down { started } else { deadline };
+            let frame = Frame::data(Bytes::from(encode(&events, name)));
+            query.after = Some(events.next);
+            Some((Ok(frame), (api, query, None, deadline)))
+        },
+    )
 }
 
 /// Merges two streams until either ends.

@@ -10,8 +10,8 @@ use tokio::sync::watch;
 
 use super::api_types::{
     Backend, BackendOverride, Backends, Ban, Bans, CertificateStatus, CheckResult, Circuit,
-    ConfigStatus, Event, Events, NodeResponses, GossipStatus, Limit, Limits, Member, Members,
-    NodeResponse, MissingNode, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
+    ConfigStatus, Event, Events, GossipStatus, Limit, Limits, Member, Members, MissingNode,
+    NodeResponse, NodeResponses, PeerLink, PeerLinks, Rule, Rules, Status, TicketStatus,
 };
 use super::commands::{Command, CommandError};
 use super::connections::ConnectionOperation;

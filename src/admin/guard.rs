@@ -116,7 +116,9 @@ impl Guard {
     /// Whether `host[:port]` is the name of a trusted proxy, which may forward its own `Host`.
     fn is_trusted_host(&self, host: &str) -> bool {
         let names = self.trusted_origins.iter().filter_map(|origin| origin.split_once("://"));
-        names.map(|(_, name)| without_port(name)).any(|name| name.eq_ignore_ascii_case(without_port(host)))
+        names
+            .map(|(_, name)| without_port(name))
+            .any(|name| name.eq_ignore_ascii_case(without_port(host)))
     }
 
     fn is_same_origin(&self, origin: &str, conn: ConnectionInfo, host: &str) -> bool {
@@ -133,13 +135,19 @@ impl Guard {
     ///
     /// # Errors
     /// `Host` is another name.
-    pub fn authorize_read(&self, conn: ConnectionInfo, headers: &HeaderMap) -> Result<(), Rejection> {
+    pub fn authorize_read(
+        &self,
+        conn: ConnectionInfo,
+        headers: &HeaderMap,
+    ) -> Result<(), Rejection> {
         // Browsers always send `Host`, so a request without it does not come from a website.
         if self.token.is_some() || !conn.is_local() || !headers.contains_key(HOST) {
             return Ok(());
         }
         match single_value(headers, HOST) {
-            Some(host) if host.is_empty() || is_loopback_host(host) || is_ip_literal(host) => Ok(()),
+            Some(host) if host.is_empty() || is_loopback_host(host) || is_ip_literal(host) => {
+                Ok(())
+            }
             _ => Err(Rejection::ForeignHost),
         }
     }
@@ -161,7 +169,8 @@ impl Guard {
             return Err(Rejection::NoToken);
         }
         let presented = digest::digest(&SHA256, presented.trim().as_bytes());
-        verify_slices_are_equal(token.as_ref(), presented.as_ref()).map_err(|_| Rejection::WrongToken)
+        verify_slices_are_equal(token.as_ref(), presented.as_ref())
+            .map_err(|_| Rejection::WrongToken)
     }
 
     /// The reason why a page from `origin`, loaded over `conn`, cannot make changes; `None` if it
@@ -215,7 +224,11 @@ impl Guard {
     ///
     /// # Errors
     /// The reason for rejecting the request.
-    pub fn authorize_change(&self, conn: ConnectionInfo, headers: &HeaderMap) -> Result<(), Rejection> {
+    pub fn authorize_change(
+        &self,
+        conn: ConnectionInfo,
+        headers: &HeaderMap,
+    ) -> Result<(), Rejection> {
         if !conn.is_local() {
             return if self.token.is_some() { Ok(()) } else { Err(Rejection::TokenNotConfigured) };
         }
@@ -284,7 +297,11 @@ mod tests {
     const LOOPBACK: &str = "127.0.0.1:9900";
 
     fn connection_to(local: &str, secure: bool) -> ConnectionInfo {
-        ConnectionInfo { local_addr: local.parse().unwrap(), is_tls: secure, listener_has_tls: secure }
+        ConnectionInfo {
+            local_addr: local.parse().unwrap(),
+            is_tls: secure,
+            listener_has_tls: secure,
+        }
     }
 
     fn headers(pairs: &[(HeaderName, &str)]) -> HeaderMap {
@@ -331,7 +348,8 @@ mod tests {
         {
             assert_eq!(try_change(foreign, None), Err(Rejection::ForeignHost), "{foreign}");
         }
-        let without_host = Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &HeaderMap::new());
+        let without_host =
+            Guard::new(None).authorize_change(connection_to(LOOPBACK, false), &HeaderMap::new());
         assert_eq!(without_host, Err(Rejection::ForeignHost));
     }
 
@@ -340,14 +358,18 @@ mod tests {
         let guard = Guard::new(Some("s3cret"));
         let session = guard.sessions().unwrap().create(0, true);
         let (cookie, change_header) = (session.cookie, HeaderName::from_static(CHANGE_HEADER));
-        let session_headers = [(HOST, "node1:9900"), (COOKIE, &*cookie), (change_header, &*session.change_token)];
+        let session_headers =
+            [(HOST, "node1:9900"), (COOKIE, &*cookie), (change_header, &*session.change_token)];
         let try_session_change = |local: &str, secure, origin: &str| {
             let mut headers = headers(&session_headers);
             headers.insert(ORIGIN, HeaderValue::from_str(origin).unwrap());
             guard.authorize_session_change(connection_to(local, secure), &headers, 0)
         };
         assert_eq!(try_session_change("10.0.0.1:9900", true, "https://node1:9900"), Ok(()));
-        assert_eq!(try_session_change("10.0.0.1:9900", false, "http://node1:9900"), Err(Rejection::NoTls));
+        assert_eq!(
+            try_session_change("10.0.0.1:9900", false, "http://node1:9900"),
+            Err(Rejection::NoTls)
+        );
         assert_eq!(try_session_change(LOOPBACK, false, "http://node1:9900"), Ok(()));
         for foreign in ["https://node1", "http://node1:9900", "https://evil.example", "null", ""] {
             assert_eq!(
@@ -357,7 +379,8 @@ mod tests {
             );
         }
         let without_origin = headers(&[(HOST, "node1:9900")]);
-        let result = guard.authorize_session_change(connection_to(LOOPBACK, true), &without_origin, 0);
+        let result =
+            guard.authorize_session_change(connection_to(LOOPBACK, true), &without_origin, 0);
         assert_eq!(result, Err(Rejection::ForeignOrigin));
     }
 
@@ -367,7 +390,9 @@ mod tests {
             guard.authorize_read(connection_to(local, false), &headers(&[(HOST, host)]))
         };
         let (open, guarded) = (Guard::new(None), Guard::new(Some("t")));
-        for allowed_host in ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"] {
+        for allowed_host in
+            ["127.0.0.1:9900", "localhost:1", "10.0.0.1:9900", "[::1]:9900", "10.0.0.1"]
+        {
             assert_eq!(read(&open, LOOPBACK, allowed_host), Ok(()), "{allowed_host}");
         }
         assert_eq!(read(&open, LOOPBACK, "evil.example:9900"), Err(Rejection::ForeignHost));
@@ -403,7 +428,10 @@ mod tests {
                 guard.authorize_session_change(local, &headers, 0),
                 guard.authorize_change(local, &headers),
             );
-            assert_eq!(guard.read_only_reason(local, &headers, Some(origin)).is_none(), session_result.is_ok());
+            assert_eq!(
+                guard.read_only_reason(local, &headers, Some(origin)).is_none(),
+                session_result.is_ok()
+            );
             assert_eq!(guard.is_behind_https_proxy(&headers), origin == proxy_origin);
             (session_result, api_result)
         };
@@ -417,13 +445,17 @@ mod tests {
             }
         }
         // A name rebound to loopback.
-        assert_eq!(authorize_both("evil.example", "http://evil.example").1, Err(Rejection::ForeignHost));
+        assert_eq!(
+            authorize_both("evil.example", "http://evil.example").1,
+            Err(Rejection::ForeignHost)
+        );
     }
 
     #[test]
     fn untrusted_proxy_origin_is_read_only() {
         let (guard, local) = (Guard::new(None), connection_to(LOOPBACK, false));
-        let read_only = |origin| guard.read_only_reason(local, &headers(&[(HOST, LOOPBACK)]), origin);
+        let read_only =
+            |origin| guard.read_only_reason(local, &headers(&[(HOST, LOOPBACK)]), origin);
         assert_eq!(read_only(Some("https://ops.example")), Some(Rejection::UnknownProxy));
         assert_eq!(read_only(Some("http://127.0.0.1:9900")), None);
         assert_eq!(read_only(None), None);

@@ -6,9 +6,14 @@ use std::cmp::Ordering;
 pub fn seconds(seconds: f64) -> String {
     // The cast saturates and converts NaN to 0.
     let total_seconds = seconds.max(0.0) as u64;
-    let (minutes, hours, days) = (total_seconds / 60, total_seconds / 3_600, total_seconds / 86_400);
+    let (minutes, hours, days) =
+        (total_seconds / 60, total_seconds / 3_600, total_seconds / 86_400);
     let two_units = |major: u64, major_unit: char, minor: u64, minor_unit: char| {
-        if minor == 0 { format!("{major}{major_unit}") } else { format!("{major}{major_unit}{minor}{minor_unit}") }
+        if minor == 0 {
+            format!("{major}{major_unit}")
+        } else {
+            format!("{major}{major_unit}{minor}{minor_unit}")
+        }
     };
     match total_seconds {
         0..60 => format!("{total_seconds}s"),
@@ -72,8 +77,9 @@ pub fn limit(configured: &str, per_second: f64) -> String {
     let counts = units.map(|(unit, seconds)| (unit, per_second * seconds));
     let is_integer = |count: f64| count >= 0.5 && (count - count.round()).abs() < 1e-6;
     let integer_rate = counts.iter().find(|(_, count)| is_integer(*count));
-    let (unit, count) =
-        integer_rate.or_else(|| counts.iter().find(|(_, count)| *count >= 1.0)).unwrap_or(&counts[3]);
+    let (unit, count) = integer_rate
+        .or_else(|| counts.iter().find(|(_, count)| *count >= 1.0))
+        .unwrap_or(&counts[3]);
     format!("{} per {unit}", (count * 1000.0).round() / 1000.0)
 }
 
@@ -153,7 +159,11 @@ mod tests {
         ];
         for (left_index, left) in sorted.iter().enumerate() {
             for (right_index, right) in sorted.iter().enumerate() {
-                assert_eq!(natural_order(left, right), left_index.cmp(&right_index), "{left:?} {right:?}");
+                assert_eq!(
+                    natural_order(left, right),
+                    left_index.cmp(&right_index),
+                    "{left:?} {right:?}"
+                );
             }
         }
     }

@@ -119,7 +119,10 @@ impl LimitedClients {
         // The clients that one node omitted may overlap with those of the other node, so the larger
         // of the two totals is a lower bound.
         let total_clients = |report: &LimitedClients| report.clients.len() as u64 + report.left_out;
-        let (min_total, both_have_clients) = (total_clients(self).max(total_clients(&other)), total_clients(self) > 0 && total_clients(&other) > 0);
+        let (min_total, both_have_clients) = (
+            total_clients(self).max(total_clients(&other)),
+            total_clients(self) > 0 && total_clients(&other) > 0,
+        );
         self.or_more |= other.or_more || both_have_clients && self.left_out + other.left_out > 0;
         let key = |client: &LimitedClient| {
             let LimitedClient { limit, counts, by, client, .. } = client;
@@ -157,8 +160,9 @@ impl LimitedClients {
     pub fn retain_top(&mut self, matches: impl Fn(&LimitedClient) -> bool, max: Option<usize>) {
         self.clients.retain(matches);
         let rejections = |client: &LimitedClient| (client.refused_10s, client.refused_5m);
-        self.clients
-            .sort_by(|a, b| rejections(b).cmp(&rejections(a)).then_with(|| a.client.cmp(&b.client)));
+        self.clients.sort_by(|a, b| {
+            rejections(b).cmp(&rejections(a)).then_with(|| a.client.cmp(&b.client))
+        });
         let max = max.unwrap_or(MAX_CLIENTS).min(MAX_CLIENTS);
         self.left_out += self.clients.len().saturating_sub(max) as u64;
         self.clients.truncate(max);
@@ -221,7 +225,13 @@ mod tests {
 
     fn limit_rejections(rejections: u64, unattributed: u64) -> LimitRejections {
         let (limit, counts) = ("web".to_owned(), "connections".to_owned());
-        LimitRejections { limit, counts, refused_5m: rejections, unnamed_5m: unattributed, refused_10s: 0 }
+        LimitRejections {
+            limit,
+            counts,
+            refused_5m: rejections,
+            unnamed_5m: unattributed,
+            refused_10s: 0,
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! Timestamps are Unix seconds. Elapsed and remaining times are provided for one-off requests. The
 //! [`stream`] clears them, because they would change every row every second.
 
-pub mod history;
 pub mod aggregate;
+pub mod history;
 pub mod stream;
 pub mod summary;
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::api_types::{Ban, CertificateStatus};
 use super::limited_clients::{LimitedClient, LimitedClients};
 use history::backends::BackendReport;
-use history::{TimeSeries, SeriesKey, TrafficRates};
+use history::{SeriesKey, TimeSeries, TrafficRates};
 use summary::HealthSummary;
 
 /// `GET /api/v1/overview`. Rates cover the last few seconds and are summed over all nodes.

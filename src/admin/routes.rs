@@ -16,23 +16,23 @@ use hyper::{HeaderMap, Method, StatusCode};
 use serde_json::json;
 
 use self::response::{
-    EVENT_STREAM, HTML, command_error_response, error, json, with_html_page, rejection_response,
-    respond, event_stream_response,
+    EVENT_STREAM, HTML, command_error_response, error, event_stream_response, json,
+    rejection_response, respond, with_html_page,
 };
 use self::route::Route;
 use super::api_types::Events;
 use super::commands::CommandError;
-use super::connections::{ConnectionOperation, ConnectionFilter, ConnectionQuery};
+use super::connection_info::ConnectionInfo;
+use super::connections::{ConnectionFilter, ConnectionOperation, ConnectionQuery};
 use super::event_query::EventQuery;
 use super::event_stream;
 use super::guard::{Guard, Rejection};
 use super::limited_clients::ClientFilter;
-use super::connection_info::ConnectionInfo;
 use super::node_api::NodeApi;
 use super::overview::{self, Overview};
 use super::query::Query;
-use super::session::NewSession;
 use super::running_config::ConfigQuery;
+use super::session::NewSession;
 use super::{assets, metrics};
 use crate::base::time;
 
@@ -67,7 +67,11 @@ impl AuthorizedRequest {
 ///
 /// # Errors
 /// The error response, if the request is rejected.
-pub fn authorize(head: &Parts, conn: ConnectionInfo, guard: &Guard) -> Result<AuthorizedRequest, Box<HttpResponse>> {
+pub fn authorize(
+    head: &Parts,
+    conn: ConnectionInfo,
+    guard: &Guard,
+) -> Result<AuthorizedRequest, Box<HttpResponse>> {
     let route = Route::find(head.uri.path(), &head.method);
     let now = time::unix_ms() / 1000;
     // An Authorization header takes precedence over a cookie, because it indicates an API client.
@@ -223,7 +227,11 @@ async fn connections_response(
 
 /// Starts an event stream. The stream ends cleanly at `deadline`, before its connection is closed,
 /// because browsers treat a truncated stream as an error.
-pub async fn stream(request: AuthorizedRequest, api: &Arc<dyn NodeApi>, deadline: Instant) -> HttpResponse {
+pub async fn stream(
+    request: AuthorizedRequest,
+    api: &Arc<dyn NodeApi>,
+    deadline: Instant,
+) -> HttpResponse {
     if request.route == Route::OverviewStream {
         let mut response = event_stream_response();
         let read_only = request.read_only.map(Rejection::message);

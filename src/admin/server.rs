@@ -165,7 +165,8 @@ async fn handle_connection(stream: TcpStream, state: Arc<ServerState>, drain: Dr
         Scope::Admin(_) => state.api.admin_certificate(),
         Scope::Readiness => None,
     };
-    let mut conn = ConnectionInfo { local_addr, is_tls: false, listener_has_tls: certificate.is_some() };
+    let mut conn =
+        ConnectionInfo { local_addr, is_tls: false, listener_has_tls: certificate.is_some() };
     let header_timeout = state.plan.header_timeout;
     if let Some(certificate) = certificate {
         match tls::detect_tls(&stream, header_timeout).await {
@@ -222,7 +223,9 @@ async fn handle(
     close_at: Instant,
     state: &ServerState,
 ) -> routes::HttpResponse {
-    let Scope::Admin(credentials) = &state.scope else { return routes::readiness_probe_response(&*state.api) };
+    let Scope::Admin(credentials) = &state.scope else {
+        return routes::readiness_probe_response(&*state.api);
+    };
     let (head, body) = request.into_parts();
     let authorized = match credentials.authorize(&head, conn) {
         Ok(authorized) => authorized,

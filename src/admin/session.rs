@@ -80,7 +80,8 @@ impl Sessions {
         let cookies =
             headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|c| *c == b';'));
         let utf8_cookies = cookies.filter_map(|cookie| str::from_utf8(cookie.trim_ascii()).ok());
-        let values = utf8_cookies.filter_map(|cookie| cookie.strip_prefix(&self.cookie_name)?.strip_prefix('='));
+        let values = utf8_cookies
+            .filter_map(|cookie| cookie.strip_prefix(&self.cookie_name)?.strip_prefix('='));
         let mut valid = values.filter_map(|value| {
             let (expires, mac) = value.split_once('.')?;
             let is_valid = expires.parse::<u64>().is_ok_and(|expires| now < expires);
@@ -123,18 +124,24 @@ mod tests {
     fn session_is_bound_to_lifetime_token_and_process() {
         let sessions = Sessions::new(&[7; 32], "s3cret");
         let set_cookie = sessions.create(NOW, true).cookie;
-        assert!(set_cookie.ends_with("; Path=/; HttpOnly; SameSite=Strict; Secure"), "{set_cookie}");
+        assert!(
+            set_cookie.ends_with("; Path=/; HttpOnly; SameSite=Strict; Secure"),
+            "{set_cookie}"
+        );
         let cookie = set_cookie.split(';').next().unwrap();
         assert!(sessions.is_valid(&cookie_headers(cookie), NOW));
-        assert!(
-            sessions
-                .is_valid(&cookie_headers(&format!("a=Jürgen; {cookie}; c=d")), NOW + SESSION_LIFETIME.as_secs() - 1)
-        );
+        assert!(sessions.is_valid(
+            &cookie_headers(&format!("a=Jürgen; {cookie}; c=d")),
+            NOW + SESSION_LIFETIME.as_secs() - 1
+        ));
         assert!(!sessions.is_valid(&cookie_headers(cookie), NOW + SESSION_LIFETIME.as_secs()));
         assert!(!Sessions::new(&[7; 32], "other").is_valid(&cookie_headers(cookie), NOW));
         let other = Sessions::new(&[8; 32], "s3cret");
         assert!(!other.is_valid(&cookie_headers(cookie), NOW));
-        assert_ne!(other.cookie_name, sessions.cookie_name, "the cookies would overwrite each other");
+        assert_ne!(
+            other.cookie_name, sessions.cookie_name,
+            "the cookies would overwrite each other"
+        );
     }
 
     #[test]
@@ -146,7 +153,9 @@ mod tests {
         assert!(!sessions.has_change_token(&headers, NOW));
         let change_header = HeaderName::from_static(CHANGE_HEADER);
         let read_mac = cookie.split_once('.').unwrap().1;
-        for (presented, expected) in [(&*session.change_token, true), (read_mac, false), ("", false)] {
+        for (presented, expected) in
+            [(&*session.change_token, true), (read_mac, false), ("", false)]
+        {
             headers.insert(change_header.clone(), HeaderValue::from_str(presented).unwrap());
             assert_eq!(sessions.has_change_token(&headers, NOW), expected, "{presented}");
         }

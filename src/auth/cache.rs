@@ -63,7 +63,8 @@ impl CredentialsCache {
     /// Whether the credentials were verified and the entry has not expired.
     pub fn contains(&self, tag: &CredentialsTag, now: Instant) -> bool {
         let verified_at = self.recent.get(tag).or_else(|| self.older.get(tag));
-        verified_at.is_some_and(|verified_at| now.saturating_duration_since(*verified_at) < self.ttl)
+        verified_at
+            .is_some_and(|verified_at| now.saturating_duration_since(*verified_at) < self.ttl)
     }
 
     /// Records a successful verification.
@@ -105,7 +106,11 @@ mod tests {
         for other in ["alice:secre", "alice:secret ", "alic:esecret", ":"] {
             assert!(!cache.contains(&key.tag(&credentials(other), &hash(OLD)), now), "{other}");
         }
-        assert_ne!(key.tag(&credentials("alice:secret"), &hash(NEW)), tag, "a changed password gets a new tag");
+        assert_ne!(
+            key.tag(&credentials("alice:secret"), &hash(NEW)),
+            tag,
+            "a changed password gets a new tag"
+        );
         assert_ne!(TagKey::new([2; 32]).tag(&credentials("alice:secret"), &hash(OLD)), tag);
     }
 

@@ -72,7 +72,10 @@ mod tests {
     fn first_colon_separates_user_and_password() {
         let expected = |user: &str, password: &[u8]| Some((user.to_owned(), password.to_vec()));
         // Examples from RFC 7617.
-        assert_eq!(parse("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="), expected("Aladdin", b"open sesame"));
+        assert_eq!(
+            parse("Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="),
+            expected("Aladdin", b"open sesame")
+        );
         assert_eq!(parse("Basic dGVzdDoxMjPCow=="), expected("test", "123£".as_bytes()));
         assert_eq!(parse("bAsIc  dGVzdDoxMjPCow"), expected("test", "123£".as_bytes()));
         assert_eq!(parse(&basic(b"a:b:c")), expected("a", b"b:c"));

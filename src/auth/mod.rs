@@ -6,14 +6,14 @@
 //!                                            └ no ─▶ look up hash ─▶ verify (up to seconds of CPU)
 //! ```
 
-pub mod credentials;
 pub mod cache;
+pub mod credentials;
 pub mod md5_crypt;
 pub mod password_hash;
 mod sha_crypt;
 pub mod users;
 
+pub use cache::{CredentialsCache, CredentialsTag, TagKey};
 pub use credentials::Credentials;
-pub use cache::{CredentialsTag, CredentialsCache, TagKey};
 pub use password_hash::PasswordHash;
 pub use users::{HtpasswdError, Users};

@@ -87,7 +87,9 @@ impl HashError {
     /// Returns a hint on how to fix the hash.
     pub fn hint(self) -> &'static str {
         match self {
-            HashError::TooExpensive => "regenerate it with a lower cost, such as `htpasswd -B -C 10`",
+            HashError::TooExpensive => {
+                "regenerate it with a lower cost, such as `htpasswd -B -C 10`"
+            }
             HashError::DoubledDollars => "replace each `$$` with `$`",
             HashError::Quoted => "remove the quotes",
             HashError::Malformed => {
@@ -308,7 +310,10 @@ mod tests {
             (&bcrypt.replacen("$05$", "$03$", 1), HashError::Malformed),
             (&bcrypt.replacen("$05$", "$17$", 1), HashError::TooExpensive),
             (&HASHES_OF_SECRET[6].replacen("m=4096", "m=9999999", 1), HashError::TooExpensive),
-            (&HASHES_OF_SECRET[4].replacen("$6$", "$6$rounds=99999999$", 1), HashError::TooExpensive),
+            (
+                &HASHES_OF_SECRET[4].replacen("$6$", "$6$rounds=99999999$", 1),
+                HashError::TooExpensive,
+            ),
         ] {
             assert_eq!(PasswordHash::parse(text), Err(error), "{text}");
         }

@@ -257,7 +257,8 @@ mod tests {
         let users =
             Users::parse(&["a", "b", "c", "d", "e"].map(|n| format!("{n}:{SHA}\n")).concat());
         let (users, changed) = (users.unwrap(), SHA.replace("5en6", "6en6"));
-        let remaining = users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
+        let remaining =
+            users.without_revoked(&format!("a:{SHA}\nb:typo\nc:{changed}\nd:!\nf:{SHA}"));
         assert_eq!(remaining.users.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["a"]);
         assert_eq!(users.without_revoked("<html>\nerror: 404"), users);
     }

@@ -50,7 +50,9 @@ pub(super) struct Cost {
 impl Cost {
     pub(super) fn less_than(self, other: Cost) -> bool {
         match (self.latency, other.latency) {
-            (Some(latency), Some(other_latency)) if !is_within_tolerance(latency, other_latency) => {
+            (Some(latency), Some(other_latency))
+                if !is_within_tolerance(latency, other_latency) =>
+            {
                 self.load.value() * latency < other.load.value() * other_latency
             }
             (None, Some(_)) if self.in_flight >= MAX_IN_FLIGHT_WITHOUT_LATENCY => false,
@@ -90,7 +92,10 @@ mod tests {
             ((4, None), (5, None)),
         ] {
             let (cheaper, costlier) = (cost(cheaper.0, cheaper.1), cost(costlier.0, costlier.1));
-            assert!(cheaper.less_than(costlier) && !costlier.less_than(cheaper), "{cheaper:?} {costlier:?}");
+            assert!(
+                cheaper.less_than(costlier) && !costlier.less_than(cheaper),
+                "{cheaper:?} {costlier:?}"
+            );
         }
         let equal = [cost(1, Some(10.0)), cost(1, Some(11.0))];
         assert!(!equal[0].less_than(equal[1]) && !equal[1].less_than(equal[0]));

@@ -39,7 +39,10 @@ mod tests {
 
     #[test]
     fn random_below_covers_range_and_excludes_bound() {
-        assert_eq!((random_below(0, 7), random_below(u64::MAX, 7), random_below(u64::MAX, 0)), (0, 6, 0));
+        assert_eq!(
+            (random_below(0, 7), random_below(u64::MAX, 7), random_below(u64::MAX, 0)),
+            (0, 6, 0)
+        );
     }
 
     #[test]

@@ -51,8 +51,12 @@ mod tests {
     #[test]
     fn every_client_belongs_to_one_backend() {
         let backends = [1, 2, 3].map(|id| WeightedBackend { id, weight: 1 });
-        let owner_count =
-            |client| backends.iter().filter(|backend| belongs_to(client, backend, backends.iter().copied())).count();
+        let owner_count = |client| {
+            backends
+                .iter()
+                .filter(|backend| belongs_to(client, backend, backends.iter().copied()))
+                .count()
+        };
         assert!((0..1000).all(|client| owner_count(client) == 1));
     }
 

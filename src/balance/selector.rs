@@ -6,7 +6,7 @@
 
 use super::cost::{Cost, RelativeLoad};
 use super::parts::PARTS;
-use super::pick::{random_below, mix};
+use super::pick::{mix, random_below};
 use super::rendezvous::{load_bound, score};
 use super::sampler::WeightedSampler;
 use super::smooth_wrr::build_sequence;
@@ -113,12 +113,16 @@ impl<L: Loads> Iterator for Candidates<'_, L> {
             CompiledPolicy::PowerOfTwo(sampler) => {
                 let draws = [self.next_random(), self.next_random()];
                 let load = |index| self.cluster_load(index);
-                self.pick_best_of_two(sampler, draws, |first, second| load(second).less_than(load(first)))
+                self.pick_best_of_two(sampler, draws, |first, second| {
+                    load(second).less_than(load(first))
+                })
             }
             CompiledPolicy::PeakEwma(sampler) => {
                 let draws = [self.next_random(), self.next_random()];
                 let cost = |index| self.cost(index);
-                self.pick_best_of_two(sampler, draws, |first, second| cost(second).less_than(cost(first)))
+                self.pick_best_of_two(sampler, draws, |first, second| {
+                    cost(second).less_than(cost(first))
+                })
             }
             CompiledPolicy::ConsistentHash => self.pick_by_hash(),
             CompiledPolicy::Random(sampler) => {
@@ -221,7 +225,8 @@ impl<L: Loads> Candidates<'_, L> {
                 (self.loads.effective_load(index), self.loads.failure_penalty(index));
             (index, self.relative_load(index, load_parts, penalty))
         });
-        let least_loaded = loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
+        let least_loaded =
+            loads.reduce(|best, next| if next.1.less_than(best.1) { next } else { best });
         least_loaded.map(|(index, _)| index)
     }
 
@@ -237,7 +242,8 @@ impl<L: Loads> Candidates<'_, L> {
     /// it would win every pick, so it is limited to 1.5 times its current weighted share.
     fn is_throttled_by_slow_start(&self, index: usize, weight: u32) -> bool {
         self.loads.whole_weight(index, weight) > weight && {
-            let drawn = random_below(mix(self.seed.noise ^ index as u64), 2 * self.selector.total_weight);
+            let drawn =
+                random_below(mix(self.seed.noise ^ index as u64), 2 * self.selector.total_weight);
             drawn >= 3 * u64::from(weight)
         }
     }
@@ -273,7 +279,10 @@ impl<L: Loads> Candidates<'_, L> {
         let weight = self.selector.backends[index].weight;
         let full_weight = self.loads.whole_weight(index, weight).max(weight);
         let load_parts = match full_weight > weight {
-            true => (u128::from(load_parts) * u128::from(full_weight) / u128::from(weight.max(1))) as u64,
+            true => {
+                (u128::from(load_parts) * u128::from(full_weight) / u128::from(weight.max(1)))
+                    as u64
+            }
             false => load_parts,
         };
         let factor = self.loads.handicap(index).saturating_mul(penalty) / PARTS;

@@ -85,7 +85,10 @@ impl Simulation {
     fn run(&mut self, duration: u64) {
         let deadline = self.now + duration;
         while self.now < deadline {
-            let next_completion = self.completions.peek().map_or(u64::MAX, |Reverse((next_completion, ..))| *next_completion);
+            let next_completion = self
+                .completions
+                .peek()
+                .map_or(u64::MAX, |Reverse((next_completion, ..))| *next_completion);
             self.now = next_completion.min(self.next_arrival).min(deadline);
             if self.now == next_completion {
                 self.handle_completion();
@@ -115,7 +118,11 @@ impl Simulation {
             let server = &mut self.servers[index];
             server.active += 1;
             let service_time = if server.is_failing { 100 } else { service_time * server.slowdown };
-            self.completions.push(Reverse((self.now.max(server.paused_until) + service_time, index, arrived_at)));
+            self.completions.push(Reverse((
+                self.now.max(server.paused_until) + service_time,
+                index,
+                arrived_at,
+            )));
         }
     }
 
@@ -162,7 +169,10 @@ fn peak_ewma_has_lowest_latency_with_uneven_backends() {
     };
     mean_latency(Policy::WeightedRoundRobin);
     let [least_connections, power_of_two, peak_ewma] = LOAD_AWARE.map(mean_latency);
-    assert!(peak_ewma * 1.3 < least_connections && peak_ewma * 1.3 < power_of_two, "{peak_ewma} ms; {least_connections}, {power_of_two} ms");
+    assert!(
+        peak_ewma * 1.3 < least_connections && peak_ewma * 1.3 < power_of_two,
+        "{peak_ewma} ms; {least_connections}, {power_of_two} ms"
+    );
 }
 
 #[test]
@@ -176,8 +186,15 @@ fn fast_failing_backend_is_probed_and_regains_share_on_recovery() {
         sim.servers[0].is_failing = false;
         sim.run(10 * SECOND);
         let (recovered_share, _) = sim.measure(10 * SECOND, 0);
-        println!("{policy:?}: {:.2} %, then {:.1} %", failing_share * 100.0, recovered_share * 100.0);
-        assert!(failing_share > 0.0 && failing_share < 0.02 && recovered_share > 0.2, "{policy:?}: {failing_share}, {recovered_share}");
+        println!(
+            "{policy:?}: {:.2} %, then {:.1} %",
+            failing_share * 100.0,
+            recovered_share * 100.0
+        );
+        assert!(
+            failing_share > 0.0 && failing_share < 0.02 && recovered_share > 0.2,
+            "{policy:?}: {failing_share}, {recovered_share}"
+        );
     }
 }
 

@@ -136,7 +136,8 @@ impl FromStr for Endpoint {
         }
         // The error is printed, and `text` may be a URL with a password.
         let redacted = || super::redact::redact(text).into_owned();
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(redacted()))?;
+        let (host, port) =
+            text.rsplit_once(':').ok_or_else(|| EndpointError::NoPort(redacted()))?;
         if port.is_empty() {
             return Err(EndpointError::NoPort(redacted()));
         }

@@ -56,7 +56,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, DurationError> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         let is_zero = text.bytes().all(|byte| byte == b'0');
-        return if is_zero { Ok(Duration::ZERO) } else { Err(DurationError::NoUnit(text.to_owned())) };
+        return if is_zero {
+            Ok(Duration::ZERO)
+        } else {
+            Err(DurationError::NoUnit(text.to_owned()))
+        };
     }
     // humantime would parse `1 0s` as 10 seconds.
     let words: Vec<&str> = text.split_whitespace().collect();

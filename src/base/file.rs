@@ -86,7 +86,8 @@ mod tests {
         let (sender, receiver) = mpsc::channel();
         let path = path.to_owned();
         std::thread::spawn(move || sender.send([open(&path), open_typed(&path)]));
-        let [strict, from_cli] = receiver.recv_timeout(Duration::from_secs(20)).expect("open blocked");
+        let [strict, from_cli] =
+            receiver.recv_timeout(Duration::from_secs(20)).expect("open blocked");
         let message = strict.unwrap_err().to_string();
         assert_eq!(from_cli.unwrap_err().to_string(), message);
         message

@@ -67,7 +67,8 @@ const MARKERS: &[(&str, FileKind)] = &[
 impl FileKind {
     /// Identifies a binary or text file.
     pub fn detect(bytes: &[u8]) -> Option<FileKind> {
-        FileKind::detect_binary(bytes).or_else(|| detect_text(String::from_utf8_lossy(bytes).trim()))
+        FileKind::detect_binary(bytes)
+            .or_else(|| detect_text(String::from_utf8_lossy(bytes).trim()))
     }
 
     /// Identifies a binary file.
@@ -82,7 +83,8 @@ impl FileKind {
             [(OID, oid), ..] if oid.starts_with(PKCS7_ARC) => FileKind::Pkcs7,
             [(SEQUENCE, _), (OCTET_STRING, _)] => FileKind::EncryptedKey,
             [(SEQUENCE, _), (BIT_STRING, _)] => FileKind::PublicKey,
-            [(SEQUENCE, signed), (SEQUENCE, _), (BIT_STRING, _)] => match asn1_elements(signed)[..] {
+            [(SEQUENCE, signed), (SEQUENCE, _), (BIT_STRING, _)] => match asn1_elements(signed)[..]
+            {
                 [(CONTEXT_0, _), ..] => FileKind::Certificate,
                 [(INTEGER, _), _, _, (CONTEXT_0, _)] => FileKind::SigningRequest,
                 [_, _, _, (UTC_TIME | GENERALIZED_TIME, _), ..] => FileKind::RevocationList,

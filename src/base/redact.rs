@@ -48,11 +48,16 @@ pub fn userinfo_ranges(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
     let mut ranges: Vec<Range<usize>> = Vec::new();
     let Some((first_at, last_at)) = value.find('@').zip(value.rfind('@')) else { return ranges };
     let (before_first_at, before_last_at) = (&value[..first_at], &value[..last_at]);
-    let after_slashes = |colon: usize| last_at - before_last_at[colon + 1..].trim_start_matches('/').len();
-    let without_scheme = (syntax == Syntax::Malformed && !before_first_at.contains("://")).then(|| {
-        // A URL that was normalized as a file path has only one slash left.
-        before_last_at.find(":/").filter(|_| before_last_at.starts_with('/')).map_or(0, after_slashes)
-    });
+    let after_slashes =
+        |colon: usize| last_at - before_last_at[colon + 1..].trim_start_matches('/').len();
+    let without_scheme =
+        (syntax == Syntax::Malformed && !before_first_at.contains("://")).then(|| {
+            // A URL that was normalized as a file path has only one slash left.
+            before_last_at
+                .find(":/")
+                .filter(|_| before_last_at.starts_with('/'))
+                .map_or(0, after_slashes)
+        });
     let with_scheme = before_last_at.match_indices("://").map(|(colon, _)| after_slashes(colon));
     for start in without_scheme.into_iter().chain(with_scheme) {
         if ranges.last().is_some_and(|previous| start <= previous.end) {
@@ -85,7 +90,9 @@ pub fn secret_parameters(value: &str) -> Vec<(usize, Range<usize>)> {
 pub fn contains_secret_part(text: &[u8], secret: &[u8]) -> bool {
     const MIN_PART_LEN: usize = 4;
     let length = secret.len().clamp(1, MIN_PART_LEN);
-    secret.windows(length).any(|part| text.windows(length).any(|window| window.eq_ignore_ascii_case(part)))
+    secret
+        .windows(length)
+        .any(|part| text.windows(length).any(|window| window.eq_ignore_ascii_case(part)))
 }
 
 /// The length of the userinfo in `text`, which runs from the start of an authority to the last `@`.

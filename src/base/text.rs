@@ -143,7 +143,11 @@ mod tests {
         }
         assert_eq!(decode(b"a\nb\xe4\n".to_vec()), Err(TextError::Utf8(2)));
         assert_eq!(decode(b"\xff\xfea".to_vec()), Err(TextError::Utf16));
-        assert_eq!(decode(b"\xff\xfe\x00\xd8".to_vec()), Err(TextError::Utf16), "unpaired surrogate");
+        assert_eq!(
+            decode(b"\xff\xfe\x00\xd8".to_vec()),
+            Err(TextError::Utf16),
+            "unpaired surrogate"
+        );
     }
 
     #[test]

@@ -128,14 +128,18 @@ pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
 
 pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
     let target = admin_target(&args.at)?;
-    let file = args.token_file.clone().or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
+    let file = args
+        .token_file
+        .clone()
+        .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
     let token = file.map(|file| read_token(&file)).transpose()?;
     Ok(Client::new(target, token).with_trust(load_trust_roots(&args.at)?))
 }
 
 /// The trust roots for the admin API's certificate.
 fn load_trust_roots(args: &AdminArgs) -> Result<Trust, CliError> {
-    let file = args.admin_ca.clone().or_else(|| non_empty_env_var("TIDEGATE_ADMIN_CA").map(Into::into));
+    let file =
+        args.admin_ca.clone().or_else(|| non_empty_env_var("TIDEGATE_ADMIN_CA").map(Into::into));
     let roots = file.map(Roots::read).transpose().map_err(failed)?;
     Ok(roots.map_or(Trust::System, |roots| Trust::Roots(roots.into())))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::admin::api_types::{NodeResponses, Members, MissingNode};
+use crate::admin::api_types::{Members, MissingNode, NodeResponses};
 use crate::admin::tables::Width;
 use clap::Args;
 use serde::Deserialize as _;

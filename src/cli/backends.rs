@@ -22,7 +22,9 @@ pub(super) struct BackendsArgs {
 }
 
 pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
-    let Some(rule) = &args.rule else { return print_view(&args.view, PATH, tables::render_backends) };
+    let Some(rule) = &args.rule else {
+        return print_view(&args.view, PATH, tables::render_backends);
+    };
     let client = admin_client(&args.view.node)?;
     let matches_rule = |name: &str| is_limit_of(name, rule);
     let (json, mut response) = block_on(client.get_json::<Backends>(PATH))?.map_err(failed)?;

@@ -23,7 +23,7 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
     {
         return print_failure(&error);
     }
-    let file = config::name_of(path);
+    let file = config::display_name(path);
     let mut out = std::io::stdout().lock();
     // Fails only when stdout is closed; the exit code still shows the result.
     match config::load(path) {
@@ -32,7 +32,7 @@ pub(super) fn check(path: &Path, user: Option<&str>) -> ExitCode {
             if !path_errors.is_empty() {
                 // A warning may name the cause, such as a syslog URL that is used as a path.
                 for warning in &loaded.warnings {
-                    let _ = writeln!(out, "warning: {}", warning.in_file(&file));
+                    let _ = writeln!(out, "warning: {}", warning.format_with_file(&file));
                 }
                 for message in path_errors {
                     let _ = writeln!(out, "{file}: {message}");
@@ -65,10 +65,12 @@ pub(super) fn unwritable_path_errors(plan: &Plan, user: Option<&str>) -> Vec<Str
     let log = log.and_then(|log| {
         let dir = log.parent()?;
         let checked_path = if log.exists() { &log } else { dir };
-        log_path_error(&log, dir).or_else(|| permission_error("access_log.output", &log, checked_path))
+        log_path_error(&log, dir)
+            .or_else(|| permission_error("access_log.output", &log, checked_path))
     });
     let state_dir = plan.cluster.as_ref().and_then(|cluster| cluster.state_dir.as_ref());
-    let state_dir = state_dir.and_then(|state_dir| permission_error("cluster.state_dir", state_dir, state_dir));
+    let state_dir =
+        state_dir.and_then(|state_dir| permission_error("cluster.state_dir", state_dir, state_dir));
     log.into_iter().chain(state_dir).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use crate::admin::api_types::{NodeResponses, NodeResponse};
+use crate::admin::api_types::{NodeResponse, NodeResponses};
 use crate::admin::connections::{ConnectionFilter, ConnectionQuery, Connections};
 use crate::admin::{Client, tables};
 use crate::proxy::ConnectionOrder;
@@ -129,7 +129,9 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
         false => print_view_checked(
             &args.view,
             &uri,
-            |views: &NodeResponses<Connections>, width| tables::render_connections(views, &query, width),
+            |views: &NodeResponses<Connections>, width| {
+                tables::render_connections(views, &query, width)
+            },
             async |client, views| {
                 let total = views.nodes.iter().map(|node| node.answer.total).sum();
                 selection.check_names(client, total).await
@@ -180,7 +182,8 @@ async fn count_if_all_match(
     let nodes: Vec<Connections> = match all_nodes {
         false => vec![client.get_json(&uri).await.map_err(failed)?.1],
         true => {
-            let (_, views) = client.get_json::<NodeResponses<Connections>>(&uri).await.map_err(failed)?;
+            let (_, views) =
+                client.get_json::<NodeResponses<Connections>>(&uri).await.map_err(failed)?;
             views.nodes.into_iter().map(|node| node.answer).collect()
         }
     };

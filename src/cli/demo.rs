@@ -135,7 +135,8 @@ fn pick_port(
     bind: impl Fn(SocketAddr) -> std::io::Result<SocketAddr>,
 ) -> std::io::Result<u16> {
     let address_of = |index: usize, port: u16| SocketAddr::from((node_ip(index), port));
-    let try_bind_all = |port: u16| (0..NODE_COUNT).try_for_each(|index| bind(address_of(index, port)).map(drop));
+    let try_bind_all =
+        |port: u16| (0..NODE_COUNT).try_for_each(|index| bind(address_of(index, port)).map(drop));
     if try_bind_all(preferred).is_ok() {
         return Ok(preferred);
     }
@@ -216,12 +217,14 @@ fn usage_guide(ports: &Ports) -> String {
         );
     }
     let on_all_nodes = |port: &u16, path: &str| {
-        let addresses: Vec<String> = (0..NODE_COUNT).map(|index| format!("{}:{port}{path}", node_ip(index))).collect();
+        let addresses: Vec<String> =
+            (0..NODE_COUNT).map(|index| format!("{}:{port}{path}", node_ip(index))).collect();
         addresses.join(" ")
     };
     let (all_limited, all_routed) = (on_all_nodes(limited, ""), on_all_nodes(routed, "/apiA"));
     // Send more than two windows' worth, because a window may end during the loop.
-    let rounds: Vec<String> = (0..=2 * REQUEST_LIMIT / NODE_COUNT).map(|i| (i + 1).to_string()).collect();
+    let rounds: Vec<String> =
+        (0..=2 * REQUEST_LIMIT / NODE_COUNT).map(|i| (i + 1).to_string()).collect();
     let rounds = rounds.join(" ");
     let (first, second, last) = (node_ip(0), node_ip(1), node_ip(NODE_COUNT - 1));
     let _ = write!(

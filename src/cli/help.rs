@@ -59,7 +59,10 @@ fn format_command_list(command: &Command) -> String {
         add_group(title, names.iter().filter_map(find).collect());
     }
     let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
-    add_group("Other commands", visible().filter(|subcommand| !is_grouped(subcommand.get_name())).collect());
+    add_group(
+        "Other commands",
+        visible().filter(|subcommand| !is_grouped(subcommand.get_name())).collect(),
+    );
     text
 }
 
@@ -77,9 +80,11 @@ mod tests {
     fn help_lists_every_command_once_in_group_order() {
         let mut command = with_grouped_help(super::super::Cli::command());
         let help = command.render_help().to_string();
-        let position = |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
+        let position =
+            |text: &str| help.find(text).unwrap_or_else(|| panic!("no {text:?} in:\n{help}"));
         assert!(
-            position("Common commands:\n  run ") < position("\n  ban ") && position("\n  ban ") < position("\n  demo ")
+            position("Common commands:\n  run ") < position("\n  ban ")
+                && position("\n  ban ") < position("\n  demo ")
         );
         assert!(position("\n  client ") < position("Options:\n"), "{help}");
         let cli = super::super::Cli::command();

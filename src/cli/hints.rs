@@ -112,7 +112,8 @@ pub(super) fn translate_args(mut args: Vec<OsString>) -> Vec<OsString> {
         return args;
     }
     let has_file_flag = args.iter().any(|word| word == "-f");
-    let is_bare_check_flag = |index: &usize| args[*index] == "-c" && args.get(index + 1).is_none_or(is_option);
+    let is_bare_check_flag =
+        |index: &usize| args[*index] == "-c" && args.get(index + 1).is_none_or(is_option);
     if has_file_flag && let Some(index) = (1..args.len()).find(is_bare_check_flag) {
         args[index] = "-t".into();
     }
@@ -255,7 +256,10 @@ mod tests {
     fn hints_mention_only_existing_commands() {
         let cli = super::super::Cli::command();
         for foreign in COMMAND_HINTS.iter().flat_map(|(foreign, _)| *foreign) {
-            assert!(cli.find_subcommand(foreign).is_none(), "`{foreign}` is a real tidegate command");
+            assert!(
+                cli.find_subcommand(foreign).is_none(),
+                "`{foreign}` is a real tidegate command"
+            );
         }
         let texts = COMMAND_HINTS.iter().chain(OPTION_HINTS).map(|(_, text)| text);
         for text in texts {

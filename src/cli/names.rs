@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::admin::Client;
-use crate::admin::api_types::{Backends, NodeResponses, MissingNode, Rules};
+use crate::admin::api_types::{Backends, MissingNode, NodeResponses, Rules};
 use crate::config::nearest;
 use ipnet::IpNet;
 
@@ -44,7 +44,8 @@ impl NameValidator<'_> {
         let (nodes, missing) = self.fetch_all::<Rules>("/api/v1/rules").await?;
         let mut names = BTreeSet::new();
         for rule in nodes.into_iter().flat_map(|item| item.rules) {
-            let named_routes = rule.routes.iter().filter(|route| allow_routes && !route.name.is_empty());
+            let named_routes =
+                rule.routes.iter().filter(|route| allow_routes && !route.name.is_empty());
             names.extend(named_routes.map(|route| format!("{}/{}", rule.name, route.name)));
             names.insert(rule.name);
         }

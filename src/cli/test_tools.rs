@@ -183,7 +183,8 @@ fn backend_tls(args: &BackendServerArgs) -> Result<Option<Terminator>, CliError>
 }
 
 pub(super) fn run_client(args: ClientArgs) -> Result<(), CliError> {
-    let ClientArgs { connect: target, id, certs, ca, server_name, plain, count, interval, .. } = args;
+    let ClientArgs { connect: target, id, certs, ca, server_name, plain, count, interval, .. } =
+        args;
     let name = id.clone().unwrap_or_else(|| "client".to_owned());
     let cert_and_key = args.cert.zip(args.key);
     let credentials = Credentials { dir: certs, id, ca, cert_and_key, server_name };

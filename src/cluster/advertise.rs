@@ -35,13 +35,16 @@ pub(super) async fn find_advertise_address(
     }
     let peers = &plan.peers;
     let literal_peers: Vec<SocketAddr> = peers.iter().filter_map(Endpoint::literal).collect();
-    let mut source_ip = source_address_for_peers(literal_peers.iter().copied(), port, route_source_address);
+    let mut source_ip =
+        source_address_for_peers(literal_peers.iter().copied(), port, route_source_address);
     if literal_peers.len() < peers.len() && source_ip.is_none_or(|ip| ip.is_loopback()) {
         let seeds = resolve_seeds(resolver, peers, RESOLVE_TIMEOUT);
         let seeds = timeout(FIRST_RESOLVE_TIMEOUT, seeds).await.ok();
         // A name that does not resolve yet may belong to another host.
         let all_resolved = seeds.as_ref().is_some_and(|seeds| seeds.errors.is_empty());
-        source_ip = seeds.and_then(|seeds| source_address_for_peers(seeds.addresses, port, route_source_address));
+        source_ip = seeds.and_then(|seeds| {
+            source_address_for_peers(seeds.addresses, port, route_source_address)
+        });
         source_ip = source_ip.filter(|ip| all_resolved || !ip.is_loopback());
     }
     if let Some(ip) = source_ip {
@@ -111,7 +114,8 @@ pub(super) fn source_address_for_peers(
     port: u16,
     route_source: impl Fn(SocketAddr) -> Option<IpAddr>,
 ) -> Option<IpAddr> {
-    let other_peers = peers.into_iter().filter(|peer| !(peer.ip().is_loopback() && peer.port() == port));
+    let other_peers =
+        peers.into_iter().filter(|peer| !(peer.ip().is_loopback() && peer.port() == port));
     let sources: Vec<IpAddr> = other_peers.filter_map(route_source).collect();
     sources.iter().find(|ip| !ip.is_loopback()).or(sources.first()).copied()
 }
@@ -125,7 +129,9 @@ mod tests {
         let select = |addresses: &[&str], ipv6, private_only| {
             let with_interface = |ip: &&str| ("eth".to_owned(), ip.parse().unwrap());
             let addresses: Vec<_> = addresses.iter().map(with_interface).collect();
-            sole_candidate_address(&addresses, ipv6, private_only).map(|ip| ip.to_string()).unwrap_or_default()
+            sole_candidate_address(&addresses, ipv6, private_only)
+                .map(|ip| ip.to_string())
+                .unwrap_or_default()
         };
         assert_eq!(select(&["10.0.0.5", "fd00::5"], true, true), "10.0.0.5");
         assert_eq!(select(&["10.0.0.5", "8.8.8.8"], false, true), "10.0.0.5");
@@ -146,7 +152,9 @@ mod tests {
         };
         let advertised = |peers: &[&str]| {
             let peers = peers.iter().map(|peer| peer.parse().unwrap());
-            source_address_for_peers(peers, 9090, source).map(|ip| ip.to_string()).unwrap_or_default()
+            source_address_for_peers(peers, 9090, source)
+                .map(|ip| ip.to_string())
+                .unwrap_or_default()
         };
         // Debian's `/etc/hosts` has the host's own name at 127.0.1.1.
         assert_eq!(advertised(&["127.0.1.1:9090", "10.0.0.6:9090"]), "10.0.0.5");

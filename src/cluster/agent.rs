@@ -107,8 +107,11 @@ pub(super) fn run(
         }
     };
     enlarge_receive_buffer(&agent.socket);
-    let (address, address_guessed) =
-        runtime.block_on(find_advertise_address(&agent.plan, agent.bound_address, &agent.deps.resolver));
+    let (address, address_guessed) = runtime.block_on(find_advertise_address(
+        &agent.plan,
+        agent.bound_address,
+        &agent.deps.resolver,
+    ));
     *agent.status.address.lock() = address;
     // `Cluster::start` returns when the first status is published, or the agent has failed.
     let mut ready = Some(move || drop(ready.send(Ok(address))));
@@ -119,7 +122,14 @@ pub(super) fn run(
     };
     loop {
         let result = catch_unwind(AssertUnwindSafe(|| {
-            run_once(&runtime, &agent, &mut commands, &mut requests, address_guessed, &mut report_ready)
+            run_once(
+                &runtime,
+                &agent,
+                &mut commands,
+                &mut requests,
+                address_guessed,
+                &mut report_ready,
+            )
         }));
         report_ready();
         match result {
@@ -201,7 +211,8 @@ impl Agent {
 /// overflow the buffer are dropped silently.
 fn enlarge_receive_buffer(socket: &UdpSocket) {
     let socket = socket2::SockRef::from(socket);
-    let granted = socket.set_recv_buffer_size(RECEIVE_BUFFER_SIZE).and_then(|()| socket.recv_buffer_size());
+    let granted =
+        socket.set_recv_buffer_size(RECEIVE_BUFFER_SIZE).and_then(|()| socket.recv_buffer_size());
     match granted {
         // Linux reports twice what it grants: the other half is for its own bookkeeping.
         Ok(granted) if granted / 2 < RECEIVE_BUFFER_SIZE => tracing::info!(

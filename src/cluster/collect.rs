@@ -110,9 +110,11 @@ fn collect_permits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let permits = &metrics.permits;
     let help = "Keys of cluster-wide limits by this node's role: claimed (it holds or wants \
                 permits), booked (it grants permits) or split (it divides bandwidth).";
-    for (role, keys) in
-        [("claimed", permits.claimed_keys), ("booked", permits.owned_keys), ("split", permits.bandwidth_keys)]
-    {
+    for (role, keys) in [
+        ("claimed", permits.claimed_keys),
+        ("booked", permits.owned_keys),
+        ("split", permits.bandwidth_keys),
+    ] {
         out.gauge("tidegate_lease_keys", help, &[("role", role)], keys as f64);
     }
     let help = "Events on this node as a key owner: lent (permits granted), recalled (permits \

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use self::votes::PeerVotes;
 use super::agent::{AgentCommand, HANDOVER_TIMEOUT};
-use super::calls::{RESPONSE_TIMEOUT, MAX_QUERY_SIZE, CallError, PeerResponse};
+use super::calls::{CallError, MAX_QUERY_SIZE, PeerResponse, RESPONSE_TIMEOUT};
 use super::limits::owner_client::{AgentClock, RequestQueue};
 use super::machine::{AbsentPeer, StartupSync};
 use super::membership::roster::{Contact, MemberState, MemberView};
@@ -53,7 +53,10 @@ impl Cluster {
 
     /// Votes of alive peers on backends.
     pub fn vote_source(&self) -> Arc<dyn VoteSource> {
-        Arc::new(PeerVotes { status: Arc::clone(&self.status), probe_all_below: self.probe_all_below })
+        Arc::new(PeerVotes {
+            status: Arc::clone(&self.status),
+            probe_all_below: self.probe_all_below,
+        })
     }
 
     /// Returns the client that workers use to request tokens and permits from key owners.

@@ -31,7 +31,10 @@ pub(super) fn interface_addresses() -> Vec<(String, IpAddr)> {
     let with_source_address = |(interface, neighbor): (String, Ipv4Addr)| {
         Some((interface, route_source_address((neighbor, 9).into())?))
     };
-    let mut found: Vec<_> = parse_neighbor_addresses(&read("route")).into_iter().filter_map(with_source_address).collect();
+    let mut found: Vec<_> = parse_neighbor_addresses(&read("route"))
+        .into_iter()
+        .filter_map(with_source_address)
+        .collect();
     found.extend(parse_ipv6_addresses(&read("if_inet6")));
     found.retain(|(interface, ip)| is_up(interface) && !ip.is_loopback());
     let mut seen = HashSet::new();
@@ -112,7 +115,10 @@ fe800000000000000000000000000005 02 40 20 80     eth0
 fd000000000000000000000000000005 02 40 00 80     eth0
 fd000000000000000000000000000006 02 40 00 01     eth0
 ";
-        assert_eq!(parse_ipv6_addresses(addresses), [("eth0".to_owned(), "fd00::5".parse().unwrap())]);
+        assert_eq!(
+            parse_ipv6_addresses(addresses),
+            [("eth0".to_owned(), "fd00::5".parse().unwrap())]
+        );
     }
 
     #[test]

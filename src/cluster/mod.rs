@@ -43,7 +43,7 @@ mod verdicts;
 pub mod wire;
 
 pub use agent::RECEIVE_BUFFER_SIZE;
-pub use calls::{CallError, PeerResponse, PeerRequest, PeerRequestSender};
+pub use calls::{CallError, PeerRequest, PeerRequestSender, PeerResponse};
 pub use deps::ClusterDeps;
 pub use handle::{Cluster, ClusterError};
 pub use machine::{AbsentPeer, StartupSync};

@@ -25,7 +25,11 @@ pub(super) struct Seeds {
 
 /// Resolves all peers. A name that does not resolve within `time_limit` is omitted, and retried on
 /// the next call.
-pub(super) async fn resolve_seeds(resolver: &Resolver, peers: &[Endpoint], time_limit: Duration) -> Seeds {
+pub(super) async fn resolve_seeds(
+    resolver: &Resolver,
+    peers: &[Endpoint],
+    time_limit: Duration,
+) -> Seeds {
     let mut lookups = Vec::new();
     for peer in peers.iter().cloned() {
         let resolver = resolver.clone();
@@ -36,7 +40,9 @@ pub(super) async fn resolve_seeds(resolver: &Resolver, peers: &[Endpoint], time_
                     Ok(resolved.addresses.iter().map(with_port).collect::<Vec<_>>())
                 }
                 Ok(Err(error)) => Err((false, error.to_string())),
-                Err(_) => Err((true, format!("`{peer}` took longer than {time_limit:?} to resolve"))),
+                Err(_) => {
+                    Err((true, format!("`{peer}` took longer than {time_limit:?} to resolve")))
+                }
             }
         }));
     }
@@ -65,7 +71,9 @@ mod tests {
         let unresponsive_server = UdpSocket::bind("127.0.0.1:0").unwrap();
         let resolver = Resolver::with_nameserver(unresponsive_server.local_addr().unwrap());
         let peers = ["10.0.0.1:9", "slow.test:9"].map(|peer| peer.parse::<Endpoint>().unwrap());
-        for (time_limit, timed_out) in [(Duration::from_millis(50), true), (SLOW_RESOLVE_TIMEOUT, false)] {
+        for (time_limit, timed_out) in
+            [(Duration::from_millis(50), true), (SLOW_RESOLVE_TIMEOUT, false)]
+        {
             let seeds = resolve_seeds(&resolver, &peers, time_limit).await;
             assert_eq!(seeds.addresses, [SocketAddr::from(([10, 0, 0, 1], 9))]);
             assert_eq!((seeds.timed_out, seeds.errors.len()), (timed_out, 1), "{seeds:?}");

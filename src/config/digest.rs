@@ -22,25 +22,25 @@ pub(super) fn digest(file: &File) -> String {
 
 fn canonical(file: &File) -> Value {
     // The file contains only values that JSON can represent.
-    let mut whole = serde_json::to_value(file).unwrap_or(Value::Null);
-    leave_out(&mut whole, &["workers", "log", "access_log", "admin"]);
-    if let Some(cluster) = whole.get_mut("cluster") {
+    let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
+    remove_keys(&mut json, &["workers", "log", "access_log", "admin"]);
+    if let Some(cluster) = json.get_mut("cluster") {
         let addresses = ["bind_addr", "sync_addr", "advertise_addr", "peers"];
-        leave_out(cluster, &addresses);
-        leave_out(cluster, &["node_name", "state_dir", "keys_file"]);
+        remove_keys(cluster, &addresses);
+        remove_keys(cluster, &["node_name", "state_dir", "keys_file"]);
     }
-    let written = whole.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
-    for (rule, written) in file.rules.iter().zip(written) {
-        if let (Some(rule), Some(listen)) = (rule, written.get_mut("listen")) {
+    let rules_json = json.get_mut("rules").and_then(Value::as_array_mut).into_iter().flatten();
+    for (rule, rule_json) in file.rules.iter().zip(rules_json) {
+        if let (Some(rule), Some(listen)) = (rule, rule_json.get_mut("listen")) {
             *listen = rule.listen.iter().flatten().map(|listen| listen.0.port()).collect();
         }
-        hide_tls_paths(written);
-        hide_passwords(written);
-        hide_auth_paths(written);
-        settle_panic_threshold(written);
-        settle_http(written);
+        hide_tls_paths(rule_json);
+        hide_passwords(rule_json);
+        hide_auth_paths(rule_json);
+        normalize_panic_threshold(rule_json);
+        normalize_http(rule_json);
     }
-    sorted(whole)
+    sort_keys(json)
 }
 
 /// Removes auth file paths, which may differ between nodes.
@@ -67,12 +67,12 @@ fn hide_passwords(rule: &mut Value) {
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
 /// omits the key keeps its digest, and the two values still produce different digests.
-fn settle_panic_threshold(rule: &mut Value) {
+fn normalize_panic_threshold(rule: &mut Value) {
     let swap = |section: &mut Value| {
-        if let Some(written) = section.get_mut("panic_threshold") {
-            match written.as_str() {
-                Some("0") => *written = "0.5".into(),
-                Some("0.5") => *written = "0".into(),
+        if let Some(threshold) = section.get_mut("panic_threshold") {
+            match threshold.as_str() {
+                Some("0") => *threshold = "0.5".into(),
+                Some("0.5") => *threshold = "0".into(),
                 _ => {}
             }
         }
@@ -84,28 +84,28 @@ fn settle_panic_threshold(rule: &mut Value) {
 /// Removes default and inherited values from `http` and `routes`, and removes the keys themselves
 /// if nothing remains. Released versions have neither key and must compute the same digest. Keys
 /// added to these sections later are likewise omitted while they have their default.
-fn settle_http(rule: &mut Value) {
-    let value = |section| serde_json::to_value(section).unwrap_or(Value::Null);
+fn normalize_http(rule: &mut Value) {
+    let to_json = |section| serde_json::to_value(section).unwrap_or(Value::Null);
     let (mut http, mut routes) = (rule["http"].take(), rule["routes"].take());
-    leave_out(rule, &["http", "routes"]);
-    leave_out_same(&mut http, &value(Http::from(HttpOptions::default())));
+    remove_keys(rule, &["http", "routes"]);
+    remove_equal_keys(&mut http, &to_json(Http::from(HttpOptions::default())));
     let default = serde_json::to_value(Route::default()).unwrap_or(Value::Null);
-    let mut options = value(Http::from(HttpOptions::default()));
-    for (key, own) in http.as_object().into_iter().flatten() {
-        options[key] = own.clone();
+    let mut options = to_json(Http::from(HttpOptions::default()));
+    for (key, rule_value) in http.as_object().into_iter().flatten() {
+        options[key] = rule_value.clone();
     }
     for route in routes.as_array_mut().into_iter().flatten().filter(|route| route.is_object()) {
         hide_tls_paths(route);
         for group in route["groups"].as_array_mut().into_iter().flatten() {
             hide_tls_paths(group);
         }
-        leave_out_same(&mut route["http"], &options);
+        remove_equal_keys(&mut route["http"], &options);
         for key in INHERITED {
             if route[*key] == rule[*key] {
-                leave_out(route, &[key]);
+                remove_keys(route, &[key]);
             }
         }
-        leave_out_same(route, &default);
+        remove_equal_keys(route, &default);
     }
     for (key, section) in [("http", http), ("routes", routes)] {
         let empty = section.as_object().is_none_or(|map| map.is_empty())
@@ -117,7 +117,7 @@ fn settle_http(rule: &mut Value) {
 }
 
 /// Removes keys that are null or have the same value in `other`.
-fn leave_out_same(section: &mut Value, other: &Value) {
+fn remove_equal_keys(section: &mut Value, other: &Value) {
     if let Some(map) = section.as_object_mut() {
         map.retain(|key, value| !value.is_null() && other.get(key) != Some(value));
     }
@@ -149,6 +149,7 @@ fn hide_tls_paths(rule: &mut Value) {
 
 const BACKEND_TLS_PATHS: &[&str] = &["ca", "pinned_cert", "cert", "key"];
 
+/// Replaces the value of each key with a boolean that says whether it is set.
 fn hide_paths(section: &mut Value, keys: &[&str]) {
     for key in keys {
         if let Some(path) = section.get_mut(*key) {
@@ -157,7 +158,7 @@ fn hide_paths(section: &mut Value, keys: &[&str]) {
     }
 }
 
-fn leave_out(section: &mut Value, keys: &[&str]) {
+fn remove_keys(section: &mut Value, keys: &[&str]) {
     if let Some(map) = section.as_object_mut() {
         for key in keys {
             map.remove(*key);
@@ -166,14 +167,14 @@ fn leave_out(section: &mut Value, keys: &[&str]) {
 }
 
 /// Sorts keys recursively, so that the result does not depend on the JSON crate's map order.
-fn sorted(value: Value) -> Value {
+fn sort_keys(value: Value) -> Value {
     match value {
         Value::Object(map) => {
-            let mut pairs: Vec<_> = map.into_iter().map(|(k, v)| (k, sorted(v))).collect();
+            let mut pairs: Vec<_> = map.into_iter().map(|(k, v)| (k, sort_keys(v))).collect();
             pairs.sort_by(|a, b| a.0.cmp(&b.0));
             Value::Object(pairs.into_iter().collect())
         }
-        Value::Array(items) => Value::Array(items.into_iter().map(sorted).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(sort_keys).collect()),
         other => other,
     }
 }

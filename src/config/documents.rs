@@ -5,19 +5,23 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::error::{Fault, quote};
-use super::file_watch::files_in;
+use super::error::{ConfigError, quote};
+use super::file_watch::config_files_in;
 use super::yaml::{self, MAX_BYTES, SpannedNode, Value};
-use super::{Open, file_error};
+use super::{OpenFn, file_error};
 use crate::base::text::{self, TextError};
 
 /// The name and text of each file. The name is empty for a single-file configuration.
-pub(super) type Texts = Vec<(String, String)>;
+pub(super) type FileTexts = Vec<(String, String)>;
 
-/// Reads the file at `path` and subtracts its size from the byte budget `room`.
-pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fault> {
+/// Reads the file at `path` and subtracts its size from `remaining_bytes`.
+pub(super) fn read(
+    path: &Path,
+    open: OpenFn,
+    remaining_bytes: &mut u64,
+) -> Result<String, ConfigError> {
     let mut bytes = Vec::new();
-    let read = open(path).and_then(|file| file.take(*room + 1).read_to_end(&mut bytes));
+    let read = open(path).and_then(|file| file.take(*remaining_bytes + 1).read_to_end(&mut bytes));
     read.map_err(|error| {
         // For a symbolic link, report the target that cannot be read.
         if let Ok(target) = path.read_link() {
@@ -38,13 +42,13 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
         };
         file_error(format!("cannot be read: {error}"), hint)
     })?;
-    *room = room
+    *remaining_bytes = remaining_bytes
         .checked_sub(bytes.len() as u64)
         .ok_or_else(|| file_error("is larger than 16 MiB", "reduce the size of the file"))?;
     text::decode(bytes).map_err(|error| match error {
         TextError::Utf8(line) => {
             let error = file_error("is not UTF-8 text", "save the file as UTF-8");
-            Fault { line: Some(line), ..error }
+            ConfigError { line: Some(line), ..error }
         }
         TextError::Utf16 => file_error(error.to_string(), "save the file as UTF-8"),
     })
@@ -55,16 +59,16 @@ pub(super) fn read(path: &Path, open: Open, room: &mut u64) -> Result<String, Fa
 /// # Errors
 ///
 /// Returns an error for each unreadable file.
-pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
-    let files = files_in(path).map_err(|error| {
+pub(super) fn read_dir(path: &Path, open: OpenFn) -> Result<FileTexts, Vec<ConfigError>> {
+    let files = config_files_in(path).map_err(|error| {
         vec![file_error(format!("cannot be read: {error}"), "pass its path with `--config`")]
     })?;
-    let (mut room, mut texts, mut errors) = (MAX_BYTES, Vec::new(), Vec::new());
+    let (mut remaining_bytes, mut texts, mut errors) = (MAX_BYTES, Vec::new(), Vec::new());
     for file in &files {
         let name = file.display().to_string();
-        match read(file, open, &mut room) {
+        match read(file, open, &mut remaining_bytes) {
             Ok(text) => texts.push((name, text)),
-            Err(error) => errors.push(Fault { file: Some(name.into()), ..error }),
+            Err(error) => errors.push(ConfigError { file: Some(name.into()), ..error }),
         }
     }
     if errors.is_empty() { Ok(texts) } else { Err(errors) }
@@ -75,7 +79,7 @@ pub(super) fn read_dir(path: &Path, open: Open) -> Result<Texts, Vec<Fault>> {
 /// # Errors
 ///
 /// Returns an error for each file that is not valid YAML or repeats a key from another file.
-pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<Fault>> {
+pub(super) fn parse(texts: &FileTexts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<ConfigError>> {
     if let [(name, text)] = &**texts
         && name.is_empty()
     {
@@ -83,10 +87,10 @@ pub(super) fn parse(texts: &Texts) -> Result<(SpannedNode, Vec<Arc<str>>), Vec<F
     }
     let names: Vec<Arc<str>> = texts.iter().map(|(name, _)| name.as_str().into()).collect();
     let (mut sections, mut errors) = (Sections::default(), Vec::new());
-    for (part, (_, text)) in texts.iter().enumerate() {
-        let tree = yaml::read_part(text, part);
+    for (file_index, (_, text)) in texts.iter().enumerate() {
+        let tree = yaml::read_indexed(text, file_index);
         let added = tree.and_then(|tree| tree.map_or(Ok(()), |tree| sections.add(tree, &names)));
-        let in_file = |error| Fault { file: Some(Arc::clone(&names[part])), ..error };
+        let in_file = |error| ConfigError { file: Some(Arc::clone(&names[file_index])), ..error };
         errors.extend(added.err().map(in_file));
     }
     if !errors.is_empty() {
@@ -110,7 +114,7 @@ struct Sections {
 impl Sections {
     /// Adds the sections of one file. Rules are appended; other sections must be unique across
     /// files.
-    fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), Fault> {
+    fn add(&mut self, tree: SpannedNode, names: &[Arc<str>]) -> Result<(), ConfigError> {
         let Value::Map(pairs) = tree.value else {
             return Err(yaml::error_at(
                 tree.position,
@@ -123,8 +127,9 @@ impl Sections {
                 Value::Scalar { text, .. } => text.trim().to_ascii_lowercase().replace('-', "_"),
                 _ => String::new(),
             };
-            let known = self.by_name.get(&name).map(|at| &mut self.pairs[*at]);
-            match known.filter(|(first, _)| first.position.part != key.position.part) {
+            let existing = self.by_name.get(&name).map(|index| &mut self.pairs[*index]);
+            match existing.filter(|(first, _)| first.position.file_index != key.position.file_index)
+            {
                 // The schema check reports duplicates within one file.
                 None => {
                     self.by_name.entry(name).or_insert(self.pairs.len());
@@ -134,15 +139,15 @@ impl Sections {
                     if !matches!(rules.value, Value::List(_)) {
                         rules.value = Value::List(items(rules.clone()));
                     }
-                    if let Value::List(all) = &mut rules.value {
-                        all.extend(items(value));
+                    if let Value::List(merged_rules) = &mut rules.value {
+                        merged_rules.extend(items(value));
                     }
                 }
                 // `x_` keys only hold anchors for their own file, so they may repeat.
                 Some(_) if name.starts_with("x_") => {}
                 Some((first, _)) => {
-                    let first = &names[first.position.part];
-                    let message = format!("{} is already set in {first}", quote(&name));
+                    let first_file = &names[first.position.file_index];
+                    let message = format!("{} is already set in {first_file}", quote(&name));
                     return Err(yaml::error_at(key.position, &message, "keep one of them"));
                 }
             }

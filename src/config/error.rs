@@ -7,7 +7,7 @@ use super::file_set::FileFingerprints;
 
 /// A configuration error or warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault {
+pub struct ConfigError {
     /// The file within a configuration directory; `None` for a single-file configuration.
     pub file: Option<Arc<str>>,
     /// The 1-based line; `None` if the error has no position, such as an unreadable file.
@@ -16,7 +16,7 @@ pub struct Fault {
     pub column: Option<u64>,
     /// `rules[0].backends[1].address`; empty for the file as a whole.
     pub field: String,
-    /// What is wrong.
+    /// A description of the error.
     pub message: String,
     /// How to fix the error, in the imperative.
     pub hint: String,
@@ -28,27 +28,27 @@ const MAX_PRINTED: usize = 200;
 /// All errors of a configuration, in file order. Displays up to 200 errors, one per line:
 /// `lb.yaml:12:5: rules[0].listen: …; write …`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Faults {
+pub struct ConfigErrors {
     file: String,
-    all: Vec<Fault>,
+    errors: Vec<ConfigError>,
     fingerprints: FileFingerprints,
 }
 
-impl Faults {
+impl ConfigErrors {
     /// Sorts the errors by position. `file` is the path as given by the user.
-    pub fn new(file: impl Into<String>, mut all: Vec<Fault>) -> Self {
-        all.sort_by(|a, b| a.place().cmp(&b.place()));
-        Faults { file: file.into(), all, fingerprints: FileFingerprints::default() }
+    pub fn new(file: impl Into<String>, mut errors: Vec<ConfigError>) -> Self {
+        errors.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
+        ConfigErrors { file: file.into(), errors, fingerprints: FileFingerprints::default() }
     }
 
     /// Attaches the fingerprints of the files that were read during loading.
     pub(super) fn with_fingerprints(self, fingerprints: FileFingerprints) -> Self {
-        Faults { fingerprints, ..self }
+        ConfigErrors { fingerprints, ..self }
     }
 
     /// Applies `change` to each error.
-    pub(super) fn change_each(&mut self, change: impl FnMut(&mut Fault)) {
-        self.all.iter_mut().for_each(change);
+    pub(super) fn for_each_mut(&mut self, change: impl FnMut(&mut ConfigError)) {
+        self.errors.iter_mut().for_each(change);
     }
 
     /// Fingerprints of the referenced files. A change to one of them may fix the errors.
@@ -62,63 +62,62 @@ impl Faults {
     }
 
     /// Iterates over the errors in file order.
-    pub fn iter(&self) -> std::slice::Iter<'_, Fault> {
-        self.all.iter()
+    pub fn iter(&self) -> std::slice::Iter<'_, ConfigError> {
+        self.errors.iter()
     }
 
     /// The number of errors; never 0 in an `Err`.
     pub fn len(&self) -> usize {
-        self.all.len()
+        self.errors.len()
     }
 
     /// Whether there are no errors.
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.errors.is_empty()
     }
 }
 
-impl<'a> IntoIterator for &'a Faults {
-    type Item = &'a Fault;
-    type IntoIter = std::slice::Iter<'a, Fault>;
+impl<'a> IntoIterator for &'a ConfigErrors {
+    type Item = &'a ConfigError;
+    type IntoIter = std::slice::Iter<'a, ConfigError>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.iter()
     }
 }
 
-impl std::error::Error for Faults {}
+impl std::error::Error for ConfigErrors {}
 
-impl fmt::Display for Faults {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, error) in self.all.iter().take(MAX_PRINTED).enumerate() {
+        for (i, error) in self.errors.iter().take(MAX_PRINTED).enumerate() {
             if i > 0 {
                 writeln!(f)?;
             }
             error.write(f, &self.file)?;
         }
-        match self.all.len().saturating_sub(MAX_PRINTED) {
+        match self.errors.len().saturating_sub(MAX_PRINTED) {
             0 => Ok(()),
-            more => write!(f, "\n{}: and {more} more", self.file),
+            omitted => write!(f, "\n{}: and {omitted} more", self.file),
         }
     }
 }
 
-impl Fault {
-    /// The sort key.
-    pub(super) fn place(&self) -> (Option<&str>, Option<u64>, Option<u64>) {
+impl ConfigError {
+    pub(super) fn sort_key(&self) -> (Option<&str>, Option<u64>, Option<u64>) {
         (self.file.as_deref(), self.line, self.column)
     }
 
-    /// Formats the error with its file name, as [`Faults`] does. `file` is the configuration path
-    /// as given by the user.
-    pub fn in_file(&self, file: &str) -> String {
-        struct In<'a>(&'a Fault, &'a str);
-        impl fmt::Display for In<'_> {
+    /// Formats the error with its file name, as [`ConfigErrors`] does. `file` is the configuration
+    /// path as given by the user.
+    pub fn format_with_file(&self, file: &str) -> String {
+        struct WithFile<'a>(&'a ConfigError, &'a str);
+        impl fmt::Display for WithFile<'_> {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 self.0.write(f, self.1)
             }
         }
-        In(self, file).to_string()
+        WithFile(self, file).to_string()
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, file: &str) -> fmt::Result {
@@ -161,12 +160,12 @@ impl fmt::Display for Problem {
 
 /// Quotes `text` for a message, escaping control characters and truncating long values.
 pub(super) fn quote(text: &str) -> String {
-    const MAX: usize = 60;
-    let mut shown: String = text.chars().take(MAX).flat_map(char::escape_debug).collect();
-    if text.chars().nth(MAX).is_some() {
-        shown.push('…');
+    const MAX_CHARS: usize = 60;
+    let mut escaped: String = text.chars().take(MAX_CHARS).flat_map(char::escape_debug).collect();
+    if text.chars().nth(MAX_CHARS).is_some() {
+        escaped.push('…');
     }
-    format!("`{shown}`")
+    format!("`{escaped}`")
 }
 
 #[cfg(test)]
@@ -174,8 +173,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_print_in_the_order_of_the_file_with_place_field_and_remedy() {
-        let error = |line, field: &str| Fault {
+    fn errors_print_in_file_order_with_position_field_and_hint() {
+        let error = |line, field: &str| ConfigError {
             file: None,
             line,
             column: line.map(|_| 3),
@@ -183,32 +182,32 @@ mod tests {
             message: "is wrong".into(),
             hint: "write it right".into(),
         };
-        let errors = Faults::new("lb.yaml", vec![error(Some(9), "b"), error(Some(2), "a")]);
+        let errors = ConfigErrors::new("lb.yaml", vec![error(Some(9), "b"), error(Some(2), "a")]);
         assert_eq!(
             errors.to_string(),
             "lb.yaml:2:3: a: is wrong; write it right\nlb.yaml:9:3: b: is wrong; write it right"
         );
-        assert_eq!(error(None, "").in_file("x"), "x: is wrong; write it right");
+        assert_eq!(error(None, "").format_with_file("x"), "x: is wrong; write it right");
     }
 
     #[test]
-    fn of_a_great_many_faults_the_first_are_printed_and_the_rest_counted() {
-        let one = Problem::new("is wrong", "");
-        let place = |line| Fault {
+    fn errors_beyond_the_print_limit_are_only_counted() {
+        let problem = Problem::new("is wrong", "");
+        let error_at_line = |line| ConfigError {
             file: None,
             line: Some(line),
             column: None,
             field: String::new(),
-            message: one.message.clone(),
-            hint: one.hint.clone(),
+            message: problem.message.clone(),
+            hint: problem.hint.clone(),
         };
-        let text = Faults::new("x", (1..=1000).map(place).collect()).to_string();
+        let text = ConfigErrors::new("x", (1..=1000).map(error_at_line).collect()).to_string();
         assert!(text.starts_with("x:1: is wrong\nx:2: is wrong\n"), "{text}");
         assert!(text.ends_with("x:200: is wrong\nx: and 800 more"), "{text}");
     }
 
     #[test]
-    fn what_a_message_quotes_is_short_and_printable() {
+    fn quote_escapes_and_truncates() {
         assert_eq!(quote("a\u{1b}[31mb"), "`a\\u{1b}[31mb`");
         assert!(quote(&"x".repeat(10_000)).len() < 80);
     }

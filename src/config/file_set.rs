@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::file_watch::{FileWatcher, Fingerprint, PERIOD, fingerprint};
+use super::file_watch::{FileWatcher, Fingerprint, POLL_INTERVAL, fingerprint};
 use crate::base::file::open;
 
 /// Fingerprints of files, each taken just before the file was read.
@@ -20,7 +20,7 @@ impl FileFingerprints {
 
     /// Watches `file` for changes since its fingerprint was recorded.
     pub(super) fn watch(&self, file: &Path) -> FileWatcher {
-        FileWatcher::since(file, self.0.get(file).copied().flatten())
+        FileWatcher::with_baseline(file, self.0.get(file).copied().flatten())
     }
 
     /// Whether one of `files` is in the set.
@@ -35,10 +35,10 @@ impl FileFingerprints {
     /// Fails if a file cannot be read.
     pub fn contents(&self) -> io::Result<Option<BTreeMap<PathBuf, Vec<u8>>>> {
         let mut contents = BTreeMap::new();
-        for (file, seen) in &self.0 {
+        for (file, recorded) in &self.0 {
             let mut bytes = Vec::new();
             open(file)?.read_to_end(&mut bytes)?;
-            if fingerprint(file) != *seen {
+            if fingerprint(file) != *recorded {
                 return Ok(None);
             }
             contents.insert(file.clone(), bytes);
@@ -60,7 +60,7 @@ const MAX_POLLS: u32 = 10;
 pub struct FileSetWatcher {
     /// The last reported state of each file; `None` if it has not been reported yet.
     reported: HashMap<PathBuf, Option<FileState>>,
-    period: Duration,
+    poll_interval: Duration,
 }
 
 /// A file's fingerprint, or `None` if the file is missing.
@@ -68,7 +68,7 @@ type FileState = Option<Fingerprint>;
 
 impl Default for FileSetWatcher {
     fn default() -> Self {
-        FileSetWatcher { reported: HashMap::new(), period: PERIOD }
+        FileSetWatcher { reported: HashMap::new(), poll_interval: POLL_INTERVAL }
     }
 }
 
@@ -76,19 +76,20 @@ impl FileSetWatcher {
     /// Replaces the watched set with `files`. A newly watched file is reported as changed, because
     /// it may have changed since it was read.
     pub fn watch(&mut self, files: impl IntoIterator<Item = PathBuf>) {
-        let mut former = std::mem::take(&mut self.reported);
+        let mut previous = std::mem::take(&mut self.reported);
         self.reported = files
             .into_iter()
             .map(|file| {
-                let reported = former.remove(&file).flatten();
+                let reported = previous.remove(&file).flatten();
                 (file, reported)
             })
             .collect();
     }
 
-    /// Adds the files in `read` to the watched set, using their fingerprints as the baseline.
-    pub fn watch_since(&mut self, read: FileFingerprints) {
-        self.reported.extend(read.0.into_iter().map(|(file, reported)| (file, Some(reported))));
+    /// Adds files to the watched set, using `fingerprints` as the baseline.
+    pub fn watch_since(&mut self, fingerprints: FileFingerprints) {
+        self.reported
+            .extend(fingerprints.0.into_iter().map(|(file, reported)| (file, Some(reported))));
     }
 
     /// Waits for changes, including creation and deletion, and returns the changed files once they
@@ -100,24 +101,25 @@ impl FileSetWatcher {
         if self.reported.is_empty() {
             return std::future::pending().await;
         }
-        let mut last: HashMap<PathBuf, Option<FileState>> = HashMap::new();
-        let mut waited = 0;
+        let mut previous: HashMap<PathBuf, Option<FileState>> = HashMap::new();
+        let mut polls_waited = 0;
         loop {
-            tokio::time::sleep(self.period).await;
-            let now: HashMap<_, _> =
+            tokio::time::sleep(self.poll_interval).await;
+            let current: HashMap<_, _> =
                 self.reported.keys().map(|file| (file.clone(), Some(fingerprint(file)))).collect();
-            let changed = now.iter().filter(|(file, now)| self.reported[*file] != **now);
+            let changed =
+                current.iter().filter(|(file, current)| self.reported[*file] != **current);
             let (stable, unstable): (Vec<_>, Vec<_>) =
-                changed.partition(|(file, now)| last.get(*file) == Some(*now));
-            waited = if stable.is_empty() { 0 } else { waited + 1 };
-            if !stable.is_empty() && (unstable.is_empty() || waited > MAX_POLLS) {
+                changed.partition(|(file, current)| previous.get(*file) == Some(*current));
+            polls_waited = if stable.is_empty() { 0 } else { polls_waited + 1 };
+            if !stable.is_empty() && (unstable.is_empty() || polls_waited > MAX_POLLS) {
                 let stable: Vec<_> =
-                    stable.into_iter().map(|(file, now)| (file.clone(), *now)).collect();
+                    stable.into_iter().map(|(file, current)| (file.clone(), *current)).collect();
                 let changed = stable.iter().map(|(file, _)| file.clone()).collect();
                 self.reported.extend(stable);
                 return changed;
             }
-            last = now;
+            previous = current;
         }
     }
 }
@@ -128,97 +130,101 @@ mod tests {
 
     use super::*;
 
-    async fn reported(watcher: &mut FileSetWatcher) -> bool {
-        let reported = tokio::time::timeout(Duration::from_secs(10), watcher.changed()).await;
-        reported.is_ok_and(|changed| !changed.is_empty())
+    async fn reports_change(watcher: &mut FileSetWatcher) -> bool {
+        let result = tokio::time::timeout(Duration::from_secs(10), watcher.changed()).await;
+        result.is_ok_and(|changed| !changed.is_empty())
     }
 
-    async fn quiet(watcher: &mut FileSetWatcher) -> bool {
+    async fn reports_no_change(watcher: &mut FileSetWatcher) -> bool {
         tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await.is_err()
     }
 
     #[tokio::test]
-    async fn each_change_of_each_file_is_reported_and_a_missing_one_once() {
+    async fn reports_each_change_and_deletion_once() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        let write = |name: &str, text: &str| fs::write(at(name), text).unwrap();
+        let path_of = |name: &str| dir.path().join(name);
+        let write = |name: &str, text: &str| fs::write(path_of(name), text).unwrap();
         ["cert", "key", "late"].iter().for_each(|name| write(name, "one"));
         let mut watcher =
-            FileSetWatcher { period: Duration::from_millis(5), ..FileSetWatcher::default() };
-        assert!(quiet(&mut watcher).await, "there is nothing to watch");
+            FileSetWatcher { poll_interval: Duration::from_millis(5), ..FileSetWatcher::default() };
+        assert!(reports_no_change(&mut watcher).await, "there is nothing to watch");
 
-        watcher.watch([at("cert"), at("key")]);
-        assert!(reported(&mut watcher).await, "it may have changed since it was read");
-        assert!(quiet(&mut watcher).await, "told twice");
-        watcher.watch([at("cert"), at("key")]);
-        assert!(quiet(&mut watcher).await, "these were known");
-        watcher.watch([at("cert"), at("key"), at("late")]);
-        assert!(reported(&mut watcher).await, "one that was not");
+        watcher.watch([path_of("cert"), path_of("key")]);
+        assert!(reports_change(&mut watcher).await, "it may have changed since it was read");
+        assert!(reports_no_change(&mut watcher).await, "the change was reported twice");
+        watcher.watch([path_of("cert"), path_of("key")]);
+        assert!(reports_no_change(&mut watcher).await, "these files were already watched");
+        watcher.watch([path_of("cert"), path_of("key"), path_of("late")]);
+        assert!(reports_change(&mut watcher).await, "a newly watched file");
 
         write("cert", "two, and longer");
-        assert!(reported(&mut watcher).await, "the certificate");
+        assert!(reports_change(&mut watcher).await, "the certificate");
         write("key", "two, and longer");
-        assert!(reported(&mut watcher).await, "and then its key");
-        fs::remove_file(at("late")).unwrap();
-        assert!(reported(&mut watcher).await, "one that is gone");
+        assert!(reports_change(&mut watcher).await, "and then its key");
+        fs::remove_file(path_of("late")).unwrap();
+        assert!(reports_change(&mut watcher).await, "a deleted file");
         write("key", "three");
-        assert!(reported(&mut watcher).await, "though another is missing");
+        assert!(reports_change(&mut watcher).await, "a change while another file is missing");
         write("late", "there again");
-        assert!(reported(&mut watcher).await);
+        assert!(reports_change(&mut watcher).await);
 
-        watcher.watch([at("key")]);
+        watcher.watch([path_of("key")]);
         write("cert", "nobody's affair");
-        assert!(quiet(&mut watcher).await);
+        assert!(reports_no_change(&mut watcher).await);
 
-        let mut read = FileFingerprints::default();
-        ["cert", "none"].iter().for_each(|name| read.record(&at(name)));
-        watcher.watch_since(read.clone());
-        assert!(quiet(&mut watcher).await, "this is how they were read");
+        let mut fingerprints = FileFingerprints::default();
+        ["cert", "none"].iter().for_each(|name| fingerprints.record(&path_of(name)));
+        watcher.watch_since(fingerprints.clone());
+        assert!(reports_no_change(&mut watcher).await, "the files match their fingerprints");
         write("none", "there now");
-        watcher.watch([at("key")]);
-        watcher.watch_since(read.clone());
+        watcher.watch([path_of("key")]);
+        watcher.watch_since(fingerprints.clone());
         let changed = watcher.changed().await;
-        assert_eq!(changed, [at("none")], "there since it was read");
-        assert!(read.contains_any(&changed) && !read.contains_any(&[at("key")]));
+        assert_eq!(changed, [path_of("none")], "created after its fingerprint was recorded");
+        assert!(
+            fingerprints.contains_any(&changed) && !fingerprints.contains_any(&[path_of("key")])
+        );
     }
 
     #[test]
-    fn contents_are_those_that_were_read_or_none() {
+    fn contents_returns_none_after_a_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         fs::write(&file, "one").unwrap();
-        let mut read = FileFingerprints::default();
-        read.record(&file);
-        assert_eq!(read.contents().unwrap().unwrap()[&file], b"one");
+        let mut fingerprints = FileFingerprints::default();
+        fingerprints.record(&file);
+        assert_eq!(fingerprints.contents().unwrap().unwrap()[&file], b"one");
         fs::write(&file, "another").unwrap();
-        assert_eq!(read.contents().unwrap(), None);
+        assert_eq!(fingerprints.contents().unwrap(), None);
         fs::remove_file(&file).unwrap();
-        assert!(read.contents().is_err());
+        assert!(fingerprints.contents().is_err());
     }
 
     #[tokio::test]
-    async fn a_file_that_keeps_changing_does_not_delay_the_others_for_ever() {
+    async fn constantly_changing_file_does_not_block_other_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        let mut watcher =
-            FileSetWatcher { period: Duration::from_millis(20), ..FileSetWatcher::default() };
-        ["cert", "log"].iter().for_each(|name| fs::write(at(name), "one").unwrap());
-        watcher.watch([at("cert"), at("log")]);
-        assert!(reported(&mut watcher).await);
-        fs::write(at("cert"), "two, and longer").unwrap();
+        let path_of = |name: &str| dir.path().join(name);
+        let mut watcher = FileSetWatcher {
+            poll_interval: Duration::from_millis(20),
+            ..FileSetWatcher::default()
+        };
+        ["cert", "log"].iter().for_each(|name| fs::write(path_of(name), "one").unwrap());
+        watcher.watch([path_of("cert"), path_of("log")]);
+        assert!(reports_change(&mut watcher).await);
+        fs::write(path_of("cert"), "two, and longer").unwrap();
         let mut text = String::new();
         let writing = async {
             loop {
                 text.push('x');
-                fs::write(at("log"), &text).unwrap();
+                fs::write(path_of("log"), &text).unwrap();
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
         let changed = tokio::select! {
             changed = watcher.changed() => changed,
             () = writing => unreachable!(),
-            () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it waits for the log"),
+            () = tokio::time::sleep(Duration::from_secs(10)) => panic!("the changing log file blocked the report"),
         };
-        assert!(changed.contains(&at("cert")));
+        assert!(changed.contains(&path_of("cert")));
     }
 }

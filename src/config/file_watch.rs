@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The polling interval.
-pub(super) const PERIOD: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Watches one file.
 #[derive(Debug)]
 pub struct FileWatcher {
     path: PathBuf,
-    period: Duration,
+    poll_interval: Duration,
     /// The last reported fingerprint, if any.
     reported: Option<Fingerprint>,
 }
@@ -28,17 +28,17 @@ impl FileWatcher {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let path = path.into();
         let reported = fingerprint(&path);
-        FileWatcher { path, period: PERIOD, reported }
+        FileWatcher { path, poll_interval: POLL_INTERVAL, reported }
     }
 
     /// Watches `path` and reports the existing file as a change.
-    pub fn unseen(path: impl Into<PathBuf>) -> Self {
-        FileWatcher { path: path.into(), period: PERIOD, reported: None }
+    pub fn without_baseline(path: impl Into<PathBuf>) -> Self {
+        FileWatcher { path: path.into(), poll_interval: POLL_INTERVAL, reported: None }
     }
 
     /// Watches `path`, using `reported` as the baseline.
-    pub(super) fn since(path: &Path, reported: Option<Fingerprint>) -> Self {
-        FileWatcher { path: path.to_owned(), period: PERIOD, reported }
+    pub(super) fn with_baseline(path: &Path, reported: Option<Fingerprint>) -> Self {
+        FileWatcher { path: path.to_owned(), poll_interval: POLL_INTERVAL, reported }
     }
 
     /// Makes the current file the baseline when it is reloaded for another reason, such as a
@@ -52,15 +52,15 @@ impl FileWatcher {
     ///
     /// Cancel safe. Requires a tokio runtime with the time driver.
     pub async fn changed(&mut self) {
-        let mut last = None;
+        let mut previous = None;
         loop {
-            tokio::time::sleep(self.period).await;
-            let now = fingerprint(&self.path);
-            if now.is_some() && now != self.reported && now == last {
-                self.reported = now;
+            tokio::time::sleep(self.poll_interval).await;
+            let current = fingerprint(&self.path);
+            if current.is_some() && current != self.reported && current == previous {
+                self.reported = current;
                 return;
             }
-            last = now;
+            previous = current;
         }
     }
 }
@@ -72,16 +72,16 @@ pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
     match meta.file_type() {
         kind if kind.is_file() => Some((meta.dev(), meta.ino(), meta.size(), times)),
         kind if kind.is_dir() => {
-            Some((meta.dev(), meta.ino(), fingerprint_of_files(path)?, [(0, 0); 2]))
+            Some((meta.dev(), meta.ino(), directory_fingerprint(path)?, [(0, 0); 2]))
         }
         _ => None,
     }
 }
 
 /// Hashes the names and fingerprints of the directory's configuration files.
-fn fingerprint_of_files(dir: &Path) -> Option<u64> {
+fn directory_fingerprint(dir: &Path) -> Option<u64> {
     let mut hash = DefaultHasher::new();
-    for file in files_in(dir).ok()? {
+    for file in config_files_in(dir).ok()? {
         let fingerprint = fingerprint(&file);
         (file, fingerprint).hash(&mut hash);
     }
@@ -94,12 +94,14 @@ fn fingerprint_of_files(dir: &Path) -> Option<u64> {
 /// # Errors
 ///
 /// Fails if the directory cannot be read.
-pub(super) fn files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn config_files_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         let hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
-        if !hidden && path.extension().is_some_and(|end| end == "yaml" || end == "yml") {
+        if !hidden
+            && path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml")
+        {
             files.push(path);
         }
     }
@@ -116,73 +118,73 @@ mod tests {
 
     fn watcher(path: &Path) -> FileWatcher {
         let mut watcher = FileWatcher::new(path);
-        watcher.period = Duration::from_millis(5);
+        watcher.poll_interval = Duration::from_millis(5);
         watcher
     }
 
-    async fn reported(watcher: &mut FileWatcher) -> bool {
+    async fn reports_change(watcher: &mut FileWatcher) -> bool {
         tokio::time::timeout(Duration::from_secs(10), watcher.changed()).await.is_ok()
     }
 
     #[tokio::test]
-    async fn a_plain_write_a_rename_and_a_config_map_swap_are_seen_once_each() {
+    async fn reports_write_rename_and_config_map_swap_once() {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
-        fs::create_dir(at("v1")).unwrap();
-        fs::create_dir(at("v2")).unwrap();
-        fs::write(at("v1/lb.yaml"), "one").unwrap();
-        fs::write(at("v2/lb.yaml"), "two").unwrap();
-        symlink("v1", at("..data")).unwrap();
-        symlink("..data/lb.yaml", at("lb.yaml")).unwrap();
-        let mut watcher = watcher(&at("lb.yaml"));
+        let path_of = |name: &str| dir.path().join(name);
+        fs::create_dir(path_of("v1")).unwrap();
+        fs::create_dir(path_of("v2")).unwrap();
+        fs::write(path_of("v1/lb.yaml"), "one").unwrap();
+        fs::write(path_of("v2/lb.yaml"), "two").unwrap();
+        symlink("v1", path_of("..data")).unwrap();
+        symlink("..data/lb.yaml", path_of("lb.yaml")).unwrap();
+        let mut watcher = watcher(&path_of("lb.yaml"));
 
-        symlink("v2", at("..data_tmp")).unwrap();
-        fs::rename(at("..data_tmp"), at("..data")).unwrap();
-        assert!(reported(&mut watcher).await, "the swap of a ConfigMap");
+        symlink("v2", path_of("..data_tmp")).unwrap();
+        fs::rename(path_of("..data_tmp"), path_of("..data")).unwrap();
+        assert!(reports_change(&mut watcher).await, "the swap of a ConfigMap");
 
-        fs::write(at("v2/lb.yaml"), "three, in place").unwrap();
-        assert!(reported(&mut watcher).await, "a plain write");
+        fs::write(path_of("v2/lb.yaml"), "three, in place").unwrap();
+        assert!(reports_change(&mut watcher).await, "a plain write");
 
-        fs::write(at("new"), "four").unwrap();
-        fs::rename(at("new"), at("lb.yaml")).unwrap();
-        assert!(reported(&mut watcher).await, "a rename over the link");
+        fs::write(path_of("new"), "four").unwrap();
+        fs::rename(path_of("new"), path_of("lb.yaml")).unwrap();
+        assert!(reports_change(&mut watcher).await, "a rename over the link");
 
-        fs::set_permissions(at("lb.yaml"), fs::Permissions::from_mode(0o600)).unwrap();
-        assert!(reported(&mut watcher).await, "who may read it");
+        fs::set_permissions(path_of("lb.yaml"), fs::Permissions::from_mode(0o600)).unwrap();
+        assert!(reports_change(&mut watcher).await, "a permission change");
 
-        fs::write(at("lb.yaml"), "five, and a signal").unwrap();
+        fs::write(path_of("lb.yaml"), "five, and a signal").unwrap();
         watcher.mark_unchanged();
-        let quiet = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
-        assert!(quiet.is_err(), "told twice");
+        let result = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
+        assert!(result.is_err(), "the change was reported twice");
     }
 
     #[tokio::test]
-    async fn a_directory_changes_with_its_configuration_files() {
+    async fn directory_watch_reports_only_configuration_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a.yaml"), "one").unwrap();
         let mut watcher = watcher(dir.path());
         fs::write(dir.path().join("a.yaml"), "two, and longer").unwrap();
-        assert!(reported(&mut watcher).await, "a change");
+        assert!(reports_change(&mut watcher).await, "a change");
         fs::write(dir.path().join("b.yaml"), "").unwrap();
-        assert!(reported(&mut watcher).await, "a new one");
+        assert!(reports_change(&mut watcher).await, "a new file");
         fs::remove_file(dir.path().join("a.yaml")).unwrap();
-        assert!(reported(&mut watcher).await, "one less");
+        assert!(reports_change(&mut watcher).await, "a deleted file");
         fs::write(dir.path().join("notes.txt"), "").unwrap();
         fs::write(dir.path().join(".b.yaml.swp"), "").unwrap();
-        let quiet = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
-        assert!(quiet.is_err(), "these are no configuration");
+        let result = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
+        assert!(result.is_err(), "these are not configuration files");
     }
 
     #[tokio::test]
-    async fn a_file_that_is_gone_for_a_while_is_waited_for() {
+    async fn waits_for_missing_file_to_reappear() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lb.yaml");
         fs::write(&path, "one").unwrap();
         let mut watcher = watcher(&path);
         fs::remove_file(&path).unwrap();
-        let gone = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
-        assert!(gone.is_err(), "a missing file is no change to load");
+        let result = tokio::time::timeout(Duration::from_millis(100), watcher.changed()).await;
+        assert!(result.is_err(), "a missing file must not trigger a reload");
         fs::write(&path, "another").unwrap();
-        assert!(reported(&mut watcher).await);
+        assert!(reports_change(&mut watcher).await);
     }
 }

@@ -2,23 +2,23 @@
 //! file suggests.
 
 use super::error::Problem;
-use super::scalars::{boolean, is_word};
+use super::scalars::{matches_keyword, parse_bool};
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 
 /// The error for a protective key without a value. `siblings` contains all pairs of its section.
-pub(super) fn empty_guard(
+pub(super) fn empty_guard_error(
     key: &Key,
     value: &SpannedNode,
     siblings: &[(SpannedNode, SpannedNode)],
 ) -> Option<Problem> {
     let Presence::Guard(kind, guard) = &key.presence else { return None };
-    let closed = guard.unless.is_some_and(|(key, word)| {
+    let empty_is_safe = guard.unless.is_some_and(|(key, word)| {
         siblings
             .iter()
             .any(|(name, value)| has_text(name, key) && word.is_none_or(|w| has_text(value, w)))
     });
-    if closed || !is_empty_value(kind, value) {
+    if empty_is_safe || !is_empty_value(kind, value) {
         return None;
     }
     let hint = match kind {
@@ -29,7 +29,7 @@ pub(super) fn empty_guard(
         Kind::Section(_) => "add its keys".to_owned(),
         _ => "add a value".to_owned(),
     };
-    let message = format!("is empty, and without it {}", guard.without);
+    let message = format!("is empty, and without it {}", guard.consequence);
     Some(Problem::new(message, format!("{hint}, or remove the key if that is intended")))
 }
 
@@ -37,13 +37,13 @@ fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {
     match (kind, &value.value) {
         (_, Value::Null) => true,
         (Kind::NonEmptyList(_) | Kind::OneOrMore(_), Value::List(items)) => items.is_empty(),
-        (Kind::AnyOf(wanted, keys), Value::Map(pairs)) => {
-            // An unknown key may be a misspelling of a wanted one, and is reported separately.
-            let idle = |key: &Key| !wanted.contains(&key.name);
+        (Kind::AnyOf(required_keys, keys), Value::Map(pairs)) => {
+            // An unknown key may be a misspelling of a required one, and is reported separately.
+            let is_optional = |key: &Key| !required_keys.contains(&key.name);
             !is_disabled(value)
-                && pairs
-                    .iter()
-                    .all(|(name, _)| keys.iter().any(|key| has_text(name, key.name) && idle(key)))
+                && pairs.iter().all(|(name, _)| {
+                    keys.iter().any(|key| has_text(name, key.name) && is_optional(key))
+                })
         }
         _ => false,
     }
@@ -52,10 +52,10 @@ fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {
 /// Whether a section is disabled.
 pub(super) fn is_disabled(node: &SpannedNode) -> bool {
     let Value::Map(pairs) = &node.value else { return false };
-    let no = |value: &SpannedNode| matches!(&value.value, Value::Scalar { text, .. } if boolean(text.trim()) == Some(false));
-    pairs.iter().any(|(key, value)| has_text(key, "enabled") && no(value))
+    let is_false = |value: &SpannedNode| matches!(&value.value, Value::Scalar { text, .. } if parse_bool(text.trim()) == Some(false));
+    pairs.iter().any(|(key, value)| has_text(key, "enabled") && is_false(value))
 }
 
 fn has_text(node: &SpannedNode, word: &str) -> bool {
-    matches!(&node.value, Value::Scalar { text, .. } if is_word(text.trim(), word))
+    matches!(&node.value, Value::Scalar { text, .. } if matches_keyword(text.trim(), word))
 }

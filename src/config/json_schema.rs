@@ -1,4 +1,4 @@
-//! Translates the table in `schema.rs` into a JSON Schema (draft 2020-12) for editors.
+//! Translates the key declarations into a JSON Schema (draft 2020-12) for editors.
 //!
 //! The result describes the documented spelling of keys and values. The loader is more lenient (it
 //! ignores case, for example), and only the loader checks files and conflicts between keys.
@@ -10,13 +10,14 @@ mod tests;
 
 use serde_json::{Map, Value, json};
 
-use super::schema::{self, Key, Kind, Presence, Word};
+use super::file::File;
+use super::schema::{Key, Kind, Presence, Word};
 use descriptions::{Reference, Scope};
 
 /// The JSON Schema of a configuration file.
 pub fn json_schema() -> Value {
     let mut builder = Builder { reference: Reference::load(), definitions: Map::new() };
-    let mut root = builder.object(schema::FILE, &Scope::top_level());
+    let mut root = builder.object(File::KEYS, &Scope::top_level());
     let variable = json!({ "type": "string", "pattern": r"\$\{.+\}" });
     builder.definitions.insert("variable".to_owned(), variable);
     // In a configuration directory, the rules may be in another file.
@@ -43,7 +44,7 @@ impl Builder {
             properties.insert(key.name.to_owned(), property);
             match key.presence {
                 Presence::Required(_) => required.push(key.name),
-                Presence::Listed(_, unless) => {
+                Presence::RequiredUnless(_, unless) => {
                     object.insert("anyOf".to_owned(), requires_one_of(&[key.name, unless]).into());
                 }
                 _ => {}
@@ -67,8 +68,8 @@ impl Builder {
         let (kind, may_be_empty) = match &key.presence {
             Presence::Optional(kind) | Presence::NoOp(kind) => (kind, true),
             Presence::Guard(kind, guard) => (kind, guard.unless.is_some()),
-            Presence::Required(kind) | Presence::Listed(kind, _) => (kind, false),
-            Presence::Later => return None,
+            Presence::Required(kind) | Presence::RequiredUnless(kind, _) => (kind, false),
+            Presence::Reserved => return None,
         };
         let mut forms = self.forms(kind, &self.reference.enter(scope, key.name));
         let needs_items = matches!(
@@ -102,7 +103,9 @@ impl Builder {
             }
             Kind::Rate => or_variable(vec![json!({ "type": "number", "exclusiveMinimum": 0 })]),
             Kind::Ratio => or_variable(formats::percentage()),
-            Kind::Text(parser) => formats::of(*parser).map_or_else(|| vec![text()], or_variable),
+            Kind::Text(parser) => {
+                formats::forms_for(*parser).map_or_else(|| vec![text()], or_variable)
+            }
             Kind::Verbatim(_) | Kind::Secret(_) => vec![text()],
             Kind::Path => vec![json!({ "type": "string", "minLength": 1 })],
             Kind::Words(words) => or_variable(keywords(words)),
@@ -110,7 +113,7 @@ impl Builder {
                 list_or_single(self.forms(item, scope))
             }
             Kind::Section(keys) => vec![self.section(keys, &[], scope)],
-            Kind::AnyOf(wanted, keys) => vec![self.section(keys, wanted, scope)],
+            Kind::AnyOf(required_any, keys) => vec![self.section(keys, required_any, scope)],
             Kind::Shorthand(keys) => {
                 let mut forms = vec![self.section(keys, &[], scope)];
                 if let Presence::Required(first) | Presence::Optional(first) = &keys[0].presence {
@@ -124,17 +127,17 @@ impl Builder {
             Kind::Pairs(..) => vec![map(text())],
             Kind::PairsOfMore(..) => vec![map(any_of(list_or_single(vec![text()])))],
             Kind::Map(_, values) => vec![map(any_of(self.forms(values, scope)))],
-            Kind::Disabled => vec![disabled()],
+            Kind::Disabled => vec![disabled_section()],
         }
     }
 
     /// Adds a section to `$defs` and returns a reference to it. The section must contain one of the
-    /// `wanted` keys, if there are any.
-    fn section(&mut self, keys: &[Key], wanted: &[&str], scope: &Scope) -> Value {
+    /// `required_any` keys, if there are any.
+    fn section(&mut self, keys: &[Key], required_any: &[&str], scope: &Scope) -> Value {
         let mut object = Value::from(self.object(keys, scope));
-        if !wanted.is_empty() {
-            let mut alternatives = requires_one_of(wanted);
-            alternatives.push(disabled());
+        if !required_any.is_empty() {
+            let mut alternatives = requires_one_of(required_any);
+            alternatives.push(disabled_section());
             object["anyOf"] = alternatives.into();
         }
         // Sections of one name can differ: `http` has fewer keys on a route than on a rule.
@@ -180,7 +183,7 @@ fn requires_one_of(keys: &[&str]) -> Vec<Value> {
     keys.iter().map(|key| json!({ "required": [key] })).collect()
 }
 
-fn disabled() -> Value {
+fn disabled_section() -> Value {
     json!({
         "type": "object",
         "properties": { "enabled": { "enum": [false, "no", "off"] } },

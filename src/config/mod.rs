@@ -4,7 +4,7 @@
 //! ```text
 //! text → tree with positions → variables → checked against the schema → File → validated → Plan
 //!            │                                        │                               │
-//!          syntax                             keys, kinds, ranges           what they mean together   → all faults
+//!          syntax                             keys, kinds, ranges              cross-field checks     → all errors
 //! ```
 //!
 //! A value that the schema rejects is removed and checking continues, so that one run reports every
@@ -42,22 +42,22 @@ mod tests;
 use std::ffi::OsString;
 use std::path::Path;
 
-pub use error::{Fault, Faults};
+pub use error::{ConfigError, ConfigErrors};
 pub use file_set::{FileFingerprints, FileSetWatcher};
 pub use file_watch::FileWatcher;
 #[doc(hidden)]
 pub use json_schema::json_schema;
-pub use plan::{AdminPlan, LogFormat, LogPlan, Plan, ReadFrom};
+pub use plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
 pub use schema_check::nearest;
-pub use source::{Copies, Source};
+pub use source::{FileCopies, Source};
 pub use summary::summary;
 pub use url::Url;
 pub(crate) use validate::is_loop;
-pub use written::Written;
+pub use written::PlanSource;
 
 use crate::base::file::{open, open_typed};
-use documents::Texts;
-use file::File;
+use documents::FileTexts;
+use file::{File, Yaml};
 use positions::Positions;
 use scalars::ConfigScalar as _;
 use variables::Environment;
@@ -68,7 +68,7 @@ pub struct Loaded {
     /// The plan built from the file.
     pub plan: Plan,
     /// Accepted values that are probably mistakes, in the order of the file.
-    pub warnings: Vec<Fault>,
+    pub warnings: Vec<ConfigError>,
     /// Fingerprints of the referenced files at load time.
     pub fingerprints: FileFingerprints,
     /// The source text.
@@ -86,7 +86,7 @@ pub const STANDARD_INPUT: &str = "-";
 ///
 /// Returns all errors together. A file produces a single error if it is unreadable, exceeds 16 MiB,
 /// or is neither UTF-8 nor UTF-16 with a byte order mark.
-pub fn load(path: &Path) -> Result<Loaded, Faults> {
+pub fn load(path: &Path) -> Result<Loaded, ConfigErrors> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
         true => open_typed(Path::new("/dev/stdin")),
         false => open_typed(path),
@@ -98,7 +98,7 @@ pub fn load(path: &Path) -> Result<Loaded, Faults> {
 /// # Errors
 ///
 /// As for [`load`]. Also fails for a pipe, which can be read only once.
-pub fn reload(path: &Path) -> Result<Loaded, Faults> {
+pub fn reload(path: &Path) -> Result<Loaded, ConfigErrors> {
     load_with(path, |path| match path == Path::new(STANDARD_INPUT) {
         true => Err(std::io::Error::other("it was already read at startup")),
         false => open(path),
@@ -106,27 +106,27 @@ pub fn reload(path: &Path) -> Result<Loaded, Faults> {
 }
 
 /// The name used in messages for the configuration at `path`.
-pub fn name_of(path: &Path) -> String {
+pub fn display_name(path: &Path) -> String {
     match path == Path::new(STANDARD_INPUT) {
         true => "standard input".to_owned(),
         false => path.display().to_string(),
     }
 }
 
-fn load_with(path: &Path, open: Open) -> Result<Loaded, Faults> {
-    let name = name_of(path);
+fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
+    let name = display_name(path);
     let texts = if path.is_dir() {
         documents::read_dir(path, open)
     } else {
         let text = documents::read(path, open, &mut { yaml::MAX_BYTES });
         text.map(|text| vec![(String::new(), text)]).map_err(|error| vec![error])
     };
-    let texts = texts.map_err(|errors| Faults::new(&name, errors))?;
-    parse_with(texts, &name, dir_of(path), &of_process, &Copies::new())
+    let texts = texts.map_err(|errors| ConfigErrors::new(&name, errors))?;
+    parse_texts(texts, &name, base_dir(path), &process_env, &FileCopies::new())
 }
 
 /// The base directory for relative paths. For a pipe, this is the working directory.
-pub fn dir_of(path: &Path) -> &Path {
+pub fn base_dir(path: &Path) -> &Path {
     match path.is_dir() {
         true => path,
         false if is_pipe(path) => Path::new(""),
@@ -136,11 +136,12 @@ pub fn dir_of(path: &Path) -> &Path {
 
 /// Whether `path` can be read only once, such as standard input or `<(…)`.
 pub fn is_pipe(path: &Path) -> bool {
-    let kept = |meta: std::fs::Metadata| meta.is_file() || meta.is_dir();
-    path == Path::new(STANDARD_INPUT) || std::fs::metadata(path).is_ok_and(|at| !kept(at))
+    let is_rereadable = |meta: std::fs::Metadata| meta.is_file() || meta.is_dir();
+    path == Path::new(STANDARD_INPUT)
+        || std::fs::metadata(path).is_ok_and(|meta| !is_rereadable(meta))
 }
 
-fn of_process(variable: &str) -> Option<OsString> {
+fn process_env(variable: &str) -> Option<OsString> {
     std::env::var_os(variable)
 }
 
@@ -150,65 +151,71 @@ fn of_process(variable: &str) -> Option<OsString> {
 /// # Errors
 ///
 /// As for [`load`].
-pub fn parse(text: &str, name: &str, dir: &Path) -> Result<Loaded, Faults> {
-    parse_in(text, name, dir, &of_process)
+pub fn parse(text: &str, name: &str, dir: &Path) -> Result<Loaded, ConfigErrors> {
+    parse_with_env(text, name, dir, &process_env)
 }
 
-fn parse_in(
+fn parse_with_env(
     text: &str,
     name: &str,
     dir: &Path,
     environment: Environment<'_>,
-) -> Result<Loaded, Faults> {
+) -> Result<Loaded, ConfigErrors> {
     let texts = vec![(String::new(), text.to_owned())];
-    parse_with(texts, name, dir, environment, &Copies::new())
+    parse_texts(texts, name, dir, environment, &FileCopies::new())
 }
 
-fn parse_with(
-    texts: Texts,
+fn parse_texts(
+    texts: FileTexts,
     name: &str,
     dir: &Path,
     environment: Environment<'_>,
-    copies: &Copies,
-) -> Result<Loaded, Faults> {
+    copies: &FileCopies,
+) -> Result<Loaded, ConfigErrors> {
     let (source, draft) = Source::record(texts, environment, |texts, environment| {
         Draft::read(texts, name, environment)
     });
     let loaded = draft?.plan(name, dir, copies)?;
-    let written = Written::new(source.clone(), name, dir, loaded.fingerprints.clone());
+    let written = PlanSource::new(source.clone(), name, dir, loaded.fingerprints.clone());
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
 
 /// A deserialized file that has not been validated yet.
 struct Draft {
     file: File,
+    /// The values of `file` as they were written, without defaults.
+    written: Yaml,
     positions: Positions,
-    errors: Vec<Fault>,
+    errors: Vec<ConfigError>,
 }
 
 impl Draft {
-    fn read(texts: &Texts, name: &str, environment: Environment<'_>) -> Result<Draft, Faults> {
+    fn read(
+        texts: &FileTexts,
+        name: &str,
+        environment: Environment<'_>,
+    ) -> Result<Draft, ConfigErrors> {
         let (mut tree, files) =
-            documents::parse(texts).map_err(|errors| Faults::new(name, errors))?;
-        variables::fill(&mut tree, environment);
-        let (checked, positions, mut errors) = schema_check::check(&tree, schema::FILE, files);
-        match File::take(checked) {
-            Ok(file) => Ok(Draft { file, positions, errors }),
+            documents::parse(texts).map_err(|errors| ConfigErrors::new(name, errors))?;
+        variables::substitute(&mut tree, environment);
+        let (checked, positions, mut errors) = schema_check::check(&tree, File::KEYS, files);
+        match File::from_checked(&checked) {
+            Ok(file) => Ok(Draft { file, written: checked, positions, errors }),
             Err(message) => {
                 errors.push(file_error(message, ""));
-                Err(Faults::new(name, errors))
+                Err(ConfigErrors::new(name, errors))
             }
         }
     }
 
-    fn plan(self, name: &str, dir: &Path, copies: &Copies) -> Result<Loaded, Faults> {
+    fn plan(self, name: &str, dir: &Path, copies: &FileCopies) -> Result<Loaded, ConfigErrors> {
         let validate::Validated { plan, errors, mut warnings, fingerprints } =
-            validate::plan(&self.file, &self.positions, dir, copies);
-        let all: Vec<Fault> = self.errors.into_iter().chain(errors).collect();
-        if !all.is_empty() {
-            return Err(Faults::new(name, all).with_fingerprints(fingerprints));
+            validate::plan(&self.file, &self.written, &self.positions, dir, copies);
+        let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
+        if !all_errors.is_empty() {
+            return Err(ConfigErrors::new(name, all_errors).with_fingerprints(fingerprints));
         }
-        warnings.sort_by(|a, b| a.place().cmp(&b.place()));
+        warnings.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         Ok(Loaded { plan, warnings, fingerprints, source: Source::default() })
     }
 }
@@ -222,10 +229,10 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     scalars::Size::read(text).map(|size| size.0).map_err(|problem| problem.to_string())
 }
 
-type Open = fn(&Path) -> std::io::Result<std::fs::File>;
+type OpenFn = fn(&Path) -> std::io::Result<std::fs::File>;
 
-fn file_error(message: impl Into<String>, hint: &str) -> Fault {
-    Fault {
+fn file_error(message: impl Into<String>, hint: &str) -> ConfigError {
+    ConfigError {
         file: None,
         line: None,
         column: None,

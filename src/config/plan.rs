@@ -1,6 +1,6 @@
 //! The plan: the validated configuration, expressed in the types of the runtime modules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::written::Written;
-use crate::base::LimitId;
+use super::written::PlanSource;
+use crate::base::{LimitId, RuleName};
 use crate::cluster::ClusterPlan;
 use crate::net::TcpOptions;
 use crate::net::tls::Certificate;
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{AccessLogPlan, RulePlan};
 
 /// A valid configuration.
@@ -36,13 +37,15 @@ pub struct Plan {
     pub tcp: TcpOptions,
     /// The rules, in file order.
     pub rules: Vec<RulePlan>,
+    /// The filter settings of each HTTP rule.
+    pub filters: HashMap<RuleName, RuleFilterSettings>,
     /// Cluster settings; `None` for a standalone node.
     pub cluster: Option<ClusterPlan>,
     /// The hex SHA-256 of the settings that should match on every node. It excludes node names,
     /// bind and advertise addresses, admin, `state_dir`, workers and logs.
     pub digest: String,
     /// The source of the plan, for [`show`](super::effective::show).
-    pub written: Written,
+    pub written: PlanSource,
     /// The rate limits as they were written, for display.
     pub rates: WrittenRates,
 }
@@ -80,9 +83,9 @@ pub enum LogFormat {
 ///
 /// All instances compare equal, so that the path does not affect plan comparison.
 #[derive(Clone, Debug, Default)]
-pub struct ReadFrom(pub Option<PathBuf>);
+pub struct SourcePath(pub Option<PathBuf>);
 
-impl PartialEq for ReadFrom {
+impl PartialEq for SourcePath {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -96,7 +99,7 @@ pub struct AdminPlan {
     /// The token, read from `token_file`; required unless `listen` is on loopback.
     pub token: Option<String>,
     /// The file that the token was read from.
-    pub token_file: ReadFrom,
+    pub token_file: SourcePath,
     /// The certificate presented to TLS clients.
     pub tls: Option<Arc<Certificate>>,
     /// The address of an unauthenticated listener that reports only whether this node is ready.

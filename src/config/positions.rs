@@ -3,14 +3,14 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::error::{Fault, Problem};
+use super::error::{ConfigError, Problem};
 use super::source::Redactor;
 use super::yaml::Position;
 
 /// The position of each field: `rules[0].listen` → line and column.
 #[derive(Default)]
 pub(super) struct Positions {
-    /// The files of a directory, indexed by `Position::part`. Empty for a single file.
+    /// The files of a directory, indexed by `Position::file_index`. Empty for a single file.
     files: Vec<Arc<str>>,
     pub(super) fields: HashMap<String, Position>,
     /// Rejected fields and their ancestors.
@@ -20,8 +20,8 @@ pub(super) struct Positions {
 }
 
 impl Positions {
-    /// Creates an empty table. `files` is indexed by `Position::part`.
-    pub(super) fn of(files: Vec<Arc<str>>) -> Self {
+    /// Creates an empty table. `files` is indexed by `Position::file_index`.
+    pub(super) fn new(files: Vec<Arc<str>>) -> Self {
         Positions { files, ..Positions::default() }
     }
 
@@ -32,15 +32,15 @@ impl Positions {
 
     /// The file that `position` is in, when there are several.
     pub(super) fn file(&self, position: Position) -> Option<Arc<str>> {
-        self.files.get(position.part).cloned()
+        self.files.get(position.file_index).cloned()
     }
 
     /// Marks `field` and its ancestors as rejected.
     pub(super) fn reject(&mut self, field: &str) {
-        let mut near = field;
-        while self.rejected.insert(near.to_owned()) {
-            let Some(end) = near.rfind(['.', '[']) else { break };
-            near = &near[..end];
+        let mut ancestor = field;
+        while self.rejected.insert(ancestor.to_owned()) {
+            let Some(end) = ancestor.rfind(['.', '[']) else { break };
+            ancestor = &ancestor[..end];
         }
     }
 
@@ -50,27 +50,28 @@ impl Positions {
     }
 
     /// Creates an error at `field`, or at its nearest ancestor that appears in the file.
-    pub(super) fn error(&self, field: &str, problem: Problem) -> Fault {
-        let mut near = field;
+    pub(super) fn error(&self, field: &str, problem: Problem) -> ConfigError {
+        let mut ancestor = field;
         let position = loop {
-            if let Some(position) = self.fields.get(near) {
+            if let Some(position) = self.fields.get(ancestor) {
                 break Some(*position);
             }
-            match near.rfind(['.', '[']) {
-                Some(end) => near = &near[..end],
+            match ancestor.rfind(['.', '[']) {
+                Some(end) => ancestor = &ancestor[..end],
                 None => break None,
             }
         };
-        let mut error = Fault {
+        let mut error = ConfigError {
             file: position.and_then(|position| self.file(position)),
             line: position.map(|position| position.line),
             column: position.map(|position| position.column),
             // Report `listen` instead of `listen[0]` if the value was not written as a list.
-            field: if field.ends_with(']') && position.is_some() { near } else { field }.to_owned(),
+            field: if field.ends_with(']') && position.is_some() { ancestor } else { field }
+                .to_owned(),
             message: problem.message,
             hint: problem.hint,
         };
-        self.redactor.mask_in(&mut error);
+        self.redactor.mask_error(&mut error);
         error
     }
 }

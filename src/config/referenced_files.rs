@@ -22,31 +22,31 @@ use crate::upstream::PoolPlan;
 /// Caches parsed files, so that all references to the same files share one value.
 #[derive(Default)]
 pub(super) struct FileCache {
-    certificates: HashMap<[Option<PathBuf>; 3], Read<Certificate>>,
-    roots: HashMap<PathBuf, Read<Roots>>,
-    crls: HashMap<PathBuf, Read<RevocationLists>>,
+    certificates: HashMap<[Option<PathBuf>; 3], ReadResult<Certificate>>,
+    roots: HashMap<PathBuf, ReadResult<Roots>>,
+    crls: HashMap<PathBuf, ReadResult<RevocationLists>>,
     users: HashMap<PathBuf, Result<Arc<UserFile>, Vec<Problem>>>,
     /// Fingerprints of all referenced files, including unreadable and uncached ones.
     pub(super) fingerprints: FileFingerprints,
 }
 
-type Read<T> = Result<Arc<T>, MaterialError>;
+type ReadResult<T> = Result<Arc<T>, MaterialError>;
 
 impl FileCache {
-    pub(super) fn certificate(&mut self, files: CertificateFiles) -> Read<Certificate> {
-        let name = [Some(files.cert.clone()), Some(files.key.clone()), files.ocsp.clone()];
+    pub(super) fn certificate(&mut self, files: CertificateFiles) -> ReadResult<Certificate> {
+        let cache_key = [Some(files.cert.clone()), Some(files.key.clone()), files.ocsp.clone()];
         files.paths().for_each(|file| self.fingerprints.record(file));
         let read = || Certificate::read(files).map(Arc::new);
-        self.certificates.entry(name).or_insert_with(read).clone()
+        self.certificates.entry(cache_key).or_insert_with(read).clone()
     }
 
-    pub(super) fn roots(&mut self, file: PathBuf) -> Read<Roots> {
+    pub(super) fn roots(&mut self, file: PathBuf) -> ReadResult<Roots> {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| Roots::read(file.clone()).map(Arc::new);
         self.roots.entry(file).or_insert_with_key(read).clone()
     }
 
-    pub(super) fn crl(&mut self, file: PathBuf) -> Read<RevocationLists> {
+    pub(super) fn crl(&mut self, file: PathBuf) -> ReadResult<RevocationLists> {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| RevocationLists::read(file.clone()).map(Arc::new);
         self.crls.entry(file).or_insert_with_key(read).clone()
@@ -64,77 +64,79 @@ impl Plan {
     pub fn material_files(&self) -> Vec<PathBuf> {
         let mut files = BTreeSet::new();
         for_each_material(&mut self.clone(), |material| match material {
-            Material::Certificate(held) => files.extend(held.files.paths().map(Path::to_path_buf)),
-            Material::Roots(held) | Material::Pinned(held) => {
-                files.insert(held.file.clone());
+            Material::Certificate(current) => {
+                files.extend(current.files.paths().map(Path::to_path_buf))
             }
-            Material::Crl(held) => drop(files.insert(held.file.clone())),
-            Material::Users(held) => drop(files.insert(held.path.clone())),
+            Material::Roots(current) | Material::Pinned(current) => {
+                files.insert(current.file.clone());
+            }
+            Material::Crl(current) => drop(files.insert(current.file.clone())),
+            Material::Users(current) => drop(files.insert(current.path.clone())),
         });
         files.into_iter().collect()
     }
 
-    /// Everything in use that has an expiry date, without duplicates.
+    /// The certificates and CRLs in use that have an expiry date, without duplicates.
     pub fn expiring(&self) -> Vec<Expiring> {
-        let mut found: Vec<Expiring> = Vec::new();
-        let mut known = HashMap::new();
-        let mut add = |dated: Expiring| {
-            let Expiring { kind, file, name, serial, until_ms, .. } = &dated;
-            match known.entry((*kind, file.clone(), name.clone(), serial.clone())) {
+        let mut entries: Vec<Expiring> = Vec::new();
+        let mut index_by_key = HashMap::new();
+        let mut add = |expiring: Expiring| {
+            let Expiring { kind, file, name, serial, until_ms, .. } = &expiring;
+            match index_by_key.entry((*kind, file.clone(), name.clone(), serial.clone())) {
                 // A bundle may hold a certificate twice, or several of the same name: the one that
                 // expires first is reported.
-                Entry::Occupied(at) => {
-                    let known: &mut Expiring = &mut found[*at.get()];
-                    if *until_ms < known.until_ms {
-                        *known = dated;
+                Entry::Occupied(entry) => {
+                    let existing: &mut Expiring = &mut entries[*entry.get()];
+                    if *until_ms < existing.until_ms {
+                        *existing = expiring;
                     }
                 }
-                Entry::Vacant(at) => {
-                    at.insert(found.len());
-                    found.push(dated);
+                Entry::Vacant(entry) => {
+                    entry.insert(entries.len());
+                    entries.push(expiring);
                 }
             }
         };
         for_each_material(&mut self.clone(), |material| match material {
-            Material::Certificate(held) => held.dated().for_each(&mut add),
-            Material::Roots(held) => held.dated().for_each(&mut add),
-            Material::Crl(held) => held.dated().for_each(&mut add),
+            Material::Certificate(current) => current.dated().for_each(&mut add),
+            Material::Roots(current) => current.dated().for_each(&mut add),
+            Material::Crl(current) => current.dated().for_each(&mut add),
             Material::Pinned(_) | Material::Users(_) => {}
         });
-        found
+        entries
     }
 
-    /// Reads these files and the admin token again. Returns the updated plan and one error for each
-    /// unusable file. Such a file keeps its previous content and does not hold back the others,
-    /// which may contain revocations.
+    /// Reloads the TLS files, user files and admin token. Returns the updated plan and one error
+    /// for each unusable file. Such a file keeps its previous content and does not hold back the
+    /// others, which may contain revocations.
     pub fn reload_material(&self) -> (Plan, Vec<MaterialError>) {
         let mut plan = self.clone();
         let mut cache = FileCache::default();
         let mut errors: Vec<MaterialError> = Vec::new();
         for_each_material(&mut plan, |material| {
-            let read = match material {
-                Material::Certificate(held) => {
-                    cache.certificate(held.files.clone()).map(|new| *held = new)
+            let result = match material {
+                Material::Certificate(current) => {
+                    cache.certificate(current.files.clone()).map(|new| *current = new)
                 }
-                Material::Roots(held) | Material::Pinned(held) => {
-                    cache.roots(held.file.clone()).map(|new| *held = new)
+                Material::Roots(current) | Material::Pinned(current) => {
+                    cache.roots(current.file.clone()).map(|new| *current = new)
                 }
-                Material::Crl(held) => cache.crl(held.file.clone()).map(|new| *held = new),
-                Material::Users(held) => match cache.users(held.path.clone()) {
+                Material::Crl(current) => cache.crl(current.file.clone()).map(|new| *current = new),
+                Material::Users(current) => match cache.users(current.path.clone()) {
                     Ok(new) => {
-                        *held = new;
+                        *current = new;
                         Ok(())
                     }
                     Err(mut problems) => {
-                        if let Some(remaining) = user_file::without_revoked(held) {
-                            *held = Arc::new(remaining);
+                        if let Some(remaining) = user_file::without_revoked(current) {
+                            *current = Arc::new(remaining);
                         }
                         let Problem { message, hint } = problems.swap_remove(0);
                         Err(MaterialError { which: FileRole::Users, what: message, remedy: hint })
                     }
                 },
             };
-            errors.extend(read.err().filter(|error| !errors.contains(error)));
+            errors.extend(result.err().filter(|error| !errors.contains(error)));
         });
         if let Err(Problem { message, hint }) = plan.admin.reload_token() {
             errors.push(MaterialError { which: FileRole::Users, what: message, remedy: hint });
@@ -168,25 +170,25 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
                 clients.crl.iter_mut().for_each(|crl| visit(Material::Crl(crl)));
             }
         }
-        let mut done = Renewed::new();
+        let mut visited_tls = VisitedTlsPlans::new();
         for pool in pools(rule) {
-            let of_backends = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
-            for tls in of_backends.chain(pool.tls.as_mut()) {
-                renew_tls(tls, &mut done, &mut visit);
+            let backend_tls = pool.backends.iter_mut().filter_map(|backend| backend.tls.as_mut());
+            for tls in backend_tls.chain(pool.tls.as_mut()) {
+                visit_backend_tls(tls, &mut visited_tls, &mut visit);
             }
         }
         let Some(http) = &mut rule.http else { continue };
-        let mut renewed: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
-        let of_routes = http.routes.iter_mut().map(|route| &mut route.options);
-        let all = iter::once(&mut http.options).chain(of_routes);
-        for auth in all.filter_map(|options| options.auth.as_mut()) {
-            let new = renewed.entry(Arc::as_ptr(auth)).or_insert_with(|| {
+        let mut visited_auth: HashMap<*const AuthPlan, Arc<AuthPlan>> = HashMap::new();
+        let route_options = http.routes.iter_mut().map(|route| &mut route.options);
+        let all_options = iter::once(&mut http.options).chain(route_options);
+        for auth in all_options.filter_map(|options| options.auth.as_mut()) {
+            let new = visited_auth.entry(Arc::as_ptr(auth)).or_insert_with(|| {
                 let mut plan = AuthPlan::clone(auth);
                 match &mut plan.by {
                     AuthMethod::Basic { file, .. } => visit(Material::Users(file)),
                     AuthMethod::Forward(forward) => {
                         for tls in forward.pool.backends.iter_mut().filter_map(|b| b.tls.as_mut()) {
-                            renew_tls(tls, &mut done, &mut visit);
+                            visit_backend_tls(tls, &mut visited_tls, &mut visit);
                         }
                     }
                 }
@@ -198,16 +200,16 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
 }
 
 /// Plans that were already visited, keyed by their original address.
-type Renewed = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
+type VisitedTlsPlans = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
 
-fn renew_tls(
+fn visit_backend_tls(
     tls: &mut Arc<OriginatePlan>,
-    done: &mut Renewed,
+    visited_tls: &mut VisitedTlsPlans,
     visit: &mut impl FnMut(Material<'_>),
 ) {
-    let renewed = done.entry(Arc::as_ptr(tls)).or_insert_with(|| {
+    let updated = visited_tls.entry(Arc::as_ptr(tls)).or_insert_with(|| {
         let mut plan = OriginatePlan::clone(tls);
-        plan.certificate.iter_mut().for_each(|held| visit(Material::Certificate(held)));
+        plan.certificate.iter_mut().for_each(|current| visit(Material::Certificate(current)));
         match &mut plan.trust {
             Trust::Roots(roots) => visit(Material::Roots(roots)),
             Trust::Pinned(pinned) => visit(Material::Pinned(pinned)),
@@ -215,7 +217,7 @@ fn renew_tls(
         }
         Arc::new(plan)
     });
-    *tls = Arc::clone(renewed);
+    *tls = Arc::clone(updated);
 }
 
 /// The pools of a rule and of its routes.

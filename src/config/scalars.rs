@@ -40,17 +40,17 @@ pub(super) trait ConfigScalar: Sized {
     fn canonical(&self) -> String;
 }
 
-/// `true` or `false`, in one of YAML's spellings.
-pub(super) fn boolean(text: &str) -> Option<bool> {
-    let is = |words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    if is(["true", "yes", "on"]) {
+/// Parses `true` or `false` in any of YAML's spellings.
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
+    let is_any_of = |words: [&str; 3]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
+    if is_any_of(["true", "yes", "on"]) {
         return Some(true);
     }
-    is(["false", "no", "off"]).then_some(false)
+    is_any_of(["false", "no", "off"]).then_some(false)
 }
 
 /// Whether `text` matches the keyword `word`, ignoring case and accepting `-` for `_`.
-pub(super) fn is_word(text: &str, word: &str) -> bool {
+pub(super) fn matches_keyword(text: &str, word: &str) -> bool {
     let same = |(a, b): (u8, u8)| a.eq_ignore_ascii_case(&b) || (a == b'-' && b == b'_');
     text.len() == word.len() && text.bytes().zip(word.bytes()).all(same)
 }
@@ -68,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_text_makes_a_parser_panic(text in "\\PC{0,40}|[0-9]{0,25}[a-zA-Z%:./-]{0,4}") {
+        fn parsers_never_panic(text in "\\PC{0,40}|[0-9]{0,25}[a-zA-Z%:./-]{0,4}") {
             let _ = Duration::read(&text);
             let _ = Size::read(&text);
             let _ = Ratio::read(&text);

@@ -9,40 +9,40 @@ mod values;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::error::{Fault, Problem, quote};
+use super::error::{ConfigError, Problem, quote};
 use super::file::{Mapping, Yaml};
-use super::guard::{empty_guard, is_disabled};
+use super::guard::{empty_guard_error, is_disabled};
 use super::positions::Positions;
-use super::scalars::is_word;
+use super::scalars::matches_keyword;
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
-use unknown::{names, unknown};
-use values::{expected, scalar, unsupported};
+use unknown::{key_list, unknown_key_error};
+use values::{check_scalar, type_mismatch, unsupported};
 
-/// Checks the whole document against `schema`. `files`: see [`Positions`].
+/// Checks the document against `schema`. `files` names the files of a configuration directory.
 pub(super) fn check(
     root: &SpannedNode,
     schema: &'static [Key],
     files: Vec<Arc<str>>,
-) -> (Yaml, Positions, Vec<Fault>) {
+) -> (Yaml, Positions, Vec<ConfigError>) {
     let mut checker = Checker {
         errors: Vec::new(),
-        positions: Positions::of(files),
-        off: false,
-        around: Vec::new(),
+        positions: Positions::new(files),
+        disabled: false,
+        enclosing_keys: Vec::new(),
     };
     let checked = checker.section(schema, root, "").unwrap_or(Yaml::Mapping(Mapping::new()));
     (checked, checker.positions, checker.errors)
 }
 
 struct Checker {
-    errors: Vec<Fault>,
+    errors: Vec<ConfigError>,
     positions: Positions,
     /// Whether this section or an enclosing one is disabled.
-    off: bool,
+    disabled: bool,
     /// The keys of the enclosing sections.
-    around: Vec<&'static [Key]>,
+    enclosing_keys: Vec<&'static [Key]>,
 }
 
 impl Checker {
@@ -64,22 +64,24 @@ impl Checker {
                     Value::List(items) => Some(self.items(item, items, field)),
                     // The items were written as a mapping by name: `rules: { web: { … } }`.
                     Value::Map(pairs)
-                        if !matches!(kind, Kind::OneOrMore(_)) && !has_key_of(item, pairs) =>
+                        if !matches!(kind, Kind::OneOrMore(_)) && !has_section_key(item, pairs) =>
                     {
-                        self.reject(node, field, expected("a list `[…]`", node))
+                        self.reject(node, field, type_mismatch("a list `[…]`", node))
                     }
                     _ => {
-                        let first = format!("{field}[0]");
-                        let at = match (kind, &node.value) {
+                        let first_item_field = format!("{field}[0]");
+                        let child_field = match (kind, &node.value) {
                             (Kind::OneOrMore(_), _) => field,
-                            (_, Value::Map(_)) => &first,
+                            (_, Value::Map(_)) => &first_item_field,
                             _ => {
                                 // Later checks look up a single value as the first item of a list.
-                                self.positions.fields.insert(first.clone(), node.position);
+                                self.positions
+                                    .fields
+                                    .insert(first_item_field.clone(), node.position);
                                 field
                             }
                         };
-                        self.value(item, node, at).map(|one| Yaml::Sequence(vec![one]))
+                        self.value(item, node, child_field).map(|item| Yaml::Sequence(vec![item]))
                     }
                 }
             }
@@ -88,8 +90,8 @@ impl Checker {
                 Value::Scalar { .. } => self.shorthand(&keys[0], node, field),
                 _ => self.section(keys, node, field),
             },
-            Kind::TextOr(read, keys) => match &node.value {
-                Value::Scalar { text, .. } => match read(text) {
+            Kind::TextOr(validate, keys) => match &node.value {
+                Value::Scalar { text, .. } => match validate(text) {
                     Ok(()) => Some(Yaml::from(text.as_str())),
                     Err(problem) => self.reject(node, field, problem),
                 },
@@ -101,10 +103,14 @@ impl Checker {
                 }
                 Some(Yaml::Null)
             }
-            Kind::Pairs(name, value) => self.pairs(*name, *value, false, node, field),
-            Kind::PairsOfMore(name, value) => self.pairs(*name, *value, true, node, field),
-            Kind::Map(name, kind) => self.map(*name, kind, node, field),
-            _ => match scalar(kind, node) {
+            Kind::Pairs(check_name, check_value) => {
+                self.pairs(*check_name, *check_value, false, node, field)
+            }
+            Kind::PairsOfMore(check_name, check_value) => {
+                self.pairs(*check_name, *check_value, true, node, field)
+            }
+            Kind::Map(check_name, kind) => self.map(*check_name, kind, node, field),
+            _ => match check_scalar(kind, node) {
                 Ok(checked) => Some(checked),
                 Err(problem) => self.reject(node, field, problem),
             },
@@ -129,33 +135,35 @@ impl Checker {
         Some(Yaml::Mapping([(Yaml::from(key.name), checked)].into_iter().collect()))
     }
 
-    /// Checks name-value pairs. Every value is read as a string, even in `x-canary: 1`. If `lists`
-    /// is set, a name may have multiple values.
+    /// Checks name-value pairs. Every value is read as a string, even in `x-canary: 1`. If
+    /// `allow_lists` is set, a name may have multiple values.
     fn pairs(
         &mut self,
-        name: fn(&str) -> Result<(), Problem>,
-        value: fn(&str) -> Result<(), Problem>,
-        lists: bool,
+        check_name: fn(&str) -> Result<(), Problem>,
+        check_value: fn(&str) -> Result<(), Problem>,
+        allow_lists: bool,
         node: &SpannedNode,
         field: &str,
     ) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
-            return self.reject(node, field, expected("`{ name: value }`", node));
+            return self.reject(node, field, type_mismatch("`{ name: value }`", node));
         };
         let mut checked = Mapping::new();
         let mut seen = HashSet::new();
         for (key_node, value_node) in pairs {
-            let entry = match (&key_node.value, texts(value_node, lists)) {
+            let entry = match (&key_node.value, scalar_texts(value_node, allow_lists)) {
                 (Value::Scalar { text: key, .. }, Ok(texts)) if !texts.is_empty() => {
-                    let twice = !seen.insert(key.to_ascii_lowercase());
-                    let values = || texts.iter().try_for_each(|text| value(text));
-                    name(key).and_then(|()| values()).and_then(|()| match twice {
-                        true => Err(Problem::new(
-                            format!("{} appears twice", quote(key)),
-                            "keep one of them",
-                        )),
-                        false => Ok((Yaml::from(key.as_str()), one_or_more(&texts))),
-                    })
+                    let is_duplicate = !seen.insert(key.to_ascii_lowercase());
+                    let check_values = || texts.iter().try_for_each(|text| check_value(text));
+                    check_name(key).and_then(|()| check_values()).and_then(
+                        |()| match is_duplicate {
+                            true => Err(Problem::new(
+                                format!("{} appears twice", quote(key)),
+                                "keep one of them",
+                            )),
+                            false => Ok((Yaml::from(key.as_str()), scalar_or_sequence(&texts))),
+                        },
+                    )
                 }
                 (_, Err(problem)) => Err(problem),
                 (Value::Scalar { text: key, .. }, _) => {
@@ -166,19 +174,19 @@ impl Checker {
             };
             match entry {
                 Ok((key, value)) => {
-                    let at = join(field, key.as_str().unwrap_or_default());
+                    let child_field = join(field, key.as_str().unwrap_or_default());
                     let position = match &value_node.value {
                         Value::List(items) if items.len() == 1 => items[0].position,
                         Value::List(items) => {
                             let items = items.iter().enumerate();
-                            let items =
-                                items.map(|(i, item)| (format!("{at}[{i}]"), item.position));
+                            let items = items
+                                .map(|(i, item)| (format!("{child_field}[{i}]"), item.position));
                             self.positions.fields.extend(items);
                             value_node.position
                         }
                         _ => value_node.position,
                     };
-                    self.positions.fields.insert(at, position);
+                    self.positions.fields.insert(child_field, position);
                     checked.insert(key, value);
                 }
                 Err(problem) => {
@@ -192,13 +200,13 @@ impl Checker {
     /// Checks a mapping from names to values of `kind`. Each value's field includes its name.
     fn map(
         &mut self,
-        name: fn(&str) -> Result<(), Problem>,
+        check_name: fn(&str) -> Result<(), Problem>,
         kind: &'static Kind,
         node: &SpannedNode,
         field: &str,
     ) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
-            return self.reject(node, field, expected("`{ name: value }`", node));
+            return self.reject(node, field, type_mismatch("`{ name: value }`", node));
         };
         let mut checked = Mapping::new();
         let mut seen = HashSet::new();
@@ -208,16 +216,17 @@ impl Checker {
                 self.reject(key_node, field, problem);
                 continue;
             };
-            let at = join(field, key);
-            let twice =
+            let child_field = join(field, key);
+            let duplicate_error =
                 || Problem::new(format!("{} appears twice", quote(key)), "keep one of them");
-            let valid = name(key).and_then(|()| seen.insert(key).then_some(()).ok_or_else(twice));
+            let valid = check_name(key)
+                .and_then(|()| seen.insert(key).then_some(()).ok_or_else(duplicate_error));
             if let Err(problem) = valid {
-                self.reject(key_node, &printable(&at), problem);
+                self.reject(key_node, &printable(&child_field), problem);
                 continue;
             }
-            self.positions.fields.insert(at.clone(), key_node.position);
-            if let Some(value) = self.value(kind, value, &at) {
+            self.positions.fields.insert(child_field.clone(), key_node.position);
+            if let Some(value) = self.value(kind, value, &child_field) {
                 checked.insert(Yaml::from(key.as_str()), value);
             }
         }
@@ -226,14 +235,14 @@ impl Checker {
 
     fn section(&mut self, keys: &'static [Key], node: &SpannedNode, field: &str) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
-            let wanted = format!("a mapping; valid keys: {}", names(keys));
-            let problem = rate::text_alone(expected(&wanted, node), keys, node);
+            let expectation = format!("a mapping; valid keys: {}", key_list(keys));
+            let problem = rate::with_rate_hint(type_mismatch(&expectation, node), keys, node);
             return self.reject(node, field, problem);
         };
-        let mut foreign_rate = rate::foreign(keys, pairs);
-        self.around.push(keys);
-        let was_off = self.off;
-        self.off |= is_disabled(node);
+        let mut foreign_rate = rate::find_foreign_rate(keys, pairs);
+        self.enclosing_keys.push(keys);
+        let was_disabled = self.disabled;
+        self.disabled |= is_disabled(node);
         let mut checked = Mapping::new();
         let mut seen: HashMap<&str, u64> = HashMap::new();
         for (key_node, value) in pairs {
@@ -246,66 +255,70 @@ impl Checker {
             if field.is_empty() && name.starts_with("x-") {
                 continue;
             }
-            let known = keys.iter().find(|key| is_word(name, key.name));
-            let known = known.or_else(|| rate::alias(name, keys));
-            let name = known.map_or(name, |key| key.name);
-            let at = join(field, name);
-            if let Some(first) = seen.insert(name, key_node.position.line) {
-                let message = format!("{} is set twice, first on line {first}", quote(name));
-                self.reject(key_node, &printable(&at), Problem::new(message, "keep one of them"));
+            let known_key = keys.iter().find(|key| matches_keyword(name, key.name));
+            let known_key = known_key.or_else(|| rate::alias(name, keys));
+            let name = known_key.map_or(name, |key| key.name);
+            let child_field = join(field, name);
+            if let Some(first_line) = seen.insert(name, key_node.position.line) {
+                let message = format!("{} is set twice, first on line {first_line}", quote(name));
+                self.reject(
+                    key_node,
+                    &printable(&child_field),
+                    Problem::new(message, "keep one of them"),
+                );
                 continue;
             }
-            if let Some(rate) = foreign_rate.as_mut().filter(|rate| rate.has(name)) {
+            if let Some(rate) = foreign_rate.as_mut().filter(|rate| rate.has_key(name)) {
                 // Report a foreign rate once, without a second error for a missing key.
                 let hint = std::mem::take(&mut rate.hint);
                 if !hint.is_empty() {
-                    let message = match known {
-                        Some(_) => expected("", value).message,
-                        None => unknown(name, field, &self.around).message,
+                    let message = match known_key {
+                        Some(_) => type_mismatch("", value).message,
+                        None => unknown_key_error(name, field, &self.enclosing_keys).message,
                     };
                     for key in ["limit", "window"] {
                         self.positions.reject(&join(field, key));
                     }
-                    self.reject(key_node, &printable(&at), Problem::new(message, hint));
+                    self.reject(key_node, &printable(&child_field), Problem::new(message, hint));
                 }
                 continue;
             }
-            let Some(key) = known else {
-                let problem = unknown(name, field, &self.around);
+            let Some(key) = known_key else {
+                let problem = unknown_key_error(name, field, &self.enclosing_keys);
                 self.positions.reject(field);
-                self.reject(key_node, &printable(&at), problem);
+                self.reject(key_node, &printable(&child_field), problem);
                 continue;
             };
-            let open = empty_guard(key, value, pairs).filter(|_| !self.off);
-            let empty = matches!(value.value, Value::Null);
+            let guard_error = empty_guard_error(key, value, pairs).filter(|_| !self.disabled);
+            let is_empty = matches!(value.value, Value::Null);
             // An empty value is treated as absent.
-            if open.is_some()
-                || !empty
+            if guard_error.is_some()
+                || !is_empty
                 || !matches!(key.presence, Presence::Optional(_) | Presence::Guard(..))
             {
-                self.positions.fields.insert(at.clone(), key_node.position);
+                self.positions.fields.insert(child_field.clone(), key_node.position);
             }
-            if let Some(problem) = open {
-                self.reject(key_node, &at, problem);
+            if let Some(problem) = guard_error {
+                self.reject(key_node, &child_field, problem);
                 // Check the content anyway.
                 if let Presence::Guard(kind, _) = &key.presence
-                    && !empty
+                    && !is_empty
                 {
-                    self.value(kind, value, &at);
+                    self.value(kind, value, &child_field);
                 }
                 continue;
             }
             match &key.presence {
-                Presence::Later => {
-                    self.reject(key_node, &at, unsupported("", "remove it"));
+                Presence::Reserved => {
+                    self.reject(key_node, &child_field, unsupported("", "remove it"));
                 }
-                Presence::Guard(..) if empty => {}
+                Presence::Guard(..) if is_empty => {}
                 // An empty value counts as left out; a required one is reported as missing below.
-                _ if empty => {
+                _ if is_empty => {
                     seen.remove(name);
                 }
                 Presence::NoOp(Kind::Disabled) if !is_disabled(value) => {
-                    self.reject(key_node, &at, unsupported("", "remove it"));
+                    self.reject(key_node, &child_field, unsupported("", "remove it"));
                 }
                 // Version 0.1.0 reserved this key, and accepts anything next to `enabled: false`.
                 Presence::Optional(_) if key.name == "compression" && is_disabled(value) => {
@@ -313,47 +326,48 @@ impl Checker {
                     checked.insert(key.name.into(), Yaml::Mapping(disabled.into_iter().collect()));
                 }
                 Presence::NoOp(kind) => {
-                    self.value(kind, value, &at);
+                    self.value(kind, value, &child_field);
                 }
-                Presence::Required(_) if matches!(&value.value, Value::List(all) if all.is_empty()) =>
+                Presence::Required(_) if matches!(&value.value, Value::List(items) if items.is_empty()) =>
                 {
                     self.reject(
                         key_node,
-                        &at,
+                        &child_field,
                         Problem::new("the list is empty", "add at least one item"),
                     );
                 }
                 Presence::Optional(kind)
                 | Presence::Guard(kind, _)
                 | Presence::Required(kind)
-                | Presence::Listed(kind, _) => {
-                    if let Some(value) = self.value(kind, value, &at) {
+                | Presence::RequiredUnless(kind, _) => {
+                    if let Some(value) = self.value(kind, value, &child_field) {
                         checked.insert(Yaml::from(key.name), value);
                     }
                 }
             }
         }
         for key in keys {
-            let wanted = match &key.presence {
+            let is_required = match &key.presence {
                 Presence::Required(_) => true,
-                Presence::Listed(_, unless) => !seen.contains_key(unless),
+                Presence::RequiredUnless(_, unless) => !seen.contains_key(unless),
                 _ => false,
             };
-            if wanted && !seen.contains_key(key.name) {
-                let at = join(field, key.name);
+            if is_required && !seen.contains_key(key.name) {
+                let child_field = join(field, key.name);
                 let problem = Problem::new("is missing", format!("write `{}:`", key.name));
-                let position = self.positions.fields.get(&at).copied().unwrap_or(node.position);
-                self.reject(&SpannedNode { position, value: Value::Null }, &at, problem);
+                let position =
+                    self.positions.fields.get(&child_field).copied().unwrap_or(node.position);
+                self.reject(&SpannedNode { position, value: Value::Null }, &child_field, problem);
             }
         }
-        self.around.pop();
-        self.off = was_off;
+        self.enclosing_keys.pop();
+        self.disabled = was_disabled;
         Some(Yaml::Mapping(checked))
     }
 
     fn reject(&mut self, node: &SpannedNode, field: &str, problem: Problem) -> Option<Yaml> {
         self.positions.reject(field);
-        self.errors.push(Fault {
+        self.errors.push(ConfigError {
             file: self.positions.file(node.position),
             line: Some(node.position.line),
             column: Some(node.position.column),
@@ -365,30 +379,30 @@ impl Checker {
     }
 }
 
-/// The text of a scalar, or of each list item if `lists` is set.
-fn texts(node: &SpannedNode, lists: bool) -> Result<Vec<&str>, Problem> {
+/// The text of a scalar, or of each list item if `allow_lists` is set.
+fn scalar_texts(node: &SpannedNode, allow_lists: bool) -> Result<Vec<&str>, Problem> {
     match &node.value {
         Value::Scalar { text, .. } => Ok(vec![text]),
         Value::Unresolved(problem) => Err(problem.clone()),
-        Value::List(items) if lists => {
-            let all = items.iter().map(|item| texts(item, false));
-            let all = all.collect::<Result<Vec<_>, _>>()?;
-            Ok(if all.iter().any(Vec::is_empty) { Vec::new() } else { all.concat() })
+        Value::List(items) if allow_lists => {
+            let item_texts = items.iter().map(|item| scalar_texts(item, false));
+            let item_texts = item_texts.collect::<Result<Vec<_>, _>>()?;
+            Ok(if item_texts.iter().any(Vec::is_empty) { Vec::new() } else { item_texts.concat() })
         }
         _ => Ok(Vec::new()),
     }
 }
 
 /// A list with one item is equivalent to that item.
-fn one_or_more(texts: &[&str]) -> Yaml {
+fn scalar_or_sequence(texts: &[&str]) -> Yaml {
     match texts {
-        [one] => Yaml::from(*one),
-        more => Yaml::Sequence(more.iter().map(|text| Yaml::from(*text)).collect()),
+        [item] => Yaml::from(*item),
+        multiple => Yaml::Sequence(multiple.iter().map(|text| Yaml::from(*text)).collect()),
     }
 }
 
 /// Whether a section of `kind` has one of these keys.
-fn has_key_of(kind: &Kind, pairs: &[(SpannedNode, SpannedNode)]) -> bool {
+fn has_section_key(kind: &Kind, pairs: &[(SpannedNode, SpannedNode)]) -> bool {
     let (Kind::Section(keys)
     | Kind::AnyOf(_, keys)
     | Kind::Shorthand(keys)
@@ -400,7 +414,7 @@ fn has_key_of(kind: &Kind, pairs: &[(SpannedNode, SpannedNode)]) -> bool {
         Value::Scalar { text, .. } => text.trim().to_owned(),
         _ => String::new(),
     };
-    pairs.iter().any(|(name, _)| keys.iter().any(|key| is_word(&text(name), key.name)))
+    pairs.iter().any(|(name, _)| keys.iter().any(|key| matches_keyword(&text(name), key.name)))
 }
 
 fn join(field: &str, key: &str) -> String {

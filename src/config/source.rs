@@ -11,19 +11,19 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::documents::Texts;
+use super::documents::FileTexts;
 use super::variables::Environment;
-use super::{Draft, Faults, Loaded, parse_with};
+use super::{ConfigErrors, Draft, Loaded, parse_texts};
 
 pub(super) use redaction::Redactor;
 
 /// Maps the resolved path of a referenced file to a copy that is read instead.
-pub type Copies = BTreeMap<PathBuf, PathBuf>;
+pub type FileCopies = BTreeMap<PathBuf, PathBuf>;
 
 /// The text and variables of a configuration, without the files that it references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    texts: Arc<Texts>,
+    texts: Arc<FileTexts>,
     /// The values of the referenced variables that were set.
     variables: Arc<BTreeMap<String, String>>,
 }
@@ -32,10 +32,10 @@ impl Source {
     /// Parses `texts` with `read`, and records the variables that it looks up. Their values are needed
     /// to mask secrets in the errors of the draft, and in errors that are found later.
     pub(super) fn record(
-        texts: Texts,
+        texts: FileTexts,
         environment: Environment<'_>,
-        read: impl FnOnce(&Texts, Environment<'_>) -> Result<Draft, Faults>,
-    ) -> (Source, Result<Draft, Faults>) {
+        read: impl FnOnce(&FileTexts, Environment<'_>) -> Result<Draft, ConfigErrors>,
+    ) -> (Source, Result<Draft, ConfigErrors>) {
         let variables = RefCell::new(BTreeMap::new());
         let mut draft = read(&texts, &|name| {
             let value = environment(name);
@@ -49,10 +49,10 @@ impl Source {
         let redactor = Redactor::new(source.clone());
         match &mut draft {
             Ok(draft) => {
-                draft.errors.iter_mut().for_each(|error| redactor.mask_in(error));
+                draft.errors.iter_mut().for_each(|error| redactor.mask_error(error));
                 draft.positions.redactor = redactor;
             }
-            Err(errors) => errors.change_each(|error| redactor.mask_in(error)),
+            Err(errors) => errors.for_each_mut(|error| redactor.mask_error(error)),
         }
         (source, draft)
     }
@@ -63,12 +63,17 @@ impl Source {
     /// # Errors
     ///
     /// Returns all errors together. A referenced file may have changed since the first load.
-    pub fn load(&self, name: &str, dir: &Path, copies: &Copies) -> Result<Loaded, Faults> {
-        parse_with(self.texts().clone(), name, dir, &|name| self.variable(name), copies)
+    pub fn load(
+        &self,
+        name: &str,
+        dir: &Path,
+        copies: &FileCopies,
+    ) -> Result<Loaded, ConfigErrors> {
+        parse_texts(self.texts().clone(), name, dir, &|name| self.variable(name), copies)
     }
 
     /// The files' names and texts.
-    pub(super) fn texts(&self) -> &Texts {
+    pub(super) fn texts(&self) -> &FileTexts {
         &self.texts
     }
 
@@ -80,26 +85,26 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse_in;
+    use super::super::parse_with_env;
     use super::*;
 
     #[test]
-    fn a_configuration_comes_back_with_its_variables_and_copied_files() {
+    fn source_reloads_with_recorded_variables_and_file_copies() {
         let dir = tempfile::tempdir().unwrap();
         let token = dir.path().join("token");
         std::fs::write(&token, "secret").unwrap();
         let text = "admin: { listen: \"127.0.0.1:${PORT}\", token_file: ./token }
 rules: [{ listen: \"127.0.0.1:${OTHER:-8001}\", backends: [\"127.0.0.1:1\"] }]";
         let environment = |name: &str| (name == "PORT").then(|| "9901".into());
-        let loaded = parse_in(text, "lb.yaml", dir.path(), &environment).unwrap();
-        let again = loaded.source.load("lb.yaml", dir.path(), &Copies::new()).unwrap();
-        assert_eq!(again, loaded);
+        let loaded = parse_with_env(text, "lb.yaml", dir.path(), &environment).unwrap();
+        let reloaded = loaded.source.load("lb.yaml", dir.path(), &FileCopies::new()).unwrap();
+        assert_eq!(reloaded, loaded);
 
         let copy = dir.path().join("copy");
         std::fs::rename(&token, &copy).unwrap();
-        let gone = loaded.source.load("lb.yaml", dir.path(), &Copies::new()).unwrap_err();
-        assert!(gone.to_string().contains("token cannot be read"), "{gone}");
-        let copies = Copies::from([(token, copy)]);
+        let errors = loaded.source.load("lb.yaml", dir.path(), &FileCopies::new()).unwrap_err();
+        assert!(errors.to_string().contains("token cannot be read"), "{errors}");
+        let copies = FileCopies::from([(token, copy)]);
         assert_eq!(loaded.source.load("lb.yaml", dir.path(), &copies).unwrap().plan, loaded.plan);
     }
 }

@@ -18,14 +18,14 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     let Loaded { plan, warnings, .. } = loaded;
     let mut out = String::new();
     for warning in warnings {
-        let _ = writeln!(out, "warning: {}", warning.in_file(file));
+        let _ = writeln!(out, "warning: {}", warning.format_with_file(file));
     }
     for rule in &plan.rules {
         let listen: Vec<_> = rule.listen.iter().map(ToString::to_string).collect();
         let backends = count_distinct(backends(rule));
         let name = &rule.name;
         let _ =
-            write!(out, "rule {name}: {} → {}", listen.join(", "), quantity(backends, "backend"));
+            write!(out, "rule {name}: {} → {}", listen.join(", "), pluralize(backends, "backend"));
         for feature in features(rule, &plan.rates) {
             let _ = write!(out, "; {feature}");
         }
@@ -34,16 +34,16 @@ pub fn summary(loaded: &Loaded, file: &str) -> String {
     let listeners = plan.rules.iter().map(|rule| rule.listen.len()).sum();
     let cluster = match &plan.cluster {
         Some(cluster) => {
-            format!("cluster `{}`, {}", cluster.label, quantity(cluster.peers.len(), "seed"))
+            format!("cluster `{}`, {}", cluster.label, pluralize(cluster.peers.len(), "seed"))
         }
         None => "no cluster".to_owned(),
     };
     let _ = write!(
         out,
         "{file} is valid: {}, {}, {cluster}, {} ({})",
-        quantity(plan.rules.len(), "rule"),
-        quantity(listeners, "listener"),
-        quantity(warnings.len(), "warning"),
+        pluralize(plan.rules.len(), "rule"),
+        pluralize(listeners, "listener"),
+        pluralize(warnings.len(), "warning"),
         &plan.digest[..plan.digest.len().min(12)],
     );
     out
@@ -65,21 +65,22 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     let mut features = Vec::new();
     features.extend(rule.http.as_ref().map(|http| match http.routes.len() {
         0 => "HTTP".to_owned(),
-        routes => format!("HTTP with {}", quantity(routes, "route")),
+        routes => format!("HTTP with {}", pluralize(routes, "route")),
     }));
-    features.extend(rule.http.as_ref().and_then(|http| http.options.sticky.as_ref()).map(sticky));
+    features
+        .extend(rule.http.as_ref().and_then(|http| http.options.sticky.as_ref()).map(sticky_text));
     let compression = rule.http.as_ref().and_then(|http| http.options.compression.as_ref());
     features.extend(compression.map(|plan| {
         let codings: Vec<_> = plan.encodings.iter().map(|coding| coding.name()).collect();
         format!("compression ({})", codings.join(", "))
     }));
-    features.extend(rate_limits(rule, rates));
+    features.extend(rate_limit_texts(rule, rates));
     if rule.proxy_from.is_some() {
         features.push("accepts PROXY headers".to_owned());
     }
-    features.extend(rule.tls.as_ref().map(client_tls));
+    features.extend(rule.tls.as_ref().map(client_tls_text));
     features.extend(rule.authorization.as_ref().map(authorization_text));
-    features.extend(backend_tls(rule));
+    features.extend(backend_tls_text(rule));
     features.extend(rule.pool.send_proxy.map(|version| match version {
         HeaderVersion::V1 => "sends PROXY headers (v1)".to_owned(),
         HeaderVersion::V2 => "sends PROXY headers (v2)".to_owned(),
@@ -87,7 +88,7 @@ fn features(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     features
 }
 
-fn sticky(plan: &StickyPlan) -> String {
+fn sticky_text(plan: &StickyPlan) -> String {
     match plan {
         StickyPlan::Client => "sticky sessions by client address".to_owned(),
         StickyPlan::Header(name) => format!("sticky sessions by {name}"),
@@ -96,88 +97,94 @@ fn sticky(plan: &StickyPlan) -> String {
 }
 
 /// Describes what each rate limit counts and the rate that it allows.
-fn rate_limits(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
-    let of_connections =
-        rule.rate_limit.iter().map(|limit| rate_limit(limit, rates, "connection", None));
-    let mut all: Vec<String> = of_connections.collect();
+fn rate_limit_texts(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
+    let connection_limits =
+        rule.rate_limit.iter().map(|limit| rate_limit_text(limit, rates, "connection", None));
+    let mut texts: Vec<String> = connection_limits.collect();
     if let Some(http) = &rule.http {
-        let of_rule = http.rate_limits.iter().map(|limit| (limit, String::new()));
-        let of_routes = http.routes.iter().flat_map(|route| {
-            let place = format!(" in route {}", route.name);
-            route.rate_limits.iter().map(move |limit| (limit, place.clone()))
+        let rule_limits = http.rate_limits.iter().map(|limit| (limit, String::new()));
+        let route_limits = http.routes.iter().flat_map(|route| {
+            let suffix = format!(" in route {}", route.name);
+            route.rate_limits.iter().map(move |limit| (limit, suffix.clone()))
         });
-        all.extend(of_rule.chain(of_routes).map(|(limit, place)| {
-            rate_limit(&limit.limit, rates, "request", limit.value_name()) + &place
+        texts.extend(rule_limits.chain(route_limits).map(|(limit, suffix)| {
+            rate_limit_text(&limit.limit, rates, "request", limit.value_name()) + &suffix
         }));
     }
-    all
+    texts
 }
 
-fn rate_limit(limit: &LimitPlan, rates: &WrittenRates, what: &str, header: Option<&str>) -> String {
+fn rate_limit_text(
+    limit: &LimitPlan,
+    rates: &WrittenRates,
+    unit: &str,
+    header: Option<&str>,
+) -> String {
     let rate = rates.text(limit.id);
     let detail = match limit.algorithm {
         Algorithm::TokenBucket(Quota { burst, .. }) => format!("burst {burst}"),
         Algorithm::FixedWindow { .. } => "fixed window".to_owned(),
     };
-    let whose = match (header, limit.key) {
+    let scope = match (header, limit.key) {
         (Some(header), _) => format!("for each {header}"),
         (None, LimitKey::Client) => "for each client".to_owned(),
         (None, LimitKey::Identity) => "for each identity".to_owned(),
         (None, LimitKey::Rule) => "for all clients together".to_owned(),
     };
     let shadow = if limit.shadow { " (shadow mode)" } else { "" };
-    format!("{what} rate limit {rate} ({detail}) {whose}{shadow}")
+    format!("{unit} rate limit {rate} ({detail}) {scope}{shadow}")
 }
 
-fn client_tls(tls: &TlsPlan) -> String {
-    let (what, mut with) = match &tls.mode {
+fn client_tls_text(tls: &TlsPlan) -> String {
+    let (mode, mut details) = match &tls.mode {
         TlsMode::Passthrough => ("TLS passthrough", Vec::new()),
         TlsMode::Terminate(plan) => {
-            let mut with = vec![quantity(plan.certificates.len(), "certificate")];
-            with.extend(plan.clients.as_ref().map(|clients| match clients.required {
+            let mut details = vec![pluralize(plan.certificates.len(), "certificate")];
+            details.extend(plan.clients.as_ref().map(|clients| match clients.required {
                 true => "client certificate required".to_owned(),
                 false => "client certificate optional".to_owned(),
             }));
-            ("TLS termination", with)
+            ("TLS termination", details)
         }
     };
     if !tls.routes.is_empty() {
-        with.push(quantity(tls.routes.len(), "route"));
+        details.push(pluralize(tls.routes.len(), "route"));
     }
-    if with.is_empty() { what.to_owned() } else { format!("{what} ({})", with.join(", ")) }
+    if details.is_empty() { mode.to_owned() } else { format!("{mode} ({})", details.join(", ")) }
 }
 
 fn authorization_text(authorization: &AuthorizationPlan) -> String {
-    let rest = match authorization.default {
+    let default_action = match authorization.default {
         Permission::Allow => "allowed",
         Permission::Deny => "denied",
     };
     format!(
-        "{}, other clients are {rest}",
-        quantity(authorization.rules.len(), "authorization rule")
+        "{}, other clients are {default_action}",
+        pluralize(authorization.rules.len(), "authorization rule")
     )
 }
 
-fn backend_tls(rule: &RulePlan) -> Option<String> {
-    let all = count_distinct(backends(rule));
+fn backend_tls_text(rule: &RulePlan) -> Option<String> {
+    let total = count_distinct(backends(rule));
     // A shared backend counts as encrypted or verified only if it is on every route.
-    let by_tls = all - count_distinct(backends(rule).filter(|backend| backend.tls.is_none()));
+    let encrypted = total - count_distinct(backends(rule).filter(|backend| backend.tls.is_none()));
     let is_unverified = |backend: &&BackendPlan| {
         backend.tls.as_ref().is_some_and(|tls| tls.trust == Trust::Anybody)
     };
-    let unchecked = count_distinct(backends(rule).filter(is_unverified));
-    let whom = match (by_tls, all) {
-        (0, _) if unchecked == 0 => return None,
-        (some, all) if some == all => "TLS to the backends".to_owned(),
-        (some, all) => format!("TLS to {some} of {all} backends"),
+    let unverified = count_distinct(backends(rule).filter(is_unverified));
+    let text = match (encrypted, total) {
+        (0, _) if unverified == 0 => return None,
+        (count, total) if count == total => "TLS to the backends".to_owned(),
+        (count, total) => format!("TLS to {count} of {total} backends"),
     };
-    Some(match unchecked {
-        0 => whom,
-        some if some == by_tls => format!("{whom}, NOT VERIFIED"),
-        some => format!("{whom}, {some} NOT VERIFIED"),
+    Some(match unverified {
+        0 => text,
+        count if count == encrypted => format!("{text}, NOT VERIFIED"),
+        count => format!("{text}, {count} NOT VERIFIED"),
     })
 }
 
-fn quantity(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+/// Formats a count with its noun: "1 rule", "2 rules".
+fn pluralize(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

@@ -25,21 +25,21 @@ use crate::health::{CheckKind, CheckPlan, OutlierPlan};
 use crate::net::TcpOptions;
 use crate::traffic::{Action, Algorithm, LimitKey, LimitScope, Quota};
 
-fn read_text(text: &str) -> Result<Loaded, Faults> {
-    let read = parse(text, "lb.yaml", Path::new("/nowhere"));
+fn parse_text(text: &str) -> Result<Loaded, ConfigErrors> {
+    let result = parse(text, "lb.yaml", Path::new("/nowhere"));
     // Every valid configuration in these tests must also survive a round trip through `show`.
-    read.iter().for_each(effective::tests::assert_shown_alike);
-    read
+    result.iter().for_each(effective::tests::assert_effective_config_round_trips);
+    result
 }
 
 #[track_caller]
-fn good(text: &str) -> Loaded {
-    read_text(text).unwrap_or_else(|errors| panic!("refused:\n{errors}"))
+fn load_valid(text: &str) -> Loaded {
+    parse_text(text).unwrap_or_else(|errors| panic!("rejected:\n{errors}"))
 }
 
 #[track_caller]
-fn bad(text: &str) -> Faults {
-    match read_text(text) {
+fn load_invalid(text: &str) -> ConfigErrors {
+    match parse_text(text) {
         Ok(_) => panic!("accepted:\n{text}"),
         Err(errors) => {
             assert!(!errors.is_empty());
@@ -48,24 +48,27 @@ fn bad(text: &str) -> Faults {
     }
 }
 
-/// A configuration with one rule, extended by the lines in `more`.
-fn rule(more: &str) -> String {
-    let more: String = more.lines().map(|line| format!("    {line}\n")).collect();
+/// A configuration with one rule, extended by the lines in `extra`.
+fn rule(extra: &str) -> String {
+    let extra: String = extra.lines().map(|line| format!("    {line}\n")).collect();
     format!(
-        "rules:\n  - name: web\n    listen: \"127.0.0.1:8080\"\n    backends: [\"127.0.0.1:8081\"]\n{more}"
+        "rules:\n  - name: web\n    listen: \"127.0.0.1:8080\"\n    backends: [\"127.0.0.1:8081\"]\n{extra}"
     )
 }
 
 /// Every error in `text`, formatted as `line field message`.
 #[track_caller]
-fn reported(text: &str) -> Vec<String> {
-    let line = |error: &Fault| error.line.map_or("-".to_owned(), |line| line.to_string());
-    bad(text).iter().map(|f| format!("{} {}: {}", line(f), f.field, f.message)).collect()
+fn error_lines(text: &str) -> Vec<String> {
+    let line = |error: &ConfigError| error.line.map_or("-".to_owned(), |line| line.to_string());
+    load_invalid(text)
+        .iter()
+        .map(|error| format!("{} {}: {}", line(error), error.field, error.message))
+        .collect()
 }
 
 #[track_caller]
-fn limit(more: &str) -> crate::traffic::LimitPlan {
-    let loaded = good(&rule(&format!("rate_limit: {more}")));
+fn rate_limit_plan(extra: &str) -> crate::traffic::LimitPlan {
+    let loaded = load_valid(&rule(&format!("rate_limit: {extra}")));
     loaded.plan.rules[0].rate_limit.clone().expect("a limit")
 }
 
@@ -75,10 +78,10 @@ fn write_referenced_files(text: &str, dir: &Path) {
     let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
     std::fs::write(dir.join("cluster.keys"), keys).unwrap();
     std::fs::write(dir.join("htpasswd"), http::USERS).unwrap();
-    certs::write_all_of(text, dir);
+    certs::write_referenced_files(text, dir);
 }
 
-const USERS: &str = r#"
+const BASIC_EXAMPLE: &str = r#"
 rules:
   - name: "MyWebService"
     listen: "0.0.0.0:8080"
@@ -94,11 +97,11 @@ cluster:
 "#;
 
 #[test]
-fn the_users_example_loads_verbatim() {
+fn basic_example_loads() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("certs")).unwrap();
     certs::write(&dir.path().join("certs/server"), &["localhost"]);
-    let Loaded { plan, warnings, .. } = parse(USERS, "lb.yaml", dir.path()).unwrap();
+    let Loaded { plan, warnings, .. } = parse(BASIC_EXAMPLE, "lb.yaml", dir.path()).unwrap();
     assert_eq!(warnings, []);
     let rule = &plan.rules[0];
     assert_eq!(&*rule.name.0, "MyWebService");
@@ -119,8 +122,8 @@ fn the_users_example_loads_verbatim() {
 }
 
 #[test]
-fn what_is_left_out_has_the_documented_default() {
-    let Loaded { plan, warnings, .. } = good(&rule(""));
+fn omitted_keys_use_documented_defaults() {
+    let Loaded { plan, warnings, .. } = load_valid(&rule(""));
     assert_eq!(warnings, []);
     assert_eq!(plan.workers, std::thread::available_parallelism().unwrap().get());
     assert_eq!(plan.shutdown_timeout, Duration::from_secs(30));
@@ -148,22 +151,25 @@ fn what_is_left_out_has_the_documented_default() {
 }
 
 #[test]
-fn a_limit_reads_in_each_of_its_forms() {
+fn parses_every_rate_limit_form() {
     let bucket = |rate, burst| Algorithm::TokenBucket(Quota { rate, burst });
-    assert_eq!(limit("{ requests_per_second: 5 }").algorithm, bucket(5.0, 5.0));
-    assert_eq!(limit("{ requests_per_second: 0.5 }").algorithm, bucket(0.5, 1.0));
-    assert_eq!(limit("{ requests_per_second: 5, burst: 1 }").algorithm, bucket(5.0, 1.0));
-    let per_minute = limit("{ type: token_bucket, limit: 120, window: \"1m\" }");
+    assert_eq!(rate_limit_plan("{ requests_per_second: 5 }").algorithm, bucket(5.0, 5.0));
+    assert_eq!(rate_limit_plan("{ requests_per_second: 0.5 }").algorithm, bucket(0.5, 1.0));
+    assert_eq!(rate_limit_plan("{ requests_per_second: 5, burst: 1 }").algorithm, bucket(5.0, 1.0));
+    let per_minute = rate_limit_plan("{ type: token_bucket, limit: 120, window: \"1m\" }");
     assert_eq!(per_minute.algorithm, bucket(2.0, 120.0));
-    let fixed = limit("{ type: fixed_window, limit: 100, window: 1m }").algorithm;
+    let fixed = rate_limit_plan("{ type: fixed_window, limit: 100, window: 1m }").algorithm;
     let window = Duration::from_secs(60);
     assert_eq!(fixed, Algorithm::FixedWindow { limit: 100.try_into().unwrap(), window });
-    for off in
+    for disabled in
         ["{ type: none }", "{ enabled: false, requests_per_second: 5 }", "{ type: none, limit: 5 }"]
     {
-        assert_eq!(good(&rule(&format!("rate_limit: {off}"))).plan.rules[0].rate_limit, None);
+        assert_eq!(
+            load_valid(&rule(&format!("rate_limit: {disabled}"))).plan.rules[0].rate_limit,
+            None
+        );
     }
-    for (wrong, field) in [
+    for (invalid, field) in [
         ("{}", ""),
         ("{ limit: 5 }", ".limit"),
         ("{ window: 5s }", ".window"),
@@ -178,24 +184,24 @@ fn a_limit_reads_in_each_of_its_forms() {
         ("{ connections_per_second: 5, limit: 5, window: 1s }", ".connections_per_second"),
         ("{ connections_per_second: 0 }", ".connections_per_second"),
     ] {
-        let errors = bad(&rule(&format!("rate_limit: {wrong}")));
+        let errors = load_invalid(&rule(&format!("rate_limit: {invalid}")));
         let fields: Vec<_> = errors.iter().map(|error| error.field.as_str()).collect();
-        assert_eq!(fields, [format!("rules[0].rate_limit{field}")], "{wrong}");
+        assert_eq!(fields, [format!("rules[0].rate_limit{field}")], "{invalid}");
     }
 }
 
 #[test]
-fn a_rate_of_connections_has_a_word_of_its_own_and_means_what_the_old_one_meant() {
+fn connections_per_second_is_an_alias_of_requests_per_second() {
     let [new, old] = ["connections_per_second", "requests_per_second"]
-        .map(|key| good(&rule(&format!("rate_limit: {{ {key}: 5, burst: 9 }}"))));
+        .map(|key| load_valid(&rule(&format!("rate_limit: {{ {key}: 5, burst: 9 }}"))));
     assert_eq!(new.warnings, []);
     // This includes the digest, which must match on nodes that know only the old key.
     assert_eq!(new.plan, old.plan);
 }
 
 #[test]
-fn a_limit_keeps_all_that_is_written_about_it() {
-    let plan = limit(
+fn rate_limit_settings_reach_the_plan() {
+    let plan = rate_limit_plan(
         "{ requests_per_second: 5, scope: cluster, key: rule, action: delay, delay_queue: 7, delay_max: 2s, \
          ipv6_prefix: 56, exempt: [\"10.0.0.0/8\"], shadow: true, max_keys: 99, consistency: auto }",
     );
@@ -206,17 +212,18 @@ fn a_limit_keeps_all_that_is_written_about_it() {
     assert_eq!((plan.ipv6_prefix, plan.shadow, plan.max_keys), (56, true, 99));
     assert_eq!(plan.exempt, ["10.0.0.0/8".parse().unwrap()]);
 
-    let default = limit("{ requests_per_second: 5 }");
+    let default = rate_limit_plan("{ requests_per_second: 5 }");
     assert_eq!((default.key, default.action), (LimitKey::Client, Action::Reject));
     assert_eq!((default.ipv6_prefix, default.shadow, default.max_keys), (64, false, 131_072));
-    let delay = limit("{ requests_per_second: 5, action: delay }").action;
+    let delay = rate_limit_plan("{ requests_per_second: 5, action: delay }").action;
     assert_eq!(delay, Action::Delay { queue: 1024, max: Duration::from_secs(1) });
 }
 
 #[test]
-fn an_http_check_has_its_defaults_and_a_tcp_check_warns_of_keys_that_it_does_not_use() {
-    let check =
-        |text: &str| good(&rule(&format!("health_check: {text}"))).plan.rules[0].pool.check.clone();
+fn health_check_applies_defaults_and_warns_about_unused_keys() {
+    let check = |text: &str| {
+        load_valid(&rule(&format!("health_check: {text}"))).plan.rules[0].pool.check.clone()
+    };
     let Some(CheckKind::Http { path, host, expect_status, expect_body }) =
         check("{ type: http }").kind
     else {
@@ -228,98 +235,98 @@ fn an_http_check_has_its_defaults_and_a_tcp_check_warns_of_keys_that_it_does_not
     let listed = check("{ type: http, expect_status: [200, \"301-302\"] }").kind;
     assert!(matches!(listed, Some(CheckKind::Http { expect_status, .. })
         if expect_status == [(200, 200), (301, 302)]));
-    let warned = good(&rule("health_check: { path: /healthz }")).warnings;
-    assert_eq!(warned[0].field, "rules[0].health_check.path");
+    let warnings = load_valid(&rule("health_check: { path: /healthz }")).warnings;
+    assert_eq!(warnings[0].field, "rules[0].health_check.path");
 }
 
 #[test]
-fn every_key_of_the_schema_stands_in_the_reference_and_reaches_the_file() {
-    let reference = robust::reference();
+fn reference_example_loads_and_covers_every_schema_key() {
+    let reference = robust::reference_example();
     let dir = tempfile::tempdir().unwrap();
     write_referenced_files(&reference, dir.path());
-    let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|f| panic!("{f}"));
+    let loaded = parse(&reference, "lb.yaml", dir.path()).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(loaded.plan.rules.len(), 10);
-    for key in robust::keys(schema::FILE, &mut Vec::new()) {
+    for key in robust::schema_keys(File::KEYS, &mut Vec::new()) {
         // Unsupported keys must not appear in the reference.
-        let shown =
+        let is_documented =
             [&*reference, http::EVERY_KEY].iter().any(|text| text.contains(&format!("{key}:")));
-        assert!(shown, "no example shows `{key}`");
+        assert!(is_documented, "no example shows `{key}`");
     }
 }
 
 #[test]
-fn the_digest_depends_on_meaning_and_not_on_what_is_each_nodes_own() {
-    let digest = |text: &str| good(text).plan.digest;
-    let whole = |listen: &str, idle: &str, tail: &str| {
+fn digest_ignores_spelling_and_node_local_settings() {
+    let digest = |text: &str| load_valid(text).plan.digest;
+    let config = |listen: &str, idle: &str, tail: &str| {
         format!(
             "rules:\n  - name: web\n    listen: \"{listen}\"\n    backends: [\"b:1\"]\n    idle_timeout: {idle}\n{tail}"
         )
     };
-    let one = digest(&whole(
+    let baseline = digest(&config(
         "10.0.0.1:80",
         "10m",
         "cluster: { node_name: n1, bind_addr: \"10.0.0.1:9090\", peers: [\"10.0.0.2:9090\"] }",
     ));
-    assert_eq!(one.len(), 64);
-    let other = whole(
+    assert_eq!(baseline.len(), 64);
+    let other = config(
         "10.0.0.2:80",
         "600s",
         "workers: 1\nlog: { level: debug }\nadmin: { listen: \"127.0.0.2:1\" }\naccess_log: { output: stdout }\n\
          cluster: { node_name: n2, bind_addr: \"10.0.0.2:9090\", peers: [\"10.0.0.1:9090\"], label: default, state_dir: ./state }",
     );
-    assert_eq!(one, digest(&other), "defaults, spelling and the node's own matters");
-    for differs in [
-        whole("10.0.0.1:81", "10m", "cluster: {}"),
-        whole("10.0.0.1:80", "11m", "cluster: {}"),
-        whole("10.0.0.1:80", "10m", "cluster: { label: other }"),
-        whole("10.0.0.1:80", "10m", "cluster: { profile: wan }"),
-        whole("10.0.0.1:80", "10m", ""),
-        whole("10.0.0.1:80", "10m\n    panic_threshold: 50%", "cluster: {}"),
-        whole("10.0.0.1:80", "10m\n    health_check: { on_down: reset }", "cluster: {}"),
-        whole("10.0.0.1:80", "10m", "cluster: {}\ndrain_delay: 1s"),
+    assert_eq!(baseline, digest(&other), "defaults, spelling and node-local settings");
+    for changed in [
+        config("10.0.0.1:81", "10m", "cluster: {}"),
+        config("10.0.0.1:80", "11m", "cluster: {}"),
+        config("10.0.0.1:80", "10m", "cluster: { label: other }"),
+        config("10.0.0.1:80", "10m", "cluster: { profile: wan }"),
+        config("10.0.0.1:80", "10m", ""),
+        config("10.0.0.1:80", "10m\n    panic_threshold: 50%", "cluster: {}"),
+        config("10.0.0.1:80", "10m\n    health_check: { on_down: reset }", "cluster: {}"),
+        config("10.0.0.1:80", "10m", "cluster: {}\ndrain_delay: 1s"),
     ] {
-        assert_ne!(one, digest(&differs), "{differs}");
+        assert_ne!(baseline, digest(&changed), "{changed}");
     }
-    assert_eq!(one, digest(&whole("10.0.0.1:80", "10m", "cluster: {}")));
-    let more = "10m\n    panic_threshold: 0\n    health_check: { on_down: keep }";
-    assert_eq!(one, digest(&whole("10.0.0.1:80", more, "cluster: {}")));
+    assert_eq!(baseline, digest(&config("10.0.0.1:80", "10m", "cluster: {}")));
+    let extra = "10m\n    panic_threshold: 0\n    health_check: { on_down: keep }";
+    assert_eq!(baseline, digest(&config("10.0.0.1:80", extra, "cluster: {}")));
 }
 
 #[test]
-fn the_profile_is_the_lans_unless_configured_otherwise() {
+fn cluster_profile_defaults_to_lan() {
     use crate::cluster::Profile;
     for (cluster, profile) in [("{}", Profile::Lan), ("{ profile: wan }", Profile::Wan)] {
-        let plan = good(&format!("{}cluster: {cluster}\n", rule(""))).plan;
+        let plan = load_valid(&format!("{}cluster: {cluster}\n", rule(""))).plan;
         assert_eq!(plan.cluster.unwrap().profile, profile);
     }
 }
 
 #[test]
-fn caps_and_bandwidth_are_each_nodes_own_unless_the_cluster_is_written() {
-    let whole = |scope: &str| {
+fn connection_and_bandwidth_limits_default_to_node_scope() {
+    let shared_ids = |scope: &str| {
         let text = format!(
             "rules: [{{ name: web, listen: \"0.0.0.0:80\", backends: [\"10.0.0.1:80\"], \
              connection_limit: {{ per_client: 3, total: 9{scope} }}, \
              backend_connection_limit: {{ limit: 4{scope} }}, \
              bandwidth_limit: {{ client: {{ upload_per_sec: 1MiB }}{scope} }} }}]\ncluster: {{}}"
         );
-        let rule = good(&text).plan.rules[0].clone();
+        let rule = load_valid(&text).plan.rules[0].clone();
         let bandwidth = rule.bandwidth.shared;
         assert_eq!(bandwidth, rule.pool.shared_bandwidth);
         (rule.caps.shared, rule.pool.shared_caps, bandwidth)
     };
     let id = Some(crate::base::LimitId::of_rule(&"web".into()));
-    assert_eq!(whole(""), (None, None, None));
-    assert_eq!(whole(", scope: node"), (None, None, None));
-    assert_eq!(whole(", scope: cluster"), (id, id, id));
+    assert_eq!(shared_ids(""), (None, None, None));
+    assert_eq!(shared_ids(", scope: node"), (None, None, None));
+    assert_eq!(shared_ids(", scope: cluster"), (id, id, id));
     let short = "rules: [{ listen: \"0.0.0.0:80\", backends: [\"10.0.0.1:80\"], backend_connection_limit: 100 }]\ncluster: {}";
-    assert_eq!(good(short).plan.rules[0].pool.shared_caps, None);
-    let nameless = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], connection_limit: { total: 5, scope: cluster } }]\ncluster: {}";
-    assert_eq!(good(nameless).warnings[0].field, "rules[0]");
+    assert_eq!(load_valid(short).plan.rules[0].pool.shared_caps, None);
+    let unnamed = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], connection_limit: { total: 5, scope: cluster } }]\ncluster: {}";
+    assert_eq!(load_valid(unnamed).warnings[0].field, "rules[0]");
 }
 
 #[test]
-fn what_is_accepted_and_probably_a_mistake_is_a_warning() {
+fn warns_about_likely_mistakes() {
     for (field, text) in [
         ("rules[0].rate_limit.scope", "rate_limit: { requests_per_second: 5, scope: cluster }"),
         ("rules[0].rate_limit.delay_max", "rate_limit: { requests_per_second: 5, delay_max: 5s }"),
@@ -334,20 +341,21 @@ fn what_is_accepted_and_probably_a_mistake_is_a_warning() {
             "backend_connection_limit: { limit: 5, scope: cluster }",
         ),
     ] {
-        let warnings = good(&rule(text)).warnings;
+        let warnings = load_valid(&rule(text)).warnings;
         assert_eq!(warnings.len(), 1, "{text}: {warnings:?}");
         assert_eq!((warnings[0].field.as_str(), warnings[0].line), (field, Some(5)), "{text}");
     }
-    let idle = "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", weight: 0 }] }]";
-    assert_eq!(good(idle).warnings[0].field, "rules[0].backends");
-    let nameless = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], rate_limit: { requests_per_second: 5 } }]\ncluster: {}";
-    assert_eq!(good(nameless).warnings[0].field, "rules[0]");
-    assert_eq!(&*good(nameless).plan.rules[0].name.0, "10.0.0.1:80");
+    let zero_weight =
+        "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", weight: 0 }] }]";
+    assert_eq!(load_valid(zero_weight).warnings[0].field, "rules[0].backends");
+    let unnamed = "rules: [{ listen: \"10.0.0.1:80\", backends: [\"a:1\"], rate_limit: { requests_per_second: 5 } }]\ncluster: {}";
+    assert_eq!(load_valid(unnamed).warnings[0].field, "rules[0]");
+    assert_eq!(&*load_valid(unnamed).plan.rules[0].name.0, "10.0.0.1:80");
 }
 
 #[test]
-fn a_summary_counts_and_shows_its_warnings() {
-    let loaded = good(&rule("backend_queue: { size: 5 }"));
+fn summary_shows_counts_and_warnings() {
+    let loaded = load_valid(&rule("backend_queue: { size: 5 }"));
     let text = summary(&loaded, "lb.yaml");
     assert!(text.starts_with("warning: lb.yaml:5:5: rules[0].backend_queue: "), "{text}");
     assert!(text.contains("rule web: 127.0.0.1:8080 → 1 backend\n"), "{text}");
@@ -358,8 +366,8 @@ fn a_summary_counts_and_shows_its_warnings() {
 }
 
 #[test]
-fn rates_are_shown_as_written() {
-    for (written, shown) in [
+fn rates_are_displayed_in_configured_units() {
+    for (settings, expected) in [
         ("limit: 10, window: 1d", "10 per day"),
         ("limit: 10, window: 1d, burst: 2", "10 per day"),
         ("limit: 3600, window: 1h", "3600 per hour"),
@@ -369,12 +377,12 @@ fn rates_are_shown_as_written() {
         ("requests_per_second: 0.5, burst: 30", "0.5 per second"),
         ("connections_per_second: 0.00001", "0.00001 per second"),
     ] {
-        let plan = good(&rule(&format!("rate_limit: {{ {written} }}"))).plan;
-        assert_eq!(plan.rates.text(plan.rules[0].rate_limit.as_ref().unwrap().id), shown);
+        let plan = load_valid(&rule(&format!("rate_limit: {{ {settings} }}"))).plan;
+        assert_eq!(plan.rates.text(plan.rules[0].rate_limit.as_ref().unwrap().id), expected);
     }
     let limits =
         "rate_limit: [{ enabled: false }, { limit: 1, window: 1h }, { limit: 2, window: 1d }]";
-    let text = summary(&good(&rule(&format!("protocol: http\n{limits}"))), "lb.yaml");
+    let text = summary(&load_valid(&rule(&format!("protocol: http\n{limits}"))), "lb.yaml");
     assert!(
         text.contains("1 per hour (burst 1)") && text.contains("2 per day (burst 2)"),
         "{text}"
@@ -382,21 +390,21 @@ fn rates_are_shown_as_written() {
 }
 
 #[test]
-fn a_summary_says_what_a_limit_counts() {
-    let says = |more: &str| {
-        let text = summary(&good(&rule(&format!("rate_limit: {more}"))), "lb.yaml");
+fn summary_describes_rate_limits() {
+    let describe = |extra: &str| {
+        let text = summary(&load_valid(&rule(&format!("rate_limit: {extra}"))), "lb.yaml");
         text.lines().next().unwrap().split_once("; ").unwrap().1.to_owned()
     };
     for key in ["requests_per_second", "connections_per_second"] {
         let expected = "connection rate limit 5 per second (burst 9) for each client";
-        assert_eq!(says(&format!("{{ {key}: 5, burst: 9 }}")), expected);
+        assert_eq!(describe(&format!("{{ {key}: 5, burst: 9 }}")), expected);
     }
     assert_eq!(
-        says("{ limit: 60, window: 1m }"),
+        describe("{ limit: 60, window: 1m }"),
         "connection rate limit 60 per minute (burst 60) for each client"
     );
     assert_eq!(
-        says("{ type: fixed_window, limit: 1, window: 1m, key: rule, shadow: true }"),
+        describe("{ type: fixed_window, limit: 1, window: 1m, key: rule, shadow: true }"),
         "connection rate limit 1 per minute (fixed window) for all clients together (shadow mode)"
     );
 }

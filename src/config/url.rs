@@ -31,13 +31,14 @@ impl Url {
 impl ConfigScalar for Url {
     fn parse(text: &str) -> Result<Self, Problem> {
         const EXAMPLE: &str = "write a URL, for example `http://127.0.0.1:9091/verify`";
-        let wrong = |why: &str, hint: &str| Problem::new(format!("{} {why}", quote(text)), hint);
+        let invalid =
+            |reason: &str, hint: &str| Problem::new(format!("{} {reason}", quote(text)), hint);
         let (scheme, rest) =
-            text.split_once("://").ok_or_else(|| wrong("is not a URL", EXAMPLE))?;
+            text.split_once("://").ok_or_else(|| invalid("is not a URL", EXAMPLE))?;
         let (tls, port) = match &*scheme.to_ascii_lowercase() {
             "http" => (false, 80),
             "https" => (true, 443),
-            _ => return Err(wrong("has an unsupported scheme", "write `http` or `https`")),
+            _ => return Err(invalid("has an unsupported scheme", "write `http` or `https`")),
         };
         let (host, target) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if host.contains('@') {
@@ -47,10 +48,10 @@ impl ConfigScalar for Url {
         }
         if target.contains('#') || !target.bytes().all(|byte| byte.is_ascii_graphic()) {
             let hint = "percent-encode them, for example `%23` for `#`";
-            return Err(wrong("contains characters that cannot be sent in a request", hint));
+            return Err(invalid("contains characters that cannot be sent in a request", hint));
         }
-        let bare = host.ends_with(']') || !host.contains(':');
-        let endpoint = match bare {
+        let lacks_port = host.ends_with(']') || !host.contains(':');
+        let endpoint = match lacks_port {
             true => Endpoint::parse(&format!("{host}:{port}")),
             false => Endpoint::parse(host),
         };
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_taken_apart_with_its_defaults() {
+    fn parses_urls_and_applies_defaults() {
         for (text, canonical, host) in [
             ("http://127.0.0.1:9091/verify", "http://127.0.0.1:9091/verify", "127.0.0.1:9091"),
             ("HTTPS://auth.internal", "https://auth.internal:443/", "auth.internal"),

@@ -28,16 +28,16 @@ pub(super) fn read(path: &Path) -> Result<UserFile, Vec<Problem>> {
         vec![Problem::new(message, hint)]
     })?;
     let users = Users::parse(&text).map_err(|errors| {
-        let told = errors.iter().take(MAX_REPORTED).map(|error| {
+        let problems = errors.iter().take(MAX_REPORTED).map(|error| {
             let message = format!("{}:{}: {}", path.display(), error.line, error.cause);
             Problem::new(message, error.hint.clone())
         });
-        let mut told: Vec<_> = told.collect();
+        let mut problems: Vec<_> = problems.collect();
         if errors.len() > MAX_REPORTED {
             let message = format!("{}: {} lines are invalid", path.display(), errors.len());
-            told.push(Problem::new(message, "generate the file with `htpasswd -B`"));
+            problems.push(Problem::new(message, "generate the file with `htpasswd -B`"));
         }
-        told
+        problems
     })?;
     Ok(UserFile { path: path.to_owned(), users })
 }

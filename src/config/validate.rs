@@ -6,6 +6,7 @@ mod backends;
 mod check;
 mod cluster;
 mod context;
+mod filters;
 mod foreign_syntax;
 mod http;
 mod limits;
@@ -27,16 +28,16 @@ use std::sync::Arc;
 pub(super) use self::foreign_syntax::nginx_equivalent;
 pub(crate) use self::listeners::is_loop;
 use super::digest::digest;
-use super::error::{Fault, Problem};
+use super::error::{ConfigError, Problem};
 use super::file::{self, File, values};
 use super::file_set::FileFingerprints;
-use super::plan::{AdminPlan, LogFormat, LogPlan, Plan, ReadFrom};
+use super::plan::{AdminPlan, LogFormat, LogPlan, Plan, SourcePath};
 use super::positions::Positions;
 use super::referenced_files::FileCache;
-use super::scalars::{boolean, is_word};
-use super::source::Copies;
+use super::scalars::{matches_keyword, parse_bool};
+use super::source::FileCopies;
 use super::url::Url;
-use super::written::Written;
+use super::written::PlanSource;
 use crate::base::file::{open, read_text};
 use crate::http::error_page::ErrorPage;
 use crate::net::tls::Certificate;
@@ -46,16 +47,16 @@ use crate::proxy::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
 /// Collects errors, warnings and referenced files while the plan is built.
 pub(super) struct Diagnostics<'a> {
     positions: &'a Positions,
-    errors: Vec<Fault>,
-    warnings: Vec<Fault>,
+    errors: Vec<ConfigError>,
+    warnings: Vec<ConfigError>,
     /// The directory that relative paths are relative to.
     dir: &'a Path,
-    copies: &'a Copies,
+    copies: &'a FileCopies,
     cache: FileCache,
     /// The result of reading each error page.
-    pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
+    error_pages: HashMap<PathBuf, Result<Arc<ErrorPage>, Problem>>,
     /// Files whose warnings have already been reported.
-    warned: HashSet<PathBuf>,
+    warned_files: HashSet<PathBuf>,
     system_roots: Option<usize>,
 }
 
@@ -65,7 +66,7 @@ impl Diagnostics<'_> {
     }
 
     /// Resolves `path`, substituting its copy if there is one.
-    fn file(&self, path: &Path) -> PathBuf {
+    fn resolve_path(&self, path: &Path) -> PathBuf {
         let path = resolve(self.dir, path);
         self.copies.get(&path).cloned().unwrap_or(path)
     }
@@ -77,18 +78,19 @@ impl Diagnostics<'_> {
         }
     }
 
-    /// Whether the section `at` has both a certificate and its key, or neither.
-    fn check_key_pair(&mut self, at: &str, cert: bool, key: bool) -> bool {
-        match (cert, key) {
+    /// Returns whether `section` has both a certificate and its key, or neither. Reports an error
+    /// if it has only one of them.
+    fn check_key_pair(&mut self, section: &str, has_cert: bool, has_key: bool) -> bool {
+        match (has_cert, has_key) {
             (true, false) => {
-                self.error_unless_set(at, &["key"], "`cert` requires `key`", "add `key:`");
+                self.error_unless_set(section, &["key"], "`cert` requires `key`", "add `key:`");
             }
             (false, true) => {
-                self.error_unless_set(at, &["cert"], "`key` requires `cert`", "add `cert:`");
+                self.error_unless_set(section, &["cert"], "`key` requires `cert`", "add `cert:`");
             }
             _ => {}
         }
-        cert == key
+        has_cert == has_key
     }
 
     fn warn(&mut self, field: &str, message: impl Into<String>, hint: impl Into<String>) {
@@ -100,15 +102,21 @@ impl Diagnostics<'_> {
 pub(super) struct Validated {
     /// Valid only if there are no errors.
     pub(super) plan: Plan,
-    pub(super) errors: Vec<Fault>,
-    pub(super) warnings: Vec<Fault>,
+    pub(super) errors: Vec<ConfigError>,
+    pub(super) warnings: Vec<ConfigError>,
     /// Fingerprints of the referenced files, including unreadable ones.
     pub(super) fingerprints: FileFingerprints,
 }
 
 /// Builds the plan. Relative paths are resolved against `dir`, and files listed in `copies` are
-/// read from their copy.
-pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copies) -> Validated {
+/// read from their copy. `written` has the values of `file` as they were written, without defaults.
+pub(super) fn plan(
+    file: &File,
+    written: &file::Yaml,
+    positions: &Positions,
+    dir: &Path,
+    copies: &FileCopies,
+) -> Validated {
     let mut diagnostics = Diagnostics {
         positions,
         errors: Vec::new(),
@@ -116,24 +124,25 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         dir,
         copies,
         cache: FileCache::default(),
-        pages: HashMap::new(),
-        warned: HashSet::new(),
+        error_pages: HashMap::new(),
+        warned_files: HashSet::new(),
         system_roots: None,
     };
-    foreign_syntax::check(&file.written, &mut diagnostics);
+    foreign_syntax::check(written, &mut diagnostics);
     let tcp = tcp(&file.tcp);
     let cluster =
         file.cluster.as_ref().map(|cluster| cluster::plan(cluster, dir, &mut diagnostics));
     let trusted = values(&file.trusted_proxies);
     let rules = rule::plans(&file.rules, cluster.is_some(), tcp, &trusted, &mut diagnostics);
+    let filters = filters::plans(file, &rules, &mut diagnostics);
     let admin = admin(&file.admin, &mut diagnostics);
     let sync = cluster.as_ref().map(|cluster| ("cluster.sync_addr", cluster.sync_bind));
     let health = admin.health.map(|health| ("admin.health_endpoint", health));
-    let ours: Vec<_> =
+    let internal_listeners: Vec<_> =
         [("admin.listen", admin.listen)].into_iter().chain(health).chain(sync).collect();
-    listeners::check(&rules, &ours, &mut diagnostics);
-    let believes = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
-    if !trusted.is_empty() && !rules.iter().any(|(_, rule)| believes(rule)) {
+    listeners::check(&rules, &internal_listeners, &mut diagnostics);
+    let uses_trusted_proxies = |rule: &RulePlan| rule.proxy_from.is_some() || rule.http.is_some();
+    if !trusted.is_empty() && !rules.iter().any(|(_, rule)| uses_trusted_proxies(rule)) {
         let message = "has no effect, because no rule uses HTTP or accepts PROXY headers";
         let hint = "write `proxy_protocol: { accept: true }` in a rule, or remove it";
         diagnostics.warn("trusted_proxies", message, hint);
@@ -154,17 +163,18 @@ pub(super) fn plan(file: &File, positions: &Positions, dir: &Path, copies: &Copi
         trusted_proxies: trusted,
         tcp,
         rates: rates::collect(file, &rules),
-        rules: rules.into_iter().map(|(_, rule)| in_binding_order(rule)).collect(),
+        rules: rules.into_iter().map(|(_, rule)| sort_listeners(rule)).collect(),
+        filters,
         cluster,
         digest: digest(file),
-        written: Written::default(),
+        written: PlanSource::default(),
     };
     let Diagnostics { errors, warnings, cache, .. } = diagnostics;
     Validated { plan, errors, warnings, fingerprints: cache.fingerprints }
 }
 
 /// Sorts IPv4 listeners first, because they cannot be bound after a dual-stack `[::]` listener.
-fn in_binding_order(mut rule: RulePlan) -> RulePlan {
+fn sort_listeners(mut rule: RulePlan) -> RulePlan {
     rule.listen.sort_by_key(SocketAddr::is_ipv6);
     rule
 }
@@ -188,9 +198,11 @@ fn access_log(
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<AccessLogPlan> {
     let output = match log.output.as_deref() {
-        Some(word) if is_word(word, "stdout") => AccessLogOutput::Stdout,
-        Some(word) if is_word(word, "stderr") => AccessLogOutput::Stderr,
-        Some(word) if is_word(word, "none") || boolean(word) == Some(false) => return None,
+        Some(word) if matches_keyword(word, "stdout") => AccessLogOutput::Stdout,
+        Some(word) if matches_keyword(word, "stderr") => AccessLogOutput::Stderr,
+        Some(word) if matches_keyword(word, "none") || parse_bool(word) == Some(false) => {
+            return None;
+        }
         Some(path) => AccessLogOutput::File(resolve(dir, Path::new(path))),
         None => {
             let message = "is disabled, because it has no `output`";
@@ -208,34 +220,35 @@ fn access_log(
 
 fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
     let listen = admin.listen.0;
-    let token_file = admin.token_file.as_ref().map(|path| diagnostics.file(path));
+    let token_file = admin.token_file.as_ref().map(|path| diagnostics.resolve_path(path));
     let token = match &token_file {
         Some(path) => {
             diagnostics.cache.fingerprints.record(path);
             let error = |problem: Problem| {
                 diagnostics.error("admin.token_file", problem.message, problem.hint)
             };
-            token(path).map_err(error).ok()
+            read_token(path).map_err(error).ok()
         }
         None => None,
     };
     // A rejected value already has its own error.
-    let written = admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");
-    if !written && !listen.ip().to_canonical().is_loopback() {
+    let has_token_file =
+        admin.token_file.is_some() || diagnostics.positions.has("admin.token_file");
+    if !has_token_file && !listen.ip().to_canonical().is_loopback() {
         let message = format!("{listen} is reachable from other hosts, but no token is set");
         let hint = format!("add `token_file:`, or listen on `127.0.0.1:{}`", listen.port());
         diagnostics.error("admin.listen", message, hint);
     }
     let tls = admin.tls.as_ref().and_then(|tls| admin_certificate(tls, diagnostics));
     let trusted_origins = values(&admin.trusted_origins);
-    if !written && !trusted_origins.is_empty() {
+    if !has_token_file && !trusted_origins.is_empty() {
         let message = "without a token, anyone who can reach the proxy would have full access";
         diagnostics.error("admin.trusted_origins", message, "add `token_file:`");
     }
     AdminPlan {
         listen,
         token,
-        token_file: ReadFrom(token_file),
+        token_file: SourcePath(token_file),
         tls,
         health: admin.health_endpoint.as_ref().map(|health| health.0),
         trusted_origins: trusted_origins.iter().map(Url::origin).collect(),
@@ -246,21 +259,21 @@ fn admin_certificate(
     tls: &file::AdminTls,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<Certificate>> {
-    const AT: &str = "admin.tls";
+    const SECTION: &str = "admin.tls";
     let (cert, key) = (tls.cert.as_deref(), tls.key.as_deref());
-    let key = diagnostics.key_file(AT, cert, key);
-    if !diagnostics.check_key_pair(AT, cert.is_some(), key.is_some()) {
+    let key = diagnostics.key_file(SECTION, cert, key);
+    if !diagnostics.check_key_pair(SECTION, cert.is_some(), key.is_some()) {
         return None;
     }
     let Some((cert, key)) = cert.zip(key) else {
-        diagnostics.error(AT, "has no certificate", "add `cert:` and `key:`");
+        diagnostics.error(SECTION, "has no certificate", "add `cert:` and `key:`");
         return None;
     };
-    diagnostics.server_certificate(AT, cert, key, None)
+    diagnostics.server_certificate(SECTION, cert, key, None)
 }
 
 /// Reads a single-line token for use in an `Authorization` header.
-fn token(path: &Path) -> Result<String, Problem> {
+fn read_token(path: &Path) -> Result<String, Problem> {
     const MAX_BYTES: u64 = 4096;
     let read = open(path).and_then(|file| read_text(file, MAX_BYTES));
     let text = read.map_err(|error| {

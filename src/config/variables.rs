@@ -11,22 +11,28 @@ use super::yaml::{MAX_BYTES, SpannedNode, Value};
 pub(super) type Environment<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// Substitutes all variables in the tree.
-pub(super) fn fill(root: &mut SpannedNode, environment: Environment<'_>) {
-    let mut left = MAX_BYTES as usize;
-    fill_within(&mut left, root, environment);
+pub(super) fn substitute(root: &mut SpannedNode, environment: Environment<'_>) {
+    let mut remaining_bytes = MAX_BYTES as usize;
+    substitute_node(&mut remaining_bytes, root, environment);
 }
 
-/// `left` is the remaining byte budget for substitution.
-fn fill_within(left: &mut usize, node: &mut SpannedNode, environment: Environment<'_>) {
+/// `remaining_bytes` limits the total size of the substituted values.
+fn substitute_node(
+    remaining_bytes: &mut usize,
+    node: &mut SpannedNode,
+    environment: Environment<'_>,
+) {
     match &mut node.value {
         Value::List(items) => {
-            items.iter_mut().for_each(|item| fill_within(left, item, environment));
+            items.iter_mut().for_each(|item| substitute_node(remaining_bytes, item, environment));
         }
         Value::Map(pairs) => {
-            pairs.iter_mut().for_each(|(_, value)| fill_within(left, value, environment));
+            pairs
+                .iter_mut()
+                .for_each(|(_, value)| substitute_node(remaining_bytes, value, environment));
         }
         Value::Scalar { text, plain } if text.contains("${") => {
-            node.value = match filled(text, left, environment) {
+            node.value = match substitute_text(text, remaining_bytes, environment) {
                 // An empty result, as from `key: ${NAME:-}`, is equivalent to a key without a
                 // value.
                 Ok(text) if text.is_empty() => Value::Null,
@@ -38,38 +44,42 @@ fn fill_within(left: &mut usize, node: &mut SpannedNode, environment: Environmen
     }
 }
 
-fn filled(text: &str, left: &mut usize, environment: Environment<'_>) -> Result<String, Problem> {
-    let mut filled = String::with_capacity(text.len());
+fn substitute_text(
+    text: &str,
+    remaining_bytes: &mut usize,
+    environment: Environment<'_>,
+) -> Result<String, Problem> {
+    let mut output = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(found) = first(rest) {
-        filled.push_str(&found.before.replace("$${", "${"));
-        let value = value(found.name, found.default, environment)?;
-        *left = left.checked_sub(value.len()).ok_or_else(|| {
+    while let Some(found) = find_first(rest) {
+        output.push_str(&found.before.replace("$${", "${"));
+        let value = resolve(found.name, found.default, environment)?;
+        *remaining_bytes = remaining_bytes.checked_sub(value.len()).ok_or_else(|| {
             let message = "the expanded variables exceed the maximum file size";
             Problem::new(message, "use shorter values")
         })?;
-        filled.push_str(&value);
+        output.push_str(&value);
         rest = found.after;
     }
-    filled.push_str(&rest.replace("$${", "${"));
-    Ok(filled)
+    output.push_str(&rest.replace("$${", "${"));
+    Ok(output)
 }
 
 /// Keeps `${NAME}` for each set variable and substitutes the defaults of the others, so that the
 /// result contains no values from the environment.
-pub(super) fn named(text: &str, environment: Environment<'_>) -> String {
-    let mut named = String::with_capacity(text.len());
+pub(super) fn substitute_defaults_only(text: &str, environment: Environment<'_>) -> String {
+    let mut output = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some(Variable { before, name, default, after }) = first(rest) {
-        named.push_str(before);
+    while let Some(Variable { before, name, default, after }) = find_first(rest) {
+        output.push_str(before);
         let is_set = environment(name).is_some_and(|value| !value.is_empty());
         match default.filter(|_| !is_set) {
-            Some(default) => named.push_str(&default.replace("${", "$${")),
-            None => named.extend(["${", name, "}"]),
+            Some(default) => output.push_str(&default.replace("${", "$${")),
+            None => output.extend(["${", name, "}"]),
         }
         rest = after;
     }
-    named + rest
+    output + rest
 }
 
 /// A variable in a text.
@@ -82,32 +92,33 @@ pub(super) struct Variable<'t> {
 }
 
 /// The first variable of `text`.
-pub(super) fn first(text: &str) -> Option<Variable<'_>> {
-    let mut from = 0;
-    while let Some(found) = text[from..].find("${") {
-        let at = from + found;
-        let is_escaped = text[from..at].ends_with('$');
-        if !is_escaped && let Some((name, default, after)) = variable(&text[at..]) {
-            return Some(Variable { before: &text[..at], name, default, after });
+pub(super) fn find_first(text: &str) -> Option<Variable<'_>> {
+    let mut search_start = 0;
+    while let Some(found) = text[search_start..].find("${") {
+        let start = search_start + found;
+        let is_escaped = text[search_start..start].ends_with('$');
+        if !is_escaped && let Some((name, default, after)) = parse_variable(&text[start..]) {
+            return Some(Variable { before: &text[..start], name, default, after });
         }
-        from = at + 2;
+        search_start = start + 2;
     }
     None
 }
 
-/// The name, the default and what follows, when `text` begins with a variable.
-fn variable(text: &str) -> Option<(&str, Option<&str>, &str)> {
+/// Parses the variable at the start of `text` into its name, its default and the remaining text.
+fn parse_variable(text: &str) -> Option<(&str, Option<&str>, &str)> {
     let (inside, after) = text.strip_prefix("${")?.split_once('}')?;
     let (name, default) = match inside.split_once(":-") {
         Some((name, default)) => (name, Some(default)),
         None => (inside, None),
     };
-    let letters = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    let valid = letters && !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit());
+    let has_valid_chars = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let valid =
+        has_valid_chars && !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit());
     valid.then_some((name, default, after))
 }
 
-fn value(
+fn resolve(
     name: &str,
     default: Option<&str>,
     environment: Environment<'_>,
@@ -129,8 +140,8 @@ fn value(
                                     write `{query}` in a redirect or header value (it includes \
                                     the `?`)"
                     .to_owned(),
-                Some(ours) => format!(
-                    "set it in tidegate's environment; for the nginx variable, write `{ours}` \
+                Some(equivalent) => format!(
+                    "set it in tidegate's environment; for the nginx variable, write `{equivalent}` \
                      in a redirect or header value"
                 ),
                 None => {
@@ -145,44 +156,44 @@ fn value(
 mod tests {
     use super::*;
 
-    fn of(text: &str) -> Result<String, String> {
+    fn expand(text: &str) -> Result<String, String> {
         let environment = |name: &str| match name {
             "PORT" => Some("8080".into()),
             "EMPTY" => Some(OsString::new()),
             "LONG" => Some("x".repeat(1 << 20).into()),
             _ => None,
         };
-        filled(text, &mut (4 << 20), &environment).map_err(|problem| problem.message)
+        substitute_text(text, &mut (4 << 20), &environment).map_err(|problem| problem.message)
     }
 
     #[test]
-    fn variables_are_filled_in_and_every_other_dollar_stays() {
-        for (text, filled) in [
+    fn substitutes_variables_and_keeps_other_dollar_signs() {
+        for (text, expected) in [
             ("0.0.0.0:${PORT}", "0.0.0.0:8080"),
             ("${PORT}${PORT}", "80808080"),
             ("${NONE:-a}${EMPTY:-b}${PORT:-c}${NONE:-}", "ab8080"),
             ("[${EMPTY}]", "[]"),
             ("$${PORT} $PORT $$ ${ ${a b} ${1} ${", "${PORT} $PORT $$ ${ ${a b} ${1} ${"),
         ] {
-            assert_eq!(of(text).as_deref(), Ok(filled), "{text}");
+            assert_eq!(expand(text).as_deref(), Ok(expected), "{text}");
         }
-        assert_eq!(of("a${NONE}"), Err("the variable `NONE` is not set".to_owned()));
+        assert_eq!(expand("a${NONE}"), Err("the variable `NONE` is not set".to_owned()));
     }
 
     #[test]
-    fn a_text_can_name_its_variables_in_place_of_their_values() {
+    fn substitute_defaults_only_keeps_names_of_set_variables() {
         let environment = |name: &str| (name == "PORT").then(|| "8080".into());
-        for (text, shown) in [
+        for (text, expected) in [
             ("a:${PORT}-${PORT:-1}", "a:${PORT}-${PORT}"),
             ("${NONE:-a}${PORT}", "a${PORT}"),
             ("$${PORT} ${ ${1}", "$${PORT} ${ ${1}"),
         ] {
-            assert_eq!(named(text, &environment), shown);
+            assert_eq!(substitute_defaults_only(text, &environment), expected);
         }
     }
 
     #[test]
-    fn no_file_grows_without_bound() {
-        assert!(of(&"${LONG}".repeat(5)).unwrap_err().contains("exceed the maximum file size"));
+    fn expansion_is_limited_in_size() {
+        assert!(expand(&"${LONG}".repeat(5)).unwrap_err().contains("exceed the maximum file size"));
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::source::{Copies, Source};
-use super::{Faults, FileFingerprints, FileWatcher, Loaded};
+use super::source::{FileCopies, Source};
+use super::{ConfigErrors, FileFingerprints, FileWatcher, Loaded};
 
 /// The SHA-256 hash of a referenced file.
 pub(super) type ContentHash = Vec<u8>;
@@ -18,7 +18,7 @@ pub(super) type ContentHash = Vec<u8>;
 ///
 /// All instances compare equal, so that plans are compared by their settings alone.
 #[derive(Clone, Default)]
-pub struct Written {
+pub struct PlanSource {
     pub(super) source: Source,
     /// The file's name, for messages.
     pub(super) name: String,
@@ -26,36 +26,36 @@ pub struct Written {
     pub(super) dir: PathBuf,
     /// Fingerprints of the referenced files at load time.
     fingerprints: FileFingerprints,
-    /// The contents of those files at load time, by absolute path.
+    /// The content hashes of those files at load time, by absolute path.
     hashes: Arc<BTreeMap<PathBuf, ContentHash>>,
 }
 
-impl PartialEq for Written {
+impl PartialEq for PlanSource {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl fmt::Debug for Written {
+impl fmt::Debug for PlanSource {
     /// Omits the text, which may contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Written").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("PlanSource").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Written {
+impl PlanSource {
     pub(super) fn new(
         source: Source,
         name: &str,
         dir: &Path,
         fingerprints: FileFingerprints,
     ) -> Self {
-        let hashes = Arc::new(hashes(&fingerprints));
-        Written { source, name: name.to_owned(), dir: absolute(dir), fingerprints, hashes }
+        let hashes = Arc::new(hash_contents(&fingerprints));
+        PlanSource { source, name: name.to_owned(), dir: absolute(dir), fingerprints, hashes }
     }
 
     /// Whether both were loaded from the same text, variables and file contents.
-    pub(super) fn has_same_input(&self, other: &Written) -> bool {
+    pub(super) fn has_same_input(&self, other: &PlanSource) -> bool {
         self.source == other.source && self.hashes == other.hashes
     }
 
@@ -95,14 +95,14 @@ impl Written {
     /// # Errors
     ///
     /// Returns all errors together.
-    pub fn load(&self) -> Result<Loaded, Faults> {
-        self.source.load(&self.name, &self.dir, &Copies::new())
+    pub fn load(&self) -> Result<Loaded, ConfigErrors> {
+        self.source.load(&self.name, &self.dir, &FileCopies::new())
     }
 }
 
 /// Hashes the referenced files. The result is empty if a file has changed since it was parsed, so
 /// that the next reload reports a change.
-fn hashes(fingerprints: &FileFingerprints) -> BTreeMap<PathBuf, ContentHash> {
+fn hash_contents(fingerprints: &FileFingerprints) -> BTreeMap<PathBuf, ContentHash> {
     let contents = fingerprints.contents().ok().flatten().unwrap_or_default();
     let hash = |bytes: &[u8]| digest(&SHA256, bytes).as_ref().to_vec();
     contents.iter().map(|(path, bytes)| (absolute(path), hash(bytes))).collect()

@@ -6,7 +6,7 @@ use std::net::Ipv6Addr;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 
-use super::error::{Fault, Problem};
+use super::error::{ConfigError, Problem};
 
 /// Maximum document size in bytes.
 pub(super) const MAX_BYTES: u64 = 16 << 20;
@@ -21,7 +21,7 @@ const BYTES_PER_VALUE: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     /// The 0-based index of the file within a configuration directory.
-    pub(super) part: usize,
+    pub(super) file_index: usize,
     pub(super) line: u64,
     pub(super) column: u64,
 }
@@ -53,48 +53,51 @@ type Pair = (SpannedNode, SpannedNode);
 
 /// Parses the single document in `text`. Stops at the first syntax error, because the rest cannot
 /// be interpreted reliably.
-pub(super) fn read(text: &str) -> Result<SpannedNode, Fault> {
-    read_part(text, 0)?.ok_or_else(|| {
+pub(super) fn read(text: &str) -> Result<SpannedNode, ConfigError> {
+    read_indexed(text, 0)?.ok_or_else(|| {
         error_at(
-            Position { part: 0, line: 1, column: 1 },
+            Position { file_index: 0, line: 1, column: 1 },
             "the file is empty",
             "write at least `rules:`",
         )
     })
 }
 
-/// Like [`read`], for the file at index `part` of a directory. Returns `None` if the file is empty
+/// Like [`read`], for the file at `file_index` in a directory. Returns `None` if the file is empty
 /// or contains only comments.
-pub(super) fn read_part(text: &str, part: usize) -> Result<Option<SpannedNode>, Fault> {
+pub(super) fn read_indexed(
+    text: &str,
+    file_index: usize,
+) -> Result<Option<SpannedNode>, ConfigError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut parser = Parser::new_from_str(text);
-    let mut builder = Builder { part, ..Builder::default() };
+    let mut builder = Builder { file_index, ..Builder::default() };
     while let Some(event) = parser.next_event() {
-        let (event, span) = event.map_err(|error| syntax(&error, text))?;
-        builder.take(event, span)?;
+        let (event, span) = event.map_err(|error| syntax_error(&error, text))?;
+        builder.handle_event(event, span)?;
     }
     Ok(builder.root)
 }
 
 #[derive(Default)]
 struct Builder {
-    part: usize,
+    file_index: usize,
     /// Containers that are still open, outermost first.
-    open: Vec<Open>,
+    open: Vec<OpenContainer>,
     /// Completed anchored nodes, each with the number of values that it contains.
     anchors: HashMap<usize, (SpannedNode, usize)>,
-    values: usize,
-    /// Where the last document began.
+    value_count: usize,
+    /// The start position of the most recent document.
     document: Option<Position>,
     root: Option<SpannedNode>,
 }
 
-struct Open {
+struct OpenContainer {
     position: Position,
     anchor: usize,
     /// The value count when this container was opened.
-    since: usize,
-    of: Items,
+    values_at_start: usize,
+    contents: Items,
 }
 
 enum Items {
@@ -104,14 +107,14 @@ enum Items {
 }
 
 impl Builder {
-    fn take(&mut self, event: Event<'_>, span: Span) -> Result<(), Fault> {
+    fn handle_event(&mut self, event: Event<'_>, span: Span) -> Result<(), ConfigError> {
         let (line, column) = (span.start.line() as u64, span.start.col() as u64 + 1);
-        let position = Position { part: self.part, line, column };
+        let position = Position { file_index: self.file_index, line, column };
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 reject_tag(position, tag.is_some())?;
                 let size = 1 + text.len() / BYTES_PER_VALUE;
-                self.count(position, size)?;
+                self.add_to_count(position, size)?;
                 let plain = style == ScalarStyle::Plain;
                 let null = plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let value = if null {
@@ -119,23 +122,29 @@ impl Builder {
                 } else {
                     Value::Scalar { text: text.into_owned(), plain }
                 };
-                self.finish(SpannedNode { position, value }, anchor, size)?;
+                self.finish_node(SpannedNode { position, value }, anchor, size)?;
             }
             Event::SequenceStart(anchor, tag) => {
                 reject_tag(position, tag.is_some())?;
-                self.open(position, anchor, Items::List(Vec::new()))?;
+                self.open_container(position, anchor, Items::List(Vec::new()))?;
             }
             Event::MappingStart(anchor, tag) => {
                 reject_tag(position, tag.is_some())?;
-                self.open(position, anchor, Items::Map(Vec::new(), None))?;
+                self.open_container(position, anchor, Items::Map(Vec::new(), None))?;
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                if let Some(Open { position, anchor, since, of }) = self.open.pop() {
-                    let value = match of {
+                if let Some(OpenContainer { position, anchor, values_at_start, contents }) =
+                    self.open.pop()
+                {
+                    let value = match contents {
                         Items::List(items) => Value::List(items),
-                        Items::Map(pairs, _) => Value::Map(merged(pairs)?),
+                        Items::Map(pairs, _) => Value::Map(expand_merge_keys(pairs)?),
                     };
-                    self.finish(SpannedNode { position, value }, anchor, self.values - since + 1)?;
+                    self.finish_node(
+                        SpannedNode { position, value },
+                        anchor,
+                        self.value_count - values_at_start + 1,
+                    )?;
                 }
             }
             Event::Alias(anchor) => {
@@ -144,8 +153,8 @@ impl Builder {
                     return Err(error_at(position, message, "replace the alias with a value"));
                 };
                 let (node, size) = (SpannedNode { position, ..node.clone() }, *size);
-                self.count(position, size)?;
-                self.finish(node, 0, size)?;
+                self.add_to_count(position, size)?;
+                self.finish_node(node, 0, size)?;
             }
             Event::DocumentStart(_) => self.document = Some(position),
             Event::DocumentEnd | Event::StreamStart | Event::StreamEnd | Event::Nothing => {}
@@ -153,7 +162,12 @@ impl Builder {
         Ok(())
     }
 
-    fn open(&mut self, position: Position, anchor: usize, of: Items) -> Result<(), Fault> {
+    fn open_container(
+        &mut self,
+        position: Position,
+        anchor: usize,
+        contents: Items,
+    ) -> Result<(), ConfigError> {
         if self.open.len() >= MAX_DEPTH {
             let message = format!("values are nested more than {MAX_DEPTH} levels deep");
             return Err(error_at(
@@ -162,14 +176,19 @@ impl Builder {
                 "check for an extra bracket or extra indentation",
             ));
         }
-        self.count(position, 1)?;
-        self.open.push(Open { position, anchor, since: self.values, of });
+        self.add_to_count(position, 1)?;
+        self.open.push(OpenContainer {
+            position,
+            anchor,
+            values_at_start: self.value_count,
+            contents,
+        });
         Ok(())
     }
 
-    fn count(&mut self, position: Position, values: usize) -> Result<(), Fault> {
-        self.values = self.values.saturating_add(values);
-        if self.values > MAX_VALUES {
+    fn add_to_count(&mut self, position: Position, values: usize) -> Result<(), ConfigError> {
+        self.value_count = self.value_count.saturating_add(values);
+        if self.value_count > MAX_VALUES {
             let message =
                 format!("the file has more than {MAX_VALUES} values after expanding aliases");
             return Err(error_at(position, &message, "reduce the size of the file"));
@@ -177,13 +196,18 @@ impl Builder {
         Ok(())
     }
 
-    fn finish(&mut self, node: SpannedNode, anchor: usize, size: usize) -> Result<(), Fault> {
+    fn finish_node(
+        &mut self,
+        node: SpannedNode,
+        anchor: usize,
+        size: usize,
+    ) -> Result<(), ConfigError> {
         if anchor != 0 {
             // The copy kept for aliases counts as well.
-            self.count(node.position, size)?;
+            self.add_to_count(node.position, size)?;
             self.anchors.insert(anchor, (node.clone(), size));
         }
-        match self.open.last_mut().map(|open| &mut open.of) {
+        match self.open.last_mut().map(|open| &mut open.contents) {
             None => match self.root.as_ref().map(|root| &root.value) {
                 None | Some(Value::Null) => self.root = Some(node),
                 // A trailing `---` produces an empty document, which is ignored.
@@ -209,7 +233,7 @@ impl Builder {
 }
 
 /// Expands merge keys (`<<: *name`). Keys that are already present take precedence.
-fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
+fn expand_merge_keys(pairs: Vec<Pair>) -> Result<Vec<Pair>, ConfigError> {
     let is_merge =
         |(key, _): &Pair| matches!(&key.value, Value::Scalar { text, plain: true } if text == "<<");
     if !pairs.iter().any(is_merge) {
@@ -220,42 +244,46 @@ fn merged(pairs: Vec<Pair>) -> Result<Vec<Pair>, Fault> {
         Value::Scalar { text, .. } => Some(text.clone()),
         _ => None,
     };
-    let mut known: HashSet<_> = pairs.iter().filter_map(text).collect();
+    let mut seen_keys: HashSet<_> = pairs.iter().filter_map(text).collect();
     for (key, value) in merges {
         let sources = match value.value {
             Value::List(items) => items,
             _ => vec![value],
         };
         for source in sources {
-            let Value::Map(more) = source.value else {
+            let Value::Map(source_pairs) = source.value else {
                 let message = "the value of `<<` must be a mapping or a list of mappings";
                 return Err(error_at(key.position, message, "write `<<: *name`"));
             };
             pairs.extend(
-                more.into_iter().filter(|pair| text(pair).is_none_or(|text| known.insert(text))),
+                source_pairs
+                    .into_iter()
+                    .filter(|pair| text(pair).is_none_or(|text| seen_keys.insert(text))),
             );
         }
     }
     Ok(pairs)
 }
 
-fn reject_tag(position: Position, tagged: bool) -> Result<(), Fault> {
+fn reject_tag(position: Position, tagged: bool) -> Result<(), ConfigError> {
     if tagged {
         return Err(error_at(position, "YAML tags (`!…`) are not supported", "remove it"));
     }
     Ok(())
 }
 
-fn syntax(error: &ScanError, text: &str) -> Fault {
-    let at = error.marker();
-    let (line, column) = ((at.line() as u64).max(1), at.col() as u64 + 1);
-    let position = Position { part: 0, line, column };
-    if let Some(error) = conflict(text, position.line).or_else(|| odd_space(text, position.line)) {
+fn syntax_error(error: &ScanError, text: &str) -> ConfigError {
+    let marker = error.marker();
+    let (line, column) = ((marker.line() as u64).max(1), marker.col() as u64 + 1);
+    let position = Position { file_index: 0, line, column };
+    if let Some(error) = conflict_marker_error(text, position.line)
+        .or_else(|| unicode_space_error(text, position.line))
+    {
         return error;
     }
     let message = format!("invalid YAML: {}", error.info());
-    let lines = text.lines().take(at.line()).skip(at.line().saturating_sub(2));
-    let hint = if let Some(address) = lines.filter_map(bare_ipv6).last() {
+    let lines = text.lines().take(marker.line()).skip(marker.line().saturating_sub(2));
+    let hint = if let Some(address) = lines.filter_map(find_unquoted_ipv6).last() {
         &format!("write `\"{address}\"` in quotes")
     } else if error.info().contains("unprintable") {
         "remove the character (`cat -v` shows it), or convert the file from UTF-16 to UTF-8"
@@ -269,47 +297,55 @@ fn syntax(error: &ScanError, text: &str) -> Fault {
     error_at(position, &message, hint)
 }
 
-/// Reports the first Git conflict marker up to line `last`.
-fn conflict(text: &str, last: u64) -> Option<Fault> {
-    let marks = ["<<<<<<< ", "=======", ">>>>>>> "];
-    let found = |line: &str| marks.iter().any(|mark| line.starts_with(mark));
-    let (line, _) = (1..=last).zip(text.lines()).find(|(_, line)| found(line))?;
+/// Reports the first Git conflict marker up to `last_line`.
+fn conflict_marker_error(text: &str, last_line: u64) -> Option<ConfigError> {
+    let markers = ["<<<<<<< ", "=======", ">>>>>>> "];
+    let is_marker = |line: &str| markers.iter().any(|marker| line.starts_with(marker));
+    let (line, _) = (1..=last_line).zip(text.lines()).find(|(_, line)| is_marker(line))?;
     let message = "unresolved merge conflict";
     let hint = "resolve the conflict and remove its markers";
-    Some(error_at(Position { part: 0, line, column: 1 }, message, hint))
+    Some(error_at(Position { file_index: 0, line, column: 1 }, message, hint))
 }
 
-/// Reports the first Unicode space up to line `last` that YAML does not treat as whitespace. Text
+/// Reports the first Unicode space up to `last_line` that YAML does not treat as whitespace. Text
 /// copied from a web page or word processor often contains them.
-fn odd_space(text: &str, last: u64) -> Option<Fault> {
-    let odd = |c: char| (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}' || c == '\u{feff}';
-    (1..=last).zip(text.lines()).find_map(|(line, text)| {
+fn unicode_space_error(text: &str, last_line: u64) -> Option<ConfigError> {
+    let is_unicode_space =
+        |c: char| (c.is_whitespace() && !c.is_ascii()) || c == '\u{200b}' || c == '\u{feff}';
+    (1..=last_line).zip(text.lines()).find_map(|(line, text)| {
         // These characters are harmless inside strings and comments.
         let indent = text.len() - text.trim_start_matches([' ', '-']).len();
-        let behind_key = text.find(": ").map_or(text.len(), |at| at + 1);
-        let places = [Some(indent), text.find(':').filter(|at| *at < behind_key).map(|at| at + 1)];
-        let at = places.into_iter().flatten().find(|at| text[*at..].starts_with(odd))?;
-        let column = text[..at].chars().count() as u64 + 1;
+        let key_end = text.find(": ").map_or(text.len(), |offset| offset + 1);
+        let offsets = [
+            Some(indent),
+            text.find(':').filter(|offset| *offset < key_end).map(|offset| offset + 1),
+        ];
+        let offset = offsets
+            .into_iter()
+            .flatten()
+            .find(|offset| text[*offset..].starts_with(is_unicode_space))?;
+        let column = text[..offset].chars().count() as u64 + 1;
         let message = "YAML does not treat a no-break space or similar character as whitespace";
-        Some(error_at(Position { part: 0, line, column }, message, "write an ordinary space"))
+        Some(error_at(Position { file_index: 0, line, column }, message, "write an ordinary space"))
     })
 }
 
 /// Finds an unquoted address such as `[::]:8080`, which YAML parses as a list.
-fn bare_ipv6(line: &str) -> Option<&str> {
+fn find_unquoted_ipv6(line: &str) -> Option<&str> {
     line.match_indices("]:").find_map(|(end, _)| {
         // No address is longer than 45 bytes.
-        let near = line.as_bytes()[..end].iter().rev().take(45).position(|byte| *byte == b'[')?;
-        let at = end - near - 1;
-        line[at + 1..end].parse::<Ipv6Addr>().ok()?;
+        let address_len =
+            line.as_bytes()[..end].iter().rev().take(45).position(|byte| *byte == b'[')?;
+        let start = end - address_len - 1;
+        line[start + 1..end].parse::<Ipv6Addr>().ok()?;
         let digits = line[end + 2..].bytes().take_while(u8::is_ascii_digit).count();
-        let quoted = line[..at].ends_with(['"', '\'']);
-        (!quoted).then(|| &line[at..end + 2 + digits])
+        let quoted = line[..start].ends_with(['"', '\'']);
+        (!quoted).then(|| &line[start..end + 2 + digits])
     })
 }
 
-pub(super) fn error_at(position: Position, message: &str, hint: &str) -> Fault {
-    Fault {
+pub(super) fn error_at(position: Position, message: &str, hint: &str) -> ConfigError {
+    ConfigError {
         file: None,
         line: Some(position.line),
         column: Some(position.column),
@@ -331,19 +367,19 @@ mod tests {
     }
 
     #[test]
-    fn every_value_has_its_position() {
+    fn records_position_of_every_value() {
         let root = read("a: 1\nb:\n  - x\n  - {c: 'y'}\n").unwrap();
         let (key, value) = &pairs(&root)[1];
-        assert_eq!(key.position, Position { part: 0, line: 2, column: 1 });
+        assert_eq!(key.position, Position { file_index: 0, line: 2, column: 1 });
         let Value::List(items) = &value.value else { panic!() };
-        assert_eq!(items[0].position, Position { part: 0, line: 3, column: 5 });
+        assert_eq!(items[0].position, Position { file_index: 0, line: 3, column: 5 });
         let (_, quoted) = &pairs(&items[1])[0];
-        assert_eq!(quoted.position, Position { part: 0, line: 4, column: 9 });
+        assert_eq!(quoted.position, Position { file_index: 0, line: 4, column: 9 });
         assert!(matches!(&quoted.value, Value::Scalar { text, plain: false } if text == "y"));
     }
 
     #[test]
-    fn an_alias_is_its_value_at_its_own_position() {
+    fn alias_expands_at_the_position_of_the_alias() {
         let root = read("a: &x [1, 2]\nb: *x\n").unwrap();
         let (_, value) = &pairs(&root)[1];
         assert_eq!(value.position.line, 2);
@@ -351,28 +387,29 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_key_takes_in_what_is_not_there_yet() {
+    fn merge_key_adds_only_missing_keys() {
         let text = "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc: {<<: [*a, *b], x: 3}\n";
         let root = read(text).unwrap();
         let (_, merged) = &pairs(&root)[2];
-        let written = |node: &SpannedNode| match &node.value {
+        let scalar_text = |node: &SpannedNode| match &node.value {
             Value::Scalar { text, .. } => text.clone(),
             other => panic!("{other:?}"),
         };
-        let all: Vec<_> = pairs(merged).iter().map(|(k, v)| written(k) + &written(v)).collect();
-        assert_eq!(all, ["x3", "y1", "z2"]);
+        let entries: Vec<_> =
+            pairs(merged).iter().map(|(k, v)| scalar_text(k) + &scalar_text(v)).collect();
+        assert_eq!(entries, ["x3", "y1", "z2"]);
         assert!(read("a: {<<: 5}\n").unwrap_err().message.contains("`<<`"));
     }
 
     #[test]
-    fn an_empty_document_at_the_end_or_before_is_none() {
+    fn ignores_leading_and_trailing_empty_documents() {
         for text in ["a: 1\n---\n", "---\n---\na: 1\n", "a: 1\n...\n", "---\na: 1\n---\n# end\n"] {
             assert_eq!(pairs(&read(text).unwrap()).len(), 1, "{text:?}");
         }
     }
 
     #[test]
-    fn a_fault_of_syntax_says_what_people_did() {
+    fn syntax_errors_identify_common_mistakes() {
         let error = read("rules:\n  - listen: [::]:8080\n    name: x\n").unwrap_err();
         assert_eq!(error.hint, "write `\"[::]:8080\"` in quotes");
         let error = read("# de\u{a0}trop\na:\n  b: 1\n \u{a0}c: 2\n").unwrap_err();
@@ -388,25 +425,25 @@ mod tests {
     }
 
     #[test]
-    fn a_bomb_of_aliases_is_refused() {
+    fn rejects_exponential_alias_expansion() {
         let mut bomb = "a0: &a0 [x,x,x,x,x,x,x,x,x,x]\n".to_owned();
         for i in 1..30 {
-            let all = vec![format!("*a{}", i - 1); 10].join(",");
-            bomb += &format!("a{i}: &a{i} [{all}]\n");
+            let aliases = vec![format!("*a{}", i - 1); 10].join(",");
+            bomb += &format!("a{i}: &a{i} [{aliases}]\n");
         }
         let error = read(&bomb).unwrap_err();
         assert!(error.message.contains("values"), "{error:?}");
     }
 
     #[test]
-    fn a_bomb_of_one_long_text_is_refused() {
+    fn rejects_many_aliases_of_a_long_string() {
         let bomb = format!("a: &a '{}'\nb: [{}]\n", "x".repeat(100_000), "*a,".repeat(1_000));
         let error = read(&bomb).unwrap_err();
         assert!(error.message.contains("values"), "{error:?}");
     }
 
     #[test]
-    fn what_cannot_be_one_small_document_is_refused_with_its_line() {
+    fn rejects_invalid_documents_with_line_number() {
         for (text, line, word) in [
             ("", 1, "empty"),
             ("# only a comment\n", 1, "empty"),
@@ -421,7 +458,7 @@ mod tests {
             assert_eq!(error.line, Some(line), "{text:?}: {error:?}");
             assert!(error.message.contains(word), "{text:?}: {error:?}");
         }
-        // The scanner looks ahead and has a bound of its own.
+        // The scanner looks ahead and has its own depth limit.
         assert!(read(&"[".repeat(5_000)).unwrap_err().message.contains("limit exceeded"));
         assert!(read(&"[".repeat(100)).unwrap_err().message.contains("nested"));
         let deep = "- ".repeat(5_000);

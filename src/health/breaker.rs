@@ -60,7 +60,10 @@ impl BreakerPlan {
             500 | 502..=504 => Some(AnswerFault::Status(status)),
             // Latency is irrelevant for protocol upgrades and client errors.
             101 | 400..=499 => None,
-            _ => self.max_latency.filter(|max_latency| latency > *max_latency).map(|_| AnswerFault::Late(latency)),
+            _ => self
+                .max_latency
+                .filter(|max_latency| latency > *max_latency)
+                .map(|_| AnswerFault::Late(latency)),
         }
     }
 }

@@ -67,7 +67,8 @@ impl CheckSharing {
             return CheckDuty::Off;
         }
         let has_no_vote = |node: &&NodeId| votes.iter().all(|vote| vote.node != **node);
-        let next_in_rank = self.nodes.iter().filter(|node| outranks_local(**node)).filter(has_no_vote);
+        let next_in_rank =
+            self.nodes.iter().filter(|node| outranks_local(**node)).filter(has_no_vote);
         match higher_ranked_votes + next_in_rank.count() < CHECKERS {
             true => CheckDuty::On,
             false => CheckDuty::Spare,
@@ -148,7 +149,8 @@ mod tests {
             // The node has died, so it neither votes nor appears in the member list.
             let dead_node = old_checkers[1];
             let voters = [old_checkers[0], old_checkers[2]];
-            let nodes: Arc<[NodeId]> = (1..=20).filter(|node| *node != dead_node).map(NodeId).collect();
+            let nodes: Arc<[NodeId]> =
+                (1..=20).filter(|node| *node != dead_node).map(NodeId).collect();
             let votes = voters.map(vote);
             let duty = |local: &NodeId| {
                 let sharing =
@@ -171,7 +173,11 @@ mod tests {
         for backend in 0..50 {
             // The three highest-ranked nodes have a different configuration.
             let silent = checkers(backend, 20, &[]);
-            assert_eq!(nodes_with_duty(CheckDuty::Spare, backend, 20, &[]).len(), 17, "the other nodes are on standby");
+            assert_eq!(
+                nodes_with_duty(CheckDuty::Spare, backend, 20, &[]).len(),
+                17,
+                "the other nodes are on standby"
+            );
             let others: Vec<u64> = (1..=20).filter(|node| !silent.contains(node)).collect();
             let active = checkers(backend, 20, &others);
             let spare = nodes_with_duty(CheckDuty::Spare, backend, 20, &others);

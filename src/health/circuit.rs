@@ -112,7 +112,8 @@ impl Circuit {
     fn open(&mut self, now: Instant, last_failure: Instant, reason: String, open_for: Duration) {
         let probe_at = last_failure + open_for;
         let probes = Vec::new();
-        self.open = Some(OpenCircuit { since: now, reason, last_failure, probe_at, open_for, probes });
+        self.open =
+            Some(OpenCircuit { since: now, reason, last_failure, probe_at, open_for, probes });
     }
 
     /// Applies the peers' reports. Returns `true` if the circuit is closed although most nodes that
@@ -120,14 +121,18 @@ impl Circuit {
     /// backend must stay in service.
     pub fn apply_peers(&mut self, now: Instant, peers: &[Stance], open_for: Duration) -> bool {
         self.has_peers = !peers.is_empty();
-        let recoveries = peers.iter().filter_map(|peer| peer.cured).chain(self.last_cluster_recovery);
+        let recoveries =
+            peers.iter().filter_map(|peer| peer.cured).chain(self.last_cluster_recovery);
         self.last_cluster_recovery = recoveries.max();
         self.failed_at = self.failed_at.filter(|at| Some(*at) > self.last_cluster_recovery);
-        let failures: Vec<_> = peers.iter().filter_map(|peer| self.active_failure(now, peer)).collect();
+        let failures: Vec<_> =
+            peers.iter().filter_map(|peer| self.active_failure(now, peer)).collect();
         let Some(open) = &mut self.open else {
-            let is_healthy_user = |peer: &&Stance| peer.uses && self.active_failure(now, peer).is_none();
+            let is_healthy_user =
+                |peer: &&Stance| peer.uses && self.active_failure(now, peer).is_none();
             let is_used_locally = self.used_at.is_some_and(|at| now < at + USAGE_TTL);
-            return failures.len() > peers.iter().filter(is_healthy_user).count() + usize::from(is_used_locally);
+            return failures.len()
+                > peers.iter().filter(is_healthy_user).count() + usize::from(is_used_locally);
         };
         if self.last_cluster_recovery >= Some(open.last_failure) {
             self.open = None;
@@ -213,7 +218,13 @@ impl Circuit {
 
     /// Records whether a probe succeeded. `None` means that the client disconnected before there
     /// was a result. Results of abandoned probes are ignored.
-    pub fn end_probe(&mut self, number: u64, now: Instant, success: Option<bool>, open_for: Duration) {
+    pub fn end_probe(
+        &mut self,
+        number: u64,
+        now: Instant,
+        success: Option<bool>,
+        open_for: Duration,
+    ) {
         let extra_delay = if self.has_peers { FAILED_PROBER_DELAY } else { Duration::ZERO };
         let Some((open, started_at)) = self.take_probe(number) else { return };
         match success {

@@ -83,7 +83,10 @@ mod tests {
         let key = BackendKey { rule: "web".into(), address: ([10, 0, 0, 1], 80).into() };
         let circuit = table.circuit(&key);
         circuit.with(|circuit| circuit.trip(time::now(), String::new(), Duration::ZERO));
-        assert!(table.circuit(&key).with(|circuit| circuit.is_open()), "a reload reuses the circuit");
+        assert!(
+            table.circuit(&key).with(|circuit| circuit.is_open()),
+            "a reload reuses the circuit"
+        );
         assert_eq!(table.all().len(), 1);
         drop(circuit);
         assert!(table.all().is_empty() && table.find(key.id()).is_none());

@@ -44,13 +44,17 @@ pub struct Selection {
 /// because either the checks are wrong or the healthy few would be overloaded. 0 disables this. If
 /// no primary is usable, healthy backups take precedence over panic mode.
 pub fn select(backends: &[Eligibility], threshold: Ratio) -> Selection {
-    let usable = |backup| filter_tier(backends, backup, |condition| matches!(condition, Condition::Usable { .. }));
-    let unknown = |backup| filter_tier(backends, backup, |condition| condition == Condition::Unknown);
+    let usable = |backup| {
+        filter_tier(backends, backup, |condition| matches!(condition, Condition::Usable { .. }))
+    };
+    let unknown =
+        |backup| filter_tier(backends, backup, |condition| condition == Condition::Unknown);
     let all = |backup| filter_tier(backends, backup, |_| true);
 
     let primaries = usable(false);
     let backups = usable(true);
-    let known_count = filter_tier(backends, false, |condition| condition != Condition::Unknown).len();
+    let known_count =
+        filter_tier(backends, false, |condition| condition != Condition::Unknown).len();
     let has_enough_healthy = primaries.len() as f32 >= known_count as f32 * threshold.fraction();
     if !primaries.is_empty() {
         let first = if has_enough_healthy { primaries } else { all(false) };
@@ -85,7 +89,9 @@ fn filter_tier(
     backup: bool,
     accepts: impl Fn(Condition) -> bool,
 ) -> Vec<(usize, u32)> {
-    let is_match = |backend: &Eligibility| backend.backup == backup && backend.weight > 0 && accepts(backend.condition);
+    let is_match = |backend: &Eligibility| {
+        backend.backup == backup && backend.weight > 0 && accepts(backend.condition)
+    };
     let effective_weight = |backend: &Eligibility| {
         let percent = match backend.condition {
             Condition::Usable { percent } => percent,
@@ -95,7 +101,10 @@ fn filter_tier(
         backend.weight.saturating_mul(percent)
     };
     let numbered = backends.iter().enumerate();
-    numbered.filter(|(_, backend)| is_match(backend)).map(|(index, backend)| (index, effective_weight(backend))).collect()
+    numbered
+        .filter(|(_, backend)| is_match(backend))
+        .map(|(index, backend)| (index, effective_weight(backend)))
+        .collect()
 }
 
 #[cfg(test)]

@@ -74,7 +74,8 @@ impl HealthTracker {
             self.rise_fall.reset();
         }
         let first = self.rise_fall.verdict().is_none();
-        let transition = self.rise_fall.record(success, plan).map(|verdict| Transition { verdict, first });
+        let transition =
+            self.rise_fall.record(success, plan).map(|verdict| Transition { verdict, first });
         if success {
             let smooth = |previous: Duration| (previous * 3 + elapsed) / 4;
             self.latency = Some(self.latency.map_or(elapsed, smooth));
@@ -228,7 +229,8 @@ mod tests {
         assert_eq!(effect.transition, Some(Transition { verdict: Up, first: true }));
         assert!(tracker.delegated() && !effect.check_now);
         assert_eq!((tracker.combined(), tracker.own()), (CombinedVerdict::Good, None));
-        let effect = tracker.apply_votes(7, votes(now, &[Up, Down, Down]), &outranked_sharing(), now);
+        let effect =
+            tracker.apply_votes(7, votes(now, &[Up, Down, Down]), &outranked_sharing(), now);
         assert_eq!(effect.transition, Some(Transition { verdict: Down, first: false }));
         assert_eq!((tracker.combined(), tracker.own()), (CombinedVerdict::Bad, None));
         assert!(!effect.check_now, "a dead backend is checked by its checkers alone");
@@ -245,7 +247,8 @@ mod tests {
             let effect = tracker.apply_votes(7, votes(now, remaining), &outranked_sharing(), now);
             assert_eq!((tracker.combined(), effect.transition), (CombinedVerdict::Good, None));
             assert!(effect.check_now && !tracker.delegated(), "no peer took over");
-            let effect = tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
+            let effect =
+                tracker.apply_votes(7, votes(now, &[Up, Up, Up]), &outranked_sharing(), now);
             assert!(tracker.delegated() && !effect.check_now);
         }
     }

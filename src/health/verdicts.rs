@@ -141,7 +141,10 @@ impl LocalVerdicts {
     pub fn fresh(&self, now: Instant) -> Vec<(BackendKey, OwnVerdict)> {
         let table = self.0.read();
         let known = table.entries.iter().filter_map(|(key, local)| Some((key, (*local)?)));
-        known.filter(|(_, local)| local.until > now).map(|(key, local)| (key.clone(), local)).collect()
+        known
+            .filter(|(_, local)| local.until > now)
+            .map(|(key, local)| (key.clone(), local))
+            .collect()
     }
 
     /// This node's last verdict on one backend.
@@ -182,7 +185,10 @@ mod tests {
         assert_eq!(local.until, later + 9 * SECOND);
         verdicts.record(&key(1), later, result(Verdict::Down, 3, later));
         let local = verdicts.of(&"web".into(), key(1).address).unwrap();
-        assert_eq!((local.report.seq, local.report.since, local.settled), (2, later, later + SECOND));
+        assert_eq!(
+            (local.report.seq, local.report.since, local.settled),
+            (2, later, later + SECOND)
+        );
     }
 
     #[test]

@@ -29,7 +29,8 @@ impl Accept {
 
     /// Parses the `Accept` headers among `fields`.
     pub fn from_fields(fields: &[Field<'_>]) -> Self {
-        let is_accept = |field: &&Field<'_>| names_equal(field.name, "accept") && !field.value.is_empty();
+        let is_accept =
+            |field: &&Field<'_>| names_equal(field.name, "accept") && !field.value.is_empty();
         let mut accepts = fields.iter().filter(is_accept).peekable();
         if accepts.peek().is_none() {
             return Self::ANY;
@@ -90,7 +91,10 @@ impl Format {
                     range.len() > 5 && range[range.len() - 5..].eq_ignore_ascii_case(b"+json");
                 (matches_type("application/json") || has_json_suffix, matches_type("application/*"))
             }
-            Self::Html => (matches_type("text/html") || matches_type("application/xhtml+xml"), matches_type("text/*")),
+            Self::Html => (
+                matches_type("text/html") || matches_type("application/xhtml+xml"),
+                matches_type("text/*"),
+            ),
         };
         match (is_exact, is_subtype_wildcard) {
             (true, _) => 3,
@@ -127,7 +131,8 @@ mod tests {
     fn selects_format_for_common_clients() {
         assert_eq!(Accept::from_fields(&[]).best(), Format::Text);
         assert_eq!(preferred("*/*"), Format::Text);
-        let browser_accept = "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8";
+        let browser_accept =
+            "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8";
         assert_eq!(preferred(browser_accept), Format::Html);
         assert_eq!(preferred("image/avif,image/webp,*/*;q=0.8"), Format::Text);
         assert_eq!(preferred("application/json, text/plain, */*"), Format::Json);
@@ -148,7 +153,9 @@ mod tests {
 
     #[test]
     fn selects_best_available_format_without_fallback_from_json() {
-        let best_available = |text: &str, available: &[Format]| accept(text).best_available(|f| available.contains(&f));
+        let best_available = |text: &str, available: &[Format]| {
+            accept(text).best_available(|f| available.contains(&f))
+        };
         let browser_accept = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
         let (html, json) = (&[Format::Html][..], &[Format::Html, Format::Json][..]);
         for (text, available, chosen) in [

@@ -166,7 +166,8 @@ impl ChunkedBody {
             let (read_pos, write_pos) = (progress.consumed, progress.forward);
             if self.state == State::Data {
                 let available = buffer.len() - read_pos;
-                let length = usize::try_from(self.remaining).map_or(available, |remaining| remaining.min(available));
+                let length = usize::try_from(self.remaining)
+                    .map_or(available, |remaining| remaining.min(available));
                 if read_pos != write_pos {
                     buffer.copy_within(read_pos..read_pos + length, write_pos);
                 }
@@ -298,8 +299,8 @@ impl ChunkedBody {
     /// Keeps or drops the trailer line that has just ended.
     fn end_trailer(&mut self) -> Result<(), ChunkedError> {
         let start = self.trailers.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        let forwarded =
-            is_forwarded(&self.trailers[start..], self.is_grpc_metadata).ok_or(ChunkedError::Trailer)?;
+        let forwarded = is_forwarded(&self.trailers[start..], self.is_grpc_metadata)
+            .ok_or(ChunkedError::Trailer)?;
         if forwarded && self.output != Output::Content {
             self.trailers.extend(b"\r\n");
         } else {
@@ -321,7 +322,8 @@ pub fn filter_trailers<'f>(
 ) -> Result<HeaderList, ChunkedError> {
     let mut size = 0;
     let fields = fields.inspect(|field| size += field.name.len() + 2 + field.value.len());
-    let forwarded = fields.filter(|field| is_forwarded_name(field.name, is_grpc_metadata)).collect();
+    let forwarded =
+        fields.filter(|field| is_forwarded_name(field.name, is_grpc_metadata)).collect();
     match size <= trailer_limit(max_header).into() {
         true => Ok(forwarded),
         false => Err(ChunkedError::TrailersTooLarge),

@@ -97,14 +97,19 @@ impl<'b> Origin<'b> {
         }
         // Never combine the two headers: a proxy that sets one may pass the other on from the
         // client.
-        let has_x_forwarded_for = elements_from_right(head.fields, Role::ForwardedFor).next().is_some();
+        let has_x_forwarded_for =
+            elements_from_right(head.fields, Role::ForwardedFor).next().is_some();
         let (client, index, forwarded) = match has_x_forwarded_for {
             true => find_client_in_x_forwarded_for(peer, head.fields, trusted),
             false => find_client_in_forwarded(peer, head.fields, trusted),
         };
         let header_value = |role| nth_from_right(head.fields, role, index);
-        let scheme = forwarded.scheme.or_else(|| header_value(Role::ForwardedProto)).and_then(Scheme::parse);
-        let host = forwarded.host.or_else(|| header_value(Role::ForwardedHost)).filter(|host| is_host(host));
+        let scheme =
+            forwarded.scheme.or_else(|| header_value(Role::ForwardedProto)).and_then(Scheme::parse);
+        let host = forwarded
+            .host
+            .or_else(|| header_value(Role::ForwardedHost))
+            .filter(|host| is_host(host));
         let port = header_value(Role::ForwardedPort).and_then(|port| port.parse().ok());
         // Many proxies report the scheme but not the port. This connection's port would then be
         // wrong.
@@ -133,7 +138,8 @@ impl Origin<'_> {
     /// Many front proxies pass a client's `X-Forwarded-Host` on, so nothing is derived from it.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
         let Self { connection, trusted, client, scheme, .. } = *self;
-        let has_forwarded_port = elements_from_right(head.fields, Role::ForwardedPort).next().is_some();
+        let has_forwarded_port =
+            elements_from_right(head.fields, Role::ForwardedPort).next().is_some();
         let port = match port_of(head.host) {
             Some(port) if trusted => port,
             _ if !has_forwarded_port && self.host.and_then(port_of) == Some(self.port) => {
@@ -170,7 +176,11 @@ pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = 
 /// The client address, its index from the right in the lists, and its `Forwarded` element.
 type ClientHop<'b> = (IpAddr, usize, Element<'b>);
 
-fn find_client_in_x_forwarded_for<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> ClientHop<'b> {
+fn find_client_in_x_forwarded_for<'b>(
+    peer: IpAddr,
+    fields: &[Field<'b>],
+    trusted: &[IpNet],
+) -> ClientHop<'b> {
     let mut last = (peer, 0, Element::default());
     for (index, element) in elements_from_right(fields, Role::ForwardedFor).enumerate() {
         // Nothing to the left of an invalid element can be trusted.
@@ -183,7 +193,11 @@ fn find_client_in_x_forwarded_for<'b>(peer: IpAddr, fields: &[Field<'b>], truste
     last
 }
 
-fn find_client_in_forwarded<'b>(peer: IpAddr, fields: &[Field<'b>], trusted: &[IpNet]) -> ClientHop<'b> {
+fn find_client_in_forwarded<'b>(
+    peer: IpAddr,
+    fields: &[Field<'b>],
+    trusted: &[IpNet],
+) -> ClientHop<'b> {
     let mut last = (peer, 0, Element::default());
     for element in forwarded::elements_from_right(fields).map_while(|element| element) {
         let Some(address) = parse_address(element.node) else { break };
@@ -402,7 +416,10 @@ mod tests {
         let list = "for=198.51.100.1, for=\"203.0.113.9:47\";proto=https;host=a.example:8443, \
                     for=10.0.0.2;proto=http;host=inner";
         let resolved = origin("10.0.0.1", &[("Forwarded", list)]);
-        assert_eq!((resolved.client.to_string(), resolved.scheme), ("203.0.113.9".into(), Scheme::Https));
+        assert_eq!(
+            (resolved.client.to_string(), resolved.scheme),
+            ("203.0.113.9".into(), Scheme::Https)
+        );
         assert_eq!((resolved.host, resolved.port), (Some("a.example:8443"), 8443));
         for (list, client) in [
             ("for=\"[2001:db8::9]\"", "2001:db8::9"),

@@ -73,7 +73,11 @@ pub struct CompressionPlan {
 
 impl Default for CompressionPlan {
     fn default() -> Self {
-        Self { encodings: ContentEncoding::ALL.to_vec(), min_size: 1024, types: MediaTypes::default() }
+        Self {
+            encodings: ContentEncoding::ALL.to_vec(),
+            min_size: 1024,
+            types: MediaTypes::default(),
+        }
     }
 }
 

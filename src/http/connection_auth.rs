@@ -20,20 +20,23 @@ pub fn has_connection_bound_scheme(value: &[u8]) -> bool {
 /// Whether a response header is a connection-bound challenge, or the final token of a login.
 pub fn is_challenge(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("www-authenticate") || has_name("proxy-authenticate")) && has_connection_bound_scheme(field.value)
+    (has_name("www-authenticate") || has_name("proxy-authenticate"))
+        && has_connection_bound_scheme(field.value)
 }
 
 /// Whether a hop-by-hop header is forwarded anyway because it is part of a connection-bound login at
 /// a proxy behind this one (RFC 9110, section 11.7).
 pub fn is_proxy_login(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("proxy-authorization") || has_name("proxy-authenticate")) && has_connection_bound_scheme(field.value)
+    (has_name("proxy-authorization") || has_name("proxy-authenticate"))
+        && has_connection_bound_scheme(field.value)
 }
 
 /// Whether a request header carries connection-bound credentials.
 pub fn is_login(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
-    (has_name("authorization") || has_name("proxy-authorization")) && has_connection_bound_scheme(field.value)
+    (has_name("authorization") || has_name("proxy-authorization"))
+        && has_connection_bound_scheme(field.value)
 }
 
 fn starts_with_ignore_case(text: &[u8], prefix: &[u8]) -> bool {
@@ -58,7 +61,13 @@ mod tests {
     #[test]
     fn only_authorization_headers_carry_a_login() {
         let carries_login = |name, value: &str| is_login(&Field { name, value: value.as_bytes() });
-        assert!(carries_login("AUTHORIZATION", "ntlm x") && carries_login("Proxy-Authorization", "Negotiate x"));
-        assert!(!carries_login("Authorization", "Basic eA==") && !carries_login("X-Authorization", "NTLM x"));
+        assert!(
+            carries_login("AUTHORIZATION", "ntlm x")
+                && carries_login("Proxy-Authorization", "Negotiate x")
+        );
+        assert!(
+            !carries_login("Authorization", "Basic eA==")
+                && !carries_login("X-Authorization", "NTLM x")
+        );
     }
 }

@@ -33,11 +33,16 @@ fn split_cookie(cookie: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Writes a `Cookie` header without the cookies that `is_hidden` selects by name. Writes nothing
 /// if no cookies remain.
-pub fn write_filtered(out: &mut impl FieldSink, field: &Field<'_>, is_hidden: impl Fn(&[u8]) -> bool) {
+pub fn write_filtered(
+    out: &mut impl FieldSink,
+    field: &Field<'_>,
+    is_hidden: impl Fn(&[u8]) -> bool,
+) {
     out.add_if(field.name, |out| {
         let start = out.len();
         let cookies = field.value.split(|byte| *byte == b';');
-        let remaining = cookies.filter(|cookie| !split_cookie(cookie).is_some_and(|(name, _)| is_hidden(name)));
+        let remaining =
+            cookies.filter(|cookie| !split_cookie(cookie).is_some_and(|(name, _)| is_hidden(name)));
         for (index, cookie) in remaining.enumerate() {
             if index > 0 {
                 out.push(b';');

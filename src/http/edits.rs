@@ -122,10 +122,12 @@ impl Edits {
         if !self.replaced.iter().chain(&self.written).any(|name| is_exempt(name)) {
             return Cow::Borrowed(self);
         }
-        let replaced: Vec<_> = self.replaced.iter().filter(|name| !is_exempt(name)).cloned().collect();
+        let replaced: Vec<_> =
+            self.replaced.iter().filter(|name| !is_exempt(name)).cloned().collect();
         let name_filter = replaced.iter().fold(0, |name_filter, name| name_filter | name_bit(name));
         // Keep the indexes stable, because values are looked up by index.
-        let blank_if_exempt = |name: &String| if is_exempt(name) { String::new() } else { name.clone() };
+        let blank_if_exempt =
+            |name: &String| if is_exempt(name) { String::new() } else { name.clone() };
         let written = self.written.iter().map(blank_if_exempt).collect();
         Cow::Owned(Self { name_filter, replaced, written, host: self.host })
     }
@@ -240,7 +242,8 @@ mod tests {
     #[test]
     fn excluding_preserves_indexes_of_other_edits() {
         let edits = Edits::new(&["X-A", "Location"], &["X-B", "location"], &["Allow"]).unwrap();
-        let filtered = edits.excluding(|name| names_equal(name, "location") || names_equal(name, "allow"));
+        let filtered =
+            edits.excluding(|name| names_equal(name, "location") || names_equal(name, "allow"));
         let replaced = ["x-a", "location", "allow"].map(|name| filtered.replaces(name));
         assert_eq!(replaced, [true, false, false]);
         let mut out = Vec::new();

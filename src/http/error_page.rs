@@ -52,9 +52,12 @@ impl ErrorPage {
         ];
         let (mut parts, mut rest) = (Vec::new(), text);
         let next_placeholder = |rest: &str| {
-            let found =
-                placeholders.iter().filter_map(|(placeholder, part)| Some((rest.find(placeholder)?, placeholder, part)));
-            found.min_by_key(|(offset, ..)| *offset).map(|(offset, placeholder, part)| (offset, placeholder.len(), part.clone()))
+            let found = placeholders.iter().filter_map(|(placeholder, part)| {
+                Some((rest.find(placeholder)?, placeholder, part))
+            });
+            found
+                .min_by_key(|(offset, ..)| *offset)
+                .map(|(offset, placeholder, part)| (offset, placeholder.len(), part.clone()))
         };
         while let Some((offset, length, part)) = next_placeholder(rest) {
             parts.extend([Part::Text(rest[..offset].to_owned()), part]);
@@ -120,8 +123,9 @@ mod tests {
         let mut pages = ErrorPages::default();
         pages.set(502, vec![page(Format::Html)]);
         pages.set(503, vec![page(Format::Html), page(Format::Json)]);
-        let accept =
-            |value: &'static str| Accept::from_fields(&[Field { name: "Accept", value: value.as_bytes() }]);
+        let accept = |value: &'static str| {
+            Accept::from_fields(&[Field { name: "Accept", value: value.as_bytes() }])
+        };
         let chosen_format = |status, accept| pages.choose(status, accept).map(ErrorPage::format);
         assert_eq!(chosen_format(502, Accept::ANY), Some(Format::Html));
         assert_eq!(chosen_format(502, accept("application/json")), None);

@@ -80,7 +80,8 @@ impl Role {
             return role;
         }
         // The suffix after `X-Forwarded-` is application-defined and may have any punctuation.
-        let checked_len = if role == Self::ForwardedOther { "x-forwarded-".len() } else { name.len() };
+        let checked_len =
+            if role == Self::ForwardedOther { "x-forwarded-".len() } else { name.len() };
         let is_identity = role.describes_client() || role == Self::RequestId;
         let is_misspelled = |byte: u8| match byte {
             b'-' => false,
@@ -199,7 +200,11 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
         let (mut table, mut byte) = ([0; 256], 0);
         while byte < 256 {
             let character = byte as u8;
-            table[byte] = if character.is_ascii_punctuation() { b'-' } else { character.to_ascii_lowercase() };
+            table[byte] = if character.is_ascii_punctuation() {
+                b'-'
+            } else {
+                character.to_ascii_lowercase()
+            };
             byte += 1;
         }
         table

@@ -22,7 +22,9 @@ pub(super) struct Element<'b> {
 }
 
 /// The elements of all `Forwarded` headers, from right to left. Malformed elements yield `None`.
-pub(super) fn elements_from_right<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = Option<Element<'b>>> {
+pub(super) fn elements_from_right<'b>(
+    fields: &[Field<'b>],
+) -> impl Iterator<Item = Option<Element<'b>>> {
     let fields = fields.iter().rev().filter(|field| Role::of(field.name) == Role::Forwarded);
     let elements = fields.flat_map(|field| {
         let mut quoted = false;
@@ -96,7 +98,10 @@ mod tests {
     #[test]
     fn parses_elements_right_to_left() {
         assert_eq!(
-            parse_all(&["for=_a, For=\"[2001:db8::7]:4711\" ;by=x", "FOR=b;;Proto=https;host=\"c:80\""]),
+            parse_all(&[
+                "for=_a, For=\"[2001:db8::7]:4711\" ;by=x",
+                "FOR=b;;Proto=https;host=\"c:80\""
+            ]),
             [
                 Some(Element { node: "b", scheme: Some("https"), host: Some("c:80") }),
                 node("[2001:db8::7]:4711"),

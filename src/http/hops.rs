@@ -27,7 +27,8 @@ pub fn last_hop(head: &RequestHead<'_>) -> Option<(u16, LastHop)> {
         return Some((status, LastHop::MaxForwards));
     }
     let vias = head.fields.iter().filter(|field| has_name(field, "via"));
-    let hop_count = vias.flat_map(|via| elements(via.value)).filter(|proxy| is_tidegate(proxy)).count();
+    let hop_count =
+        vias.flat_map(|via| elements(via.value)).filter(|proxy| is_tidegate(proxy)).count();
     (hop_count >= MAX_HOPS).then_some((508, LastHop::Loop))
 }
 
@@ -67,11 +68,21 @@ mod tests {
 
     #[test]
     fn max_forwards_zero_stops_forwarding() {
-        assert_eq!(last_hop_for("OPTIONS", "max-forwards: 0\r\n"), Some((204, LastHop::MaxForwards)));
-        assert_eq!(last_hop_for("OPTIONS", "Max-Forwards: 00\r\n"), Some((204, LastHop::MaxForwards)));
+        assert_eq!(
+            last_hop_for("OPTIONS", "max-forwards: 0\r\n"),
+            Some((204, LastHop::MaxForwards))
+        );
+        assert_eq!(
+            last_hop_for("OPTIONS", "Max-Forwards: 00\r\n"),
+            Some((204, LastHop::MaxForwards))
+        );
         assert_eq!(last_hop_for("TRACE", "Max-Forwards: 0\r\n"), Some((405, LastHop::MaxForwards)));
         for value in ["1", "", "-0", "0, 0", "x", "99999999999999999999999"] {
-            assert_eq!(last_hop_for("OPTIONS", &format!("Max-Forwards: {value}\r\n")), None, "{value}");
+            assert_eq!(
+                last_hop_for("OPTIONS", &format!("Max-Forwards: {value}\r\n")),
+                None,
+                "{value}"
+            );
         }
         assert_eq!(last_hop_for("GET", "Max-Forwards: 0\r\n"), None);
     }

@@ -12,7 +12,7 @@ use super::compression::is_digest;
 use super::edits::{Edits, ValueWriter};
 use super::encode;
 use super::error_page::ErrorPage;
-use super::field_name::{starts_with_folded, equals_folded};
+use super::field_name::{equals_folded, starts_with_folded};
 use super::forward::write_connection;
 use super::grpc::GrpcStatus;
 use super::header_list::HeaderList;
@@ -191,9 +191,12 @@ impl<'a> LocalResponse<'a> {
             Content::Fixed { .. } => false,
             Content::Redirect { .. } => equals_folded(name, "location") || describes_content(name),
             Content::Error { .. } => {
-                (equals_folded(name, "www-authenticate") && self.status == 401 && self.realm.is_some())
+                (equals_folded(name, "www-authenticate")
+                    && self.status == 401
+                    && self.realm.is_some())
                     || (equals_folded(name, "allow") && self.status == 405)
-                    || (equals_folded(name, "retry-after") && self.retry_after_secs(limits).is_some())
+                    || (equals_folded(name, "retry-after")
+                        && self.retry_after_secs(limits).is_some())
                     || (starts_with_folded(name, "ratelimit") && !limits.is_empty())
                     || starts_with_folded(name, "grpc-")
                     || describes_content(name)
@@ -292,22 +295,24 @@ pub fn write_rate_limit_headers(out: &mut impl FieldSink, limits: &[RateLimit<'_
     if limits.is_empty() {
         return;
     }
-    let mut write_list = |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
-        out.add_with(name, |out| {
-            for (index, limit) in limits.iter().enumerate() {
-                if index > 0 {
-                    out.extend_from_slice(b", ");
+    let mut write_list =
+        |name: &str, parameters: fn(&RateLimit<'_>) -> [(&'static str, u64); 4]| {
+            out.add_with(name, |out| {
+                for (index, limit) in limits.iter().enumerate() {
+                    if index > 0 {
+                        out.extend_from_slice(b", ");
+                    }
+                    encode::quoted(out, limit.name);
+                    for (key, value) in
+                        parameters(limit).into_iter().filter(|(key, _)| !key.is_empty())
+                    {
+                        out.extend_from_slice(key.as_bytes());
+                        // The largest integer allowed in a structured field.
+                        encode::number(out, value.min(999_999_999_999_999));
+                    }
                 }
-                encode::quoted(out, limit.name);
-                for (key, value) in parameters(limit).into_iter().filter(|(key, _)| !key.is_empty())
-                {
-                    out.extend_from_slice(key.as_bytes());
-                    // The largest integer allowed in a structured field.
-                    encode::number(out, value.min(999_999_999_999_999));
-                }
-            }
-        });
-    };
+            });
+        };
     write_list("RateLimit-Policy", |limit| {
         [(";q=", limit.quota), (";w=", limit.window.max(1)), ("", 0), ("", 0)]
     });

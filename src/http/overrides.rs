@@ -54,7 +54,8 @@ fn values<'b>(
     fields: &'b [Field<'b>],
     names: &'static [&'static str],
 ) -> impl Iterator<Item = &'b [u8]> {
-    let matching = fields.iter().filter(|field| names.iter().any(|name| is_alias(field.name, name)));
+    let matching =
+        fields.iter().filter(|field| names.iter().any(|name| is_alias(field.name, name)));
     matching.map(|field| field.value)
 }
 

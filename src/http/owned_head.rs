@@ -46,8 +46,10 @@ impl OwnedRequestHead {
             names_len += field.name.len();
             values_len += ENTRY_PREFIX + field.value.len();
         }
-        let mut storage =
-            HeaderList { names: String::with_capacity(names_len), values: Vec::with_capacity(values_len) };
+        let mut storage = HeaderList {
+            names: String::with_capacity(names_len),
+            values: Vec::with_capacity(values_len),
+        };
         let ends = parts.map(|part| {
             storage.names.push_str(part);
             storage.names.len() as u32

@@ -64,7 +64,11 @@ pub fn normalize(path: &str) -> Result<Cow<'_, str>, PathError> {
 /// becomes `/v2/`, as in the Gateway API.
 ///
 /// Returns `None` if [`normalize`] rejects the path or it is not below `prefix`.
-pub fn replace_prefix<'p>(raw_path: &'p str, prefix: &str, replacement: &str) -> Option<Cow<'p, str>> {
+pub fn replace_prefix<'p>(
+    raw_path: &'p str,
+    prefix: &str,
+    replacement: &str,
+) -> Option<Cow<'p, str>> {
     let (normalized, prefix) = (normalize(raw_path).ok()?, normalize(prefix).ok()?);
     let prefix = to_comparable(prefix.trim_end_matches('/'));
     let next_byte = to_comparable(&normalized).strip_prefix(&*prefix)?.bytes().next();
@@ -191,12 +195,18 @@ fn normalize_segment(normalized: &mut String, segment: &str) -> Result<(), PathE
     let mut index = 0;
     while let Some(&raw_byte) = bytes.get(index) {
         let encoded = raw_byte == b'%';
-        let byte = if encoded { decode(&bytes[index..]).ok_or(PathError::InvalidEscape)? } else { raw_byte };
+        let byte = if encoded {
+            decode(&bytes[index..]).ok_or(PathError::InvalidEscape)?
+        } else {
+            raw_byte
+        };
         match byte {
             0 => return Err(PathError::Nul),
             b'?' | b'#' if !encoded => return Err(PathError::Delimiter),
             b'\\' if !encoded => return Err(PathError::Backslash),
-            _ if is_unreserved(byte) || !encoded && is_pchar(byte) => normalized.push(char::from(byte)),
+            _ if is_unreserved(byte) || !encoded && is_pchar(byte) => {
+                normalized.push(char::from(byte))
+            }
             _ => normalized.extend(encode(byte).map(char::from)),
         }
         index += if encoded { 3 } else { 1 };

@@ -37,7 +37,9 @@ pub fn parse_request<'b>(
     }
     let length = match parsed {
         Ok(Status::Complete(length)) => length,
-        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => return Err(HeadError::HeadTooLarge),
+        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => {
+            return Err(HeadError::HeadTooLarge);
+        }
         Ok(Status::Partial) => return Ok(None),
         Err(error) => return Err(to_head_error(error, &request, rest)),
     };
@@ -105,7 +107,11 @@ fn target_is_too_long(request: &httparse::Request<'_, '_>, bytes: &[u8], limit: 
     }
 }
 
-fn to_head_error(error: httparse::Error, request: &httparse::Request<'_, '_>, bytes: &[u8]) -> HeadError {
+fn to_head_error(
+    error: httparse::Error,
+    request: &httparse::Request<'_, '_>,
+    bytes: &[u8],
+) -> HeadError {
     match (error, request.method, request.path) {
         (httparse::Error::Token, None, _) => HeadError::Method,
         (httparse::Error::Version, Some(method), Some(target)) => {

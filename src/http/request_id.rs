@@ -57,7 +57,8 @@ impl fmt::Debug for RequestId {
 pub fn from_header<'b>(fields: &[Field<'b>]) -> Option<&'b str> {
     let field = fields.iter().find(|field| Role::of(field.name) == Role::RequestId)?;
     let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@~".contains(byte);
-    let is_valid = (1..=MAX_LENGTH).contains(&field.value.len()) && field.value.iter().all(is_allowed);
+    let is_valid =
+        (1..=MAX_LENGTH).contains(&field.value.len()) && field.value.iter().all(is_allowed);
     if is_valid { std::str::from_utf8(field.value).ok() } else { None }
 }
 
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn accepts_only_short_and_safe_incoming_id() {
-        let is_accepted = |value: &[u8]| from_header(&[Field { name: "x-request-id", value }]).is_some();
+        let is_accepted =
+            |value: &[u8]| from_header(&[Field { name: "x-request-id", value }]).is_some();
         assert!(is_accepted(b"fceb3265-4be8-45f0-b410-e4b5ccc39dd4"));
         assert!(is_accepted(b"Root=1-67891233-abcdef012345678912345678"));
         assert!(is_accepted(&[b'a'; MAX_LENGTH]));

@@ -6,7 +6,8 @@ use httparse::{ParserConfig, Status};
 use super::error::HeadError;
 use super::framing::response_framing;
 use super::head::{
-    ConnectionOptions, FieldStorage, HeadLimits, elements, lines_end_with_crlf, downgrade_minor_version,
+    ConnectionOptions, FieldStorage, HeadLimits, downgrade_minor_version, elements,
+    lines_end_with_crlf,
 };
 use super::message::{Field, ResponseHead, Version};
 
@@ -38,7 +39,9 @@ pub fn parse_response<'b>(
         .parse_response_with_uninit_headers(&mut response, bounded, &mut storage.0);
     let length = match parsed {
         Ok(Status::Complete(length)) => length,
-        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => return Err(HeadError::HeadTooLarge),
+        Ok(Status::Partial) if bytes.len() >= limits.max_read_len() => {
+            return Err(HeadError::HeadTooLarge);
+        }
         Ok(Status::Partial) => return Ok(None),
         Err(error) => return Err(to_head_error(error)),
     };
@@ -63,14 +66,24 @@ pub fn parse_response<'b>(
             connection.add(value);
         } else if name.len() == 10 && name.eq_ignore_ascii_case("keep-alive") {
             // A request sent in the last second could race with the backend's close.
-            max_idle_secs =
-                elements(value).find_map(parse_keep_alive_timeout).map_or(max_idle_secs, |seconds| seconds.saturating_sub(1));
+            max_idle_secs = elements(value)
+                .find_map(parse_keep_alive_timeout)
+                .map_or(max_idle_secs, |seconds| seconds.saturating_sub(1));
         }
     }
     let (body, reusable) = response_framing(version, fields, status, method)?;
     let keep_alive = reusable && connection.is_persistent(version);
     let max_idle_secs = if keep_alive { max_idle_secs } else { 0 };
-    Ok(Some(ResponseHead { status, reason, version, fields, body, keep_alive, max_idle_secs, length }))
+    Ok(Some(ResponseHead {
+        status,
+        reason,
+        version,
+        fields,
+        body,
+        keep_alive,
+        max_idle_secs,
+        length,
+    }))
 }
 
 /// Parses a `Keep-Alive` parameter such as `timeout=5` into seconds.

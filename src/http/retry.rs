@@ -177,7 +177,8 @@ mod tests {
             statuses: vec![(429, 429), (500, 599)],
             ..RetryPlan::default()
         };
-        for failure in [Failure::Connect, Failure::StaleConnection, Failure::ClosedWithoutResponse] {
+        for failure in [Failure::Connect, Failure::StaleConnection, Failure::ClosedWithoutResponse]
+        {
             assert!(!plan.allows(failure, "GET"), "{failure:?}");
         }
         let failures = [428, 429, 430, 499, 500, 599].map(|status| plan.is_failure(status));

@@ -31,7 +31,7 @@ use rank::HostRank;
 use table::{Conditions, PathTable};
 
 pub use alternatives::{Alternative, Alternatives, RoutedRequest};
-pub use host::{HostPatternError, HostPattern};
+pub use host::{HostPattern, HostPatternError};
 pub use pattern::{MatchError, MatchPlan, PathPattern, PathRegex, header, method};
 pub use unreachable::{Unreachable, unreachable};
 
@@ -141,7 +141,8 @@ impl Router {
                 .filter(|parent| parent.len() <= self.longest_wildcard)
                 .filter_map(|parent| self.wildcards.get(parent));
             self.exact.get(host.name).into_iter().chain(wildcards).flat_map(move |ports| {
-                let matches_port = move |(port, _): &&(Option<u16>, PathTable)| host.matches_port(*port);
+                let matches_port =
+                    move |(port, _): &&(Option<u16>, PathTable)| host.matches_port(*port);
                 ports.iter().filter(matches_port).map(|(_, table)| table)
             })
         });

@@ -145,7 +145,9 @@ impl RequestCounts {
     pub fn histogram(&self) -> PhaseHistogram {
         let mut counts = vec![0; METRIC_BOUNDS.len() + 1];
         for (index, count) in self.latencies.iter().enumerate() {
-            let coarse_index = |bound: &u64| METRIC_BOUNDS.partition_point(|coarse_bound| micros(*coarse_bound) < *bound);
+            let coarse_index = |bound: &u64| {
+                METRIC_BOUNDS.partition_point(|coarse_bound| micros(*coarse_bound) < *bound)
+            };
             counts[BOUNDS.get(index).map_or(METRIC_BOUNDS.len(), coarse_index)] += count;
         }
         PhaseHistogram { phase: "total", bounds: METRIC_BOUNDS, counts, sum: self.seconds }
@@ -182,7 +184,10 @@ mod tests {
         let histogram = stats.counts().histogram();
         assert_eq!(histogram.counts, [2, 1, 0, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
         assert_eq!(histogram.sum, stats.counts().seconds);
-        assert!(METRIC_BOUNDS.iter().all(|bound| BOUNDS.contains(&micros(*bound))), "every metric bound must be a bucket bound");
+        assert!(
+            METRIC_BOUNDS.iter().all(|bound| BOUNDS.contains(&micros(*bound))),
+            "every metric bound must be a bucket bound"
+        );
     }
 
     #[test]

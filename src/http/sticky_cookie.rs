@@ -142,7 +142,10 @@ impl CookieKeys {
             let is_valid = length == PLAINTEXT_COOKIE_LEN && bytes[0] == 0;
             return Placement::from_bytes(&bytes[1..PLAINTEXT_COOKIE_LEN]).filter(|_| is_valid);
         }
-        let key = keys.iter().find(|key| key.id.get() == bytes[0]).filter(|_| length == ENCRYPTED_COOKIE_LEN)?;
+        let key = keys
+            .iter()
+            .find(|key| key.id.get() == bytes[0])
+            .filter(|_| length == ENCRYPTED_COOKIE_LEN)?;
         let (front, ciphertext) = bytes.split_at_mut(1 + NONCE_LEN);
         let nonce = Nonce::try_assume_unique_for_key(&front[1..]).ok()?;
         // Compares the tag in constant time.

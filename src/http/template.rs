@@ -111,7 +111,8 @@ enum PortPolicy {
     IfScheme(&'static str),
 }
 
-const PLACEHOLDERS: [&str; 7] = ["scheme", "host", "path", "query", "client", "identity", "request_id"];
+const PLACEHOLDERS: [&str; 7] =
+    ["scheme", "host", "path", "query", "client", "identity", "request_id"];
 
 /// Placeholder names from other load balancers, and their equivalents here.
 const ALIASES: &[(&str, &str)] = &[
@@ -246,7 +247,8 @@ impl Template {
                     write_uri(out, path, |byte| is_pchar(byte) || byte == b'/');
                 }
                 Part::Query(separator) => {
-                    if let Some(query) = values.query.filter(|q| !q.is_empty() || *separator == "?") {
+                    if let Some(query) = values.query.filter(|q| !q.is_empty() || *separator == "?")
+                    {
                         out.extend_from_slice(separator.as_bytes());
                         write_uri(out, query, |byte| is_pchar(byte) || b"/?".contains(&byte));
                     }
@@ -326,7 +328,8 @@ fn find_placeholder(text: &str) -> Result<&'static str, TemplateError> {
     let lower = text.trim().trim_start_matches('$').to_ascii_lowercase().replace('-', "_");
     let alias = ALIASES.iter().find(|(alias, _)| *alias == lower).map(|(_, meant)| *meant);
     let nearest = PLACEHOLDERS.into_iter().map(|word| (edit_distance(&lower, word), word)).min();
-    let nearest = nearest.filter(|(distance, word)| distance * 2 <= word.len()).map(|(_, word)| word);
+    let nearest =
+        nearest.filter(|(distance, word)| distance * 2 <= word.len()).map(|(_, word)| word);
     Err(TemplateError::Unknown { word: text.to_owned(), meant: alias.or(nearest) })
 }
 

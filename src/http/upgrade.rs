@@ -32,7 +32,8 @@ impl UpgradeOffer {
         };
         let mut chosen = upgrade_protocols(response.fields);
         chosen.next().is_some_and(is_offered)
-            && chosen.all(|protocol| is_offered(protocol) || protocol.eq_ignore_ascii_case(b"HTTP/1.1"))
+            && chosen
+                .all(|protocol| is_offered(protocol) || protocol.eq_ignore_ascii_case(b"HTTP/1.1"))
     }
 }
 
@@ -68,8 +69,10 @@ mod tests {
         let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\n{offered}\r\n");
         let head = parse_request(request.as_bytes(), &mut space, &limits).unwrap().unwrap();
         let offer = UpgradeOffer::from_request(&head)?;
-        let (response, mut space) = (format!("HTTP/1.1 101 X\r\n{chosen}\r\n"), FieldStorage::new());
-        let head = parse_response(response.as_bytes(), &mut space, &limits, "GET").unwrap().unwrap();
+        let (response, mut space) =
+            (format!("HTTP/1.1 101 X\r\n{chosen}\r\n"), FieldStorage::new());
+        let head =
+            parse_response(response.as_bytes(), &mut space, &limits, "GET").unwrap().unwrap();
         Some(offer.allows(&head))
     }
 

@@ -245,7 +245,8 @@ fn read_extensions(mut extensions: FieldReader<'_>) -> Result<ClientHello, Clien
 }
 
 fn read_server_name(extension: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let mut names = FieldReader { rest: extension, context: "invalid SNI extension" }.read_list()?;
+    let mut names =
+        FieldReader { rest: extension, context: "invalid SNI extension" }.read_list()?;
     let mut found = None;
     while !names.rest.is_empty() {
         let (kind, name) = (names.read_u8()?, names.read_u16_prefixed()?);
@@ -276,7 +277,8 @@ fn normalize_host_name(name: &[u8]) -> Result<Option<String>, ClientHelloError> 
 }
 
 fn read_alpn(extension: &[u8]) -> Result<Vec<Vec<u8>>, ClientHelloError> {
-    let mut protocols = FieldReader { rest: extension, context: "invalid ALPN extension" }.read_list()?;
+    let mut protocols =
+        FieldReader { rest: extension, context: "invalid ALPN extension" }.read_list()?;
     let mut offered = Vec::new();
     while !protocols.rest.is_empty() {
         let protocol = protocols.read_u8_prefixed()?;

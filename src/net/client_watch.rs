@@ -95,12 +95,17 @@ impl<'a> ClientWatch<'a> {
     pub(crate) fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         match self.0 {
             WatchTarget::Socket(socket) => socket.poll_event(cx, started),
-            WatchTarget::Multiplexed(stream) => stream.poll_cancelled(cx).map(|()| ClientEvent::Disconnected),
+            WatchTarget::Multiplexed(stream) => {
+                stream.poll_cancelled(cx).map(|()| ClientEvent::Disconnected)
+            }
         }
     }
 
     /// Returns the output of `future`, or `None` if the client disconnects first.
-    pub(crate) async fn run_until_disconnect<T>(self, future: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn run_until_disconnect<T>(
+        self,
+        future: impl Future<Output = T>,
+    ) -> Option<T> {
         tokio::select! {
             // If both are ready, the disconnect wins.
             biased;
@@ -121,7 +126,9 @@ impl SocketWatch<'_> {
         let waited = time::now().saturating_duration_since(started);
         let mut unread = [0; PEEK_LEN];
         let len = self.stream.peek(&mut unread).await.unwrap_or(0);
-        if !self.received.expects_response(&unread[..len]) || self.is_late_fin(waited, &unread[..len]) {
+        if !self.received.expects_response(&unread[..len])
+            || self.is_late_fin(waited, &unread[..len])
+        {
             return;
         }
         let _ = self.stream.ready(Interest::ERROR).await;
@@ -149,7 +156,8 @@ impl SocketWatch<'_> {
             return waited >= LATE_FIN_THRESHOLD_TLS;
         }
         let idle_ms = || tcp_info(self.stream).map_or(0, |info| info.tcpi_last_data_recv);
-        waited >= LATE_FIN_THRESHOLD && Duration::from_millis(idle_ms().into()) >= LATE_FIN_THRESHOLD
+        waited >= LATE_FIN_THRESHOLD
+            && Duration::from_millis(idle_ms().into()) >= LATE_FIN_THRESHOLD
     }
 }
 
@@ -219,7 +227,11 @@ mod tests {
             let (mut client, accepted) = socket_pair().await;
             client.write_all(sent).await.unwrap();
             client.shutdown().await.unwrap();
-            assert_eq!(fin_is_disconnect(&accepted, received).await, expected, "{sent:?}, {received:?}");
+            assert_eq!(
+                fin_is_disconnect(&accepted, received).await,
+                expected,
+                "{sent:?}, {received:?}"
+            );
             // Peeking must not consume the data.
             let mut unread = [0; 8];
             assert_eq!(accepted.try_read(&mut unread).unwrap(), sent.len());
@@ -236,8 +248,9 @@ mod tests {
         ] {
             let (mut client, accepted) = socket_pair().await;
             client.write_all(b"GET /").await.unwrap();
-            let watch_task =
-                tokio::spawn(async move { ClientWatch::new(&accepted, received).wait_for_disconnect().await });
+            let watch_task = tokio::spawn(async move {
+                ClientWatch::new(&accepted, received).wait_for_disconnect().await
+            });
             // This sleep is necessary, because elapsed time is the behavior under test.
             tokio::time::sleep(threshold + LATE_FIN_THRESHOLD).await;
             assert!(!watch_task.is_finished(), "{received:?}");
@@ -248,8 +261,12 @@ mod tests {
 
     #[tokio::test]
     async fn reset_is_always_a_disconnect() {
-        for received in [ReceivedData::Request, ReceivedData::Nothing, ReceivedData::Handshake, ReceivedData::ClientHello]
-        {
+        for received in [
+            ReceivedData::Request,
+            ReceivedData::Nothing,
+            ReceivedData::Handshake,
+            ReceivedData::ClientHello,
+        ] {
             for half_closed in [false, true] {
                 let (mut client, accepted) = socket_pair().await;
                 client.write_all(b"GET /").await.unwrap();

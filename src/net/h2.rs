@@ -5,21 +5,21 @@
 //! writing a stream moves only the payload of DATA frames, so bodies and tunnels use the same relay
 //! code as sockets. A stream buffers no more than its flow control windows allow.
 
-mod client_stream;
 mod backend_io;
+mod client_stream;
 mod client_transport;
 mod liveness;
-mod stream_slots;
 mod recv_body;
 mod send_body;
 mod server_stream;
 mod shared_connection;
+mod stream_slots;
 
 pub(crate) use client_stream::ClientStream;
 pub(crate) use client_transport::{ClientTransport, ClientTransportIo};
-pub(crate) use stream_slots::CapacityObserver;
 pub(crate) use server_stream::ServerStream;
 pub(crate) use shared_connection::SharedConnection;
+pub(crate) use stream_slots::CapacityObserver;
 
 use std::io;
 

@@ -131,7 +131,11 @@ mod tests {
         assert_eq!(cause_for(libc::EMFILE), Some(PauseCause::ProcessFiles));
         assert_eq!(cause_for(libc::ENOBUFS), Some(PauseCause::Buffers));
         assert_eq!(cause_for(libc::ECONNABORTED), None);
-        assert_eq!(cause_for(libc::EBADF), Some(PauseCause::Other), "an unknown error must pause the listener");
+        assert_eq!(
+            cause_for(libc::EBADF),
+            Some(PauseCause::Other),
+            "an unknown error must pause the listener"
+        );
     }
 
     #[test]

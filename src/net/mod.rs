@@ -60,4 +60,4 @@ pub use resolver::{Family, ResolveError, Resolved, Resolver};
 #[cfg(feature = "node")]
 pub(crate) use timer::PreciseTimer;
 #[cfg(feature = "node")]
-pub(crate) use user::{switch_user, is_writable};
+pub(crate) use user::{is_writable, switch_user};

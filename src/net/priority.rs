@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn priority_changes_affect_only_the_calling_thread() {
         let before = current_nice();
-        let raised = std::thread::spawn(|| (raise_thread_priority(), current_nice())).join().unwrap();
+        let raised =
+            std::thread::spawn(|| (raise_thread_priority(), current_nice())).join().unwrap();
         match raised {
             (Ok(()), nice) => assert_eq!(nice, HIGH_PRIORITY_NICE),
             (Err(error), nice) => {

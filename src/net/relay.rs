@@ -38,7 +38,7 @@ mod pace;
 mod splice;
 pub(in crate::net) mod transport;
 
-use closing::{wait_for_delivery, surviving_socket};
+use closing::{surviving_socket, wait_for_delivery};
 use duplex::Duplex;
 use transport::RelayIo;
 

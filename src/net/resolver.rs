@@ -23,8 +23,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::answer::{LookupResult, combine_answers, sort_and_dedup};
-use self::families::HostConnectivity;
 pub use self::families::Family;
+use self::families::HostConnectivity;
 use self::name_servers::NameServers;
 use self::settings::Settings;
 use crate::base::{Host, time};
@@ -211,7 +211,9 @@ impl Resolver {
         };
         let mut current = current.lock();
         let text = match (read_optional_file(path), &*current) {
-            (Ok(text), Some((cached_text, servers))) if text == *cached_text => return Ok(Arc::clone(servers)),
+            (Ok(text), Some((cached_text, servers))) if text == *cached_text => {
+                return Ok(Arc::clone(servers));
+            }
             (Ok(text), _) => text,
             // Keep the current servers after a read error, such as running out of file descriptors.
             (Err(_), Some((_, servers))) => return Ok(Arc::clone(servers)),

@@ -65,7 +65,10 @@ impl SocketRegistry {
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub fn bind_tcp_freebind(&self, address: SocketAddr) -> io::Result<(TcpListener, Registration)> {
+    pub fn bind_tcp_freebind(
+        &self,
+        address: SocketAddr,
+    ) -> io::Result<(TcpListener, Registration)> {
         let (mut group, registration) = self.bind_tcp_group(address, 1, &TcpOptions::default())?;
         Ok((group.pop().ok_or(io::ErrorKind::NotFound)?, registration))
     }

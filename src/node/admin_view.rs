@@ -18,7 +18,7 @@ use crate::admin::commands::{Command, CommandError};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::event_query::EventQuery;
 use crate::admin::limited_clients::{ClientFilter, LimitedClients};
-use crate::admin::node_api::{ApiFuture, NodeApi, NODE_STOPPED};
+use crate::admin::node_api::{ApiFuture, NODE_STOPPED, NodeApi};
 use crate::admin::overview::{Overview, SeriesByName};
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::admin::{View, api_types};

@@ -80,7 +80,9 @@ pub(super) fn find_backend<'a>(pool: &'a PoolPlan, backend: &Endpoint) -> Option
 /// Whether the backend is still configured as it was when the override was issued.
 fn override_applies(value: OverrideValue, configured: Option<&BackendPlan>) -> bool {
     match value {
-        OverrideValue::Drain { fingerprint: expected_fingerprint, .. } => fingerprint(configured) == expected_fingerprint,
+        OverrideValue::Drain { fingerprint: expected_fingerprint, .. } => {
+            fingerprint(configured) == expected_fingerprint
+        }
         OverrideValue::Add { .. } => configured.is_none(),
         OverrideValue::Remove { fingerprint: expected_fingerprint }
         | OverrideValue::Weight { fingerprint: expected_fingerprint, .. } => {
@@ -177,7 +179,8 @@ fn apply_to_pool(pool: &mut PoolPlan, changes: &[(&Endpoint, OverrideValue)]) {
                 pool.backends.retain(|existing| existing.address != **backend);
             }
             OverrideValue::Weight { weight, .. } => {
-                let changed = pool.backends.iter_mut().find(|existing| existing.address == **backend);
+                let changed =
+                    pool.backends.iter_mut().find(|existing| existing.address == **backend);
                 changed.into_iter().for_each(|existing| existing.weight = weight);
             }
             _ => {}
@@ -201,8 +204,10 @@ pub(super) fn closing_drains(
     let pools = pools_by_name(file_plan);
     let closing_drain = |(target, version, entry, _): (&BackendRef, u64, &Override, bool)| {
         let configured = find_backend(pools.get(&target.rule)?, &target.backend);
-        let closes_connections = matches!(entry.value, OverrideValue::Drain { close_connections: true, .. });
-        (closes_connections && override_applies(entry.value, configured)).then(|| (target.clone(), version))
+        let closes_connections =
+            matches!(entry.value, OverrideValue::Drain { close_connections: true, .. });
+        (closes_connections && override_applies(entry.value, configured))
+            .then(|| (target.clone(), version))
     };
     active_overrides(store, now).filter_map(closing_drain).collect()
 }
@@ -226,7 +231,11 @@ pub(super) fn drained_backends<'a>(
 }
 
 /// All overrides of backends, sorted by pool and backend.
-pub(super) fn list_overrides(plan: &Plan, store: &OverrideStore, now: Instant) -> Vec<OverrideEntry> {
+pub(super) fn list_overrides(
+    plan: &Plan,
+    store: &OverrideStore,
+    now: Instant,
+) -> Vec<OverrideEntry> {
     let pools = pools_by_name(plan);
     let mut sorted: Vec<OverrideEntry> = active_overrides(store, now)
         .map(|(target, since_ms, entry, _)| {
@@ -235,7 +244,9 @@ pub(super) fn list_overrides(plan: &Plan, store: &OverrideStore, now: Instant) -
                     Some("this node has no rule or route with this name")
                 }
                 None => Some("this node has no rule with this name"),
-                Some(pool) if !override_applies(entry.value, find_backend(pool, &target.backend)) => {
+                Some(pool)
+                    if !override_applies(entry.value, find_backend(pool, &target.backend)) =>
+                {
                     Some("the backend's configuration differs from when the override was issued")
                 }
                 Some(_) => None,
@@ -321,7 +332,8 @@ mod tests {
         ]);
         let applied = |plan: &Plan| backends(&apply(plan, &store, now));
         assert_eq!(applied(&file), ["10.0.0.2:80 5", "10.0.0.8:80 3", "10.0.0.9:80 2"]);
-        let drained = |plan: &Plan| drained_backends(plan, &store, now)[&plan.rules[0].name].clone();
+        let drained =
+            |plan: &Plan| drained_backends(plan, &store, now)[&plan.rules[0].name].clone();
         assert_eq!(drained(&file), ["10.0.0.2:80".parse().unwrap()].into());
 
         // The file gains another backend: the overrides still apply.
@@ -332,7 +344,10 @@ mod tests {
             plan("\"10.0.0.1:80\", { address: \"10.0.0.2:80\", weight: 7 }, \"10.0.0.9:80\"");
         assert_eq!(applied(&reconfigured), ["10.0.0.2:80 7", "10.0.0.9:80 1", "10.0.0.8:80 3"]);
         assert!(drained(&reconfigured).is_empty());
-        let inactive_count = list_overrides(&reconfigured, &store, now).iter().filter(|entry| entry.inactive_reason.is_some()).count();
+        let inactive_count = list_overrides(&reconfigured, &store, now)
+            .iter()
+            .filter(|entry| entry.inactive_reason.is_some())
+            .count();
         assert_eq!(inactive_count, 3);
         // Removals and weights do not apply to backends that left the file.
         let reduced = plan("\"10.0.0.3:80\"");
@@ -378,7 +393,11 @@ rules:
             ("web/a", "10.0.0.1:80", OverrideValue::Weight { weight: 5, fingerprint }),
             ("web/b#2", "10.0.0.1:80", OverrideValue::Remove { fingerprint }),
             ("web/b", "10.0.0.9:80", OverrideValue::Add { weight: 2 }),
-            ("web/b", "10.0.0.1:80", OverrideValue::Drain { fingerprint, close_connections: false }),
+            (
+                "web/b",
+                "10.0.0.1:80",
+                OverrideValue::Drain { fingerprint, close_connections: false },
+            ),
             ("web/c", "10.0.0.9:80", OverrideValue::Add { weight: 2 }),
         ]);
         let now = time::now();
@@ -399,8 +418,13 @@ rules:
         let drained = drained_backends(&file, &store, now);
         let non_empty = drained.iter().filter(|(_, backends)| !backends.is_empty());
         assert_eq!(non_empty.map(|(name, _)| name.to_string()).collect::<Vec<_>>(), ["web/b"]);
-        let inactive_reasons = list_overrides(&file, &store, now).into_iter().filter_map(|entry| entry.inactive_reason);
-        assert_eq!(inactive_reasons.collect::<Vec<_>>(), ["this node has no rule or route with this name"]);
+        let inactive_reasons = list_overrides(&file, &store, now)
+            .into_iter()
+            .filter_map(|entry| entry.inactive_reason);
+        assert_eq!(
+            inactive_reasons.collect::<Vec<_>>(),
+            ["this node has no rule or route with this name"]
+        );
     }
 
     /// Nodes of different versions compare fingerprints, and a drain must apply on all of them.

@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::admin_view::AdminView;
+use super::backend_overrides;
 use super::build::{self, RuleDeps};
 use super::disk_writes::DiskWriteStats;
 use super::events::{self, EventRing};
 use super::expiry::watch_expiry;
 use super::instance::Node;
 use super::listeners::{ControlListener, ListenError};
-use super::backend_overrides;
 use super::overrides::{close_connections_on_notify, maintain_backends, maintain_bans_and_drains};
 use super::overview::record_traffic;
 use super::peer_calls::serve_peer_queries;
@@ -228,7 +228,10 @@ impl Node {
         node.serve_admin(admin_listener, drain);
         let peer_queries = serve_peer_queries(Arc::downgrade(&node), queries);
         node.tasks.lock().push(spawn_supervised("peer calls", peer_queries));
-        let closing = close_connections_on_notify(Arc::downgrade(&node), Arc::clone(&node.rule_deps.close_notify));
+        let closing = close_connections_on_notify(
+            Arc::downgrade(&node),
+            Arc::clone(&node.rule_deps.close_notify),
+        );
         node.tasks.lock().push(spawn_supervised("cuts", closing));
         if node.cluster.is_none() {
             let rotation = rotate_tickets(&node.rule_deps.tickets);
@@ -275,8 +278,9 @@ impl Node {
             let addresses = plan.rules.iter().flat_map(|rule| rule.listen.iter().copied());
             listeners.bind(&self.sockets, addresses, self.boot_plan.workers, &plan.tcp)?
         };
-        let running_plan =
-            self.overrides.with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
+        let running_plan = self
+            .overrides
+            .with_store(|store| backend_overrides::plan_for_build(&plan, store, time::now()));
         let next = build::build_snapshot(&running_plan, &previous, &self.rule_deps)?;
         self.update_added_backends(&plan, &next);
         build::wait_for_first_checks(&next, &previous).await;
@@ -300,8 +304,8 @@ impl Node {
         let api = Arc::new(AdminView(Arc::downgrade(self)));
         let AdminPlan { token, trusted_origins, .. } = self.boot_plan.admin.clone();
         let plan = ServerPlan { trusted_origins, ..ServerPlan::new(token) };
-        let serving = listener
-            .serve(drain, move |listener, drain| admin::serve(plan, listener, api, drain));
+        let serving =
+            listener.serve(drain, move |listener, drain| admin::serve(plan, listener, api, drain));
         self.admin_tasks.lock().push(spawn_supervised("admin", serving));
     }
 
@@ -318,7 +322,10 @@ impl Node {
             "started"
         );
         let version = env!("CARGO_PKG_VERSION");
-        self.emit_event(EventKind::NodeStarted, format!("{} started, version {version}", self.name));
+        self.emit_event(
+            EventKind::NodeStarted,
+            format!("{} started, version {version}", self.name),
+        );
         self.emit_expiry_events();
     }
 }

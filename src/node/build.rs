@@ -16,6 +16,7 @@ use crate::http::sticky_cookie::CookieKeys;
 use crate::net::tls::TicketKeys;
 use crate::net::tls::{SetupError, TerminatePlan, TlsMode, TlsPlan};
 use crate::net::{Resolver, prefetch};
+use crate::proxy::http::filter::RuleFilterSettings;
 use crate::proxy::{
     AccessLog, AccessLogPlan, HttpPlanError, PasswordThreads, Rule, RulePlan, RuleTls, Snapshot,
 };
@@ -72,10 +73,17 @@ pub(super) fn build_snapshot(
     let access_log =
         open_access_log(plan.access_log.as_ref(), previous).map_err(BuildError::AccessLog)?;
     for rule in &plan.rules {
-        rule.http.as_ref().map_or(Ok(()), http::validate).map_err(|error| http_error(rule, error))?;
+        rule.http
+            .as_ref()
+            .map_or(Ok(()), http::validate)
+            .map_err(|error| http_error(rule, error))?;
     }
     let rules = plan.rules.iter().zip(tls);
-    let rules = rules.map(|(rule, tls)| build_rule(rule, tls, previous, deps));
+    let no_filters = RuleFilterSettings::default();
+    let rules = rules.map(|(rule, tls)| {
+        let filters = plan.filters.get(&rule.name).unwrap_or(&no_filters);
+        build_rule(rule, filters, tls, previous, deps)
+    });
     let rules = rules.collect::<Result<_, _>>()?;
     Ok(Snapshot::new(rules, plan.tcp, access_log))
 }
@@ -159,30 +167,35 @@ fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
 
 fn build_rule(
     plan: &RulePlan,
+    filters: &RuleFilterSettings,
     tls: Option<Arc<RuleTls>>,
     previous: &Snapshot,
     deps: &RuleDeps,
 ) -> Result<Arc<Rule>, BuildError> {
     let old = previous.rule(&plan.name);
-    if let Some(old) = old.filter(|old| old.plan == *plan) {
+    let same_filters =
+        |old: &Rule| old.http.as_ref().is_none_or(|http| http.filter_settings() == filters);
+    if let Some(old) = old.filter(|old| old.plan == *plan && same_filters(old)) {
         return Ok(Arc::clone(old));
     }
     // Each component is reused if its part of the plan is unchanged.
-    let if_unchanged = |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
+    let if_unchanged =
+        |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
     let pool = match if_unchanged(|old, new| old.pool == new.pool && same_queue_access(old, new)) {
         Some(old) => Arc::clone(&old.pool),
         None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
     };
     let http = plan.http.as_ref().map(|http| {
-        let built = http::build(plan, http, &pool, old.map(|old| &**old), deps);
+        let built = http::build(plan, http, filters, &pool, old.map(|old| &**old), deps);
         built.map(Arc::new).map_err(|error| http_error(plan, error))
     });
     Ok(Arc::new(Rule {
         pool,
         http: http.transpose()?,
         access: Access::new(&plan.access),
-        caps: match if_unchanged(|old, new| old.caps == new.caps && same_client_grouping(old, new)) {
+        caps: match if_unchanged(|old, new| old.caps == new.caps && same_client_grouping(old, new))
+        {
             Some(old) => old.caps.clone(),
             None => {
                 let old = old.and_then(|old| old.caps.as_deref());
@@ -379,12 +392,30 @@ mod tests {
             let mut plan = plan(64);
             plan.rules[0].pool.queue.size = size;
             let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
-            let is_reused = |next: &Snapshot| Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool);
+            let is_reused =
+                |next: &Snapshot| Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool);
             plan.rules[0].idle_timeout *= 2;
             assert!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()));
             plan.rules[0].authorization = Some(rules.clone());
             assert_eq!(is_reused(&build_snapshot(&plan, &first, &deps).unwrap()), !replaced);
         }
+    }
+
+    #[tokio::test]
+    async fn a_change_in_filter_settings_rebuilds_the_rule_and_keeps_its_pool() {
+        let text = "rules: [{ listen: \"127.0.0.1:8001\", protocol: http, \
+                    backends: [\"127.0.0.1:8002\"] }]";
+        let (mut plan, deps) =
+            (config::parse(text, "lb.yaml", Path::new("")).unwrap().plan, rule_deps());
+        let first = build_snapshot(&plan, &Snapshot::empty(), &deps).unwrap();
+        assert!(Arc::ptr_eq(
+            &first.rules[0],
+            &build_snapshot(&plan, &first, &deps).unwrap().rules[0]
+        ));
+        plan.filters.values_mut().for_each(|filters| filters.routes.push(Default::default()));
+        let next = build_snapshot(&plan, &first, &deps).unwrap();
+        assert!(!Arc::ptr_eq(&first.rules[0], &next.rules[0]));
+        assert!(Arc::ptr_eq(&first.rules[0].pool, &next.rules[0].pool));
     }
 
     #[tokio::test]

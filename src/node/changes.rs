@@ -49,7 +49,8 @@ impl ConfigChanges {
     /// The changes from `old` to `new` that take effect on a node that was started with `boot`.
     /// Reverting a key that was waiting for a restart changes nothing.
     pub(super) fn applied(boot: &Plan, old: &Plan, new: &Plan) -> ConfigChanges {
-        let (old_pending, new_pending) = (keys_requiring_restart(boot, old), keys_requiring_restart(boot, new));
+        let (old_pending, new_pending) =
+            (keys_requiring_restart(boot, old), keys_requiring_restart(boot, new));
         let mut changes = ConfigChanges::between(old, new);
         changes.keys.retain(|key| !old_pending.contains(key) && !new_pending.contains(key));
         changes

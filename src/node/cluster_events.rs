@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{sleep, sleep_until};
 
-use super::events::{Cursor, NodeEvents, HOLD_BACK_DELAY, merge};
+use super::events::{Cursor, HOLD_BACK_DELAY, NodeEvents, merge};
 use super::instance::Node;
 use super::peer_calls::PeerQuery;
 use crate::admin::api_types::Events;
@@ -58,7 +58,10 @@ impl Node {
             merged.events.retain(|event| query.matches_kind(&event.kind));
             omitted += merged.left_off;
             merged.left_off = omitted;
-            if !merged.events.is_empty() || next_poll > deadline || drain_watch.stage() == Draining::Over {
+            if !merged.events.is_empty()
+                || next_poll > deadline
+                || drain_watch.stage() == Draining::Over
+            {
                 return Ok(merged);
             }
             // `merge` produced this cursor, so it is valid.

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use self::scope::{NamedPool, Scope, join_truncated};
 use self::undrain::plan_undrain;
-use super::instance::Node;
 use super::backend_overrides;
+use super::instance::Node;
 use crate::admin::commands::{BackendSelector, Command, CommandError};
 use crate::base::events::EventKind;
 use crate::base::{Endpoint, RuleName, time};
@@ -60,14 +60,18 @@ impl Node {
             _ => Vec::new(),
         };
         let (overrides, duration, message) = match command {
-            Command::Ban { client, duration, close_connections } => self.ban(client, duration, close_connections),
+            Command::Ban { client, duration, close_connections } => {
+                self.ban(client, duration, close_connections)
+            }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
             Command::Unban { client } => self.unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 self.drain_backend(&selector, keep_last, close_connections)?
             }
             Command::Undrain(selector) => self.undrain_backend(&selector)?,
-            Command::Add { selector, weight } => self.add_backend(&selector, &added_addresses, weight)?,
+            Command::Add { selector, weight } => {
+                self.add_backend(&selector, &added_addresses, weight)?
+            }
             Command::Remove { selector, keep_last } => self.remove_backend(&selector, keep_last)?,
             Command::SetWeight { selector, weight, keep_last } => {
                 self.set_backend_weight(&selector, weight, keep_last)?
@@ -104,14 +108,23 @@ impl Node {
         Ok(message + &loss_warning.unwrap_or_default())
     }
 
-    fn ban(&self, client: IpNet, duration: Option<Duration>, close_connections: bool) -> PlannedCommand {
+    fn ban(
+        &self,
+        client: IpNet,
+        duration: Option<Duration>,
+        close_connections: bool,
+    ) -> PlannedCommand {
         let duration_text = match duration {
             Some(duration) => format!(" for {}", humantime::format_duration(duration)),
             None => " permanently".to_owned(),
         };
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
         let message = format!("{} is banned{duration_text}{closed_note}", format_client(client));
-        (vec![(OverrideKey::Client(client), OverrideValue::Ban { close_connections })], duration, message)
+        (
+            vec![(OverrideKey::Client(client), OverrideValue::Ban { close_connections })],
+            duration,
+            message,
+        )
     }
 
     fn unban(&self, client: IpNet) -> Result<PlannedCommand, CommandError> {
@@ -142,14 +155,20 @@ impl Node {
         close_connections: bool,
     ) -> Result<PlannedCommand, CommandError> {
         let (file_plan, backend) = (self.plan(), &selector.backend);
-        let (scope, pools_with_backend) = (Scope::from_selector(selector, &file_plan).pools()?, self.pool_names_containing(backend));
+        let (scope, pools_with_backend) = (
+            Scope::from_selector(selector, &file_plan).pools()?,
+            self.pool_names_containing(backend),
+        );
         let pools = filter_by_name(&pools_with_backend, &scope);
         if pools.is_empty() {
             return Err(self.unknown_backend_error(backend, &scope));
         }
         let drain_override = |pool: &NamedPool<'_>| {
             let fingerprint = backend_overrides::fingerprint(pool.configured_backend(backend));
-            (OverrideKey::Drain(pool.backend_ref(backend)), OverrideValue::Drain { fingerprint, close_connections })
+            (
+                OverrideKey::Drain(pool.backend_ref(backend)),
+                OverrideValue::Drain { fingerprint, close_connections },
+            )
         };
         let warning = self.check_last_backend(&pools, backend, keep_last)?;
         let closed_note = if close_connections { "; its open connections are closed" } else { "" };
@@ -201,10 +220,14 @@ impl Node {
         let (file_plan, running) = (self.plan(), self.running_plan());
         let pool = Scope::from_selector(selector, &file_plan).pool_to_add_to()?;
         let (backend, name) = (&selector.backend, &pool.plan.rule);
-        let (names, active_pool) = (self.resolved_names(), backend_overrides::find_pool(&running, name));
+        let (names, active_pool) =
+            (self.resolved_names(), backend_overrides::find_pool(&running, name));
         let find_existing = |backend: &Endpoint| {
-            let mut candidates = [Some(backend), names.hostname_of(name, backend)].into_iter().flatten();
-            candidates.find(|candidate| active_pool.is_some_and(|pool| has_backend(pool, candidate))).cloned()
+            let mut candidates =
+                [Some(backend), names.hostname_of(name, backend)].into_iter().flatten();
+            candidates
+                .find(|candidate| active_pool.is_some_and(|pool| has_backend(pool, candidate)))
+                .cloned()
         };
         // A hostname is a duplicate if the pool already has all of its addresses.
         let by_address = || {
@@ -213,7 +236,8 @@ impl Node {
             matches?.into_iter().next()
         };
         if let Some(existing) = find_existing(backend).or_else(by_address) {
-            let alias_note = if existing == *backend { String::new() } else { format!(", as {existing}") };
+            let alias_note =
+                if existing == *backend { String::new() } else { format!(", as {existing}") };
             let problem = format!(
                 "{name} already has {backend}{alias_note}; change its weight with `tidegate \
                  backend weight {} {existing} …`",
@@ -235,7 +259,10 @@ impl Node {
         let value = match (pool.configured_backend(backend), weight) {
             (None, weight) => OverrideValue::Add { weight: weight.unwrap_or(1) },
             (Some(configured), Some(weight)) if weight != configured.weight => {
-                OverrideValue::Weight { weight, fingerprint: backend_overrides::fingerprint(Some(configured)) }
+                OverrideValue::Weight {
+                    weight,
+                    fingerprint: backend_overrides::fingerprint(Some(configured)),
+                }
             }
             (Some(_), _) => OverrideValue::Lifted,
         };
@@ -269,9 +296,9 @@ impl Node {
         }
         let remove_override = |pool: &NamedPool<'_>| {
             let value = match pool.configured_backend(backend) {
-                Some(configured) => {
-                    OverrideValue::Remove { fingerprint: backend_overrides::fingerprint(Some(configured)) }
-                }
+                Some(configured) => OverrideValue::Remove {
+                    fingerprint: backend_overrides::fingerprint(Some(configured)),
+                },
                 None => OverrideValue::Lifted,
             };
             (OverrideKey::Backend(pool.backend_ref(backend)), value)
@@ -297,9 +324,10 @@ impl Node {
         let weight_override = |pool: &NamedPool<'_>| {
             let value = match pool.configured_backend(backend) {
                 Some(configured) if configured.weight == weight => OverrideValue::Lifted,
-                Some(configured) => {
-                    OverrideValue::Weight { weight, fingerprint: backend_overrides::fingerprint(Some(configured)) }
-                }
+                Some(configured) => OverrideValue::Weight {
+                    weight,
+                    fingerprint: backend_overrides::fingerprint(Some(configured)),
+                },
                 None => OverrideValue::Add { weight },
             };
             (OverrideKey::Backend(pool.backend_ref(backend)), value)
@@ -308,7 +336,8 @@ impl Node {
             0 => self.check_last_backend(&pools, backend, keep_last)?,
             _ => String::new(),
         };
-        let message = format!("{backend} has weight {weight} in {}{warning}", join_pool_names(&pools));
+        let message =
+            format!("{backend} has weight {weight} in {}{warning}", join_pool_names(&pools));
         Ok((pools.iter().map(weight_override).collect(), None, message))
     }
 
@@ -330,7 +359,9 @@ impl Node {
         let scope = Scope::from_selector(selector, file_plan).pools()?;
         let mut selector = selector.clone();
         if filter_by_name(&configured_pool_names(running, backend), &scope).is_empty() {
-            let mut hostnames = scope.iter().filter_map(|pool| names.single_address_hostname(&pool.plan.rule, backend));
+            let mut hostnames = scope
+                .iter()
+                .filter_map(|pool| names.single_address_hostname(&pool.plan.rule, backend));
             selector.backend = hostnames.next().unwrap_or(backend).clone();
         }
         Ok(selector)
@@ -369,7 +400,8 @@ impl Node {
         let scope: HashSet<&RuleName> = scope.iter().map(|pool| &pool.plan.rule).collect();
         let names = self.resolved_names();
         // One address of a hostname can be drained, but not removed or reweighted.
-        let resolved = scope.iter().find_map(|pool| Some((pool, names.hostname_of(pool, backend)?)));
+        let resolved =
+            scope.iter().find_map(|pool| Some((pool, names.hostname_of(pool, backend)?)));
         if let Some((pool, name)) = resolved {
             return CommandError::Conflict(format!(
                 "{backend} is one of several addresses of {name} in {pool}; use the hostname \
@@ -381,7 +413,10 @@ impl Node {
         let available = pools.filter(|pool| scope.contains(&pool.rule)).flat_map(|pool| {
             pool.backends.iter().map(|configured| format!("{} ({})", configured.address, pool.rule))
         });
-        CommandError::NotFound(format!("unknown backend {backend}; available: {}", join_truncated(available)))
+        CommandError::NotFound(format!(
+            "unknown backend {backend}; available: {}",
+            join_truncated(available)
+        ))
     }
 }
 
@@ -391,7 +426,11 @@ fn has_backend(pool: &PoolPlan, backend: &Endpoint) -> bool {
 
 /// The names of the pools of `plan` that have the backend.
 fn configured_pool_names(plan: &Plan, backend: &Endpoint) -> HashSet<RuleName> {
-    let matching = plan.rules.iter().flat_map(backend_overrides::pools).filter(|pool| has_backend(pool, backend));
+    let matching = plan
+        .rules
+        .iter()
+        .flat_map(backend_overrides::pools)
+        .filter(|pool| has_backend(pool, backend));
     matching.map(|pool| pool.rule.clone()).collect()
 }
 

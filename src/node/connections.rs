@@ -9,7 +9,7 @@ use super::instance::Node;
 use super::peer_calls::PeerQuery;
 use crate::admin::commands::CommandError;
 use crate::admin::connections::{
-    ConnectionOperation, Connection, ConnectionFilter, ConnectionQuery, ConnectionSelector,
+    Connection, ConnectionFilter, ConnectionOperation, ConnectionQuery, ConnectionSelector,
     Connections, KillResult,
 };
 use crate::base::{Endpoint, time};
@@ -26,8 +26,12 @@ impl Node {
         max_bytes: usize,
     ) -> Result<Box<RawValue>, CommandError> {
         match operation {
-            ConnectionOperation::List(query) => truncated_json(self.list_connections(query).await?, max_bytes),
-            ConnectionOperation::Kill(filter) => to_raw_value(&self.kill_connections(filter).await?),
+            ConnectionOperation::List(query) => {
+                truncated_json(self.list_connections(query).await?, max_bytes)
+            }
+            ConnectionOperation::Kill(filter) => {
+                to_raw_value(&self.kill_connections(filter).await?)
+            }
         }
         .map_err(serialization_error)
     }
@@ -49,8 +53,11 @@ impl Node {
         let action = SurveyAim::List(query.sort, query.limit);
         let survey = self.workers.survey(self.to_proxy_filter(&query.filter)?, action).await;
         let now_ms = time::unix_ms();
-        let connections: Vec<_> =
-            survey.connections.into_iter().map(|connection| api_connection(connection, now_ms)).collect();
+        let connections: Vec<_> = survey
+            .connections
+            .into_iter()
+            .map(|connection| api_connection(connection, now_ms))
+            .collect();
         Ok(Connections {
             live: self.workers.live(),
             total: survey.matched,
@@ -61,7 +68,10 @@ impl Node {
     }
 
     /// Closes the connections that match `filter`.
-    async fn kill_connections(&self, filter: &ConnectionFilter) -> Result<KillResult, CommandError> {
+    async fn kill_connections(
+        &self,
+        filter: &ConnectionFilter,
+    ) -> Result<KillResult, CommandError> {
         let proxy_filter = self.to_proxy_filter(filter)?;
         let survey = self.workers.survey(proxy_filter, SurveyAim::Kill).await;
         let (killed, unasked) = (survey.matched, survey.unasked);
@@ -70,7 +80,10 @@ impl Node {
         Ok(KillResult { killed, unasked })
     }
 
-    fn to_proxy_filter(&self, filter: &ConnectionFilter) -> Result<proxy::ConnectionFilter, CommandError> {
+    fn to_proxy_filter(
+        &self,
+        filter: &ConnectionFilter,
+    ) -> Result<proxy::ConnectionFilter, CommandError> {
         let ConnectionSelector { id, client, backend, rule } = filter.to_selector()?;
         let backends = backend.map(|backend| self.backend_addresses(&backend));
         Ok(proxy::ConnectionFilter { id, client, backends, rule })
@@ -85,7 +98,10 @@ impl Node {
         let snapshot = self.snapshot.current();
         let pools = snapshot.rules.iter().flat_map(|rule| rule.pools());
         let backends = pools.flat_map(|pool| pool.snapshot().backends);
-        backends.filter(|status| status.name == *backend).filter_map(|status| Some(status.address?.0)).collect()
+        backends
+            .filter(|status| status.name == *backend)
+            .filter_map(|status| Some(status.address?.0))
+            .collect()
     }
 }
 

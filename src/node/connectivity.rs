@@ -24,7 +24,7 @@ use super::peer_calls::{PeerQuery, parse_envelope};
 use crate::admin::api_types::{AbsentPeerLink, PeerLink, PeerLinks};
 use crate::base::{NodeId, NodeName, time};
 use crate::cluster::calls::MAX_QUERIED_PEERS;
-use crate::cluster::{AbsentPeer, Cluster, CallError, PeerResponse};
+use crate::cluster::{AbsentPeer, CallError, Cluster, PeerResponse};
 
 /// Time allowed for a peer's callback. It must be shorter than the caller's timeout.
 const CALLBACK_TIMEOUT: Duration = Duration::from_millis(1200);
@@ -58,7 +58,9 @@ impl Node {
         let contacts = cluster.contacts();
         let caller = contacts.iter().find(|instant| instant.node.to_string() == id);
         let heard_s = caller.and_then(|caller| caller.last_received).map(seconds_since);
-        let Ok(query) = serde_json::to_vec(&PeerQuery::Time) else { return ConnectivityReport::default() };
+        let Ok(query) = serde_json::to_vec(&PeerQuery::Time) else {
+            return ConnectivityReport::default();
+        };
         let (name, started) = (NodeName::from(name), time::unix_ms());
         let callback = async {
             let callback = cluster.call_peers(Some(&name), query);
@@ -71,10 +73,13 @@ impl Node {
             }
         };
         let ((responses, midpoint_ms), ()) = tokio::join!(callback, pinging);
-        let response = responses.map(|responses| responses.into_iter().next().map(|peer| peer.result));
+        let response =
+            responses.map(|responses| responses.into_iter().next().map(|peer| peer.result));
         let (ahead_ms, callback_error) = match response {
             Ok(Some(Ok(response))) => match parse_envelope::<u64>(&response) {
-                Ok(caller_time_ms) => (Some(caller_time_ms.cast_signed() - midpoint_ms.cast_signed()), None),
+                Ok(caller_time_ms) => {
+                    (Some(caller_time_ms.cast_signed() - midpoint_ms.cast_signed()), None)
+                }
                 Err(error) => (None, Some(error)),
             },
             Ok(Some(Err(error))) => (None, transport_error(&error)),
@@ -91,23 +96,28 @@ impl Node {
         let Some(local) = members.iter().find(|member| member.is_local) else {
             return PeerLinks::default();
         };
-        let query = PeerQuery::Hearing { id: local.node_id.to_string(), name: local.name.to_string() };
+        let query =
+            PeerQuery::Hearing { id: local.node_id.to_string(), name: local.name.to_string() };
         let query = serde_json::to_vec(&query).unwrap_or_default();
         let started = time::now();
         ping(cluster, None).await;
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
-        let absent = cluster.absent_peers().into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
+        let absent =
+            cluster.absent_peers().into_iter().take(MAX_QUERIED_PEERS).map(probe_absent_peer);
         let (responses, absent) = tokio::join!(cluster.call_peers(None, query), join_all(absent));
         tokio::time::sleep(PING_REPLY_TIMEOUT).await;
         let contacts = cluster.contacts().into_iter();
-        let last_received: HashMap<NodeId, _> = contacts.map(|peer| (peer.node, peer.last_received)).collect();
+        let last_received: HashMap<NodeId, _> =
+            contacts.map(|peer| (peer.node, peer.last_received)).collect();
         let link = |PeerResponse { node, result: response }: PeerResponse| {
             let member = members.iter().find(|member| member.name == node && !member.is_local);
             let received_at = member.and_then(|member| *last_received.get(&member.node_id)?);
             let received_from_peer = received_at.is_some_and(|received_at| received_at >= started);
             let response = response.map(|response| parse_envelope::<ConnectivityReport>(&response));
-            let (mut reached, reached_back) =
-                reachability(response.as_ref().ok().and_then(|a| a.as_ref().ok()), received_from_peer);
+            let (mut reached, reached_back) = reachability(
+                response.as_ref().ok().and_then(|a| a.as_ref().ok()),
+                received_from_peer,
+            );
             if received_from_peer && response.as_ref().is_err_and(CallError::is_closed_by_peer) {
                 // The peer is alive but has declared this node failed, so it receives nothing from
                 // it.
@@ -146,7 +156,9 @@ async fn probe_absent_peer(peer: AbsentPeer) -> AbsentPeerLink {
     let connect_result = timeout(CALLBACK_TIMEOUT, TcpStream::connect(peer.sync_address)).await;
     let (connect_error, refused, hangs) = match connect_result {
         Ok(Ok(stream)) => (None, false, is_hung(stream).await),
-        Ok(Err(error)) => (Some(error.to_string()), error.kind() == ErrorKind::ConnectionRefused, false),
+        Ok(Err(error)) => {
+            (Some(error.to_string()), error.kind() == ErrorKind::ConnectionRefused, false)
+        }
         Err(_) => (Some(format!("timed out after {CALLBACK_TIMEOUT:?}")), false, false),
     };
     AbsentPeerLink {
@@ -173,14 +185,19 @@ async fn is_hung(mut stream: TcpStream) -> bool {
 
 /// Describes `error` if it is a transport failure. Returns `None` if the peer itself declined.
 fn transport_error(error: &CallError) -> Option<String> {
-    let is_transport_failure = matches!(error, CallError::TimedOut | CallError::Failed(_)) && !error.is_closed_by_peer();
+    let is_transport_failure =
+        matches!(error, CallError::TimedOut | CallError::Failed(_)) && !error.is_closed_by_peer();
     is_transport_failure.then(|| error.to_string())
 }
 
 /// Returns whether datagrams reached the peer and whether its datagrams reached this node. Each
 /// value is `None` if unknown.
-fn reachability(report: Option<&ConnectivityReport>, received_from_peer: bool) -> (Option<bool>, Option<bool>) {
-    let reached_peer = report.map(|report| report.heard_s.is_some_and(|age_s| age_s < MAX_PING_AGE_S));
+fn reachability(
+    report: Option<&ConnectivityReport>,
+    received_from_peer: bool,
+) -> (Option<bool>, Option<bool>) {
+    let reached_peer =
+        report.map(|report| report.heard_s.is_some_and(|age_s| age_s < MAX_PING_AGE_S));
     // The peer has sent something if it received the ping or sent its own.
     let peer_sent = reached_peer == Some(true) || report.is_some_and(|report| report.pinged);
     (reached_peer, (received_from_peer || peer_sent).then_some(received_from_peer))
@@ -204,7 +221,11 @@ mod tests {
 
     #[test]
     fn reachability_is_reported_only_when_known() {
-        let report = |heard_s, pinged| ConnectivityReport { heard_s, pinged, ..ConnectivityReport::default() };
+        let report = |heard_s, pinged| ConnectivityReport {
+            heard_s,
+            pinged,
+            ..ConnectivityReport::default()
+        };
         for (report, received_from_peer, expected) in [
             (Some(report(Some(0.4), true)), true, (Some(true), Some(true))),
             (Some(report(Some(0.4), true)), false, (Some(true), Some(false))),
@@ -216,7 +237,11 @@ mod tests {
             (None, false, (None, None)),
             (None, true, (None, Some(true))),
         ] {
-            assert_eq!(reachability(report.as_ref(), received_from_peer), expected, "{report:?}, {received_from_peer}");
+            assert_eq!(
+                reachability(report.as_ref(), received_from_peer),
+                expected,
+                "{report:?}, {received_from_peer}"
+            );
         }
         let older = r#"{"heard_s":0.1,"ahead_ms":3,"fault":null}"#;
         assert!(!serde_json::from_str::<ConnectivityReport>(older).unwrap().pinged);

@@ -116,8 +116,9 @@ impl EventRing {
     /// Returns the events that a follower at `cursor` has not seen.
     pub(super) fn read(&self, now: Instant, cursor: &Cursor) -> NodeEvents {
         let hold_back = if self.shutting_down { Duration::ZERO } else { HOLD_BACK_DELAY };
-        let is_released =
-            |(recorded_at, _): &(Instant, NodeEvent)| now.saturating_duration_since(*recorded_at) >= hold_back;
+        let is_released = |(recorded_at, _): &(Instant, NodeEvent)| {
+            now.saturating_duration_since(*recorded_at) >= hold_back
+        };
         let released = self.entries.iter().take_while(|entry| is_released(entry));
         let released: Vec<&NodeEvent> = released.map(|(_, event)| event).collect();
         let held_back = self.entries.iter().skip(released.len()).map(|(_, event)| event);
@@ -130,7 +131,8 @@ impl EventRing {
             too_old.last().map_or(0, |event| event.number)
         });
         let overlap_start_ms = cursor.read_ms.saturating_sub(MERGE_WINDOW_MS);
-        let is_included = |event: &&&NodeEvent| event.number > known || event.unix_ms >= overlap_start_ms;
+        let is_included =
+            |event: &&&NodeEvent| event.number > known || event.unix_ms >= overlap_start_ms;
         let unseen = released.iter().filter(|event| event.number > known).count();
         let mut events: Vec<_> =
             released.iter().filter(is_included).map(|event| (*event).clone()).collect();
@@ -141,7 +143,8 @@ impl EventRing {
             last: last.max(known.min(self.last_number)),
             events,
             known,
-            left_off: evicted.saturating_sub(known) + unseen.saturating_sub(MAX_EVENTS_PER_READ) as u64,
+            left_off: evicted.saturating_sub(known)
+                + unseen.saturating_sub(MAX_EVENTS_PER_READ) as u64,
             new: held_back,
         }
     }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::retry::RetrySchedule;
 use crate::base::time;
 use crate::base::whole_file::{self, Access};
-use crate::config::{self, Copies, Loaded, Plan, Source};
+use crate::config::{self, FileCopies, Loaded, Plan, Source};
 
 const FILE_NAME: &str = "last-good.json";
 const TEMP_FILE_NAME: &str = "last-good.json.new";
@@ -67,7 +67,10 @@ impl LastGoodStore {
             // Keys and certificates may have been reloaded since. Any other change triggers a
             // reload of its own, which reports its errors.
             _ => {
-                let reloaded = config_source.load().ok().filter(|loaded| equals_ignoring_keys(running, &loaded.plan));
+                let reloaded = config_source
+                    .load()
+                    .ok()
+                    .filter(|loaded| equals_ignoring_keys(running, &loaded.plan));
                 let Some(reloaded) = reloaded else { return Ok(()) };
                 let Some(contents) = reloaded.fingerprints.contents()? else { return Ok(()) };
                 contents
@@ -111,8 +114,8 @@ impl LastGoodStore {
         if saved.version > FORMAT_VERSION {
             return Err(unusable(&"it was written by a newer version"));
         }
-        let name = config::name_of(path);
-        let loaded = match saved.source.load(&name, &saved.dir, &Copies::new()) {
+        let name = config::display_name(path);
+        let loaded = match saved.source.load(&name, &saved.dir, &FileCopies::new()) {
             Ok(loaded) => loaded,
             Err(_) => {
                 let copies = self.extract_copies(&saved.files).map_err(|error| unusable(&error))?;
@@ -122,11 +125,11 @@ impl LastGoodStore {
         Ok((loaded, saved.saved_at))
     }
 
-    fn extract_copies(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<Copies> {
+    fn extract_copies(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<FileCopies> {
         let dir = self.dir.join(COPIES_DIR);
         let _ = fs::remove_dir_all(&dir);
         DirBuilder::new().mode(0o700).create(&dir)?;
-        let mut copies = Copies::new();
+        let mut copies = FileCopies::new();
         for (number, (file, text)) in files.iter().enumerate() {
             let bytes = text.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>();
             let bytes = bytes.map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?;

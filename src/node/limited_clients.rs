@@ -33,7 +33,9 @@ impl Node {
             // Failed members are not queried, but may be partitioned and still rejecting clients.
             let members = self.cluster.iter().flat_map(|cluster| cluster.members().to_vec());
             let failed = members.filter(|member| member.state == MemberState::Failed);
-            result.missing.extend(failed.map(|member| (member.name.to_string(), "has failed".to_owned())));
+            result
+                .missing
+                .extend(failed.map(|member| (member.name.to_string(), "has failed".to_owned())));
         } else {
             result = self.limited_clients(filter.rule.as_deref());
         }
@@ -59,7 +61,8 @@ impl Node {
     pub(super) fn limited_clients(&self, rule: Option<&str>) -> LimitedClients {
         let plan = self.plan();
         let (node, rates) = (self.name.to_string(), &plan.rates);
-        let mut collector = Collector { node, rates, rule_filter: rule, result: LimitedClients::default() };
+        let mut collector =
+            Collector { node, rates, rule_filter: rule, result: LimitedClients::default() };
         for rule in &self.snapshot.current().rules {
             collector.add_rule(rule);
         }

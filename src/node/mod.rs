@@ -11,12 +11,14 @@
 //! several nodes in one process.
 
 mod admin_view;
+mod backend_overrides;
 mod boot;
 mod build;
 mod changes;
 mod cluster_events;
 mod commands;
 mod connections;
+mod connectivity;
 mod disk_writes;
 mod drain;
 mod events;
@@ -24,23 +26,21 @@ mod expiry;
 mod instance;
 mod last_good;
 mod limited_clients;
-mod connectivity;
 mod listeners;
 pub(crate) mod logging;
 mod metrics;
-mod backend_overrides;
 mod overrides;
 mod overview;
 mod peer_calls;
+mod pool_group;
 mod problems;
 mod reload;
 mod reload_status;
 mod resolved_names;
 mod round_robin;
 mod run;
-mod service_manager;
-mod pool_group;
 mod running_config;
+mod service_manager;
 mod startup_wait;
 mod tickets;
 

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use tokio::sync::Notify;
 
 use super::instance::{ClosingBans, Node};
-use super::{build, backend_overrides};
+use super::{backend_overrides, build};
 use crate::base::time;
 use crate::cluster::overrides::{BackendRef, Override, OverrideKey, OverrideStore, OverrideValue};
 use crate::config::Plan;
@@ -92,8 +92,10 @@ impl Node {
             .filter(|(_, close_connections, _)| *close_connections)
             .map(|(client, _, version)| (*client, *version))
             .collect();
-        let entries: Vec<(IpNet, bool)> =
-            bans.iter().map(|(client, close_connections, _)| (*client, *close_connections)).collect();
+        let entries: Vec<(IpNet, bool)> = bans
+            .iter()
+            .map(|(client, close_connections, _)| (*client, *close_connections))
+            .collect();
         self.bans.publish(Bans::new(entries));
         let changed = closing.iter().any(|(client, version)| previous.get(client) != Some(version));
         *previous = closing;
@@ -110,7 +112,9 @@ impl Node {
     pub(super) fn update_added_backends(&self, plan: &Plan, snapshot: &Snapshot) {
         // Serialized, so that an older list cannot overwrite a newer one.
         let _guard = self.pool_update_lock.lock();
-        let added = self.overrides.with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
+        let added = self
+            .overrides
+            .with_store(|store| backend_overrides::added_backends(plan, store, time::now()));
         for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let backends = added.get(&pool.plan().rule).cloned().unwrap_or_default();
             pool.update(Source::Admin, backends);
@@ -129,11 +133,16 @@ impl Node {
         // Hold the lock throughout, or an older state might be set last.
         let _guard = self.pool_update_lock.lock();
         let now = time::now();
-        let mut drained = self.overrides.with_store(|store| backend_overrides::drained_backends(plan, store, now));
-        let closing_drains = self.overrides.with_store(|store| backend_overrides::closing_drains(plan, store, now));
+        let mut drained = self
+            .overrides
+            .with_store(|store| backend_overrides::drained_backends(plan, store, now));
+        let closing_drains =
+            self.overrides.with_store(|store| backend_overrides::closing_drains(plan, store, now));
         let mut previous = self.closing_drains.lock();
-        let is_new = |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
-        let new_drains: Vec<&BackendRef> = closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
+        let is_new =
+            |(target, version): &(&BackendRef, &u64)| previous.get(*target) != Some(version);
+        let new_drains: Vec<&BackendRef> =
+            closing_drains.iter().filter(is_new).map(|(target, _)| target).collect();
         for pool in snapshot.rules.iter().flat_map(|rule| rule.pools()) {
             let name = &pool.plan().rule;
             let pool_drains = closing_drains.keys().filter(|target| target.rule == *name);
@@ -196,7 +205,9 @@ impl Node {
         let next = match build::build_snapshot(&self.plan_for_build(), &previous, &self.rule_deps) {
             Ok(next) => next,
             // Only opening the access log could fail, and it is already open.
-            Err(error) => return tracing::error!(target: LOG_TARGET, %error, "cannot change backends"),
+            Err(error) => {
+                return tracing::error!(target: LOG_TARGET, %error, "cannot change backends");
+            }
         };
         self.publish_snapshot(next, &previous);
     }
@@ -223,7 +234,13 @@ fn ban_entries(store: &OverrideStore, now: Instant) -> Vec<BanEntry> {
     let to_entry = |(key, register): (&OverrideKey, &Register<Override>)| {
         let (client, close_connections, since_ms) = active_ban(key, register, now)?;
         let entry = &register.value;
-        Some(BanEntry { client, close_connections, expires_at: entry.expires_at, issued_by: entry.issued_by.to_string(), since_ms })
+        Some(BanEntry {
+            client,
+            close_connections,
+            expires_at: entry.expires_at,
+            issued_by: entry.issued_by.to_string(),
+            since_ms,
+        })
     };
     store.clients().filter_map(to_entry).collect()
 }

@@ -15,12 +15,15 @@ use super::peer_calls::PeerQuery;
 use super::problems::ProblemCause;
 use crate::admin::NodeApi;
 use crate::admin::api_types::NodeResponses;
+use crate::admin::overview::aggregate::{
+    LocalViews, MAX_OVERVIEW_CLIENTS, ReportResponse, build_overview, limit_series_keys,
+    merge_time_series,
+};
 use crate::admin::overview::history::backends::BackendReport;
 use crate::admin::overview::history::{STEP_MS, SeriesKey, TrafficCounters, TrafficRates};
-use crate::admin::overview::aggregate::{
-    ReportResponse, MAX_OVERVIEW_CLIENTS, LocalViews, build_overview, merge_time_series, limit_series_keys,
+use crate::admin::overview::{
+    DownBackend, NodeProblem, NodeReport, Occupancy, Overview, SeriesByName,
 };
-use crate::admin::overview::{DownBackend, NodeProblem, Occupancy, NodeReport, Overview, SeriesByName};
 use crate::base::time;
 use crate::cluster::Cluster;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
@@ -47,7 +50,8 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
         let totals = node.traffic_totals();
         node.traffic.lock().record(time::unix_ms() / STEP_MS, totals);
         let snapshot = node.snapshot.current();
-        let pools: Vec<_> = snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule)).collect();
+        let pools: Vec<_> =
+            snapshot.rules.iter().flat_map(|rule| backends::pool_counters(rule)).collect();
         node.traffic.lock().backends.record(pools);
         node.current_problems();
     }
@@ -79,7 +83,11 @@ impl Node {
     }
 
     /// This node's report, optionally with the time series and the per-backend traffic.
-    pub(super) fn overview_report(self: &Arc<Self>, with_series: bool, with_backends: bool) -> NodeReport {
+    pub(super) fn overview_report(
+        self: &Arc<Self>,
+        with_series: bool,
+        with_backends: bool,
+    ) -> NodeReport {
         let api = AdminView(Arc::downgrade(self));
         let status = api.status();
         let snapshot = self.snapshot.current();
@@ -89,7 +97,10 @@ impl Node {
         limited.retain_top(|_| true, Some(MAX_OVERVIEW_CLIENTS));
         let (problems, config_since) = self.current_problems();
         let history = self.traffic.lock();
-        let series = with_series.then(|| history.series_within_budget(MAX_SERIES_BYTES)).into_iter().flatten();
+        let series = with_series
+            .then(|| history.series_within_budget(MAX_SERIES_BYTES))
+            .into_iter()
+            .flatten();
         NodeReport {
             faults: problems,
             config_since: Some(config_since),
@@ -107,7 +118,10 @@ impl Node {
             certificates: status.certificates,
             points: series.map(|(key, points)| (key.clone(), points.clone())).collect(),
             // Omit idle rules, routes and limits, which are usually the majority.
-            traffic: history.current_rates().filter(|(_, rates)| *rates != TrafficRates::default()).collect(),
+            traffic: history
+                .current_rates()
+                .filter(|(_, rates)| *rates != TrafficRates::default())
+                .collect(),
         }
     }
 
@@ -195,14 +209,23 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
 }
 
 /// Queries all nodes for their reports after `delay`.
-async fn query_nodes(node: Weak<Node>, delay: Duration, with_backends: bool) -> Vec<ReportResponse> {
+async fn query_nodes(
+    node: Weak<Node>,
+    delay: Duration,
+    with_backends: bool,
+) -> Vec<ReportResponse> {
     sleep(delay).await;
     let Some(node) = node.upgrade() else { return Vec::new() };
     let query = PeerQuery::Overview { points: false, backends: with_backends };
     let NodeResponses { nodes, missing } = node.query_all(&query).await;
-    let response = nodes.into_iter().map(|response| ReportResponse { node: response.node, report: Ok(response.answer) });
+    let response = nodes
+        .into_iter()
+        .map(|response| ReportResponse { node: response.node, report: Ok(response.answer) });
     response
-        .chain(missing.into_iter().map(|missing_node| ReportResponse { node: missing_node.node, report: Err(missing_node.why) }))
+        .chain(missing.into_iter().map(|missing_node| ReportResponse {
+            node: missing_node.node,
+            report: Err(missing_node.why),
+        }))
         .collect()
 }
 
@@ -222,7 +245,13 @@ fn rule_counters(rule: &Rule) -> Vec<(SeriesKey, TrafficCounters)> {
         };
         let failures = counts.outcomes.iter().filter(|(label, _)| is_failure(label));
         let errors = failures.map(|(_, count)| count).sum();
-        let totals = TrafficCounters { count: counts.connections, errors, up, down, ..TrafficCounters::default() };
+        let totals = TrafficCounters {
+            count: counts.connections,
+            errors,
+            up,
+            down,
+            ..TrafficCounters::default()
+        };
         return vec![(key(None), totals)];
     };
     let totals = |counts: &RequestCounts| TrafficCounters {
@@ -273,7 +302,9 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
     // An HTTP rule's own pool is included in its routes.
     let rule_pools = if rule.http.is_some() { &[][..] } else { std::slice::from_ref(&rule.pool) };
     let mut total = measure(rule.caps.as_ref(), rule_pools);
-    routes.iter().for_each(|(_, occupancy)| total.add_waiting(occupancy.waiting, occupancy.longest_wait_s));
+    routes
+        .iter()
+        .for_each(|(_, occupancy)| total.add_waiting(occupancy.waiting, occupancy.longest_wait_s));
     let entries = std::iter::once((key(None), total)).chain(routes);
     entries.filter(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0).collect()
 }
@@ -283,12 +314,17 @@ fn problem_causes(node: &Node) -> Vec<ProblemCause> {
     let config = node.reload_status.status().error;
     let certificates = node.certificates_error.lock().clone();
     let keys = node.keys_error.lock().clone();
-    let cluster_error = |cause: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(cause);
+    let cluster_error =
+        |cause: fn(&Cluster) -> Option<String>| node.cluster.as_ref().and_then(cause);
     vec![
         ("the configuration file was rejected", config, "TidegateConfigRefused"),
         ("the TLS files were rejected", certificates, "TidegateCertificatesRefused"),
         ("cannot join the cluster", cluster_error(Cluster::join_error), "TidegateNodeAlone"),
-        ("receives no messages from its peers", cluster_error(Cluster::isolation_reason), "TidegateNodeAlone"),
+        (
+            "receives no messages from its peers",
+            cluster_error(Cluster::isolation_reason),
+            "TidegateNodeAlone",
+        ),
         (
             "another process uses the same node ID",
             cluster_error(Cluster::duplicate_id_error),
@@ -311,7 +347,8 @@ fn problem_causes(node: &Node) -> Vec<ProblemCause> {
 /// The backends that this node's own checks report as down, with the last check result.
 fn down_backends(rule: &Rule) -> Vec<DownBackend> {
     let down_reason = |backend: &BackendStatus| {
-        let local_report = backend.own.filter(|local_report| local_report.verdict == Verdict::Down)?;
+        let local_report =
+            backend.own.filter(|local_report| local_report.verdict == Verdict::Down)?;
         let last_check = &backend.last_check;
         // A streak of 0 means that the last check passed.
         Some(if local_report.streak == 0 {
@@ -323,7 +360,8 @@ fn down_backends(rule: &Rule) -> Vec<DownBackend> {
     let down_in_pool = |pool: &Arc<Pool>| {
         let name = pool.plan().rule.to_string();
         let down = pool.snapshot().backends.into_iter();
-        let down = down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
+        let down =
+            down.filter(|backend| backend.checked_here && backend.state == BackendState::Down);
         let row = move |backend: BackendStatus| {
             let (rule, address) = (name.clone(), backend.address?.to_string());
             Some(DownBackend { rule, address, why: down_reason(&backend)? })

@@ -13,12 +13,12 @@ use tokio::sync::mpsc::Receiver;
 
 use super::admin_view::AdminView;
 use super::instance::Node;
-use crate::admin::api_types::{NodeResponses, NodeResponse, MissingNode};
+use crate::admin::api_types::{MissingNode, NodeResponse, NodeResponses};
 use crate::admin::connections::ConnectionOperation;
 use crate::admin::{NodeApi, View};
 use crate::base::time;
 use crate::cluster::calls::MAX_RESPONSE_SIZE;
-use crate::cluster::{CallError, PeerResponse, PeerRequest};
+use crate::cluster::{CallError, PeerRequest, PeerResponse};
 
 /// Bytes reserved for the envelope around a response.
 const ENVELOPE_BYTES: usize = 1024;
@@ -90,20 +90,27 @@ impl Node {
                 let api = AdminView(Arc::downgrade(self));
                 api.view(view).map_err(|error| error.to_string())
             }
-            PeerQuery::Overview { points, backends } => to_json(&self.overview_report(points, backends)),
+            PeerQuery::Overview { points, backends } => {
+                to_json(&self.overview_report(points, backends))
+            }
             PeerQuery::Events { after } => self.local_events(&after),
             PeerQuery::Hearing { id, name } => to_json(&self.probe_caller(&id, &name).await),
             PeerQuery::Time => to_json(&time::unix_ms()),
             PeerQuery::LimitedClients { rule } => to_json(&self.limited_clients(rule.as_deref())),
             PeerQuery::Connections(operation) => {
-                let response = self.run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES).await;
+                let response = self
+                    .run_connection_operation(&operation, MAX_RESPONSE_SIZE - ENVELOPE_BYTES)
+                    .await;
                 response.map_err(|rejection| rejection.message().into_owned())
             }
         }
     }
 
     /// Collects a view from every node.
-    pub(super) async fn view_all_nodes(self: &Arc<Self>, view: View) -> NodeResponses<Box<RawValue>> {
+    pub(super) async fn view_all_nodes(
+        self: &Arc<Self>,
+        view: View,
+    ) -> NodeResponses<Box<RawValue>> {
         self.query_all(&PeerQuery::View(view)).await
     }
 
@@ -112,7 +119,8 @@ impl Node {
         self: &Arc<Self>,
         query: &PeerQuery,
     ) -> NodeResponses<T> {
-        let local = self.handle_query(query.clone()).await.and_then(|response| parse_payload(&response));
+        let local =
+            self.handle_query(query.clone()).await.and_then(|response| parse_payload(&response));
         let mut responses = NodeResponses { nodes: Vec::new(), missing: Vec::new() };
         responses.add(self.name.to_string(), local);
         responses
@@ -130,7 +138,9 @@ impl Node {
             _ => Vec::new(),
         };
         for PeerResponse { node, result: response } in peers {
-            let response = response.map_err(|error| error.to_string()).and_then(|response| parse_envelope(&response));
+            let response = response
+                .map_err(|error| error.to_string())
+                .and_then(|response| parse_envelope(&response));
             responses.add(node.to_string(), response);
         }
         responses

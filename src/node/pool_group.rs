@@ -33,7 +33,10 @@ impl<'a> PoolGroup<'a> {
     }
 
     /// Whether clients can reach a usable backend for which `include` returns true.
-    pub(super) fn has_usable_backend(&self, include: impl Fn(&Pool, &BackendStatus) -> bool) -> bool {
+    pub(super) fn has_usable_backend(
+        &self,
+        include: impl Fn(&Pool, &BackendStatus) -> bool,
+    ) -> bool {
         let usable_count = |pool: &Pool| {
             let mut backends = pool.snapshot().backends;
             backends.retain(|backend| backend.state == BackendState::Up && backend.weight > 0);

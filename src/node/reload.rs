@@ -15,7 +15,8 @@ use crate::cluster::transport::keyring::{self, Keyring, KeyringError};
 use crate::config::{self, FileFingerprints};
 
 /// The message for a reload of a configuration that came from a pipe.
-const PIPE_RELOAD_ERROR: &str = "cannot reload a configuration that was read from standard input or a pipe";
+const PIPE_RELOAD_ERROR: &str =
+    "cannot reload a configuration that was read from standard input or a pipe";
 
 /// Maximum number of changed rules that are logged individually.
 const MAX_LOGGED_RULES: usize = 20;
@@ -43,7 +44,9 @@ impl Node {
         match outcome {
             // An error elsewhere in the configuration must not block certificate rotation.
             ReloadOutcome::Rejected => drop(self.reload_certificates_locked().await),
-            ReloadOutcome::Applied | ReloadOutcome::Unchanged => *self.certificates_error.lock() = None,
+            ReloadOutcome::Applied | ReloadOutcome::Unchanged => {
+                *self.certificates_error.lock() = None
+            }
         }
         outcome
     }
@@ -58,7 +61,8 @@ impl Node {
                 return self.reject_reload(&errors);
             }
         };
-        *self.rejected_files.lock() = if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
+        *self.rejected_files.lock() =
+            if keys_result.is_ok() { FileFingerprints::default() } else { fingerprints };
         if let Err(error) = keys_result {
             return self.reject_reload(&format_args!("`cluster.keys_file`: {error}"));
         }
@@ -73,7 +77,8 @@ impl Node {
                 self.emit_event(EventKind::ConfigReloaded, text);
             }
             // A referenced file may have changed and already have been applied by its watcher.
-            let changes = Some(ConfigChanges::between(&self.plan(), &plan)).filter(|diff| !diff.is_empty());
+            let changes =
+                Some(ConfigChanges::between(&self.plan(), &plan)).filter(|diff| !diff.is_empty());
             match &changes {
                 Some(changes) => log_changes(changes),
                 None => tracing::info!("reload: no changes"),
@@ -97,7 +102,10 @@ impl Node {
                 let summary = match changes.rules.len() {
                     0 if !changes.keys.is_empty() => format!("{} changed", changes.keys.join(", ")),
                     0 if restart_keys.is_empty() && !previous_restart_keys.is_empty() => {
-                        format!("a restart is no longer needed for {}", previous_restart_keys.join(", "))
+                        format!(
+                            "a restart is no longer needed for {}",
+                            previous_restart_keys.join(", ")
+                        )
                     }
                     0 if restart_keys.is_empty() => "referenced files changed".to_owned(),
                     0 => format!("a restart will apply {}", restart_keys.join(", ")),
@@ -173,7 +181,9 @@ impl Node {
     fn emit_rejected(&self, reason: &str) {
         let first_error = reason.lines().next().unwrap_or_default();
         let previous = self.reload_status.status().error;
-        if previous.is_none_or(|previous| previous.lines().next().unwrap_or_default() != first_error) {
+        if previous
+            .is_none_or(|previous| previous.lines().next().unwrap_or_default() != first_error)
+        {
             let reason = first_fault(reason, LIST_ERRORS_HINT);
             let text = format!("{} rejected its configuration: {reason}", self.name);
             self.emit_event(EventKind::ConfigRefused, text);
@@ -226,7 +236,9 @@ impl Node {
                 tracing::info!("certificate and credential files are valid again and unchanged");
             }
             Ok(_) => {}
-            Err(errors) => log_error_lines("keeping the previous certificates and credentials", errors),
+            Err(errors) => {
+                log_error_lines("keeping the previous certificates and credentials", errors)
+            }
         }
         *self.certificates_error.lock() = result.clone().err();
         result.unwrap_or(ReloadOutcome::Rejected)

@@ -140,7 +140,13 @@ impl ReloadStatus {
 
 fn valid_status(digest: &str, now_ms: u64) -> ConfigStatus {
     let (digest, timestamp) = (digest.to_owned(), time::rfc3339(now_ms));
-    ConfigStatus { ok: true, digest, loaded_at: timestamp.clone(), read_at: timestamp, ..ConfigStatus::default() }
+    ConfigStatus {
+        ok: true,
+        digest,
+        loaded_at: timestamp.clone(),
+        read_at: timestamp,
+        ..ConfigStatus::default()
+    }
 }
 
 #[cfg(test)]
@@ -175,10 +181,14 @@ mod tests {
         wait_for_clock_tick();
         reload_status.record_applied("a", None);
         let reread = reload_status.status();
-        assert!(reread.loaded_at == initial.loaded_at && reread.read_at > initial.read_at, "{reread:?}");
+        assert!(
+            reread.loaded_at == initial.loaded_at && reread.read_at > initial.read_at,
+            "{reread:?}"
+        );
         let loaded = reload_status.loaded_at();
         wait_for_clock_tick();
-        reload_status.record_applied("b", Some(ConfigChanges { rules: Vec::new(), keys: Vec::new() }));
+        reload_status
+            .record_applied("b", Some(ConfigChanges { rules: Vec::new(), keys: Vec::new() }));
         let changed = reload_status.status();
         assert!(changed.loaded_at > reread.read_at && changed.loaded_at == changed.read_at);
         assert!(reload_status.loaded_at() > loaded);
@@ -238,7 +248,8 @@ mod tests {
             let status = reload_status.status();
             (status.unchanged, status.noticed)
         };
-        let changes = || Some(ConfigChanges { rules: Vec::new(), keys: vec!["drain_delay".into()] });
+        let changes =
+            || Some(ConfigChanges { rules: Vec::new(), keys: vec!["drain_delay".into()] });
         assert_eq!(reload(changes()), (false, true));
         // The file is saved again without a change.
         assert_eq!(reload(None), (true, true));
@@ -256,7 +267,10 @@ mod tests {
         let reload_status = ReloadStatus::new("a");
         reload_status.record_start();
         let requested = reload_status.record_request();
-        reload_status.record_applied("b", Some(ConfigChanges { rules: Vec::new(), keys: vec!["tcp".into()] }));
+        reload_status.record_applied(
+            "b",
+            Some(ConfigChanges { rules: Vec::new(), keys: vec!["tcp".into()] }),
+        );
         reload_status.record_start();
         reload_status.record_applied("b", None);
         let status = reload_status.status().as_of_reload(requested);

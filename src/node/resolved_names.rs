@@ -61,12 +61,17 @@ impl ResolvedNames {
         pool: &'a RuleName,
         name: &'a Endpoint,
     ) -> impl Iterator<Item = &'a Endpoint> {
-        let matching = self.0.iter().filter(move |entry| entry.pool == *pool && entry.name == *name);
+        let matching =
+            self.0.iter().filter(move |entry| entry.pool == *pool && entry.name == *name);
         matching.map(|entry| &entry.address)
     }
 
     /// Like [`ResolvedNames::hostname_of`], but only if the hostname has no other address.
-    pub(super) fn single_address_hostname(&self, pool: &RuleName, address: &Endpoint) -> Option<&Endpoint> {
+    pub(super) fn single_address_hostname(
+        &self,
+        pool: &RuleName,
+        address: &Endpoint,
+    ) -> Option<&Endpoint> {
         let name = self.hostname_of(pool, address)?;
         (self.addresses(pool, name).count() == 1).then_some(name)
     }

@@ -43,7 +43,8 @@ mod tests {
         };
         assert_eq!(hosts.map(by_address).into_iter().collect::<HashSet<_>>(), [0, 1, 2].into());
         let peers = ["node1:9090", "node2:9090", "node3:9090"];
-        let by_name = |local: &str| round_robin_start(Some(&node("0.0.0.0:9090", local, &peers)), 77);
+        let by_name =
+            |local: &str| round_robin_start(Some(&node("0.0.0.0:9090", local, &peers)), 77);
         assert_eq!(["node1", "node2", "node3"].map(by_name), [0, 1, 2]);
     }
 

@@ -16,7 +16,7 @@ use super::service_manager;
 use crate::base::{spawn_supervised, time};
 use crate::cluster::Keys;
 use crate::cluster::transport::keyring;
-use crate::config::{self, FileFingerprints, FileSetWatcher, FileWatcher, Plan, ReadFrom};
+use crate::config::{self, FileFingerprints, FileSetWatcher, FileWatcher, Plan, SourcePath};
 use crate::net::{connections_for, raise_descriptor_limit};
 
 /// Runs a node with the configuration at `path`. Each accepted configuration is saved in the
@@ -47,7 +47,9 @@ pub fn run(path: &Path, last_good: Option<&Path>) -> ExitCode {
                 let (reason, files) = (errors.to_string(), errors.fingerprints().clone());
                 (loaded, Some(Fallback { reason, files, saved_at }))
             }
-            Err(fallback_error) => return print_failure(&format_args!("{errors}\ntidegate: {fallback_error}")),
+            Err(fallback_error) => {
+                return print_failure(&format_args!("{errors}\ntidegate: {fallback_error}"));
+            }
         },
     };
     let log = logging::init(&loaded.plan.log);
@@ -104,9 +106,9 @@ async fn start_with_fallback(
 }
 
 /// Logs the warnings about a configuration that was accepted: at start and at every reload.
-pub(super) fn log_warnings(warnings: &[config::Fault], path: &Path) {
-    let file = config::name_of(path);
-    warnings.iter().for_each(|warning| tracing::warn!("{}", warning.in_file(&file)));
+pub(super) fn log_warnings(warnings: &[config::ConfigError], path: &Path) {
+    let file = config::display_name(path);
+    warnings.iter().for_each(|warning| tracing::warn!("{}", warning.format_with_file(&file)));
 }
 
 /// Raises the file descriptor limit, which a proxy usually reaches first, and logs it.
@@ -208,7 +210,7 @@ impl StopSignals {
 fn watch_keys(keys: &Keys) -> FileWatcher {
     let watcher = FileWatcher::new(&keys.file);
     let is_unchanged = keyring::file::read(&keys.file).is_ok_and(|ring| ring == *keys.keyring);
-    if is_unchanged { watcher } else { FileWatcher::unseen(&keys.file) }
+    if is_unchanged { watcher } else { FileWatcher::without_baseline(&keys.file) }
 }
 
 /// Watches the admin token file, whose path can change on reload.
@@ -220,7 +222,7 @@ struct TokenWatcher {
 
 impl TokenWatcher {
     fn update_path(&mut self, plan: &Plan) {
-        let ReadFrom(file) = &plan.admin.token_file;
+        let SourcePath(file) = &plan.admin.token_file;
         if self.file != *file {
             self.file.clone_from(file);
             self.watcher = file.as_deref().map(|file| plan.written.watch(file));
@@ -310,8 +312,12 @@ async fn serve(
     if config.watcher.is_none() {
         node.config_from_pipe.store(true, Relaxed);
     }
-    let _rotation = spawn_supervised("log rotation", reopen_log_on_signal(rotation_signals, Arc::downgrade(&node)));
-    let _watchdog = spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(&node)));
+    let _rotation = spawn_supervised(
+        "log rotation",
+        reopen_log_on_signal(rotation_signals, Arc::downgrade(&node)),
+    );
+    let _watchdog =
+        spawn_supervised("watchdog", service_manager::run_watchdog(Arc::downgrade(&node)));
     service_manager::notify_ready(&node);
     loop {
         let event = tokio::select! {

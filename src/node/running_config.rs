@@ -1,8 +1,8 @@
 //! The running configuration of this node, with the backend overrides applied.
 
+use super::backend_overrides::OverrideEntry;
 use super::changes::keys_requiring_restart;
 use super::instance::Node;
-use super::backend_overrides::OverrideEntry;
 use super::resolved_names::ResolvedNames;
 use crate::admin::running_config::{ConfigQuery, RunningConfig};
 use crate::base::time;
@@ -19,13 +19,17 @@ impl Node {
         let options = ShowOptions { changed: query.changed, rule: query.rule.clone() };
         let names = self.resolved_names();
         let overridden = self.backend_overrides().into_iter().filter_map(overridden_backend);
-        let overridden: Vec<_> = overridden.map(|change| with_configured_name(change, &names)).collect();
+        let overridden: Vec<_> =
+            overridden.map(|change| with_configured_name(change, &names)).collect();
         let effective = show(&plan, &options, &overridden)?;
         let restart_keys = keys_requiring_restart(&self.boot_plan, &plan);
         let restart_note = match restart_keys.is_empty() {
             true => String::new(),
             false => {
-                format!("# These settings take effect after a restart: {}\n", restart_keys.join(", "))
+                format!(
+                    "# These settings take effect after a restart: {}\n",
+                    restart_keys.join(", ")
+                )
             }
         };
         let header = format!(
@@ -58,7 +62,7 @@ fn overridden_backend(entry: OverrideEntry) -> Option<OverriddenBackend> {
         pool: entry.target.rule,
         backend: entry.target.backend,
         change,
-        by: format!("at {}, {}", entry.issued_by, time::rfc3339(entry.since_ms)),
+        attribution: format!("at {}, {}", entry.issued_by, time::rfc3339(entry.since_ms)),
     })
 }
 
@@ -68,7 +72,7 @@ fn with_configured_name(change: OverriddenBackend, names: &ResolvedNames) -> Ove
     match names.hostname_of(&change.pool, &change.backend) {
         Some(name) if change.change == BackendChange::Drained => OverriddenBackend {
             backend: name.clone(),
-            by: format!("{}, as {}", change.by, change.backend),
+            attribution: format!("{}, as {}", change.attribution, change.backend),
             ..change
         },
         _ => change,

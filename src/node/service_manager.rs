@@ -110,7 +110,12 @@ fn status_line(node: &Node) -> String {
 /// Appends the node's counts and its last configuration error to `line`.
 fn status_line_with(mut line: String, node: &Node) -> String {
     let (rules, connections) = (node.plan().rules.len(), node.workers.live());
-    let _ = write!(line, ", {}, {}", pluralize(rules as u64, "rule"), pluralize(connections, "connection"));
+    let _ = write!(
+        line,
+        ", {}, {}",
+        pluralize(rules as u64, "rule"),
+        pluralize(connections, "connection")
+    );
     if let Some(cluster) = &node.cluster {
         let _ = write!(line, ", {} alive", pluralize(cluster.metrics().alive, "node"));
     }

@@ -225,7 +225,9 @@ impl Balancer {
             None => self.pool.dial_waiting(client, None, Preamble::default(), waiting).await,
             Some(allowed) => {
                 let is_allowed = |name: &Endpoint, address: SocketAddr| {
-                    allowed.iter().any(|endpoint| endpoint == name || endpoint.literal() == Some(address))
+                    allowed
+                        .iter()
+                        .any(|endpoint| endpoint == name || endpoint.literal() == Some(address))
                 };
                 let preamble = Preamble::default();
                 self.pool.dial_waiting(client, Some(&is_allowed), preamble, waiting).await
@@ -265,7 +267,8 @@ impl Balancer {
             lease.report_silent_close(address.ip());
         }
         let backend = lease.address().0;
-        let [bytes_up, bytes_down] = [&byte_counts.up, &byte_counts.down].map(|count| count.load(Relaxed));
+        let [bytes_up, bytes_down] =
+            [&byte_counts.up, &byte_counts.down].map(|count| count.load(Relaxed));
         // Boxed, so that this rare step does not enlarge every connection's future.
         let end = Box::pin(net::close_both(end, (client, ()), (upstream, lease))).await;
         Served {

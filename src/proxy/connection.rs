@@ -32,8 +32,11 @@ pub(super) fn serve(accepted: Accepted, mut record: SessionRecord) -> impl Futur
             Ok(Ok(outcome)) => record.finish(outcome),
             Ok(Err(pending_close)) => {
                 record.finish(pending_close.outcome);
-                let closing = pin!(pending_close.close_connection(&record.listener.worker.lingering));
-                let _ = handle.run_until_closed(pin!(record.with_activity(Activity::Closing, closing))).await;
+                let closing =
+                    pin!(pending_close.close_connection(&record.listener.worker.lingering));
+                let _ = handle
+                    .run_until_closed(pin!(record.with_activity(Activity::Closing, closing)))
+                    .await;
             }
             Err(reason) => record.finish(reason.into()),
         }

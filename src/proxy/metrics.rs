@@ -100,7 +100,8 @@ fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
 
     let help = "Configured weight of a backend group, for routes with several groups.";
     let routes = rule.plan.http.iter().flat_map(|http| &http.routes);
-    let weighted_groups = routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
+    let weighted_groups =
+        routes.map(|route| route.action.groups()).filter(|groups| groups.len() > 1);
     for group in weighted_groups.flatten() {
         let pool = group.pool.rule.to_string();
         out.gauge("tidegate_group_weight", help, &[("rule", pool.as_str())], group.weight.into());

@@ -21,8 +21,8 @@ mod listener;
 mod live_connection;
 mod metrics;
 mod outcome;
-pub mod plan;
 mod pending_close;
+pub mod plan;
 mod registry;
 mod retry_counts;
 mod rule;
@@ -40,7 +40,9 @@ pub use crate::base::PhaseHistogram;
 pub use crate::http::{LatencyCounts, RequestCounts, RequestStats};
 pub use access_log::AccessLog;
 pub use balancer::{BalanceError, Balancer, BalancerBuilder, Served, StartError};
-pub use http::{Authenticator, ShadowedRoute, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts};
+pub use http::{
+    Authenticator, HttpPlanError, HttpRule, PasswordThreads, Route, RouteParts, ShadowedRoute,
+};
 pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnection, Protocol};
 pub use outcome::{Level, Outcome, Reason, Side};
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};

@@ -317,7 +317,10 @@ mod tests {
             Outcome::from(&DialError::Connect { address, error, attempts: 1, took_us: 0 })
         };
         assert_eq!(connect_outcome(libc::EMFILE), Outcome::new(Reason::ConnectFailed, Side::Proxy));
-        assert_eq!(connect_outcome(libc::EADDRNOTAVAIL), Outcome::new(Reason::NoLocalPort, Side::Proxy));
+        assert_eq!(
+            connect_outcome(libc::EADDRNOTAVAIL),
+            Outcome::new(Reason::NoLocalPort, Side::Proxy)
+        );
         assert_eq!(connect_outcome(libc::ECONNREFUSED).side, Side::Upstream);
     }
 }

@@ -78,9 +78,11 @@ impl PendingClose {
             CloseMode::Graceful | CloseMode::AfterResponse => {
                 let Some(_guard) = LingerGuard::try_acquire(lingering) else { return };
                 let (linger_timeout, read_timeout, max_bytes) = match self.mode {
-                    CloseMode::AfterResponse => {
-                        (RESPONSE_LINGER_TIMEOUT, RESPONSE_LINGER_READ_TIMEOUT, MAX_RESPONSE_LINGER_BYTES)
-                    }
+                    CloseMode::AfterResponse => (
+                        RESPONSE_LINGER_TIMEOUT,
+                        RESPONSE_LINGER_READ_TIMEOUT,
+                        MAX_RESPONSE_LINGER_BYTES,
+                    ),
                     _ => (LINGER_TIMEOUT, LINGER_TIMEOUT, MAX_LINGER_BYTES),
                 };
                 // Boxed, so that this short step does not enlarge every connection's future.

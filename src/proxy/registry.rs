@@ -176,7 +176,10 @@ impl ConnectionRegistry {
             let end = slots.sessions.len().min(start + MAX_SCAN_SLOTS);
             for session in slots.sessions.get_mut(start..end).into_iter().flatten() {
                 let client = session.client;
-                if client != CUT_MARKER && client != VACANT_MARKER && is_banned(Ipv6Addr::from(client).into()) {
+                if client != CUT_MARKER
+                    && client != VACANT_MARKER
+                    && is_banned(Ipv6Addr::from(client).into())
+                {
                     session.client = CUT_MARKER;
                     wakers.push(session.waker.clone());
                 }
@@ -196,7 +199,9 @@ impl ConnectionRegistry {
 
     /// Makes every session check its slot on its next poll.
     fn advance_generation(&self) {
-        let increment = |generation| (generation != SHUTDOWN_GENERATION).then(|| (generation + 1) % SHUTDOWN_GENERATION);
+        let increment = |generation| {
+            (generation != SHUTDOWN_GENERATION).then(|| (generation + 1) % SHUTDOWN_GENERATION)
+        };
         let _ = self.generation.fetch_update(Ordering::SeqCst, Ordering::SeqCst, increment);
     }
 
@@ -250,7 +255,9 @@ impl ConnectionHandle {
             let polled = match self.check_slot() {
                 SlotStatus::Normal => return session.as_mut().poll(cx).map(Ok),
                 SlotStatus::Cut(reason) => Poll::Ready(Err(reason)),
-                SlotStatus::ReportRequested(survey) => self.poll_and_report(cx, session.as_mut(), &survey),
+                SlotStatus::ReportRequested(survey) => {
+                    self.poll_and_report(cx, session.as_mut(), &survey)
+                }
             };
             if let Poll::Ready(Err(reason)) = &polled {
                 *self.registry.cut_reason.lock() = Some(*reason);
@@ -350,7 +357,10 @@ mod tests {
         [10, 0, 0, last_octet].into()
     }
 
-    async fn run_idle_session(registry: Arc<ConnectionRegistry>, client: IpAddr) -> Result<(), CloseReason> {
+    async fn run_idle_session(
+        registry: Arc<ConnectionRegistry>,
+        client: IpAddr,
+    ) -> Result<(), CloseReason> {
         registry.register(client).run_until_closed(pin!(pending::<()>())).await
     }
 
@@ -371,7 +381,8 @@ mod tests {
     #[tokio::test]
     async fn close_clients_cuts_only_banned_clients() {
         let registry = Arc::new(Arc::new(ConnectionRegistry::default()));
-        let spawn_session = |last_octet| tokio::spawn(run_idle_session(Arc::clone(&registry), ip(last_octet)));
+        let spawn_session =
+            |last_octet| tokio::spawn(run_idle_session(Arc::clone(&registry), ip(last_octet)));
         let sessions: Vec<_> = (0..40).map(|index| spawn_session(index % 4)).collect();
         tokio::task::yield_now().await;
         let is_banned = |client: IpAddr| client.to_canonical() == ip(1);

@@ -136,7 +136,8 @@ impl Snapshot {
     /// changed. The client must then reconnect.
     pub fn successor(&self, rule: &Arc<Rule>, address: ListenAddr) -> Option<&Arc<Rule>> {
         // Fast path: this runs for every request, and usually nothing has changed.
-        if let Some(current) = self.rules.iter().take(8).find(|current| Arc::ptr_eq(current, rule)) {
+        if let Some(current) = self.rules.iter().take(8).find(|current| Arc::ptr_eq(current, rule))
+        {
             return Some(current);
         }
         let current = self.by_listener.get(&address)?;

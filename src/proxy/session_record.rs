@@ -89,7 +89,8 @@ impl SessionRecord {
         let snapshot = self.listener.worker.snapshot.load();
         let current = snapshot.rule(&rule.plan.name)?;
         // A rule with the same name but new counters is a different rule.
-        let is_replacement = Arc::ptr_eq(&current.stats, &rule.stats) && !Arc::ptr_eq(current, rule);
+        let is_replacement =
+            Arc::ptr_eq(&current.stats, &rule.stats) && !Arc::ptr_eq(current, rule);
         is_replacement.then(|| Arc::clone(current))
     }
 
@@ -108,7 +109,12 @@ impl SessionRecord {
 
     /// Records the session's age before the dial, its time in the backend queue and its connect
     /// time.
-    pub(super) fn set_phase_times(&mut self, age_before_dial: Duration, wait: Duration, connect: Duration) {
+    pub(super) fn set_phase_times(
+        &mut self,
+        age_before_dial: Duration,
+        wait: Duration,
+        connect: Duration,
+    ) {
         self.dialed = true;
         let admission_us = to_micros(age_before_dial).saturating_sub(self.handshake_us);
         self.wait_us = admission_us.saturating_add(to_micros(wait));
@@ -139,7 +145,8 @@ impl SessionRecord {
         }
         // A health check may disconnect as soon as it is accepted.
         let is_finished_check = self.is_health_check && outcome.reason == Reason::ClientGone;
-        let outcome = if is_finished_check { Outcome::new(Reason::Ok, Side::Client) } else { outcome };
+        let outcome =
+            if is_finished_check { Outcome::new(Reason::Ok, Side::Client) } else { outcome };
         let total = self.age();
         if !self.dialed {
             // All of its time outside the handshake counts as waiting.

@@ -286,7 +286,8 @@ mod tests {
     #[test]
     fn warnings_are_throttled_and_report_suppressed_count() {
         let stats = RuleStats::default();
-        let logged: Vec<_> = [5_000, 5_001, 5_999, 6_000].map(|ms| stats.throttle_warning(ms)).into();
+        let logged: Vec<_> =
+            [5_000, 5_001, 5_999, 6_000].map(|ms| stats.throttle_warning(ms)).into();
         assert_eq!(logged, [Some(0), None, None, Some(2)]);
     }
 

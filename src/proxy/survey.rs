@@ -112,7 +112,9 @@ impl Survey {
         let sort_key = (order.sort_value(&connection), u64::MAX - state.matched);
         let max_rows = max_rows.min(MOST_ROWS);
         let last_row_key = state.rows.first_key_value().map(|(sort_key, _)| *sort_key);
-        if state.rows.len() < max_rows || last_row_key.is_some_and(|last_row_key| last_row_key < sort_key) {
+        if state.rows.len() < max_rows
+            || last_row_key.is_some_and(|last_row_key| last_row_key < sort_key)
+        {
             state.rows.insert(sort_key, connection);
             if state.rows.len() > max_rows {
                 state.rows.pop_first();
@@ -192,7 +194,9 @@ mod tests {
 
     #[test]
     fn list_counts_all_matches_and_keeps_top_rows_in_order() {
-        let list = |order, max_rows| run_survey(ConnectionFilter::default(), SurveyAim::List(order, max_rows));
+        let list = |order, max_rows| {
+            run_survey(ConnectionFilter::default(), SurveyAim::List(order, max_rows))
+        };
         assert_eq!(list(ConnectionOrder::Bytes, 3), (100, vec![99, 98, 97]));
         assert_eq!(list(ConnectionOrder::Newest, 3), (100, vec![0, 1, 2]));
         assert_eq!(list(ConnectionOrder::Bytes, 0), (100, vec![]));

@@ -155,7 +155,8 @@ impl Workers {
         let survey = Arc::new(Survey::new(filter, aim));
         let deadline = tokio::time::Instant::from_std(time::now() + SURVEY_TIMEOUT);
         let registries = self.0.iter().map(|handle| &handle.worker.registry);
-        let surveys: Vec<_> = registries.map(|registry| registry.run_survey(&survey, deadline)).collect();
+        let surveys: Vec<_> =
+            registries.map(|registry| registry.run_survey(&survey, deadline)).collect();
         let unreached = join_all(surveys).await.into_iter().sum();
         survey.finish(unreached)
     }

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::client_key::{client_hash, client_key};
 use super::limiter::owner_client::OwnerFuture;
 use super::plan::CapsPlan;
-use super::refusals::{ClientName, Refusals, Rejection, RefusedClients};
+use super::refusals::{ClientName, Refusals, RefusedClients, Rejection};
 use crate::base::{KeyHash, LimitId};
 use permits::{CapKey, PermitStore, SharedCap};
 use queue::{CapQueue, CapQueueEntry, CapQueuePlan};
@@ -197,7 +197,9 @@ impl ConnectionCaps {
     pub fn acquire(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapDenial> {
         let client = client_key(client, self.ipv6_prefix);
         let local_denial = |cap| CapDenial { cap, request: None };
-        let Some(shared) = &self.shared else { return self.acquire_local(client).map_err(local_denial) };
+        let Some(shared) = &self.shared else {
+            return self.acquire_local(client).map_err(local_denial);
+        };
         shared.acquire(&self.plan, client, PermitStore::acquire, |_, total| total.acquire()).map(
             |permit| {
                 self.open.active.fetch_add(1, Ordering::Relaxed);

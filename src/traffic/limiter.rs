@@ -11,12 +11,12 @@ mod exact;
 pub mod meter;
 pub(in crate::traffic) mod optimistic;
 pub(in crate::traffic) mod owner_client;
+mod persistence;
 pub(in crate::traffic) mod queue;
 mod rate_share;
-mod rejections;
 pub(in crate::traffic) mod registry;
+mod rejections;
 mod remaining;
-mod persistence;
 pub(in crate::traffic) mod subject;
 pub(in crate::traffic) mod table;
 pub mod ticks;
@@ -38,7 +38,7 @@ use super::refusals::Refusals;
 use super::wakeup::CoalescedWakeup;
 use crate::base::id::stable_hash;
 use crate::base::{KeyHash, LimitId};
-use counts::{StripedCounters, LimitCounts, add};
+use counts::{LimitCounts, StripedCounters, add};
 use dirty_bits::DirtyBits;
 use exact::ExactChannel;
 use meter::Meter;
@@ -203,7 +203,11 @@ impl Limiter {
 
     /// Like [`Limiter::succeed`], but starts with no usage, for a plan that keys clients
     /// differently.
-    pub(super) fn successor_without_usage(&self, plan: LimitPlan, origin: impl Into<ClockOrigin>) -> Self {
+    pub(super) fn successor_without_usage(
+        &self,
+        plan: LimitPlan,
+        origin: impl Into<ClockOrigin>,
+    ) -> Self {
         let fetch = self.state.table.prefetch_fn();
         Limiter::new(plan, self.salt, self.secret, origin).fetching(fetch)
     }
@@ -408,7 +412,11 @@ impl TableSpec {
             LimitKey::Client | LimitKey::Identity => plan.max_keys as usize,
             LimitKey::Rule => 1,
         };
-        TableSpec { meter: Meter::new(plan.algorithm, origin.unix_ms), effective_at: since, max_keys: keys }
+        TableSpec {
+            meter: Meter::new(plan.algorithm, origin.unix_ms),
+            effective_at: since,
+            max_keys: keys,
+        }
     }
 }
 

@@ -14,18 +14,18 @@
 //! reserved tokens are taken last. If another limit rejects the request, they are released.
 
 mod authorization_header;
-mod pending;
 mod identity;
 mod limit;
+mod pending;
 mod per_user;
 mod rejections;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub use self::pending::PendingAdmission;
 pub use self::identity::{PreviousLimits, load_limits};
 pub use self::limit::{RequestLimit, RequestLimitPlan};
+pub use self::pending::PendingAdmission;
 pub use self::rejections::ShadowRejections;
 use super::limiter::table::TableKey;
 use super::limiter::{Decision, Grant, Remaining};
@@ -170,7 +170,8 @@ impl RequestLimits {
     pub fn quotas(&self, keys: &RequestKeys, now: Instant) -> impl Iterator<Item = RemainingQuota> {
         let keys = keys.0.into_iter().zip(&self.limits).enumerate();
         keys.filter_map(move |(limit, (key, request_limit))| {
-            let Remaining { quota, window, tokens, reset } = request_limit.limiter().remaining(key?, now);
+            let Remaining { quota, window, tokens, reset } =
+                request_limit.limiter().remaining(key?, now);
             let (window, reset) = (ceil_seconds(window), ceil_seconds(reset));
             Some(RemainingQuota { limit, quota, window, remaining: tokens, reset })
         })
@@ -207,7 +208,8 @@ impl RequestLimits {
             }
             _ => decision.combine(index, limit_decision),
         };
-        let decision = self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
+        let decision =
+            self.decide(index + 1, keys, replies, (combined, &mut *shadow_rejections), now);
         match (decision, grant) {
             (RequestDecision::Admit, _) if is_shadow_rejection => {
                 limiter.count_rejection();

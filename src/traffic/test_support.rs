@@ -40,7 +40,9 @@ impl ReferenceBucket {
                 burst
             }
             Algorithm::FixedWindow { limit, window } => {
-                if now.as_nanos() / window.as_nanos() > self.updated_at.as_nanos() / window.as_nanos() {
+                if now.as_nanos() / window.as_nanos()
+                    > self.updated_at.as_nanos() / window.as_nanos()
+                {
                     self.spent = 0.0;
                 }
                 f64::from(limit.get())

@@ -31,7 +31,12 @@ pub(super) trait SlotObserver: fmt::Debug + Send + Sync {
 /// Notified of failures at a backend. Implemented by the pool, which may eject the backend.
 pub(super) trait FailureObserver: Send + Sync {
     /// Called when a request has failed for `reason`, with the new length of the failure streak.
-    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, consecutive_failures: u32);
+    fn request_failed(
+        &self,
+        backend: &BackendCounters,
+        reason: &dyn fmt::Display,
+        consecutive_failures: u32,
+    );
 
     /// Called when the backend has closed the sessions of `client_count` different clients
     /// immediately and without data, and has responded to no other client in between.
@@ -300,7 +305,10 @@ impl PoolBackend {
     }
 
     /// Like [`PoolBackend::try_acquire_slot`], for when no permit owner responds.
-    pub(super) fn try_acquire_slot_without_owner(self: &Arc<Self>, permits: &PermitStore) -> Option<Lease> {
+    pub(super) fn try_acquire_slot_without_owner(
+        self: &Arc<Self>,
+        permits: &PermitStore,
+    ) -> Option<Lease> {
         let shared_cap = self.shared_cap.as_ref()?;
         self.within_request_cap(|| {
             permits.acquire_shared_unconfirmed(shared_cap).then(|| {
@@ -410,8 +418,13 @@ impl Lease {
 
     /// Records a request in the statistics. Status 0 means no response, and a zero duration means
     /// that the time to first byte was not measured.
-    fn record_request_stats(&self, (worker, started_at): (usize, Instant), (status, elapsed): (u16, Duration)) {
-        let elapsed = if elapsed.is_zero() { time::now().duration_since(started_at) } else { elapsed };
+    fn record_request_stats(
+        &self,
+        (worker, started_at): (usize, Instant),
+        (status, elapsed): (u16, Duration),
+    ) {
+        let elapsed =
+            if elapsed.is_zero() { time::now().duration_since(started_at) } else { elapsed };
         self.counters().request_stats.observe(worker, status, elapsed);
     }
 
@@ -476,7 +489,8 @@ impl Lease {
     ) {
         let counters = self.counters();
         counters.request_stats.observe_truncated(worker, status);
-        if !counted_as_failure && counters.last_circuit_close.reason_since(|| started_at).is_none() {
+        if !counted_as_failure && counters.last_circuit_close.reason_since(|| started_at).is_none()
+        {
             counters.request_failures.fetch_add(1, Ordering::Relaxed);
             counters.revert_success();
             self.report(Err(reason));

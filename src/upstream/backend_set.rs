@@ -25,7 +25,13 @@ impl BackendSet {
         let subsets = SubsetCache::default();
         let ids = inputs.backends.iter().map(|backend| backend.id).collect();
         let has_available_backend = inputs.has_available_backend();
-        BackendSet { order: inputs.order(), inputs: Arc::new(inputs), ids, subsets, has_available_backend }
+        BackendSet {
+            order: inputs.order(),
+            inputs: Arc::new(inputs),
+            ids,
+            subsets,
+            has_available_backend,
+        }
     }
 
     /// The index of a sticky client's backend: the one with the same address or, if that address is
@@ -66,7 +72,10 @@ impl BackendSet {
 
     /// The order of `subset`, or of all backends if there is none. Returns `None` if the subset
     /// belongs to another set.
-    pub(super) fn order_for<'a>(&'a self, subset: Option<&'a Subset>) -> Option<&'a SelectionOrder> {
+    pub(super) fn order_for<'a>(
+        &'a self,
+        subset: Option<&'a Subset>,
+    ) -> Option<&'a SelectionOrder> {
         let Some(subset) = subset else { return Some(&self.order) };
         subset.belongs_to(&self.inputs).then(|| subset.order().unwrap_or(&self.order))
     }

@@ -118,7 +118,8 @@ pub(super) async fn run_check(
         };
         let Some(tls) = target.tls else {
             let protocol = target.protocol.negotiated(None);
-            return run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome).await;
+            return run_protocol_check(kind, ("http", target.name), protocol, stream, &mut outcome)
+                .await;
         };
         let connected = match kind {
             CheckKind::Grpc { .. } => tls.connect_plainly_by_h2(stream).await,
@@ -137,7 +138,9 @@ pub(super) async fn run_check(
     };
     // A result stays valid even if the timeout expires while the session is closing.
     let _ = tokio::time::timeout(plan.timeout, attempt).await;
-    outcome.unwrap_or_else(|| CheckOutcome::Unhealthy(format!("timed out after {}", Millis(plan.timeout))))
+    outcome.unwrap_or_else(|| {
+        CheckOutcome::Unhealthy(format!("timed out after {}", Millis(plan.timeout)))
+    })
 }
 
 /// Connects to the backend and sends the PROXY header, if it expects one.
@@ -205,7 +208,8 @@ async fn run_dialogue(
         Ok((finding, quit_message)) => {
             *outcome = Some(finding.into());
             if !quit_message.is_empty() {
-                let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_session(stream, &quit_message)).await;
+                let _ =
+                    tokio::time::timeout(CLOSE_TIMEOUT, close_session(stream, &quit_message)).await;
             }
         }
         Err(message) => *outcome = Some(CheckOutcome::Unhealthy(message)),
@@ -253,7 +257,8 @@ async fn exchange_messages(
 /// Sends `quit_message` and waits for the server to close, so that it logs no aborted connection.
 async fn close_session(mut stream: impl AsyncRead + AsyncWrite + Unpin, quit_message: &[u8]) {
     if stream.write_all(quit_message).await.is_ok() && stream.shutdown().await.is_ok() {
-        let _ = tokio::io::copy(&mut stream.take(MAX_BODY_BYTES as u64), &mut tokio::io::sink()).await;
+        let _ =
+            tokio::io::copy(&mut stream.take(MAX_BODY_BYTES as u64), &mut tokio::io::sink()).await;
     }
 }
 

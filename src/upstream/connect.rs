@@ -145,7 +145,9 @@ fn tls_handshake_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Er
 /// another backend may still be reachable.
 pub(super) fn is_backend_failure(dial_error: &DialError) -> bool {
     match dial_error {
-        DialError::Connect { error, .. } => !dial_error.is_local_failure() && !net::is_out_of_ports(error),
+        DialError::Connect { error, .. } => {
+            !dial_error.is_local_failure() && !net::is_out_of_ports(error)
+        }
         _ => true,
     }
 }

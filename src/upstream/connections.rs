@@ -63,7 +63,9 @@ impl WorkerConnections {
         requirements: ConnectionRequirements,
     ) -> ConnectionLookup {
         match pool.plan().protocol {
-            BackendProtocol::Http1 => self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew),
+            BackendProtocol::Http1 => {
+                self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew)
+            }
             BackendProtocol::Auto if lease.backend().tls.is_none() => {
                 self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew)
             }
@@ -72,7 +74,13 @@ impl WorkerConnections {
     }
 
     /// Takes an idle HTTP/1.1 connection, or returns `fallback` if there is none.
-    fn find_idle(&mut self, lease: &Lease, now: Instant, requirements: ConnectionRequirements, fallback: ConnectionLookup) -> ConnectionLookup {
+    fn find_idle(
+        &mut self,
+        lease: &Lease,
+        now: Instant,
+        requirements: ConnectionRequirements,
+        fallback: ConnectionLookup,
+    ) -> ConnectionLookup {
         match self.idle.take(lease, now, requirements.non_retryable) {
             Some(stream) => ConnectionLookup::Ready { stream: stream.into(), reused: true },
             None => fallback,
@@ -87,7 +95,9 @@ impl WorkerConnections {
         requirements: ConnectionRequirements,
         protocol: BackendProtocol,
     ) -> ConnectionLookup {
-        let Some(shared) = self.shared.for_lease(pool, lease) else { return ConnectionLookup::NeedsNew };
+        let Some(shared) = self.shared.for_lease(pool, lease) else {
+            return ConnectionLookup::NeedsNew;
+        };
         let negotiates_protocol = protocol == BackendProtocol::Auto;
         if negotiates_protocol && shared.has_negotiated_http1(now) {
             return self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew);

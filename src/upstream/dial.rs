@@ -13,7 +13,7 @@ use super::connections::ConnectionLookup;
 use super::error::DialError;
 use super::plan::BackendProtocol;
 use super::pool::Pool;
-use super::selection::{SelectionParams, Selection, WaitContext, WaitingDialError};
+use super::selection::{Selection, SelectionParams, WaitContext, WaitingDialError};
 use super::subset::BackendFilter;
 use crate::balance::PickSeed;
 use crate::base::{ClientAddr, time};
@@ -101,12 +101,21 @@ impl Pool {
         started_at: Instant,
         find: impl FnOnce(&Lease, Instant) -> ConnectionLookup,
     ) -> Result<AcquiredConnection, Option<PickSeed>> {
-        let Ok(mut selection) = self.select(params, WaitContext::default()) else { return Err(None) };
+        let Ok(mut selection) = self.select(params, WaitContext::default()) else {
+            return Err(None);
+        };
         if let Some(lease) = selection.try_next()
             && let ConnectionLookup::Ready { stream, reused } = find(&lease, started_at)
         {
             let (attempts, connect_time) = (1, Duration::ZERO);
-            return Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at: started_at });
+            return Ok(AcquiredConnection {
+                stream,
+                lease,
+                reused,
+                attempts,
+                connect_time,
+                acquired_at: started_at,
+            });
         }
         Err(Some(selection.seed()))
     }
@@ -136,17 +145,21 @@ impl Pool {
                 ConnectionLookup::Ready { stream, .. } => Some(stream),
                 _ => None,
             };
-            let connected = self.connect_to_any(&mut selection, preamble, deadline, take_idle).await;
+            let connected =
+                self.connect_to_any(&mut selection, preamble, deadline, take_idle).await;
             connected.map(|(lease, source, connect_time)| match source {
                 ConnectionSource::Idle(stream) => (lease, stream, true, connect_time),
-                ConnectionSource::New(connection) => (lease, MaybeTlsStream::from(connection).into(), false, connect_time),
+                ConnectionSource::New(connection) => {
+                    (lease, MaybeTlsStream::from(connection).into(), false, connect_time)
+                }
             })
         } else {
             self.acquire_stream(&mut selection, header, deadline, find).await
         };
         unreachable.extend_from_slice(selection.failed_backends());
         let (lease, stream, reused, connect_time) = connected?;
-        let (attempts, acquired_at) = (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
+        let (attempts, acquired_at) =
+            (selection.failure_count() + 1, started_at + selection.queue_time() + connect_time);
         Ok(AcquiredConnection { stream, lease, reused, attempts, connect_time, acquired_at })
     }
 
@@ -220,7 +233,8 @@ impl Pool {
         preamble: Preamble<'_>,
         deadline: Instant,
         mut take_idle: impl FnMut(&Lease, Duration) -> Option<T>,
-    ) -> impl Future<Output = Result<(Lease, ConnectionSource<T>, Duration), WaitingDialError>> {
+    ) -> impl Future<Output = Result<(Lease, ConnectionSource<T>, Duration), WaitingDialError>>
+    {
         async move {
             let mut connect_time = Duration::ZERO;
             let mut last_error = None;
@@ -239,8 +253,12 @@ impl Pool {
                     }
                     Err(error) => {
                         connect_time += error.connect_time();
-                        last_error =
-                            Some(selection.skip_failed_backend(lease, error, connect_time, last_error)?);
+                        last_error = Some(selection.skip_failed_backend(
+                            lease,
+                            error,
+                            connect_time,
+                            last_error,
+                        )?);
                     }
                 }
             }

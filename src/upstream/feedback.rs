@@ -62,12 +62,21 @@ impl Lease {
     /// Reports that a request sent at `sent_at` got no response. `abandoned` means that the client
     /// or a timeout gave up on it.
     pub(crate) fn report_no_response(&self, sent_at: Instant, abandoned: bool) {
-        self.update_adaptive_limit(time::now, sent_at, if abandoned { Tells::AtLeast } else { Tells::Nothing });
+        self.update_adaptive_limit(
+            time::now,
+            sent_at,
+            if abandoned { Tells::AtLeast } else { Tells::Nothing },
+        );
     }
 
     /// Passes a finished request to the adaptive limit, if any, and serves the queue when the limit
     /// allows more requests.
-    fn update_adaptive_limit(&self, now: impl FnOnce() -> Instant, sent_at: Instant, sample_kind: Tells) {
+    fn update_adaptive_limit(
+        &self,
+        now: impl FnOnce() -> Instant,
+        sent_at: Instant,
+        sample_kind: Tells,
+    ) {
         let Some(adaptive) = &self.backend().adaptive else { return };
         let (now, load) = (now(), &self.counters().load);
         let sample = Ending { took: now.saturating_duration_since(sent_at), tells: sample_kind };

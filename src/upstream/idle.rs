@@ -111,7 +111,13 @@ impl IdleConnections {
     ///
     /// The connection is closed instead if the store is full, the backend is no longer in use, or
     /// it started with a PROXY header and thus belongs to one client.
-    pub(crate) fn put(&mut self, lease: Lease, stream: MaybeTlsStream, now: Instant, keep_alive_secs: u8) {
+    pub(crate) fn put(
+        &mut self,
+        lease: Lease,
+        stream: MaybeTlsStream,
+        now: Instant,
+        keep_alive_secs: u8,
+    ) {
         let backend = lease.backend();
         if self.total >= self.limits.total || !backend.allows_reuse() || keep_alive_secs == 0 {
             return;
@@ -140,7 +146,9 @@ impl IdleConnections {
                 backend.close_excess_idle();
             }
             let reusable = backend.allows_reuse();
-            connections.retain(|connection| reusable && now < connection.expires_at && !connection.stream.is_evicted());
+            connections.retain(|connection| {
+                reusable && now < connection.expires_at && !connection.stream.is_evicted()
+            });
             !connections.is_empty()
         });
         self.total = self.by_backend.values().map(|idle| idle.connections.len()).sum();

@@ -205,7 +205,10 @@ impl PoolInner {
         let Some(duration) = state.eject(counters.address, &self.plan, now) else { return };
         counters.consecutive_failures.store(0, Ordering::Relaxed);
         counters.silent_closes.clear();
-        let description = format!("is ejected for {} s: {reason}, {consecutive_failures} in a row", duration.as_secs());
+        let description = format!(
+            "is ejected for {} s: {reason}, {consecutive_failures} in a row",
+            duration.as_secs()
+        );
         self.emit_event(EventKind::BackendEjected, counters.address, &description);
         tracing::warn!(
             target: LOG_TARGET,
@@ -338,7 +341,12 @@ impl PoolInner {
 }
 
 impl FailureObserver for PoolInner {
-    fn request_failed(&self, backend: &BackendCounters, reason: &dyn fmt::Display, consecutive_failures: u32) {
+    fn request_failed(
+        &self,
+        backend: &BackendCounters,
+        reason: &dyn fmt::Display,
+        consecutive_failures: u32,
+    ) {
         let (rule, address) = (&self.plan.rule, backend.address);
         tracing::debug!(target: LOG_TARGET, %rule, %address, %reason, "request failed");
         let excess = consecutive_failures.checked_sub(self.failure_threshold());

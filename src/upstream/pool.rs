@@ -22,7 +22,7 @@ use super::queue::SharedQueue;
 use super::request_cap::RequestCap;
 use super::session_health::CutReason;
 use super::source::Source;
-use super::state::{BackendEntry, InheritedState, PoolState, AbortOnDropTask};
+use super::state::{AbortOnDropTask, BackendEntry, InheritedState, PoolState};
 use super::status::PoolStatus;
 use super::subset::{SetInputs, Subset};
 use crate::balance::PickSeed;
@@ -73,10 +73,12 @@ impl Pool {
             last_resort: Vec::new(),
             unresolved: Vec::new(),
         }));
-        let inherited = previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
+        let inherited =
+            previous.map_or_else(InheritedState::default, |old| old.inherited_state(&plan));
         let max_requests = plan.breaker.and_then(|breaker| breaker.max_requests);
         let previous_cap = previous.and_then(|old| old.inner.request_cap.as_ref());
-        let request_cap = max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
+        let request_cap =
+            max_requests.map(|max_requests| RequestCap::new(max_requests, previous_cap));
         let inner = Arc::new(PoolInner {
             plan,
             deps,
@@ -97,8 +99,10 @@ impl Pool {
             runtime: Handle::current(),
         });
         inner.populate(inherited, now);
-        let maintenance_task =
-            AbortOnDropTask(spawn_supervised("pool maintenance", maintenance::run(Arc::clone(&inner))));
+        let maintenance_task = AbortOnDropTask(spawn_supervised(
+            "pool maintenance",
+            maintenance::run(Arc::clone(&inner)),
+        ));
         Arc::new(Pool {
             inner,
             view,
@@ -106,8 +110,10 @@ impl Pool {
                 previous.map_or(seed >> 32, |old| old.dial_counter.load(Ordering::Relaxed)),
             ),
             filtered_dial_counter: AtomicU64::new(0),
-            retry_budget: previous
-                .map_or_else(|| Arc::new(RetryBudget::new(now)), |old| Arc::clone(&old.retry_budget)),
+            retry_budget: previous.map_or_else(
+                || Arc::new(RetryBudget::new(now)),
+                |old| Arc::clone(&old.retry_budget),
+            ),
             generation: previous.map_or(0, |old| old.generation + 1),
             replaced: AtomicBool::new(false),
             started_at: now,
@@ -185,7 +191,8 @@ impl Pool {
     pub fn members(&self) -> Vec<(Endpoint, SocketAddr)> {
         let set = self.view().load();
         let backends = &set.inputs().backends;
-        let resolved = backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
+        let resolved =
+            backends.iter().map(|backend| (backend.name.clone(), backend.counters.address));
         let unresolved = set.inputs().unresolved.iter();
         let unspecified = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         resolved.chain(unresolved.map(|name| (name.clone(), unspecified(name.port)))).collect()
@@ -285,12 +292,20 @@ impl Pool {
 
     /// The seed for a selection among all backends. Advances the round-robin position.
     pub(super) fn next_seed(&self, client_key: u64) -> PickSeed {
-        PickSeed::new(self.inner.seed, self.dial_counter.fetch_add(1, Ordering::Relaxed), client_key)
+        PickSeed::new(
+            self.inner.seed,
+            self.dial_counter.fetch_add(1, Ordering::Relaxed),
+            client_key,
+        )
     }
 
     /// The seed for a selection whose subset is not known yet; see [`Pool::next_seed_in_subset`].
     pub(super) fn filtered_seed(&self, client_key: u64) -> PickSeed {
-        PickSeed::new(!self.inner.seed, self.filtered_dial_counter.fetch_add(1, Ordering::Relaxed), client_key)
+        PickSeed::new(
+            !self.inner.seed,
+            self.filtered_dial_counter.fetch_add(1, Ordering::Relaxed),
+            client_key,
+        )
     }
 
     /// Gives `seed` the next round-robin position of `subset`. The pool-wide position does not
@@ -310,7 +325,12 @@ impl Pool {
         if counters.delegated.load(Ordering::Relaxed) {
             self.inner.take_over_checks(counters, now);
         }
-        self.inner.eject_if_failing(counters, "connection attempts failed", consecutive_failures, now);
+        self.inner.eject_if_failing(
+            counters,
+            "connection attempts failed",
+            consecutive_failures,
+            now,
+        );
     }
 }
 

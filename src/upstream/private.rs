@@ -101,7 +101,8 @@ impl PrivateConnections {
             let mut entries = entries.lock();
             entries.retain(|entry| now < entry.expires_at);
             let index = best_match(&entries, has_credentials, |entry| {
-                entry.owner == owner && pools().any(|pool| pool.contains(&entry.destination.backend))
+                entry.owner == owner
+                    && pools().any(|pool| pool.contains(&entry.destination.backend))
             })?;
             Some(entries[index].destination.backend)
         });

@@ -34,7 +34,12 @@ impl Drop for PermitGuard {
 impl ProbePermit {
     /// Takes ownership of a permit that was acquired under `cap` for the probe `probe_id`.
     pub(super) fn new(cap: Arc<SharedCap>, probe_id: u64, expires_at: Option<Instant>) -> Self {
-        ProbePermit { permit: Some(PermitGuard(cap)), probe_id, expires_at, ..ProbePermit::default() }
+        ProbePermit {
+            permit: Some(PermitGuard(cap)),
+            probe_id,
+            expires_at,
+            ..ProbePermit::default()
+        }
     }
 
     /// Assigns the permit to another probe. Returns whether this node still holds it.

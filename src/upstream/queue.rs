@@ -129,8 +129,11 @@ impl Queue {
         let id = {
             let mut state = self.state.lock();
             if state.waiters.len() as u64 >= u64::from(size) {
-                let any_has_subset = || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
-                return Err(QueueFull { has_subsets: request.subset.is_some() || any_has_subset() });
+                let any_has_subset =
+                    || state.waiters.iter().any(|waiter| waiter.request.subset.is_some());
+                return Err(QueueFull {
+                    has_subsets: request.subset.is_some() || any_has_subset(),
+                });
             }
             let id = state.next_id;
             state.next_id += 1;
@@ -215,8 +218,10 @@ impl Queue {
         &'a self,
         subset: Option<&'a Subset>,
     ) -> Option<PermitRequestGuard<'a>> {
-        let requesting_permits = subset.and_then(Subset::requesting_permits).unwrap_or(&self.requesting_permits);
-        (!requesting_permits.swap(true, Ordering::Relaxed)).then_some(PermitRequestGuard(requesting_permits))
+        let requesting_permits =
+            subset.and_then(Subset::requesting_permits).unwrap_or(&self.requesting_permits);
+        (!requesting_permits.swap(true, Ordering::Relaxed))
+            .then_some(PermitRequestGuard(requesting_permits))
     }
 
     fn remove(&self, id: u64) {

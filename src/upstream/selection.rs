@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::backend::{Lease, PoolBackend};
 use super::error::DialError;
 use super::pool::Pool;
-use super::selection_order::{SlotResult, SelectionOrder};
+use super::selection_order::{SelectionOrder, SlotResult};
 use super::sticky::StickyBackend;
 use super::subset::{BackendFilter, Subset};
 use crate::balance::{PickSeed, Policy};
@@ -128,7 +128,11 @@ impl Pool {
             Some(filter) => {
                 let initial_seed = base_seed();
                 let subset = self.find_subset(initial_seed, filter)?;
-                let subset_seed = if skip_round_robin { initial_seed } else { self.next_seed_in_subset(&subset, initial_seed) };
+                let subset_seed = if skip_round_robin {
+                    initial_seed
+                } else {
+                    self.next_seed_in_subset(&subset, initial_seed)
+                };
                 (subset_seed, Some(subset))
             }
         };
@@ -154,8 +158,13 @@ impl Pool {
         let subset = set.subset(filter, seed.noise);
         if subset.is_empty() {
             // An unresolved name is not in the set, but the filter may still allow it.
-            let allows_unresolved = self.members().iter().any(|(name, address)| filter(name, *address));
-            return Err(if allows_unresolved { DialError::NoBackend } else { DialError::NotAllowed });
+            let allows_unresolved =
+                self.members().iter().any(|(name, address)| filter(name, *address));
+            return Err(if allows_unresolved {
+                DialError::NoBackend
+            } else {
+                DialError::NotAllowed
+            });
         }
         Ok(subset)
     }

@@ -84,7 +84,10 @@ impl SelectionOrder {
 
     /// The slots that one connection can try.
     pub(super) fn slots(&self, seed: PickSeed) -> SlotIter<'_> {
-        SlotIter { first: TierIter::new(&self.first, seed), second: TierIter::new(&self.second, seed) }
+        SlotIter {
+            first: TierIter::new(&self.first, seed),
+            second: TierIter::new(&self.second, seed),
+        }
     }
 
     /// All selectable backends.

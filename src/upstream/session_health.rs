@@ -109,7 +109,9 @@ mod tests {
         let origin = crate::base::time::now();
         let at = |ms| origin + Duration::from_millis(ms);
         let last_cut = LastCut::new(origin);
-        let reasons = |last_cut: &LastCut| [0, 5, 15].map(|started_at| last_cut.reason_since(|| at(started_at)));
+        let reasons = |last_cut: &LastCut| {
+            [0, 5, 15].map(|started_at| last_cut.reason_since(|| at(started_at)))
+        };
         assert_eq!(reasons(&last_cut), [None; 3]);
         last_cut.record(CutReason::Drained, at(10));
         assert_eq!(reasons(&last_cut), [Some(CutReason::Drained), Some(CutReason::Drained), None]);
@@ -128,7 +130,11 @@ mod tests {
         let client = |text: &str| text.parse::<IpAddr>().unwrap();
         assert_eq!(closes.add(client("192.0.2.1")), Some(1));
         assert_eq!(closes.add(client("192.0.2.1")), None);
-        assert_eq!(closes.add(client("::ffff:192.0.2.1")), None, "an IPv4-mapped address is the same client");
+        assert_eq!(
+            closes.add(client("::ffff:192.0.2.1")),
+            None,
+            "an IPv4-mapped address is the same client"
+        );
         assert_eq!(closes.add(client("2001:db8::1")), Some(2));
         assert_eq!(closes.add(client("2001:db8::2")), None, "a /64 counts as one client");
         assert_eq!(closes.add(client("2001:db8:0:1::2")), Some(3));

@@ -27,7 +27,7 @@ use super::plan::BackendProtocol;
 use super::pool::Pool;
 use crate::base::{BackendAddr, time};
 use crate::net::MaybeTlsStream;
-use crate::net::h2::{ClientStream, CapacityObserver, SharedConnection};
+use crate::net::h2::{CapacityObserver, ClientStream, SharedConnection};
 
 /// The idle timeout. It can be longer than for HTTP/1.1, because GOAWAY identifies the requests
 /// that the backend has not processed.
@@ -101,7 +101,11 @@ pub(super) enum OpenedConnection {
 impl SharedConnections {
     /// The connections to the backend of `lease`. Returns `None` if they cannot be shared, because
     /// they start with a PROXY header or the backend is no longer in use.
-    pub(crate) fn for_lease(&mut self, pool: &Arc<Pool>, lease: &Lease) -> Option<&Arc<SharedBackend>> {
+    pub(crate) fn for_lease(
+        &mut self,
+        pool: &Arc<Pool>,
+        lease: &Lease,
+    ) -> Option<&Arc<SharedBackend>> {
         let backend = lease.backend();
         if !backend.allows_reuse() {
             return None;
@@ -141,7 +145,9 @@ impl SharedConnections {
                 };
                 reusable && !pooled.connection.is_closed() && now < idle_since + IDLE_TIMEOUT
             });
-            let is_empty = state.connections.is_empty() && state.pending_connects == 0 && state.waiters.is_empty();
+            let is_empty = state.connections.is_empty()
+                && state.pending_connects == 0
+                && state.waiters.is_empty();
             !is_empty || (reusable && state.http1_until.is_some())
         });
     }
@@ -164,7 +170,10 @@ impl SharedBackend {
     ///
     /// # Errors
     /// As for [`Pool::connect`], and [`DialError::Deadline`] if no stream is free by `deadline`.
-    pub(super) async fn wait_for_stream(self: &Arc<Self>, deadline: Instant) -> Result<StreamGrant, DialError> {
+    pub(super) async fn wait_for_stream(
+        self: &Arc<Self>,
+        deadline: Instant,
+    ) -> Result<StreamGrant, DialError> {
         if let Some((stream, reused)) = self.take_stream() {
             return Ok(StreamGrant::Stream(stream, reused));
         }
@@ -193,7 +202,8 @@ impl SharedBackend {
             tokio::spawn(async move {
                 let deadline = time::now() + pool.plan().connect_timeout;
                 let observer = Arc::downgrade(&pending.0);
-                let result = open_connection(&pool, &pending.0.backend, &[], deadline, observer).await;
+                let result =
+                    open_connection(&pool, &pending.0.backend, &[], deadline, observer).await;
                 pending.finish(result);
             });
         }
@@ -292,7 +302,12 @@ impl PendingConnect {
                         io::ErrorKind::Unsupported,
                         "the backend closes every HTTP/2 connection before the first request",
                     );
-                    self.fail_waiters(record_http2_failure(&pool, &shared.backend, error, Duration::ZERO));
+                    self.fail_waiters(record_http2_failure(
+                        &pool,
+                        &shared.backend,
+                        error,
+                        Duration::ZERO,
+                    ));
                 }
             }
             Err(error) => self.fail_waiters(error),
@@ -302,7 +317,8 @@ impl PendingConnect {
     fn fail_waiters(&self, error: DialError) {
         let (error, mut state) = (Arc::new(error), self.0.state.lock());
         // Waiters that other pending connections can serve keep waiting.
-        let other_capacity = state.pending_connects.saturating_sub(1).saturating_mul(state.stream_limit);
+        let other_capacity =
+            state.pending_connects.saturating_sub(1).saturating_mul(state.stream_limit);
         let failed_count = state.waiters.len().saturating_sub(other_capacity);
         let failed_waiters: Vec<_> = state.waiters.drain(..failed_count).collect();
         drop(state);
@@ -336,7 +352,8 @@ pub(super) async fn open_connection(
         return Ok(OpenedConnection::Http1(connection.into()));
     }
     let (started_at, connect_time) = (time::now(), connection.connect_time);
-    let handshake_timeout = pool.plan().connect_timeout.min(deadline.saturating_duration_since(started_at));
+    let handshake_timeout =
+        pool.plan().connect_timeout.min(deadline.saturating_duration_since(started_at));
     let keepalive = &pool.plan().tcp.keepalive;
     let handshake = SharedConnection::open(connection.into(), keepalive, observer);
     let error = match timeout(handshake_timeout, handshake).await {
@@ -344,11 +361,21 @@ pub(super) async fn open_connection(
         Ok(Err(error)) => error,
         Err(_) => io::Error::new(io::ErrorKind::Unsupported, "HTTP/2 handshake timed out"),
     };
-    Err(record_http2_failure(pool, backend, error, connect_time + time::now().saturating_duration_since(started_at)))
+    Err(record_http2_failure(
+        pool,
+        backend,
+        error,
+        connect_time + time::now().saturating_duration_since(started_at),
+    ))
 }
 
 /// Records a failed HTTP/2 handshake as a failed connect.
-fn record_http2_failure(pool: &Pool, backend: &PoolBackend, error: io::Error, connect_time: Duration) -> DialError {
+fn record_http2_failure(
+    pool: &Pool,
+    backend: &PoolBackend,
+    error: io::Error,
+    connect_time: Duration,
+) -> DialError {
     let dial_error = DialError::Connect {
         address: BackendAddr(backend.counters.address),
         error,

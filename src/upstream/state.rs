@@ -181,7 +181,8 @@ impl BackendEntry {
     pub(super) fn inherit_circuit(&mut self, breaker: Option<&BreakerPlan>) {
         let is_open = || self.backend.counters.circuit().with(|circuit| circuit.is_open());
         let breaker_enabled = breaker.is_some_and(BreakerPlan::opens);
-        let was_open = std::mem::replace(&mut self.health.circuit_open, breaker_enabled && is_open());
+        let was_open =
+            std::mem::replace(&mut self.health.circuit_open, breaker_enabled && is_open());
         if !breaker_enabled {
             if was_open {
                 // A breaker that is enabled again later starts with a closed circuit.
@@ -264,7 +265,8 @@ impl PoolState {
 
     /// For each backend in listed order, whether it may be tried when no backend is usable.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
-        let accepts_traffic = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let accepts_traffic =
+            |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
         let total = self.backends().filter(accepts_traffic).count();
         // With `max_ejected: 100%`, ejections and open circuits apply to the last backend too.
         let can_eject_all = most_out(&plan.outlier, total) >= total;
@@ -307,7 +309,9 @@ impl PoolState {
     /// The time at which the next ejection ends or the next slow start step is due.
     pub(super) fn next_change(&self, plan: &PoolPlan, now: Instant) -> Option<Instant> {
         let next_step = |health: &BackendHealth| health.slow_start.next_step(plan.slow_start, now);
-        self.backends().filter_map(|entry| entry.health.ejection.until().or_else(|| next_step(&entry.health))).min()
+        self.backends()
+            .filter_map(|entry| entry.health.ejection.until().or_else(|| next_step(&entry.health)))
+            .min()
     }
 
     /// The pool's status, except for panic mode and the queue, which the caller fills in.

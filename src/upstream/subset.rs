@@ -183,7 +183,10 @@ impl Subset {
 
     /// The next round-robin position, or `None` if all backends are allowed and the pool's applies.
     pub(super) fn next_position(&self) -> Option<u64> {
-        self.0.restricted.as_ref().map(|restricted| restricted.dial_counter.fetch_add(1, Ordering::Relaxed))
+        self.0
+            .restricted
+            .as_ref()
+            .map(|restricted| restricted.dial_counter.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Whether permits for these backends are being requested; `None` when all backends are

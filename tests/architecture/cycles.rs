@@ -65,7 +65,9 @@ fn reachable<'a>(
 impl SourceFiles {
     fn read(sources: &[Source]) -> SourceFiles {
         let modules = sources.iter().filter(|source| source.path.matches('/').count() > 1);
-        SourceFiles { modules: modules.map(|source| (source.module(), Imports::read(source))).collect() }
+        SourceFiles {
+            modules: modules.map(|source| (source.module(), Imports::read(source))).collect(),
+        }
     }
 
     /// The files that `module` imports, excluding its ancestors and descendants.
@@ -115,7 +117,8 @@ impl Imports {
         }
         let (mut mentioned, mut line) = (Vec::new(), 1);
         for statement in code.split_inclusive(';') {
-            let import = statement.rfind("use ").filter(|offset| starts_statement(&statement[..*offset]));
+            let import =
+                statement.rfind("use ").filter(|offset| starts_statement(&statement[..*offset]));
             let (before, tree) = statement.split_at(import.unwrap_or(statement.len()));
             for (offset, text) in before.split('\n').enumerate() {
                 mentioned.extend(qualified_paths(text).map(|path| (line + offset, path)));
@@ -147,7 +150,9 @@ impl Imports {
         let (start, rest) = match path[0].as_str() {
             "crate" => (&[][..], &path[1..]),
             "self" => (module, &path[1..]),
-            "super" => (module.get(..module.len().checked_sub(super_count)?)?, &path[super_count..]),
+            "super" => {
+                (module.get(..module.len().checked_sub(super_count)?)?, &path[super_count..])
+            }
             first if self.children.contains(first) => (module, &path[..]),
             _ => return None,
         };

@@ -44,7 +44,8 @@ fn modules_import_only_from_lower_layers() {
         let Some(&source_layer) = layers.get(source.top_module.as_str()) else { continue };
         for (line, other) in source.referenced_modules() {
             let Some(&layer) = layers.get(other.as_str()) else { continue };
-            let separate = FORBIDDEN_IMPORTS.contains(&(source.top_module.as_str(), other.as_str()));
+            let separate =
+                FORBIDDEN_IMPORTS.contains(&(source.top_module.as_str(), other.as_str()));
             if other != source.top_module && (layer >= source_layer || separate) {
                 violations.push(format!(
                     "{}:{line}: {} must not import {other}",
@@ -107,7 +108,8 @@ fn released_log_targets_still_exist() {
             let literal = format!("\"tidegate::{target}\"");
             !sources.iter().any(|source| {
                 let is_target_module = source.path == file || source.path == folder;
-                source.text.contains(&literal) || is_target_module && source.text.contains("tracing::")
+                source.text.contains(&literal)
+                    || is_target_module && source.text.contains("tracing::")
             })
         })
         .collect();
@@ -213,7 +215,8 @@ impl Source {
     /// The top-level modules that the code refers to, with line numbers.
     fn referenced_modules(&self) -> Vec<(usize, String)> {
         let paths = Imports::read(self).paths.into_iter();
-        let mut modules: Vec<_> = paths.map(|(line, mut path)| (line, path.swap_remove(0))).collect();
+        let mut modules: Vec<_> =
+            paths.map(|(line, mut path)| (line, path.swap_remove(0))).collect();
         modules.dedup();
         modules
     }
@@ -249,7 +252,13 @@ fn sources() -> Vec<Source> {
                 }
                 found.push(Source {
                     path: format!("src/{}", relative.display()),
-                    top_module: relative.components().next().unwrap().as_os_str().to_string_lossy().into(),
+                    top_module: relative
+                        .components()
+                        .next()
+                        .unwrap()
+                        .as_os_str()
+                        .to_string_lossy()
+                        .into(),
                     text: fs::read_to_string(&path).unwrap(),
                 });
             }

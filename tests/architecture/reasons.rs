@@ -18,7 +18,8 @@ const REASON_SOURCES: [&str; 6] = [
 #[test]
 fn metrics_page_documents_every_request_reason() {
     let sources = sources();
-    let is_reason_source = |source: &&Source| REASON_SOURCES.iter().any(|path| source.path.starts_with(path));
+    let is_reason_source =
+        |source: &&Source| REASON_SOURCES.iter().any(|path| source.path.starts_with(path));
     let in_code: BTreeSet<_> = sources
         .iter()
         .filter(is_reason_source)

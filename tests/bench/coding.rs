@@ -27,7 +27,8 @@ fn main() {
                 content.len() as f64 / seconds / 1e6,
             );
         }
-        let [stream_kb, response_kb] = [Some(0), None].map(|expected_length| encoder_memory_kb(encoding, expected_length, &large_text));
+        let [stream_kb, response_kb] = [Some(0), None]
+            .map(|expected_length| encoder_memory_kb(encoding, expected_length, &large_text));
         println!("{encoding:4} under way: {response_kb} KB, a stream of events {stream_kb} KB");
     }
 }
@@ -62,7 +63,11 @@ fn compress(encoder: &mut Encoder, content: &[u8]) -> usize {
 }
 
 /// The memory that an encoder retains between two chunks, in KB.
-fn encoder_memory_kb(encoding: ContentEncoding, expected_length: Option<u64>, content: &[u8]) -> usize {
+fn encoder_memory_kb(
+    encoding: ContentEncoding,
+    expected_length: Option<u64>,
+    content: &[u8],
+) -> usize {
     let before = allocated_bytes();
     let encoders = [(); CONCURRENT_ENCODERS].map(|()| {
         let mut encoder = Encoder::new(encoding, expected_length).unwrap();

@@ -70,7 +70,8 @@ static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     let mut meets_target = true;
-    for (name, max_keys) in [("all keys fit", KEY_COUNT + KEY_COUNT / 4), ("table full, evicting", KEY_COUNT / 2)]
+    for (name, max_keys) in
+        [("all keys fit", KEY_COUNT + KEY_COUNT / 4), ("table full, evicting", KEY_COUNT / 2)]
     {
         meets_target &= bench_decisions(name, max_keys);
     }
@@ -92,8 +93,10 @@ fn bench_decisions(name: &str, max_keys: u32) -> bool {
     }
     let mut memory = MemoryProbe::new(limiter.bytes());
     let mut rng = StdRng::seed_from_u64(1);
-    let keys: Vec<u32> = (0..BATCH_SIZE * BATCHES).map(|_| rng.random_range(0..KEY_COUNT)).collect();
-    let (mut decisions, mut dependent_loads, mut independent_loads) = (Vec::new(), Vec::new(), Vec::new());
+    let keys: Vec<u32> =
+        (0..BATCH_SIZE * BATCHES).map(|_| rng.random_range(0..KEY_COUNT)).collect();
+    let (mut decisions, mut dependent_loads, mut independent_loads) =
+        (Vec::new(), Vec::new(), Vec::new());
     for times in [&mut decisions, &mut dependent_loads, &mut independent_loads] {
         times.reserve(BATCHES);
     }
@@ -116,7 +119,8 @@ fn bench_decisions(name: &str, max_keys: u32) -> bool {
         memory.measure_dependent_loads(&mut dependent_loads);
         memory.measure_independent_loads(&mut independent_loads);
     }
-    let ((median, p99), (cache_miss, _)) = (median_and_p99(decisions), median_and_p99(dependent_loads));
+    let ((median, p99), (cache_miss, _)) =
+        (median_and_p99(decisions), median_and_p99(dependent_loads));
     println!(
         "{name}: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations in {} decisions \
          ({admitted} admitted), {:.1} B per key",
@@ -150,13 +154,16 @@ fn median_and_p99(mut times: Vec<f64>) -> (f64, f64) {
 fn bench_ban_lookups() -> bool {
     let mut meets_target = true;
     let mut rng = StdRng::seed_from_u64(3);
-    let clients: Vec<IpAddr> =
-        (0..BATCH_SIZE * BATCHES).map(|_| client_ip(rng.random_range(0..2 * MAX_BANS as u32))).collect();
+    let clients: Vec<IpAddr> = (0..BATCH_SIZE * BATCHES)
+        .map(|_| client_ip(rng.random_range(0..2 * MAX_BANS as u32)))
+        .collect();
     for ban_count in [0, MAX_BANS as u32] {
         // One ban in eight is a network, so that the lookup covers two prefix lengths.
         let network = |n: u32| {
             let prefix_length = if n.is_multiple_of(8) { 24 } else { 32 };
-            IpNet::new(client_ip(n), prefix_length).map(|net| (net.trunc(), false)).expect("valid network")
+            IpNet::new(client_ip(n), prefix_length)
+                .map(|net| (net.trunc(), false))
+                .expect("valid network")
         };
         let bans: Vec<(IpNet, bool)> = (0..ban_count).map(network).collect();
         let (_, view) = publish_and_view(Bans::new(bans));
@@ -240,7 +247,8 @@ impl MemoryProbe {
         for _ in 0..BATCHES / ROUNDS {
             indexes.fill_with(|| self.rng.random_range(0..self.lines.len()));
             let started = Instant::now();
-            let sum = indexes.iter().fold(0, |sum: u64, index| sum.wrapping_add(self.lines[*index][0]));
+            let sum =
+                indexes.iter().fold(0, |sum: u64, index| sum.wrapping_add(self.lines[*index][0]));
             times.push(ns_per_item(started));
             black_box(sum);
         }
@@ -255,7 +263,10 @@ fn limit_plan(max_keys: u32) -> LimitPlan {
         key: LimitKey::Client,
         action: Action::Delay { queue: 16, max: Duration::from_secs(1) },
         ipv6_prefix: 64,
-        exempt: vec!["10.0.0.0/8".parse().expect("valid network"), "fd00::/8".parse().expect("valid network")],
+        exempt: vec![
+            "10.0.0.0/8".parse().expect("valid network"),
+            "fd00::/8".parse().expect("valid network"),
+        ],
         shadow: false,
         max_keys,
         sharing: Sharing::default(),

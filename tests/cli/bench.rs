@@ -123,7 +123,8 @@ fn stall_delays_every_request_scheduled_during_it() {
             thread::sleep(STALL);
         }
     });
-    let report = bench_report(&format!("http http://{address}/ --rate 200 --duration 2s -c 4 -t 2"));
+    let report =
+        bench_report(&format!("http http://{address}/ --rate 200 --duration 2s -c 4 -t 2"));
     // Every scheduled request got exactly one response.
     assert_eq!(report["completed"], 400);
     assert_eq!(report["statuses"], serde_json::json!({ "200": 400 }));
@@ -149,7 +150,8 @@ fn counts_statuses_and_exits_1_if_all_are_errors() {
     assert!(table.contains("status 503") && table.contains("non-2xx, ms"), "{table}");
     assert!(text(&output.stderr).contains("no response had a status below 400"));
 
-    let plaintext_output = run_bench(&format!("http https://{}/ --duration 200ms", backend.address));
+    let plaintext_output =
+        run_bench(&format!("http https://{}/ --duration 200ms", backend.address));
     let stderr = text(&plaintext_output.stderr);
     assert!(
         stderr.contains("the peer does not use TLS; for a plaintext server, use `http://`"),
@@ -186,11 +188,15 @@ fn bulk_transfers_are_counted_at_both_ends() {
     let sent = bench_report(&format!("source {} --duration 300ms -c 2", sink.address));
     let sent = sent["sent_bytes"].as_u64().unwrap();
     let sink_report = sink.wait_for_report();
-    assert!(sent > 0 && sink_report["received_bytes"].as_u64().unwrap() >= sent, "{sent} of {sink_report}");
+    assert!(
+        sent > 0 && sink_report["received_bytes"].as_u64().unwrap() >= sent,
+        "{sent} of {sink_report}"
+    );
     assert_eq!(sink_report["connections"], 2);
 
     let source = Server::start("bench source --listen 127.0.0.1:0 --once --format json", dir);
-    let sink_report = bench_report(&format!("sink {} --duration 1s --rate 1MiB --size 64KiB", source.address));
+    let sink_report =
+        bench_report(&format!("sink {} --duration 1s --rate 1MiB --size 64KiB", source.address));
     assert_eq!(sink_report["received_bytes"], 1 << 20);
     assert!(source.wait_for_report()["sent_bytes"].as_u64().unwrap() >= 1 << 20);
 }
@@ -198,7 +204,8 @@ fn bulk_transfers_are_counted_at_both_ends() {
 #[test]
 fn connect_follows_the_target_rate() {
     let backend = Server::start_backend("--echo");
-    let report = bench_report(&format!("connect {} --rate 100 --duration 1s --reset", backend.address));
+    let report =
+        bench_report(&format!("connect {} --rate 100 --duration 1s --reset", backend.address));
     assert_eq!((&report["completed"], &report["latency_ms"]["max"].is_f64()), (&100.into(), &true));
 }
 
@@ -244,7 +251,8 @@ fn interrupted_run_prints_a_partial_report() {
         assert!(Instant::now() < deadline, "the benchmark did not start");
         thread::sleep(Duration::from_millis(5));
     }
-    let kill_status = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
+    let kill_status =
+        Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
     assert!(kill_status.success());
     let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));

@@ -14,8 +14,8 @@ use tidegate::cluster::Profile;
 use tidegate::cluster::limits::sync::REPORT_INTERVAL;
 use tidegate::traffic::{Algorithm, Sharing};
 
+use crate::fabric::{LAN, LOSSY, Links};
 use crate::many_keys;
-use crate::fabric::{LOSSY, LAN, Links};
 use crate::scenarios::{Pattern, Topology};
 use crate::world::{BURST, RATE};
 
@@ -43,7 +43,9 @@ fn assert_at_most(label: &str, actual: f64, max: f64) {
 
 #[test]
 fn steady_overload_admits_the_limit() {
-    for (topology, max) in [(lan(3), 0.01), (lan(10), 0.01), (lossy_lan(3), 0.02), (lossy_lan(10), 0.02)] {
+    for (topology, max) in
+        [(lan(3), 0.01), (lan(10), 0.01), (lossy_lan(3), 0.02), (lossy_lan(10), 0.02)]
+    {
         let (share, counts) = topology.steady_overload();
         assert_at_most(&format!("{} nodes steady", topology.nodes), (share - 1.0).abs(), max);
         assert!(counts.fairness_index() >= 0.95, "fairness {}", counts.fairness_index());
@@ -60,7 +62,11 @@ fn overshoot_is_bounded_for_every_demand_pattern() {
             assert_at_most(&format!("{label}, worst second"), worst_1s, max);
             assert_at_most(&format!("{label}, worst ten"), worst_10s, 0.02);
             if matches!(pattern, Pattern::Even | Pattern::Skew) {
-                assert!(counts.fairness_index() >= 0.95, "{label}: fairness {}", counts.fairness_index());
+                assert!(
+                    counts.fairness_index() >= 0.95,
+                    "{label}: fairness {}",
+                    counts.fairness_index()
+                );
             }
         }
     }
@@ -129,7 +135,11 @@ fn each_partition_enforces_full_or_proportional_limit() {
         let (partitioned, healed, _) = topology.partition(3.0, Sharing::default());
         // Covers both sides for ten seconds. The tolerance allows for a burst at either end.
         assert_at_most("each side", partitioned.admitted as f64 / (20.0 * RATE) - 1.0, 0.002);
-        assert!(healed.fairness_index() >= 0.95, "fairness after the heal {}", healed.fairness_index());
+        assert!(
+            healed.fairness_index() >= 0.95,
+            "fairness after the heal {}",
+            healed.fairness_index()
+        );
         assert_at_most("both sides in proportion", topology.proportional_partition(), 0.35);
     }
 }
@@ -138,8 +148,16 @@ fn each_partition_enforces_full_or_proportional_limit() {
 fn limit_stays_accurate_when_owner_is_killed() {
     for topology in [lan(3), lan(10)] {
         let ((worst_1s, worst_10s), _) = topology.owner_killed(2.0);
-        assert_at_most(&format!("{} nodes, owner killed, worst second", topology.nodes), worst_1s, 0.10);
-        assert_at_most(&format!("{} nodes, owner killed, worst ten", topology.nodes), worst_10s, 0.03);
+        assert_at_most(
+            &format!("{} nodes, owner killed, worst second", topology.nodes),
+            worst_1s,
+            0.10,
+        );
+        assert_at_most(
+            &format!("{} nodes, owner killed, worst ten", topology.nodes),
+            worst_10s,
+            0.03,
+        );
         let (_, counts) = topology.owner_killed(0.8);
         assert_at_most("refused below the limit", counts.false_rejection_rate(), 0.01);
     }
@@ -152,8 +170,16 @@ fn limit_stays_accurate_when_owner_is_killed() {
 pub(crate) fn limit_stays_accurate_when_owner_leaves() {
     for topology in [lan(3), lan(10)] {
         let ((worst_1s, worst_10s), _) = topology.owner_left(2.0);
-        assert_at_most(&format!("{} nodes, owner left, worst second", topology.nodes), worst_1s, 0.08);
-        assert_at_most(&format!("{} nodes, owner left, worst ten", topology.nodes), worst_10s, 0.02);
+        assert_at_most(
+            &format!("{} nodes, owner left, worst second", topology.nodes),
+            worst_1s,
+            0.08,
+        );
+        assert_at_most(
+            &format!("{} nodes, owner left, worst ten", topology.nodes),
+            worst_10s,
+            0.02,
+        );
         let (_, counts) = topology.owner_left(0.8);
         assert_eq!(counts.false_rejection_rate(), 0.0, "{} nodes", topology.nodes);
     }
@@ -162,7 +188,11 @@ pub(crate) fn limit_stays_accurate_when_owner_leaves() {
 #[test]
 fn limit_stays_accurate_when_node_joins() {
     for topology in [lan(3), lan(10)] {
-        assert_at_most(&format!("{} nodes and one more", topology.nodes), topology.late_join(), 0.10);
+        assert_at_most(
+            &format!("{} nodes and one more", topology.nodes),
+            topology.late_join(),
+            0.10,
+        );
     }
 }
 
@@ -203,7 +233,8 @@ fn small_limit_is_enforced_under_simultaneous_burst() {
         for burst in [1.0, 8.0, 20.0, 40.0] {
             for rate in [burst / 86_400.0, 20.0, 100.0] {
                 let excess = lan(nodes).simultaneous_burst(rate, burst);
-                let label = format!("{nodes} nodes, {rate:.4}/s, burst {burst}, {excess:+.1} tokens");
+                let label =
+                    format!("{nodes} nodes, {rate:.4}/s, burst {burst}, {excess:+.1} tokens");
                 println!("{label}");
                 assert!(excess <= 0.08 * (rate + burst), "{label}");
             }
@@ -292,9 +323,12 @@ fn build_table() -> (String, Vec<String>) {
     });
     for pattern in Pattern::ALL {
         let skew = pattern == Pattern::Skew;
-        let (target, max_1s) = if skew { ("≤ 15, ≤ 2 %", 0.15) } else { ("≤ 8, ≤ 2 %", 0.08) };
+        let (target, max_1s) =
+            if skew { ("≤ 15, ≤ 2 %", 0.15) } else { ("≤ 8, ≤ 2 %", 0.08) };
         let label = format!("3x, {}: worst 1 s, worst 10 s", pattern.name());
-        row(&label, target, &|topology| overshoot_cell(topology.overload(pattern).0, (max_1s, 0.02)));
+        row(&label, target, &|topology| {
+            overshoot_cell(topology.overload(pattern).0, (max_1s, 0.02))
+        });
     }
     row("10x from idle: worst 1 s, worst 10 s", "≤ 10, ≤ 2 %", &|topology| {
         overshoot_cell(topology.flash_crowd(10.0), (0.10, 0.02))
@@ -302,11 +336,16 @@ fn build_table() -> (String, Vec<String>) {
     let target = "≤ 20, ≤ 2 % (from 50 nodes on, or with loss, ≤ 30, ≤ 5 %)";
     row("100x from idle: worst 1 s, worst 10 s", target, &|topology| {
         let is_relaxed = topology.nodes >= 50 || is_lossy(topology);
-        overshoot_cell(topology.flash_crowd(100.0), if is_relaxed { (0.30, 0.05) } else { (0.20, 0.02) })
+        overshoot_cell(
+            topology.flash_crowd(100.0),
+            if is_relaxed { (0.30, 0.05) } else { (0.20, 0.02) },
+        )
     });
     for pattern in Pattern::ALL {
         let label = format!("0.9x, {}: falsely refused", pattern.name());
-        row(&label, "0", &|topology| rejection_cell(topology.below_limit(pattern).false_rejection_rate(), 0.0));
+        row(&label, "0", &|topology| {
+            rejection_cell(topology.below_limit(pattern).false_rejection_rate(), 0.0)
+        });
     }
     row("B at once over one node: falsely refused", "0", &|topology| {
         rejection_cell(topology.bursts().false_rejection_rate(), 0.0)
@@ -338,15 +377,18 @@ fn build_table() -> (String, Vec<String>) {
         percent_cell(topology.late_join(), 0.10)
     });
     row("fairness between nodes, even, 90/10 skew (Jain)", "≥ 0.95", &|topology| {
-        let [even, skew] =
-            [Pattern::Even, Pattern::Skew].map(|pattern| topology.overload(pattern).1.fairness_index());
+        let [even, skew] = [Pattern::Even, Pattern::Skew]
+            .map(|pattern| topology.overload(pattern).1.fairness_index());
         (format!("{even:.3}, {skew:.3}"), even >= 0.95 && skew >= 0.95)
     });
     for interval in [100, 500, 1000] {
         let label = format!("T = {interval} ms: even 3x, 10x from idle, worst 1 s");
         row(&label, "≤ 8, ≤ 10 %", &|topology| {
             let topology = Topology { interval: Duration::from_millis(interval), ..*topology };
-            overshoot_cell((topology.overload(Pattern::Even).0.0, topology.flash_crowd(10.0).0), (0.08, 0.10))
+            overshoot_cell(
+                (topology.overload(Pattern::Even).0.0, topology.flash_crowd(10.0).0),
+                (0.08, 0.10),
+            )
         });
     }
     row("fixed window of 1000/s at 3x: fullest window", "≤ 8 %", &|topology| {

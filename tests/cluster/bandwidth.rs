@@ -10,7 +10,7 @@ use tidegate::cluster::limits::owners::Owners;
 use tidegate::cluster::machine::Input;
 use tidegate::traffic::{CapKey, Pacer};
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -91,7 +91,10 @@ fn single_active_node_gets_nearly_full_rate_within_a_second() {
         let first_share = sim.measure_shares(SECOND)[nodes - 1];
         let steady_share = sim.measure_shares(2 * SECOND)[nodes - 1];
         println!("{nodes} nodes: first second {first_share:.3}, then {steady_share:.3}");
-        assert!(first_share > 0.6 && steady_share > 0.97 && steady_share < 1.03, "{nodes}: {first_share}, {steady_share}");
+        assert!(
+            first_share > 0.6 && steady_share > 0.97 && steady_share < 1.03,
+            "{nodes}: {first_share}, {steady_share}"
+        );
     }
 }
 
@@ -107,7 +110,10 @@ fn saturated_nodes_share_the_rate_equally() {
             let sum: f64 = shares.iter().sum();
             worst = worst.max(sum);
             let even_share = 1.0 / nodes as f64;
-            assert!(shares.iter().all(|share| (share / even_share - 1.0).abs() < 0.25), "{shares:?}");
+            assert!(
+                shares.iter().all(|share| (share / even_share - 1.0).abs() < 0.25),
+                "{shares:?}"
+            );
             assert!((0.9..1.05).contains(&sum), "{nodes} nodes: {sum}");
         }
         println!("{nodes} nodes: worst second {worst:.3}");
@@ -143,8 +149,7 @@ pub(crate) fn low_demand_is_met_and_other_nodes_share_the_rest() {
 }
 
 #[test]
-pub(crate) fn nodes_keep_their_shares_when_peer_or_owner_fails()
-{
+pub(crate) fn nodes_keep_their_shares_when_peer_or_owner_fails() {
     let mut sim = Simulation::new(84, LAN, 4);
     let owner = sim.owner();
     let others: Vec<usize> = (0..4).filter(|host| *host != owner).collect();
@@ -167,8 +172,7 @@ pub(crate) fn nodes_keep_their_shares_when_peer_or_owner_fails()
 }
 
 #[test]
-fn single_active_node_keeps_its_rate_when_owner_dies_or_stalls()
-{
+fn single_active_node_keeps_its_rate_when_owner_dies_or_stalls() {
     for (seed, freeze) in [(86, false), (87, true)] {
         let mut sim = Simulation::new(seed, LAN, 5);
         let owner = sim.owner();

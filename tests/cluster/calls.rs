@@ -2,22 +2,28 @@
 
 use std::time::Duration;
 
-use tidegate::cluster::calls::{RESPONSE_TIMEOUT, MAX_RESPONSE_SIZE};
+use tidegate::cluster::calls::{MAX_RESPONSE_SIZE, RESPONSE_TIMEOUT};
 use tidegate::cluster::machine::{CallId, Input};
 use tidegate::cluster::{CallError, PeerResponse};
 
-use crate::fabric::{LOSSY, Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Calls all peers of host 0, or only `to`. Returns the results by name, and the time taken.
-fn call_peers(fabric: &mut Fabric, to: Option<&str>, request: &[u8]) -> (Vec<PeerResponse>, Duration) {
+fn call_peers(
+    fabric: &mut Fabric,
+    to: Option<&str>,
+    request: &[u8],
+) -> (Vec<PeerResponse>, Duration) {
     fabric.call_results.clear();
-    let (call, to) = (CallId((fabric.now - fabric.started_at).as_nanos() as u64), to.map(Into::into));
+    let (call, to) =
+        (CallId((fabric.now - fabric.started_at).as_nanos() as u64), to.map(Into::into));
     fabric.input(0, Input::Call { call, to: to.as_ref(), query: request });
     let timeout = RESPONSE_TIMEOUT + SECOND / 10;
-    let elapsed = fabric.run_until("the call is over", timeout, |fabric| !fabric.call_results.is_empty());
+    let elapsed =
+        fabric.run_until("the call is over", timeout, |fabric| !fabric.call_results.is_empty());
     assert_eq!(fabric.call_results.len(), 1);
     let (host, call_id, responses) = fabric.call_results.remove(0);
     assert_eq!((host, call_id), (0, call));
@@ -58,12 +64,19 @@ fn every_peer_responds_once_despite_loss() {
 #[test]
 fn max_size_response_arrives_and_oversized_one_is_reported() {
     let mut fabric = cluster(Fabric::new(402, LAN), 3);
-    let payload = |length: usize| -> Vec<u8> { (0..length).map(|index| (index % 251) as u8).collect() };
-    fabric.hosts[1].call_handler = |_| (0..MAX_RESPONSE_SIZE).map(|index| (index % 251) as u8).collect();
+    let payload =
+        |length: usize| -> Vec<u8> { (0..length).map(|index| (index % 251) as u8).collect() };
+    fabric.hosts[1].call_handler =
+        |_| (0..MAX_RESPONSE_SIZE).map(|index| (index % 251) as u8).collect();
     fabric.hosts[2].call_handler = |_| vec![7; MAX_RESPONSE_SIZE + 1];
     let (responses, _) = call_peers(&mut fabric, None, b"all");
-    let expected = [response("n1", Ok(&payload(MAX_RESPONSE_SIZE))), response("n2", Err(CallError::TooLarge))];
-    assert!(responses == expected, "{:?}", responses.iter().map(|a| a.result.is_ok()).collect::<Vec<_>>());
+    let expected =
+        [response("n1", Ok(&payload(MAX_RESPONSE_SIZE))), response("n2", Err(CallError::TooLarge))];
+    assert!(
+        responses == expected,
+        "{:?}",
+        responses.iter().map(|a| a.result.is_ok()).collect::<Vec<_>>()
+    );
 }
 
 #[test]
@@ -122,7 +135,9 @@ fn reachable_peers_of_any_version_reply_to_ping() {
     fabric.input(0, Input::Ping(None));
     fabric.run(SECOND / 200);
     let contacts = fabric.machine(0).contacts();
-    let has_replied = |node_id| contacts.iter().any(|peer| peer.node == node_id && peer.last_received >= Some(started_at));
+    let has_replied = |node_id| {
+        contacts.iter().any(|peer| peer.node == node_id && peer.last_received >= Some(started_at))
+    };
     let replied: Vec<bool> = (1..6).map(|host| has_replied(id(&fabric, host))).collect();
     assert_eq!(replied, [true, false, true, true, true]);
 }

@@ -12,8 +12,8 @@ use tidegate::cluster::wire::Kind;
 use tidegate::health::SharedCircuit;
 use tidegate::traffic::{CapKey, OwnerReply, SharedCap};
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
-use crate::versions::{NodeVersion, ALL_VERSIONS};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
+use crate::versions::{ALL_VERSIONS, NodeVersion};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(5);
@@ -155,7 +155,9 @@ impl Simulation {
             }
         }
         if let Some((probe_id, _)) = state.probe.take_if(|(_, completes_at)| *completes_at <= now) {
-            state.circuit.with(|circuit| circuit.end_probe(probe_id, now, Some(succeeds), OPEN_DURATION));
+            state
+                .circuit
+                .with(|circuit| circuit.end_probe(probe_id, now, Some(succeeds), OPEN_DURATION));
             state.consecutive_failures = 0;
             state.keep_permit_until = Some(if succeeds { now } else { now + SECOND });
         }
@@ -199,7 +201,9 @@ impl Simulation {
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             let now = self.fabric.now;
             let Some(state) = &mut self.nodes[node] else { continue };
-            let Some((_, probe_id)) = state.permit_request.take_if(|(request_id, _)| *request_id == id) else {
+            let Some((_, probe_id)) =
+                state.permit_request.take_if(|(request_id, _)| *request_id == id)
+            else {
                 continue;
             };
             if let OwnerReply::Granted { .. } = reply {
@@ -237,7 +241,9 @@ fn cluster_sends_one_probe_at_a_time_and_closes_on_recovery() {
         assert!((12..=25).contains(&probes), "{probes} probes");
         sim.backend_healthy = true;
         let time_to_close = sim.run_until_all(false, OPEN_DURATION + 2 * SECOND);
-        println!("{nodes} nodes: open after {time_to_open:?}, {probes} probes, closed after {time_to_close:?}");
+        println!(
+            "{nodes} nodes: open after {time_to_open:?}, {probes} probes, closed after {time_to_close:?}"
+        );
         assert_eq!(sim.max_concurrent_probes, 1);
         sim.run(5 * SECOND);
         assert!(sim.open_states().iter().all(|open| !open), "they stay closed");

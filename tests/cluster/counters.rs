@@ -8,7 +8,7 @@ use rand::RngExt;
 use tidegate::base::KeyHash;
 use tidegate::traffic::limiter::meter::Meter;
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
 use crate::support::{ALGORITHM, BURST, LIMIT};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use tidegate::cluster::MemberState;
 use tidegate::net::Resolver;
 use tokio::runtime::Runtime;
 
-use crate::loopback::{Node, wait_until, no_dns, plan, start, member_states};
+use crate::loopback::{Node, member_states, no_dns, plan, start, wait_until};
 use crate::ports::{free_port, free_port_on_all};
 
 /// A name server with configurable records for `seed.test`.
@@ -94,7 +94,9 @@ fn nodes_join_while_seed_dns_records_change() {
     // The name moves to the second node and an unused address.
     name_server.set_records(&[ip(9), ip(2)]);
     nodes.push(join(3));
-    wait_until("a third node joins through the second", || all_see_alive(&nodes, &["n1", "n2", "n3"]));
+    wait_until("a third node joins through the second", || {
+        all_see_alive(&nodes, &["n1", "n2", "n3"])
+    });
 
     // The name resolves only to an unused address while the fourth node starts, and later to the
     // third node.
@@ -103,7 +105,9 @@ fn nodes_join_while_seed_dns_records_change() {
     std::thread::sleep(Duration::from_millis(300));
     assert_eq!(nodes[3].cluster.members().len(), 1);
     name_server.set_records(&[ip(3)]);
-    wait_until("a fourth node joins through the third", || all_see_alive(&nodes, &["n1", "n2", "n3", "n4"]));
+    wait_until("a fourth node joins through the third", || {
+        all_see_alive(&nodes, &["n1", "n2", "n3", "n4"])
+    });
     wait_until("every node has synced with a peer", || {
         nodes.iter().all(|node| node.cluster.has_peer_responded())
     });

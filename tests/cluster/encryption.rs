@@ -10,10 +10,10 @@ use tidegate::cluster::MemberState::Alive;
 use tidegate::cluster::machine::Input;
 use tidegate::cluster::transport::keyring::{Key, KeyId, Keyring};
 use tidegate::cluster::wire::records::{Record, SessionChallenge};
-use tidegate::cluster::wire::{AssociatedData, Kind, PlainCodec, DatagramCipher};
+use tidegate::cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
 
 use crate::counters::usage_at_owner;
-use crate::fabric::{LOSSY, Disk, EPOCH_MS, Fabric, LAN, CapturedDatagram};
+use crate::fabric::{CapturedDatagram, Disk, EPOCH_MS, Fabric, LAN, LOSSY};
 use crate::malformed::{self, counter_payload};
 use crate::support::test_keyring;
 
@@ -200,8 +200,9 @@ fn reports_duplicate_node_id_but_not_restart() {
         });
         let warning = fabric.machine(copy).duplicate_id_error().unwrap();
         assert!(warning.contains("`cluster.state_dir` is a copy"), "{warning}");
-        fabric
-            .run_until("another node reports the duplicate ID", 20 * SECOND, |fabric| duplicate_counts(fabric)[..3].contains(&1));
+        fabric.run_until("another node reports the duplicate ID", 20 * SECOND, |fabric| {
+            duplicate_counts(fabric)[..3].contains(&1)
+        });
         fabric.kill(copy);
         fabric.run_until("it is over", 60 * SECOND, |fabric| duplicate_counts(fabric) == [0; 4]);
     }
@@ -212,13 +213,17 @@ fn rejects_thousands_of_forged_joins() {
     let (mut fabric, captured) = cluster_with_capture(106);
     let before = views(&fabric);
     let boots = fabric.machine(0).metrics().peer_sessions;
-    let captured_join = captured.iter().find(|datagram| datagram.bytes[2] == Kind::Join as u8).unwrap().clone();
+    let captured_join =
+        captured.iter().find(|datagram| datagram.bytes[2] == Kind::Join as u8).unwrap().clone();
     let wrong_keys = Keyring::new([7; 16], Key::new(KeyId::MIN, [0xbb; 32]));
     let from: SocketAddr = "10.0.0.77:9090".parse().unwrap();
     for i in 0..5_000u64 {
         let unknown_actor = Actor { node: NodeId(1000 + i), boot: BootId::new(i) };
-        let associated_data = AssociatedData { kind: Kind::Join, to: None, counter: 1, echo_nonce: None };
-        let encrypted = cipher(&wrong_keys, "sim", unknown_actor).encrypt(associated_data, b"let me in").unwrap();
+        let associated_data =
+            AssociatedData { kind: Kind::Join, to: None, counter: 1, echo_nonce: None };
+        let encrypted = cipher(&wrong_keys, "sim", unknown_actor)
+            .encrypt(associated_data, b"let me in")
+            .unwrap();
         let plain = PlainCodec::new("sim", unknown_actor).encode(Kind::Join, None, b"let me in");
         for bytes in [&encrypted, &plain, &captured_join.bytes] {
             inject_datagram(&mut fabric, 0, from, bytes);
@@ -238,8 +243,11 @@ fn rejects_thousands_of_forged_joins() {
     let started_at = fabric.now;
     for i in 10_000.. {
         let unknown_actor = Actor { node: NodeId(i), boot: BootId::new(i) };
-        let associated_data = AssociatedData { kind: Kind::Join, to: None, counter: 1, echo_nonce: None };
-        let encrypted = cipher(&wrong_keys, "sim", unknown_actor).encrypt(associated_data, b"let me in").unwrap();
+        let associated_data =
+            AssociatedData { kind: Kind::Join, to: None, counter: 1, echo_nonce: None };
+        let encrypted = cipher(&wrong_keys, "sim", unknown_actor)
+            .encrypt(associated_data, b"let me in")
+            .unwrap();
         inject_datagram(&mut fabric, 0, from, &encrypted);
         fabric.run(SECOND / 2000);
         if fabric.now - started_at > SECOND / 10 && fabric.has_converged() {
@@ -268,7 +276,8 @@ fn new_node_joins_during_flood_of_forgeries() {
         }
         // Half of the datagrams claim to be from a member, and half from unknown nodes.
         let counter = 1_000_000 + i;
-        let associated_data = AssociatedData { kind: Kind::Counters, to, counter, echo_nonce: None };
+        let associated_data =
+            AssociatedData { kind: Kind::Counters, to, counter, echo_nonce: None };
         let unknown_actor = Actor { node: NodeId(1000 + i), boot: BootId::new(i) };
         let bytes = match i % 2 {
             0 => forged_cipher.encrypt(associated_data, &rows),
@@ -277,7 +286,11 @@ fn new_node_joins_during_flood_of_forgeries() {
         inject_datagram(&mut fabric, 0, from, &bytes.unwrap());
         fabric.run(SECOND / 2000);
     }
-    assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{}", fabric.describe_views());
+    assert!(
+        fabric.has_converged() && fabric.false_failures.is_empty(),
+        "{}",
+        fabric.describe_views()
+    );
     assert_eq!(fabric.machine(0).metrics().owned_rows, 0);
     let rejected = dropped(&fabric, 0, "bad_seal") + dropped(&fabric, 0, "rate_limited");
     assert_eq!(rejected, 6_000);
@@ -294,8 +307,14 @@ fn throttles_only_the_flooding_peer() {
     for _ in 0..5 {
         for _ in 0..11_000 {
             counter += 1;
-            let associated_data = AssociatedData { kind: Kind::Counters, to, counter, echo_nonce: None };
-            inject_datagram(&mut fabric, 0, from, &flooder.encrypt(associated_data, &counter_payload()).unwrap());
+            let associated_data =
+                AssociatedData { kind: Kind::Counters, to, counter, echo_nonce: None };
+            inject_datagram(
+                &mut fabric,
+                0,
+                from,
+                &flooder.encrypt(associated_data, &counter_payload()).unwrap(),
+            );
         }
         fabric.run(SECOND);
     }
@@ -312,11 +331,12 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
     let unknown_actor = Actor { node: NodeId(77), boot: BootId::new(7) };
     let from: SocketAddr = "10.0.0.2:9090".parse().unwrap();
     let mut counter = 1_000;
-    let mut encrypt = |keyring: &Keyring, label: &str, sender, kind, to, echoed_nonce, content: &[u8]| {
-        counter += 1;
-        let associated_data = AssociatedData { kind, to, counter, echo_nonce: echoed_nonce };
-        cipher(keyring, label, sender).encrypt(associated_data, content).unwrap()
-    };
+    let mut encrypt =
+        |keyring: &Keyring, label: &str, sender, kind, to, echoed_nonce, content: &[u8]| {
+            counter += 1;
+            let associated_data = AssociatedData { kind, to, counter, echo_nonce: echoed_nonce };
+            cipher(keyring, label, sender).encrypt(associated_data, content).unwrap()
+        };
     let to = Some(local.node);
     let wrong_keys = Keyring::new([7; 16], Key::new(KeyId::MIN, [0xbb; 32]));
     let other_boot =
@@ -328,14 +348,32 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
     let cases = [
         ("replay", valid),
         ("bad_seal", unknown_type),
-        ("unknown_key", encrypt(&test_keyring(&[9]), "sim", peer, Kind::Counters, to, None, &counter_payload())),
-        ("bad_seal", encrypt(&wrong_keys, "sim", peer, Kind::Counters, to, None, &counter_payload())),
+        (
+            "unknown_key",
+            encrypt(&test_keyring(&[9]), "sim", peer, Kind::Counters, to, None, &counter_payload()),
+        ),
+        (
+            "bad_seal",
+            encrypt(&wrong_keys, "sim", peer, Kind::Counters, to, None, &counter_payload()),
+        ),
         ("bad_seal", encrypt(&keys, "other", peer, Kind::Counters, to, None, &counter_payload())),
-        ("bad_seal", encrypt(&keys, "sim", peer, Kind::Counters, Some(NodeId(3)), None, &counter_payload())),
-        ("unknown_boot", encrypt(&keys, "sim", unknown_actor, Kind::Counters, to, None, &counter_payload())),
+        (
+            "bad_seal",
+            encrypt(&keys, "sim", peer, Kind::Counters, Some(NodeId(3)), None, &counter_payload()),
+        ),
+        (
+            "unknown_boot",
+            encrypt(&keys, "sim", unknown_actor, Kind::Counters, to, None, &counter_payload()),
+        ),
         ("unknown_boot", encrypt(&keys, "sim", unknown_actor, Kind::Hello, to, None, &other_boot)),
-        ("bad_nonce", encrypt(&keys, "sim", unknown_actor, Kind::Counters, to, Some(5), &counter_payload())),
-        ("unaddressed", encrypt(&keys, "sim", peer, Kind::Counters, None, None, &counter_payload())),
+        (
+            "bad_nonce",
+            encrypt(&keys, "sim", unknown_actor, Kind::Counters, to, Some(5), &counter_payload()),
+        ),
+        (
+            "unaddressed",
+            encrypt(&keys, "sim", peer, Kind::Counters, None, None, &counter_payload()),
+        ),
         ("unaddressed", encrypt(&keys, "sim", unknown_actor, Kind::Hello, None, None, &other_boot)),
         ("undecodable", encrypt(&keys, "sim", peer, Kind::Counters, to, None, b"\x06\x00")),
         ("undecodable", encrypt(&keys, "sim", peer, Kind::Swim, to, None, b"not foca's")),
@@ -394,7 +432,10 @@ fn migrates_from_plaintext_without_partition() {
         (0..4).for_each(|host| fabric.hosts[host].fake_limiter.spend(1, 10));
         fabric.run(3 * SECOND);
         assert!(fabric.has_converged(), "{}", fabric.describe_views());
-        assert!(usage_at_owner(&fabric, 1) >= Some(40), "all nodes report their usage to the owner");
+        assert!(
+            usage_at_owner(&fabric, 1) >= Some(40),
+            "all nodes report their usage to the owner"
+        );
         assert!(!fabric.machine(host).metrics().authenticated);
     }
     // Once all nodes have keys, only datagrams that contact non-members are sent in plaintext.
@@ -402,9 +443,17 @@ fn migrates_from_plaintext_without_partition() {
     fabric.captured = Some(Vec::new());
     fabric.run(10 * SECOND);
     let captured = fabric.captured.take().unwrap();
-    assert!(captured.iter().all(|datagram| datagram.bytes[1] != 0 || datagram.bytes[2] == Kind::Join as u8));
+    assert!(
+        captured
+            .iter()
+            .all(|datagram| datagram.bytes[1] != 0 || datagram.bytes[2] == Kind::Join as u8)
+    );
     fabric.run(600 * SECOND);
-    assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
+    assert!(
+        fabric.has_converged() && fabric.false_failures.is_empty(),
+        "{:?}",
+        fabric.false_failures
+    );
     for host in 0..4 {
         assert!(fabric.machine(host).metrics().authenticated);
     }

@@ -27,7 +27,7 @@ use tidegate::cluster::state::State;
 use tidegate::cluster::transport::keyring::Keyring;
 use tidegate::cluster::transport::push_pull::StreamId;
 use tidegate::cluster::wire::{
-    AssociatedData, DatagramHeader, Kind, MAX_PAYLOAD, PLAINTEXT, PlainCodec, DatagramCipher,
+    AssociatedData, DatagramCipher, DatagramHeader, Kind, MAX_PAYLOAD, PLAINTEXT, PlainCodec,
 };
 use tidegate::cluster::{MemberState, PeerResponse, Profile, SyncAddress};
 use tidegate::health::{CircuitTable, LocalVerdicts};
@@ -39,7 +39,7 @@ use tidegate::traffic::{
 
 use crate::support::{FakeLimiter, test_keyring};
 use crate::translator::StreamTranslator;
-use crate::versions::{NodeVersion, translate, default_versions};
+use crate::versions::{NodeVersion, default_versions, translate};
 
 /// The initial wall-clock time of all nodes, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -462,7 +462,10 @@ impl Fabric {
         deps.circuits = host.circuits.clone();
         host.tickets = TicketKeys::new();
         deps.tickets = host.tickets.clone();
-        let (ticket_keys_generated, rng) = (host.ticket_keys_generated.clone(), Mutex::new(StdRng::seed_from_u64(!setup.rng_seed)));
+        let (ticket_keys_generated, rng) = (
+            host.ticket_keys_generated.clone(),
+            Mutex::new(StdRng::seed_from_u64(!setup.rng_seed)),
+        );
         deps.random = Arc::new(move |bytes| {
             ticket_keys_generated.fetch_add(1, Ordering::Relaxed);
             rng.lock().fill_bytes(bytes);
@@ -559,25 +562,37 @@ impl Fabric {
             match output {
                 Output::Send { to, bytes } => self.transmit(index, to, bytes),
                 Output::Connect { stream, to } => self.connect(index, stream, to),
-                Output::Write { stream, bytes } => self.send_on_stream(index, stream, StreamMessage::Bytes(bytes)),
-                Output::Close { stream, .. } => self.send_on_stream(index, stream, StreamMessage::Closed),
+                Output::Write { stream, bytes } => {
+                    self.send_on_stream(index, stream, StreamMessage::Bytes(bytes))
+                }
+                Output::Close { stream, .. } => {
+                    self.send_on_stream(index, stream, StreamMessage::Closed)
+                }
                 Output::ResolveSeeds => {
                     let boot = host.boot;
-                    self.schedule(self.now + Duration::from_millis(1), 1, EventKind::Seeds(index, boot));
+                    self.schedule(
+                        self.now + Duration::from_millis(1),
+                        1,
+                        EventKind::Seeds(index, boot),
+                    );
                 }
                 Output::MembersChanged => members_changed = true,
                 Output::VotesChanged => {}
-                Output::Reply { id, reply } => {
-                    self.owner_replies.push((index, id, reply))
-                }
+                Output::Reply { id, reply } => self.owner_replies.push((index, id, reply)),
                 Output::Query { stream, query: request } => {
                     let boot = host.boot;
                     if let Some(delay) = host.response_delay {
                         let response = (host.call_handler)(&request);
-                        self.schedule(self.now + delay, 1, EventKind::CallResponse(index, boot, stream, response));
+                        self.schedule(
+                            self.now + delay,
+                            1,
+                            EventKind::CallResponse(index, boot, stream, response),
+                        );
                     }
                 }
-                Output::CallResults { call, results: responses } => self.call_results.push((index, call, responses)),
+                Output::CallResults { call, results: responses } => {
+                    self.call_results.push((index, call, responses))
+                }
                 Output::Persist => {
                     let state = machine.state(self.now);
                     if let Some(disk) = &mut host.disk {
@@ -595,7 +610,10 @@ impl Fabric {
         let Some(machine) = &host.machine else { return };
         self.max_backlog = self.max_backlog.max(machine.backlog());
         let generation = machine.identity().generation;
-        assert!(generation >= host.highest_generation || host.clock_was_skewed, "the generation decreased");
+        assert!(
+            generation >= host.highest_generation || host.clock_was_skewed,
+            "the generation decreased"
+        );
         host.highest_generation = host.highest_generation.max(generation);
         let wake_at = machine.poll_timeout().max(now + Duration::from_micros(50));
         if host.wake_at.is_none_or(|at| at > wake_at || at <= now) {
@@ -609,7 +627,9 @@ impl Fabric {
         if self.dropped_kinds.iter().any(|kind| *kind as u8 == bytes[2]) {
             return;
         }
-        if let Some(versions) = self.host_by_address.get(&to).and_then(|to| self.differing_versions(from, *to)) {
+        if let Some(versions) =
+            self.host_by_address.get(&to).and_then(|to| self.differing_versions(from, *to))
+        {
             self.rewrite(from, to, &mut bytes, |_, kind, payload| {
                 *payload = translate(versions, kind, payload);
             });
@@ -636,7 +656,8 @@ impl Fabric {
     /// Opens a stream to the host at `to`. Streams are lossless, but do not cross a cut link.
     fn connect(&mut self, from: usize, stream: StreamId, to: SocketAddr) {
         let caller = StreamEnd { host: from, boot: self.hosts[from].boot, stream };
-        let listening = self.host_by_address.get(&to).copied().filter(|to| self.hosts[*to].machine.is_some());
+        let listening =
+            self.host_by_address.get(&to).copied().filter(|to| self.hosts[*to].machine.is_some());
         let Some(host) = listening else {
             self.schedule_stream_message(from, caller, StreamMessage::Closed);
             return;
@@ -645,13 +666,19 @@ impl Fabric {
         let stream = StreamId::In(self.stream_count);
         let callee = StreamEnd { host, boot: self.hosts[host].boot, stream };
         self.stream_peers.extend([(caller, callee), (callee, caller)]);
-        self.schedule_stream_message(from, callee, StreamMessage::Accepted(self.hosts[from].source));
+        self.schedule_stream_message(
+            from,
+            callee,
+            StreamMessage::Accepted(self.hosts[from].source),
+        );
         self.schedule_stream_message(host, caller, StreamMessage::Connected);
     }
 
     fn send_on_stream(&mut self, from: usize, stream: StreamId, message: StreamMessage) {
         let end = StreamEnd { host: from, boot: self.hosts[from].boot, stream };
-        if let (StreamMessage::Bytes(bytes), Some(stream_writes)) = (&message, &mut self.stream_writes) {
+        if let (StreamMessage::Bytes(bytes), Some(stream_writes)) =
+            (&message, &mut self.stream_writes)
+        {
             stream_writes.push((from, bytes.clone()));
         }
         let Some(&to) = self.stream_peers.get(&end) else { return };
@@ -660,7 +687,12 @@ impl Fabric {
         let message = match (message, self.differing_versions(from, to.host)) {
             (StreamMessage::Bytes(bytes), Some(versions)) => {
                 let translator = self.translators.entry(caller).or_default();
-                StreamMessage::Bytes(translator.translate(from_callee, versions, self.keys.as_deref(), &bytes))
+                StreamMessage::Bytes(translator.translate(
+                    from_callee,
+                    versions,
+                    self.keys.as_deref(),
+                    &bytes,
+                ))
             }
             (message, _) => message,
         };
@@ -687,7 +719,10 @@ impl Fabric {
 
     fn deliver_stream_message(&mut self, from: usize, to: StreamEnd, message: &StreamMessage) {
         let host = &self.hosts[to.host];
-        if host.boot != to.boot || host.machine.is_none() || self.cut_links.contains(&(from, to.host)) {
+        if host.boot != to.boot
+            || host.machine.is_none()
+            || self.cut_links.contains(&(from, to.host))
+        {
             return;
         }
         let stream = to.stream;
@@ -759,7 +794,8 @@ impl Fabric {
         let Some(sender) = self.hosts[from].machine.as_ref().map(GossipMachine::identity) else {
             return;
         };
-        let Some(receiver) = self.host_by_address.get(&to).and_then(|to| self.hosts[*to].machine.as_ref())
+        let Some(receiver) =
+            self.host_by_address.get(&to).and_then(|to| self.hosts[*to].machine.as_ref())
         else {
             return;
         };
@@ -770,7 +806,14 @@ impl Fabric {
         let cipher = self
             .keys
             .as_ref()
-            .map(|keyring| DatagramCipher::new(keyring.primary(), &keyring.primary().root(), "sim", sender.actor))
+            .map(|keyring| {
+                DatagramCipher::new(
+                    keyring.primary(),
+                    &keyring.primary().root(),
+                    "sim",
+                    sender.actor,
+                )
+            })
             .filter(|_| header.key_id != PLAINTEXT);
         let mut payload = match &cipher {
             // It was encrypted for another boot or with other keys, so it will be dropped anyway.
@@ -782,12 +825,18 @@ impl Fabric {
             None => bytes[24..bytes.len() - 16].to_vec(),
         };
         // Preserve an echoed nonce, so that the payload after it is accepted.
-        let echoed_nonce = header.has_echo().then(|| u64::from_be_bytes(*payload.first_chunk().unwrap()));
+        let echoed_nonce =
+            header.has_echo().then(|| u64::from_be_bytes(*payload.first_chunk().unwrap()));
         payload.drain(..if echoed_nonce.is_some() { 8 } else { 0 });
         change(&mut self.rng, kind, &mut payload);
         *bytes = match cipher {
             Some(cipher) => {
-                let associated_data = AssociatedData { kind, to: node, counter: header.counter, echo_nonce: echoed_nonce };
+                let associated_data = AssociatedData {
+                    kind,
+                    to: node,
+                    counter: header.counter,
+                    echo_nonce: echoed_nonce,
+                };
                 cipher.encrypt(associated_data, &payload).expect("the counter is in range")
             }
             None => PlainCodec::new("sim", sender.actor).encode(kind, node, &payload),
@@ -807,7 +856,8 @@ impl Fabric {
             let healthy = self.hosts[subject].machine.is_some()
                 && self.hosts[subject].boot == member.boot_id.bits()
                 && !self.hosts[subject].stalled;
-            let cut = self.cut_links.contains(&(subject, index)) || self.cut_links.contains(&(index, subject));
+            let cut = self.cut_links.contains(&(subject, index))
+                || self.cut_links.contains(&(index, subject));
             let in_grace_period =
                 self.grace_until.get(&(index, subject)).is_some_and(|until| *until > self.now);
             let down = member.state == MemberState::Failed && !member.is_local;
@@ -859,7 +909,9 @@ impl Fabric {
         self.now = self.now.max(event.at);
         match event.kind {
             EventKind::Deliver { from, source, to, bytes } => self.deliver(from, source, to, bytes),
-            EventKind::Stream { from, to, message } => self.deliver_stream_message(from, to, &message),
+            EventKind::Stream { from, to, message } => {
+                self.deliver_stream_message(from, to, &message)
+            }
             EventKind::Seeds(index, boot) => {
                 let host = &self.hosts[index];
                 if host.boot == boot && !host.stalled {

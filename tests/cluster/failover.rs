@@ -14,7 +14,7 @@ use tidegate::cluster::limits::requests::RequestId;
 use tidegate::cluster::machine::Input;
 use tidegate::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 
-use crate::fabric::{LOSSY, Disk, Fabric, LAN, Links};
+use crate::fabric::{Disk, Fabric, LAN, LOSSY, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -193,7 +193,12 @@ impl Simulation {
         self.counts.delayed += u32::from(waited > 20 * MS);
         self.counts.max_wait = self.counts.max_wait.max(waited);
         let lifetime = self.max_lifetime.mul_f64(self.fabric.rng.random());
-        self.open_connections.push(Reverse((self.fabric.now + lifetime, host, self.boot_counts[host], key)));
+        self.open_connections.push(Reverse((
+            self.fabric.now + lifetime,
+            host,
+            self.boot_counts[host],
+            key,
+        )));
     }
 
     fn apply_replies(&mut self) {
@@ -223,11 +228,13 @@ impl Simulation {
 
     fn close_expired_connections(&mut self) {
         let mut postponed = Vec::new();
-        while let Some(Reverse((closes_at, host, boot, key))) = self.open_connections.peek().copied()
+        while let Some(Reverse((closes_at, host, boot, key))) =
+            self.open_connections.peek().copied()
             && closes_at <= self.fabric.now
         {
             self.open_connections.pop();
-            let Some(total_cap) = self.total_cap[host].as_ref().filter(|_| self.boot_counts[host] == boot)
+            let Some(total_cap) =
+                self.total_cap[host].as_ref().filter(|_| self.boot_counts[host] == boot)
             else {
                 continue;
             };
@@ -292,8 +299,10 @@ fn no_rejections_far_below_cap_when_owner_and_backup_die() {
     let mut sim = Simulation::new(94, LAN, 5, 8000);
     let actor = |host: &usize| sim.fabric.machine(*host).identity().actor;
     let hosts: Vec<usize> = (0..5).collect();
-    let pair = Owners::new(hosts.iter().map(actor)).for_key(TOTAL_KEY.limit, TOTAL_KEY.key).unwrap();
-    let is_owner_or_backup = |host: &usize| [Some(pair.primary), pair.backup].contains(&Some(actor(host)));
+    let pair =
+        Owners::new(hosts.iter().map(actor)).for_key(TOTAL_KEY.limit, TOTAL_KEY.key).unwrap();
+    let is_owner_or_backup =
+        |host: &usize| [Some(pair.primary), pair.backup].contains(&Some(actor(host)));
     let owner_and_backup: Vec<usize> = hosts.into_iter().filter(is_owner_or_backup).collect();
     owner_and_backup.iter().for_each(|host| sim.kill(*host));
     for second in 0..10 {

@@ -72,7 +72,9 @@ fn node_forgotten_during_partition_rejoins() {
     let mut fabric = cluster(3);
     let id = fabric.machine(2).identity().actor.node;
     fabric.partition(&[0, 1], &[2]);
-    fabric.run_until("it has failed", 15 * SECOND, |f| f.member_state(0, 2) == Some(MemberState::Failed));
+    fabric.run_until("it has failed", 15 * SECOND, |f| {
+        f.member_state(0, 2) == Some(MemberState::Failed)
+    });
     fabric.input(0, Input::Forget(id));
     fabric.run_until("the peer forgets it", 10 * SECOND, |f| f.member_state(1, 2).is_none());
     fabric.heal();
@@ -88,7 +90,10 @@ fn last_node_is_not_isolated_once_its_seed_is_forgotten() {
     assert!(fabric.machine(1).isolation_reason().is_some());
     fabric.input(1, forget);
     fabric.run(20 * SECOND);
-    assert_eq!((fabric.machine(1).isolation_reason(), fabric.machine(1).absent_peers()), (None, Vec::new()));
+    assert_eq!(
+        (fabric.machine(1).isolation_reason(), fabric.machine(1).absent_peers()),
+        (None, Vec::new())
+    );
     fabric.kill(1);
     fabric.start(1);
     fabric.run(20 * SECOND);

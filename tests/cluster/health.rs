@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate::base::{BackendKey, RuleName};
 use tidegate::health::Verdict::{self, Down, Up};
 
-use crate::fabric::{LOSSY, Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::support::check_result;
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -86,5 +86,8 @@ fn node_that_is_its_own_only_seed_is_not_isolated() {
     fabric.run(100 * SECOND);
     assert_eq!(fabric.machine(first).isolation_reason(), None);
     fabric.input(first, Input::UnresolvedSeeds(vec!["`b.test` does not resolve".to_owned()]));
-    assert_eq!(fabric.machine(first).isolation_reason().as_deref(), Some("`b.test` does not resolve"));
+    assert_eq!(
+        fabric.machine(first).isolation_reason().as_deref(),
+        Some("`b.test` does not resolve")
+    );
 }

@@ -16,7 +16,7 @@ use tidegate::balance::{BackendLoad, Loads, PARTS, PickSeed, Policy, Selector, W
 use tidegate::base::{BackendKey, RuleName};
 use tidegate::cluster::wire::Kind;
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(1);
@@ -157,13 +157,20 @@ impl Simulation {
         self.gauges[node][backend].own.fetch_add(1, Relaxed);
         // Lifetimes range from 1 to 4 times that of the fastest backend.
         let slowness = 1.0 + 3.0 * backend as f64 / (self.traffic.backends - 1) as f64;
-        let lifetime = -self.rng.random::<f64>().max(1e-12).ln() * self.traffic.mean_lifetime * slowness;
-        self.open_connections.push(Reverse((self.fabric.now + SECOND.mul_f64(lifetime), node, backend)));
+        let lifetime =
+            -self.rng.random::<f64>().max(1e-12).ln() * self.traffic.mean_lifetime * slowness;
+        self.open_connections.push(Reverse((
+            self.fabric.now + SECOND.mul_f64(lifetime),
+            node,
+            backend,
+        )));
     }
 
     /// The actual number of connections at each backend.
     fn actual_loads(&self) -> Vec<f64> {
-        let total_at = |backend: usize| -> u32 { self.gauges.iter().map(|node_gauges| node_gauges[backend].own()).sum() };
+        let total_at = |backend: usize| -> u32 {
+            self.gauges.iter().map(|node_gauges| node_gauges[backend].own()).sum()
+        };
         (0..self.traffic.backends).map(|backend| f64::from(total_at(backend))).collect()
     }
 
@@ -289,7 +296,9 @@ fn load_gossip_is_zero_when_idle_and_small_when_busy() {
         let before = load_bytes(&sim);
         sim.run(20 * SECOND, |_| {});
         let busy_rate = (load_bytes(&sim) - before) / 20 / nodes as u64;
-        println!("{nodes} nodes: {idle_rate} B/s each at rest, {busy_rate} B/s each at 1000 connections/s");
+        println!(
+            "{nodes} nodes: {idle_rate} B/s each at rest, {busy_rate} B/s each at 1000 connections/s"
+        );
         assert!(idle_rate < 150 && busy_rate < 10_000);
     }
 }
@@ -311,8 +320,11 @@ fn load_view_is_accurate_and_drops_failed_nodes() {
     }
     sim.fabric.kill(4);
     sim.run(8 * SECOND, |_| {});
-    let remaining: Vec<f64> =
-        actual.iter().zip(&sim.gauges[4]).map(|(total, dead)| total - f64::from(dead.own())).collect();
+    let remaining: Vec<f64> = actual
+        .iter()
+        .zip(&sim.gauges[4])
+        .map(|(total, dead)| total - f64::from(dead.own()))
+        .collect();
     for node in 0..4 {
         assert_eq!(loads_seen_by(&sim, node), remaining, "node {node}");
     }

@@ -62,7 +62,10 @@ fn usage_before_idle_period_is_counted_once() {
         world.run(180 * SECOND, &[]);
         // An optimistic node learns the cluster's level only after reporting its first admission.
         let max_admitted = if consistency == Consistency::Auto { 2 } else { 3 };
-        assert!((2..=max_admitted).contains(&world.connect_repeatedly(1, 9)), "{consistency:?}: another node");
+        assert!(
+            (2..=max_admitted).contains(&world.connect_repeatedly(1, 9)),
+            "{consistency:?}: another node"
+        );
         world.run(180 * SECOND, &[]);
         assert_eq!(world.connect_repeatedly(2, 9), 0, "{consistency:?}: a third");
     }
@@ -139,7 +142,8 @@ fn concurrent_burst_admits_exactly_the_available_tokens() {
             (0..nodes).for_each(|node| world.fabric.wake_if_urgent(node));
             world.run(SECOND, &[]);
             let admitted_in_burst = world.take_counts().admitted;
-            let admitted_later: usize = (0..nodes).map(|node| world.connect_repeatedly(node, 3)).sum();
+            let admitted_later: usize =
+                (0..nodes).map(|node| world.connect_repeatedly(node, 3)).sum();
             assert_eq!((admitted_in_burst, admitted_later), (10, 0), "{nodes} nodes");
         }
     }

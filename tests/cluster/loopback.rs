@@ -167,14 +167,18 @@ fn distinguishes_graceful_leave_from_failure() {
         .unwrap()
         .block_on(leaving_node.cluster.leave());
     let state = |node: &Node, name: &str| {
-        member_states(node).into_iter().find(|(member_name, _)| member_name == name).map(|(_, state)| state)
+        member_states(node)
+            .into_iter()
+            .find(|(member_name, _)| member_name == name)
+            .map(|(_, state)| state)
     };
     wait_until("n3 has left", || {
         nodes.iter().all(|node| state(node, "n3") == Some(MemberState::Left))
     });
     drop(leaving_node);
     drop(nodes.pop());
-    let elapsed = wait_until("n2 has failed", || state(&nodes[0], "n2") == Some(MemberState::Failed));
+    let elapsed =
+        wait_until("n2 has failed", || state(&nodes[0], "n2") == Some(MemberState::Failed));
     println!("a vanished node was found failed after {elapsed:?}");
     wait_until("one node shares", || nodes[0].fake_limiter.alive_nodes() == 1);
 }
@@ -235,7 +239,10 @@ fn public_addresses_require_insecure_setting() {
         Some(ClusterError::PublicAddress { field, .. }) => field,
         _ => "",
     };
-    assert_eq!(field(start_error(|plan| plan.bind = "203.0.113.1:9090".parse().unwrap())), "bind_addr");
+    assert_eq!(
+        field(start_error(|plan| plan.bind = "203.0.113.1:9090".parse().unwrap())),
+        "bind_addr"
+    );
     assert_eq!(
         field(start_error(|plan| plan.advertise = Some("203.0.113.1:9090".parse().unwrap()))),
         "advertise_addr"
@@ -286,7 +293,8 @@ fn idle_and_garbage_connections_do_not_block_push_pull() {
         scope.spawn(|| {
             let mut idle_connections = Vec::new();
             while !done.load(Ordering::Relaxed) && idle_connections.len() < 4000 {
-                idle_connections.extend(TcpStream::connect_timeout(&sync_address, Duration::from_secs(1)));
+                idle_connections
+                    .extend(TcpStream::connect_timeout(&sync_address, Duration::from_secs(1)));
                 std::thread::sleep(Duration::from_millis(4));
             }
         });
@@ -317,7 +325,8 @@ fn wildcard_bind_advertises_address_that_routes_to_first_peer() {
 #[test]
 fn node_with_duplicate_address_reports_its_rejection() {
     let nodes = three();
-    let mut duplicate = plan("rival", "127.0.0.1:0", &[Endpoint::from(nodes[0].cluster.address().0)]);
+    let mut duplicate =
+        plan("rival", "127.0.0.1:0", &[Endpoint::from(nodes[0].cluster.address().0)]);
     duplicate.advertise = Some(nodes[1].cluster.address().0);
     let duplicate = start(duplicate, no_dns());
     wait_until("the duplicate reports its error", || {

@@ -10,7 +10,7 @@ use tidegate::base::{Actor, BootId, NodeId};
 use tidegate::cluster::machine::Input;
 use tidegate::cluster::membership::identity::Identity;
 use tidegate::cluster::metrics::ClusterMetrics;
-use tidegate::cluster::wire::limits::{WireAlgorithm, ReportRow, Reports};
+use tidegate::cluster::wire::limits::{ReportRow, Reports, WireAlgorithm};
 use tidegate::cluster::wire::overrides::{BanRow, Stamp};
 use tidegate::cluster::wire::records::{HealthDigest, Record, ViewPart};
 use tidegate::cluster::wire::{Kind, PlainCodec};
@@ -70,7 +70,8 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
         bytes[offset] = byte;
         bytes
     };
-    let health_digest = Record::HealthDigest(HealthDigest { version: 1, interval_ms: 1000 }).to_bytes();
+    let health_digest =
+        Record::HealthDigest(HealthDigest { version: 1, interval_ms: 1000 }).to_bytes();
     let mut codec = PlainCodec::new("sim", peer);
     let cases: Vec<(&str, &str, Vec<u8>)> = vec![
         ("too_short", "10.0.0.2:9090", vec![1; 39]),
@@ -86,9 +87,21 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
         ),
         ("undecodable", "10.0.0.2:9090", encode("sim", peer, Kind::Swim, b"not foca's")),
         ("undecodable", "10.0.0.2:9090", encode("sim", peer, Kind::Counters, b"\x06\x00")),
-        ("own", "10.0.0.2:9090", encode("sim", member_actor(&fabric, 0), Kind::Counters, &counter_payload())),
-        ("unknown_sender", "10.0.0.2:9090", encode("sim", unknown_actor(), Kind::Counters, &counter_payload())),
-        ("unknown_sender", "10.0.0.2:9090", encode("sim", unknown_actor(), Kind::Health, &health_digest)),
+        (
+            "own",
+            "10.0.0.2:9090",
+            encode("sim", member_actor(&fabric, 0), Kind::Counters, &counter_payload()),
+        ),
+        (
+            "unknown_sender",
+            "10.0.0.2:9090",
+            encode("sim", unknown_actor(), Kind::Counters, &counter_payload()),
+        ),
+        (
+            "unknown_sender",
+            "10.0.0.2:9090",
+            encode("sim", unknown_actor(), Kind::Health, &health_digest),
+        ),
         ("public_address", "8.8.8.8:9090", valid.clone()),
     ];
     for (reason, from, bytes) in cases {
@@ -168,7 +181,11 @@ fn flood_from_unknown_senders_changes_no_state() {
             fabric.run(SECOND / 10);
         }
     }
-    assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{}", fabric.describe_views());
+    assert!(
+        fabric.has_converged() && fabric.false_failures.is_empty(),
+        "{}",
+        fabric.describe_views()
+    );
     let metrics = fabric.machine(0).metrics();
     assert_eq!(metrics.owned_rows, 0);
     assert!(dropped(&metrics, "rate_limited") > 0);

@@ -109,13 +109,14 @@ pub(crate) fn run_strict_flood(per_second: u32, nodes: usize, traffic_cap: u64) 
         }
         fabric.run(STEP);
         for (node, _, reply) in std::mem::take(&mut fabric.owner_replies) {
-            assert!(
-                !matches!(reply, OwnerReply::Refused { .. }),
-                "node {node} refused a newcomer"
-            );
+            assert!(!matches!(reply, OwnerReply::Refused { .. }), "node {node} refused a newcomer");
         }
     }
-    assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{}", fabric.describe_views());
+    assert!(
+        fabric.has_converged() && fabric.false_failures.is_empty(),
+        "{}",
+        fabric.describe_views()
+    );
     let after = bytes_by_node(&fabric);
     let max_bytes = before.iter().zip(after).map(|(before, after)| after - before).max();
     max_bytes.expect("nodes") as f64 / f64::from(seconds)

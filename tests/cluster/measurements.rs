@@ -11,7 +11,7 @@ use tidegate::cluster::Profile;
 use tidegate::cluster::machine::Input;
 use tidegate::health::Verdict;
 
-use crate::fabric::{LOSSY, WAN, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links, WAN};
 use crate::support::check_result;
 
 /// Distant sites without loss.
@@ -33,7 +33,10 @@ fn detection_times(profile: Profile, nodes: usize, links: Links, kills: usize) -
         fabric.run(Duration::from_millis(3000 + 137 * kill as u64 % 1000));
         fabric.kill(dead);
         durations.push(fabric.run_until("all nodes detect the failure", 90 * SECOND, |fabric| {
-            fabric.running_hosts().iter().all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
+            fabric
+                .running_hosts()
+                .iter()
+                .all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
         }));
         fabric.start(dead);
         fabric.run_until("the node rejoins", 20 * SECOND, Fabric::has_converged);
@@ -79,7 +82,8 @@ fn propagation_times(profile: Profile, nodes: usize, links: Links, events: usize
                 let members = fabric.machine(*observer).members();
                 members.iter().any(|member| member.config_digest == digest)
             };
-            fabric.running_hosts().iter().filter(|observer| has_digest(observer)).count() >= required_nodes
+            fabric.running_hosts().iter().filter(|observer| has_digest(observer)).count()
+                >= required_nodes
         }));
     }
     durations
@@ -93,7 +97,9 @@ fn measure_membership() {
     );
     println!("| --- | --- | --- | --- | --- | --- | --- | --- | --- |");
     let mut table = Vec::new();
-    for (profile, lossless, lossy) in [(Profile::Lan, LAN, LOSSY), (Profile::Wan, LOSSLESS_WAN, WAN)] {
+    for (profile, lossless, lossy) in
+        [(Profile::Lan, LAN, LOSSY), (Profile::Wan, LOSSLESS_WAN, WAN)]
+    {
         for (nodes, kills) in [(3, 40), (10, 40), (100, 20)] {
             let mut lossless_detection = detection_times(profile, nodes, lossless, kills);
             let mut lossy_detection = detection_times(profile, nodes, lossy, kills);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidegate::cluster::MemberState::{self, Alive, Failed, Left};
 use tidegate::cluster::machine::Input;
 
-use crate::fabric::{LOSSY, Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::versions::NodeVersion;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -62,11 +62,19 @@ fn killed_node_is_detected_within_3_seconds() {
             let dead = 1 + kill % (nodes - 1);
             fabric.run(Duration::from_millis(3000 + 137 * kill as u64));
             fabric.kill(dead);
-            detection_times.push(fabric.run_until("all nodes detect the failure", 10 * SECOND, |fabric| {
-                fabric.running_hosts().iter().all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
-            }));
+            detection_times.push(fabric.run_until(
+                "all nodes detect the failure",
+                10 * SECOND,
+                |fabric| {
+                    fabric
+                        .running_hosts()
+                        .iter()
+                        .all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
+                },
+            ));
             fabric.start(dead);
-            let rejoin_time = fabric.run_until("the node rejoins", 2 * SECOND, Fabric::has_converged);
+            let rejoin_time =
+                fabric.run_until("the node rejoins", 2 * SECOND, Fabric::has_converged);
             assert!(rejoin_time <= 2 * SECOND);
         }
         println!("{nodes} nodes: deaths known after {detection_times:?}");
@@ -176,7 +184,9 @@ fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
     fabric.with_disks = true;
     let mut fabric = fabric.with_nodes(4);
     fabric.kill(3);
-    fabric.run_until("the failure is detected", 10 * SECOND, |f| states_of(f, 3) == [Some(Failed); 3]);
+    fabric.run_until("the failure is detected", 10 * SECOND, |f| {
+        states_of(f, 3) == [Some(Failed); 3]
+    });
     fabric.run(2 * SECOND);
     fabric.kill(2);
     fabric.start(3);
@@ -188,7 +198,9 @@ fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
     fabric.run(700 * SECOND);
     assert_eq!(states_of(&fabric, 3), [None; 2], "it left long ago");
     fabric.start(2);
-    fabric.run_until("the restarted node drops the stale entry", 10 * SECOND, |f| f.has_converged() && states_of(f, 3) == [None; 3]);
+    fabric.run_until("the restarted node drops the stale entry", 10 * SECOND, |f| {
+        f.has_converged() && states_of(f, 3) == [None; 3]
+    });
 }
 
 /// A briefly isolated node suspects its peers, is itself declared dead, and takes a new generation.
@@ -202,7 +214,11 @@ fn suspicion_clears_after_partition_of_any_length() {
         fabric.partition(&[0], &[1, 2]);
         fabric.run(Duration::from_millis(500 + 100 * step));
         fabric.heal();
-        let elapsed = fabric.run_until("the views converge after the heal", 20 * SECOND, Fabric::has_converged);
+        let elapsed = fabric.run_until(
+            "the views converge after the heal",
+            20 * SECOND,
+            Fabric::has_converged,
+        );
         assert!(elapsed <= 5 * SECOND, "cut {step}: {elapsed:?}");
     }
 }
@@ -216,7 +232,11 @@ fn partitioned_halves_merge_after_heal() {
         fabric.partition(side_a, side_b);
         fabric.run(seconds * SECOND);
         fabric.heal();
-        let elapsed = fabric.run_until("the views converge after the heal", 60 * SECOND, Fabric::has_converged);
+        let elapsed = fabric.run_until(
+            "the views converge after the heal",
+            60 * SECOND,
+            Fabric::has_converged,
+        );
         println!("{nodes} nodes, cut for {seconds} s: one view after {elapsed:?}");
         assert!(elapsed <= max_seconds * SECOND, "{nodes} nodes took {elapsed:?}");
         assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
@@ -254,7 +274,8 @@ fn stalled_node_rejoins_without_failing_its_peers() {
                 "{}",
                 fabric.describe_views()
             );
-            let rejoin_time = fabric.run_until("the node rejoins", 2 * SECOND, Fabric::has_converged);
+            let rejoin_time =
+                fabric.run_until("the node rejoins", 2 * SECOND, Fabric::has_converged);
             println!("{nodes} nodes: stalled for {stall:?}, back after {rejoin_time:?}");
             for other in (0..nodes).filter(|other| *other != 1) {
                 assert_eq!(fabric.member_state(1, other), Some(Alive));
@@ -271,7 +292,8 @@ fn node_that_receives_nothing_is_slow_to_fail_its_peers() {
         fabric.cut(other, 0);
     }
     fabric.run(4 * SECOND);
-    let failed_count = (1..10).filter(|other| fabric.member_state(0, *other) == Some(Failed)).count();
+    let failed_count =
+        (1..10).filter(|other| fabric.member_state(0, *other) == Some(Failed)).count();
     assert_eq!(failed_count, 0, "{}", fabric.describe_views());
     assert!(fabric.machine(0).metrics().health_score >= 4);
     fabric.heal();
@@ -289,7 +311,11 @@ fn graceful_leave_is_not_reported_as_failure() {
         fabric.run(SECOND);
         assert!((0..10).all(|observer| fabric.member_state(observer, 3) == Some(Alive)));
         // The node no longer counts toward shared limits, although it still serves.
-        assert!([0, 1, 2, 4].iter().all(|observer| fabric.hosts[*observer].fake_limiter.alive_nodes() == 9));
+        assert!(
+            [0, 1, 2, 4]
+                .iter()
+                .all(|observer| fabric.hosts[*observer].fake_limiter.alive_nodes() == 9)
+        );
         fabric.input(3, Input::Leave);
         fabric.run(SECOND);
         fabric.kill(3);
@@ -387,7 +413,11 @@ fn new_node_immediately_replaces_left_node_with_same_name() {
     let replacement = fabric.add_host();
     fabric.hosts[replacement].name = "n2".to_owned();
     fabric.start(replacement);
-    fabric.run_until("the replacement is the only node with its name", SECOND, Fabric::has_converged);
+    fabric.run_until(
+        "the replacement is the only node with its name",
+        SECOND,
+        Fabric::has_converged,
+    );
     fabric.run(30 * SECOND);
     for observer in [0, 1, replacement] {
         assert_eq!(fabric.machine(observer).members().len(), 3);
@@ -467,7 +497,11 @@ fn suspicion_clears_after_one_way_partition() {
             (1..nodes).for_each(|other| fabric.cut(0, other));
             fabric.run(seconds * SECOND);
             fabric.heal();
-            let elapsed = fabric.run_until("the views converge after the heal", 60 * SECOND, Fabric::has_converged);
+            let elapsed = fabric.run_until(
+                "the views converge after the heal",
+                60 * SECOND,
+                Fabric::has_converged,
+            );
             slowest = slowest.max(elapsed);
         }
         println!("{nodes} nodes: one view at most {slowest:?} after a cut one way");

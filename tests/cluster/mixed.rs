@@ -9,12 +9,12 @@ use tidegate::cluster::wire::Kind;
 use tidegate::health::Verdict;
 
 use crate::counters::usage_at_owner;
-use crate::fabric::{LOSSY, Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::malformed::dropped;
 use crate::overrides::{BAN, client, is_active_everywhere, is_active_on, issue, overrides_in_sync};
 use crate::support::{check_result, test_keyring};
-use crate::versions::{NodeVersion, ALL_VERSIONS, with_mixed_versions};
-use crate::{bandwidth, accuracy, permits, tickets};
+use crate::versions::{ALL_VERSIONS, NodeVersion, with_mixed_versions};
+use crate::{accuracy, bandwidth, permits, tickets};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -46,7 +46,8 @@ fn assert_no_decode_errors(fabric: &Fabric) {
 fn members_limits_votes_and_overrides_reach_every_version() {
     for mut fabric in mixed_clusters(190) {
         let backend = BackendKey { rule: "web".into(), address: ([10, 9, 9, 9], 80).into() };
-        let backend_ref = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
+        let backend_ref =
+            BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
         let drain = OverrideKey::Drain(backend_ref);
         for host in 0..5 {
             let verdicts = fabric.hosts[host].verdicts.clone();
@@ -54,9 +55,17 @@ fn members_limits_votes_and_overrides_reach_every_version() {
             (1..=20).for_each(|key| fabric.hosts[host].fake_limiter.spend(key, 10));
             issue(&mut fabric, host, &client(host as u32), BAN, None);
         }
-        issue(&mut fabric, 0, &drain, OverrideValue::Drain { fingerprint: 1, close_connections: false }, None);
+        issue(
+            &mut fabric,
+            0,
+            &drain,
+            OverrideValue::Drain { fingerprint: 1, close_connections: false },
+            None,
+        );
         fabric.run_until("all overrides are everywhere", 2 * SECOND, |fabric| {
-            overrides_in_sync(fabric) && is_active_everywhere(fabric, &drain) && is_active_everywhere(fabric, &client(4))
+            overrides_in_sync(fabric)
+                && is_active_everywhere(fabric, &drain)
+                && is_active_everywhere(fabric, &client(4))
         });
         fabric.run(5 * SECOND);
         assert!((1..=20).all(|key| usage_at_owner(&fabric, key) == Some(50)));
@@ -71,7 +80,8 @@ fn members_limits_votes_and_overrides_reach_every_version() {
 #[test]
 fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
     for mut fabric in mixed_clusters(194) {
-        let backend_ref = BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
+        let backend_ref =
+            BackendRef { rule: "web".into(), backend: "10.9.9.9:80".parse().unwrap() };
         let drain = OverrideKey::Drain(backend_ref);
         let non_released_hosts = |fabric: &Fabric| -> Vec<usize> {
             let is_released = |host: &usize| fabric.hosts[*host].version == NodeVersion::Released;
@@ -85,7 +95,9 @@ fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
                 let active = fabric.hosts[host].overrides.active(fabric.now, &drain);
                 active.is_some_and(|entry| entry.value == drain_with_cut)
             };
-            overrides_in_sync(fabric) && is_active_everywhere(fabric, &drain) && non_released_hosts(fabric).into_iter().all(has_cut)
+            overrides_in_sync(fabric)
+                && is_active_everywhere(fabric, &drain)
+                && non_released_hosts(fabric).into_iter().all(has_cut)
         });
         fabric.run(5 * SECOND);
         assert_no_decode_errors(&fabric);
@@ -103,7 +115,8 @@ fn new_node_of_any_version_syncs_by_push_pull() {
             let newcomer = fabric.add_host();
             fabric.start(newcomer);
             fabric.run_until("the new node has the bans", 5 * SECOND, |fabric| {
-                is_active_on(fabric, newcomer, &client(1)) && is_active_on(fabric, newcomer, &client(2))
+                is_active_on(fabric, newcomer, &client(1))
+                    && is_active_on(fabric, newcomer, &client(2))
             });
         }
         fabric.run_until("the views converge", 5 * SECOND, Fabric::has_converged);
@@ -151,7 +164,8 @@ fn mixed_versions_in_sync_cause_no_extra_gossip() {
         fabric.run(60 * SECOND);
         datagrams(&fabric) - before
     };
-    let (single_version, mixed_versions) = (datagrams_per_minute(&[NodeVersion::Current]), datagrams_per_minute(ALL_VERSIONS));
+    let (single_version, mixed_versions) =
+        (datagrams_per_minute(&[NodeVersion::Current]), datagrams_per_minute(ALL_VERSIONS));
     println!("datagrams in a minute: {single_version} of one version, {mixed_versions} of three");
     assert!(mixed_versions <= single_version + single_version / 5);
 }

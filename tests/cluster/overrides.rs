@@ -8,7 +8,7 @@ use tidegate::cluster::machine::Input;
 use tidegate::cluster::overrides::{BackendRef, MAX_BACKEND_OVERRIDES, OverrideKey, OverrideValue};
 use tidegate::cluster::wire::Kind;
 
-use crate::fabric::{LOSSY, Disk, EPOCH_MS, Fabric, LAN};
+use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN, LOSSY};
 
 const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const BAN: OverrideValue = OverrideValue::Ban { close_connections: false };
@@ -60,10 +60,12 @@ fn override_reaches_all_nodes_within_a_second() {
                 fabric.run(Duration::from_millis(700));
                 let key = client(round);
                 issue(&mut fabric, round as usize % nodes, &key, BAN, None);
-                let elapsed = fabric.run_until("the ban is everywhere", SECOND, |f| is_active_everywhere(f, &key));
+                let elapsed = fabric
+                    .run_until("the ban is everywhere", SECOND, |f| is_active_everywhere(f, &key));
                 let other = (round as usize + 1) % nodes;
                 issue(&mut fabric, other, &key, OverrideValue::Lifted, None);
-                let lift_time = fabric.run_until("it is lifted", SECOND, |f| is_active_nowhere(f, &key));
+                let lift_time =
+                    fabric.run_until("it is lifted", SECOND, |f| is_active_nowhere(f, &key));
                 worst = worst.max(elapsed).max(lift_time);
             }
             println!("{nodes} nodes, {name}: everywhere after {worst:?} at the latest");
@@ -97,11 +99,15 @@ fn overrides_from_both_partitions_merge_after_heal() {
         fabric.run(SECOND);
         issue(&mut fabric, 0, &client(1), OverrideValue::Lifted, None);
         fabric.run(SECOND);
-        assert!(is_active_on(&fabric, nodes - 1, &client(1)) && !is_active_on(&fabric, 0, &client(1)));
+        assert!(
+            is_active_on(&fabric, nodes - 1, &client(1)) && !is_active_on(&fabric, 0, &client(1))
+        );
         fabric.heal();
         fabric.run_until("they see each other", 30 * SECOND, Fabric::has_converged);
         let elapsed = fabric.run_until("the overrides converge", 2 * SECOND, |fabric| {
-            overrides_in_sync(fabric) && is_active_nowhere(fabric, &client(1)) && is_active_everywhere(fabric, &client(2))
+            overrides_in_sync(fabric)
+                && is_active_nowhere(fabric, &client(1))
+                && is_active_everywhere(fabric, &client(2))
         });
         println!("{nodes} nodes: in sync {elapsed:?} after the heal was seen");
     }
@@ -113,14 +119,17 @@ fn restarted_node_has_all_overrides_before_it_is_ready() {
     for index in 0..500 {
         issue(&mut fabric, 0, &client(index), BAN, None);
     }
-    fabric.run_until("they are everywhere", SECOND, |f| is_active_everywhere(f, &client(499)) && overrides_in_sync(f));
+    fabric.run_until("they are everywhere", SECOND, |f| {
+        is_active_everywhere(f, &client(499)) && overrides_in_sync(f)
+    });
     for node in [1, 2, 0] {
         fabric.kill(node);
         fabric.run(5 * SECOND);
         fabric.start(node);
         assert!(!is_active_on(&fabric, node, &client(0)));
-        let elapsed = fabric
-            .run_until("the node has synced with a peer", 3 * SECOND, |fabric| fabric.machine(node).has_peer_responded());
+        let elapsed = fabric.run_until("the node has synced with a peer", 3 * SECOND, |fabric| {
+            fabric.machine(node).has_peer_responded()
+        });
         println!("answered after {elapsed:?}");
         assert!((0..500).all(|index| is_active_on(&fabric, node, &client(index))));
     }
@@ -196,7 +205,9 @@ fn nodes_that_cannot_converge_do_not_flood_each_other() {
             OverrideKey::Drain(BackendRef { rule: RuleName::from("web"), backend })
         };
         let entries: Vec<_> = (0..MAX_BACKEND_OVERRIDES)
-            .map(|index| (drain(index), OverrideValue::Drain { fingerprint: 1, close_connections: false }))
+            .map(|index| {
+                (drain(index), OverrideValue::Drain { fingerprint: 1, close_connections: false })
+            })
             .collect();
         let overrides = fabric.hosts[usize::from(node)].overrides.clone();
         overrides.issue(fabric.now, EPOCH_MS, &entries, None).unwrap();

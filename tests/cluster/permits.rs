@@ -13,7 +13,7 @@ use tidegate::cluster::machine::{Input, Setup};
 use tidegate::cluster::wire::Kind;
 use tidegate::traffic::{CapKey, OwnerReply, PermitControl, SharedCap};
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);
@@ -176,15 +176,26 @@ impl Simulation {
 
     fn check_invariants(&self) {
         let held = self.total_held();
-        assert!(!self.enforce_cap || held <= self.cap, "{held} of {} held: {}", self.cap, self.describe());
-        for host in self.fabric.running_hosts().into_iter().filter(|host| *host < self.open_connections.len()) {
+        assert!(
+            !self.enforce_cap || held <= self.cap,
+            "{held} of {} held: {}",
+            self.cap,
+            self.describe()
+        );
+        for host in self
+            .fabric
+            .running_hosts()
+            .into_iter()
+            .filter(|host| *host < self.open_connections.len())
+        {
             let used = self.caps[host].as_ref().map_or(0, |shared_cap| shared_cap.used());
             assert_eq!(used, self.open_connections[host]);
         }
     }
 
     fn describe(&self) -> String {
-        let held: Vec<u32> = self.fabric.running_hosts().iter().map(|host| self.held_by(*host)).collect();
+        let held: Vec<u32> =
+            self.fabric.running_hosts().iter().map(|host| self.held_by(*host)).collect();
         format!("held {held:?}, live {:?}, {:?}", self.open_connections, self.counts)
     }
 
@@ -210,7 +221,8 @@ impl Simulation {
     fn owner_by_rank(&self, rank: usize) -> usize {
         let running = self.fabric.running_hosts();
         let actor = |host: &usize| self.fabric.machine(*host).identity().actor;
-        let pair = Owners::new(running.iter().map(actor)).for_key(self.key.limit, self.key.key).unwrap();
+        let pair =
+            Owners::new(running.iter().map(actor)).for_key(self.key.limit, self.key.key).unwrap();
         let expected = if rank == 0 { pair.primary } else { pair.backup.unwrap() };
         running.into_iter().find(|host| actor(host) == expected).unwrap()
     }
@@ -257,7 +269,8 @@ fn small_cap_is_fully_usable_from_any_node() {
         for _ in 0..200 {
             // A slot is free on some node, and a client connects to a random node.
             if sim.in_use() == cap {
-                let busy: Vec<usize> = (0..nodes).filter(|host| sim.open_connections[*host] > 0).collect();
+                let busy: Vec<usize> =
+                    (0..nodes).filter(|host| sim.open_connections[*host] > 0).collect();
                 let host = busy[sim.fabric.rng.random_range(0..busy.len())];
                 sim.disconnect(host);
                 let pause = sim.fabric.rng.random_range(0..5);
@@ -310,7 +323,8 @@ fn failed_node_permits_are_reclaimed_only_after_timeout() {
 #[test]
 fn leaving_node_returns_its_permits() {
     let mut sim = Simulation::new(65, LAN, 4, 8);
-    let leaving_node = (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
+    let leaving_node =
+        (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
     let others: Vec<usize> = (0..4).filter(|host| *host != leaving_node).collect();
     sim.fill(&[leaving_node], 5);
     sim.fabric.input(leaving_node, Input::Leaving);
@@ -414,7 +428,8 @@ pub(crate) fn joining_owner_takes_over_without_rejections() {
         while sim.fabric.now < started_at + 6 * SECOND {
             let early = sim.fabric.now < started_at + SECOND / 2;
             if sim.in_use() == 6 {
-                let busy: Vec<usize> = (0..existing_nodes).filter(|host| sim.open_connections[*host] > 0).collect();
+                let busy: Vec<usize> =
+                    (0..existing_nodes).filter(|host| sim.open_connections[*host] > 0).collect();
                 let busy = busy[sim.fabric.rng.random_range(0..busy.len())];
                 sim.disconnect(busy);
                 sim.run(3 * MS);

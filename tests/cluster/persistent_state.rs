@@ -7,7 +7,7 @@ use tidegate::base::Endpoint;
 use tidegate::cluster::{Cluster, ClusterDeps, ClusterError, MemberState};
 
 use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN};
-use crate::loopback::{wait_until, no_dns, plan, start, member_states};
+use crate::loopback::{member_states, no_dns, plan, start, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -69,7 +69,8 @@ fn node_with_skewed_clock_joins_once_clock_is_corrected() {
         let elapsed = fabric.run_until("the node joins", 10 * SECOND, Fabric::has_converged);
         println!("with a clock {offset_ms} ms off, let in {elapsed:?} after that was set");
         assert_eq!(fabric.machine(new_node).join_error(), None);
-        let (generation, max_generation) = (fabric.machine(new_node).identity().generation, EPOCH_MS + 70_000);
+        let (generation, max_generation) =
+            (fabric.machine(new_node).identity().generation, EPOCH_MS + 70_000);
         assert!(generation <= max_generation, "{generation} is still the wrong clock's");
     }
 }
@@ -87,7 +88,11 @@ fn membership_survives_clock_jump() {
         fabric.start(2);
         fabric.run_until("all nodes see the restarted node", 5 * SECOND, Fabric::has_converged);
         fabric.run(10 * SECOND);
-        assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{}", fabric.describe_views());
+        assert!(
+            fabric.has_converged() && fabric.false_failures.is_empty(),
+            "{}",
+            fabric.describe_views()
+        );
         // The node also rejoins after a partition.
         fabric.partition(&[1], &[0, 2]);
         fabric.run(20 * SECOND);
@@ -120,7 +125,11 @@ fn member_with_clock_days_behind_accepts_its_peers() {
     fabric.start(1);
     fabric.run_until("all nodes see the restarted node", 5 * SECOND, Fabric::has_converged);
     fabric.run(30 * SECOND);
-    assert!(fabric.has_converged() && fabric.false_failures.is_empty(), "{}", fabric.describe_views());
+    assert!(
+        fabric.has_converged() && fabric.false_failures.is_empty(),
+        "{}",
+        fabric.describe_views()
+    );
 }
 
 #[test]

@@ -14,7 +14,7 @@ use tidegate::cluster::wire::records::{Record, StateDigest, ViewDigest};
 use tidegate::cluster::wire::stream::{HELLO_LEN, StreamHalf, StreamHello, stream_halves};
 use tidegate::health::Verdict;
 
-use crate::fabric::{LOSSY, Fabric, LAN};
+use crate::fabric::{Fabric, LAN, LOSSY};
 use crate::malformed;
 use crate::overrides::{BAN, client, is_active_everywhere, is_active_on, issue, overrides_in_sync};
 use crate::support::{check_result, test_keyring};
@@ -71,7 +71,8 @@ fn isolated_node_syncs_as_soon_as_it_has_a_peer() {
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     fabric.heal();
     fabric.run_until("both sides have both bans", 6 * SECOND, |fabric| {
-        let has_both_bans = |host| is_active_on(fabric, host, &client(1)) && is_active_on(fabric, host, &client(2));
+        let has_both_bans =
+            |host| is_active_on(fabric, host, &client(1)) && is_active_on(fabric, host, &client(2));
         has_both_bans(0) && (has_both_bans(1) || has_both_bans(2))
     });
     // Eventually all nodes converge, even those that are not isolated.
@@ -83,7 +84,8 @@ fn periodic_push_pull_repairs_lost_gossip() {
     let mut fabric = Fabric::cluster(142, LAN, 10);
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     issue(&mut fabric, 3, &client(1), BAN, None);
-    let elapsed = fabric.run_until("it is everywhere", 600 * SECOND, |f| is_active_everywhere(f, &client(1)));
+    let elapsed =
+        fabric.run_until("it is everywhere", 600 * SECOND, |f| is_active_everywhere(f, &client(1)));
     println!("everywhere after {elapsed:?}");
 }
 
@@ -212,13 +214,15 @@ fn rejects_replayed_push_pull() {
     issue(&mut fabric, 0, &client(1), BAN, None);
     fabric.stream_writes = Some(Vec::new());
     fabric.start(1);
-    fabric.run_until("one called the other", 5 * SECOND, |f| push_pulls(f, 0).incoming_completed > 0);
+    fabric
+        .run_until("one called the other", 5 * SECOND, |f| push_pulls(f, 0).incoming_completed > 0);
     let written = fabric.stream_writes.take().unwrap();
     let captured: Vec<Vec<u8>> =
         written.into_iter().filter(|(from, _)| *from == 1).map(|(_, bytes)| bytes).collect();
     assert!(captured.len() >= 3, "a hello and two messages");
     fabric.run(5 * SECOND);
-    let (served_before, dropped_before) = (push_pulls(&fabric, 0).incoming_completed, dropped(&fabric, 0, "bad_seal"));
+    let (served_before, dropped_before) =
+        (push_pulls(&fabric, 0).incoming_completed, dropped(&fabric, 0, "bad_seal"));
     fabric.open_external_stream(0, &captured.concat());
     assert_eq!(dropped(&fabric, 0, "bad_seal"), dropped_before + 1);
     assert_eq!(push_pulls(&fabric, 0).incoming_completed, served_before);
@@ -273,7 +277,9 @@ fn idle_connections_do_not_block_new_node() {
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     fabric.kill(1);
     fabric.start(newcomer);
-    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| is_active_on(fabric, newcomer, &client(1)));
+    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| {
+        is_active_on(fabric, newcomer, &client(1))
+    });
     fabric.run(15 * SECOND);
     assert!(push_pulls(&fabric, 0).incoming_failed >= 2000);
 }
@@ -286,7 +292,9 @@ fn plaintext_push_pull_works_and_rejects_other_label() {
     fabric.dropped_kinds = GOSSIP_KINDS.to_vec();
     let newcomer = fabric.add_host();
     fabric.start(newcomer);
-    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| is_active_on(fabric, newcomer, &client(1)));
+    fabric.run_until("the new node has the ban", 5 * SECOND, |fabric| {
+        is_active_on(fabric, newcomer, &client(1))
+    });
     let caller = StreamHello { key_id: 0, actor: actor(&fabric, 1), nonce: [9; 16] };
     fabric.run(2 * SECOND);
     fabric.stream_writes = Some(Vec::new());

@@ -20,13 +20,15 @@ use tidegate::cluster::tickets::rank;
 use tidegate::cluster::transport::keyring::Keyring;
 use tidegate::cluster::wire::records::decode_records;
 use tidegate::cluster::wire::stream::{Frame, HELLO_LEN, StreamHalf, StreamHello, stream_halves};
-use tidegate::cluster::wire::{AssociatedData, DatagramHeader, Kind, PlainCodec, DatagramCipher};
+use tidegate::cluster::wire::{AssociatedData, DatagramCipher, DatagramHeader, Kind, PlainCodec};
 use tidegate::config;
 use tidegate::health::{CheckDuty, CheckSharing};
 use tidegate::net::tls::TicketSecret;
 use tidegate::traffic::{ClockOrigin, LimitKey, LimitPlan, Limiter};
 
-use self::samples::{FAR_FUTURE_MS, LOCAL, PEER, local_identity, peer_identity, sample_records, saved_state};
+use self::samples::{
+    FAR_FUTURE_MS, LOCAL, PEER, local_identity, peer_identity, sample_records, saved_state,
+};
 use crate::support::test_keyring;
 use crate::world::plan;
 
@@ -35,7 +37,8 @@ const WIRE_FILE: &str = "wire.txt";
 const STATE_FILE: &str = "state.json";
 const KEYS_FILE: &str = "keys.txt";
 const CONFIG_FILE: &str = "node.yaml";
-const MISSING_SAMPLE_HINT: &str = "missing sample; run `cargo test --test cluster -- --ignored record_new_samples`";
+const MISSING_SAMPLE_HINT: &str =
+    "missing sample; run `cargo test --test cluster -- --ignored record_new_samples`";
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cluster/released").join(name)
 }
@@ -73,7 +76,12 @@ fn swim_messages() -> Vec<(&'static str, Message<Identity>)> {
 }
 
 fn swim_headers() -> Vec<(String, Header<Identity>)> {
-    let header = |message| Header { src: peer_identity(), src_incarnation: 300, dst: local_identity(), message };
+    let header = |message| Header {
+        src: peer_identity(),
+        src_incarnation: 300,
+        dst: local_identity(),
+        message,
+    };
     swim_messages()
         .into_iter()
         .map(|(name, message)| (format!("swim-{name}"), header(message)))
@@ -179,7 +187,9 @@ fn shared_hashes() -> Vec<(String, Vec<u8>)> {
     ];
     let numbers = numbers.map(|(name, number)| (name, number.to_be_bytes().to_vec()));
     let dir = path("");
-    let plan = config::parse(&read(CONFIG_FILE), CONFIG_FILE, &dir).expect("the configuration is valid").plan;
+    let plan = config::parse(&read(CONFIG_FILE), CONFIG_FILE, &dir)
+        .expect("the configuration is valid")
+        .plan;
     let lists = [
         ("config-digest", plan.digest.into_bytes()),
         ("keepers", owners_and_backups.collect()),
@@ -255,7 +265,8 @@ fn released_records_round_trip() {
 fn non_record_samples_match_released_bytes() {
     let released = released_samples();
     let records: Vec<_> = sample_records().into_iter().map(|(name, _)| name).collect();
-    for (name, current) in current_samples().iter().filter(|(name, _)| !records.contains(&&**name)) {
+    for (name, current) in current_samples().iter().filter(|(name, _)| !records.contains(&&**name))
+    {
         let stored = released.get(name).unwrap_or_else(|| panic!("{MISSING_SAMPLE_HINT}: {name}"));
         assert_eq!(hex(current), hex(stored), "{name}");
     }
@@ -284,7 +295,10 @@ fn decodes_released_datagrams() {
         let bytes = &released[&format!("sealed-{name}")];
         let header = DatagramHeader::decode(bytes).unwrap();
         let kind = Kind::from_byte(header.kind).unwrap();
-        assert_eq!((kind, header.sender, header.counter), (associated.kind, PEER, associated.counter));
+        assert_eq!(
+            (kind, header.sender, header.counter),
+            (associated.kind, PEER, associated.counter)
+        );
         assert_eq!(
             (header.is_unaddressed(), header.has_echo()),
             (associated.to.is_none(), associated.echo_nonce.is_some())
@@ -347,11 +361,15 @@ fn released_key_file_round_trips() {
 fn record_new_samples() {
     let known = released_samples();
     let mut text = read(WIRE_FILE);
-    for (name, bytes) in current_samples().into_iter().filter(|(name, _)| !known.contains_key(name)) {
+    for (name, bytes) in current_samples().into_iter().filter(|(name, _)| !known.contains_key(name))
+    {
         text += &format!("{name} {}\n", hex(&bytes));
     }
     std::fs::write(path(WIRE_FILE), text).unwrap();
-    let others = [(STATE_FILE, format!("{:#}\n", state_json())), (KEYS_FILE, test_keyring(&[3, 1, 2]).to_text())];
+    let others = [
+        (STATE_FILE, format!("{:#}\n", state_json())),
+        (KEYS_FILE, test_keyring(&[3, 1, 2]).to_text()),
+    ];
     for (name, text) in others.into_iter().filter(|(name, _)| !path(name).exists()) {
         std::fs::write(path(name), text).unwrap();
     }

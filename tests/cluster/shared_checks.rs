@@ -14,7 +14,7 @@ use tidegate::health::{
     Verdict,
 };
 
-use crate::fabric::{LOSSY, Fabric, LAN, Links};
+use crate::fabric::{Fabric, LAN, LOSSY, Links};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The interval at which pools read the votes.
@@ -98,7 +98,9 @@ impl Simulation {
             }
             for backend in 0..self.backends.len() {
                 let node_tracker = &self.trackers[node][backend];
-                if node_tracker.next_check.is_none_or(|at| at <= now && !node_tracker.tracker.delegated())
+                if node_tracker
+                    .next_check
+                    .is_none_or(|at| at <= now && !node_tracker.tracker.delegated())
                 {
                     self.check(node, backend);
                 }
@@ -116,8 +118,7 @@ impl Simulation {
         for (backend, key) in self.backends.iter().enumerate() {
             let node_tracker = &mut self.trackers[node][backend];
             let backend_votes = votes.remove(&key.id()).unwrap_or_default();
-            let effect =
-                node_tracker.tracker.apply_votes(key.id(), backend_votes, &sharing, now);
+            let effect = node_tracker.tracker.apply_votes(key.id(), backend_votes, &sharing, now);
             if effect.check_now {
                 node_tracker.next_check = None;
             }
@@ -127,7 +128,8 @@ impl Simulation {
 
     fn check(&mut self, node: usize, backend: usize) {
         let now = self.fabric.now;
-        let succeeds = !self.dead_backends.contains(&backend) && !self.broken_routes.contains(&(node, backend));
+        let succeeds = !self.dead_backends.contains(&backend)
+            && !self.broken_routes.contains(&(node, backend));
         if !self.broken_routes.contains(&(node, backend)) {
             self.check_counts[backend] += 1;
         }
@@ -170,7 +172,10 @@ impl Simulation {
     ) -> Duration {
         let started_at = self.fabric.now;
         while !condition(self) {
-            assert!(self.fabric.now - started_at < timeout, "not within {timeout:?}: {description}");
+            assert!(
+                self.fabric.now - started_at < timeout,
+                "not within {timeout:?}: {description}"
+            );
             self.step();
         }
         self.fabric.now - started_at
@@ -189,7 +194,8 @@ impl Simulation {
         self.dead_backends.insert(backend);
         let majority_detected = |sim: &Simulation| {
             let running = sim.fabric.running_hosts();
-            running.iter().filter(|node| !sim.is_in_use(**node, backend)).count() * 2 > running.len()
+            running.iter().filter(|node| !sim.is_in_use(**node, backend)).count() * 2
+                > running.len()
         };
         let half = self.run_until("half of the nodes know", 30 * SECOND, majority_detected);
         let all = self.run_until("all know", 30 * SECOND, |sim| {
@@ -221,7 +227,11 @@ fn median(mut durations: Vec<Duration>) -> Duration {
 }
 
 /// Checks per interval, and the median times until half and all of the nodes detect a dead backend.
-fn measure_cost_and_detection(nodes: usize, all_below: usize, rounds: usize) -> (f64, Duration, Duration) {
+fn measure_cost_and_detection(
+    nodes: usize,
+    all_below: usize,
+    rounds: usize,
+) -> (f64, Duration, Duration) {
     let mut sim = Simulation::new(61, LAN, nodes, 6, all_below);
     let check_rate = sim.measure_check_rate();
     let durations: Vec<_> = (0..rounds).map(|round| sim.measure_detection(round % 6)).collect();
@@ -248,7 +258,9 @@ fn measure_shared_checks() {
 fn sharing_bounds_check_rate_without_slowing_detection() {
     let (unshared_rate, _, unshared_detection) = measure_cost_and_detection(10, 4096, 10);
     let (shared_rate, _, shared_detection) = measure_cost_and_detection(10, ALL_BELOW, 10);
-    println!("10 nodes: {unshared_rate:.1} and {shared_rate:.1} checks, {unshared_detection:?} and {shared_detection:?}");
+    println!(
+        "10 nodes: {unshared_rate:.1} and {shared_rate:.1} checks, {unshared_detection:?} and {shared_detection:?}"
+    );
     assert!(unshared_rate > 10.0 && shared_rate < 1.15 * CHECKERS as f64);
     assert!(shared_detection < unshared_detection + SECOND);
     let shared_rate = Simulation::new(62, LAN, 30, 6, ALL_BELOW).measure_check_rate();
@@ -273,7 +285,8 @@ fn detects_backend_that_fails_together_with_its_checkers() {
     });
     println!("the backend was out everywhere after {elapsed:?}");
     sim.run(60 * SECOND);
-    let unexpected: Vec<_> = sim.transitions.iter().filter(|(_, backend, _)| *backend != 0).collect();
+    let unexpected: Vec<_> =
+        sim.transitions.iter().filter(|(_, backend, _)| *backend != 0).collect();
     assert!(unexpected.is_empty(), "{unexpected:?}");
     for backend in 0..4 {
         assert_eq!(sim.checkers(backend).len(), CHECKERS);
@@ -312,7 +325,9 @@ fn isolated_node_checks_all_backends_itself() {
     let others: Vec<usize> = (1..10).collect();
     sim.fabric.partition(&[0], &others);
     sim.dead_backends.insert(3);
-    let elapsed = sim.run_until("the isolated node detects the failure", 25 * SECOND, |sim| !sim.is_in_use(0, 3));
+    let elapsed = sim.run_until("the isolated node detects the failure", 25 * SECOND, |sim| {
+        !sim.is_in_use(0, 3)
+    });
     println!("a node that was cut off knew after {elapsed:?}");
     sim.run(10 * SECOND);
     assert!((0..6).all(|backend| sim.checkers(backend).contains(&0)));
@@ -325,11 +340,13 @@ fn isolated_node_checks_all_backends_itself() {
 #[test]
 fn node_that_cannot_reach_any_backend_becomes_impaired() {
     let mut sim = Simulation::new(66, LAN, 10, 8, ALL_BELOW);
-    let impaired_node = (0..10).find(|node| (0..8).any(|backend| sim.checkers(backend).contains(node)));
+    let impaired_node =
+        (0..10).find(|node| (0..8).any(|backend| sim.checkers(backend).contains(node)));
     let impaired_node = impaired_node.unwrap();
     sim.broken_routes.extend((0..8).map(|backend| (impaired_node, backend)));
-    let elapsed =
-        sim.run_until("the node is impaired", 60 * SECOND, |sim| sim.fabric.machine(impaired_node).is_impaired());
+    let elapsed = sim.run_until("the node is impaired", 60 * SECOND, |sim| {
+        sim.fabric.machine(impaired_node).is_impaired()
+    });
     println!("the node was impaired after {elapsed:?}");
     assert!((0..8).all(|backend| !sim.is_in_use(impaired_node, backend)));
     for node in sim.fabric.running_hosts().into_iter().filter(|node| *node != impaired_node) {
@@ -338,7 +355,8 @@ fn node_that_cannot_reach_any_backend_becomes_impaired() {
     }
     sim.broken_routes.clear();
     sim.run_until("the node recovers", 60 * SECOND, |sim| {
-        !sim.fabric.machine(impaired_node).is_impaired() && (0..8).all(|backend| sim.is_in_use(impaired_node, backend))
+        !sim.fabric.machine(impaired_node).is_impaired()
+            && (0..8).all(|backend| sim.is_in_use(impaired_node, backend))
     });
     sim.run(30 * SECOND);
     assert!((0..8).all(|backend| sim.checkers(backend).len() == CHECKERS));
@@ -356,7 +374,9 @@ fn one_broken_route_impairs_no_node() {
     });
     for _ in 0..60 {
         sim.run(SECOND);
-        assert!(sim.fabric.running_hosts().iter().all(|node| !sim.fabric.machine(*node).is_impaired()));
+        assert!(
+            sim.fabric.running_hosts().iter().all(|node| !sim.fabric.machine(*node).is_impaired())
+        );
         assert!(!sim.is_in_use(checker, 0), "a local check overrides the peers' votes");
         assert!(!sim.is_in_use(non_checker, 0), "a local check overrides the peers' votes");
     }

@@ -75,7 +75,8 @@ impl FakeUsage {
     fn report(&self, key: u64) -> Option<UsageReport> {
         let total = *self.local_usage.get(&key)?;
         let wrapped_total = u32::try_from(total).unwrap();
-        let adjusted_level = |levels: &LevelUpdate| levels.level - wrapped_total.wrapping_sub(levels.acked) as f32;
+        let adjusted_level =
+            |levels: &LevelUpdate| levels.level - wrapped_total.wrapping_sub(levels.acked) as f32;
         let level = self.levels.get(&key).map(adjusted_level);
         Some(UsageReport {
             limit: LIMIT,

@@ -9,11 +9,11 @@ use tidegate::cluster::Keys;
 use tidegate::cluster::machine::{Input, StreamEvent};
 use tidegate::cluster::wire::records::{Record, TicketRow, TicketsDigest};
 use tidegate::cluster::wire::stream::{StreamHello, stream_halves};
-use tidegate::cluster::wire::{AssociatedData, Kind, PlainCodec, DatagramCipher};
+use tidegate::cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
 use tidegate::net::tls::{TICKET_LIFETIME, TicketSecret, TicketSet};
 
-use crate::fabric::{LOSSY, EPOCH_MS, Fabric, LAN, Links};
-use crate::loopback::{Node, wait_until, no_dns, plan, start};
+use crate::fabric::{EPOCH_MS, Fabric, LAN, LOSSY, Links};
+use crate::loopback::{Node, no_dns, plan, start, wait_until};
 use crate::malformed;
 use crate::support::test_keyring;
 
@@ -68,7 +68,11 @@ fn cluster(seed: u64, links: Links, nodes: usize) -> Fabric {
 
 /// Runs for `duration`, and asserts that every key used for encryption has been known to all nodes for
 /// `lead_time`.
-fn assert_keys_distributed_before_use(fabric: &mut Fabric, duration: Duration, lead_time: Duration) {
+fn assert_keys_distributed_before_use(
+    fabric: &mut Fabric,
+    duration: Duration,
+    lead_time: Duration,
+) {
     let deadline = fabric.now + duration;
     let mut known_since = std::collections::HashMap::new();
     for node in fabric.running_hosts() {
@@ -104,7 +108,8 @@ fn cluster_converges_on_one_key() {
     for (links, name) in [(LAN, "no loss"), (LOSSY, "5 % loss")] {
         for nodes in [1, 3, 10, 30] {
             let mut fabric = cluster(170, links, nodes);
-            let elapsed = fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
+            let elapsed =
+                fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
             println!("{nodes} nodes, {name}: same key {elapsed:?} after joining");
             fabric.run(30 * SECOND);
             assert!(all_use_same_key(&fabric) && all_have_same_keys(&fabric));
@@ -135,7 +140,8 @@ fn one_key_per_epoch_is_distributed_before_use() {
 pub(crate) fn key_survives_failure_of_its_generator() {
     let mut fabric = cluster(172, LOSSY, 3);
     fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
-    let generator = (0..3).find(|node| fabric.hosts[*node].ticket_keys_generated.load(Ordering::Relaxed) > 0);
+    let generator =
+        (0..3).find(|node| fabric.hosts[*node].ticket_keys_generated.load(Ordering::Relaxed) > 0);
     let generator = generator.unwrap();
     let id = active_key(&fabric, generator).unwrap();
     fabric.kill(generator);
@@ -156,12 +162,16 @@ fn next_key_is_regenerated_if_its_generator_dies() {
     // The node that generates the next key dies before any other node receives it.
     let before = keys_generated(&fabric);
     fabric.dropped_kinds = vec![Kind::Tickets, Kind::PushPull];
-    fabric.run_until("the next key is generated", EPOCH_LENGTH, |fabric| keys_generated(fabric) > before);
+    fabric.run_until("the next key is generated", EPOCH_LENGTH, |fabric| {
+        keys_generated(fabric) > before
+    });
     let secrets = |node: &usize| ticket_set(&fabric, *node).secrets.len();
     let generator = fabric.running_hosts().into_iter().max_by_key(secrets).unwrap();
     fabric.kill(generator);
     fabric.dropped_kinds.clear();
-    fabric.run_until("another key is generated", 60 * SECOND, |fabric| keys_generated(fabric) > before + 1);
+    fabric.run_until("another key is generated", 60 * SECOND, |fabric| {
+        keys_generated(fabric) > before + 1
+    });
     assert_keys_distributed_before_use(&mut fabric, EPOCH_LENGTH, 10 * SECOND);
 }
 
@@ -170,7 +180,9 @@ fn new_node_learns_all_keys_without_generating_one() {
     for dropped_kinds in [vec![], vec![Kind::PushPull], vec![Kind::Tickets]] {
         let mut fabric = cluster(174, LAN, 3);
         fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
-        fabric.run_until("three are known", 3 * EPOCH_LENGTH, |f| ticket_set(f, 0).secrets.len() == 3);
+        fabric.run_until("three are known", 3 * EPOCH_LENGTH, |f| {
+            ticket_set(f, 0).secrets.len() == 3
+        });
         fabric.run(SECOND);
         assert!(all_have_same_keys(&fabric));
         let before = keys_generated(&fabric);
@@ -199,9 +211,14 @@ fn partitions_rotate_independently_and_converge_after_heal() {
         assert_ne!(key_a, key_b);
         fabric.heal();
         fabric.run_until("they see each other", 30 * SECOND, Fabric::has_converged);
-        let elapsed = fabric.run_until("all nodes have the same keys", 45 * SECOND, all_have_same_keys);
+        let elapsed =
+            fabric.run_until("all nodes have the same keys", 45 * SECOND, all_have_same_keys);
         println!("{nodes} nodes: all know the same {elapsed:?} after the heal was seen");
-        assert!(hosts.iter().all(|node| has_key(&fabric, *node, key_a) && has_key(&fabric, *node, key_b)));
+        assert!(
+            hosts
+                .iter()
+                .all(|node| has_key(&fabric, *node, key_a) && has_key(&fabric, *node, key_b))
+        );
         fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
         assert_keys_distributed_before_use(&mut fabric, EPOCH_LENGTH, 10 * SECOND);
     }
@@ -242,7 +259,8 @@ fn keys_are_not_shared_over_plaintext_gossip() {
     let ids: std::collections::HashSet<_> = (0..3).map(|node| active_key(&fabric, node)).collect();
     assert!(ids.len() == 3 && !ids.contains(&None), "each node uses its own key");
     assert_eq!(ticket_bytes_sent(&fabric), 0);
-    let traffic: Vec<Vec<u8>> = fabric.captured.take().unwrap().into_iter().map(|r| r.bytes).collect();
+    let traffic: Vec<Vec<u8>> =
+        fabric.captured.take().unwrap().into_iter().map(|r| r.bytes).collect();
     let written = fabric.stream_writes.take().unwrap().into_iter().map(|(_, bytes)| bytes);
     let traffic: Vec<Vec<u8>> = traffic.into_iter().chain(written).collect();
     for node in 0..3 {
@@ -345,7 +363,9 @@ fn rejects_wrong_epoch_excess_and_non_member_keys() {
     assert_eq!(dropped(&fabric, 0, "undecodable"), 3);
     let digest = TicketsDigest { epoch: u64::MAX, sums: [1; 3], is_reply: false };
     send_from_member(&mut fabric, 1, base_counter + 6, &Record::TicketsDigest(digest).to_bytes());
-    let two_digests = [Record::TicketsDigest(digest).to_bytes(), Record::TicketsDigest(digest).to_bytes()].concat();
+    let two_digests =
+        [Record::TicketsDigest(digest).to_bytes(), Record::TicketsDigest(digest).to_bytes()]
+            .concat();
     send_from_member(&mut fabric, 1, base_counter + 7, &two_digests);
     assert_eq!(dropped(&fabric, 0, "undecodable"), 4);
     // This sender has the gossip key, but is not a member and has not replied to a challenge.
@@ -355,10 +375,22 @@ fn rejects_wrong_epoch_excess_and_non_member_keys() {
 
     // A member may send many keys, but only a bounded number are kept.
     for fill_byte in 0..200u8 {
-        send_from_member(&mut fabric, 1, base_counter + 100 + u64::from(fill_byte), &ticket_record(current_epoch, fill_byte));
+        send_from_member(
+            &mut fabric,
+            1,
+            base_counter + 100 + u64::from(fill_byte),
+            &ticket_record(current_epoch, fill_byte),
+        );
     }
     fabric.run(SECOND);
-    assert_eq!(ticket_set(&fabric, 0).secrets.iter().filter(|secret| secret.epoch == current_epoch).count(), 32);
+    assert_eq!(
+        ticket_set(&fabric, 0)
+            .secrets
+            .iter()
+            .filter(|secret| secret.epoch == current_epoch)
+            .count(),
+        32
+    );
     // Every node that gets all of them keeps the same ones.
     fabric.kill(1);
     fabric.start(1);

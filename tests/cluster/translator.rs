@@ -29,7 +29,8 @@ impl StreamTranslator {
         let Some([readers, writers]) = &mut self.halves else {
             self.hellos.extend(StreamHello::decode(bytes).expect("a hello"));
             if let [caller, callee] = &self.hellos[..] {
-                let root = keys.filter(|_| caller.key_id != 0).map(|keyring| keyring.primary().root());
+                let root =
+                    keys.filter(|_| caller.key_id != 0).map(|keyring| keyring.primary().root());
                 self.halves =
                     Some([(); 2].map(|()| stream_halves(root.as_ref(), "sim", caller, callee)));
             }
@@ -39,7 +40,9 @@ impl StreamTranslator {
         let (mut rest, mut out) = (bytes, Vec::new());
         while !rest.is_empty() {
             // The frame is not encrypted with the fabric's keys, so pass it through unchanged.
-            let Ok(Some((frame, length))) = readers[direction].decode_frame(rest) else { return bytes.to_vec() };
+            let Ok(Some((frame, length))) = readers[direction].decode_frame(rest) else {
+                return bytes.to_vec();
+            };
             let records = translate(versions, Kind::PushPull, &frame.records);
             writers[direction].encode_frame(frame.more, &records, &mut out);
             rest = &rest[length..];

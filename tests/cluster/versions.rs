@@ -70,7 +70,10 @@ fn as_released(kind: Kind, payload: &[u8]) -> Vec<u8> {
 fn as_future(kind: Kind, payload: &[u8]) -> Vec<u8> {
     let extend_part = |part: &[u8], _: &str| Some([part, EXTRA_BYTES].concat());
     let (sent, max_len) = match kind {
-        Kind::Swim => (transform_swim_message(payload, &extend_part, &|item| Some(future_records(item))), MAX_PAYLOAD),
+        Kind::Swim => (
+            transform_swim_message(payload, &extend_part, &|item| Some(future_records(item))),
+            MAX_PAYLOAD,
+        ),
         Kind::PushPull => (Some(future_records(payload)), MAX_FRAME_PAYLOAD),
         _ => (Some(future_records(payload)), MAX_PAYLOAD),
     };

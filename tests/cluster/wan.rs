@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidegate::cluster::MemberState::Failed;
 use tidegate::cluster::Profile;
 
-use crate::fabric::{WAN, Fabric};
+use crate::fabric::{Fabric, WAN};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -75,15 +75,25 @@ fn killed_node_is_detected_within_12_seconds() {
             let dead = 1 + kill % (nodes - 1);
             fabric.run(Duration::from_millis(5000 + 337 * kill as u64));
             fabric.kill(dead);
-            detection_times.push(fabric.run_until("all nodes detect the failure", 40 * SECOND, |fabric| {
-                fabric.running_hosts().iter().all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
-            }));
+            detection_times.push(fabric.run_until(
+                "all nodes detect the failure",
+                40 * SECOND,
+                |fabric| {
+                    fabric
+                        .running_hosts()
+                        .iter()
+                        .all(|observer| fabric.member_state(*observer, dead) == Some(Failed))
+                },
+            ));
             fabric.start(dead);
             fabric.run_until("the node rejoins", 5 * SECOND, Fabric::has_converged);
         }
         detection_times.sort();
         println!("{nodes} nodes far apart: deaths known after {detection_times:?}");
-        assert!(detection_times[detection_times.len() / 2] <= 12 * SECOND, "{nodes} nodes: {detection_times:?}");
+        assert!(
+            detection_times[detection_times.len() / 2] <= 12 * SECOND,
+            "{nodes} nodes: {detection_times:?}"
+        );
         assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
     }
 }
@@ -135,11 +145,18 @@ fn lan_and_wan_profiles_interoperate() {
     }
     fabric.run_until("the views converge", 5 * SECOND, Fabric::has_converged);
     fabric.run(600 * SECOND);
-    assert!(fabric.false_failures.is_empty() && fabric.has_converged(), "{}", fabric.describe_views());
+    assert!(
+        fabric.false_failures.is_empty() && fabric.has_converged(),
+        "{}",
+        fabric.describe_views()
+    );
     // Nodes with the faster profile detect the failure first, and the others accept their verdict.
     fabric.kill(3);
     let elapsed = fabric.run_until("all nodes detect the failure", 30 * SECOND, |fabric| {
-        fabric.running_hosts().iter().all(|observer| fabric.member_state(*observer, 3) == Some(Failed))
+        fabric
+            .running_hosts()
+            .iter()
+            .all(|observer| fabric.member_state(*observer, 3) == Some(Failed))
     });
     println!("mixed profiles: death known after {elapsed:?}");
     assert!(elapsed <= 12 * SECOND, "{elapsed:?}");

@@ -280,10 +280,7 @@ impl World {
     pub(crate) fn rows_sent(&self) -> u64 {
         let totals = |host: usize| self.fabric.machine(host).limit_sync().totals;
         let running = self.fabric.running_hosts().into_iter();
-        running
-            .map(totals)
-            .map(|totals| totals.reported + totals.levels + totals.low_keys)
-            .sum()
+        running.map(totals).map(|totals| totals.reported + totals.levels + totals.low_keys).sum()
     }
 }
 

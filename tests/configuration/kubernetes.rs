@@ -11,14 +11,16 @@ use super::root;
 
 /// Every object in the directory's files.
 fn objects() -> Vec<Value> {
-    let kustomization = fs::read_to_string(root().join("deploy/kubernetes/kustomization.yaml")).unwrap();
+    let kustomization =
+        fs::read_to_string(root().join("deploy/kubernetes/kustomization.yaml")).unwrap();
     let kustomization: Value = serde_yaml::from_str(&kustomization).unwrap();
     let mut objects = Vec::new();
     for file in kustomization["resources"].as_array().unwrap() {
         let path = root().join("deploy/kubernetes").join(file.as_str().unwrap());
         let text = fs::read_to_string(path).unwrap();
         // Comments before the first `---` form an empty document.
-        let documents = text.split("\n---\n").map(|document| serde_yaml::from_str::<Value>(document).unwrap());
+        let documents =
+            text.split("\n---\n").map(|document| serde_yaml::from_str::<Value>(document).unwrap());
         objects.extend(documents.filter(Value::is_object));
     }
     objects
@@ -129,7 +131,10 @@ fn manifest_references_resolve() {
     }
     assert!(ports.contains(&services[0]["spec"]["ports"][0]["targetPort"]));
     let seed = &stateful_set["spec"]["serviceName"];
-    assert!(services.iter().any(|service| service["metadata"]["name"] == *seed), "no service {seed}");
+    assert!(
+        services.iter().any(|service| service["metadata"]["name"] == *seed),
+        "no service {seed}"
+    );
 }
 
 #[test]

@@ -39,7 +39,9 @@ fn anchors(page: &Path) -> Vec<String> {
 }
 
 fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|character| character.is_alphanumeric() || " -_".contains(*character));
+    let kept = heading
+        .chars()
+        .filter(|character| character.is_alphanumeric() || " -_".contains(*character));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
@@ -65,7 +67,8 @@ fn link_error(page: &Path, target: &str) -> Option<&'static str> {
     if !target_file.exists() {
         return Some("there is no such file");
     }
-    let found = fragment.is_empty() || anchors(&target_file).iter().any(|anchor| anchor == fragment);
+    let found =
+        fragment.is_empty() || anchors(&target_file).iter().any(|anchor| anchor == fragment);
     (!found).then_some("the page has no such heading")
 }
 

@@ -22,7 +22,9 @@ fn documented_metrics() -> BTreeSet<String> {
     for row in rows.filter(|row| row.starts_with("tidegate_") || row.starts_with("process_")) {
         let (name, rest) = row.split_once('`').unwrap();
         match rest.starts_with(" | histogram") {
-            true => names.extend(["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}"))),
+            true => {
+                names.extend(["_bucket", "_sum", "_count"].map(|suffix| format!("{name}{suffix}")))
+            }
             false => drop(names.insert(name.to_owned())),
         }
     }
@@ -80,12 +82,14 @@ fn each_alert_links_to_its_runbook_heading() {
 fn every_runbook_metric_is_used_by_a_rule() {
     let page = read("docs/runbook.md");
     // Every other piece is a fenced block, whose commands may query any metric.
-    let runbook_metrics: BTreeSet<&str> = page.split("```").step_by(2).flat_map(metric_names).collect();
+    let runbook_metrics: BTreeSet<&str> =
+        page.split("```").step_by(2).flat_map(metric_names).collect();
     assert!(runbook_metrics.len() > 10, "{runbook_metrics:?}");
     let rules = prometheus_rules();
     for metric in runbook_metrics {
-        let is_used =
-            rules.iter().any(|rule| metric_names(rule["expr"].as_str().unwrap()).any(|m| m == metric));
+        let is_used = rules
+            .iter()
+            .any(|rule| metric_names(rule["expr"].as_str().unwrap()).any(|m| m == metric));
         assert!(is_used, "no rule uses {metric}");
     }
 }

@@ -9,15 +9,16 @@ use serde_json::Value;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn goaccess_parses_http_and_tcp_entries() {
-    let requirements = [Requirement::Tool("curl", "curl"), Requirement::Tool("goaccess", "goaccess")];
+    let requirements =
+        [Requirement::Tool("curl", "curl"), Requirement::Tool("goaccess", "goaccess")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let backend = Backend::http("b");
     let [tcp, http] = [(); 2].map(|()| {

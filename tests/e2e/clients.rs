@@ -7,22 +7,25 @@ use std::time::Duration;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{Server, free_loopback_addr};
-use crate::harness::{Requirement, report, run, try_run, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, report, run, try_run, wait_until};
 
 /// Starts a node with one rule, and returns it with the rule's address.
 fn start_proxy_for(backend: SocketAddr) -> (Node, SocketAddr) {
     let web = free_loopback_addr();
-    let config = format!("rules: [{{ name: web, listen: \"{web}\", backends: [\"{backend}\"] }}]\n");
+    let config =
+        format!("rules: [{{ name: web, listen: \"{web}\", backends: [\"{backend}\"] }}]\n");
     (Node::start(Host::local(), "n", &config), web)
 }
 
 #[test]
 #[ignore = "needs redis-server and redis-benchmark: run with cargo test --test e2e -- --ignored"]
 fn redis_benchmark_runs_without_errors() {
-    let requirements =
-        [Requirement::Tool("redis-server", "redis-server"), Requirement::Tool("redis-benchmark", "redis-tools")];
+    let requirements = [
+        Requirement::Tool("redis-server", "redis-server"),
+        Requirement::Tool("redis-benchmark", "redis-tools"),
+    ];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let split_args = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let redis = Server::start("redis-server", |port| {
@@ -33,8 +36,10 @@ fn redis_benchmark_runs_without_errors() {
         let port = web.port().to_string();
         let options =
             format!("-h 127.0.0.1 -p {port} -t set,get -n 20000 -c 50 -P {pipeline} --csv");
-        let stdout =
-            run(Command::new("redis-benchmark").args(split_args(&options)), Duration::from_secs(60));
+        let stdout = run(
+            Command::new("redis-benchmark").args(split_args(&options)),
+            Duration::from_secs(60),
+        );
         let rows: Vec<&str> = stdout.lines().filter(|line| line.contains("ET\"")).collect();
         assert_eq!(rows.len(), 2, "{stdout}");
         report(&format!("redis-benchmark -P {pipeline}: {}", rows.join(" ")));
@@ -119,7 +124,9 @@ fn iperf3_transfers_in_both_directions() {
 #[test]
 #[ignore = "needs promtool: run with cargo test --test e2e -- --ignored"]
 fn metrics_pass_promtool_check() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("promtool", "prometheus")]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("promtool", "prometheus")]) else {
+        return;
+    };
     let backend = Backend::http("b");
     let (node, web) = start_proxy_for(backend.address());
     crate::harness::load::send_request(web, "/").unwrap();

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{Requirement, report, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, report, wait_until};
 
 /// Maximum median time until all other nodes report a killed node as failed.
 const MAX_DETECTION_TIME: Duration = Duration::from_secs(3);
@@ -21,8 +21,12 @@ fn killed_node_is_detected_and_rejoins_without_client_errors() {
     let (mut detection_times, mut rejoin_times) = (Vec::new(), Vec::new());
     for _ in 0..5 {
         cluster.nodes[2].kill();
-        let is_detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
-        detection_times.push(wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(())).1);
+        let is_detected =
+            || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
+        detection_times.push(
+            wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(()))
+                .1,
+        );
         cluster.nodes[2].relaunch();
         rejoin_times.push(cluster.wait_converged(DEFAULT_TIMEOUT));
         // Each round starts with a stable cluster.
@@ -31,7 +35,9 @@ fn killed_node_is_detected_and_rejoins_without_client_errors() {
     let records = load.stop();
     detection_times.sort();
     rejoin_times.sort();
-    report(&format!("kill -9: failed after {detection_times:.2?}, rejoined after {rejoin_times:.2?}"));
+    report(&format!(
+        "kill -9: failed after {detection_times:.2?}, rejoined after {rejoin_times:.2?}"
+    ));
     report(&format!("kill -9: {} requests at the two others", records.len()));
     records.assert_no_failures(start, 2);
     assert!(detection_times[2] <= MAX_DETECTION_TIME, "shown as failed after {detection_times:?}");
@@ -47,7 +53,8 @@ fn frozen_node_is_detected_and_rejoins_when_resumed() {
     let load = cluster.start_load(&[0, 1]);
     cluster.nodes[2].signal(libc::SIGSTOP);
     let is_detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
-    let (_, detection_time) = wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(()));
+    let (_, detection_time) =
+        wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(()));
     cluster.nodes[2].signal(libc::SIGCONT);
     let rejoin_time = cluster.wait_converged(DEFAULT_TIMEOUT);
     cluster.nodes[2].wait_ready();
@@ -98,8 +105,13 @@ fn stopped_backend_gets_no_connections_once_marked_down() {
         cluster.nodes.iter().all(down).then_some(())
     });
     // No node sends traffic to the backend any more, so none counts a failed connect.
-    let connect_failures =
-        || cluster.nodes.iter().map(|node| backend_counter(node, &stopped_addr, "connect_failures")).sum::<u64>();
+    let connect_failures = || {
+        cluster
+            .nodes
+            .iter()
+            .map(|node| backend_counter(node, &stopped_addr, "connect_failures"))
+            .sum::<u64>()
+    };
     let before = connect_failures();
     std::thread::sleep(Duration::from_millis(1500));
     assert_eq!(connect_failures(), before, "a backend that is down still gets connection attempts");
@@ -125,7 +137,10 @@ fn stopped_backend_gets_no_connections_once_marked_down() {
         .between(recovered_at, Instant::now())
         .filter(|record| record.result.as_deref() == Ok(cluster.backends[1].name()))
         .count();
-    assert!(requests_after_recovery > 10, "the backend is back and gets {requests_after_recovery} requests");
+    assert!(
+        requests_after_recovery > 10,
+        "the backend is back and gets {requests_after_recovery} requests"
+    );
 }
 
 #[test]
@@ -162,11 +177,17 @@ fn all_nodes_avoid_backend_that_fails_health_checks() {
 
 fn find_backend<'a>(view: &'a serde_json::Value, address: &str) -> &'a serde_json::Value {
     let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
-    backends.iter().find(|backend| backend["address"] == address).unwrap_or(&serde_json::Value::Null)
+    backends
+        .iter()
+        .find(|backend| backend["address"] == address)
+        .unwrap_or(&serde_json::Value::Null)
 }
 
 fn backend_state(node: &Node, address: &str) -> String {
-    find_backend(&node.api_view("backends"), address)["state"].as_str().unwrap_or_default().to_owned()
+    find_backend(&node.api_view("backends"), address)["state"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn backend_counter(node: &Node, address: &str, field: &str) -> u64 {

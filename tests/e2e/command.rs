@@ -9,7 +9,9 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::{self, Node};
 use crate::harness::terminal::Terminal;
-use crate::harness::{Requirement, binary, free_port, repo_root, run, try_run, acquire_permit, wait_until};
+use crate::harness::{
+    Requirement, acquire_permit, binary, free_port, repo_root, run, try_run, wait_until,
+};
 
 fn run_tidegate(arguments: &[&str]) -> Output {
     try_run(Command::new(binary()).args(arguments), Duration::from_secs(10))
@@ -123,7 +125,11 @@ fn commands_query_a_running_node() {
     node.kill();
     let output = run_tidegate(&["health", "--admin", &admin]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(combined_output(&output).contains(&node.admin.to_string()), "{}", combined_output(&output));
+    assert!(
+        combined_output(&output).contains(&node.admin.to_string()),
+        "{}",
+        combined_output(&output)
+    );
 }
 
 #[test]

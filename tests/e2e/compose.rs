@@ -10,11 +10,16 @@ use crate::harness::host::Host;
 use crate::harness::load::{self, Load};
 use crate::harness::node::{self, DEFAULT_TIMEOUT};
 use crate::harness::{
-    Requirement, free_port, is_installed, report, repo_root, run, static_binary, try_run, acquire_permit, wait_until,
+    Requirement, acquire_permit, free_port, is_installed, repo_root, report, run, static_binary,
+    try_run, wait_until,
 };
 
-const REQUIREMENTS: [Requirement; 4] =
-    [Requirement::Root, Requirement::Docker, Requirement::StaticBinary, Requirement::Tool("iptables", "iptables")];
+const REQUIREMENTS: [Requirement; 4] = [
+    Requirement::Root,
+    Requirement::Docker,
+    Requirement::StaticBinary,
+    Requirement::Tool("iptables", "iptables"),
+];
 
 const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
@@ -45,7 +50,12 @@ impl ComposeCluster {
         build_image();
         let ip = [127, 0, 0, 1].into();
         let free_addrs = || (0..3).map(|_| SocketAddr::new(ip, free_port(ip))).collect();
-        let cluster = ComposeCluster { file, published: free_addrs(), http: free_addrs(), admin: free_addrs() };
+        let cluster = ComposeCluster {
+            file,
+            published: free_addrs(),
+            http: free_addrs(),
+            admin: free_addrs(),
+        };
         // Clean up after a previous run that was killed.
         cluster.down();
         cluster.compose(&["up", "--detach", "--no-build"], 120);
@@ -107,7 +117,8 @@ impl Drop for ComposeCluster {
 pub(crate) fn build_image() {
     let context = tempfile::tempdir().unwrap();
     std::fs::copy(static_binary(), context.path().join("tidegate")).unwrap();
-    let image_id = || run(Command::new("docker").args(["images", "-q", "tidegate:local"]), DEFAULT_TIMEOUT);
+    let image_id =
+        || run(Command::new("docker").args(["images", "-q", "tidegate:local"]), DEFAULT_TIMEOUT);
     let previous_id = image_id();
     run(
         Command::new("docker")
@@ -192,20 +203,27 @@ fn cluster_survives_node_kill_and_pause() {
     let nodes = NODES.map(|name| cluster.container(name));
     let startup_time = wait_converged(&nodes, Duration::from_secs(20));
     for address in &cluster.published {
-        wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || load::send_request(*address, "/").ok());
+        wait_until("the node responds on its published port", DEFAULT_TIMEOUT, || {
+            load::send_request(*address, "/").ok()
+        });
     }
     for address in &cluster.http {
         for (path, backends) in
             [("/apiA/users", &["backend1", "backend2"][..]), ("/apiB", &["backend3"])]
         {
             // Poll slowly: the limit is 100 requests per minute, including failed ones.
-            let try_request = || load::send_request(*address, path).map_err(|_| std::thread::sleep(POLL_INTERVAL)).ok();
+            let try_request = || {
+                load::send_request(*address, path)
+                    .map_err(|_| std::thread::sleep(POLL_INTERVAL))
+                    .ok()
+            };
             let (served_by, _) = wait_until("the route responds", DEFAULT_TIMEOUT, try_request);
             assert!(backends.contains(&&*served_by), "{path} went to {served_by}");
         }
     }
     for address in &cluster.admin {
-        let login_page = node::http_get(*address, "/").map(|(status, page)| (status, page.contains("<form")));
+        let login_page =
+            node::http_get(*address, "/").map(|(status, page)| (status, page.contains("<form")));
         assert_eq!(login_page, Some((401, true)), "the dashboard requires the token");
     }
     // The command recommended in the file's header comment.
@@ -220,14 +238,17 @@ fn cluster_survives_node_kill_and_pause() {
     let load = cluster.start_load(&[0, 1]);
     let admins = [AdminClient::from_container(&nodes[0]), AdminClient::from_container(&nodes[1])];
     nodes[2].docker("kill");
-    let failed = || admins.iter().all(|admin| admin.member_state("node3") == "failed").then_some(());
-    let (_, kill_detection_time) = wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
+    let failed =
+        || admins.iter().all(|admin| admin.member_state("node3") == "failed").then_some(());
+    let (_, kill_detection_time) =
+        wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
     nodes[2].docker("start");
     let rejoin_time = wait_converged(&nodes, MAX_REJOIN_TIME);
 
     // A paused node freezes with all its sockets open.
     nodes[2].docker("pause");
-    let (_, pause_detection_time) = wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
+    let (_, pause_detection_time) =
+        wait_until("the others see node3 failed", MAX_DETECTION_TIME, failed);
     nodes[2].docker("unpause");
     let unpause_rejoin_time = wait_converged(&nodes, DEFAULT_TIMEOUT);
     let records = load.stop();
@@ -256,20 +277,27 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
         for host in &majority {
             for direction in ["INPUT -s", "OUTPUT -d"] {
                 let rule = format!("-w 5 {action} {direction} {isolated} -j DROP");
-                host.run_inside(|| run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT));
+                host.run_inside(|| {
+                    run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT)
+                });
             }
         }
     };
     let admins: Vec<AdminClient> = nodes.iter().map(AdminClient::from_container).collect();
     partition_rules("-A");
-    let (_, detection_time) = wait_until("both sides detect the partition", MAX_DETECTION_TIME, || {
-        // An isolated node suspects itself first, so it is slower to declare other nodes failed.
-        let minority_alone = admins[0].sees_alive(&["node1"]);
-        (minority_alone && admins[1..].iter().all(|admin| admin.member_state("node1") == "failed")).then_some(())
-    });
+    let (_, detection_time) =
+        wait_until("both sides detect the partition", MAX_DETECTION_TIME, || {
+            // An isolated node suspects itself first, so it is slower to declare other nodes failed.
+            let minority_alone = admins[0].sees_alive(&["node1"]);
+            (minority_alone
+                && admins[1..].iter().all(|admin| admin.member_state("node1") == "failed"))
+            .then_some(())
+        });
     partition_rules("-D");
     let heal_time = wait_converged(&nodes, MAX_HEAL_TIME);
-    report(&format!("compose: cut noticed after {detection_time:.2?}, healed after {heal_time:.2?}"));
+    report(&format!(
+        "compose: cut noticed after {detection_time:.2?}, healed after {heal_time:.2?}"
+    ));
 
     // The health check detects a stopped backend after 2 × 1 s + 0.5 s.
     let stopped_backend = cluster.container("backend2");
@@ -284,9 +312,14 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
         };
         admins.iter().all(has_expected_count).then_some(())
     };
-    let (_, down_time) = wait_until("every node sees the backend down", Duration::from_secs(4), || all_see_backends_up(2));
+    let (_, down_time) =
+        wait_until("every node sees the backend down", Duration::from_secs(4), || {
+            all_see_backends_up(2)
+        });
     stopped_backend.docker("start");
-    wait_until("every node sees the backend up", Duration::from_secs(15), || all_see_backends_up(3));
+    wait_until("every node sees the backend up", Duration::from_secs(15), || {
+        all_see_backends_up(3)
+    });
     let recovered_at = Instant::now();
     std::thread::sleep(Duration::from_secs(1));
     let records = load.stop();
@@ -303,7 +336,11 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
         let after_recovery = records
             .between(recovered_at, Instant::now())
             .filter(|record| record.target == target && record.result.as_deref() == Ok("backend2"));
-        assert!(after_recovery.count() > 5, "node{} does not use the restarted backend", target + 1);
+        assert!(
+            after_recovery.count() > 5,
+            "node{} does not use the restarted backend",
+            target + 1
+        );
     }
 }
 

@@ -1,16 +1,16 @@
 //! Tests the dashboard in a real browser: what it shows and how quickly it updates.
 
 mod actions;
-mod browser;
+pub(crate) mod browser;
 mod cluster;
-mod memory_leaks;
-mod screen_reader;
 mod legibility;
 mod manual;
-mod screenshots;
+mod memory_leaks;
 mod proxied;
-mod traffic;
 mod remote_access;
+mod screen_reader;
+mod screenshots;
+mod traffic;
 mod windows;
 
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use cluster::start_cluster;
 use legibility::{assert_legible, set_viewport};
 
 use crate::harness::backend::Backend;
-use crate::harness::{Requirement, free_port, report, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, free_port, report, wait_until};
 
 /// Maximum time until every other node's dashboard shows a killed node in red.
 const MAX_FAILURE_DISPLAY_TIME: Duration = Duration::from_secs(3);
@@ -64,7 +64,9 @@ fn wait_until_all_show(browser: &Browser, pages: &[Page], expected: &str) -> Dur
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn all_pages_promptly_show_drained_backend_and_failed_node() {
-    let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], Requirement::IdleHost]) else { return };
+    let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], Requirement::IdleHost]) else {
+        return;
+    };
     let backends = ["b1", "b2", "b3"].map(Backend::http);
     let servers =
         backends.each_ref().map(|backend| format!("\"{}\"", backend.address())).join(", ");
@@ -80,8 +82,14 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
         browser.switch_to(page);
         let headline = "document.querySelector('#verdict h2').textContent";
         let healthy_text = "Healthy: 3 nodes, 3 backends, 0 connections/s";
-        browser.wait_until("the page shows a healthy cluster", &format!("{headline} === '{healthy_text}'"));
-        assert_eq!(browser.run_script("return document.querySelector('#verdict').dataset.level"), "good");
+        browser.wait_until(
+            "the page shows a healthy cluster",
+            &format!("{headline} === '{healthy_text}'"),
+        );
+        assert_eq!(
+            browser.run_script("return document.querySelector('#verdict').dataset.level"),
+            "good"
+        );
     }
 
     // Follow the operator's steps: open the list, press the button, then read and confirm the
@@ -94,12 +102,18 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
     let dialog_text = dialog_text.as_str().unwrap();
     assert!(dialog_text.contains(&format!("Drain {drained}?")), "{dialog_text}");
     assert!(dialog_text.contains("to this backend in web"), "{dialog_text}");
-    assert_eq!(nodes[1].api_view("status")["overlay"], serde_json::json!([]), "the drain is not confirmed yet");
+    assert_eq!(
+        nodes[1].api_view("status")["overlay"],
+        serde_json::json!([]),
+        "the drain is not confirmed yet"
+    );
     browser.click("#ask .act");
     let took = wait_until_all_show(&browser, &pages, "\"drain\"");
     report(&format!("dashboard: a drained backend is on all pages after {took:.2?}"));
     let row_text_script = format!("return ({}).innerText", row_expression("backends", &drained));
-    assert!(browser.run_script(&row_text_script).as_str().unwrap().contains("override issued on lb-1"));
+    assert!(
+        browser.run_script(&row_text_script).as_str().unwrap().contains("override issued on lb-1")
+    );
     browser.switch_to(&pages[1]);
     browser.click("#backends button[data-act=undrain]:not([hidden])");
     browser.click("#ask .act");
@@ -117,7 +131,11 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
             "lb-3 is red",
             &format!("{level} && {IS_RED}(({failed_row}).querySelector('.state'))"),
         );
-        assert!(killed_at.elapsed() <= MAX_FAILURE_DISPLAY_TIME, "red after {:.2?}", killed_at.elapsed());
+        assert!(
+            killed_at.elapsed() <= MAX_FAILURE_DISPLAY_TIME,
+            "red after {:.2?}",
+            killed_at.elapsed()
+        );
     }
     report(&format!("dashboard: a killed node is red after {:.2?}", killed_at.elapsed()));
     browser.switch_to(&pages[0]);
@@ -132,7 +150,8 @@ fn all_pages_promptly_show_drained_backend_and_failed_node() {
         let event: Value = serde_json::from_str(&message).ok()?;
         let event = &event["message"];
         let is_request = event["method"] == "Network.requestWillBeSent";
-        is_request.then(|| event["params"]["request"]["url"].as_str().unwrap_or_default().to_owned())
+        is_request
+            .then(|| event["params"]["request"]["url"].as_str().unwrap_or_default().to_owned())
     });
     let node_urls: Vec<String> = nodes.iter().map(|node| url(node.admin)).collect();
     let (same_origin, cross_origin): (Vec<_>, Vec<_>) = requested_urls
@@ -152,7 +171,8 @@ fn long_and_rtl_names_do_not_break_the_layout() {
     let (long_name, spaced_name) = ("averylongname".repeat(9), "many words ".repeat(11));
     let many_backends: Vec<String> = (1..=60).map(|host| format!("\"127.0.7.{host}:1\"")).collect();
     let nodes = start_cluster(1, |ip| {
-        let route = format!("{{ name: {long_name}, match: {{ path: /a }}, backends: [\"{backend}\"] }}");
+        let route =
+            format!("{{ name: {long_name}, match: {{ path: /a }}, backends: [\"{backend}\"] }}");
         format!(
             "  - {{ name: {long_name}, listen: \"{ip}:{web}\", protocol: http, backends: [\"{backend}\"], routes: [{route}] }}\n  \
              - {{ name: \"{}\", listen: \"{ip}:{site}\", backends: [\"{backend}\"] }}\n  \
@@ -163,12 +183,19 @@ fn long_and_rtl_names_do_not_break_the_layout() {
     });
     let browser = Browser::start();
     browser.open(&format!("http://{}/", nodes[0].admin));
-    browser.wait_until("the page has loaded", "document.querySelectorAll('#rules tbody tr').length > 3");
+    browser.wait_until(
+        "the page has loaded",
+        "document.querySelectorAll('#rules tbody tr').length > 3",
+    );
     let fits_one_line = "return [...document.querySelectorAll('summary > strong')] \
          .find(name => name.textContent.startsWith('שער')).getBoundingClientRect().height < 40";
     for width in [1400, 1024, 360] {
         set_viewport(&browser, [width, 0], "light");
-        assert_eq!(browser.run_script(fits_one_line), true, "{width} pixels: the status dots force the name to wrap");
+        assert_eq!(
+            browser.run_script(fits_one_line),
+            true,
+            "{width} pixels: the status dots force the name to wrap"
+        );
     }
     browser.run_script("document.querySelectorAll('details:not([open]) > summary').forEach(summary => summary.click())");
     for width in [1400, 1024, 360] {
@@ -176,7 +203,11 @@ fn long_and_rtl_names_do_not_break_the_layout() {
         assert_legible(&browser, &format!("{width} pixels"));
         let scrolls = "return document.documentElement.scrollWidth > innerWidth || \
              [...document.querySelectorAll('.scroll')].some(one => one.scrollWidth > one.clientWidth + 1)";
-        assert_eq!(browser.run_script(scrolls), false, "{width} pixels: content overflows horizontally");
+        assert_eq!(
+            browser.run_script(scrolls),
+            false,
+            "{width} pixels: content overflows horizontally"
+        );
     }
     // A right-to-left name keeps its direction and does not displace the address after it.
     set_viewport(&browser, [1400, 0], "light");

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
-use crate::harness::{Requirement, run, signal, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
+use crate::harness::{Requirement, acquire_permit, run, signal, wait_until};
 use crate::tls::rule_yaml;
 
 const MARIADB: [Requirement; 2] = [
@@ -84,7 +84,8 @@ fn mariadb_check_logs_in_without_aborted_connections() {
     run(&mut install, Duration::from_secs(60));
     let mut mariadbd = Command::new("mariadbd");
     mariadbd.args(["--no-defaults", "--user=root", &data, "--bind-address=127.0.0.1"]);
-    mariadbd.args([format!("--port={}", address.port()), format!("--socket={}", path_of("socket"))]);
+    mariadbd
+        .args([format!("--port={}", address.port()), format!("--socket={}", path_of("socket"))]);
     mariadbd.args([format!("--init-file={}", path_of("users.sql")), "--max-connections=10".into()]);
     mariadbd.args(["--innodb-log-file-size=4M", "--innodb-buffer-pool-size=8M"]);
     let server = Server::launch(mariadbd, address, directory);
@@ -117,7 +118,8 @@ fn mariadb_check_logs_in_without_aborted_connections() {
     // A session that ends without COM_QUIT, or a failed login, would increase this counter.
     assert_eq!(aborted(), aborted_before);
 
-    let rejected_users = [("nobody", "type: mysql, user: nobody"), ("other", "type: mysql, user: other")];
+    let rejected_users =
+        [("nobody", "type: mysql, user: nobody"), ("other", "type: mysql, user: other")];
     let node = start_node(server.address, &rejected_users);
     wait_for_check_result(&node, "nobody", "down", "error 1045: Access denied for user 'nobody'@");
     wait_for_check_result(&node, "other", "down", "error 1045: Access denied for user 'other'@");

@@ -21,10 +21,11 @@ use tidegate::cli::keys;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::server::{temp_dir, path_string};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::server::{path_string, temp_dir};
 use crate::harness::{
-    Requirement, binary, load, manual_pages, report, repo_root, run, try_run_with_stdin, acquire_permit, wait_until,
+    Requirement, acquire_permit, binary, load, manual_pages, repo_root, report, run,
+    try_run_with_stdin, wait_until,
 };
 use crate::pages::fenced_blocks;
 
@@ -63,7 +64,15 @@ impl Site {
         ip(&["-n", NAMESPACE, "link", "set", "lo", "up"]);
         for last_octet in 1..=3 {
             for net in ["10.0.0", "10.0.1"] {
-                ip(&["-n", NAMESPACE, "address", "add", &format!("{net}.{last_octet}/32"), "dev", "lo"]);
+                ip(&[
+                    "-n",
+                    NAMESPACE,
+                    "address",
+                    "add",
+                    &format!("{net}.{last_octet}/32"),
+                    "dev",
+                    "lo",
+                ]);
             }
         }
         let host = Host::from_netns(format!("/run/netns/{NAMESPACE}"));
@@ -77,7 +86,12 @@ impl Site {
         symlink(binary(), bin.path().join("tidegate")).unwrap();
         let node = |(name, last_octet): (&str, u8)| {
             let admin = SocketAddr::from(([127, 0, 0, last_octet], 9900));
-            Node::launch_with_admin(host.clone(), name, admin, &node_config(name, last_octet, etc.path()))
+            Node::launch_with_admin(
+                host.clone(),
+                name,
+                admin,
+                &node_config(name, last_octet, etc.path()),
+            )
         };
         let nodes: Vec<Node> = NODES.into_iter().zip(1..).map(node).collect();
         let site = Site { nodes, _backends: backends, host, etc, bin };
@@ -104,7 +118,8 @@ impl Site {
         shell.env("PATH", format!("{}:{path}", self.bin.path().display()));
         shell.env_remove("TIDEGATE_ADMIN").env_remove("TIDEGATE_TOKEN_FILE");
         let timeout = Duration::from_secs(60);
-        let output = self.host.run_inside(|| try_run_with_stdin(&mut shell, Stdio::null(), timeout));
+        let output =
+            self.host.run_inside(|| try_run_with_stdin(&mut shell, Stdio::null(), timeout));
         let output = output.ok_or("timed out")?;
         let combined = [output.stdout, output.stderr].concat();
         match output.status.code().is_some_and(|code| allowed_codes.contains(&code)) {
@@ -176,7 +191,11 @@ fn all_documented_commands_succeed() {
             let mut allowed_codes = vec![0];
             for annotation in annotations.split_whitespace() {
                 match annotation.split_once(':') {
-                    Some(("elsewhere", requirement)) if SKIPPED_REQUIREMENTS.contains(&requirement) => continue 'blocks,
+                    Some(("elsewhere", requirement))
+                        if SKIPPED_REQUIREMENTS.contains(&requirement) =>
+                    {
+                        continue 'blocks;
+                    }
                     Some(("exit", code)) => allowed_codes.push(code.parse().unwrap()),
                     _ => panic!("{name}:{line}: unknown annotation `{annotation}`"),
                 }

@@ -4,11 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
 use crate::harness::echo_connection::EchoConnection;
+use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{free_port, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, free_port, wait_until};
 
 /// Starts a node with `drain_delay: 1s` and `shutdown_timeout`. Also returns its rule's address.
 fn start_node(backend: &Backend, shutdown_timeout: &str) -> (Node, SocketAddr) {
@@ -41,7 +41,11 @@ fn sigterm_fails_readiness_then_closes_listeners_and_drains() {
     let (_, time_to_close) = wait_until("the listener closes", Duration::from_secs(2), || {
         EchoConnection::open(web).is_err().then_some(())
     });
-    assert!(time_to_unready + time_to_close >= Duration::from_millis(900), "closed after {:?}", time_to_unready + time_to_close);
+    assert!(
+        time_to_unready + time_to_close >= Duration::from_millis(900),
+        "closed after {:?}",
+        time_to_unready + time_to_close
+    );
     assert_eq!(connection.check_alive(), Ok(()));
     assert_eq!(late_connection.check_alive(), Ok(()));
 

@@ -8,11 +8,11 @@ use tidegate::base::{Actor, BootId, NodeId};
 use tidegate::cluster::membership::identity::Identity;
 use tidegate::cluster::transport::keyring::{Key, KeyId};
 use tidegate::cluster::wire::records::{Join, Leaving, Meta, Record, ViewDigest};
-use tidegate::cluster::wire::{AssociatedData, Kind, PlainCodec, DatagramCipher};
+use tidegate::cluster::wire::{AssociatedData, DatagramCipher, Kind, PlainCodec};
 
 use crate::harness::node::Node;
 use crate::harness::test_cluster::{NODE_NAMES, TestCluster};
-use crate::harness::{report, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, report, wait_until};
 
 /// Maximum gossip traffic of an idle node, in bytes per second.
 const MAX_IDLE_BYTES_PER_SEC: f64 = 1000.0;
@@ -36,8 +36,12 @@ fn idle_node_sends_less_than_1_kb_per_second() {
     // Longer than the interval of any periodic task.
     thread::sleep(Duration::from_secs(35));
     let took = start.elapsed().as_secs_f64();
-    let rates: Vec<f64> =
-        cluster.nodes.iter().zip(before).map(|(node, before)| (sent(node) - before) / took).collect();
+    let rates: Vec<f64> = cluster
+        .nodes
+        .iter()
+        .zip(before)
+        .map(|(node, before)| (sent(node) - before) / took)
+        .collect();
     report(&format!("idle: {rates:.0?} bytes of gossip a second"));
     assert!(rates.iter().all(|rate| *rate > 50.0 && *rate < MAX_IDLE_BYTES_PER_SEC), "{rates:?}");
 }
@@ -114,9 +118,11 @@ fn forged_datagram(number: u32, member: Actor) -> Vec<u8> {
     match number % 8 {
         0 => (0..200u32).map(|byte| (byte.wrapping_mul(number) >> 3) as u8).collect(),
         1 => PlainCodec::new("other", actor).encode(Kind::Meta, None, &Record::PullMeta.to_bytes()),
-        2 => {
-            codec.encode(Kind::Join, None, &Record::Join(Join { identity, nonce: 5, meta }).to_bytes())
-        }
+        2 => codec.encode(
+            Kind::Join,
+            None,
+            &Record::Join(Join { identity, nonce: 5, meta }).to_bytes(),
+        ),
         3 => codec.encode(Kind::Meta, None, &leaving(actor)),
         4 => codec.encode(Kind::Counters, None, &[6, 0, 2, 1, 0]),
         5 => {
@@ -133,7 +139,8 @@ fn encrypt_with_wrong_key(sender: Actor, number: u32, payload: &[u8]) -> Vec<u8>
     let encryptor = DatagramCipher::new(&key, &key.root(), "default", sender);
     // A counter far ahead looks like a new message rather than a replay.
     let counter = u64::from(number) + (1 << 40);
-    let associated_data = AssociatedData { kind: Kind::Meta, to: Some(NodeId(1)), counter, echo_nonce: None };
+    let associated_data =
+        AssociatedData { kind: Kind::Meta, to: Some(NodeId(1)), counter, echo_nonce: None };
     encryptor.encrypt(associated_data, payload).unwrap()
 }
 

@@ -16,8 +16,8 @@ use serde_json::Value;
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, binary, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
 use crate::pages::example_with;
 use crate::ports::free_port_on_all;
 
@@ -65,7 +65,8 @@ impl Site {
             }
             assert!(!text.contains("10.0."), "an address is left:\n{text}");
             let name = ["n1", "n2"][node_index];
-            let [local, peer] = [ips[node_index], ips[1 - node_index]].map(|ip| SocketAddr::new(ip, gossip));
+            let [local, peer] =
+                [ips[node_index], ips[1 - node_index]].map(|ip| SocketAddr::new(ip, gossip));
             let cluster = format!(
                 "cluster: {{ node_name: {name}, bind_addr: \"{local}\", peers: [\"{peer}\"] }}\n"
             );
@@ -128,11 +129,17 @@ fn routing_example_routes_redirects_and_reports_latency() {
         format!("x-forwarded-for: {CLIENT}"),
         "x-forwarded-proto: https".to_owned(),
     ] {
-        assert!(response.lines().any(|response_line| response_line == line), "no {line} in:\n{response}");
+        assert!(
+            response.lines().any(|response_line| response_line == line),
+            "no {line} in:\n{response}"
+        );
     }
     let response = site.curl(0, CLIENT, &[&site.url("/apiB/users")]);
     assert!(response.starts_with("Reply from upstream b"), "{response}");
-    assert!(response.contains("\nGET /users HTTP/1.1\n"), "the prefix is not stripped:\n{response}");
+    assert!(
+        response.contains("\nGET /users HTTP/1.1\n"),
+        "the prefix is not stripped:\n{response}"
+    );
     let response = site.curl(0, CLIENT, &[&site.url("/apiary")]);
     assert!(response.starts_with("Reply from upstream rest\nGET /apiary "), "{response}");
 
@@ -184,13 +191,18 @@ fn example_limit_is_cluster_wide_and_sets_retry_after() {
     }
     for node_index in 0..2 {
         let before = millis_into_minute();
-        let response = site.curl(node_index, CLIENT, &["--http1.1", "--include", &site.url("/apiA/more")]);
+        let response =
+            site.curl(node_index, CLIENT, &["--http1.1", "--include", &site.url("/apiA/more")]);
         let after = millis_into_minute();
         assert!(response.starts_with("HTTP/1.1 429 "), "{response}");
         let retry_after = response.lines().find_map(|line| line.strip_prefix("Retry-After: "));
         let retry_after: u64 = retry_after.expect("a Retry-After header").trim().parse().unwrap();
-        let [earliest, latest] = [after, before].map(|elapsed_ms| (60_000 - elapsed_ms).div_ceil(1000));
-        assert!((earliest..=latest).contains(&retry_after), "{retry_after} is not {earliest} to {latest}");
+        let [earliest, latest] =
+            [after, before].map(|elapsed_ms| (60_000 - elapsed_ms).div_ceil(1000));
+        assert!(
+            (earliest..=latest).contains(&retry_after),
+            "{retry_after} is not {earliest} to {latest}"
+        );
         assert_eq!(site.log_entry(node_index, "/apiA/more")["reason"], "rate_limited");
     }
     // Each other client has its own limit of 100.

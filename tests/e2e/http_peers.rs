@@ -2,14 +2,14 @@
 
 mod backends;
 mod breaker;
-mod overload;
-mod zero_downtime;
 mod clients;
 mod h2_backends;
+mod overload;
 mod retries;
 mod scenarios;
 mod slow;
 mod websocket;
+mod zero_downtime;
 
 use std::net::SocketAddr;
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Requirement, report, repo_root, run, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, repo_root, report, run, wait_until};
 
 const IMAGE: &str = "tidegate:e2e-multistage";
 const CONTAINER: &str = "tidegate-e2e-multistage";
@@ -29,7 +29,8 @@ fn docker(arguments: &[&str], timeout_secs: u64) -> String {
 #[test]
 #[ignore = "needs docker, root, debootstrap and the registry; takes minutes: run with cargo test --test e2e -- --ignored"]
 fn dockerfile_builds_small_healthy_non_root_image() {
-    let requirements = [Requirement::Root, Requirement::Docker, Requirement::Tool("debootstrap", "debootstrap")];
+    let requirements =
+        [Requirement::Root, Requirement::Docker, Requirement::Tool("debootstrap", "debootstrap")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let _guard = ImageGuard;
     let base_images_script = repo_root().join("tests/e2e/base-images");
@@ -69,7 +70,8 @@ fn dockerfile_builds_small_healthy_non_root_image() {
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     let volume = format!("{}:/etc/tidegate:ro", dir.path().display());
     let run_args = ["run", "--rm", "--volume", &volume, IMAGE];
-    let output = docker(&[&run_args[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
+    let output =
+        docker(&[&run_args[..], &["check", "--config", "/etc/tidegate/lb.yaml"]].concat(), 30);
     assert!(output.contains("0 warnings"), "{output}");
 
     // The node becomes ready even without published ports or backends.

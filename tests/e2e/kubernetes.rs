@@ -15,8 +15,8 @@ use tidegate::cli::keys;
 
 use crate::compose::build_image;
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
-use crate::harness::server::{temp_dir, path_string};
-use crate::harness::{Requirement, load, report, repo_root, run, acquire_permit, wait_until};
+use crate::harness::server::{path_string, temp_dir};
+use crate::harness::{Requirement, acquire_permit, load, repo_root, report, run, wait_until};
 
 const NETWORK: &str = "tidegate-e2e-pods";
 const BACKEND: &str = "tidegate-e2e-app";
@@ -72,9 +72,16 @@ impl Pods {
         let volumes = [format!("{etc}:/etc/tidegate:ro"), format!("{state}:/var/lib/tidegate")];
         let address = format!("10.213.77.{last_octet}");
         let pod_name_env = format!("POD_NAME={pod}");
-        let mut run_args = vec!["run", "--detach", "--name", pod, "--hostname", pod, "--ip", &address];
+        let mut run_args =
+            vec!["run", "--detach", "--name", pod, "--hostname", pod, "--ip", &address];
         run_args.extend(["--network", NETWORK, "--network-alias", "tidegate-headless"]);
-        run_args.extend(["--read-only", "--cap-drop", "ALL", "--security-opt", "no-new-privileges"]);
+        run_args.extend([
+            "--read-only",
+            "--cap-drop",
+            "ALL",
+            "--security-opt",
+            "no-new-privileges",
+        ]);
         run_args.extend(["--volume", &volumes[0], "--volume", &volumes[1], "--env", &pod_name_env]);
         run_args.extend(["--env", "TIDEGATE_TOKEN_FILE=/etc/tidegate/token", "tidegate:local"]);
         run_args.extend(self.arguments.iter().map(String::as_str));
@@ -85,7 +92,8 @@ impl Pods {
     #[track_caller]
     fn wait_converged(&self, last_octets: [u8; 3]) -> Duration {
         let addresses = last_octets.map(|last_octet| format!("10.213.77.{last_octet}:9090"));
-        let expected: BTreeMap<_, _> = PODS.into_iter().zip(addresses.iter().map(|a| &**a)).collect();
+        let expected: BTreeMap<_, _> =
+            PODS.into_iter().zip(addresses.iter().map(|a| &**a)).collect();
         let sees_all = |pod: &&str| {
             let exec_args = ["exec", pod, "/tidegate", "members", "--format", "json"];
             let output = Command::new("docker").args(exec_args).output().unwrap();
@@ -134,7 +142,10 @@ fn manifest(file: &str) -> Value {
 
 fn statefulset_args() -> Vec<String> {
     let stateful_set = manifest("statefulset.yaml");
-    let args = stateful_set["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap().iter();
+    let args = stateful_set["spec"]["template"]["spec"]["containers"][0]["args"]
+        .as_array()
+        .unwrap()
+        .iter();
     args.map(|argument| argument.as_str().unwrap().to_owned()).collect()
 }
 
@@ -148,7 +159,9 @@ fn pod_config() -> String {
 #[test]
 #[ignore = "needs docker, root and a static binary: run with cargo test --test e2e -- --ignored"]
 fn pods_discover_each_other_by_dns_after_address_changes() {
-    let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::Docker, Requirement::StaticBinary]) else {
+    let Some(_permit) =
+        acquire_permit(&[Requirement::Root, Requirement::Docker, Requirement::StaticBinary])
+    else {
         return;
     };
     let pods = Pods::new();

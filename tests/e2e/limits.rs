@@ -1,21 +1,21 @@
 //! Cluster-wide rate limits, tested with real connections.
 
-mod arrivals;
 mod accuracy;
-mod testbed;
+mod arrivals;
 mod generator;
 mod scenarios;
 mod table;
+mod testbed;
 
 use std::time::{Duration, Instant};
 
-use testbed::{Testbed, REQUIREMENTS};
 use scenarios::{Pattern, WEB};
+use testbed::{REQUIREMENTS, Testbed};
 
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{Requirement, report, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, report, wait_until};
 
 const RATE: f64 = 300.0;
 const BURST: f64 = 30.0;
@@ -37,7 +37,8 @@ fn cluster_limit_caps_total_admissions_of_three_nodes() {
 
     let admitted = records.success_count() as f64;
     let expected = RATE * took + BURST;
-    let admitted_per_node: Vec<usize> = (0..3).map(|target| records.success_count_for(target)).collect();
+    let admitted_per_node: Vec<usize> =
+        (0..3).map(|target| records.success_count_for(target)).collect();
     report(&format!(
         "limit {RATE}/s: offered {} in {took:.1} s, admitted {admitted} ({:+.1} % of {expected:.0}), by node {admitted_per_node:?}",
         records.len(),
@@ -51,17 +52,24 @@ fn cluster_limit_caps_total_admissions_of_three_nodes() {
         .into_iter()
         .filter(|failure| !failure.ends_with("closed without an answer"))
         .collect();
-    assert!(unexpected.is_empty(), "{} rejected uncleanly: {:?}", unexpected.len(), unexpected.first());
+    assert!(
+        unexpected.is_empty(),
+        "{} rejected uncleanly: {:?}",
+        unexpected.len(),
+        unexpected.first()
+    );
 
     // The nodes' counters must match the clients' counts.
-    let (counts, _) = wait_until("the nodes have counted all connections", Duration::from_secs(2), || {
-        let count = |key: &str| -> u64 {
-            let read_counter = |view: serde_json::Value| view["limits"][0][key].as_u64().unwrap_or(0);
-            cluster.nodes.iter().map(|node| read_counter(node.api_view("limits"))).sum()
-        };
-        let counts = (count("admitted"), count("refused"));
-        ((counts.0 + counts.1) as usize == records.len()).then_some(counts)
-    });
+    let (counts, _) =
+        wait_until("the nodes have counted all connections", Duration::from_secs(2), || {
+            let count = |key: &str| -> u64 {
+                let read_counter =
+                    |view: serde_json::Value| view["limits"][0][key].as_u64().unwrap_or(0);
+                cluster.nodes.iter().map(|node| read_counter(node.api_view("limits"))).sum()
+            };
+            let counts = (count("admitted"), count("refused"));
+            ((counts.0 + counts.1) as usize == records.len()).then_some(counts)
+        });
     assert_eq!(counts.0 as f64, admitted);
     assert_eq!(cluster.nodes[0].api_view("limits")["limits"][0]["scope"], "cluster");
 }
@@ -70,7 +78,8 @@ fn cluster_limit_caps_total_admissions_of_three_nodes() {
 #[ignore = "starts processes and measures time: run with cargo test --test e2e -- --ignored"]
 fn node_scoped_limit_applies_to_each_node_separately() {
     let Some(_permit) = acquire_permit(&[Requirement::IdleHost]) else { return };
-    let cluster = TestCluster::start(&["rate_limit: { requests_per_second: 50, burst: 10, scope: node }"]);
+    let cluster =
+        TestCluster::start(&["rate_limit: { requests_per_second: 50, burst: 10, scope: node }"]);
     let targets: Vec<_> = cluster.web.iter().map(|web| (Host::local(), *web)).collect();
     let start = Instant::now();
     let load = Load::start(&targets, 4, Duration::from_millis(20));
@@ -93,7 +102,8 @@ fn three_nodes_meet_accuracy_bounds() {
     // As root, each node can give gossip a higher priority than connections.
     assert!(testbed.nodes.iter().all(|node| node.nice_values("gossip") == [-19]));
     let (admitted_ratio, run) = testbed.run_steady();
-    let worst_overshoot = accuracy::worst_overshoot(&run.attempts, WEB.limit, Duration::from_secs(1));
+    let worst_overshoot =
+        accuracy::worst_overshoot(&run.attempts, WEB.limit, Duration::from_secs(1));
     let offered_ratio = run.attempts.len() as f64 / 13.0 / WEB.limit.rate;
     report(&format!(
         "{offered_ratio:.1}x the limit: {:+.2} % admitted, worst second {:+.2} %",
@@ -103,7 +113,8 @@ fn three_nodes_meet_accuracy_bounds() {
     assert!(offered_ratio > 2.0, "only {offered_ratio:.1}x was offered");
     assert!((admitted_ratio - 1.0).abs() <= 0.02, "{admitted_ratio} of the limit");
     assert!(worst_overshoot <= 0.15, "{worst_overshoot} above the limit in a second");
-    let lost = run.attempts.iter().filter(|attempt| attempt.outcome == generator::Outcome::Failed).count();
+    let lost =
+        run.attempts.iter().filter(|attempt| attempt.outcome == generator::Outcome::Failed).count();
     assert_eq!(lost, 0, "neither admitted nor rejected");
 
     for pattern in [Pattern::Even, Pattern::Skew] {
@@ -136,7 +147,15 @@ fn limit_stays_accurate_while_each_node_is_killed() {
     assert!(worst_10s <= 0.05, "{worst_10s} above the limit in ten seconds");
     testbed.wait_converged();
     let (_, rejections) = testbed.run_each_node_killed(0.8);
-    report(&format!("each killed in turn at 0.8x: {:.3} % refused", rejections.false_ratio() * 100.0));
+    report(&format!(
+        "each killed in turn at 0.8x: {:.3} % refused",
+        rejections.false_ratio() * 100.0
+    ));
     assert!(rejections.attempted > 15_000, "only {} attempts", rejections.attempted);
-    assert!(rejections.false_ratio() <= 0.01, "{} of {}", rejections.false_rejections, rejections.attempted);
+    assert!(
+        rejections.false_ratio() <= 0.01,
+        "{} of {}",
+        rejections.false_rejections,
+        rejections.attempted
+    );
 }

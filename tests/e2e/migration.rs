@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::harness::certs::Certs;
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::server::{HAPROXY, NGINX};
-use crate::harness::{Requirement, repo_root, run, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, repo_root, run};
 use crate::pages::fenced_blocks;
 
 #[test]
@@ -16,7 +16,8 @@ fn nginx_and_haproxy_accept_the_migration_examples() {
     let Some(_permit) = acquire_permit(&[Requirement::Root, NGINX[0], HAPROXY]) else { return };
     let certs = Certs::generate();
     for extension in ["crt", "key"] {
-        let [source, target] = ["server", "site"].map(|stem| certs.path(&format!("{stem}.{extension}")));
+        let [source, target] =
+            ["server", "site"].map(|stem| certs.path(&format!("{stem}.{extension}")));
         fs::copy(source, target).unwrap();
     }
     certs.write_bundle("site");
@@ -31,7 +32,10 @@ fn nginx_and_haproxy_accept_the_migration_examples() {
             let file = certs.path(program);
             fs::write(&file, text.replace(&format!("/etc/{program}/"), &certs.path(""))).unwrap();
             // nginx binds its ports even for a check, so it needs a private network namespace.
-            run(Command::new("unshare").arg("--net").args(check_command).arg(&file), DEFAULT_TIMEOUT);
+            run(
+                Command::new("unshare").arg("--net").args(check_command).arg(&file),
+                DEFAULT_TIMEOUT,
+            );
         }
     }
 }

@@ -9,9 +9,11 @@ use serde_json::Value;
 
 use crate::harness::certs::Certs;
 use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
+use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{Requirement, free_port, load, report, repo_root, run, acquire_permit, wait_until};
+use crate::harness::{
+    Requirement, acquire_permit, free_port, load, repo_root, report, run, wait_until,
+};
 
 const PROMETHEUS: Requirement = Requirement::Tool("prometheus", "prometheus");
 
@@ -45,7 +47,9 @@ fn extra_rules(certs: &Certs, ports: [u16; 2], backend: &str) -> String {
 #[test]
 #[ignore = "needs prometheus and curl: run with cargo test --test e2e -- --ignored"]
 fn every_grafana_panel_has_data_from_a_real_cluster() {
-    let Some(_permit) = acquire_permit(&[PROMETHEUS, Requirement::Tool("curl", "curl")]) else { return };
+    let Some(_permit) = acquire_permit(&[PROMETHEUS, Requirement::Tool("curl", "curl")]) else {
+        return;
+    };
     let certs = Certs::generate();
     let mut cluster = TestCluster::start(&["rate_limit: { connections_per_second: 20 }"]);
     let backend = cluster.backends[0].address().to_string();
@@ -59,7 +63,9 @@ fn every_grafana_panel_has_data_from_a_real_cluster() {
         sites.push((ip, ports[0]).into());
     }
     for site in &sites {
-        wait_until("the new rules serve", DEFAULT_TIMEOUT, || load::send_request(*site, "/app").ok());
+        wait_until("the new rules serve", DEFAULT_TIMEOUT, || {
+            load::send_request(*site, "/app").ok()
+        });
     }
 
     let (address, directory) = (free_loopback_addr(), temp_dir());

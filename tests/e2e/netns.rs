@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, binary, report, repo_root, run, try_run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{
+    Requirement, acquire_permit, binary, repo_root, report, run, try_run, wait_until,
+};
 
 const REQUIREMENTS: [Requirement; 4] = [
     Requirement::Root,
@@ -55,7 +57,17 @@ impl Lan {
         // Create the peer in the bridge's namespace, so that neither end appears in the root
         // namespace.
         ip(&[
-            "link", "add", &host_end, "netns", &name, "type", "veth", "peer", "name", &bridge_end, "netns",
+            "link",
+            "add",
+            &host_end,
+            "netns",
+            &name,
+            "type",
+            "veth",
+            "peer",
+            "name",
+            &bridge_end,
+            "netns",
             BRIDGE,
         ]);
         ip(&["-n", &name, "link", "set", &host_end, "name", "eth0"]);
@@ -151,7 +163,9 @@ impl Site {
 
     /// Starts clients for these nodes on a separate host, well below the example's rate limit.
     fn start_load(&self, last_octets: &[u8]) -> Load {
-        let target = |last_octet: &u8| (self.client.clone(), SocketAddr::from(([10, 0, 0, *last_octet], 80)));
+        let target = |last_octet: &u8| {
+            (self.client.clone(), SocketAddr::from(([10, 0, 0, *last_octet], 80)))
+        };
         let targets: Vec<_> = last_octets.iter().map(target).collect();
         Load::start(&targets, 2, Duration::from_millis(20))
     }
@@ -168,7 +182,9 @@ fn member_address(node: &Node, name: &str) -> String {
 fn run_init(host: &Host, arguments: &[&str]) -> String {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("lb.yaml");
-    host.run_inside(|| run(Command::new(binary()).arg("init").arg(&file).args(arguments), DEFAULT_TIMEOUT));
+    host.run_inside(|| {
+        run(Command::new(binary()).arg("init").arg(&file).args(arguments), DEFAULT_TIMEOUT)
+    });
     fs::read_to_string(file).unwrap()
 }
 
@@ -182,7 +198,8 @@ fn configs_from_init_form_a_cluster() {
     let second = run_init(&hosts[1], &["--join", "10.0.0.1", "--node-name", "lb2"]);
     // No host has a default route. The first names no peer, but it has only one address to choose.
     let [first_host, second_host] = hosts;
-    let nodes = [Node::start(first_host, "lb1", &first), Node::start(second_host.clone(), "lb2", &second)];
+    let nodes =
+        [Node::start(first_host, "lb1", &first), Node::start(second_host.clone(), "lb2", &second)];
     wait_until("both nodes see each other", DEFAULT_TIMEOUT, || {
         nodes.iter().all(|node| node.sees_alive(&["lb1", "lb2"])).then_some(())
     });
@@ -292,7 +309,9 @@ fn seed_rejoins_at_new_address_and_new_node_joins_via_any_member() {
     std::thread::sleep(Duration::from_secs(1));
     new_nodes_load.stop().assert_no_failures(start, 2);
     let records = load.stop();
-    report(&format!("seed moved: rejoined after {rejoin_time:.2?}; a fourth joined after {join_time:.2?}"));
+    report(&format!(
+        "seed moved: rejoined after {rejoin_time:.2?}; a fourth joined after {join_time:.2?}"
+    ));
     records.assert_no_failures(start, 2);
 }
 
@@ -318,15 +337,19 @@ fn partitioned_cluster_serves_on_both_sides_and_heals() {
         }
     };
     partition_rules("-A");
-    let (_, detection_time) = wait_until("both halves detect the partition", MAX_DETECTION_TIME, || {
-        let sees_partition = |half: [usize; 2], local_names: [&str; 2], remote_names: [&str; 2]| {
-            half.iter().map(|index| &site.nodes[*index]).all(|node| {
-                node.sees_alive(&local_names) && remote_names.iter().all(|name| node.member_state(name) == "failed")
-            })
-        };
-        let (left, right) = (["lb1", "lb2"], ["lb3", "lb4"]);
-        (sees_partition(halves[0], left, right) && sees_partition(halves[1], right, left)).then_some(())
-    });
+    let (_, detection_time) =
+        wait_until("both halves detect the partition", MAX_DETECTION_TIME, || {
+            let sees_partition =
+                |half: [usize; 2], local_names: [&str; 2], remote_names: [&str; 2]| {
+                    half.iter().map(|index| &site.nodes[*index]).all(|node| {
+                        node.sees_alive(&local_names)
+                            && remote_names.iter().all(|name| node.member_state(name) == "failed")
+                    })
+                };
+            let (left, right) = (["lb1", "lb2"], ["lb3", "lb4"]);
+            (sees_partition(halves[0], left, right) && sees_partition(halves[1], right, left))
+                .then_some(())
+        });
     // Wait until no message from the other half is still in flight.
     std::thread::sleep(Duration::from_secs(2));
     let heal_started_at = Instant::now();
@@ -390,14 +413,18 @@ rules:
     std::thread::spawn(move || while let Ok(1..) = reading.read(&mut [0; 65536]) {});
     dying_host.run_inside(|| {
         for chain in ["INPUT", "OUTPUT"] {
-            run(Command::new("iptables").args(["-w", "5", "-A", chain, "-j", "DROP"]), DEFAULT_TIMEOUT);
+            run(
+                Command::new("iptables").args(["-w", "5", "-A", chain, "-j", "DROP"]),
+                DEFAULT_TIMEOUT,
+            );
         }
     });
     // With Linux defaults, detection would take 15 minutes.
     let lost_sessions = || node.metric("tidegate_sessions_total", &["reason=\"client_lost\""]);
-    let (_, detection_time) = wait_until("the dead client is noticed", Duration::from_secs(60), || {
-        (lost_sessions() == Some(1.0)).then_some(())
-    });
+    let (_, detection_time) =
+        wait_until("the dead client is noticed", Duration::from_secs(60), || {
+            (lost_sessions() == Some(1.0)).then_some(())
+        });
     report(&format!("a client that died in a download was noticed after {detection_time:.2?}"));
     // The paused client has read nothing so far, and must survive several times the timeout.
     std::thread::sleep(Duration::from_secs(15));
@@ -408,7 +435,11 @@ rules:
 fn peer_findings(node: &Node) -> Vec<String> {
     let mut command = Command::new(binary());
     command.args(["doctor", "--format", "json", "--admin", &node.admin.to_string(), "--config"]);
-    let stdout = node.host.run_inside(|| try_run(command.arg(node.config_path()), DEFAULT_TIMEOUT)).unwrap().stdout;
+    let stdout = node
+        .host
+        .run_inside(|| try_run(command.arg(node.config_path()), DEFAULT_TIMEOUT))
+        .unwrap()
+        .stdout;
     let report: serde_json::Value = serde_json::from_slice(&stdout).unwrap();
     let findings = report["findings"].as_array().unwrap().iter();
     let peers = findings.filter(|finding| finding["check"] == "peers");
@@ -425,7 +456,9 @@ fn doctor_detects_one_way_udp_loss() {
     wait_until("doctor has no findings", DEFAULT_TIMEOUT, no_findings);
     let firewall = |action: &str| {
         let rule = format!("-w 5 {action} INPUT -p udp -s 10.0.0.1 -j DROP");
-        site.nodes[1].host.run_inside(|| run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT));
+        site.nodes[1]
+            .host
+            .run_inside(|| run(Command::new("iptables").args(rule.split(' ')), DEFAULT_TIMEOUT));
     };
     firewall("-A");
     let expected = [
@@ -435,7 +468,9 @@ fn doctor_detects_one_way_udp_loss() {
     ];
     // Recently received messages still count for a while.
     let (_, detection_time) =
-        wait_until("both ends report the blocked direction", DEFAULT_TIMEOUT, || (all_findings() == expected).then_some(()));
+        wait_until("both ends report the blocked direction", DEFAULT_TIMEOUT, || {
+            (all_findings() == expected).then_some(())
+        });
     report(&format!("one-way UDP loss: detected after {detection_time:.2?}"));
     firewall("-D");
     wait_until("the findings are cleared", DEFAULT_TIMEOUT, no_findings);

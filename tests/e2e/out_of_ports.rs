@@ -8,8 +8,8 @@ use std::process::Command;
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, run, wait_until};
 use crate::tls::rule_yaml;
 
 const NAMESPACE: &str = "tge2e-ports";
@@ -43,7 +43,10 @@ impl Drop for Namespace {
 #[test]
 #[ignore = "makes a network namespace: run with cargo test --test e2e -- --ignored"]
 fn port_exhaustion_does_not_mark_backend_down() {
-    let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::Tool("ip", "iproute2")]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::Root, Requirement::Tool("ip", "iproute2")])
+    else {
+        return;
+    };
     let namespace = Namespace::new();
     let host = namespace.host();
     let local_addr = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
@@ -68,8 +71,10 @@ fn port_exhaustion_does_not_mark_backend_down() {
     namespace.set_sysctl("ipv4/ip_local_port_range", "30000 30003");
 
     let backends = || node.api_view("backends")["backends"].as_array().cloned().unwrap_or_default();
-    let backend_of = |name: &str| backends().into_iter().find(|backend| backend["rule"] == name).unwrap();
-    let last_check = |name: &str| backend_of(name)["last_check"].as_str().unwrap_or_default().to_owned();
+    let backend_of =
+        |name: &str| backends().into_iter().find(|backend| backend["rule"] == name).unwrap();
+    let last_check =
+        |name: &str| backend_of(name)["last_check"].as_str().unwrap_or_default().to_owned();
     // Each health check leaves a port in TIME_WAIT for a minute.
     wait_until("the checks have used all ports", DEFAULT_TIMEOUT, || {
         last_check("web").starts_with("no local port available").then_some(())
@@ -92,7 +97,9 @@ fn port_exhaustion_does_not_mark_backend_down() {
         client.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
         let _ = client.read_to_end(&mut Vec::new());
     });
-    wait_until("the HTTP request is counted", DEFAULT_TIMEOUT, || (no_port_sessions("rule=\"api\"")? == 1.0).then_some(()));
+    wait_until("the HTTP request is counted", DEFAULT_TIMEOUT, || {
+        (no_port_sessions("rule=\"api\"")? == 1.0).then_some(())
+    });
     let web = backend_of("web");
     assert_eq!((web["state"].as_str(), web["connect_failures"].as_u64()), (Some("up"), Some(0)));
 }

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
 use crate::harness::echo_connection::EchoConnection;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::host::Host;
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{binary, cpu_time, free_port, report, run, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, binary, cpu_time, free_port, report, run, wait_until};
 
 /// Maximum time until all nodes agree.
 const MAX_AGREEMENT_TIME: Duration = Duration::from_secs(2);
@@ -22,13 +22,19 @@ const MAX_AGREEMENT_TIME: Duration = Duration::from_secs(2);
 /// Polls every node until its overview satisfies `predicate`. Returns the times that the first and
 /// the last node took.
 #[track_caller]
-fn wait_for_overviews(description: &str, nodes: &[Node], predicate: impl Fn(&Value) -> bool + Sync) -> (Duration, Duration) {
+fn wait_for_overviews(
+    description: &str,
+    nodes: &[Node],
+    predicate: impl Fn(&Value) -> bool + Sync,
+) -> (Duration, Duration) {
     let started_at = Instant::now();
     let mut times: Vec<Duration> = thread::scope(|scope| {
         let spawn_poller = |node| {
             let predicate = &predicate;
             scope.spawn(move || {
-                wait_until(description, DEFAULT_TIMEOUT, || predicate(&Node::api_view(node, "overview")).then_some(()));
+                wait_until(description, DEFAULT_TIMEOUT, || {
+                    predicate(&Node::api_view(node, "overview")).then_some(())
+                });
                 started_at.elapsed()
             })
         };
@@ -51,7 +57,8 @@ fn all_nodes_agree_within_two_seconds() {
     // Each node's rule listens on a different port, which the overview also reports.
     let backends_healthy = |overview: &Value| {
         let mut problems = overview["verdict"]["problems"].as_array().into_iter().flatten();
-        count(overview, "backends", "up") == 3 && problems.all(|problem| problem["section"] != "backends")
+        count(overview, "backends", "up") == 3
+            && problems.all(|problem| problem["section"] != "backends")
     };
     let assert_agreement_time = |description: &str, (first, last): (Duration, Duration)| {
         report(&format!(
@@ -63,16 +70,20 @@ fn all_nodes_agree_within_two_seconds() {
 
     let backend = cluster.backends[0].address().to_string();
     let admin = format!("http://{}", cluster.nodes[1].admin);
-    let run_override =
-        |subcommand: &str| run(Command::new(binary()).args([subcommand, &backend, "--admin", &admin]), DEFAULT_TIMEOUT);
+    let run_override = |subcommand: &str| {
+        run(Command::new(binary()).args([subcommand, &backend, "--admin", &admin]), DEFAULT_TIMEOUT)
+    };
     run_override("drain");
-    let drained =
-        wait_for_overviews("a drain", &cluster.nodes, |overview| count(overview, "backends", "drain") == 1);
+    let drained = wait_for_overviews("a drain", &cluster.nodes, |overview| {
+        count(overview, "backends", "drain") == 1
+    });
     assert_agreement_time("a drain", drained);
     run_override("undrain");
     assert_agreement_time(
         "an undrain",
-        wait_for_overviews("an undrain", &cluster.nodes, |overview| count(overview, "backends", "up") == 3),
+        wait_for_overviews("an undrain", &cluster.nodes, |overview| {
+            count(overview, "backends", "up") == 3
+        }),
     );
     cluster.backends[2].kill();
     assert_agreement_time(
@@ -84,7 +95,9 @@ fn all_nodes_agree_within_two_seconds() {
     cluster.nodes[2].kill();
     assert_agreement_time(
         "a dead node",
-        wait_for_overviews("a dead node", &cluster.nodes[..2], |overview| count(overview, "nodes", "failed") == 1),
+        wait_for_overviews("a dead node", &cluster.nodes[..2], |overview| {
+            count(overview, "nodes", "failed") == 1
+        }),
     );
 }
 
@@ -113,7 +126,9 @@ impl SimulatedDashboard {
             });
             stream
         };
-        SimulatedDashboard(["/api/v1/overview/stream", "/api/v1/events/stream?since=24h"].map(open_stream).into())
+        SimulatedDashboard(
+            ["/api/v1/overview/stream", "/api/v1/events/stream?since=24h"].map(open_stream).into(),
+        )
     }
 }
 
@@ -125,7 +140,9 @@ impl Drop for SimulatedDashboard {
 
 fn node_config(node: u8, gossip: &[SocketAddr], listen: &[SocketAddr], port: u16) -> String {
     let rule = |(rule_index, listen): (usize, &SocketAddr)| {
-        let backends = (0..BACKENDS_PER_RULE).map(|backend_index| format!("\"127.0.{}.{}:{port}\"", rule_index + 1, backend_index + 1));
+        let backends = (0..BACKENDS_PER_RULE).map(|backend_index| {
+            format!("\"127.0.{}.{}:{port}\"", rule_index + 1, backend_index + 1)
+        });
         let backends = backends.collect::<Vec<_>>().join(", ");
         format!(
             "  - {{ name: rule-{rule_index}, listen: \"{listen}\", backends: [{backends}], rate_limit: {{ connections_per_second: 1000 }} }}\n"
@@ -171,13 +188,18 @@ fn measure_overview_cpu_cost() {
         node.members().len() == usize::from(NODE_COUNT)
             && usable(node) == Some((RULE_COUNT * BACKENDS_PER_RULE) as f64)
     };
-    wait_until("all nodes and backends are up", 3 * DEFAULT_TIMEOUT, || nodes.iter().all(is_converged).then_some(()));
+    wait_until("all nodes and backends are up", 3 * DEFAULT_TIMEOUT, || {
+        nodes.iter().all(is_converged).then_some(())
+    });
     let connect = |listen: &[SocketAddr]| -> Vec<EchoConnection> {
         let addresses = listen.iter().cycle().take(CONNECTIONS_PER_NODE);
         addresses.map(|listen| EchoConnection::open(*listen).unwrap()).collect()
     };
     let connections: Vec<Vec<EchoConnection>> = thread::scope(|scope| {
-        let handles: Vec<_> = listen.iter().map(|node_addresses| scope.spawn(move || connect(node_addresses))).collect();
+        let handles: Vec<_> = listen
+            .iter()
+            .map(|node_addresses| scope.spawn(move || connect(node_addresses)))
+            .collect();
         handles.into_iter().map(|node| node.join().unwrap()).collect()
     });
     report(&format!(
@@ -212,8 +234,13 @@ fn measure_overview_cpu_cost() {
             100.0 * (*after - *before).as_secs_f64() / started_at.elapsed().as_secs_f64()
         };
         let cpu_percent: Vec<f64> = cpu_times().iter().zip(&before).map(percent).collect();
-        let others_mean = cpu_percent[1..nodes.len()].iter().sum::<f64>() / (nodes.len() - 1) as f64;
-        let top_usage = cpu_percent.get(nodes.len()).map_or(String::new(), |top| format!(", `top` {top:.2}"));
-        report(&format!("{viewer:12}: queried node {:.2}, another {others_mean:.2}{top_usage}", cpu_percent[0]));
+        let others_mean =
+            cpu_percent[1..nodes.len()].iter().sum::<f64>() / (nodes.len() - 1) as f64;
+        let top_usage =
+            cpu_percent.get(nodes.len()).map_or(String::new(), |top| format!(", `top` {top:.2}"));
+        report(&format!(
+            "{viewer:12}: queried node {:.2}, another {others_mean:.2}{top_usage}",
+            cpu_percent[0]
+        ));
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::free_loopback_addr;
 use crate::harness::test_cluster::NODE_NAMES;
 use crate::harness::{acquire_permit, wait_until};
@@ -73,7 +73,9 @@ fn corrupt_usage_file_logs_warning_and_node_serves() {
 
     cluster.relaunch();
     let node = &cluster.nodes[0];
-    wait_until("the warning is logged", DEFAULT_TIMEOUT, || node.log().contains(WARNING).then_some(()));
+    wait_until("the warning is logged", DEFAULT_TIMEOUT, || {
+        node.log().contains(WARNING).then_some(())
+    });
     cluster.use_quota(&[0], 1, "without the saved usage");
 }
 
@@ -167,7 +169,8 @@ fn usage_file(node: &Node) -> PathBuf {
 
 /// Sends one request with an API key, and returns the response status.
 fn request(address: SocketAddr, key: usize) -> u16 {
-    let mut stream = TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT).expect("the node accepts");
+    let mut stream =
+        TcpStream::connect_timeout(&address, DEFAULT_TIMEOUT).expect("the node accepts");
     stream.set_read_timeout(Some(DEFAULT_TIMEOUT)).unwrap();
     let message = format!(
         "GET / HTTP/1.1\r\nHost: {address}\r\nX-Api-Key: key-{key}\r\nConnection: close\r\n\r\n"

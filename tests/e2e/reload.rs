@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
 use crate::harness::echo_connection::EchoConnection;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{free_port, acquire_permit, wait_until};
+use crate::harness::host::Host;
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, free_port, wait_until};
 
 /// Maximum time until a node detects a changed file without a signal.
 const MAX_WATCH_DELAY: Duration = Duration::from_secs(5);
@@ -35,7 +35,9 @@ fn config_digest(node: &Node) -> String {
 #[track_caller]
 fn wait_for_backend(address: SocketAddr, backend: &str) {
     let description = format!("{address} leads to {backend}");
-    wait_until(&description, DEFAULT_TIMEOUT, || (EchoConnection::open(address).ok()?.backend == backend).then_some(()));
+    wait_until(&description, DEFAULT_TIMEOUT, || {
+        (EchoConnection::open(address).ok()?.backend == backend).then_some(())
+    });
 }
 
 #[test]
@@ -47,7 +49,8 @@ fn sighup_applies_rule_changes_and_keeps_connections() {
     let initial_config =
         rules(&[("kept", kept, &old), ("changed", changed, &old), ("removed", removed, &old)]);
     let mut node = Node::start(Host::local(), "n", &initial_config);
-    let mut connections = [kept, changed, removed].map(|address| EchoConnection::open(address).unwrap());
+    let mut connections =
+        [kept, changed, removed].map(|address| EchoConnection::open(address).unwrap());
 
     node.rewrite_config(&rules(&[
         ("kept", kept, &old),
@@ -58,7 +61,9 @@ fn sighup_applies_rule_changes_and_keeps_connections() {
     wait_for_backend(changed, "new");
     wait_for_backend(added, "new");
     wait_for_backend(kept, "old");
-    wait_until("the removed rule accepts no more", DEFAULT_TIMEOUT, || EchoConnection::open(removed).is_err().then_some(()));
+    wait_until("the removed rule accepts no more", DEFAULT_TIMEOUT, || {
+        EchoConnection::open(removed).is_err().then_some(())
+    });
     for connection in &mut connections {
         assert_eq!(connection.check_alive(), Ok(()), "a live connection to {}", connection.backend);
     }
@@ -79,7 +84,9 @@ fn file_replaced_by_rename_is_reloaded_automatically() {
     for backend in [&new, &old, &new] {
         node.replace_config(&rules(&[("web", web, backend)]));
         let description = format!("the file that names {} is loaded", backend.name());
-        wait_until(&description, MAX_WATCH_DELAY, || (EchoConnection::open(web).ok()?.backend == backend.name()).then_some(()));
+        wait_until(&description, MAX_WATCH_DELAY, || {
+            (EchoConnection::open(web).ok()?.backend == backend.name()).then_some(())
+        });
     }
     assert_eq!(connection.check_alive(), Ok(()));
 }
@@ -120,7 +127,9 @@ fn invalid_config_is_rejected_and_reported_until_fixed() {
     let mut connection = EchoConnection::open(web).unwrap();
 
     // Both errors must be reported.
-    node.rewrite_config(&valid_config.replace("name: web", "name: web, balance: luck, connect_timeout: fast"));
+    node.rewrite_config(
+        &valid_config.replace("name: web", "name: web, balance: luck, connect_timeout: fast"),
+    );
     node.signal(libc::SIGHUP);
     let (error, _) = wait_until("status shows the errors", DEFAULT_TIMEOUT, || {
         let status = node.api_view("status");

@@ -11,17 +11,20 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 use crate::harness::backend::Backend;
-use crate::harness::host::Host;
 use crate::harness::echo_connection::EchoConnection;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::host::Host;
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{binary, free_port, report, run, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, binary, free_port, report, run, wait_until};
 
 /// Each connection takes two file descriptors, and some hosts allow only 20,000.
 const CONNECTION_COUNT: usize = 8_000;
 
 /// Measures round trips until `stopped` is set. Returns the median and the maximum.
-fn measure_round_trips(connection: &mut EchoConnection, stopped: &AtomicBool) -> (Duration, Duration) {
+fn measure_round_trips(
+    connection: &mut EchoConnection,
+    stopped: &AtomicBool,
+) -> (Duration, Duration) {
     let mut times = Vec::new();
     while !stopped.load(Ordering::Relaxed) {
         let started_at = Instant::now();
@@ -46,10 +49,13 @@ fn lists_and_kills_thousands_of_connections_while_serving() {
     let other = SocketAddr::new(ip, free_port(ip));
     let rules = format!("workers: 1\nrules:\n{}{}", rule("web", web), rule("other", other));
     let node = Node::start(Host::local(), "n", &rules);
-    let idle_connections: Vec<TcpStream> = (0..CONNECTION_COUNT).map(|_| TcpStream::connect(web).unwrap()).collect();
+    let idle_connections: Vec<TcpStream> =
+        (0..CONNECTION_COUNT).map(|_| TcpStream::connect(web).unwrap()).collect();
     let mut connection = EchoConnection::open(other).unwrap();
     let list = || node.api_view("connections?limit=10");
-    wait_until("all are connected", DEFAULT_TIMEOUT, || (list()["total"] == CONNECTION_COUNT + 1).then_some(()));
+    wait_until("all are connected", DEFAULT_TIMEOUT, || {
+        (list()["total"] == CONNECTION_COUNT + 1).then_some(())
+    });
 
     let admin = format!("http://{}", node.admin);
     let (baseline_done, listing_done) = (AtomicBool::new(false), AtomicBool::new(false));
@@ -142,7 +148,8 @@ fn one_node_reports_limited_clients_and_events_of_all_nodes() {
         for &(node_index, web) in &targets {
             // Each node has a disjoint set of clients.
             scope.spawn(move || {
-                (0..MAX_NAMED_CLIENTS).for_each(|n| (0..2).for_each(|_| connect_from([127, 1, node_index, n], web)));
+                (0..MAX_NAMED_CLIENTS)
+                    .for_each(|n| (0..2).for_each(|_| connect_from([127, 1, node_index, n], web)));
             });
             let node = &cluster.nodes[usize::from(node_index)];
             scope.spawn(move || {
@@ -159,7 +166,10 @@ fn one_node_reports_limited_clients_and_events_of_all_nodes() {
         let mut times: Vec<_> = (0..10)
             .map(|_| {
                 let started_at = Instant::now();
-                run(Command::new(binary()).args(arguments).args(["--admin", &admin]), DEFAULT_TIMEOUT);
+                run(
+                    Command::new(binary()).args(arguments).args(["--admin", &admin]),
+                    DEFAULT_TIMEOUT,
+                );
                 started_at.elapsed()
             })
             .collect();

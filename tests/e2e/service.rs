@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::{Requirement, manual_pages, repo_root, run, static_binary, try_run, acquire_permit, wait_until};
+use crate::harness::{
+    Requirement, acquire_permit, manual_pages, repo_root, run, static_binary, try_run, wait_until,
+};
 use crate::pages::fenced_blocks;
 
 const IMAGE: &str = "tidegate-e2e:systemd";
@@ -39,14 +41,18 @@ impl SystemdContainer {
     }
 
     fn copy(&self, from: &Path, to: &str) {
-        run(Command::new("docker").arg("cp").arg(from).arg(format!("{CONTAINER}:{to}")), COMMAND_TIMEOUT);
+        run(
+            Command::new("docker").arg("cp").arg(from).arg(format!("{CONTAINER}:{to}")),
+            COMMAND_TIMEOUT,
+        );
     }
 
     /// Runs shell commands. Returns whether they succeeded, and their output.
     fn try_exec(&self, commands: &str) -> (bool, String) {
         let mut shell = Command::new("docker");
         shell.args(["exec", CONTAINER, "bash", "-c", &format!("exec 2>&1; {commands}")]);
-        let output = try_run(&mut shell, COMMAND_TIMEOUT).unwrap_or_else(|| panic!("timed out: {commands}"));
+        let output =
+            try_run(&mut shell, COMMAND_TIMEOUT).unwrap_or_else(|| panic!("timed out: {commands}"));
         (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
@@ -120,7 +126,8 @@ fn packages_work_from_install_to_purge() {
     assert_eq!(container.property("ActiveState"), "active");
     assert_eq!(container.exec("systemctl is-enabled tidegate").trim(), "enabled");
     assert!(container.property("StatusText").starts_with("ready, 1 rule, "));
-    let fetch_page = "exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
+    let fetch_page =
+        "exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
     assert!(container.exec(fetch_page).contains("tidegate works"));
     let security_report = container.exec("systemd-analyze security --no-pager tidegate | tail -1");
     let exposure = security_report.split_whitespace().find_map(|word| word.parse::<f32>().ok());
@@ -202,7 +209,8 @@ fn check_config_errors(container: &SystemdContainer) {
 /// Runs the commands in the manual that need an installed node.
 fn check_manual_commands(container: &SystemdContainer) {
     let blocks = manual_pages().into_iter().flat_map(|page| fenced_blocks(&page, "sh"));
-    let blocks: Vec<_> = blocks.filter(|(_, annotation, _)| annotation == "elsewhere:installed").collect();
+    let blocks: Vec<_> =
+        blocks.filter(|(_, annotation, _)| annotation == "elsewhere:installed").collect();
     assert!(blocks.len() > 3, "{blocks:?}");
     for (_, _, commands) in blocks {
         container.exec(&commands);

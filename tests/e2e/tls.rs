@@ -1,12 +1,12 @@
 //! TLS and the PROXY protocol with third-party clients, backends, load balancers and scanners.
 
 mod backends;
+mod client_certs;
 mod clients;
 mod examples;
 mod half_open;
 mod identity;
 mod proxy_headers;
-mod client_certs;
 mod renewal;
 mod resumption;
 mod scanners;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{Requirement, run, try_run, wait_until};
 
@@ -27,7 +27,14 @@ const CURL: Requirement = Requirement::Tool("curl", "curl");
 /// Starts a node with one rule `web` and these settings, one per line. Also returns its address.
 pub(crate) fn start_node(backends: &[SocketAddr], settings: &[&str]) -> (Node, SocketAddr) {
     let web = free_loopback_addr();
-    (Node::start(Host::local(), "n", &format!("rules:\n{}", rule_yaml("web", web, backends, settings))), web)
+    (
+        Node::start(
+            Host::local(),
+            "n",
+            &format!("rules:\n{}", rule_yaml("web", web, backends, settings)),
+        ),
+        web,
+    )
 }
 
 /// Formats one entry of `rules`.
@@ -55,7 +62,9 @@ fn session_count(node: &Node, reason: &str) -> u64 {
 #[track_caller]
 pub(crate) fn wait_for_sessions(node: &Node, reason: &str, count: u64) {
     let description = format!("{count} sessions end with {reason}");
-    wait_until(&description, DEFAULT_TIMEOUT, || (session_count(node, reason) == count).then_some(()));
+    wait_until(&description, DEFAULT_TIMEOUT, || {
+        (session_count(node, reason) == count).then_some(())
+    });
 }
 
 fn curl_command(arguments: &[&str]) -> Command {
@@ -79,7 +88,8 @@ pub(crate) fn curl(arguments: &[&str]) -> String {
 /// Asserts that curl fails, and returns its error message.
 #[track_caller]
 fn curl_expect_failure(arguments: &[&str]) -> String {
-    let output = try_run(&mut curl_command(arguments), Duration::from_secs(20)).expect("curl exits in time");
+    let output =
+        try_run(&mut curl_command(arguments), Duration::from_secs(20)).expect("curl exits in time");
     assert!(!output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

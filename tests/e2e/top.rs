@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::terminal::Terminal;
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{binary, signal, try_run, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, binary, signal, try_run, wait_until};
 
 /// The escape sequences that enter and leave the alternate screen.
 const ALT_SCREEN: [&str; 2] = ["\x1b[?1049h", "\x1b[?1049l"];
@@ -56,7 +56,8 @@ fn top_shows_cluster_and_restores_terminal() {
     wait_for_text(&mut terminal, &[ALT_SCREEN[1], ALT_SCREEN[0]]);
 
     signal(terminal.child.id(), libc::SIGTERM);
-    let (status, _) = wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
+    let (status, _) =
+        wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
     assert!(status.success(), "{status}");
     let rest = wait_for_text(&mut terminal, &[ALT_SCREEN[1], "\x1b[?25h"]);
     assert!(terminal.is_cooked(), "{rest:?}");
@@ -71,19 +72,27 @@ fn top_shows_cluster_and_restores_terminal() {
 fn top_applies_overrides_after_confirmation() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let cluster = TestCluster::start(&[]);
-    let mut terminal = Terminal::start(top_command(&cluster.nodes[1]).env("NO_COLOR", "1"), 100, 30);
+    let mut terminal =
+        Terminal::start(top_command(&cluster.nodes[1]).env("NO_COLOR", "1"), 100, 30);
     let mut output = wait_for_text(&mut terminal, &["Backends"]);
     let bans = || cluster.nodes[2].api_view("bans")["bans"].to_string();
     terminal.press("b203.0.113.7 10m\r");
-    wait_until("the ban reaches another node", DEFAULT_TIMEOUT, || bans().contains("203.0.113.7").then_some(()));
+    wait_until("the ban reaches another node", DEFAULT_TIMEOUT, || {
+        bans().contains("203.0.113.7").then_some(())
+    });
     terminal.press("7");
     // The ban is shown with its remaining time.
     output += &wait_for_text(&mut terminal, &["203.0.113.7", "9m5"]);
     terminal.press("uy");
-    wait_until("the ban is lifted", DEFAULT_TIMEOUT, || (!bans().contains("203.0.113.7")).then_some(()));
+    wait_until("the ban is lifted", DEFAULT_TIMEOUT, || {
+        (!bans().contains("203.0.113.7")).then_some(())
+    });
     terminal.press("2dy");
-    let has_drained_backend = |node: &Node| node.api_view("backends").to_string().contains("\"drain\"");
-    wait_until("a backend is drained", DEFAULT_TIMEOUT, || has_drained_backend(&cluster.nodes[0]).then_some(()));
+    let has_drained_backend =
+        |node: &Node| node.api_view("backends").to_string().contains("\"drain\"");
+    wait_until("a backend is drained", DEFAULT_TIMEOUT, || {
+        has_drained_backend(&cluster.nodes[0]).then_some(())
+    });
     terminal.press("q");
     wait_until("top exits", DEFAULT_TIMEOUT, || terminal.child.try_wait().unwrap());
     output += &terminal.take_output();

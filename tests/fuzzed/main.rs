@@ -58,12 +58,20 @@ fn every_datagram_kind_has_seed_that_passes_validation() {
         // Tickets are accepted only when encrypted, and the fuzzers use plaintext. `tests/cluster`
         // covers corrupted ones.
         if kind == Kind::Tickets {
-            assert_eq!(Harness::new().step(source::PEER, index as u8, &seeds::payloads(kind)[0]), 0);
+            assert_eq!(
+                Harness::new().step(source::PEER, index as u8, &seeds::payloads(kind)[0]),
+                0
+            );
             continue;
         }
         let payloads = seeds::payloads(kind);
-        let is_accepted = |payload: &Vec<u8>| Harness::new().step(source::PEER, index as u8, payload) == 1;
-        assert!(payloads.iter().any(is_accepted), "no seed of the kind {} is accepted", kind.label());
+        let is_accepted =
+            |payload: &Vec<u8>| Harness::new().step(source::PEER, index as u8, payload) == 1;
+        assert!(
+            payloads.iter().any(is_accepted),
+            "no seed of the kind {} is accepted",
+            kind.label()
+        );
     }
 }
 

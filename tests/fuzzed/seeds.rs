@@ -17,8 +17,8 @@ use tidegate::net::{
     HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, read_hello, write_header, write_local,
 };
 
-use crate::targets::datagram::{LOCAL, PEER, UNKNOWN_NODE, Harness, identity, encode_step, source};
-use crate::targets::stream::{self, framing, encode_piece};
+use crate::targets::datagram::{Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, identity, source};
+use crate::targets::stream::{self, encode_piece, framing};
 
 mod http;
 
@@ -144,9 +144,13 @@ fn datagram_sequences() -> Vec<Vec<u8>> {
             }
             let member = encode_step(source::PEER, index as u8, &payload);
             sequence.extend_from_slice(&member);
-            let datagram = PlainCodec::new("default", PEER).encode(kind, Some(LOCAL.node), &payload);
+            let datagram =
+                PlainCodec::new("default", PEER).encode(kind, Some(LOCAL.node), &payload);
             let unknown_node = encode_step(source::UNKNOWN_NODE, index as u8, &payload);
-            all.push([member, unknown_node, encode_step(source::RAW, 0, &datagram), pause.clone()].concat());
+            all.push(
+                [member, unknown_node, encode_step(source::RAW, 0, &datagram), pause.clone()]
+                    .concat(),
+            );
         }
     }
     sequence.extend_from_slice(&encode_step(source::ADVANCE_TIME, 0, &[0; 400]));
@@ -187,8 +191,14 @@ fn saved_states() -> Vec<Vec<u8>> {
     let peers = (1..=3u8).map(|last| (([10, 0, 0, last], 9090).into(), unix_ms)).collect();
     let backend = || BackendRef { rule: "web".into(), backend: "10.0.0.1:80".parse().unwrap() };
     let changes = [
-        (OverrideKey::Client("203.0.113.0/24".parse().unwrap()), OverrideValue::Ban { close_connections: true }),
-        (OverrideKey::Drain(backend()), OverrideValue::Drain { fingerprint: 7, close_connections: true }),
+        (
+            OverrideKey::Client("203.0.113.0/24".parse().unwrap()),
+            OverrideValue::Ban { close_connections: true },
+        ),
+        (
+            OverrideKey::Drain(backend()),
+            OverrideValue::Drain { fingerprint: 7, close_connections: true },
+        ),
         (OverrideKey::Backend(backend()), OverrideValue::Weight { weight: 3, fingerprint: 7 }),
     ];
     let overrides = Overrides::new(PEER, &"n1".into());
@@ -227,7 +237,8 @@ fn push_pulls() -> Vec<Vec<u8>> {
     let everything = [&digest[..], &accepted.concat()].concat();
     let machine_initiated = [vec![1], encode_piece(framing::LAST, &everything)].concat();
     assert!(stream::run_exchange(&machine_initiated));
-    let raw = [vec![0], encode_piece(framing::RAW, &[0, 40]), encode_piece(framing::RAW, &[7; 40])].concat();
+    let raw = [vec![0], encode_piece(framing::RAW, &[0, 40]), encode_piece(framing::RAW, &[7; 40])]
+        .concat();
     let each = accepted.iter().map(|record| member_initiated(&[&digest[..], record].concat()));
     each.chain([member_initiated(&everything), machine_initiated, raw]).collect()
 }

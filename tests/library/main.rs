@@ -36,7 +36,8 @@ async fn deprecated_relay_api_forwards_and_counts_bytes() {
     let backend_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = TcpStream::connect(proxy_listener.local_addr().unwrap()).await.unwrap();
     let mut accepted: Leg = proxy_listener.accept().await.unwrap().0.into();
-    let mut upstream: Leg = TcpStream::connect(backend_listener.local_addr().unwrap()).await.unwrap().into();
+    let mut upstream: Leg =
+        TcpStream::connect(backend_listener.local_addr().unwrap()).await.unwrap().into();
     let mut server = backend_listener.accept().await.unwrap().0;
     assert!(matches!(accepted, Leg::Bare(_)));
 

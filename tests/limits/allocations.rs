@@ -97,6 +97,7 @@ fn unused_limiter_allocates_only_a_few_kilobytes() {
         limiter = Some(Limiter::new(plan(10.0, 5.0, MAX_KEYS), 1, 7, start));
     });
     assert!(bytes <= 20 << 10, "{bytes} B");
-    let (_, bytes) = measure_allocations(|| drop(limiter.unwrap().succeed(plan(10.0, 6.0, MAX_KEYS), start)));
+    let (_, bytes) =
+        measure_allocations(|| drop(limiter.unwrap().succeed(plan(10.0, 6.0, MAX_KEYS), start)));
     assert!(bytes <= 1 << 10, "{bytes} B for another plan");
 }

@@ -64,7 +64,8 @@ async fn on_down_reset_resets_sessions_only_in_its_rule() {
     healthy.store(false, Relaxed);
     let result = timeout(TEST_TIMEOUT, reset.read(&mut [0; 4])).await.unwrap();
     assert_eq!(result.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
-    wait_until("the outcome is reported", || async { outcome_count(&node, "down_cut").await == 1 }).await;
+    wait_until("the outcome is reported", || async { outcome_count(&node, "down_cut").await == 1 })
+        .await;
     assert!(kept.echoes().await, "the other rule keeps its sessions");
 
     // The earlier outage does not close a session with the recovered backend.
@@ -103,7 +104,10 @@ async fn in_flight_requests_are_reset_and_logged() {
     let mut partial_client = send_request(node.address(8001), "/part").await;
     let mut received = Vec::new();
     while !received.ends_with(b"part") {
-        assert_ne!(timeout(TEST_TIMEOUT, partial_client.read_buf(&mut received)).await.unwrap().unwrap(), 0);
+        assert_ne!(
+            timeout(TEST_TIMEOUT, partial_client.read_buf(&mut received)).await.unwrap().unwrap(),
+            0
+        );
     }
     let mut waiting_client = send_request(node.address(8001), "/nothing").await;
     wait_until("both requests are in flight", || async { backend.connections() == 2 }).await;

@@ -110,5 +110,8 @@ async fn config_error_does_not_block_certificate_rotation() {
     assert!(certificate_error(&server).await.is_some());
     renew("four");
     assert_eq!(server.reload(&text("")).await, ReloadOutcome::Applied);
-    assert_eq!((served_name(&server.node), certificate_error(&server).await), ("four".to_owned(), None));
+    assert_eq!(
+        (served_name(&server.node), certificate_error(&server).await),
+        ("four".to_owned(), None)
+    );
 }

@@ -11,10 +11,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use crate::queuing::{fetch_body, gated_backend};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::queuing::{fetch_body, gated_backend};
-use crate::world::{EchoClient, TestNode, unique_host, is_served, wait_until, web_rule};
+use crate::world::{EchoClient, TestNode, is_served, unique_host, wait_until, web_rule};
 
 pub(crate) async fn start_three_nodes(rule: &str) -> Vec<TestNode> {
     start_cluster(3, rule).await
@@ -109,7 +109,9 @@ async fn three_of_six_nodes_check_a_backend_and_share_results() {
         for (index, node) in nodes.iter().enumerate() {
             let backend = backend_status(node, &address).await;
             let local_name = format!("n{}", index + 1);
-            if backend.checked_here != backend.votes.contains_key(&local_name) || backend.state != "up" {
+            if backend.checked_here != backend.votes.contains_key(&local_name)
+                || backend.state != "up"
+            {
                 return false;
             }
             checkers.insert(backend.votes.into_keys().collect::<Vec<_>>());
@@ -161,13 +163,15 @@ async fn least_connections_uses_cluster_wide_load() {
         }
     }
     for node in &nodes {
-        let local_active = backend_status(node, &a).await.active + backend_status(node, &b).await.active;
+        let local_active =
+            backend_status(node, &a).await.active + backend_status(node, &b).await.active;
         assert_eq!(local_active, 2, "`active` is the node's own");
     }
     drop(open_clients);
     for node in &nodes {
         wait_until("they are gone everywhere", || async {
-            backend_status(node, &a).await.cluster_active + backend_status(node, &b).await.cluster_active
+            backend_status(node, &a).await.cluster_active
+                + backend_status(node, &b).await.cluster_active
                 == 0
         })
         .await;
@@ -177,7 +181,8 @@ async fn least_connections_uses_cluster_wide_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn in_flight_requests_are_counted_across_nodes() {
     let response_permits = Arc::new(Semaphore::new(0));
-    let (a, b) = (gated_backend("a", &response_permits).await, gated_backend("b", &response_permits).await);
+    let (a, b) =
+        (gated_backend("a", &response_permits).await, gated_backend("b", &response_permits).await);
     let (a, b) = (a.address.to_string(), b.address.to_string());
     for policy in ["least_connections", "peak_ewma"] {
         let keys = format!("protocol: http, balance: {policy}, backends: [\"{a}\", \"{b}\"]");
@@ -189,7 +194,8 @@ async fn in_flight_requests_are_counted_across_nodes() {
                 wait_until("the request is known everywhere", || async {
                     let active_a = backend_status(node, &a).await.cluster_active;
                     let active_b = backend_status(node, &b).await.cluster_active;
-                    (active_a.max(active_b), active_a.min(active_b)) == (count.div_ceil(2), count / 2)
+                    (active_a.max(active_b), active_a.min(active_b))
+                        == (count.div_ceil(2), count / 2)
                 })
                 .await;
             }
@@ -278,7 +284,8 @@ async fn connection_caps_are_shared_and_freed_slots_are_usable_anywhere() {
             // The proxy detects the disconnect after a short delay.
             let next = tokio::time::timeout(TEST_TIMEOUT, async {
                 loop {
-                    if let Some(client) = connect_clients(std::slice::from_ref(node), 1).await.pop() {
+                    if let Some(client) = connect_clients(std::slice::from_ref(node), 1).await.pop()
+                    {
                         return client;
                     }
                 }
@@ -312,7 +319,11 @@ async fn queued_connection_gets_backend_slot_freed_by_another_node() {
 }
 
 /// Sends at the maximum allowed rate, and returns the number of bytes echoed within `duration`.
-async fn measure_throughput(address: std::net::SocketAddr, warmup: Duration, duration: Duration) -> u64 {
+async fn measure_throughput(
+    address: std::net::SocketAddr,
+    warmup: Duration,
+    duration: Duration,
+) -> u64 {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut reader, mut writer) = stream.into_split();
     let sender = tokio::spawn(async move {
@@ -321,7 +332,8 @@ async fn measure_throughput(address: std::net::SocketAddr, warmup: Duration, dur
     });
     let (started_at, mut buffer, mut bytes) = (Instant::now(), vec![0; 64 * 1024], 0);
     while started_at.elapsed() < warmup + duration {
-        let read = tokio::time::timeout(TEST_TIMEOUT, reader.read(&mut buffer)).await.unwrap().unwrap();
+        let read =
+            tokio::time::timeout(TEST_TIMEOUT, reader.read(&mut buffer)).await.unwrap().unwrap();
         if started_at.elapsed() > warmup {
             bytes += read as u64;
         }
@@ -346,14 +358,16 @@ async fn bandwidth_is_shared_and_single_active_node_gets_all_of_it() {
     let sum: f64 = shares.iter().sum();
     println!("{shares:.3?}, together {sum:.3}");
     assert!((0.85..1.1).contains(&sum) && shares.iter().all(|share| *share > 0.2), "{shares:?}");
-    let single_node_share = measure_throughput(nodes[1].address(8001), warmup, duration).await as f64 / allowed_bytes;
+    let single_node_share =
+        measure_throughput(nodes[1].address(8001), warmup, duration).await as f64 / allowed_bytes;
     println!("alone {single_node_share:.3}");
     assert!((0.9..1.1).contains(&single_node_share), "{single_node_share}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_endpoint_reports_connectivity_in_both_directions() {
-    let mut nodes = start_three_nodes("backends: [\"127.0.0.1:1\"], health_check: { type: none }").await;
+    let mut nodes =
+        start_three_nodes("backends: [\"127.0.0.1:1\"], health_check: { type: none }").await;
     wait_until("each link works in both directions", || async {
         let links: PeerLinks = nodes[0].get_json("/api/v1/peers").await;
         let names: BTreeSet<_> = links.peers.iter().map(|link| &*link.node).collect();

@@ -40,7 +40,8 @@ async fn any_node_lists_and_kills_connections_of_all_nodes() {
         let mut by_node: Vec<_> =
             all.nodes.iter().map(|node| (node.node.clone(), &node.answer)).collect();
         by_node.sort_by(|a, b| a.0.cmp(&b.0));
-        by_node.into_iter()
+        by_node
+            .into_iter()
             .map(|(name, local)| (name, local.total, local.connections.len(), local.more))
             .collect()
     };
@@ -71,8 +72,10 @@ async fn any_node_lists_and_kills_connections_of_all_nodes() {
     let by_id = ConnectionFilter { id, ..Default::default() };
     let killed = admin_client(&nodes[0]).kill_connections(&by_id, true).await.unwrap();
     assert_eq!(killed.nodes.iter().map(|node| node.answer.killed).sum::<u64>(), 1);
-    wait_until("it is gone", || async { list().await.nodes.iter().all(|node| node.answer.total < 3) })
-        .await;
+    wait_until("it is gone", || async {
+        list().await.nodes.iter().all(|node| node.answer.total < 3)
+    })
+    .await;
 
     // Close the connections of one node, then the connections of all nodes.
     let backend = Some(backend.address.to_string());
@@ -101,7 +104,8 @@ async fn filters_by_backend_name_and_rejects_kill_without_filter() {
     let error = admin_client(&node).kill_connections(&ConnectionFilter::default(), true).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("select the connections to close"), "{error}");
-    let typo = admin_client(&node).get_json::<Connections>("/api/v1/connections?clinet=10.0.0.1").await;
+    let typo =
+        admin_client(&node).get_json::<Connections>("/api/v1/connections?clinet=10.0.0.1").await;
     assert!(typo.unwrap_err().to_string().contains("`clinet`"));
     assert!(open_clients[0].echoes().await);
 }

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::certificates::self_signed;
 use crate::support::backend::Backend;
-use crate::world::{TestNode, unique_host, is_served, wait_until};
+use crate::world::{TestNode, is_served, unique_host, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn docs_list_every_metric_status_field_and_reason() {
@@ -41,8 +41,10 @@ async fn docs_list_every_metric_status_field_and_reason() {
                  Content-Length: 0\r\nConnection: close\r\n\r\n";
     client.write_all(call).await.unwrap();
     client.read_to_end(&mut Vec::new()).await.unwrap();
-    wait_until("the session has ended", || async { node.metrics().await.contains("reason=\"ok\"") })
-        .await;
+    wait_until("the session has ended", || async {
+        node.metrics().await.contains("reason=\"ok\"")
+    })
+    .await;
     let page = include_str!("../../docs/metrics.md");
 
     let exported: BTreeSet<String> = node
@@ -93,7 +95,8 @@ fn collect_field_paths(path: &str, view: &Value, out: &mut BTreeSet<String>) {
         }
         // An absent section or an empty list has no fields.
         Value::Null if path == "gossip.state" => {}
-        Value::Array(children) if ["overlay", "unserved"].contains(&path) && children.is_empty() => {}
+        Value::Array(children)
+            if ["overlay", "unserved"].contains(&path) && children.is_empty() => {}
         _ => drop(out.insert(path.to_owned())),
     }
 }

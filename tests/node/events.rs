@@ -38,7 +38,9 @@ impl EventFollower {
                 self.events.extend(events.map(|event| (event.kind, event.subject, event.seen_by)));
             }
         };
-        timeout(TEST_TIMEOUT, poll).await.unwrap_or_else(|_| panic!("no such event: {kind} {subject}"))
+        timeout(TEST_TIMEOUT, poll)
+            .await
+            .unwrap_or_else(|_| panic!("no such event: {kind} {subject}"))
     }
 
     fn count(&self, kind: &str, subject: &str) -> usize {
@@ -129,7 +131,8 @@ async fn config_rejection_and_recovery_are_each_reported_once() {
     }
     let mut follower = EventFollower::default();
     follower.wait_for_event(&node, "config_reloaded", "local").await;
-    let event = follower.events.iter().map(|event| &*event.0).filter(|kind| kind.starts_with("config"));
+    let event =
+        follower.events.iter().map(|event| &*event.0).filter(|kind| kind.starts_with("config"));
     let expected = [
         "config_refused",
         "config_reloaded",

@@ -4,7 +4,7 @@ use serde_json::json;
 use tidegate::admin::api_types::{Events, Members, Status};
 use tidegate::admin::commands::CommandKind;
 
-use crate::overrides::{start_three_nodes, run_command};
+use crate::overrides::{run_command, start_three_nodes};
 use crate::support::backend::Backend;
 use crate::world::{TestNode, backends_yaml, wait_until};
 

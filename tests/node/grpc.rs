@@ -29,7 +29,8 @@ async fn example_routes_calls_only_to_serving_backends() {
         let backends: Backends = node.get_json("/api/v1/backends").await;
         backends.backends.into_iter().map(|backend| backend.last_check).collect::<Vec<_>>()
     };
-    wait_until("both were checked", || async { checks().await == ["NOT_SERVING", "SERVING"] }).await;
+    wait_until("both were checked", || async { checks().await == ["NOT_SERVING", "SERVING"] })
+        .await;
     let mut client = GrpcClient::connect(node.address(8001)).await;
     for _ in 0..5 {
         client.unary("Echo", Bytes::from("a")).await.unwrap();

@@ -8,7 +8,7 @@ use tidegate::cli::keys;
 use tidegate::cluster::transport::keyring::KeyId;
 
 use crate::support::backend::Backend;
-use crate::world::{TestNode, backends_yaml, unique_host, is_served, wait_until, web_rule};
+use crate::world::{TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule};
 
 struct EncryptedCluster {
     nodes: Vec<TestNode>,
@@ -20,7 +20,8 @@ impl EncryptedCluster {
     /// Starts three nodes that share a limit of 30 per hour. Each has its own copy of the key file.
     async fn start(backend: &Backend) -> EncryptedCluster {
         let dir = tempfile::tempdir().unwrap();
-        let files: Vec<PathBuf> = (0..3).map(|index| dir.path().join(format!("k{index}"))).collect();
+        let files: Vec<PathBuf> =
+            (0..3).map(|index| dir.path().join(format!("k{index}"))).collect();
         keys::generate(&files[0]).unwrap();
         for other in &files[1..] {
             fs::copy(&files[0], other).unwrap();
@@ -81,7 +82,8 @@ impl EncryptedCluster {
             dropped.extend(metrics.lines().filter_map(|line| {
                 let rest = line.strip_prefix("tidegate_gossip_dropped_total{reason=\"")?;
                 let (reason, count) = rest.split_once("\"} ")?;
-                let is_crypto_error = ["unknown_key", "bad_seal", "replay", "plaintext"].contains(&reason);
+                let is_crypto_error =
+                    ["unknown_key", "bad_seal", "replay", "plaintext"].contains(&reason);
                 (is_crypto_error && count != "0").then(|| line.to_owned())
             }));
         }
@@ -152,7 +154,11 @@ async fn invalid_key_file_is_ignored_and_reported() {
         assert_eq!(gossip.keys, [1]);
         // A full reload rereads the key file, so it reports the error too.
         let text = fs::read_to_string(&node.file).unwrap();
-        assert_eq!(node.node.reload(&node.file).await, tidegate::node::ReloadOutcome::Rejected, "{text}");
+        assert_eq!(
+            node.node.reload(&node.file).await,
+            tidegate::node::ReloadOutcome::Rejected,
+            "{text}"
+        );
     }
     cluster.wait_for_keys(&[1]).await;
     fs::write(file, valid).unwrap();

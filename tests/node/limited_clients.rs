@@ -20,11 +20,13 @@ async fn client_rejected_by_two_nodes_is_listed_once_on_every_node() {
     let backend = Backend::echo().await;
     // All nodes share one bucket, and no token is refilled during the test.
     let limit = "rate_limit: { limit: 3, window: \"1h\" }";
-    let mut nodes = start_three_nodes(&format!("backends: [\"{}\"], {limit}", backend.address)).await;
+    let mut nodes =
+        start_three_nodes(&format!("backends: [\"{}\"], {limit}", backend.address)).await;
     let (frequent_client, occasional_client) = ("127.0.0.2", "127.0.0.3");
     let mut admitted = 0;
     for attempt in 0..13 {
-        admitted += usize::from(is_served_from(frequent_client, nodes[attempt % 2].address(8001)).await);
+        admitted +=
+            usize::from(is_served_from(frequent_client, nodes[attempt % 2].address(8001)).await);
     }
     assert_eq!(admitted, 3);
     assert!(is_served_from(occasional_client, nodes[2].address(8001)).await);
@@ -33,7 +35,10 @@ async fn client_rejected_by_two_nodes_is_listed_once_on_every_node() {
         let all: LimitedClients = node.get_json(&format!("{CLIENTS_PATH}?nodes=all")).await;
         assert!(all.missing.is_empty(), "{:?}", all.missing);
         let [client] = &*all.clients else { panic!("{:?}", all.clients) };
-        assert_eq!((&*client.client, &*client.by, &*client.limit), (frequent_client, "address", "web"));
+        assert_eq!(
+            (&*client.client, &*client.by, &*client.limit),
+            (frequent_client, "address", "web")
+        );
         assert_eq!((client.refused_5m, &*client.scope), (10, "cluster"));
         let rejecting_nodes: Vec<&str> = client.nodes.keys().map(String::as_str).collect();
         assert_eq!(rejecting_nodes, ["n1", "n2"], "it was never refused at the third");
@@ -42,9 +47,11 @@ async fn client_rejected_by_two_nodes_is_listed_once_on_every_node() {
     }
     let local: LimitedClients = nodes[2].get_json(CLIENTS_PATH).await;
     assert_eq!(local.clients, []);
-    let other: LimitedClients = nodes[0].get_json(&format!("{CLIENTS_PATH}?client={occasional_client}")).await;
+    let other: LimitedClients =
+        nodes[0].get_json(&format!("{CLIENTS_PATH}?client={occasional_client}")).await;
     assert_eq!(other.clients, []);
-    let network: LimitedClients = nodes[0].get_json(&format!("{CLIENTS_PATH}?client=127.0.0.0/8")).await;
+    let network: LimitedClients =
+        nodes[0].get_json(&format!("{CLIENTS_PATH}?client=127.0.0.0/8")).await;
     assert_eq!(network.clients.len(), 1);
 
     // The rejections of a crashed or partitioned node are unknown, and the response reports this.
@@ -132,7 +139,8 @@ async fn lists_clients_at_connection_cap_or_bandwidth_limit() {
     wait_until("the sender is throttled", || async {
         let limited: LimitedClients = node.get_json(CLIENTS_PATH).await;
         let throttled = limited.clients.iter().find(|client| client.counts == "upload");
-        throttled.is_some_and(|throttled| throttled.client == "127.0.0.1" && throttled.allowed == 1024.0)
+        throttled
+            .is_some_and(|throttled| throttled.client == "127.0.0.1" && throttled.allowed == 1024.0)
     })
     .await;
 }

@@ -2,36 +2,37 @@
 //! reload, drain, and cluster-wide limits.
 
 mod access_control;
+mod backend_down;
 mod certificates;
+mod client_hello;
 mod cluster;
 mod commands;
 mod connections;
-mod shutdown;
+mod cors;
+mod docs;
 mod events;
 #[path = "../support/pages.rs"]
 mod examples;
 mod forget;
-mod backend_down;
 mod grpc;
 #[path = "../support/grpc.rs"]
 mod grpc_peers;
-mod client_hello;
 mod keys;
 mod limited_clients;
 mod metrics;
 mod overrides;
-mod docs;
+mod queuing;
 mod reload;
 mod retries;
 mod route_overrides;
-mod tls_sessions;
 mod running_config;
+mod shutdown;
 mod sockets;
 mod startup;
 #[path = "../support/mod.rs"]
 mod support;
 mod tickets;
 mod tls_modes;
+mod tls_sessions;
 mod user_limits;
-mod queuing;
 mod world;

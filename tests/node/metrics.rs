@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::certificates::self_signed;
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::world::{TestNode, unique_host, is_served};
+use crate::world::{TestNode, is_served, unique_host};
 
 const CONFIG: &str = include_str!("metrics/rules.yaml");
 /// The series of every node.

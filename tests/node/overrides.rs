@@ -17,7 +17,9 @@ use crate::running_config;
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::ports::free_port;
-use crate::world::{EchoClient, TestNode, backends_yaml, unique_host, is_served, wait_until, web_rule};
+use crate::world::{
+    EchoClient, TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -102,7 +104,8 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
     assert_eq!(message.unwrap(), "127.0.0.1 is banned for 1h");
     let started_at = Instant::now();
     for node in &nodes {
-        wait_until("the client is refused", || async { !is_served(node.address(8001)).await }).await;
+        wait_until("the client is refused", || async { !is_served(node.address(8001)).await })
+            .await;
     }
     let elapsed = started_at.elapsed();
     println!("refused everywhere after {elapsed:?}");
@@ -113,7 +116,11 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
         let bans: Bans = node.get_json("/api/v1/bans").await;
         assert_eq!((bans.bans.len(), bans.bans[0].client.as_str()), (1, "127.0.0.1"));
         assert_eq!((bans.bans[0].by.as_str(), bans.bans[0].cut), ("n1", false));
-        assert!(bans.bans[0].left_s.is_some_and(|seconds_left| (3500.0..=3600.0).contains(&seconds_left)));
+        assert!(
+            bans.bans[0]
+                .left_s
+                .is_some_and(|seconds_left| (3500.0..=3600.0).contains(&seconds_left))
+        );
         assert!(outcome_count(node, "banned").await >= 1);
         let status: Status = node.get_json("/api/v1/status").await;
         assert_eq!(status.bans, 1);
@@ -132,7 +139,8 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
     }
     assert!(started_at.elapsed() < SECOND, "{:?}", started_at.elapsed());
     for node in &nodes {
-        wait_until("the cut is counted", || async { outcome_count(node, "ban_cut").await == 1 }).await;
+        wait_until("the cut is counted", || async { outcome_count(node, "ban_cut").await == 1 })
+            .await;
     }
 
     run_command(&nodes[2], CommandKind::Unban, json!({ "client": "127.0.0.0/30" })).await.unwrap();
@@ -142,7 +150,8 @@ async fn ban_reaches_all_nodes_and_optionally_closes_connections() {
     assert!(error.contains("127.0.0.2 is not banned"), "{error}");
     run_command(&nodes[2], CommandKind::Unban, json!({ "client": "127.0.0.1" })).await.unwrap();
     for node in &nodes {
-        wait_until("the client is served again", || async { is_served(node.address(8001)).await }).await;
+        wait_until("the client is served again", || async { is_served(node.address(8001)).await })
+            .await;
     }
 }
 
@@ -165,7 +174,10 @@ async fn drained_backend_keeps_open_connections_and_gets_no_new_ones() {
         run_command(&nodes[1], CommandKind::Drain, json!({ "backend": backend })).await.unwrap();
     assert_eq!(message, format!("{backend} is drained in web"));
     for node in &nodes {
-        wait_until("it is shown as drained", || async { backend_state(node, &drained).await == "drain" }).await;
+        wait_until("it is shown as drained", || async {
+            backend_state(node, &drained).await == "drain"
+        })
+        .await;
     }
     let before = drained.connections();
     for node in &nodes {
@@ -185,7 +197,8 @@ async fn drained_backend_keeps_open_connections_and_gets_no_new_ones() {
     }
     run_command(&nodes[2], CommandKind::Undrain, json!({ "backend": backend })).await.unwrap();
     for node in &nodes {
-        wait_until("it is up again", || async { backend_state(node, &drained).await == "up" }).await;
+        wait_until("it is up again", || async { backend_state(node, &drained).await == "up" })
+            .await;
     }
     for _ in 0..2 {
         assert!(is_served(nodes[0].address(8001)).await);
@@ -213,7 +226,8 @@ async fn drain_with_cut_closes_backend_connections_on_all_nodes() {
     let expected = format!("{backend} is drained in web; its open connections are closed");
     assert_eq!(message, expected);
     for node in &nodes {
-        wait_until("the cut is counted", || async { outcome_count(node, "drain_cut").await == 1 }).await;
+        wait_until("the cut is counted", || async { outcome_count(node, "drain_cut").await == 1 })
+            .await;
     }
     let mut still_open = 0;
     for client in &mut open_clients {
@@ -223,7 +237,8 @@ async fn drain_with_cut_closes_backend_connections_on_all_nodes() {
 
     // Repeat with new connections. Connections to a restored backend stay open.
     run_command(&nodes[0], CommandKind::Undrain, json!({ "backend": backend })).await.unwrap();
-    wait_until("it is up again", || async { backend_state(&nodes[2], &drained).await == "up" }).await;
+    wait_until("it is up again", || async { backend_state(&nodes[2], &drained).await == "up" })
+        .await;
     let mut new_clients = Vec::new();
     for _ in 0..2 {
         let mut client = EchoClient::connect(nodes[2].address(8001)).await.unwrap();
@@ -302,14 +317,15 @@ async fn commands_apply_before_returning_and_warn_if_not_persisted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend()
-{
+async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
-    let unreachable_address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let unreachable_address =
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let check = ", health_check: { interval: 50ms, timeout: 100ms, rise: 1, fall: 1 }";
     let hosts = [unique_host(), unique_host()];
-    let config =
-        |index: usize, backends: String, extra_keys: &str| node_config(index, &hosts, &format!("{backends}{check}{extra_keys}"), "");
+    let config = |index: usize, backends: String, extra_keys: &str| {
+        node_config(index, &hosts, &format!("{backends}{check}{extra_keys}"), "")
+    };
     let initial_backends = backends_yaml(&[&first]);
     let mut nodes = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -330,7 +346,8 @@ async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend()
     .await
     .unwrap();
     for node in &nodes {
-        wait_until("the added one is up", || async { backend_state(node, &second).await == "up" }).await;
+        wait_until("the added one is up", || async { backend_state(node, &second).await == "up" })
+            .await;
         let response: Backends = node.get_json("/api/v1/backends").await;
         wait_until("the dead one is there", || async {
             let response: Backends = node.get_json("/api/v1/backends").await;
@@ -344,13 +361,20 @@ async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend()
     }
     let duplicate_error =
         run_command(&nodes[1], CommandKind::Add, json!({ "backend": address })).await.unwrap_err();
-    assert!(duplicate_error.contains("has") && duplicate_error.contains("already"), "{duplicate_error}");
+    assert!(
+        duplicate_error.contains("has") && duplicate_error.contains("already"),
+        "{duplicate_error}"
+    );
 
     let weight = json!({ "backend": address, "weight": 7 });
     run_command(&nodes[1], CommandKind::SetWeight, weight).await.unwrap();
-    run_command(&nodes[0], CommandKind::Remove, json!({ "backend": unreachable_address.to_string() }))
-        .await
-        .unwrap();
+    run_command(
+        &nodes[0],
+        CommandKind::Remove,
+        json!({ "backend": unreachable_address.to_string() }),
+    )
+    .await
+    .unwrap();
     for node in &nodes {
         wait_until("weight and removal are shown", || async {
             let response: Backends = node.get_json("/api/v1/backends").await;
@@ -374,7 +398,10 @@ async fn backend_overrides_apply_on_all_nodes_until_reload_changes_backend()
 
     // An unrelated reload keeps the override. A reload that changes the backend ends it on that
     // node.
-    assert_eq!(nodes[0].reload(&config(0, initial_backends.clone(), ", idle_timeout: 5m")).await, ReloadOutcome::Applied);
+    assert_eq!(
+        nodes[0].reload(&config(0, initial_backends.clone(), ", idle_timeout: 5m")).await,
+        ReloadOutcome::Applied
+    );
     assert_eq!(backend_state(&nodes[0], &first).await, "gone");
     let changed = format!("backends: [{{ address: \"{}\", weight: 2 }}]", first.address);
     assert_eq!(nodes[0].reload(&config(0, changed, "")).await, ReloadOutcome::Applied);
@@ -413,7 +440,10 @@ async fn overrides_persist_across_single_and_full_restart() {
     // One node restarts while the other is running.
     drop(second);
     let second = start(1).await;
-    assert!(!is_served_from("127.0.0.9", second.address(8001)).await, "a banned client was admitted after the restart");
+    assert!(
+        !is_served_from("127.0.0.9", second.address(8001)).await,
+        "a banned client was admitted after the restart"
+    );
     assert!(is_served_from("127.0.0.7", second.address(8001)).await);
 
     // All nodes stop together, so the first to restart has no peer.
@@ -448,19 +478,33 @@ async fn standalone_node_accepts_commands_and_explains_errors() {
         (CommandKind::Ban, json!({ "client": "0.0.0.0/0" }), "--wide"),
         (CommandKind::Ban, json!({ "client": "here" }), "neither an address nor a network"),
         (CommandKind::Unban, json!({ "client": "10.0.0.1" }), "is not banned"),
-        (CommandKind::Drain, json!({ "backend": "10.0.0.1:80" }), &*format!("{shared_backend} (web)")),
+        (
+            CommandKind::Drain,
+            json!({ "backend": "10.0.0.1:80" }),
+            &*format!("{shared_backend} (web)"),
+        ),
         (CommandKind::Drain, json!({ "backend": &address, "rule": "wbe" }), "available: web, api"),
         (CommandKind::Undrain, json!({ "backend": &address }), "is not drained"),
         (CommandKind::Add, json!({ "backend": "10.0.0.1:80" }), "select a rule with `--rule`"),
         (CommandKind::Add, json!({ "backend": format!("{host}:8001"), "rule": "web" }), "a loop"),
-        (CommandKind::SetWeight, json!({ "backend": &shared_backend, "weight": 1 }), "several rules"),
-        (CommandKind::Remove, json!({ "backend": &shared_backend, "rule": "web" }), "the last backend"),
+        (
+            CommandKind::SetWeight,
+            json!({ "backend": &shared_backend, "weight": 1 }),
+            "several rules",
+        ),
+        (
+            CommandKind::Remove,
+            json!({ "backend": &shared_backend, "rule": "web" }),
+            "the last backend",
+        ),
     ] {
         let error = run_command(&node, kind, body.clone()).await.unwrap_err();
         assert!(error.contains(expected), "{body}: {error}");
     }
     // The command applies to every rule that has the backend.
-    let message = run_command(&node, CommandKind::Drain, json!({ "backend": &shared_backend })).await.unwrap();
+    let message = run_command(&node, CommandKind::Drain, json!({ "backend": &shared_backend }))
+        .await
+        .unwrap();
     assert!(
         message.contains("in web, api; no other backend is available, so clients of web "),
         "{message}"
@@ -495,9 +539,11 @@ async fn bans_and_drains_are_not_blocked_by_pending_reload() {
         run_command(&node, CommandKind::Drain, json!({ "backend": first.address.to_string() }))
             .await
             .unwrap();
-        wait_until("it is drained", || async { backend_state(&node, &first).await == "drain" }).await;
+        wait_until("it is drained", || async { backend_state(&node, &first).await == "drain" })
+            .await;
         run_command(&node, CommandKind::Ban, json!({ "client": "127.0.0.1" })).await.unwrap();
-        wait_until("the client is refused", || async { !is_served(node.address(8001)).await }).await;
+        wait_until("the client is refused", || async { !is_served(node.address(8001)).await })
+            .await;
     };
     tokio::select! {
         _ = node.reload(&hanging_config) => panic!("the reload did not wait"),
@@ -520,7 +566,8 @@ async fn commands_accept_dns_backend_by_name_or_address() {
     let name = format!("localhost:{}", first.address.port());
     let rule = format!("backends: [\"{name}\", \"{}\"]", second.address);
     let node = TestNode::start(host, &web_rule(host, &rule)).await;
-    wait_until("the name has its address", || async { backend_state(&node, &first).await == "up" }).await;
+    wait_until("the name has its address", || async { backend_state(&node, &first).await == "up" })
+        .await;
     for drained in [&name, &address] {
         for undrained in [&name, &address] {
             let case = format!("drained as {drained}, undrained as {undrained}");
@@ -560,7 +607,8 @@ async fn rejects_adding_existing_backend_under_other_name_or_address() {
     let name = format!("localhost:{}", backend.address.port());
     for (configured, added) in [(&address, &name), (&name, &address)] {
         let host = unique_host();
-        let node = TestNode::start(host, &web_rule(host, &format!("backends: [\"{configured}\"]"))).await;
+        let node =
+            TestNode::start(host, &web_rule(host, &format!("backends: [\"{configured}\"]"))).await;
         wait_until("it is up", || async { backend_state(&node, &backend).await == "up" }).await;
         let error = run_command(&node, CommandKind::Add, json!({ "backend": added })).await;
         let error = error.unwrap_err();
@@ -577,7 +625,8 @@ async fn rejects_adding_existing_backend_under_other_name_or_address() {
     );
     let node = TestNode::start(host, &rule).await;
     for listener_address in [format!("127.0.0.1:{port}"), format!("localhost:{port}")] {
-        let error = run_command(&node, CommandKind::Add, json!({ "backend": listener_address })).await;
+        let error =
+            run_command(&node, CommandKind::Add, json!({ "backend": listener_address })).await;
         assert!(error.as_ref().is_err_and(|why| why.contains("a loop")), "{error:?}");
     }
     // A configuration may list a backend twice. The second entry reports why it gets no traffic.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::overrides::run_command;
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::world::{EchoClient, TestNode, unique_host, is_served, wait_until};
+use crate::world::{EchoClient, TestNode, is_served, unique_host, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delayed_connection_uses_new_limit_after_reload() {
@@ -46,8 +46,7 @@ async fn delayed_connection_uses_new_limit_after_reload() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn queued_connection_uses_capacity_added_by_reload_or_command()
-{
+async fn queued_connection_uses_capacity_added_by_reload_or_command() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
     let host = unique_host();
     let config = |limit: u32, extra_backends: &str| {
@@ -87,7 +86,10 @@ async fn queued_connection_uses_capacity_added_by_reload_or_command()
 }
 
 /// Responds to each request with `name`. Each response requires a permit from `response_permits`.
-pub(crate) async fn gated_backend(name: &'static str, response_permits: &Arc<Semaphore>) -> Backend {
+pub(crate) async fn gated_backend(
+    name: &'static str,
+    response_permits: &Arc<Semaphore>,
+) -> Backend {
     let response_permits = Arc::clone(response_permits);
     Backend::start(move |mut stream| {
         let response_permits = Arc::clone(&response_permits);
@@ -114,14 +116,18 @@ pub(crate) async fn fetch_body(address: SocketAddr) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await.unwrap();
     let mut response = String::new();
-    timeout(TEST_TIMEOUT, stream.read_to_string(&mut response)).await.expect("the request timed out").unwrap();
+    timeout(TEST_TIMEOUT, stream.read_to_string(&mut response))
+        .await
+        .expect("the request timed out")
+        .unwrap();
     response.rsplit("\r\n\r\n").next().unwrap().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn request_in_backend_queue_survives_reload() {
     let (old_permits, new_permits) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(100)));
-    let (old, new) = (gated_backend("old", &old_permits).await, gated_backend("new", &new_permits).await);
+    let (old, new) =
+        (gated_backend("old", &old_permits).await, gated_backend("new", &new_permits).await);
     let [old, new] = [&old, &new].map(|backend| format!("backends: [\"{}\"]", backend.address));
     let route = |name: &str, backends: &str| format!("routes: [{{ name: {name}, {backends} }}]");
     for (before, after, served_by) in [

@@ -7,7 +7,7 @@ use tidegate::node::ReloadOutcome;
 
 use crate::support::backend::Backend;
 use crate::support::ports::free_port;
-use crate::world::{EchoClient, TestNode, unique_host, is_served};
+use crate::world::{EchoClient, TestNode, is_served, unique_host};
 
 fn rule(name: &str, listen: &str, backend: &Backend, extra_keys: &str) -> String {
     format!(
@@ -49,7 +49,10 @@ async fn reload_changes_rules_and_keeps_open_connections() {
     assert!(is_served(node.address(8001)).await);
     let connections_before = new_backend.connections();
     assert!(is_served(node.address(8002)).await && is_served(node.address(8004)).await);
-    assert!(new_backend.connections() >= connections_before + 2, "the changed rule has not moved to its new backend");
+    assert!(
+        new_backend.connections() >= connections_before + 2,
+        "the changed rule has not moved to its new backend"
+    );
     assert!(!is_served(node.address(8003)).await, "the removed rule still listens");
     let status: Status = node.get_json("/api/v1/status").await;
     let changes: Vec<_> = status.config.changed_rules.iter().map(ToString::to_string).collect();
@@ -190,7 +193,8 @@ async fn listener_switches_between_wildcard_and_specific_address() {
     // It listens on every address, so no other test may have the port.
     let port = free_port(Ipv4Addr::UNSPECIFIED.into());
     let (wildcard, specific) = (format!("0.0.0.0:{port}"), format!("{host}:{port}"));
-    let config_listening_on = |listen: &str| format!("rules:\n{}", rule("web", listen, &backend, ""));
+    let config_listening_on =
+        |listen: &str| format!("rules:\n{}", rule("web", listen, &backend, ""));
     let node = TestNode::start(host, &config_listening_on(&wildcard)).await;
     let mut client = EchoClient::connect(node.address(port)).await.unwrap();
     assert!(client.echoes().await);

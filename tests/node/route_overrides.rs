@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::overrides::{wait_for_convergence, run_command};
+use crate::overrides::{run_command, wait_for_convergence};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::world::{TestNode, unique_host, wait_until};
@@ -128,25 +128,41 @@ cluster: {{ node_name: "{address}", bind_addr: "{address}:9090", peers: ["{}:909
     // Force the slow request onto the backend that will be drained.
     run_command(&nodes[0], Drain, json!({ "backend": kept_address })).await.unwrap();
     for node in &nodes {
-        wait_until("the other is out", || async { responders(node.address(8001), "/a").await == ["goes"] }).await;
+        wait_until("the other is out", || async {
+            responders(node.address(8001), "/a").await == ["goes"]
+        })
+        .await;
     }
     let slow = send(nodes[1].address(8001), "/a/slow").await;
     timeout(TEST_TIMEOUT, gate.arrived.acquire()).await.unwrap().unwrap().forget();
     run_command(&nodes[1], Undrain, json!({ "backend": kept_address })).await.unwrap();
 
-    wait_until("the other is back", || async { backend_state(&nodes[0], "web/a", &kept).await == "up 1" })
-        .await;
+    wait_until("the other is back", || async {
+        backend_state(&nodes[0], "web/a", &kept).await == "up 1"
+    })
+    .await;
 
     let body = json!({ "backend": drained_address, "rule": "web", "route": "a" });
     let message = run_command(&nodes[0], Drain, body).await.unwrap();
     assert_eq!(message, format!("{drained_address} is drained in web/a"));
     for node in &nodes {
-        wait_until("it is shown", || async { backend_state(node, "web/a", &drained).await == "drain 1" }).await;
-        wait_until("the other is back", || async { backend_state(node, "web/a", &kept).await == "up 1" }).await;
+        wait_until("it is shown", || async {
+            backend_state(node, "web/a", &drained).await == "drain 1"
+        })
+        .await;
+        wait_until("the other is back", || async {
+            backend_state(node, "web/a", &kept).await == "up 1"
+        })
+        .await;
         assert_eq!(responders(node.address(8001), "/a").await, ["stays"]);
-        assert_eq!(responders(node.address(8001), "/").await, ["goes"], "it was drained in the rule as well");
+        assert_eq!(
+            responders(node.address(8001), "/").await,
+            ["goes"],
+            "it was drained in the rule as well"
+        );
         let status: Status = node.get_json("/api/v1/status").await;
-        let listed: Vec<_> = status.overlay.iter().map(|entry| (&*entry.rule, &*entry.act)).collect();
+        let listed: Vec<_> =
+            status.overlay.iter().map(|entry| (&*entry.rule, &*entry.act)).collect();
         assert_eq!(listed, [("web/a", "drain")]);
         let rules: Rules = node.get_json("/api/v1/rules").await;
         assert_eq!((rules.rules[0].backends_up, rules.rules[0].backends_total), (2, 3));
@@ -155,18 +171,29 @@ cluster: {{ node_name: "{address}", bind_addr: "{address}:9090", peers: ["{}:909
     assert_eq!(read_responder(slow).await, "goes", "a drain ended a request");
 
     // Without a route, the backend is drained everywhere. The other requests have no alternative.
-    let message = run_command(&nodes[1], Drain, json!({ "backend": drained_address })).await.unwrap();
+    let message =
+        run_command(&nodes[1], Drain, json!({ "backend": drained_address })).await.unwrap();
     let warning = "; no other backend is available, so clients of web will be rejected";
     assert_eq!(message, format!("{drained_address} is drained in web, web/a{warning}"));
     for node in &nodes {
-        wait_until("nobody serves", || async { responders(node.address(8001), "/").await == ["503"] }).await;
+        wait_until("nobody serves", || async {
+            responders(node.address(8001), "/").await == ["503"]
+        })
+        .await;
         assert_eq!(responders(node.address(8001), "/a").await, ["stays"]);
     }
-    let message = run_command(&nodes[0], Undrain, json!({ "backend": drained_address })).await.unwrap();
+    let message =
+        run_command(&nodes[0], Undrain, json!({ "backend": drained_address })).await.unwrap();
     assert_eq!(message, format!("{drained_address} is back in service in web, web/a"));
     for node in &nodes {
-        wait_until("it serves the rule", || async { responders(node.address(8001), "/").await == ["goes"] }).await;
-        wait_until("and the route", || async { responders(node.address(8001), "/a").await.len() == 2 }).await;
+        wait_until("it serves the rule", || async {
+            responders(node.address(8001), "/").await == ["goes"]
+        })
+        .await;
+        wait_until("and the route", || async {
+            responders(node.address(8001), "/a").await.len() == 2
+        })
+        .await;
     }
 }
 
@@ -211,23 +238,34 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
         assert!(error.contains(expected), "{body}: {error}");
     }
 
-    let message = run_command(&node, Add, json!({ "backend": second, "route": "a" })).await.unwrap();
+    let message =
+        run_command(&node, Add, json!({ "backend": second, "route": "a" })).await.unwrap();
     assert_eq!(message, format!("{second} was added to web/a"));
-    wait_until("both serve the route", || async { responders(node.address(8001), "/a").await.len() == 2 }).await;
+    wait_until("both serve the route", || async {
+        responders(node.address(8001), "/a").await.len() == 2
+    })
+    .await;
     assert_eq!(responders(node.address(8001), "/").await, ["one"]);
     // Name the route the way `backends` lists it.
     let weight = json!({ "backend": first, "weight": 0, "rule": "web/a" });
     run_command(&node, SetWeight, weight).await.unwrap();
-    wait_until("one has no weight", || async { backend_state(&node, "web/a", &one).await == "up 0" }).await;
+    wait_until("one has no weight", || async {
+        backend_state(&node, "web/a", &one).await == "up 0"
+    })
+    .await;
     assert_eq!(responders(node.address(8001), "/a").await, ["two"]);
     assert_eq!(backend_state(&node, "web", &one).await, "up 1");
     run_command(&node, Remove, json!({ "backend": first, "route": "a" })).await.unwrap();
-    wait_until("it is gone", || async { backend_state(&node, "web/a", &one).await == "gone" }).await;
+    wait_until("it is gone", || async { backend_state(&node, "web/a", &one).await == "gone" })
+        .await;
 
     // One command changes both the rule and its routes.
     let message = run_command(&node, SetWeight, json!({ "backend": first, "weight": 3 })).await;
     assert_eq!(message.unwrap(), format!("{first} has weight 3 in web, web/b, web/b#2"));
-    wait_until("all of them have it", || async { backend_state(&node, "web/b#2", &one).await == "up 3" }).await;
+    wait_until("all of them have it", || async {
+        backend_state(&node, "web/b#2", &one).await == "up 3"
+    })
+    .await;
 
     wait_until("all is on disk", || async {
         let saved = std::fs::read_to_string(state.path().join("state.json")).unwrap_or_default();
@@ -244,8 +282,11 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
 #[tokio::test(flavor = "multi_thread")]
 async fn route_is_served_while_any_weighted_group_has_a_backend() {
     let gate = Gate::closed();
-    let (old, new, spare) =
-        (named_backend("old", &gate).await, named_backend("new", &gate).await, named_backend("spare", &gate).await);
+    let (old, new, spare) = (
+        named_backend("old", &gate).await,
+        named_backend("new", &gate).await,
+        named_backend("spare", &gate).await,
+    );
     let host = unique_host();
     let text = format!(
         r#"
@@ -273,7 +314,10 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090" }}
     for (backend, route) in [(&spare, "canary#3"), (&new, "canary#2")] {
         run_command(&node, Drain, drain(backend, route)).await.unwrap();
     }
-    wait_until("it is out", || async { backend_state(&node, "web/canary#2", &new).await == "drain 1" }).await;
+    wait_until("it is out", || async {
+        backend_state(&node, "web/canary#2", &new).await == "drain 1"
+    })
+    .await;
     assert_eq!(responders(node.address(8001), "/").await, ["old"]);
     let status: Status = node.get_json("/api/v1/status").await;
     assert_eq!(status.unserved, []);
@@ -287,7 +331,8 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090" }}
     run_command(&node, Drain, body).await.unwrap();
     wait_until("the route is without backends", || async {
         let status: Status = node.get_json("/api/v1/status").await;
-        let unserved: Vec<_> = status.unserved.iter().map(|entry| (&*entry.rule, &*entry.why)).collect();
+        let unserved: Vec<_> =
+            status.unserved.iter().map(|entry| (&*entry.rule, &*entry.why)).collect();
         unserved == [("web/canary", "2 drained: clients are rejected")]
     })
     .await;

@@ -7,7 +7,9 @@ use tokio::time::timeout;
 
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
-use crate::world::{EchoClient, TestNode, backends_yaml, unique_host, is_served, wait_until, web_rule};
+use crate::world::{
+    EchoClient, TestNode, backends_yaml, is_served, unique_host, wait_until, web_rule,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_fails_readiness_then_closes_listeners_then_waits() {
@@ -22,7 +24,10 @@ async fn drain_fails_readiness_then_closes_listeners_then_waits() {
     let node = server.node.clone();
     let draining = tokio::spawn(async move { node.drain().await });
     wait_until("not ready", || async { server.node.check_ready().is_err() }).await;
-    assert!(is_served(server.address(8001)).await, "connections are still accepted for drain_delay");
+    assert!(
+        is_served(server.address(8001)).await,
+        "connections are still accepted for drain_delay"
+    );
     let status: Status = server.get_json("/api/v1/status").await;
     assert_eq!((status.ready, status.not_ready), (false, vec!["draining".to_owned()]));
 
@@ -30,7 +35,10 @@ async fn drain_fails_readiness_then_closes_listeners_then_waits() {
     assert!(client.echoes().await, "a live connection was cut");
     assert!(!draining.is_finished());
     drop(client);
-    timeout(TEST_TIMEOUT, draining).await.expect("the drain ends with its last connection").unwrap();
+    timeout(TEST_TIMEOUT, draining)
+        .await
+        .expect("the drain ends with its last connection")
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -37,7 +37,10 @@ rules: [{{ name: web, listen: {listen:?}, protocol: http, routes: [{{ respond: 2
     };
     // A child process of another test can hold a closed socket briefly, between fork and exec.
     let released = |port: u16| {
-        wait_until("the port is free", move || async move { TcpListener::bind((host, port)).is_ok() })
+        wait_until(
+            "the port is free",
+            move || async move { TcpListener::bind((host, port)).is_ok() },
+        )
     };
 
     write_config(&[8001]);

@@ -6,7 +6,7 @@ use serde_json::json;
 use tidegate::admin::commands::CommandKind;
 use tokio::time::timeout;
 
-use crate::overrides::{run_command, is_served_from};
+use crate::overrides::{is_served_from, run_command};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::world::{EchoClient, TestNode, backends_yaml, unique_host, web_rule};

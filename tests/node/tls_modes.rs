@@ -130,7 +130,9 @@ async fn every_example_mode_admits_and_rejects_expected_clients() {
     for _ in 0..4 {
         assert_eq!(fixture.responders(8446, Some("client.a")).await, address(8001));
     }
-    assert!([address(8000), address(8001)].contains(&fixture.responders(8446, Some("client.b")).await));
+    assert!(
+        [address(8000), address(8001)].contains(&fixture.responders(8446, Some("client.b")).await)
+    );
     for (id, expected) in [
         (Some("client.c"), "rejected without a reply"),
         (Some("revoked"), "client certificate: revoked"),
@@ -150,11 +152,15 @@ async fn every_example_mode_admits_and_rejects_expected_clients() {
 
     // A limit for each name, and none for other names.
     for _ in 0..3 {
-        assert!(fixture.responders(8447, Some("client.a")).await.starts_with(&fixture.host.to_string()));
+        assert!(
+            fixture.responders(8447, Some("client.a")).await.starts_with(&fixture.host.to_string())
+        );
     }
     let error = fixture.responders(8447, Some("client.a")).await;
     assert!(error.contains("rejected without a reply"), "{error}");
-    assert!(fixture.responders(8447, Some("client.b")).await.starts_with(&fixture.host.to_string()));
+    assert!(
+        fixture.responders(8447, Some("client.b")).await.starts_with(&fixture.host.to_string())
+    );
     assert!(fixture.responders(8447, None).await.starts_with(&fixture.host.to_string()));
 
     // Passthrough, by name.

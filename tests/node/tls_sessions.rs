@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::support::backend::Backend;
-use crate::support::tls::{TestCa, TestCert, TLS12, TLS13, received_alert, connect};
+use crate::support::tls::{TLS12, TLS13, TestCa, TestCert, connect, received_alert};
 use crate::world::{TestNode, unique_host};
 
 const NAME: &str = "web.example";

@@ -112,8 +112,5 @@ async fn equivalent_credential_encodings_share_a_quota() {
     let node = with_basic_auth("{ key: \"header:Authorization\", limit: 2, window: 1d }").await;
     let unpadded = "Authorization: basic  Ym9iOnNlY3JldA";
     let overpadded = "Authorization: BASIC Ym9iOnNlY3JldA====";
-    assert_eq!(
-        statuses(&node, 1, &[BOB, unpadded, overpadded, ALICE]).await,
-        [200, 200, 429, 200]
-    );
+    assert_eq!(statuses(&node, 1, &[BOB, unpadded, overpadded, ALICE]).await, [200, 200, 429, 200]);
 }

@@ -124,7 +124,10 @@ pub(crate) async fn is_served(address: SocketAddr) -> bool {
 }
 
 /// Polls `condition` every few milliseconds until it returns true.
-pub(crate) async fn wait_until<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
+pub(crate) async fn wait_until<F: Future<Output = bool>>(
+    description: &str,
+    mut condition: impl FnMut() -> F,
+) {
     let poll = async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -115,7 +115,8 @@ async fn ejection_needs_distinct_clients_and_success_resets_count() {
 #[tokio::test]
 async fn closing_backend_does_not_attract_single_client_sessions() {
     for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {
-        let (closing, a, b) = (closing_backend().await, Backend::echo().await, Backend::echo().await);
+        let (closing, a, b) =
+            (closing_backend().await, Backend::echo().await, Backend::echo().await);
         let mut plan = plan(&[closing.address, a.address, b.address]);
         plan.pool.policy = policy;
         let proxy = Proxy::start(plan).await;
@@ -128,9 +129,15 @@ async fn closing_backend_does_not_attract_single_client_sessions() {
                 Err(_) => drop(client),
             }
             let failed = attempt - open_connections.len() as u64;
-            let ended_count = || proxy.counts().outcomes.iter().map(|(_, count)| count).sum::<u64>();
-            crate::support::wait_until("the failed session has ended", || ended_count() == failed).await;
+            let ended_count =
+                || proxy.counts().outcomes.iter().map(|(_, count)| count).sum::<u64>();
+            crate::support::wait_until("the failed session has ended", || ended_count() == failed)
+                .await;
         }
-        assert!(open_connections.len() >= 60, "{policy:?}: only {} of 90 sessions were served", open_connections.len());
+        assert!(
+            open_connections.len() >= 60,
+            "{policy:?}: only {} of 90 sessions were served",
+            open_connections.len()
+        );
     }
 }

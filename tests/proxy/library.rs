@@ -58,7 +58,9 @@ impl App {
 
     fn active_connections(&self, address: SocketAddr) -> u32 {
         let backends = self.balancer.backends();
-        let found = backends.iter().find(|backend| backend.address.is_some_and(|endpoint| endpoint.0 == address));
+        let found = backends
+            .iter()
+            .find(|backend| backend.address.is_some_and(|endpoint| endpoint.0 == address));
         found.unwrap().active
     }
 }
@@ -93,7 +95,10 @@ async fn picks_least_loaded_allowed_backend() {
         assert_eq!((busy.connections(), free.connections()), (1, round));
     }
     assert_eq!(denied.connections(), 0);
-    assert_eq!((app.active_connections(busy.address), app.active_connections(free.address)), (1, 0));
+    assert_eq!(
+        (app.active_connections(busy.address), app.active_connections(free.address)),
+        (1, 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -207,7 +212,8 @@ async fn dropping_balancer_stops_its_tasks() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let before = tasks();
     let name: Endpoint = format!("localhost:{}", backend.address.port()).parse().unwrap();
-    let balancer = Balancer::builder().backend(name).health_check(fast_check_plan()).start().unwrap();
+    let balancer =
+        Balancer::builder().backend(name).health_check(fast_check_plan()).start().unwrap();
     wait_until("health checks run", || backend.connections() > 3).await;
     assert!(tasks() > before);
     drop(balancer);
@@ -254,7 +260,9 @@ async fn invalid_configuration_returns_start_error() {
         ("127.0.0.1:1".parse().unwrap(), "127.0.0.1:0".parse().unwrap());
     let start_error = |builder: BalancerBuilder| builder.start().unwrap_err();
     assert!(matches!(start_error(Balancer::builder()), StartError::NoBackend));
-    assert!(matches!(start_error(builder(&[one, one])), StartError::Twice(duplicate) if duplicate == one.into()));
+    assert!(
+        matches!(start_error(builder(&[one, one])), StartError::Twice(duplicate) if duplicate == one.into())
+    );
     assert!(matches!(start_error(builder(&[one, no_port])), StartError::NoPort(_)));
     let without_rate = builder(&[one]).rate_limit(0.0, 1.0);
     assert!(matches!(start_error(without_rate), StartError::NoQuota { .. }));

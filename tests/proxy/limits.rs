@@ -80,7 +80,10 @@ async fn rate_limit_delay_queues_some_and_rejects_the_rest() {
         let mut client = proxy.connect().await;
         clients.push(tokio::spawn(async move { client.read(&mut [0; 1]).await.unwrap() }));
         // Connect sequentially, so that the test knows which client waits.
-        wait_until("the connection is accepted", || proxy.counts().connections == clients.len() as u64).await;
+        wait_until("the connection is accepted", || {
+            proxy.counts().connections == clients.len() as u64
+        })
+        .await;
     }
     let mut served = 0;
     for client in clients {
@@ -114,7 +117,8 @@ async fn client_that_disconnects_while_delayed_reaches_no_backend() {
     for (sent, disconnects) in [(&b""[..], 1), (b"GET /", 2)] {
         let mut client = proxy.connect().await;
         client.write_all(sent).await.unwrap();
-        wait_until("the connection is accepted", || proxy.counts().connections == 1 + disconnects).await;
+        wait_until("the connection is accepted", || proxy.counts().connections == 1 + disconnects)
+            .await;
         if sent.is_empty() {
             drop(client)
         } else {

@@ -61,13 +61,19 @@ async fn connection_reports_addresses_and_byte_counts() {
     let connection = wait_for_state(&proxy, "relaying").await;
     assert_eq!(connection.client.0, client.local_addr().unwrap());
     assert_eq!((connection.listener.0, &*connection.rule.0), (proxy.address, "web"));
-    assert_eq!(connection.backends.iter().map(|backend| backend.0).collect::<Vec<_>>(), [backend.address]);
+    assert_eq!(
+        connection.backends.iter().map(|backend| backend.0).collect::<Vec<_>>(),
+        [backend.address]
+    );
     // The byte counts are exact, although metrics are updated only once per second.
     assert_eq!((connection.up, connection.down, connection.protocol.label()), (5, 5, "tcp"));
     assert!(connection.idle.unwrap() <= connection.age);
 
     let other = proxy.connect().await;
-    wait_until("the second connection is listed", async || list_connections(&proxy).await.len() == 2).await;
+    wait_until("the second connection is listed", async || {
+        list_connections(&proxy).await.len() == 2
+    })
+    .await;
     let listed = list_connections(&proxy).await;
     assert_eq!(listed[0].id, connection.id, "the ID is stable");
     assert_ne!(listed[1].id, connection.id);
@@ -95,7 +101,12 @@ async fn kill_closes_only_matching_connections() {
     let filter = ConnectionFilter { backends, ..Default::default() };
     assert_eq!(kill(&proxy, filter).await, 2);
     proxy.wait_for_outcome("kill_cut", 3).await;
-    assert!(list_connections(&proxy).await.iter().all(|connection| connection.backends != [first_backend]));
+    assert!(
+        list_connections(&proxy)
+            .await
+            .iter()
+            .all(|connection| connection.backends != [first_backend])
+    );
 
     let other = ConnectionFilter { rule: Some("other".into()), ..Default::default() };
     assert_eq!(kill(&proxy, other).await, 0);
@@ -124,7 +135,10 @@ async fn kills_connection_that_is_flushing_after_backend_reset() {
     client.write_u8(0).await.unwrap();
 
     let closing = wait_for_state(&proxy, "closing").await;
-    assert_eq!(closing.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(), [backend.address]);
+    assert_eq!(
+        closing.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        [backend.address]
+    );
     let filter = ConnectionFilter { id: Some(closing.id), ..Default::default() };
     assert_eq!(kill(&proxy, filter).await, 1);
     proxy.wait_for_outcome("kill_cut", 1).await;
@@ -155,7 +169,10 @@ async fn http_connection_reports_request_progress() {
     client.write_all(b": a\r\n\r\n").await.unwrap();
     let responding = wait_for_state(&proxy, "relaying").await;
     assert_eq!((responding.id, responding.requests), (idle.id, Some(1)));
-    assert_eq!(responding.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(), [backend.address]);
+    assert_eq!(
+        responding.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        [backend.address]
+    );
     wait_until("three bytes", async || list_connections(&proxy).await[0].down == 3).await;
 
     let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
@@ -206,8 +223,9 @@ async fn distinguishes_queued_request_from_one_awaiting_response() {
         connections.sort_by_key(|connection| connection.activity.label());
         connections
     };
-    let states =
-        async || -> Vec<&str> { sorted_by_state().await.iter().map(|connection| connection.activity.label()).collect() };
+    let states = async || -> Vec<&str> {
+        sorted_by_state().await.iter().map(|connection| connection.activity.label()).collect()
+    };
     wait_until("one request is queued", async || states().await == ["answering", "waiting"]).await;
     assert!(sorted_by_state().await[1].backends.is_empty());
 }
@@ -231,7 +249,10 @@ async fn http2_connection_reports_all_requests() {
     .await;
     let reported = wait_for_state(&proxy, "answering").await;
     assert_eq!(reported.protocol.label(), "http/2");
-    assert_eq!(reported.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(), [backend.address]);
+    assert_eq!(
+        reported.backends.iter().map(|endpoint| endpoint.0).collect::<Vec<_>>(),
+        [backend.address]
+    );
 
     let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
     assert_eq!(kill(&proxy, filter).await, 1);

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::limits::set_rate_limit;
 use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{TestCa, TLS13, connect_over, terminate_plan, terminating_tls};
+use crate::support::tls::{TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 
 fn open_log(dir: &Path) -> Arc<AccessLog> {
     let output = AccessLogOutput::File(dir.join("access.log"));
@@ -85,8 +85,12 @@ async fn logs_queue_wait_after_queue_timeout() {
         plan.pool.queue = QueuePlan { size: 8, timeout: Duration::from_millis(100) };
         plan
     };
-    let proxy =
-        Proxy::with_options(capped_plan(&[backend.address]), TcpOptions::default(), Some(open_log(dir.path()))).await;
+    let proxy = Proxy::with_options(
+        capped_plan(&[backend.address]),
+        TcpOptions::default(),
+        Some(open_log(dir.path())),
+    )
+    .await;
     let mut first = proxy.connect().await;
     first.read_u8().await.unwrap();
     assert_eq!(proxy.connect().await.read(&mut [0; 8]).await.unwrap(), 0);
@@ -102,7 +106,8 @@ async fn logs_queue_wait_after_queue_timeout() {
         let line = lines.iter().find(|line| line["reason"] == reason).unwrap();
         ["wait_ms", "connect_ms"].map(|field| line[field].as_f64().unwrap())
     };
-    let ([queued_wait, queued_connect], [failed_wait, failed_connect]) = (timings("queue_timeout"), timings("connect_failed"));
+    let ([queued_wait, queued_connect], [failed_wait, failed_connect]) =
+        (timings("queue_timeout"), timings("connect_failed"));
     assert!(queued_wait >= 100.0 && queued_connect == 0.0, "{lines:?}");
     assert!(failed_wait < 100.0 && failed_connect > 0.0, "{lines:?}");
 }
@@ -180,8 +185,7 @@ async fn logs_server_name_and_cause_of_failed_handshake() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_denying_rule_rather_than_default()
-{
+async fn logs_denying_rule_rather_than_default() {
     let dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new();
     let (one, two) = (closed_address().await, closed_address().await);

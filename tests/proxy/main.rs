@@ -5,17 +5,17 @@ mod grpc_peers;
 #[path = "../support/mod.rs"]
 mod support;
 
-mod teardown;
+mod closing_backends;
 mod http;
 mod library;
 mod library_tls;
 mod limits;
+mod live_connections;
 mod log;
 mod many_connections;
 mod mysql_check;
 mod relaying;
-mod closing_backends;
 mod starving;
-mod live_connections;
+mod teardown;
 mod tls;
 mod upstream;

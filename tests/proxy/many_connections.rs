@@ -3,8 +3,8 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::backend::Backend;
-use crate::support::random_bytes;
 use crate::support::proxy::Proxy;
+use crate::support::random_bytes;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relays_1000_concurrent_connections() {

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{TestCa, TLS13};
+use crate::support::tls::{TLS13, TestCa};
 use crate::support::wait_until;
 
 /// Version 8.4.0 with all lower capability flags set, including `CLIENT_SSL`.
@@ -40,7 +40,8 @@ struct Server {
 impl Server {
     fn new(rejection: &'static [u8], result: &'static [u8]) -> Server {
         let ca = TestCa::new();
-        let acceptor = TlsAcceptor::from(Arc::new(ca.server_config(TLS13, &ca.issue(&["db.example"]))));
+        let acceptor =
+            TlsAcceptor::from(Arc::new(ca.server_config(TLS13, &ca.issue(&["db.example"]))));
         Server { rejection, acceptor: Some(acceptor), result, logins: Arc::default() }
     }
 
@@ -83,7 +84,11 @@ impl Server {
     }
 }
 
-async fn send_packet(stream: &mut (impl AsyncWrite + Unpin), sequence: u8, payload: &[u8]) -> Option<()> {
+async fn send_packet(
+    stream: &mut (impl AsyncWrite + Unpin),
+    sequence: u8,
+    payload: &[u8],
+) -> Option<()> {
     stream.write_all(&[&[payload.len() as u8, 0, 0, sequence], payload].concat()).await.ok()?;
     stream.flush().await.ok()
 }

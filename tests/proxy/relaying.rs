@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::{TEST_TIMEOUT, random_bytes, read_slowly, assert_round_trip};
+use crate::support::{TEST_TIMEOUT, assert_round_trip, random_bytes, read_slowly};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn relays_and_counts_bytes_in_both_directions() {
@@ -85,7 +85,11 @@ async fn slow_reader_receives_all_data() {
     let proxy = Proxy::for_backends(&[backend.address]).await;
     let mut client = proxy.connect().await;
     let received = read_slowly(&mut client, Duration::from_millis(1)).await;
-    assert!(received == random_bytes(SIZE, 5), "{} bytes of {SIZE} arrived, or their content differs", received.len());
+    assert!(
+        received == random_bytes(SIZE, 5),
+        "{} bytes of {SIZE} arrived, or their content differs",
+        received.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -104,7 +108,10 @@ async fn data_never_leaks_between_connections() {
         let size = if seed % 2 == 0 { SIZE } else { SIZE / 4 };
         let mut received = vec![0; size];
         client.read_exact(&mut received).await.unwrap();
-        assert!(received == random_bytes(size, seed.into()), "client {seed} received another client's bytes");
+        assert!(
+            received == random_bytes(size, seed.into()),
+            "client {seed} received another client's bytes"
+        );
     }
 }
 

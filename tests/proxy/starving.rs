@@ -26,9 +26,13 @@ fn without_descriptors_accepting_pauses_and_goes_on_when_some_come_back() {
     }
     let test_binary = std::env::current_exe().unwrap();
     // Must match this test's path. Otherwise the child runs no test and still succeeds.
-    let test_name = "starving::without_descriptors_accepting_pauses_and_goes_on_when_some_come_back";
+    let test_name =
+        "starving::without_descriptors_accepting_pauses_and_goes_on_when_some_come_back";
     let output = Command::new("sh")
-        .args(["-c", &format!("ulimit -n {MAX_OPEN_FILES}; exec \"$0\" --exact {test_name} --nocapture")])
+        .args([
+            "-c",
+            &format!("ulimit -n {MAX_OPEN_FILES}; exec \"$0\" --exact {test_name} --nocapture"),
+        ])
         .arg(test_binary)
         .env(CHILD_ENV_VAR, "1")
         .output()

@@ -126,7 +126,10 @@ async fn dropping_workers_closes_their_connections() {
 async fn read_until_close(mut stream: TcpStream) -> (usize, Option<ErrorKind>) {
     let (mut total, mut buf) = (0, vec![0; 64 * 1024]);
     loop {
-        match timeout(TEST_TIMEOUT, stream.read(&mut buf)).await.expect("the connection did not close") {
+        match timeout(TEST_TIMEOUT, stream.read(&mut buf))
+            .await
+            .expect("the connection did not close")
+        {
             Ok(0) => return (total, None),
             Ok(n) => total += n,
             Err(error) => return (total, Some(error.kind())),
@@ -155,7 +158,11 @@ async fn backend_reset_during_download_reaches_client() {
         for _ in 0..20 {
             let mut client = proxy.connect().await;
             client.write_u8(0).await.unwrap();
-            assert_eq!(read_until_close(client).await.1, Some(ErrorKind::ConnectionReset), "size{size}");
+            assert_eq!(
+                read_until_close(client).await.1,
+                Some(ErrorKind::ConnectionReset),
+                "size{size}"
+            );
         }
     }
 }

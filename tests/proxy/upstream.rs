@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{TestCa, TLS12, TLS13, connect_over, terminate_plan, terminating_tls};
+use crate::support::tls::{TLS12, TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 use crate::support::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,7 +27,9 @@ async fn round_robin_is_shared_across_workers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_connection_is_retried_on_next_backend() {
     let backend = Backend::greeting("here").await;
-    let proxy = Proxy::for_backends(&[closed_address().await, closed_address().await, backend.address]).await;
+    let proxy =
+        Proxy::for_backends(&[closed_address().await, closed_address().await, backend.address])
+            .await;
     for _ in 0..6 {
         let mut response = [0; 4];
         proxy.connect().await.read_exact(&mut response).await.unwrap();

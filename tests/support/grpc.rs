@@ -118,7 +118,8 @@ impl Drop for InFlightGuard {
 }
 
 type ResponseStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseStream>, Status>> + Send>>;
+type ResponseFuture =
+    Pin<Box<dyn Future<Output = Result<Response<ResponseStream>, Status>> + Send>>;
 
 impl Service<Request<Streaming<Bytes>>> for MethodService {
     type Response = Response<ResponseStream>;
@@ -133,7 +134,8 @@ impl Service<Request<Streaming<Bytes>>> for MethodService {
         if self.name == "/grpc.health.v1.Health/Check" {
             // `HealthCheckResponse.status` (tag byte 8): 1 is SERVING, 2 is NOT_SERVING.
             let status = if self.healthy { 1 } else { 2 };
-            let responses: ResponseStream = Box::pin(tokio_stream::once(Ok(vec![8, status].into())));
+            let responses: ResponseStream =
+                Box::pin(tokio_stream::once(Ok(vec![8, status].into())));
             return Box::pin(std::future::ready(Ok(Response::new(responses))));
         }
         self.in_flight.fetch_add(1, Ordering::SeqCst);
@@ -243,7 +245,8 @@ impl GrpcClient {
     /// Sends one message and returns all of the server's replies.
     pub(crate) async fn repeat(&mut self, message: Bytes) -> Result<Vec<Bytes>, Status> {
         self.0.ready().await.unwrap();
-        let response = self.0.server_streaming(Request::new(message), method_path("Repeat"), RawCodec).await?;
+        let response =
+            self.0.server_streaming(Request::new(message), method_path("Repeat"), RawCodec).await?;
         response.into_inner().collect().await
     }
 
@@ -254,7 +257,10 @@ impl GrpcClient {
     ) -> (mpsc::UnboundedSender<Bytes>, Result<Response<Streaming<Bytes>>, Status>) {
         self.0.ready().await.unwrap();
         let (sender, receiver) = mpsc::unbounded_channel();
-        let response = self.0.streaming(Request::new(MessageStream(receiver)), method_path(name), RawCodec).await;
+        let response = self
+            .0
+            .streaming(Request::new(MessageStream(receiver)), method_path(name), RawCodec)
+            .await;
         (sender, response)
     }
 }

@@ -54,7 +54,11 @@ pub(crate) async fn assert_round_trip(
     let mut received = Vec::with_capacity(len);
     read.read_to_end(&mut received).await.unwrap();
     writer_task.await.unwrap();
-    assert!(received == sent, "{} bytes of {len} were echoed, or their content differs", received.len());
+    assert!(
+        received == sent,
+        "{} bytes of {len} were echoed, or their content differs",
+        received.len()
+    );
 }
 
 /// Pseudorandom bytes, so that lost, duplicated or reordered data is detected.

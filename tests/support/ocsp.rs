@@ -15,11 +15,20 @@ pub(crate) fn response(serial: &[u8], status: &[u8], next_update: Option<&str>) 
     let hash = encode_der(0x04, &[&[7; 20]]);
     let time = |text: &str| encode_der(0x18, &[text.as_bytes()]);
     let now = time("20240101000000Z");
-    let cert_id = encode_der(0x30, &[&encode_der(0x30, &[&sha1_oid]), &hash, &hash, &encode_der(0x02, &[serial])]);
+    let cert_id = encode_der(
+        0x30,
+        &[&encode_der(0x30, &[&sha1_oid]), &hash, &hash, &encode_der(0x02, &[serial])],
+    );
     let next = next_update.map_or_else(Vec::new, |next| encode_der(0xa0, &[&time(next)]));
     let single_response = encode_der(0x30, &[&cert_id, status, &now, &next]);
-    let response_data = encode_der(0x30, &[&encode_der(0xa2, &[&hash]), &now, &encode_der(0x30, &[&single_response])]);
-    let basic_response = encode_der(0x30, &[&response_data, &encode_der(0x30, &[&ecdsa_oid]), &encode_der(0x03, &[&[0, 1, 2, 3]])]);
+    let response_data = encode_der(
+        0x30,
+        &[&encode_der(0xa2, &[&hash]), &now, &encode_der(0x30, &[&single_response])],
+    );
+    let basic_response = encode_der(
+        0x30,
+        &[&response_data, &encode_der(0x30, &[&ecdsa_oid]), &encode_der(0x03, &[&[0, 1, 2, 3]])],
+    );
     let body = encode_der(0x30, &[&basic_oid, &encode_der(0x04, &[&basic_response])]);
     encode_der(0x30, &[&[0x0a, 1, 0], &encode_der(0xa0, &[&body])])
 }

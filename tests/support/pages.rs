@@ -41,7 +41,9 @@ pub(crate) fn example_with(markers: &[&str]) -> String {
 
 /// Returns the line number and complete configuration of each example on a page.
 pub(crate) fn examples(page: &Path) -> Vec<(usize, String)> {
-    let to_example = |(line, kind, block): (usize, String, String)| Some((line, complete_config(&kind, &block)?));
+    let to_example = |(line, kind, block): (usize, String, String)| {
+        Some((line, complete_config(&kind, &block)?))
+    };
     fenced_blocks(page, "yaml").into_iter().filter_map(to_example).collect()
 }
 

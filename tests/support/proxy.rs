@@ -62,7 +62,12 @@ fn ticket_keys() -> Arc<TicketKeys> {
     let secret = TicketSecret::new(0, [7; 32]);
     let keys = TicketKeys::new();
     let primary_id = Some(secret.id);
-    keys.publish(TicketSet { secrets: vec![secret], sealing: primary_id, since_ms: 0, shared: false });
+    keys.publish(TicketSet {
+        secrets: vec![secret],
+        sealing: primary_id,
+        since_ms: 0,
+        shared: false,
+    });
     keys
 }
 

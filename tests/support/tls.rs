@@ -65,7 +65,13 @@ impl TestCa {
         let cert = params.self_signed(&key).unwrap();
         std::fs::write(dir.path().join("ca.crt"), cert.pem()).unwrap();
         let (root, intermediates) = (cert.der().clone(), Vec::new());
-        TestCa { dir, issuer: Issuer::new(params, key), root, intermediates, serial: AtomicU8::new(1) }
+        TestCa {
+            dir,
+            issuer: Issuer::new(params, key),
+            root,
+            intermediates,
+            serial: AtomicU8::new(1),
+        }
     }
 
     /// Creates an intermediate CA signed by this one. Also returns its certificate, which is part
@@ -131,7 +137,12 @@ impl TestCa {
         std::fs::write(&files.cert, cert.pem()).unwrap();
         std::fs::write(&files.key, key.serialize_pem()).unwrap();
         let chain = [cert.der().clone()].into_iter().chain(self.intermediates.clone()).collect();
-        TestCert { chain, key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(), serial, files }
+        TestCert {
+            chain,
+            key: PrivateKeyDer::try_from(key.serialize_der()).unwrap(),
+            serial,
+            files,
+        }
     }
 
     pub(crate) fn cert_file(&self) -> PathBuf {
@@ -190,7 +201,8 @@ impl TestCa {
         let extensions = der_values(split_der(split_der(fields.pop().unwrap()).1).1).into_iter();
         let is_key_id =
             |extension: &&[u8]| extension.windows(3).any(|part| part == [0x55, 0x1d, 35]);
-        let kept_extensions: Vec<_> = extensions.filter(|extension| !is_key_id(extension)).collect();
+        let kept_extensions: Vec<_> =
+            extensions.filter(|extension| !is_key_id(extension)).collect();
         let kept_extensions = encode_der(0xa0, &encode_der(0x30, &kept_extensions.concat()));
         fields.push(&kept_extensions);
         let crl_der = sign_der(&fields, crl_parts[1], self.issuer.key());
@@ -296,10 +308,17 @@ fn split_der(bytes: &[u8]) -> (&[u8], &[u8], &[u8]) {
         short @ ..0x80 => (2, usize::from(short)),
         long => {
             let header_len = 2 + usize::from(long & 0x7f);
-            (header_len, bytes[2..header_len].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)))
+            (
+                header_len,
+                bytes[2..header_len].iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)),
+            )
         }
     };
-    (&bytes[..header_len + length], &bytes[header_len..header_len + length], &bytes[header_len + length..])
+    (
+        &bytes[..header_len + length],
+        &bytes[header_len..header_len + length],
+        &bytes[header_len + length..],
+    )
 }
 
 /// Splits `bytes` into consecutive DER values.

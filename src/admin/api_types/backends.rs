@@ -67,7 +67,8 @@ impl Backend {
     pub fn time_in_state(&self, verdict: &str) -> Option<f64> {
         let matching_results = || self.opinions.values().filter(|result| result.verdict == verdict);
         let has_majority = |seconds: &f64| {
-            let longer_count = matching_results().filter(|result| result.since_s >= *seconds).count();
+            let longer_count =
+                matching_results().filter(|result| result.since_s >= *seconds).count();
             let changed_later = |result: &&CheckResult| result.since_s < *seconds && result.seq > 1;
             // A tie favors `up`: a backend is up while any node can reach it.
             match longer_count.cmp(&matching_results().filter(changed_later).count()) {

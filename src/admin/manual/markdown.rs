@@ -97,7 +97,8 @@ fn parse(markdown: &str) -> impl Iterator<Item = Event<'_>> {
 /// Derives a heading's anchor by GitHub's rules, so that the same links work in the repository and
 /// in the built-in manual.
 fn anchor(heading: &str) -> String {
-    let allowed_chars = heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
+    let allowed_chars =
+        heading.chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
     allowed_chars.flat_map(char::to_lowercase).map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 

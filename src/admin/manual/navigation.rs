@@ -21,8 +21,11 @@ pub(super) fn contents() -> String {
 pub(super) fn sidebar(current: Option<(&str, &[Section])>) -> String {
     let mut html = String::new();
     for (group, entries) in groups() {
-        let items: String =
-            entries.into_iter().filter(is_built_in).map(|entry| sidebar_item(&entry, current)).collect();
+        let items: String = entries
+            .into_iter()
+            .filter(is_built_in)
+            .map(|entry| sidebar_item(&entry, current))
+            .collect();
         if !items.is_empty() {
             html += &format!("<h2>{}</h2><ul>{items}</ul>", escape(group));
         }

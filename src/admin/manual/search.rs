@@ -100,16 +100,23 @@ fn match_offsets<'a>(text: &'a str, term: &'a str) -> impl Iterator<Item = usize
 fn excerpt(text: &str, terms: &[String]) -> String {
     let folded = text.to_ascii_lowercase();
     let phrase = terms.join(" ");
-    let first_match = |term: &String| match_offsets(&folded, term).next().map(|offset| (offset, offset + term.len()));
-    let (match_start, match_end) = [&phrase].into_iter().chain(terms).find_map(first_match).unwrap_or_default();
-    let mut before = &text[text.floor_char_boundary(match_start.saturating_sub(EXCERPT_BYTES.0))..match_start];
-    let mut after = &text[match_end..text.floor_char_boundary(match_start + EXCERPT_BYTES.1).max(match_end)];
+    let first_match = |term: &String| {
+        match_offsets(&folded, term).next().map(|offset| (offset, offset + term.len()))
+    };
+    let (match_start, match_end) =
+        [&phrase].into_iter().chain(terms).find_map(first_match).unwrap_or_default();
+    let mut before =
+        &text[text.floor_char_boundary(match_start.saturating_sub(EXCERPT_BYTES.0))..match_start];
+    let mut after =
+        &text[match_end..text.floor_char_boundary(match_start + EXCERPT_BYTES.1).max(match_end)];
     let (mut leading_ellipsis, mut trailing_ellipsis) = ("", "");
     if before.len() < match_start {
-        (leading_ellipsis, before) = ("… ", before.split_once(' ').map_or(before, |(_, words)| words));
+        (leading_ellipsis, before) =
+            ("… ", before.split_once(' ').map_or(before, |(_, words)| words));
     }
     if match_end + after.len() < text.len() {
-        (after, trailing_ellipsis) = (after.rsplit_once(' ').map_or(after, |(words, _)| words), " …");
+        (after, trailing_ellipsis) =
+            (after.rsplit_once(' ').map_or(after, |(words, _)| words), " …");
     }
     let [before, highlighted, after] = [before, &text[match_start..match_end], after].map(escape);
     format!("{leading_ellipsis}{before}<mark>{highlighted}</mark>{after}{trailing_ellipsis}")

@@ -47,7 +47,8 @@ fn table_cells_are_labeled_and_only_long_code_may_wrap() {
 #[test]
 fn every_operator_page_is_served_and_listed() {
     let groups = navigation::groups().filter(|(group, _)| *group != "Development");
-    let listed: BTreeSet<_> = groups.flat_map(|(_, entries)| entries).map(|entry| entry.name).collect();
+    let listed: BTreeSet<_> =
+        groups.flat_map(|(_, entries)| entries).map(|entry| entry.name).collect();
     let served: BTreeSet<_> = pages::ALL.iter().map(|document| document.name).collect();
     assert_eq!(listed, served, "docs/README.md and pages.rs differ");
     let contents = render_page("", None);

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use super::history::{SeriesKey, TrafficRates, round_significant};
 use super::summary::summarize;
 use super::{
-    BackendRow, CertificateRow, Occupancy, LimitRow, NodeReport, NodeRow, Overview, SeriesByName, RuleRow,
+    BackendRow, CertificateRow, LimitRow, NodeReport, NodeRow, Occupancy, Overview, RuleRow,
+    SeriesByName,
 };
 use crate::admin::api_types::{
     Backend, BackendOverride, Backends, Bans, Limit, Limits, Member, Members, Rules, Status,
@@ -101,8 +102,11 @@ pub fn merge_time_series<'a>(reports: impl Iterator<Item = &'a NodeReport>) -> S
 /// The series key of each limit, in order. A rule can have several limits.
 pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
     let mut counts_by_rule: HashMap<&str, usize> = HashMap::new();
-    let key_for =
-        |limit: &Limit, index| SeriesKey { rule: limit.rule.clone(), route: None, limit: Some(index) };
+    let key_for = |limit: &Limit, index| SeriesKey {
+        rule: limit.rule.clone(),
+        route: None,
+        limit: Some(index),
+    };
     let keys = limits.iter().map(|limit| {
         let index = counts_by_rule.entry(&limit.rule).or_default();
         *index += 1;
@@ -163,7 +167,11 @@ fn rule_rows(
     rows
 }
 
-fn backend_rows(views: &LocalViews, reports: &[(String, &NodeReport)], now: f64) -> Vec<BackendRow> {
+fn backend_rows(
+    views: &LocalViews,
+    reports: &[(String, &NodeReport)],
+    now: f64,
+) -> Vec<BackendRow> {
     // If several nodes check a backend, use the first node's reason.
     let mut down_reasons: HashMap<(&str, &str), &str> = HashMap::new();
     for down in reports.iter().flat_map(|(_, report)| &report.down) {
@@ -179,10 +187,13 @@ fn backend_rows(views: &LocalViews, reports: &[(String, &NodeReport)], now: f64)
     let row = |backend: &Backend| {
         let local_result = backend.opinions.get(&views.status.node);
         // A streak of 0 means that the last check failed, although the backend is still up.
-        let last_check_failed = local_result.is_some_and(|result| result.verdict == "up" && result.streak == 0);
+        let last_check_failed =
+            local_result.is_some_and(|result| result.verdict == "up" && result.streak == 0);
         let last_check = &backend.last_check;
         let failure = match &*backend.state {
-            "down" => down_reasons.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned),
+            "down" => {
+                down_reasons.get(&(&*backend.rule, &*backend.address)).copied().map(str::to_owned)
+            }
             "ejected" => Some("too many failed connections or requests".to_owned()),
             "up" if last_check_failed => Some(format!("last health check failed: {last_check}")),
             _ => None,
@@ -306,7 +317,8 @@ fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<
             Some(response) => response.report.as_ref().err().map(String::as_str),
             None => Some("has not responded yet"),
         };
-        let not_ready = report.map(|report| report.not_ready.join(", ")).filter(|reason| !reason.is_empty());
+        let not_ready =
+            report.map(|report| report.not_ready.join(", ")).filter(|reason| !reason.is_empty());
         let is_gone = ["failed", "left"].contains(&member.state.as_str());
         let drift = !is_gone
             && !member.config_digest.is_empty()

@@ -136,7 +136,11 @@ struct SeriesState {
 impl TrafficHistory {
     /// Records the counters of all series at the end of `step`, and drops the series that are not
     /// listed.
-    pub fn record(&mut self, step: u64, samples: impl IntoIterator<Item = (SeriesKey, TrafficCounters)>) {
+    pub fn record(
+        &mut self,
+        step: u64,
+        samples: impl IntoIterator<Item = (SeriesKey, TrafficCounters)>,
+    ) {
         let missed_steps = step.saturating_sub(self.step).saturating_sub(1).min(MAX_STEPS as u64);
         let is_first_step = self.step == 0;
         self.step = step;
@@ -149,7 +153,11 @@ impl TrafficHistory {
             let missed_steps = if series.is_none() { MAX_STEPS as u64 } else { missed_steps };
             let mut series = series.unwrap_or_default();
             let previous = std::mem::replace(&mut series.previous, totals.clone());
-            let increase = if is_baseline { TrafficCounters::default() } else { totals.increase_since(&previous) };
+            let increase = if is_baseline {
+                TrafficCounters::default()
+            } else {
+                totals.increase_since(&previous)
+            };
             (0..missed_steps).for_each(|_| series.points.push(None, &LatencyCounts::default()));
             series.recent.push_back(increase);
             series.recent.drain(..series.recent.len().saturating_sub(RECENT_STEPS));
@@ -175,7 +183,10 @@ impl TrafficHistory {
 
     /// The series of rules and routes that fit in `budget` bytes of JSON. Rules come first, in name
     /// order, so that all nodes omit the same series.
-    pub fn series_within_budget(&self, mut budget: usize) -> impl Iterator<Item = (&SeriesKey, &TimeSeries)> {
+    pub fn series_within_budget(
+        &self,
+        mut budget: usize,
+    ) -> impl Iterator<Item = (&SeriesKey, &TimeSeries)> {
         let mut candidates: Vec<_> =
             self.time_series().filter(|(key, _)| key.limit.is_none()).collect();
         candidates.sort_unstable_by_key(|(key, _)| (key.route.is_some(), *key));
@@ -190,7 +201,9 @@ impl TrafficHistory {
 
 impl SeriesState {
     fn is_failing(&self) -> bool {
-        let sum = |counter: fn(&TrafficCounters) -> u64| self.recent.iter().map(counter).sum::<u64>() as f64;
+        let sum = |counter: fn(&TrafficCounters) -> u64| {
+            self.recent.iter().map(counter).sum::<u64>() as f64
+        };
         let (count, errors) = (sum(|step| step.count), sum(|step| step.errors));
         errors > 0.0 && errors >= ERROR_RATE_THRESHOLD * count
     }
@@ -373,7 +386,8 @@ mod tests {
     fn failing_since_marks_threshold_crossing() {
         let mut history = TrafficHistory::default();
         let record = |history: &mut TrafficHistory, step, errors| {
-            let totals = TrafficCounters { count: 100 * step, errors, ..TrafficCounters::default() };
+            let totals =
+                TrafficCounters { count: 100 * step, errors, ..TrafficCounters::default() };
             history.record(step, [(web_key(), totals)]);
             history.current_rates().next().unwrap().1.failing_since
         };
@@ -408,13 +422,15 @@ mod tests {
         history.record(1, [(web_key(), TrafficCounters::default())]);
         for (step, ms, requests) in [(2, 10, 98), (3, 100, 2), (4, 10, 0), (5, 10, 0), (6, 10, 0)] {
             cumulative.add(latency_histogram(ms, requests).iter());
-            let totals = TrafficCounters { times: cumulative.clone(), ..TrafficCounters::default() };
+            let totals =
+                TrafficCounters { times: cumulative.clone(), ..TrafficCounters::default() };
             history.record(step, [(web_key(), totals)]);
         }
         let (_, points) = history.time_series().next().unwrap();
         let is_just_below = |points: &VecDeque<Option<f32>>, max: &[f32]| {
             let values = points.iter().map(|point| point.unwrap_or(0.0));
-            points.len() == max.len() && values.zip(max).all(|(ms, max)| ms <= *max && ms >= 0.7 * max)
+            points.len() == max.len()
+                && values.zip(max).all(|(ms, max)| ms <= *max && ms >= 0.7 * max)
         };
         assert!(is_just_below(&points.p50, &[10.0, 10.0, 10.0, 100.0, 0.0]), "{:?}", points.p50);
         assert!(is_just_below(&points.p99, &[10.0, 100.0, 100.0, 100.0, 0.0]), "{:?}", points.p99);
@@ -430,8 +446,14 @@ mod tests {
         let mut history = TrafficHistory::default();
         let mut record = |step: u64, not_found| {
             let statuses = [0, 4 * step, 0, not_found, 0];
-            history.record(step, [(web_key(), TrafficCounters { statuses, ..TrafficCounters::default() })]);
-            (history.time_series().next().unwrap().1.clone(), history.current_rates().next().unwrap().1)
+            history.record(
+                step,
+                [(web_key(), TrafficCounters { statuses, ..TrafficCounters::default() })],
+            );
+            (
+                history.time_series().next().unwrap().1.clone(),
+                history.current_rates().next().unwrap().1,
+            )
         };
         record(1, 0);
         record(2, 0);
@@ -503,6 +525,10 @@ mod tests {
         let rates: Vec<_> = sum.rate.iter().map(|point| point.unwrap_or(-1.0)).collect();
         assert_eq!(rates, [100.0, 201.0, 312.0, 23.0]);
         let slowest: Vec<_> = sum.p99.iter().flatten().copied().collect();
-        assert_eq!(slowest, [100.0, 200.0, 300.0, 20.0], "percentiles use the maximum, not the sum");
+        assert_eq!(
+            slowest,
+            [100.0, 200.0, 300.0, 20.0],
+            "percentiles use the maximum, not the sum"
+        );
     }
 }

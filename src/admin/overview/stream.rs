@@ -42,7 +42,8 @@ pub fn stream(
         overviews.mark_changed();
     }
     let series_task = tokio::spawn(async move { history_json(&*api).await });
-    let initial_state = Subscriber { overviews, last_sent: None, pending_series: Some(series_task) };
+    let initial_state =
+        Subscriber { overviews, last_sent: None, pending_series: Some(series_task) };
     unfold(initial_state, move |mut subscriber| async move {
         // End the stream cleanly, so that the browser reconnects.
         let text = timeout_at(deadline.into(), subscriber.next_message(read_only)).await.ok()??;

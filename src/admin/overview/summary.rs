@@ -62,7 +62,13 @@ pub struct Problem {
 
 impl Problem {
     /// `section` is a list of the overview, `help` a heading of the runbook.
-    fn new(level: Severity, text: String, since: Option<f64>, section: &str, help: &str) -> Problem {
+    fn new(
+        level: Severity,
+        text: String,
+        since: Option<f64>,
+        section: &str,
+        help: &str,
+    ) -> Problem {
         let (section, help) = (section.to_owned(), help.to_owned());
         Problem { level, text, since, since_s: None, section, help }
     }
@@ -158,7 +164,8 @@ fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
 fn error_rate_problem(rule: &RuleRow) -> Option<Problem> {
     let error_ratio = rule.errors / rule.rate.max(rule.errors);
     (rule.errors > MIN_ERRORS_PER_SECOND && error_ratio > ERROR_RATE_THRESHOLD).then(|| {
-        let level = if error_ratio > 5.0 * ERROR_RATE_THRESHOLD { Severity::Bad } else { Severity::Warn };
+        let level =
+            if error_ratio > 5.0 * ERROR_RATE_THRESHOLD { Severity::Bad } else { Severity::Warn };
         let text = format!("Rule {} has an error rate of {:.0}%", rule.rule, 100.0 * error_ratio);
         Problem::new(level, text, rule.failing_since, "rules", "TidegateRequestsFail")
     })

@@ -6,7 +6,7 @@ use hyper::Request;
 use hyper::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 
 use super::super::api_types::{
-    Backends, Bans, NodeResponses, Limits, Members, PeerLinks, Rules, Status,
+    Backends, Bans, Limits, Members, NodeResponses, PeerLinks, Rules, Status,
 };
 use super::super::commands::Command;
 use super::super::fake::FakeNode;
@@ -19,7 +19,13 @@ const LOOPBACK: ConnectionInfo = ConnectionInfo {
     listener_has_tls: false,
 };
 
-fn send_without_body(fake: &FakeNode, guard: &Guard, method: &str, path: &str, token: &str) -> HttpResponse {
+fn send_without_body(
+    fake: &FakeNode,
+    guard: &Guard,
+    method: &str,
+    path: &str,
+    token: &str,
+) -> HttpResponse {
     send(fake, guard, method, path, token, b"")
 }
 
@@ -83,7 +89,8 @@ async fn every_view_deserializes_to_its_type() {
 async fn events_are_returned_once_or_streamed_with_a_cursor() {
     let fake = FakeNode::sample();
     let expected = fake.events.events.clone();
-    let response: Events = serde_json::from_slice(&read_body(get(&fake, "/api/v1/events")).await).unwrap();
+    let response: Events =
+        serde_json::from_slice(&read_body(get(&fake, "/api/v1/events")).await).unwrap();
     assert_eq!((&response.events, &*response.next), (&expected, "1"));
     for invalid in ["kind=failed", "after=elsewhere", "since=ever"] {
         let rejected = get(&fake, &format!("/api/v1/events?{invalid}"));
@@ -114,7 +121,8 @@ async fn one_stream_carries_the_overview_and_events() {
         let deadline = time::now() + std::time::Duration::from_secs(60);
         String::from_utf8(read_body(stream(authorized, &fake, deadline).await).await).unwrap()
     };
-    let text = read_stream("/api/v1/overview/stream?since=24h&origin=https%3A%2F%2Fops.example").await;
+    let text =
+        read_stream("/api/v1/overview/stream?since=24h&origin=https%3A%2F%2Fops.example").await;
     assert!(text.contains(&format!("event: happened\ndata: {event}\n\nid: 1\n\n")), "{text}");
     assert!(text.contains("\"verdict\":") && text.contains("admin.trusted_origins"), "{text}");
     assert!(!read_stream("/api/v1/overview/stream").await.contains("happened"));
@@ -124,7 +132,8 @@ async fn one_stream_carries_the_overview_and_events() {
 async fn limited_clients_and_config_accept_query_parameters() {
     let fake = FakeNode::sample();
     let path = "/api/v1/limits/clients?rule=web&client=10.0.0.0%2F8&limit=5&nodes=all";
-    let clients: LimitedClients = serde_json::from_slice(&read_body(get(&fake, path)).await).unwrap();
+    let clients: LimitedClients =
+        serde_json::from_slice(&read_body(get(&fake, path)).await).unwrap();
     let [rule, client] = ["web", "10.0.0.0/8"].map(|text| Some(text.to_owned()));
     let filter = ClientFilter { rule, client, top: Some(5), all_nodes: true };
     assert_eq!(clients.clients[0].client, format!("{filter:?}"));
@@ -196,7 +205,11 @@ fn unknown_paths_return_404_and_wrong_methods_405() {
 fn only_probes_are_exempt_from_the_token() {
     let (fake, guard) = (FakeNode::sample(), Guard::new(Some("t0ken")));
     for path in ["/livez", "/readyz"] {
-        assert_eq!(send_without_body(&fake, &guard, "GET", path, "").status(), StatusCode::OK, "{path}");
+        assert_eq!(
+            send_without_body(&fake, &guard, "GET", path, "").status(),
+            StatusCode::OK,
+            "{path}"
+        );
     }
     for path in ["/", "/metrics", "/api/v1/status", "/api/v1/leave", "/nothing"] {
         let response = send_without_body(&fake, &guard, "POST", path, "");
@@ -205,7 +218,10 @@ fn only_probes_are_exempt_from_the_token() {
         let response = send_without_body(&fake, &guard, "POST", path, "other");
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED, "{path}");
     }
-    assert_eq!(send_without_body(&fake, &guard, "GET", "/metrics", "t0ken").status(), StatusCode::OK);
+    assert_eq!(
+        send_without_body(&fake, &guard, "GET", "/metrics", "t0ken").status(),
+        StatusCode::OK
+    );
     assert_eq!(fake.leave_calls.load(Ordering::Relaxed), 0);
 }
 
@@ -225,7 +241,10 @@ async fn command_runs_on_node_and_returns_description() {
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(read_body(response).await.trim_ascii(), br#"{"done":"done"}"#);
     let commands = fake.commands.lock();
-    assert!(matches!(&commands[..], [Command::Drain { keep_last: false, close_connections: false, .. }]));
+    assert!(matches!(
+        &commands[..],
+        [Command::Drain { keep_last: false, close_connections: false, .. }]
+    ));
 }
 
 #[tokio::test]
@@ -237,9 +256,13 @@ async fn rejected_command_returns_reason() {
     ] {
         let message = command_error.message().into_owned();
         let fake = FakeNode { command_error: Some(command_error), ..FakeNode::sample() };
-        let response = send(&fake, &guard, "POST", "/api/v1/bans", "", br#"{"client": "10.0.0.1"}"#);
+        let response =
+            send(&fake, &guard, "POST", "/api/v1/bans", "", br#"{"client": "10.0.0.1"}"#);
         assert_eq!(response.status(), status);
-        assert_eq!(read_body(response).await.trim_ascii(), json!({ "error": message }).to_string().as_bytes());
+        assert_eq!(
+            read_body(response).await.trim_ascii(),
+            json!({ "error": message }).to_string().as_bytes()
+        );
     }
     let fake = FakeNode::sample();
     let response = send(&fake, &guard, "POST", "/api/v1/bans", "", b"{}");

@@ -51,7 +51,11 @@ impl Credentials {
     }
 
     /// Resolves to the rejection once the request would no longer be authorized.
-    pub(super) async fn wait_for_revocation(self, head: Parts, conn: ConnectionInfo) -> Box<HttpResponse> {
+    pub(super) async fn wait_for_revocation(
+        self,
+        head: Parts,
+        conn: ConnectionInfo,
+    ) -> Box<HttpResponse> {
         loop {
             sleep(RECHECK_INTERVAL).await;
             if let Err(rejection) = self.authorize(&head, conn) {

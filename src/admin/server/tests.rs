@@ -56,7 +56,9 @@ impl TestServer {
 async fn read_to_end(stream: &mut TcpStream) -> String {
     let mut received = Vec::new();
     // A reset after the response (the server left some input unread) still leaves the response.
-    let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut received)).await.expect("the server must close");
+    let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut received))
+        .await
+        .expect("the server must close");
     String::from_utf8(received).unwrap()
 }
 
@@ -305,7 +307,11 @@ async fn readiness_listener_exposes_only_readiness() {
             ("GET /api/v1/status HTTP/1.0\r\n\r\n", "1.0", readiness_text),
             // HAProxy's default health check.
             ("OPTIONS / HTTP/1.0\r\n\r\n", "1.0", readiness_text),
-            ("POST /api/v1/leave HTTP/1.1\r\nHost: lb\r\nContent-Length: 0\r\n\r\n", "1.1", readiness_text),
+            (
+                "POST /api/v1/leave HTTP/1.1\r\nHost: lb\r\nContent-Length: 0\r\n\r\n",
+                "1.1",
+                readiness_text,
+            ),
         ] {
             let response = node.send(request.as_bytes()).await;
             assert!(response.starts_with(&format!("HTTP/{version} {status}\r\n")), "{response}");

@@ -173,10 +173,16 @@ web   {address}      1200       3  1.2 ms  20.0 ms
         let leading_columns = format!("{rule}  10.0.0.7:8081 ({name})  up");
         let widest = |text: &str| text.lines().map(|line| line.chars().count()).max();
         let untruncated = render_backends(&fake.backends, None);
-        assert!(untruncated.contains(&leading_columns) && !untruncated.contains('…'), "{untruncated}");
+        assert!(
+            untruncated.contains(&leading_columns) && !untruncated.contains('…'),
+            "{untruncated}"
+        );
         assert_eq!(render_backends(&fake.backends, widest(&untruncated)), untruncated);
         let output = render_backends(&fake.backends, Some(200));
-        assert!(output.contains(&leading_columns) && output.contains("connection refused, connec"), "{output}");
+        assert!(
+            output.contains(&leading_columns) && output.contains("connection refused, connec"),
+            "{output}"
+        );
         assert_eq!(widest(&output), Some(200));
         let narrow = render_backends(&fake.backends, Some(40));
         assert!(narrow.contains(&leading_columns) && narrow.contains("  connect…\n"), "{narrow}");

@@ -1,16 +1,22 @@
 //! `tidegate connections`.
 
 use super::layout::{Table, Width, truncate};
-use crate::admin::api_types::{NodeResponses, MissingNode};
+use crate::admin::api_types::{MissingNode, NodeResponses};
 use crate::admin::connections::{Connection, ConnectionQuery, Connections, KillResult};
 use crate::admin::humanize;
 
 /// The top connections of all queried nodes, followed by notes on incomplete results.
-pub fn render_connections(view: &NodeResponses<Connections>, query: &ConnectionQuery, width: Width) -> String {
+pub fn render_connections(
+    view: &NodeResponses<Connections>,
+    query: &ConnectionQuery,
+    width: Width,
+) -> String {
     let mut rows: Vec<(&str, &Connection)> = view
         .nodes
         .iter()
-        .flat_map(|node| node.answer.connections.iter().map(|connection| (node.node.as_str(), connection)))
+        .flat_map(|node| {
+            node.answer.connections.iter().map(|connection| (node.node.as_str(), connection))
+        })
         .collect();
     rows.sort_by(|(_, left), (_, right)| {
         query.sort.sort_key(right).total_cmp(&query.sort.sort_key(left))
@@ -105,14 +111,20 @@ fn incomplete_results<'a>(
     uninspected: impl Iterator<Item = (&'a str, u64)>,
     missing: &'a [MissingNode],
 ) -> String {
-    let busy = uninspected.filter(|(_, uninspected)| *uninspected > 0).map(|(node, uninspected)| {
-        (node, format!("is busy: {uninspected} of its connections could not be inspected in time"))
-    });
+    let busy =
+        uninspected.filter(|(_, uninspected)| *uninspected > 0).map(|(node, uninspected)| {
+            (
+                node,
+                format!("is busy: {uninspected} of its connections could not be inspected in time"),
+            )
+        });
     let missing = missing.iter().map(|missing| (missing.node.as_str(), missing.why.clone()));
     let lines = busy.chain(missing);
     let display_name = |node: &'a str| if node.is_empty() { "this node" } else { node };
     lines
-        .map(|(node, reason)| truncate(&format!("{} {reason}", display_name(node)), usize::MAX) + "\n")
+        .map(|(node, reason)| {
+            truncate(&format!("{} {reason}", display_name(node)), usize::MAX) + "\n"
+        })
         .collect()
 }
 
@@ -166,7 +178,10 @@ mod tests {
         assert_eq!(lines[1].iter().map(|cell| cell.trim()).collect::<Vec<_>>().join(" "), expected);
 
         let truncated = render_connections(&view, &query(2), None);
-        assert!(truncated.ends_with("the first 2 of 3 connections; see `--limit`\n"), "{truncated}");
+        assert!(
+            truncated.ends_with("the first 2 of 3 connections; see `--limit`\n"),
+            "{truncated}"
+        );
         assert_eq!(render_connections(&view, &query(0), None), "3 connections\n");
     }
 
@@ -181,7 +196,10 @@ mod tests {
             "no connections\nn1 is busy: 12 of its connections could not be inspected in time\nn2 is?asleep\n"
         );
         let response = KillResult { killed: 1, unasked: 0 };
-        let view = NodeResponses { nodes: vec![NodeResponse { node: "n1".into(), answer: response }], missing };
+        let view = NodeResponses {
+            nodes: vec![NodeResponse { node: "n1".into(), answer: response }],
+            missing,
+        };
         assert_eq!(render_kill_result(&view), "1 connection was closed on n1\nn2 is?asleep\n");
     }
 }

@@ -49,7 +49,12 @@ impl Table {
         out
     }
 
-    fn write_row<'a>(&self, out: &mut String, widths: &[usize], cells: impl Iterator<Item = &'a str>) {
+    fn write_row<'a>(
+        &self,
+        out: &mut String,
+        widths: &[usize],
+        cells: impl Iterator<Item = &'a str>,
+    ) {
         let mut line = String::new();
         for ((cell, width), name) in cells.zip(widths).zip(&self.header) {
             let cell = truncate(cell, *width);

@@ -27,7 +27,8 @@ pub fn render_limited_clients(view: &LimitedClients, width: Width) -> String {
         );
     }
     for (node, reason) in &view.missing {
-        text += &format!("missing: {} {}\n", truncate(node, usize::MAX), truncate(reason, usize::MAX));
+        text +=
+            &format!("missing: {} {}\n", truncate(node, usize::MAX), truncate(reason, usize::MAX));
     }
     text
 }
@@ -80,7 +81,8 @@ fn format_quota(client: &LimitedClient) -> String {
     };
     let shared_suffix = if client.shared { ", shared" } else { "" };
     // A per-node limit gives the client a separate quota on each node.
-    let per_node_suffix = if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
+    let per_node_suffix =
+        if client.scope == "node" && client.nodes.len() > 1 { " per node" } else { "" };
     format!("{quota}{shared_suffix}{per_node_suffix}")
 }
 

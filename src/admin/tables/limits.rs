@@ -2,7 +2,7 @@
 
 use super::layout::Width;
 use super::nodes::{CounterTable, render_missing_nodes, sum};
-use crate::admin::api_types::{NodeResponses, Limit, Limits};
+use crate::admin::api_types::{Limit, Limits, NodeResponses};
 use crate::admin::humanize;
 
 const TABLE: CounterTable<Limit, 9> = CounterTable {
@@ -59,7 +59,7 @@ fn total_cells(limits: &[(&str, &Limit)]) -> [String; 9] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::api_types::{NodeResponse, MissingNode};
+    use crate::admin::api_types::{MissingNode, NodeResponse};
     use crate::admin::fake::FakeNode;
 
     #[test]
@@ -74,7 +74,8 @@ web   connections  cluster  token_bucket  300 per second    600      1100       
 
     #[test]
     fn renders_all_nodes_with_total_and_missing_nodes() {
-        let node = |node: &str| NodeResponse { node: node.into(), answer: FakeNode::sample().limits };
+        let node =
+            |node: &str| NodeResponse { node: node.into(), answer: FakeNode::sample().limits };
         let missing = vec![MissingNode { node: "n3\x1b".into(), why: "has failed".into() }];
         let mut responses = NodeResponses { nodes: vec![node("n1"), node("n2")], missing };
         // An older version sends no `rate_text`.

@@ -11,7 +11,11 @@ pub fn render_members(view: &Members, width: Width) -> String {
     if view.members.is_empty() {
         return "standalone node: no cluster is configured\n".to_owned();
     }
-    let local_digest = view.members.iter().find(|member| member.own).map(|local_digest| local_digest.config_digest.as_str());
+    let local_digest = view
+        .members
+        .iter()
+        .find(|member| member.own)
+        .map(|local_digest| local_digest.config_digest.as_str());
     let mut header = vec!["", "NAME", "ADDRESS", "STATE", ">FOR", ">RTT ms", "VERSION", "CONFIG"];
     // Omit the column if no node has keys.
     let show_keys = view.members.iter().any(|member| !member.keys.is_empty());

@@ -74,7 +74,10 @@ fn single_node_label(node: &str) -> String {
 
 /// One line for each node whose counters are not included.
 pub(super) fn render_missing_nodes<T>(responses: &NodeResponses<T>) -> String {
-    let lines = responses.missing.iter().map(|missing| format!("missing: {} {}", missing.node, missing.why));
+    let lines = responses
+        .missing
+        .iter()
+        .map(|missing| format!("missing: {} {}", missing.node, missing.why));
     lines.map(|line| truncate(&line, usize::MAX) + "\n").collect()
 }
 

@@ -14,7 +14,8 @@ const RECENT_CHANGE: Duration = Duration::from_secs(10);
 
 /// The output of a successful `tidegate reload`: the changes, and the keys that require a restart.
 pub fn render_reload_result(config: &ConfigStatus) -> String {
-    let mut text = format!("the configuration is valid and in use: {}\n", short_digest(&config.digest));
+    let mut text =
+        format!("the configuration is valid and in use: {}\n", short_digest(&config.digest));
     // The file watcher may have applied the change before the command ran.
     let changes = change_lines(config);
     if config.unchanged && !config.noticed {
@@ -45,8 +46,12 @@ pub fn render_reload_result(config: &ConfigStatus) -> String {
 
 /// Whether another reload applied a change just before this one.
 fn changed_recently(config: &ConfigStatus) -> bool {
-    let [loaded, read] = [&config.loaded_at, &config.read_at].map(|timestamp| parse_rfc3339(timestamp));
-    let elapsed = loaded.ok().zip(read.ok()).and_then(|(loaded_at, read)| read.duration_since(loaded_at).ok());
+    let [loaded, read] =
+        [&config.loaded_at, &config.read_at].map(|timestamp| parse_rfc3339(timestamp));
+    let elapsed = loaded
+        .ok()
+        .zip(read.ok())
+        .and_then(|(loaded_at, read)| read.duration_since(loaded_at).ok());
     elapsed.is_some_and(|elapsed| elapsed < RECENT_CHANGE)
 }
 
@@ -68,11 +73,17 @@ mod tests {
     #[test]
     fn applied_change_is_not_reported_as_unchanged() {
         let mut config = ConfigStatus { ok: true, ..ConfigStatus::default() };
-        assert!(render_reload_result(&config).ends_with("\nthe changed configuration was applied\n"));
+        assert!(
+            render_reload_result(&config).ends_with("\nthe changed configuration was applied\n")
+        );
         // The file watcher was faster, and only a key that needs a restart has changed.
         (config.unchanged, config.noticed) = (true, true);
         config.waits_for_restart = vec!["workers".into()];
-        assert!(!render_reload_result(&config).contains("nothing"), "{}", render_reload_result(&config));
+        assert!(
+            !render_reload_result(&config).contains("nothing"),
+            "{}",
+            render_reload_result(&config)
+        );
         config.changed_rules = vec![RuleChange {
             rule: "web".into(),
             change: "changed".into(),
@@ -94,7 +105,9 @@ mod tests {
             ..ConfigStatus::default()
         };
         let recent_line = "already applied by a recent reload: drain_delay changed\n";
-        assert!(render_reload_result(&config).ends_with(&format!("nothing has changed\n{recent_line}")));
+        assert!(
+            render_reload_result(&config).ends_with(&format!("nothing has changed\n{recent_line}"))
+        );
         config.read_at = "2026-01-02T03:05:05.300Z".into();
         assert!(render_reload_result(&config).ends_with("nothing has changed\n"));
         config.noticed = true;

@@ -93,7 +93,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::admin::api_types::{Latency, NodeResponse, MissingNode, Route};
+    use crate::admin::api_types::{Latency, MissingNode, NodeResponse, Route};
     use crate::admin::fake::FakeNode;
 
     #[test]

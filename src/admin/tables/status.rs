@@ -17,7 +17,8 @@ pub fn render_status(view: &Status) -> String {
     lines.add("connections", &humanize::count(view.connections));
     lines.add("workers", &view.workers.to_string());
     lines.add("pid", &view.pid.to_string());
-    let mut config = format!("{}, since {}", short_digest(&view.config.digest), view.config.loaded_at);
+    let mut config =
+        format!("{}, since {}", short_digest(&view.config.digest), view.config.loaded_at);
     if view.config.unchanged && view.config.ok {
         config += &format!("; reloaded {} without changes", view.config.read_at);
     }
@@ -65,7 +66,8 @@ pub fn render_status(view: &Status) -> String {
             lines.add("", error);
         }
     }
-    for certificate in view.certificates.iter().filter(|certificate| certificate.trouble.is_some()) {
+    for certificate in view.certificates.iter().filter(|certificate| certificate.trouble.is_some())
+    {
         let warning = certificate.trouble.as_deref().unwrap_or_default();
         let text = format!("{} ({}) {warning}", certificate.file, certificate.name);
         lines.add(&certificate.kind.replace('_', " "), &text);
@@ -104,7 +106,8 @@ pub fn render_status(view: &Status) -> String {
                 lines.add("ALONE", alone);
             }
             if let Some(state) = &gossip.state {
-                let write_error = state.error.as_ref().map(|error| format!(", NOT WRITTEN: {error}"));
+                let write_error =
+                    state.error.as_ref().map(|error| format!(", NOT WRITTEN: {error}"));
                 lines.add("state", &format!("{}{}", state.dir, write_error.unwrap_or_default()));
             }
             if let Some(error) = &gossip.keys_fault {
@@ -121,7 +124,8 @@ pub fn render_status(view: &Status) -> String {
 /// Describes a backend override in one line.
 fn describe_override(change: &BackendOverride) -> String {
     let weight = change.weight.map(|weight| format!(" {weight}")).unwrap_or_default();
-    let inactive_note = change.idle.as_ref().map(|inactive_note| format!("; has no effect: {inactive_note}"));
+    let inactive_note =
+        change.idle.as_ref().map(|inactive_note| format!("; has no effect: {inactive_note}"));
     format!(
         "{} {}: {}{weight} (by {}, {}){}",
         change.rule,
@@ -194,7 +198,9 @@ state          /var/lib/tidegate, NOT WRITTEN: no space left
         (gossip.fault, gossip.alone) = (None, Some("nothing comes from 10.0.0.2:9090".into()));
         gossip.failed = 1;
         assert!(render_status(&view).contains(", 2 alive, 1 FAILED: see `tidegate members`\n"));
-        assert!(render_status(&view).contains("\nALONE          nothing comes from 10.0.0.2:9090\n"));
+        assert!(
+            render_status(&view).contains("\nALONE          nothing comes from 10.0.0.2:9090\n")
+        );
     }
 
     #[test]
@@ -224,7 +230,8 @@ NO BACKEND     available for web (2 drained: clients are rejected)
         assert!(render_status(&view).contains(expected), "{}", render_status(&view));
         (view.config.unchanged, view.config.read_at) = (true, "2026-01-02T05:00:00Z".into());
         let text = render_status(&view);
-        let reload_line = "since 2026-01-02T03:04:05Z; reloaded 2026-01-02T05:00:00Z without changes\n";
+        let reload_line =
+            "since 2026-01-02T03:04:05Z; reloaded 2026-01-02T05:00:00Z without changes\n";
         assert!(
             text.contains(reload_line) && text.contains("\nlast change    rule api added\n"),
             "{text}"

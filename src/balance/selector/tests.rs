@@ -122,7 +122,8 @@ fn random_follows_the_weights() {
 #[test]
 fn consistent_hash_moves_only_clients_of_removed_backend() {
     let all_backends = backends(&[1; 10]);
-    let remaining: Vec<_> = all_backends.iter().copied().filter(|m| m.id != all_backends[4].id).collect();
+    let remaining: Vec<_> =
+        all_backends.iter().copied().filter(|m| m.id != all_backends[4].id).collect();
     let before = Selector::new(Policy::ConsistentHash, &all_backends);
     let after = Selector::new(Policy::ConsistentHash, &remaining);
     let idle = FixedLoads(vec![0; 10]);
@@ -208,9 +209,16 @@ fn failing_backend_gets_share_divided_by_penalty() {
         for other_load in [0, 5, 100_000] {
             for (penalty, expected) in [(2, 4700..5300), (1000, 250..380)] {
                 let (loads, penalties) = (vec![0, other_load, other_load], vec![penalty, 1, 1]);
-                let counts = count_first_picks(policy, &[1; 3], &MockLoads { loads, penalties, ..MockLoads::default() });
+                let counts = count_first_picks(
+                    policy,
+                    &[1; 3],
+                    &MockLoads { loads, penalties, ..MockLoads::default() },
+                );
                 assert!(expected.contains(&counts[0]), "{policy:?}, {other_load}: {counts:?}");
-                assert!(counts[1].abs_diff(counts[2]) < 600, "{policy:?}, {other_load}: {counts:?}");
+                assert!(
+                    counts[1].abs_diff(counts[2]) < 600,
+                    "{policy:?}, {other_load}: {counts:?}"
+                );
             }
         }
     }
@@ -233,7 +241,9 @@ fn handicap_multiplies_load() {
 
     for policy in LOAD_AWARE {
         let selector = Selector::new(policy, &backends(&[1, 1]));
-        for (loads, expected) in [(HandicappedLoads([10, 100]), 0), (HandicappedLoads([70, 100]), 1)] {
+        for (loads, expected) in
+            [(HandicappedLoads([10, 100]), 0), (HandicappedLoads([70, 100]), 1)]
+        {
             for number in 0..100 {
                 let first = selector.candidates(seed(number), &loads).next();
                 assert_eq!(first, Some(expected), "{policy:?}");
@@ -244,7 +254,8 @@ fn handicap_multiplies_load() {
 
 #[test]
 fn failing_backend_with_highest_load_gets_no_trial() {
-    let loads = MockLoads { loads: vec![9, 1, 1], penalties: vec![2, 1, 1], ..MockLoads::default() };
+    let loads =
+        MockLoads { loads: vec![9, 1, 1], penalties: vec![2, 1, 1], ..MockLoads::default() };
     for policy in LOAD_AWARE {
         assert_eq!(count_first_picks(policy, &[1; 3], &loads)[0], 0, "{policy:?}");
     }
@@ -262,8 +273,11 @@ fn prefers_lowest_failure_rate_when_all_backends_fail() {
 #[test]
 fn peak_ewma_prefers_faster_backend_until_load_outweighs_latency() {
     let picks_with_loads = |loads: [u32; 3]| {
-        let loads =
-            MockLoads { loads: loads.into(), latencies_ms: vec![100.0, 10.0, 10.0], ..MockLoads::default() };
+        let loads = MockLoads {
+            loads: loads.into(),
+            latencies_ms: vec![100.0, 10.0, 10.0],
+            ..MockLoads::default()
+        };
         count_first_picks(Policy::PeakEwma, &[1; 3], &loads)
     };
     let idle = picks_with_loads([0; 3]);
@@ -276,15 +290,23 @@ fn peak_ewma_prefers_faster_backend_until_load_outweighs_latency() {
 fn peak_ewma_follows_weights_when_latencies_are_similar() {
     let latencies_ms = vec![10.0, 10.5, 11.0];
     let loads = MockLoads { loads: vec![1, 1, 2], latencies_ms, ..MockLoads::default() };
-    let even = count_first_picks(Policy::PeakEwma, &[1, 1, 1], &MockLoads { loads: vec![1; 3], ..loads.clone() });
+    let even = count_first_picks(
+        Policy::PeakEwma,
+        &[1, 1, 1],
+        &MockLoads { loads: vec![1; 3], ..loads.clone() },
+    );
     assert!(even.iter().all(|count| count.abs_diff(10_000) < 600), "{even:?}");
     let weighted = distribute_connections(Policy::PeakEwma, &[3, 1, 2], 6000);
-    assert!(weighted.iter().zip([3000, 1000, 2000]).all(|(a, b)| a.abs_diff(b) < 60), "{weighted:?}");
+    assert!(
+        weighted.iter().zip([3000, 1000, 2000]).all(|(a, b)| a.abs_diff(b) < 60),
+        "{weighted:?}"
+    );
 }
 
 #[test]
 fn slow_start_limits_share_of_new_backend() {
-    let loads = MockLoads { loads: vec![0, 50, 50, 50], slow_start_index: Some(0), ..MockLoads::default() };
+    let loads =
+        MockLoads { loads: vec![0, 50, 50, 50], slow_start_index: Some(0), ..MockLoads::default() };
     let counts = count_first_picks(Policy::LeastConnections, &[10, 100, 100, 100], &loads);
     // 1.5 times its share of 10/310.
     assert!(counts[0].abs_diff(30_000 * 15 / 310) < 150, "{counts:?}");
@@ -295,7 +317,8 @@ fn slow_start_limits_share_of_new_backend() {
         assert!((300..1600).contains(&count), "{policy:?}: {count}");
     }
     // It gets no more than its current weight allows, even if the others are busy.
-    let loads = MockLoads { loads: vec![6, 50, 50, 50], slow_start_index: Some(0), ..MockLoads::default() };
+    let loads =
+        MockLoads { loads: vec![6, 50, 50, 50], slow_start_index: Some(0), ..MockLoads::default() };
     assert_eq!(count_first_picks(Policy::LeastConnections, &[10, 100, 100, 100], &loads)[0], 0);
     // As the only backend, it is always used.
     assert_eq!(count_first_picks(Policy::LeastConnections, &[10], &loads), [30_000]);

@@ -31,7 +31,11 @@ async fn send_and_read_all(address: SocketAddr, bytes: &str) -> String {
 }
 
 async fn get(address: SocketAddr, path: &str) -> String {
-    send_and_read_all(address, &format!("GET {path} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n")).await
+    send_and_read_all(
+        address,
+        &format!("GET {path} HTTP/1.1\r\nHost: b\r\nConnection: close\r\n\r\n"),
+    )
+    .await
 }
 
 #[tokio::test]
@@ -90,7 +94,9 @@ async fn http_dumps_the_request_as_text_or_json() {
         assert!(headers.contains(&header), "no {header} in {headers:?}");
     }
 
-    let response = send_and_read_all(address, &request_accepting("text/html;q=0.5, Application/JSON; q=1")).await;
+    let response =
+        send_and_read_all(address, &request_accepting("text/html;q=0.5, Application/JSON; q=1"))
+            .await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.contains("\r\ncontent-type: application/json\r\n"), "{head}");
     let dump: serde_json::Value = serde_json::from_str(body).unwrap();
@@ -139,7 +145,8 @@ async fn shutdown_closes_open_connections() {
     let mut byte = [0];
     timeout(TIMEOUT, stream.read_exact(&mut byte)).await.unwrap().unwrap();
     signal.advance(Draining::Over);
-    let result = timeout(TIMEOUT, stream.read(&mut byte)).await.expect("the connection must be closed");
+    let result =
+        timeout(TIMEOUT, stream.read(&mut byte)).await.expect("the connection must be closed");
     assert!(matches!(result, Ok(0) | Err(_)));
 }
 
@@ -206,7 +213,10 @@ async fn proxy_header_is_stripped_and_its_source_is_printed() {
     assert_eq!(send_and_read_all(address, bytes).await, "Reply from upstream b1: hello\n");
     assert_eq!(next_printed_line(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 opened");
     assert_eq!(next_printed_line(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 sent: hello");
-    assert_eq!(next_printed_line(&mut lines).await, "127.0.0.1 for 192.0.2.7:4000 closed after 1 line");
+    assert_eq!(
+        next_printed_line(&mut lines).await,
+        "127.0.0.1 for 192.0.2.7:4000 closed after 1 line"
+    );
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"hello\n").await.unwrap();
     assert_eq!(next_printed_line(&mut lines).await, "127.0.0.1 rejected: no PROXY header");
@@ -252,7 +262,10 @@ async fn mtls_prints_the_identity_and_rejects_anonymous_clients() {
     let stream = TcpStream::connect(address).await.unwrap();
     // In TLS 1.3, the client's handshake completes before the server rejects it.
     let _stream = client(None).connect_plainly(stream).await;
-    assert_eq!(next_printed_line(&mut lines).await, "127.0.0.1 rejected: no client certificate was presented");
+    assert_eq!(
+        next_printed_line(&mut lines).await,
+        "127.0.0.1 rejected: no client certificate was presented"
+    );
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::base::Endpoint;
 use crate::cli::backend_server;
-use crate::cli::bench::server::{Role, Server};
 use crate::cli::bench::plan::{MAX_CONNECTIONS, MAX_SIZE};
+use crate::cli::bench::server::{Role, Server};
 use crate::cli::bench::{self, BenchPlan, BenchTls, Report, Request, Workload};
 use crate::config::{Url, parse_size};
 use crate::net::raise_descriptor_limit;
@@ -375,7 +375,8 @@ fn run_and_report(
     let connections = load.connections.unwrap_or(if is_bulk { 1 } else { 50 });
     let LoadArgs { duration, warmup, timeout, .. } = *load;
     let threads = load.threads.map_or_else(|| cpu_count().min(connections), usize::from);
-    let plan = BenchPlan { target, tls, workload, connections, threads, rate, warmup, duration, timeout };
+    let plan =
+        BenchPlan { target, tls, workload, connections, threads, rate, warmup, duration, timeout };
     if let Some(error) = plan.validation_error(raise_descriptor_limit().map_err(failed)?) {
         return Err(CliError::Usage(error));
     }

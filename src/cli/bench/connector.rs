@@ -49,7 +49,8 @@ impl Connector {
                 match *addresses {
                     [only] => only,
                     _ => {
-                        let first = TcpStream::connect(&*addresses).await.map_err(connect_failure)?;
+                        let first =
+                            TcpStream::connect(&*addresses).await.map_err(connect_failure)?;
                         first.peer_addr().map_err(connect_failure)?
                     }
                 }

@@ -1,17 +1,17 @@
 //! The operation that is repeated and timed: a request, a connection, or one bulk read or write.
 
 mod bulk;
+mod connect;
 mod counted;
 mod echo;
 mod http1;
 mod http2;
-mod connect;
 
 pub(super) use bulk::{Download, Upload};
+pub(super) use connect::Connect;
 pub(super) use echo::Echo;
 pub(super) use http1::Http1;
 pub(super) use http2::Http2;
-pub(super) use connect::Connect;
 
 use super::failure::Failure;
 

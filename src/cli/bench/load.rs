@@ -63,7 +63,9 @@ impl LoadThread {
         let now = time::now();
         let mut stats = self.stats.lock();
         if let Some(pacer) = pacer.and_then(Arc::into_inner) {
-            pacer.missed_starts(now).for_each(|scheduled_at| stats.record_unsent(scheduled_at, now));
+            pacer
+                .missed_starts(now)
+                .for_each(|scheduled_at| stats.record_unsent(scheduled_at, now));
         }
         Ok(())
     }
@@ -87,7 +89,8 @@ impl LoadThread {
         let pacer = Arc::new(match self.rate {
             None => Pacer::ClosedLoop,
             Some(rate) => {
-                let schedule = Schedule::new(rate, self.thread_index, self.thread_count, window_end - start);
+                let schedule =
+                    Schedule::new(rate, self.thread_index, self.thread_count, window_end - start);
                 Pacer::scheduled(start, schedule, PreciseTimer::new()?)
             }
         });
@@ -120,7 +123,10 @@ impl LoadThread {
 
     /// Opens all connections in advance, so that connecting is not timed. Without reuse, opens one
     /// as a reachability check. Returns `None` if the run was stopped.
-    async fn open_connections<E: Exchange>(&mut self, lanes: &[Arc<E>]) -> Option<Vec<Option<E::Connection>>> {
+    async fn open_connections<E: Exchange>(
+        &mut self,
+        lanes: &[Arc<E>],
+    ) -> Option<Vec<Option<E::Connection>>> {
         let timeout_duration = self.timeout;
         let attempts = if E::REUSES_CONNECTIONS { lanes.len() } else { 1 };
         let opening = stream::iter(lanes.iter().take(attempts).cloned())

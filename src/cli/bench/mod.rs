@@ -13,7 +13,6 @@ pub(super) mod command;
 mod connector;
 mod exchange;
 mod failure;
-pub mod server;
 mod load;
 mod pacer;
 pub mod plan;
@@ -21,6 +20,7 @@ mod progress;
 mod report;
 mod request;
 mod schedule;
+pub mod server;
 mod stats;
 mod table;
 mod timeout;
@@ -41,7 +41,7 @@ pub use report::{Latency, Report};
 pub use request::Request;
 
 use self::connector::Connector;
-use self::exchange::{Download, Echo, Exchange, Http1, Http2, Connect, Upload};
+use self::exchange::{Connect, Download, Echo, Exchange, Http1, Http2, Upload};
 use self::load::{LoadThread, Phase};
 use self::report::Measurement;
 use self::stats::Stats;
@@ -116,11 +116,13 @@ impl LoadThreads {
         };
         let reset = matches!(plan.workload, Workload::Connect { reset: true });
         let connector = Connector::new(&plan.target, plan.tls.as_ref(), protocols, reset).await;
-        let unreachable = |failure| BenchError::Unreachable { target: plan.target.clone(), failure };
+        let unreachable =
+            |failure| BenchError::Unreachable { target: plan.target.clone(), failure };
         let connector = Arc::new(connector.map_err(unreachable)?);
         let (phase, _) = watch::channel(Phase::Opening);
         let (opened_tx, opened_rx) = mpsc::unbounded_channel();
-        let mut threads = LoadThreads { handles: Vec::new(), thread_stats: Vec::new(), phase, opened_rx };
+        let mut threads =
+            LoadThreads { handles: Vec::new(), thread_stats: Vec::new(), phase, opened_rx };
         let exact = plan.rate.is_some();
         match &plan.workload {
             Workload::Send { size } => {
@@ -155,7 +157,8 @@ impl LoadThreads {
             Workload::Http { request, streams: Some(streams), .. } => {
                 let head = request.to_http2()?;
                 let (body, tls) = (&request.body, plan.tls.is_some());
-                let new_exchange = || Http2::new(Arc::clone(&connector), head.clone(), body.clone(), tls);
+                let new_exchange =
+                    || Http2::new(Arc::clone(&connector), head.clone(), body.clone(), tls);
                 threads.spawn(plan, &opened_tx, new_exchange, *streams)?;
             }
         }

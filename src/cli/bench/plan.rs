@@ -157,7 +157,8 @@ mod tests {
         assert_eq!(plan.validation_error(1064), None);
         let descriptor_error = plan.validation_error(1024).unwrap();
         assert!(descriptor_error.ends_with("`--connections 960`"), "{descriptor_error}");
-        let thread_error = BenchPlan { connections: 1, ..plan.clone() }.validation_error(1024).unwrap();
+        let thread_error =
+            BenchPlan { connections: 1, ..plan.clone() }.validation_error(1024).unwrap();
         assert!(thread_error.ends_with("`--threads 1` or less"), "{thread_error}");
         let duration_error =
             BenchPlan { duration: Duration::from_secs(1), ..plan }.validation_error(1064).unwrap();

@@ -43,7 +43,12 @@ impl fmt::Display for Progress {
         let fraction = (self.elapsed.as_secs_f64() / total.as_secs_f64()).min(1.0);
         let filled = (fraction * BAR_WIDTH as f64) as usize;
         let (elapsed, total) = (self.elapsed.as_secs_f64(), total.as_secs_f64());
-        write!(f, "[{}{}] {elapsed:.1} of {total:.1} s", "#".repeat(filled), "-".repeat(BAR_WIDTH - filled))?;
+        write!(
+            f,
+            "[{}{}] {elapsed:.1} of {total:.1} s",
+            "#".repeat(filled),
+            "-".repeat(BAR_WIDTH - filled)
+        )?;
         let Some(measured) = self.elapsed.checked_sub(self.warmup).filter(|time| !time.is_zero())
         else {
             return f.write_str(", warming up");

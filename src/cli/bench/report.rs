@@ -149,8 +149,9 @@ impl Measurement<'_> {
             Some(last) => last.max(window_end),
             None => window_end,
         };
-        let latency =
-            |histogram: &Histogram<u64>| Latency::from_histogram(histogram).filter(|_| !plan.workload.is_bulk());
+        let latency = |histogram: &Histogram<u64>| {
+            Latency::from_histogram(histogram).filter(|_| !plan.workload.is_bulk())
+        };
         let total = (end - start).as_secs_f64();
         Report {
             work: plan.workload.label(),
@@ -177,7 +178,9 @@ impl Measurement<'_> {
                 true => 0,
                 false => stats.unfinished,
             },
-            own_cpus: cpu_seconds.filter(|_| total > 0.0).map(|cpu_seconds| (cpu_seconds / total * 1e2).round() / 1e2),
+            own_cpus: cpu_seconds
+                .filter(|_| total > 0.0)
+                .map(|cpu_seconds| (cpu_seconds / total * 1e2).round() / 1e2),
             ..Report::default()
         }
         .with_rates_over(window_end.saturating_duration_since(window_start))
@@ -210,7 +213,10 @@ mod tests {
             (latency.p99_99, 99.99),
             (latency.max, 100.0),
         ] {
-            assert!((actual - expected).abs() <= expected / 500.0 + 1e-3, "{actual} for {expected}: {latency:?}");
+            assert!(
+                (actual - expected).abs() <= expected / 500.0 + 1e-3,
+                "{actual} for {expected}: {latency:?}"
+            );
         }
     }
 
@@ -236,12 +242,17 @@ mod tests {
         for index in 0..250 {
             let (started, now) = (start + ms(10) * index, start + completion_time(index));
             match now - start < ms(12_500) {
-                true => stats.record_completed(started, now, &ExchangeOutcome { sent: 1, ..ExchangeOutcome::default() }),
+                true => stats.record_completed(
+                    started,
+                    now,
+                    &ExchangeOutcome { sent: 1, ..ExchangeOutcome::default() },
+                ),
                 false => stats.record_unfinished(started, start + ms(12_500)),
             }
         }
         let end = stats.last_finished_at.unwrap().max(window_end);
-        let report = Measurement { plan: &plan, stats, start, end, cpu_seconds: None }.into_report();
+        let report =
+            Measurement { plan: &plan, stats, start, end, cpu_seconds: None }.into_report();
         (report.completed_per_second, report.duration_s)
     }
 

@@ -19,8 +19,18 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// Schedules `rate` starts per second across all threads. `thread_index` is zero-based.
-    pub(super) fn new(rate: f64, thread_index: usize, thread_count: usize, duration: Duration) -> Schedule {
-        Schedule { rate, next_index: thread_index as u64, thread_count: thread_count as u64, duration }
+    pub(super) fn new(
+        rate: f64,
+        thread_index: usize,
+        thread_count: usize,
+        duration: Duration,
+    ) -> Schedule {
+        Schedule {
+            rate,
+            next_index: thread_index as u64,
+            thread_count: thread_count as u64,
+            duration,
+        }
     }
 }
 
@@ -29,7 +39,8 @@ impl Iterator for Schedule {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        let offset = Duration::from_nanos((self.next_index as f64 * 1e9 / self.rate).round() as u64);
+        let offset =
+            Duration::from_nanos((self.next_index as f64 * 1e9 / self.rate).round() as u64);
         if offset >= self.duration {
             return None;
         }
@@ -46,8 +57,8 @@ mod tests {
     fn threads_share_the_schedule_evenly_and_completely() {
         let second = Duration::from_secs(1);
         for (rate, thread_count) in [(1000.0, 1), (1000.0, 3), (7.0, 2), (0.5, 4), (123_457.0, 2)] {
-            let shares =
-                (0..thread_count).map(|thread_index| Schedule::new(rate, thread_index, thread_count, second * 4));
+            let shares = (0..thread_count)
+                .map(|thread_index| Schedule::new(rate, thread_index, thread_count, second * 4));
             let mut offsets: Vec<Duration> = shares.flatten().collect();
             offsets.sort();
             assert_eq!(offsets.len(), (rate * 4.0) as usize, "{rate} by {thread_count}");

@@ -145,7 +145,11 @@ impl Server {
             received_bytes: counters.received.load(Ordering::Relaxed),
             ..Report::default()
         };
-        Some(report.with_rates_over(Duration::from_micros(counters.elapsed_us.load(Ordering::Relaxed))))
+        Some(
+            report.with_rates_over(Duration::from_micros(
+                counters.elapsed_us.load(Ordering::Relaxed),
+            )),
+        )
     }
 
     async fn serve(&self, stream: TcpStream, counters: &RunCounters) {
@@ -226,6 +230,9 @@ mod tests {
         let (report, reply_elapsed) = tokio::join!(server.run(pending(), &|_| {}), client);
         let report = report.unwrap();
         assert_eq!((report.sent_bytes, report.received_bytes), (5, 5));
-        assert!(report.duration_s <= reply_elapsed.as_secs_f64() + 0.001, "{report:?}, {reply_elapsed:?}");
+        assert!(
+            report.duration_s <= reply_elapsed.as_secs_f64() + 0.001,
+            "{report:?}, {reply_elapsed:?}"
+        );
     }
 }

@@ -28,7 +28,8 @@ pub(super) struct Window {
 
 impl Window {
     fn contains(&self, started: Instant, finished: Instant) -> bool {
-        started >= self.start && if self.open_loop { started < self.end } else { finished <= self.end }
+        started >= self.start
+            && if self.open_loop { started < self.end } else { finished <= self.end }
     }
 }
 
@@ -64,7 +65,8 @@ pub(super) struct Stats {
 impl Stats {
     pub(super) fn new() -> Stats {
         // The constant bounds are valid.
-        let histogram = || Histogram::new_with_bounds(RESOLUTION_NS, MAX_LATENCY_NS, SIGNIFICANT_DIGITS);
+        let histogram =
+            || Histogram::new_with_bounds(RESOLUTION_NS, MAX_LATENCY_NS, SIGNIFICANT_DIGITS);
         let empty = || histogram().unwrap_or_else(|error| unreachable!("{error}"));
         Stats {
             window: None,
@@ -85,7 +87,12 @@ impl Stats {
     }
 
     /// Records a completed exchange.
-    pub(super) fn record_completed(&mut self, started: Instant, now: Instant, outcome: &ExchangeOutcome) {
+    pub(super) fn record_completed(
+        &mut self,
+        started: Instant,
+        now: Instant,
+        outcome: &ExchangeOutcome,
+    ) {
         let Some(window) = self.window.filter(|window| window.contains(started, now)) else {
             return;
         };
@@ -128,7 +135,9 @@ impl Stats {
     pub(super) fn record_unfinished(&mut self, started: Instant, now: Instant) {
         let Some(window) = self.window.filter(|window| started >= window.start) else { return };
         if !window.open_loop {
-            return self.unfinished_waits.push(window.end.min(now).saturating_duration_since(started));
+            return self
+                .unfinished_waits
+                .push(window.end.min(now).saturating_duration_since(started));
         }
         if started < window.end {
             self.track_outstanding(window, started, window.end.max(now));
@@ -268,7 +277,11 @@ mod tests {
             stats.record_completed(started, started + MS, &ExchangeOutcome::default());
         }
         for _ in 0..2 {
-            stats.record_failed(started, started + 2000 * MS, Failure::new(FailureKind::Timeout, "late"));
+            stats.record_failed(
+                started,
+                started + 2000 * MS,
+                Failure::new(FailureKind::Timeout, "late"),
+            );
         }
         stats.record_failed(started, started, Failure::new(FailureKind::Refused, "nobody"));
         assert_eq!((stats.latency.len(), stats.failures()), (100, 3));
@@ -318,7 +331,10 @@ mod tests {
         assert_eq!((total.completed, total.sent, total.received), (3, 30, 300));
         assert_eq!(total.statuses, BTreeMap::from([(200, 2), (503, 1)]));
         assert_eq!(total.errors, BTreeMap::from([(FailureKind::Reset, (2, "a".to_owned()))]));
-        assert_eq!((quantile_ms(&total.latency, 0.0), quantile_ms(&total.latency, 1.0)), (6.0, 8.0));
+        assert_eq!(
+            (quantile_ms(&total.latency, 0.0), quantile_ms(&total.latency, 1.0)),
+            (6.0, 8.0)
+        );
         assert_eq!(total.latency_non_2xx.len(), 1);
     }
 }

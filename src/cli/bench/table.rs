@@ -20,7 +20,8 @@ impl fmt::Display for Report {
             _ => format!("{count} {noun}s"),
         };
         let Report { work, address, connections, threads, duration_s, .. } = self;
-        let (connections, threads) = (pluralize(*connections, "connection"), pluralize(*threads, "thread"));
+        let (connections, threads) =
+            (pluralize(*connections, "connection"), pluralize(*threads, "thread"));
         writeln!(f, "{work} {address}: {connections}, {threads}, {duration_s:.1} s\n")?;
         let mut row = |name: &str, value: String, rate: String| {
             writeln!(f, "{}", format!("{name:<12}{value:>12}  {rate}").trim_end())
@@ -96,7 +97,10 @@ impl Report {
             ("max", |latency| latency.max),
         ];
         for (name, value_of) in rows {
-            line(name, columns.iter().map(|(_, latency)| format!("{:.3}", value_of(latency))).collect())?;
+            line(
+                name,
+                columns.iter().map(|(_, latency)| format!("{:.3}", value_of(latency))).collect(),
+            )?;
         }
         Ok(())
     }

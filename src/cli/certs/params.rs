@@ -37,7 +37,8 @@ pub(super) fn base_params(
     not_before_day: i64,
     not_after_day: i64,
 ) -> Result<CertificateParams, CertsError> {
-    let mut params = CertificateParams::new([]).map_err(|error| generate_error(common_name, error))?;
+    let mut params =
+        CertificateParams::new([]).map_err(|error| generate_error(common_name, error))?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.not_before = date_time_ymd(1970, 1, 1) + unix_time_at_day(not_before_day);
     params.not_after = date_time_ymd(1970, 1, 1) + unix_time_at_day(not_after_day);

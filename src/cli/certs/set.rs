@@ -12,7 +12,8 @@ use rcgen::{
 use rustls::pki_types::DnsName;
 
 use super::params::{
-    NOT_BEFORE_DAY, ca_params, generate_error, base_params, random_serial, server_san, to_ascii_string, unix_time_at_day,
+    NOT_BEFORE_DAY, base_params, ca_params, generate_error, random_serial, server_san,
+    to_ascii_string, unix_time_at_day,
 };
 use super::{CertsError, CertsOptions, file_name};
 use crate::base::whole_file::{self, Access};
@@ -101,7 +102,8 @@ impl<'a> CertSet<'a> {
             false => character.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect(),
         };
         let path: String = stem.chars().map(encode).collect();
-        params.subject_alt_names = vec![SanType::URI(to_ascii_string(&format!("spiffe://tidegate/{path}"))?)];
+        params.subject_alt_names =
+            vec![SanType::URI(to_ascii_string(&format!("spiffe://tidegate/{path}"))?)];
         if DnsName::try_from(name).is_ok() {
             params.subject_alt_names.insert(0, SanType::DnsName(to_ascii_string(name)?));
         }

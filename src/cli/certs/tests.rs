@@ -99,14 +99,24 @@ fn only_valid_client_certificates_pass_the_handshake() {
     assert!(error_for("expired").contains("xpired"), "{}", error_for("expired"));
     assert!(error_for("server").contains("extended key usage"), "{}", error_for("server"));
     let name_error = handshake(certs, certs, "client.a", "example.org").unwrap_err();
-    assert!(name_error.starts_with("client: ") && name_error.contains("not valid for name"), "{name_error}");
+    assert!(
+        name_error.starts_with("client: ") && name_error.contains("not valid for name"),
+        "{name_error}"
+    );
 
     let untrusted_dir = certs.join("wrong");
     handshake(&untrusted_dir, &untrusted_dir, "client.a", "localhost").unwrap();
-    assert!(handshake(certs, &untrusted_dir, "client.a", "localhost").unwrap_err().starts_with("client: "));
+    assert!(
+        handshake(certs, &untrusted_dir, "client.a", "localhost")
+            .unwrap_err()
+            .starts_with("client: ")
+    );
     fs::copy(certs.join("ca.crt"), untrusted_dir.join("ca.crt")).unwrap();
     let issuer_error = handshake(certs, &untrusted_dir, "client.a", "localhost").unwrap_err();
-    assert!(issuer_error.starts_with("server: ") && issuer_error.contains("UnknownIssuer"), "{issuer_error}");
+    assert!(
+        issuer_error.starts_with("server: ") && issuer_error.contains("UnknownIssuer"),
+        "{issuer_error}"
+    );
 }
 
 #[test]

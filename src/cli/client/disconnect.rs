@@ -99,10 +99,16 @@ fn describe_alert(alert: AlertDescription, options: &ClientOptions) -> String {
     match alert {
         Alert::CertificateRevoked => client_certificate_error("revoked"),
         Alert::CertificateExpired => client_certificate_error("expired or not yet valid"),
-        Alert::UnknownCA => client_certificate_error("issued by a CA that the server does not trust"),
+        Alert::UnknownCA => {
+            client_certificate_error("issued by a CA that the server does not trust")
+        }
         // The issuer has the trusted CA's name but a different key.
-        Alert::BadCertificate | Alert::DecryptError => client_certificate_error("invalid signature"),
-        Alert::UnsupportedCertificate => client_certificate_error("not valid for client authentication"),
+        Alert::BadCertificate | Alert::DecryptError => {
+            client_certificate_error("invalid signature")
+        }
+        Alert::UnsupportedCertificate => {
+            client_certificate_error("not valid for client authentication")
+        }
         Alert::CertificateUnknown => client_certificate_error("no reason given"),
         Alert::CertificateRequired => {
             "the server requires a client certificate; select one with `--id`".to_owned()
@@ -125,7 +131,8 @@ fn describe_alert(alert: AlertDescription, options: &ClientOptions) -> String {
 fn describe_certificate(error: &CertificateError, options: &ClientOptions) -> String {
     use CertificateError as Bad;
     let name = server_name(options);
-    let server_certificate_error = |reason: &str| format!("cannot verify the server certificate: {reason}");
+    let server_certificate_error =
+        |reason: &str| format!("cannot verify the server certificate: {reason}");
     match error {
         Bad::UnknownIssuer | Bad::BadSignature => {
             let file = match options.tls.as_ref().map(|tls| &tls.trust) {
@@ -134,11 +141,13 @@ fn describe_certificate(error: &CertificateError, options: &ClientOptions) -> St
             };
             server_certificate_error(&format!("not signed by {file}; specify its CA with `--ca`"))
         }
-        Bad::NotValidForName | Bad::NotValidForNameContext { .. } => server_certificate_error(&format!(
-            "not valid for `{name}`; select one of its names with `--server-name`"
-        )),
+        Bad::NotValidForName | Bad::NotValidForNameContext { .. } => server_certificate_error(
+            &format!("not valid for `{name}`; select one of its names with `--server-name`"),
+        ),
         Bad::Expired | Bad::ExpiredContext { .. } => server_certificate_error("expired"),
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => server_certificate_error("not yet valid"),
+        Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
+            server_certificate_error("not yet valid")
+        }
         error => server_certificate_error(&error.to_string()),
     }
 }

@@ -169,7 +169,10 @@ impl Client<'_> {
     }
 
     /// Waits until the next line is due. Returns early if the connection closes.
-    async fn wait_for_next_line(&self, stream: &mut BufReader<Box<dyn Stream>>) -> Result<(), Disconnect> {
+    async fn wait_for_next_line(
+        &self,
+        stream: &mut BufReader<Box<dyn Stream>>,
+    ) -> Result<(), Disconnect> {
         let delay = Duration::from_millis(rand::random_range(self.options.interval.clone()));
         let timer = tokio::time::sleep(delay);
         tokio::pin!(timer);

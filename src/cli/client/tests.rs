@@ -178,9 +178,11 @@ async fn tls_failures_are_explained() {
         assert_eq!(summary.replies(), 0);
         assert!(printed[0].contains(expected), "{expected}: {printed:?}");
     }
-    let (plaintext_target, _signal) = spawn_backend(Backend::quiet("b1", Mode::Echo { greet: true })).await;
+    let (plaintext_target, _signal) =
+        spawn_backend(Backend::quiet("b1", Mode::Echo { greet: true })).await;
     let tls = Some(valid.clone().load().unwrap());
-    let (printed, _) = run_to_completion(&ClientOptions { tls, ..options(plaintext_target, 1) }).await;
+    let (printed, _) =
+        run_to_completion(&ClientOptions { tls, ..options(plaintext_target, 1) }).await;
     assert!(printed[0].contains("does not use TLS on this port; try `--plain`"), "{printed:?}");
     let (printed, _) = run_to_completion(&options(target.clone(), 1)).await;
     // The TLS alert arrives first and is printed as an unrelated line.
@@ -193,14 +195,23 @@ fn missing_file_error_lists_the_available_clients() {
     let certs = dir.path().join("certs");
     let missing_dir_error = credentials(&certs, Some("client.a")).load().unwrap_err().to_string();
     assert!(
-        missing_dir_error.contains("`tidegate certs --dir ") && missing_dir_error.contains("ca.crt does not exist;"),
+        missing_dir_error.contains("`tidegate certs --dir ")
+            && missing_dir_error.contains("ca.crt does not exist;"),
         "{missing_dir_error}"
     );
     make_certs(&certs);
-    let unknown_client_error = credentials(&certs, Some("client.z")).load().unwrap_err().to_string();
-    assert!(unknown_client_error.contains("no certificate for `client.z`"), "{unknown_client_error}");
-    assert!(unknown_client_error.ends_with("available: client.a, client.b, expired, revoked"), "{unknown_client_error}");
-    let invalid_name = Credentials { server_name: Some("a b".to_owned()), ..credentials(&certs, None) };
+    let unknown_client_error =
+        credentials(&certs, Some("client.z")).load().unwrap_err().to_string();
+    assert!(
+        unknown_client_error.contains("no certificate for `client.z`"),
+        "{unknown_client_error}"
+    );
+    assert!(
+        unknown_client_error.ends_with("available: client.a, client.b, expired, revoked"),
+        "{unknown_client_error}"
+    );
+    let invalid_name =
+        Credentials { server_name: Some("a b".to_owned()), ..credentials(&certs, None) };
     let tls = Some(invalid_name.load().unwrap());
     let options = ClientOptions { tls, ..options("127.0.0.1:1".parse().unwrap(), 1) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -53,7 +53,9 @@ pub(super) fn check_members(facts: &Facts) -> CheckResult {
     // it shows signs of life or this node has no peers.
     let alone = node.status.gossip.as_ref().is_some_and(|gossip| gossip.alone.is_some());
     let non_members = absent.iter().filter(|link| !link.failed);
-    for link in non_members.filter(|link| alone || has_recent_datagrams(link) || link.fault.is_none()) {
+    for link in
+        non_members.filter(|link| alone || has_recent_datagrams(link) || link.fault.is_none())
+    {
         let summary = format!("{} is listed in `cluster.peers` but is not a member", link.address);
         findings.push(diagnose_absent_peer(&summary, &link.address, Some(link), node));
     }
@@ -122,12 +124,16 @@ fn diagnose_absent_peer(
                  blocked";
             (String::new(), "", format!("{impact}. {why}"), status_command)
         }
-        Some(AbsentPeerLink { rejected: Some(rejected), .. }) if link.is_some_and(has_recent_datagrams) => (
-            format!(": {rejected}"),
-            "the same keys and label on all nodes",
-            "the peer is running, but each node drops the other's messages".to_owned(),
-            on_peer("tidegate status"),
-        ),
+        Some(AbsentPeerLink { rejected: Some(rejected), .. })
+            if link.is_some_and(has_recent_datagrams) =>
+        {
+            (
+                format!(": {rejected}"),
+                "the same keys and label on all nodes",
+                "the peer is running, but each node drops the other's messages".to_owned(),
+                on_peer("tidegate status"),
+            )
+        }
         Some(AbsentPeerLink { hangs: true, .. }) => (
             ": its host accepts TCP connections, but the node does not respond".to_owned(),
             "",
@@ -237,7 +243,9 @@ pub(super) fn check_peers(facts: &Facts) -> CheckResult {
             });
         };
         // Prefer the result of the active probe. Older nodes report only the last contact.
-        let is_blocked = |arrived: Option<bool>, age_s| arrived.map_or(is_established && is_silent(age_s), |arrived| !arrived);
+        let is_blocked = |arrived: Option<bool>, age_s| {
+            arrived.map_or(is_established && is_silent(age_s), |arrived| !arrived)
+        };
         if is_blocked(link.reached_back, link.heard_s) {
             let problem = "no UDP datagrams arrive from the peer".to_owned();
             add_finding(problem, "UDP from the peer", allow_command("udp", peer.0, local.1));
@@ -281,12 +289,16 @@ pub(super) fn check_peer_clocks(facts: &Facts) -> CheckResult {
         return Ok(Vec::new());
     }
     let finding = |link: &PeerLink| {
-        let skew_ms = link.clock_ahead_ms.filter(|skew_ms| skew_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS)?;
+        let skew_ms =
+            link.clock_ahead_ms.filter(|skew_ms| skew_ms.unsigned_abs() > MAX_CLOCK_SKEW_MS)?;
         let direction = if skew_ms > 0 { "ahead of" } else { "behind" };
         // If the local clock is synchronized, the peer's clock is the wrong one.
         let command = match facts.clock_synchronised {
             Some(true) => {
-                format!("ssh {} timedatectl set-ntp true", shell_quote(split_host_port(&link.address).0))
+                format!(
+                    "ssh {} timedatectl set-ntp true",
+                    shell_quote(split_host_port(&link.address).0)
+                )
             }
             _ => "timedatectl set-ntp true".to_owned(),
         };

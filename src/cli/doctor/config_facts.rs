@@ -75,7 +75,9 @@ impl ConfigFacts {
         let backends = pools.flat_map(|pool| &pool.backends);
         let literal = backends.filter_map(|backend| backend.address.literal());
         let now = time::unix_ms();
-        let describe_expiry = |certificate: Expiring| Some((certificate.file.clone(), certificate.trouble(now)?, certificate.remedy()));
+        let describe_expiry = |certificate: Expiring| {
+            Some((certificate.file.clone(), certificate.trouble(now)?, certificate.remedy()))
+        };
         let log = match plan.access_log.as_ref().map(|log| &log.output) {
             Some(AccessLogOutput::File(log)) => log.parent(),
             _ => None,

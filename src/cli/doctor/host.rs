@@ -89,10 +89,12 @@ impl SystemRoot<'_> {
     pub fn read_host(&self, node_pid: Option<u32>) -> HostInfo {
         let sysctl = |name: &str| self.read_number(&format!("proc/sys/net/{name}"));
         let proc_name = node_pid.map_or("self".to_owned(), |id| id.to_string());
-        let read_net_table =
-            |table: &str| self.read_text(&format!("proc/{proc_name}/net/{table}")).unwrap_or_default();
+        let read_net_table = |table: &str| {
+            self.read_text(&format!("proc/{proc_name}/net/{table}")).unwrap_or_default()
+        };
         let range = self.read_text("proc/sys/net/ipv4/ip_local_port_range");
-        let reserved = self.read_text("proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
+        let reserved =
+            self.read_text("proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
         let memory = self.read_text("proc/meminfo").unwrap_or_default();
         let mut connections = BTreeMap::new();
         let mut listening = BTreeSet::new();
@@ -110,10 +112,12 @@ impl SystemRoot<'_> {
             reserved_ports: reserved.trim().to_owned(),
             listening,
             tcp_tw_reuse: sysctl("ipv4/tcp_tw_reuse"),
-            conntrack: sysctl("netfilter/nf_conntrack_count").zip(sysctl("netfilter/nf_conntrack_max")),
+            conntrack: sysctl("netfilter/nf_conntrack_count")
+                .zip(sysctl("netfilter/nf_conntrack_max")),
             receive_buffer: sysctl("core/rmem_max"),
             max_files: self.read_number("proc/sys/fs/nr_open"),
-            memory: parse_kib_field(&memory, "MemAvailable:").zip(parse_kib_field(&memory, "MemTotal:")),
+            memory: parse_kib_field(&memory, "MemAvailable:")
+                .zip(parse_kib_field(&memory, "MemTotal:")),
             interfaces: self.interfaces(),
             connections,
             dropped_datagrams,
@@ -138,10 +142,12 @@ impl SystemRoot<'_> {
     /// Reads the state of process `node_pid`, or of this process.
     pub fn read_process(&self, node_pid: Option<u32>) -> ProcessInfo {
         let proc_name = node_pid.map_or("self".to_owned(), |proc_name| proc_name.to_string());
-        let read = |name: &str| self.read_text(&format!("proc/{proc_name}/{name}")).unwrap_or_default();
+        let read =
+            |name: &str| self.read_text(&format!("proc/{proc_name}/{name}")).unwrap_or_default();
         let limits = read("limits");
         let files = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-        let files = files.map(|limits| limits.split_whitespace().take(2).map(parse_limit).collect());
+        let files =
+            files.map(|limits| limits.split_whitespace().take(2).map(parse_limit).collect());
         let files: Vec<u64> = files.unwrap_or_default();
         let open = fs::read_dir(self.0.join(format!("proc/{proc_name}/fd")));
         let cgroups = read("cgroup");
@@ -168,7 +174,8 @@ impl SystemRoot<'_> {
 
     fn cgroup_memory(&self, cgroups: &str) -> Option<(u64, u64)> {
         let read_first = |names: [&str; 2]| {
-            let text = names.iter().find_map(|name| self.read_cgroup_file(cgroups, "memory", name))?;
+            let text =
+                names.iter().find_map(|name| self.read_cgroup_file(cgroups, "memory", name))?;
             Some(parse_limit(text.trim()))
         };
         let used = read_first(["memory.current", "memory.usage_in_bytes"])?;
@@ -178,7 +185,9 @@ impl SystemRoot<'_> {
         let stat = self.read_cgroup_file(cgroups, "memory", "memory.stat").unwrap_or_default();
         let stat_value = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
         // In cgroup v1, use the total, which includes child cgroups as the usage does.
-        let cached = stat_value("total_inactive_file ").or_else(|| stat_value("inactive_file ")).unwrap_or(0);
+        let cached = stat_value("total_inactive_file ")
+            .or_else(|| stat_value("inactive_file "))
+            .unwrap_or(0);
         // cgroup v1 reports a huge number when there is no limit.
         (max < 1 << 60).then_some((used.saturating_sub(cached), max))
     }
@@ -189,11 +198,12 @@ impl SystemRoot<'_> {
             let value = |line: &str| line.strip_prefix(name)?.trim().parse().ok();
             text.lines().find_map(value)
         };
-        let has_quota =
-            self.read_cgroup_file(cgroups, "cpu", "cpu.max").is_some_and(|max| !max.starts_with("max"))
-                || self
-                    .read_cgroup_file(cgroups, "cpu", "cpu.cfs_quota_us")
-                    .is_some_and(|quota| !quota.starts_with('-'));
+        let has_quota = self
+            .read_cgroup_file(cgroups, "cpu", "cpu.max")
+            .is_some_and(|max| !max.starts_with("max"))
+            || self
+                .read_cgroup_file(cgroups, "cpu", "cpu.cfs_quota_us")
+                .is_some_and(|quota| !quota.starts_with('-'));
         stat_value("nr_periods ").zip(stat_value("nr_throttled ")).filter(|_| has_quota)
     }
 }
@@ -203,7 +213,8 @@ impl SystemRoot<'_> {
 fn find_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<(&'a str, &'a str)> {
     let lines = || cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     // cgroup v1 lists controllers, and v2 has a single line without any.
-    let has_controller = |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
+    let has_controller =
+        |(names, _): &(&str, &str)| names.split(',').any(|name| name == controller);
     lines().find(has_controller).or_else(|| lines().find(|(names, _)| names.is_empty()))
 }
 
@@ -251,7 +262,9 @@ fn count_drops(table: &str, counts: &mut BTreeMap<u16, u64>) {
     for line in table.lines().skip(1) {
         let mut words = line.split_whitespace();
         let local = words.nth(1).and_then(parse_proc_address);
-        if let Some((local, drops)) = local.zip(words.last().and_then(|word| word.parse::<u64>().ok())) {
+        if let Some((local, drops)) =
+            local.zip(words.last().and_then(|word| word.parse::<u64>().ok()))
+        {
             *counts.entry(local.port()).or_default() += drops;
         }
     }
@@ -261,7 +274,9 @@ fn count_drops(table: &str, counts: &mut BTreeMap<u16, u64>) {
 fn parse_proc_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
-    let word = |offset: usize| u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let word = |offset: usize| {
+        u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok().map(u32::to_ne_bytes)
+    };
     let ip: IpAddr = match ip.len() {
         8 => Ipv4Addr::from(word(0)?).into(),
         32 => {
@@ -378,7 +393,8 @@ Max open files            1024                 524288               files
             ("sys/fs/cgroup/cpu,cpuacct/cpu.cfs_quota_us", "50000\n"),
             ("sys/fs/cgroup/cpu,cpuacct/cpu.stat", "nr_periods 100\nnr_throttled 30\n"),
         ];
-        for (files, group) in [(&cgroup_v2, "/system.slice/tidegate.service"), (&cgroup_v1, "/docker/ab")]
+        for (files, group) in
+            [(&cgroup_v2, "/system.slice/tidegate.service"), (&cgroup_v1, "/docker/ab")]
         {
             let dir = fake_root(&[&shared[..], &files[..]].concat());
             let root = SystemRoot(dir.path());

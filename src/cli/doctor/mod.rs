@@ -23,7 +23,7 @@ use serde::Serialize;
 use crate::admin::api_types::{Backends, Members, PeerLinks, Status};
 use crate::base::text::{masked_lines, steers};
 use crate::net::clock_is_synchronised;
-pub use config_facts::{ConfigFacts, Disk, ConfigFileState};
+pub use config_facts::{ConfigFacts, ConfigFileState, Disk};
 use host::{HostInfo, ProcessInfo, SystemRoot};
 
 /// The input to all checks.
@@ -59,7 +59,11 @@ impl Facts {
     /// `node`.
     pub fn gather(file: Option<&Path>, node: Result<NodeViews, String>) -> Facts {
         let root = SystemRoot(Path::new("/"));
-        let pid = node.as_ref().ok().map(|node| node.status.pid).filter(|pid| root.is_tidegate_process(*pid));
+        let pid = node
+            .as_ref()
+            .ok()
+            .map(|node| node.status.pid)
+            .filter(|pid| root.is_tidegate_process(*pid));
         Facts {
             host: root.read_host(pid),
             process: root.read_process(pid),
@@ -164,7 +168,9 @@ pub fn run_checks(facts: &Facts) -> Report {
         match run(facts) {
             Ok(findings) if findings.is_empty() => report.fine.push(check),
             Ok(findings) => {
-                report.findings.extend(findings.into_iter().map(|finding| Finding { check, ..finding }));
+                report
+                    .findings
+                    .extend(findings.into_iter().map(|finding| Finding { check, ..finding }));
             }
             Err(why) => report.skipped.push(SkippedCheck { check, why }),
         }

@@ -55,7 +55,8 @@ pub(super) fn check_ports(facts: &Facts) -> CheckResult {
     let (first, last) = facts.host.local_ports.ok_or("not available in /proc")?;
     let port_count = (last + 1).saturating_sub(first);
     let widen_command = || widen_range_command(facts);
-    let mut findings: Vec<Finding> = find_unreserved_ports(facts, first, last).into_iter().collect();
+    let mut findings: Vec<Finding> =
+        find_unreserved_ports(facts, first, last).into_iter().collect();
     if port_count < MIN_EPHEMERAL_PORTS {
         findings.push(Finding {
             measured: format!("only {port_count} ephemeral ports per backend ({first} to {last})"),
@@ -69,7 +70,10 @@ pub(super) fn check_ports(facts: &Facts) -> CheckResult {
         facts.config().map(|file| file.backends.iter().copied().collect()).unwrap_or_default();
     if let Ok(node) = &facts.node {
         backends.extend(
-            node.backends.backends.iter().filter_map(|backend| backend.address.parse::<SocketAddr>().ok()),
+            node.backends
+                .backends
+                .iter()
+                .filter_map(|backend| backend.address.parse::<SocketAddr>().ok()),
         );
     }
     for backend in backends {
@@ -128,7 +132,10 @@ fn find_unreserved_ports(facts: &Facts, first: u64, last: u64) -> Option<Finding
         needed: "ports that are reserved or outside that range".to_owned(),
         why: "the node cannot start while an outgoing connection uses one of these ports"
             .to_owned(),
-        command: sysctl_command("net.ipv4.ip_local_reserved_ports", shell_quote(&reservations.join(","))),
+        command: sysctl_command(
+            "net.ipv4.ip_local_reserved_ports",
+            shell_quote(&reservations.join(",")),
+        ),
         ..Finding::default()
     })
 }
@@ -143,17 +150,22 @@ fn widen_range_command(facts: &Facts) -> String {
     let configured = facts.config().map(|file| &file.ports);
     let current_range = facts.host.local_ports.map_or(0..=0, |(first, last)| first..=last);
     // Other programs' listeners inside the current range are no worse off.
-    let others = facts.host.listening.iter().filter(|port| !current_range.contains(&u64::from(**port)));
+    let others =
+        facts.host.listening.iter().filter(|port| !current_range.contains(&u64::from(**port)));
     let ports: BTreeSet<u16> = configured.into_iter().flatten().chain(others).copied().collect();
     let ports = ports.into_iter().filter(|port| u64::from(*port) >= WIDEST_RANGE.0);
     let reserved = Some(facts.host.reserved_ports.clone()).filter(|text| !text.is_empty());
     // The sysctl accepts duplicates and replaces the whole list.
-    let reservations: Vec<_> = reserved.into_iter().chain(ports.map(|port| port.to_string())).collect();
+    let reservations: Vec<_> =
+        reserved.into_iter().chain(ports.map(|port| port.to_string())).collect();
     match reservations.is_empty() {
         true => range,
         false => {
             let reservations = shell_quote(&reservations.join(","));
-            format!("{} && {range}", sysctl_command("net.ipv4.ip_local_reserved_ports", reservations))
+            format!(
+                "{} && {range}",
+                sysctl_command("net.ipv4.ip_local_reserved_ports", reservations)
+            )
         }
     }
 }
@@ -203,8 +215,10 @@ pub(super) fn check_gossip_buffer(facts: &Facts) -> CheckResult {
         return Ok(Vec::new());
     }
     let port = facts.config().and_then(|file| file.gossip_port);
-    let drops = port.and_then(|port| facts.host.dropped_datagrams.get(&port)).filter(|drops| **drops > 0);
-    let drops = drops.map(|drops| format!(", and {drops} datagrams were dropped")).unwrap_or_default();
+    let drops =
+        port.and_then(|port| facts.host.dropped_datagrams.get(&port)).filter(|drops| **drops > 0);
+    let drops =
+        drops.map(|drops| format!(", and {drops} datagrams were dropped")).unwrap_or_default();
     Ok(vec![Finding {
         measured: format!("rmem_max is {max} bytes{drops}"),
         needed: format!("{required} or more"),

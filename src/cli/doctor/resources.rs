@@ -64,7 +64,9 @@ pub(super) fn check_memory(facts: &Facts) -> CheckResult {
         findings.push(Finding {
             measured: format!("{} used of a {} limit", humanize::bytes(used), humanize::bytes(max)),
             needed: "less than 90%".to_owned(),
-            why: format!("the kernel kills the process when it reaches the limit (cgroup {cgroup})"),
+            why: format!(
+                "the kernel kills the process when it reaches the limit (cgroup {cgroup})"
+            ),
             command: cgroup_command(cgroup, CgroupChange::Memory(max.saturating_mul(2))),
             ..Finding::default()
         });
@@ -119,13 +121,16 @@ enum CgroupChange {
 /// Builds the Docker or systemd command that changes a cgroup's limit.
 fn cgroup_command(cgroup: &str, change: CgroupChange) -> String {
     let cgroup_name = cgroup.rsplit('/').next().unwrap_or_default();
-    let container = cgroup_name.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
+    let container =
+        cgroup_name.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
     let container = container.or(cgroup.contains("/docker/").then_some(cgroup_name));
     match (container, change) {
         (Some(id), CgroupChange::Memory(bytes)) => {
             format!("docker update --memory {bytes} --memory-swap {bytes} {}", shell_quote(id))
         }
-        (Some(id), CgroupChange::CpuQuota) => format!("docker update --cpu-quota=-1 {}", shell_quote(id)),
+        (Some(id), CgroupChange::CpuQuota) => {
+            format!("docker update --cpu-quota=-1 {}", shell_quote(id))
+        }
         (None, change) => {
             let unit = if cgroup_name.contains('.') { cgroup_name } else { "tidegate.service" };
             let property = match change {

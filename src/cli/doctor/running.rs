@@ -1,7 +1,7 @@
 //! Checks of the configuration, readiness and certificates, using the node's status or else the
 //! file.
 
-use super::{CheckResult, Facts, ConfigFileState, Finding, shell_quote};
+use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 use crate::base::text::first_fault;
 
 pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
@@ -68,9 +68,7 @@ pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
     let finding = |file: &str, problem: &str, hint: &str| Finding {
         measured: format!("{file} {problem}"),
         needed: "at least two weeks of validity".to_owned(),
-        why: format!(
-            "TLS handshakes fail after it expires: {hint}. This command shows its issuer"
-        ),
+        why: format!("TLS handshakes fail after it expires: {hint}. This command shows its issuer"),
         command: format!("openssl x509 -noout -issuer -subject -enddate -in {}", shell_quote(file)),
         ..Finding::default()
     };

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use super::host::ConnectionCounts;
 use super::*;
 use crate::admin::api_types::{
-    AbsentPeerLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks, StateStatus,
-    UnservedRule,
+    AbsentPeerLink, Backend, CertificateStatus, GossipStatus, Member, PeerLink, PeerLinks,
+    StateStatus, UnservedRule,
 };
 
 const GIB: u64 = 1 << 30;
@@ -181,7 +181,8 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         ),
         (
             |f| {
-                let (dir, error) = ("/var/lib/tide gate".to_owned(), Some(PERMISSION_DENIED.to_owned()));
+                let (dir, error) =
+                    ("/var/lib/tide gate".to_owned(), Some(PERMISSION_DENIED.to_owned()));
                 let gossip = node_mut(f).status.gossip.as_mut().unwrap();
                 gossip.state = Some(StateStatus { dir, error });
             },
@@ -253,7 +254,11 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         ),
         (|f| node_mut(f).status.config.ok = false, "configuration", "tidegate reload"),
         (|f| node_mut(f).status.ready = false, "ready", "tidegate status"),
-        (|f| node_mut(f).status.unserved = vec![UnservedRule::default()], "ready", "tidegate backends"),
+        (
+            |f| node_mut(f).status.unserved = vec![UnservedRule::default()],
+            "ready",
+            "tidegate backends",
+        ),
         (
             |f| {
                 let trouble = Some("expires on 2026-12-24, in 1 days".to_owned());
@@ -342,7 +347,8 @@ fn each_problem_yields_exactly_one_finding_with_a_command() {
         let mut facts = healthy_facts();
         change(&mut facts);
         let report = run_checks(&facts);
-        let found: Vec<_> = report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
+        let found: Vec<_> =
+            report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
         assert_eq!(found, [(*check, *command)], "case {index}");
         assert!(!report.ok && report.to_text().contains(&format!("\n  $ {command}\n")));
         let finding = &report.findings[0];
@@ -371,20 +377,33 @@ fn use_ports(facts: &mut Facts, count: u64) {
 fn absent_peer_is_diagnosed_from_probe_results() {
     let status_command = "ssh 10.0.0.3 systemctl status tidegate";
     let local_firewall_command = "iptables -I INPUT -p udp -s 10.0.0.3 --dport 9090 -j ACCEPT";
-    let peer_firewall_command = "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
+    let peer_firewall_command =
+        "ssh 10.0.0.3 iptables -I INPUT -p udp -s 10.0.0.1 --dport 9090 -j ACCEPT";
     let keys_command = "ssh 10.0.0.3 tidegate status";
     let log_command = "ssh 10.0.0.3 journalctl -u tidegate -n 50";
     let restart_command = "ssh 10.0.0.3 systemctl restart tidegate";
     let (refused, timed_out) = (Some("Connection refused"), Some("no answer within 1.2s"));
     for (heard_s, fault, rejected, expected_text, command) in [
         (Some(1.0), None, None, "it receives no datagrams from this node", peer_firewall_command),
-        (Some(1.0), timed_out, None, "TCP connections to it fail (no answer within 1.2s)", peer_firewall_command),
+        (
+            Some(1.0),
+            timed_out,
+            None,
+            "TCP connections to it fail (no answer within 1.2s)",
+            peer_firewall_command,
+        ),
         (Some(1.0), None, Some("sealed by another key"), "sealed by another key", keys_command),
         (None, None, None, "no UDP datagrams arrive from it", local_firewall_command),
         (Some(60.0), None, None, "no UDP datagrams arrive from it", local_firewall_command),
         (None, None, None, "the node does not respond", restart_command),
         (None, refused, None, "its host is reachable, but no node is listening", status_command),
-        (None, timed_out, None, "TCP connections to it fail (no answer within 1.2s)", status_command),
+        (
+            None,
+            timed_out,
+            None,
+            "TCP connections to it fail (no answer within 1.2s)",
+            status_command,
+        ),
     ] {
         for failed in [true, false] {
             let mut facts = healthy_facts();
@@ -411,12 +430,18 @@ fn absent_peer_is_diagnosed_from_probe_results() {
                 assert!(report.ok, "{:?}", report.findings);
                 let gossip = node_mut(&mut facts).status.gossip.as_mut().unwrap();
                 gossip.alone = Some("nothing comes".to_owned());
-                assert!(run_checks(&facts).findings.iter().any(|finding| finding.command == status_command));
+                assert!(
+                    run_checks(&facts)
+                        .findings
+                        .iter()
+                        .any(|finding| finding.command == status_command)
+                );
                 continue;
             }
             let [finding] = &*report.findings else { panic!("{:?}", report.findings) };
             // A peer that was never a member may have different keys.
-            let command = if !failed && command == local_firewall_command { log_command } else { command };
+            let command =
+                if !failed && command == local_firewall_command { log_command } else { command };
             assert_eq!((finding.check, &*finding.command), ("members", command));
             assert!(finding.measured.contains(expected_text), "{}", finding.measured);
             assert!(!finding.needed.is_empty() && !finding.why.is_empty());
@@ -432,7 +457,8 @@ fn host_and_file_are_checked_without_a_node() {
     config_mut(&mut facts).expiring =
         vec![(PathBuf::from("a b.crt"), "expires on …".to_owned(), "renew it")];
     let report = run_checks(&facts);
-    let found: Vec<_> = report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
+    let found: Vec<_> =
+        report.findings.iter().map(|finding| (finding.check, &*finding.command)).collect();
     let openssl_command = "openssl x509 -noout -issuer -subject -enddate -in 'a b.crt'";
     assert_eq!(found, [("certificates", openssl_command), ("open_files", "ulimit -n 1048576")]);
     let skipped: Vec<_> = report.skipped.iter().map(|finding| finding.check).collect();
@@ -444,7 +470,9 @@ fn host_and_file_are_checked_without_a_node() {
     // The summary must not claim that an unreachable node is healthy.
     (facts.process, config_mut(&mut facts).expiring) = (healthy_facts().process, Vec::new());
     assert!(
-        run_checks(&facts).to_text().ends_with("\nno problems found, but some checks were skipped\n")
+        run_checks(&facts)
+            .to_text()
+            .ends_with("\nno problems found, but some checks were skipped\n")
     );
 }
 

@@ -155,7 +155,8 @@ mod tests {
         for invalid in ["", "a b", "10.0.0", "lb1:x", "http://lb1"] {
             assert!(parse_member(invalid).is_err(), "{invalid}");
         }
-        for (text, expected) in [("8080", "0.0.0.0:8080"), (":80", "0.0.0.0:80"), ("[::]:80", "[::]:80")]
+        for (text, expected) in
+            [("8080", "0.0.0.0:8080"), (":80", "0.0.0.0:80"), ("[::]:80", "[::]:80")]
         {
             assert_eq!(parse_listen_address(text).unwrap().to_string(), expected);
         }

@@ -76,7 +76,7 @@ pub enum InitError {
     PublicPeer(IpAddr),
     /// The generated configuration is invalid.
     #[error("these options produce an invalid configuration:\n{0}")]
-    InvalidConfig(config::Faults),
+    InvalidConfig(config::ConfigErrors),
 }
 
 /// Settings that depend on where the file is written.
@@ -93,7 +93,9 @@ impl Location {
     fn for_file(file: &Path) -> Location {
         let path = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         match path.parent() == Some(Path::new(PACKAGE_DIR)) {
-            true => Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: find_user(PACKAGE_USER) },
+            true => {
+                Location { state_dir: Some(PACKAGE_STATE_DIR), key_owner: find_user(PACKAGE_USER) }
+            }
             false => Location::default(),
         }
     }
@@ -131,7 +133,10 @@ fn render_validated(
     let name = options.file.display().to_string();
     let text = text::render(options, location.state_dir, keys.as_deref());
     let loaded = config::parse(&text, &name, dir).map_err(InitError::InvalidConfig)?;
-    let warnings = loaded.warnings.iter().map(|warning| format!("warning: {}", warning.in_file(&name)));
+    let warnings = loaded
+        .warnings
+        .iter()
+        .map(|warning| format!("warning: {}", warning.format_with_file(&name)));
     let rules_note = (!options.join.is_empty()).then(|| rules_note(options));
     Ok((text, keys, warnings.chain(rules_note).collect()))
 }
@@ -150,7 +155,7 @@ fn rules_note(options: &InitOptions) -> String {
 
 fn write_config(options: &InitOptions, location: &Location) -> Result<String, InitError> {
     let file = &options.file;
-    let dir = Some(config::dir_of(file)).filter(|dir| !dir.as_os_str().is_empty());
+    let dir = Some(config::base_dir(file)).filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
     if file.is_dir() {
         let error = io::Error::other("it is a directory; specify a file");
@@ -174,7 +179,8 @@ fn write_config(options: &InitOptions, location: &Location) -> Result<String, In
     if let Some(keys) = &keys {
         output.extend(copy_keys(keys, dir, location)?);
     }
-    let text = text::render(options, location.state_dir, keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)));
+    let text =
+        text::render(options, location.state_dir, keys.as_ref().map(|_| Path::new(KEYS_FILE_NAME)));
     let backup = if exists { Some(back_up(file)?) } else { None };
     let write_error = |error| InitError::Write(file.clone(), error);
     replace(file, text.as_bytes(), Access { mode: 0o644, owner: None }).map_err(write_error)?;
@@ -234,7 +240,9 @@ fn back_up(path: &Path) -> Result<PathBuf, InitError> {
     let is_name_taken = |error: &io::Error| error.kind() == io::ErrorKind::AlreadyExists;
     let outcome = attempts.find(|backup| !backup.as_ref().is_err_and(is_name_taken));
     let too_many_backups = || Err(io::Error::other("too many backups already exist; delete some"));
-    outcome.unwrap_or_else(too_many_backups).map_err(|error| InitError::Write(path.to_owned(), error))
+    outcome
+        .unwrap_or_else(too_many_backups)
+        .map_err(|error| InitError::Write(path.to_owned(), error))
 }
 
 #[cfg(test)]

@@ -105,8 +105,7 @@ fn overwriting_requires_force_and_keeps_a_backup() {
     let _listener = std::os::unix::net::UnixListener::bind(&socket.file).unwrap();
     let error = init(&socket).unwrap_err().to_string();
     assert!(
-        error
-            .ends_with("it is a socket, not a regular file; use `-` to write to standard output"),
+        error.ends_with("it is a socket, not a regular file; use `-` to write to standard output"),
         "{error}"
     );
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 4, "a temporary file was left behind");
@@ -170,7 +169,10 @@ fn keys_are_copied_and_readable_by_the_service_user() {
 
 #[test]
 fn package_directory_uses_the_package_state_dir() {
-    assert_eq!(Location::for_file(Path::new("/etc/tidegate/lb.yaml")).state_dir, Some(PACKAGE_STATE_DIR));
+    assert_eq!(
+        Location::for_file(Path::new("/etc/tidegate/lb.yaml")).state_dir,
+        Some(PACKAGE_STATE_DIR)
+    );
     assert_eq!(Location::for_file(Path::new("/etc/lb.yaml")).state_dir, None);
     assert_eq!(Location::for_file(Path::new("lb.yaml")).state_dir, None);
 }

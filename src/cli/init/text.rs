@@ -78,13 +78,15 @@ fn add_cluster(
     state_dir: Option<&str>,
     keys: Option<&Path>,
 ) {
-    let is_ipv6 = |peer: &crate::base::Endpoint| peer.literal().is_some_and(|address| address.is_ipv6());
+    let is_ipv6 =
+        |peer: &crate::base::Endpoint| peer.literal().is_some_and(|address| address.is_ipv6());
     let bind = if options.join.iter().any(is_ipv6) { "[::]:9090" } else { "0.0.0.0:9090" };
     let _ = write!(
         text,
         "\ncluster:\n  bind_addr: \"{bind}\"              # UDP and TCP; allow access only from other nodes\n"
     );
-    let peers: Vec<String> = options.join.iter().map(|peer| yaml_quote(&peer.to_string())).collect();
+    let peers: Vec<String> =
+        options.join.iter().map(|peer| yaml_quote(&peer.to_string())).collect();
     let comment = match peers.is_empty() {
         true => "   # empty on the first node; add the other nodes once they exist",
         false => "   # list several members, so that the node can join while one is down",

@@ -66,7 +66,8 @@ pub fn list(path: &Path) -> Result<String, KeysError> {
     let keyring = file::read_cli_path(path)?;
     let mut text = "KEY  FINGERPRINT  USE\n".to_owned();
     for key in keyring.keys() {
-        let usage = if key.id == keyring.primary().id { "encrypt and decrypt" } else { "decrypt only" };
+        let usage =
+            if key.id == keyring.primary().id { "encrypt and decrypt" } else { "decrypt only" };
         text += &format!("{:3}  {}     {usage}\n", key.id, key.fingerprint());
     }
     if file::is_accessible_to_others(path) {

@@ -38,10 +38,12 @@ fn render_page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
     let commands = flatten(&root);
-    let rows: Vec<String> = commands.iter().flat_map(|command| visible_arguments(command)).map(render_row).collect();
+    let rows: Vec<String> =
+        commands.iter().flat_map(|command| visible_arguments(command)).map(render_row).collect();
     let mut common: Vec<&String> = Vec::new();
     for row in &rows {
-        if !common.contains(&row) && rows.iter().filter(|other| *other == row).count() >= COMMON_OPTION_THRESHOLD
+        if !common.contains(&row)
+            && rows.iter().filter(|other| *other == row).count() >= COMMON_OPTION_THRESHOLD
         {
             common.push(row);
         }
@@ -54,7 +56,8 @@ fn render_page() -> String {
          | Command | Description |\n| --- | --- |\n"
     );
     for command in visible_subcommands(&root) {
-        let about = markdown_sentence(&command.get_about().map(ToString::to_string).unwrap_or_default());
+        let about =
+            markdown_sentence(&command.get_about().map(ToString::to_string).unwrap_or_default());
         let summary = about.split_inclusive(". ").next().unwrap_or_default().trim_end();
         page += &format!("| [`{0}`](#tidegate-{0}) | {summary} |\n", command.get_name());
     }
@@ -68,7 +71,9 @@ fn render_page() -> String {
     for (title, entries) in EXTRA_SECTIONS {
         let title = format!("{}{}", &title[..1], title[1..].to_lowercase());
         page += &format!("\n## {title}\n\n");
-        page.extend(entries.iter().map(|(name, text)| format!("- `{name}`: {}\n", markdown_sentence(text))));
+        page.extend(
+            entries.iter().map(|(name, text)| format!("- `{name}`: {}\n", markdown_sentence(text))),
+        );
     }
     page
 }

@@ -7,7 +7,7 @@ use ratatui::style::{Style, Stylize};
 use ratatui::text::{Span, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
-use super::levels::{level_style, level_marker};
+use super::levels::{level_marker, level_style};
 use super::rows::{self, Align};
 use super::state::State;
 
@@ -29,15 +29,18 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
     let widths = column_widths(table, has_markers);
     let visible_columns = columns_that_fit(&widths, area.width);
     let constraints = widths[..visible_columns].iter().enumerate().map(|(index, width)| {
-        let is_last_text_column = index + 1 == visible_columns && table.columns[index].1 == Align::Text;
+        let is_last_text_column =
+            index + 1 == visible_columns && table.columns[index].1 == Align::Text;
         if is_last_text_column { Constraint::Fill(1) } else { Constraint::Length(*width) }
     });
     let sort = state.sort().map(|sort| sort.column);
-    let names = table.columns[..visible_columns].iter().enumerate().map(|(index, (name, align))| {
-        let name = if index == 0 && has_markers { format!("   {name}") } else { (*name).to_owned() };
-        let cell = Cell::from(aligned(name, *align));
-        if sort == Some(index) { cell.reversed() } else { cell }
-    });
+    let names =
+        table.columns[..visible_columns].iter().enumerate().map(|(index, (name, align))| {
+            let name =
+                if index == 0 && has_markers { format!("   {name}") } else { (*name).to_owned() };
+            let cell = Cell::from(aligned(name, *align));
+            if sort == Some(index) { cell.reversed() } else { cell }
+        });
     let rows = table.rows.iter().enumerate().skip(state.scroll_offset).take(state.page_size);
     let rows = rows.map(|(index, row)| {
         let style = level_style(state, row.level);
@@ -45,7 +48,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
         Row::new(row_cells(row, has_markers, &table.columns[..visible_columns])).style(style)
     });
     let header = Row::new(names).style(Style::new().bold());
-    frame.render_widget(Table::new(rows, constraints).header(header).column_spacing(COLUMN_GAP), area);
+    frame.render_widget(
+        Table::new(rows, constraints).header(header).column_spacing(COLUMN_GAP),
+        area,
+    );
 }
 
 fn row_cells<'a>(

@@ -131,7 +131,9 @@ fn handle_browse_key(state: &mut State, key: KeyCode) -> Option<Effect> {
         }
         KeyCode::Tab | KeyCode::Right => state.switch_view(state.view.offset(1)),
         KeyCode::BackTab | KeyCode::Left => state.switch_view(state.view.offset(-1)),
-        KeyCode::Char(digit @ '1'..='8') => state.switch_view(View::ALL[digit as usize - '1' as usize]),
+        KeyCode::Char(digit @ '1'..='8') => {
+            state.switch_view(View::ALL[digit as usize - '1' as usize])
+        }
         KeyCode::Char('>') | KeyCode::F(6) => cycle_sort_column(state, 1),
         KeyCode::Char('<') => cycle_sort_column(state, -1),
         KeyCode::Char('I') => {
@@ -223,8 +225,10 @@ fn rule_and_route<'a>(rules: &[RuleRow], name: &'a str) -> (&'a str, &'a str) {
 /// them.
 fn affected_pools(backends: &[BackendRow], address: &str) -> String {
     const MAX_LISTED: usize = 5;
-    let uses_address = |backend: &&BackendRow| backend.address == address || backend.name == address;
-    let mut rules: Vec<&str> = backends.iter().filter(uses_address).map(|backend| &*backend.rule).collect();
+    let uses_address =
+        |backend: &&BackendRow| backend.address == address || backend.name == address;
+    let mut rules: Vec<&str> =
+        backends.iter().filter(uses_address).map(|backend| &*backend.rule).collect();
     // A backend with several addresses has one row per address.
     rules.dedup();
     match &rules[..] {
@@ -233,7 +237,9 @@ fn affected_pools(backends: &[BackendRow], address: &str) -> String {
             format!("{} and {last}", first.join(", "))
         }
         [only] => (*only).to_owned(),
-        names => format!("{} rules and routes: {}, …", names.len(), names[..MAX_LISTED - 1].join(", ")),
+        names => {
+            format!("{} rules and routes: {}, …", names.len(), names[..MAX_LISTED - 1].join(", "))
+        }
     }
 }
 
@@ -295,7 +301,8 @@ mod tests {
 
     #[test]
     fn drain_prompt_lists_every_affected_rule() {
-        let in_rule = |rule: &str| BackendRow { rule: rule.into(), ..backend("10.0.0.10:80", "up") };
+        let in_rule =
+            |rule: &str| BackendRow { rule: rule.into(), ..backend("10.0.0.10:80", "up") };
         let other = BackendRow { rule: "none".into(), ..backend("10.0.0.8:80", "up") };
         let mut rows = vec![in_rule("web"), in_rule("web"), other];
         let listed = |rows: &[BackendRow]| affected_pools(rows, "10.0.0.10:80");
@@ -318,7 +325,10 @@ mod tests {
         press_keys(&mut state, "Ry");
         assert_eq!(state.message, "…");
         let target = "localhost:1".parse().unwrap();
-        state.show_action_result(Err(ClientError::Rejected(target, "no file".into())), Action::Reload);
+        state.show_action_result(
+            Err(ClientError::Rejected(target, "no file".into())),
+            Action::Reload,
+        );
         assert!(
             state.message.is_empty()
                 && matches!(&state.mode, Mode::Notice(reason) if reason.contains("no file"))
@@ -372,7 +382,10 @@ mod tests {
             backend("10.0.0.99:80", "down"),
         ];
         state.update(Ok(Box::new(Overview { backends, ..Overview::default() })));
-        assert_eq!((state.selected, &*state.selected_row().unwrap().cells[1].text), (2, "10.0.0.10:80"));
+        assert_eq!(
+            (state.selected, &*state.selected_row().unwrap().cells[1].text),
+            (2, "10.0.0.10:80")
+        );
     }
 
     #[test]

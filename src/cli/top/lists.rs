@@ -7,7 +7,9 @@ use crate::admin::overview::summary::{LONG_WAIT_S, Severity};
 use crate::admin::overview::{BackendRow, CertificateRow, LimitRow, NodeRow, Overview, RuleRow};
 
 use super::rows::Align::{Number, Text};
-use super::rows::{Cell, Row, Sort, Subject, Table, decimal_cell, integer_cell, ratio_cell, sorted, duration_cell};
+use super::rows::{
+    Cell, Row, Sort, Subject, Table, decimal_cell, duration_cell, integer_cell, ratio_cell, sorted,
+};
 use super::view::View;
 
 /// The rows of `view`.
@@ -123,7 +125,11 @@ fn rule_row(rule_row: &RuleRow) -> Row {
             decimal_cell(rule_row.p50),
             decimal_cell(rule_row.p99),
             open_connections_cell(rule_row),
-            if is_route { Cell::default() } else { ratio_cell(rule_row.backends_up, rule_row.backends_total) },
+            if is_route {
+                Cell::default()
+            } else {
+                ratio_cell(rule_row.backends_up, rule_row.backends_total)
+            },
             mbit(rule_row.up),
             mbit(rule_row.down),
         ],
@@ -183,8 +189,11 @@ fn backend_row(backend_row: &BackendRow) -> Row {
 }
 
 fn limit_row(limit_row: &LimitRow) -> Row {
-    let counts =
-        if limit_row.per_node { format!("{}, per node", limit_row.counts) } else { limit_row.counts.clone() };
+    let counts = if limit_row.per_node {
+        format!("{}, per node", limit_row.counts)
+    } else {
+        limit_row.counts.clone()
+    };
     let allowed = humanize::limit(&limit_row.allowed_text, limit_row.allowed);
     Row {
         cells: vec![
@@ -211,13 +220,21 @@ fn client_row(client_row: &LimitedClient) -> Row {
             (&client_row.counts).into(),
             nodes.join(", ").into(),
         ],
-        subject: if is_address { Subject::Client(client_row.client.clone()) } else { Subject::None },
+        subject: if is_address {
+            Subject::Client(client_row.client.clone())
+        } else {
+            Subject::None
+        },
         ..Row::default()
     }
 }
 
 fn node_row(node_row: &NodeRow) -> Row {
-    let state = if node_row.ready || node_row.state != "alive" { node_row.state.as_str() } else { "not ready" };
+    let state = if node_row.ready || node_row.state != "alive" {
+        node_row.state.as_str()
+    } else {
+        "not ready"
+    };
     let config: String = node_row.config.chars().take(8).collect();
     Row {
         cells: vec![
@@ -226,7 +243,8 @@ fn node_row(node_row: &NodeRow) -> Row {
             duration_cell(node_row.since_s),
             decimal_cell(node_row.round_trip_ms),
             integer_cell(node_row.connections),
-            if node_row.drift { format!("{config} differs from most common") } else { config }.into(),
+            if node_row.drift { format!("{config} differs from most common") } else { config }
+                .into(),
             (&node_row.address).into(),
             (&node_row.version).into(),
             node_row.why.clone().unwrap_or_default().into(),
@@ -249,7 +267,11 @@ pub(super) fn format_event_time(event: &Event) -> String {
 
 fn event_row(event_row: &Event) -> Row {
     Row {
-        cells: vec![format_event_time(event_row).into(), (&event_row.text).into(), event_row.seen_by.join(", ").into()],
+        cells: vec![
+            format_event_time(event_row).into(),
+            (&event_row.text).into(),
+            event_row.seen_by.join(", ").into(),
+        ],
         level: event_level(&event_row.kind),
         ..Row::default()
     }
@@ -285,8 +307,11 @@ fn ban_row(ban_row: &Ban) -> Row {
 
 fn certificate_row(certificate_row: &CertificateRow) -> Row {
     let status = &certificate_row.status;
-    let remaining =
-        if certificate_row.left_s > 0.0 { seconds(certificate_row.left_s) } else { "expired".to_owned() };
+    let remaining = if certificate_row.left_s > 0.0 {
+        seconds(certificate_row.left_s)
+    } else {
+        "expired".to_owned()
+    };
     Row {
         cells: vec![
             (&status.name).into(),
@@ -343,7 +368,10 @@ mod tests {
         let mut full = RuleRow { limit: Some(100), ..full };
         assert_eq!(text(&full), "99/100");
         (full.waiting, full.longest_wait_s) = (12, 3.0);
-        assert_eq!((text(&full), rule_row(&full).level), ("99/100, 12 queued 3s".into(), Severity::Warn));
+        assert_eq!(
+            (text(&full), rule_row(&full).level),
+            ("99/100, 12 queued 3s".into(), Severity::Warn)
+        );
         let route = RuleRow { route: Some("api".into()), waiting: 1, ..RuleRow::default() };
         assert_eq!(text(&route), "1 queued");
     }

@@ -12,7 +12,7 @@ use ratatui::widgets::{Block, Clear, Paragraph, Wrap};
 
 use super::columns;
 use super::keys::{HELP, hints};
-use super::levels::{level_style, level_marker};
+use super::levels::{level_marker, level_style};
 use super::lists::{event_level, format_event_time};
 use super::state::{Mode, State};
 use super::view::View;
@@ -85,7 +85,11 @@ fn health_summary(state: &State, area: Rect) -> Text<'static> {
     if verdict.problems.len() > 1 && state.poll_error.is_none() {
         lines.extend(verdict.problems.iter().take(max_problems).map(|problem| {
             let since = problem.since_s.map(|since| format!("  for {}", seconds(since)).dim());
-            let text = format!("{:<3}{}", level_marker(problem.level), printable(&problem.text, MAX_CHARS));
+            let text = format!(
+                "{:<3}{}",
+                level_marker(problem.level),
+                printable(&problem.text, MAX_CHARS)
+            );
             Line::from_iter(
                 [Some(Span::styled(text, level_style(state, problem.level))), since]
                     .into_iter()

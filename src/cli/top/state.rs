@@ -155,7 +155,11 @@ impl State {
     }
 
     /// Shows the result of an action.
-    pub(super) fn show_action_result(&mut self, show_action_result: Result<String, ClientError>, action: Action) {
+    pub(super) fn show_action_result(
+        &mut self,
+        show_action_result: Result<String, ClientError>,
+        action: Action,
+    ) {
         // Clear the progress indicator.
         self.message.clear();
         let text = match show_action_result {
@@ -182,6 +186,7 @@ impl State {
 
 /// The key that identifies a row across refreshes.
 fn row_key(row: &Row) -> [String; 2] {
-    let cell = |index: usize| row.cells.get(index).map(|cell| cell.text.clone()).unwrap_or_default();
+    let cell =
+        |index: usize| row.cells.get(index).map(|cell| cell.text.clone()).unwrap_or_default();
     [cell(0), cell(1)]
 }

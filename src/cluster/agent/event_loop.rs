@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::usage_saver::UsageSaver;
-use super::{Agent, AgentCommand, LOG, HANDOVER_TIMEOUT};
+use super::{Agent, AgentCommand, HANDOVER_TIMEOUT, LOG};
 use crate::base::time;
 use crate::cluster::advertise::source_address_for_peers;
 use crate::cluster::calls::PeerResponse;
@@ -21,7 +21,7 @@ use crate::cluster::interfaces::route_source_address;
 use crate::cluster::limits::owner_client::QueuedRequest;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::machine::{CallId, GossipMachine, Input, Output, StartupSync, StreamEvent};
-use crate::cluster::seeds::{SLOW_RESOLVE_TIMEOUT, RESOLVE_TIMEOUT, Seeds, resolve_seeds};
+use crate::cluster::seeds::{RESOLVE_TIMEOUT, SLOW_RESOLVE_TIMEOUT, Seeds, resolve_seeds};
 use crate::cluster::status::PublishedVotes;
 use crate::cluster::transport::keyring::Keyring;
 use crate::cluster::transport::push_pull::StreamId;
@@ -244,7 +244,8 @@ impl<'a> AgentLoop<'a> {
         self.resolving = timed_out;
         let port = self.agent.bound_address.port();
         if self.address_guessed
-            && let Some(ip) = source_address_for_peers(seeds.iter().copied(), port, route_source_address)
+            && let Some(ip) =
+                source_address_for_peers(seeds.iter().copied(), port, route_source_address)
         {
             self.address_guessed = ip.is_loopback();
             let address = SocketAddr::new(ip, port);
@@ -262,8 +263,8 @@ impl<'a> AgentLoop<'a> {
             self.machine.handle(time::now(), Input::ConfigDigest(config_digest.to_string()));
         }
         let keyring = self.agent.status.keyring.lock().clone();
-        if let Some(keyring) =
-            keyring.filter(|keyring| self.keyring.as_ref().is_none_or(|old| !Arc::ptr_eq(keyring, old)))
+        if let Some(keyring) = keyring
+            .filter(|keyring| self.keyring.as_ref().is_none_or(|old| !Arc::ptr_eq(keyring, old)))
         {
             self.keyring = Some(Arc::clone(&keyring));
             self.machine.handle(time::now(), Input::Keys(keyring));
@@ -279,7 +280,9 @@ impl<'a> AgentLoop<'a> {
                 Output::MembersChanged => members_changed = true,
                 Output::VotesChanged => votes_changed = true,
                 Output::Reply { id, reply } => {
-                    let Some((request, sender)) = self.pending_requests.remove(&id) else { continue };
+                    let Some((request, sender)) = self.pending_requests.remove(&id) else {
+                        continue;
+                    };
                     if let (Err(OwnerReply::Granted { .. }), OwnerRequest::Token(report)) =
                         (sender.send(reply), request)
                     {

@@ -26,7 +26,13 @@ pub(super) struct UsageSaver<'a> {
 
 impl<'a> UsageSaver<'a> {
     pub(super) fn new(store: &'a UsageStore, usage: &'a dyn UsageSource, now: Instant) -> Self {
-        UsageSaver { store, usage, next_save: now + SAVE_INTERVAL, pending_snapshot: None, saved_changes: (0, 0) }
+        UsageSaver {
+            store,
+            usage,
+            next_save: now + SAVE_INTERVAL,
+            pending_snapshot: None,
+            saved_changes: (0, 0),
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Instant {

@@ -64,7 +64,9 @@ impl MaxMinShares {
         let equal_share = demand.rate.div_ceil(nodes);
         let new_allocation = || KeyAllocation { started_at: now, holders: Vec::new() };
         let allocation = self.0.entry(demand.key).or_insert_with(new_allocation);
-        allocation.holders.retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
+        allocation
+            .holders
+            .retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
         if allocation.holders.is_empty() {
             allocation.started_at = now;
         }
@@ -72,17 +74,30 @@ impl MaxMinShares {
             Some(index) => index,
             None => {
                 let (throughput, wants_more, initial_share) = (0, false, 0);
-                allocation.holders.push(HolderShare { holder, throughput, wants_more, share: initial_share, reported_at: now });
+                allocation.holders.push(HolderShare {
+                    holder,
+                    throughput,
+                    wants_more,
+                    share: initial_share,
+                    reported_at: now,
+                });
                 allocation.holders.len() - 1
             }
         };
         let entry = &mut allocation.holders[index];
-        (entry.throughput, entry.wants_more, entry.reported_at) = (demand.moved, demand.hungry, now);
+        (entry.throughput, entry.wants_more, entry.reported_at) =
+            (demand.moved, demand.hungry, now);
         let fair_share = allocation.fair_share(index, demand.rate);
-        let assigned_to_others = allocation.holders.iter().enumerate().filter(|(i, _)| *i != index).map(|(_, p)| p.share);
+        let assigned_to_others = allocation
+            .holders
+            .iter()
+            .enumerate()
+            .filter(|(i, _)| *i != index)
+            .map(|(_, p)| p.share);
         // Saturate, because peers may report any rate.
         let assigned_to_others = assigned_to_others.fold(0, u64::saturating_add);
-        let warming_up = nodes > 1 && now.saturating_duration_since(allocation.started_at) < WARMUP_PERIOD;
+        let warming_up =
+            nodes > 1 && now.saturating_duration_since(allocation.started_at) < WARMUP_PERIOD;
         let max_share = if warming_up { equal_share } else { demand.rate };
         let share = fair_share.min(demand.rate.saturating_sub(assigned_to_others)).min(max_share);
         let share = share.max(equal_share / MIN_SHARE_DIVISOR).max(1);
@@ -93,7 +108,9 @@ impl MaxMinShares {
     /// Removes keys that have no recent reports.
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, allocation| {
-            allocation.holders.retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
+            allocation
+                .holders
+                .retain(|entry| now.saturating_duration_since(entry.reported_at) < HOLDER_TIMEOUT);
             !allocation.holders.is_empty()
         });
     }
@@ -147,7 +164,8 @@ mod tests {
         let mut shares = vec![0; demands.len()];
         for round in 0..rounds {
             for (id, &(throughput, wants_more)) in demands.iter().enumerate() {
-                let demand = BandwidthDemand { key: KEY, rate: RATE, moved: throughput, hungry: wants_more };
+                let demand =
+                    BandwidthDemand { key: KEY, rate: RATE, moved: throughput, hungry: wants_more };
                 let now = started_at + REPORT_INTERVAL * round;
                 shares[id] = allocator.report(now, node(id as u64), &demand, 4).unwrap();
             }

@@ -119,8 +119,15 @@ impl BandwidthProtocol {
 
     fn receive_report(&mut self, cx: &mut Context<'_>, from: Actor, report: &BandwidthReport) {
         let (limit, mut rows) = (report.limit, Vec::new());
-        for &(key, rate, throughput, wants_more) in report.rows.iter().filter(|(_, rate, ..)| *rate > 0) {
-            let demand = BandwidthDemand { key: cap_key(limit, key), rate, moved: throughput, hungry: wants_more };
+        for &(key, rate, throughput, wants_more) in
+            report.rows.iter().filter(|(_, rate, ..)| *rate > 0)
+        {
+            let demand = BandwidthDemand {
+                key: cap_key(limit, key),
+                rate,
+                moved: throughput,
+                hungry: wants_more,
+            };
             rows.extend(self.assign_share(cx, from, &demand).map(|share| (key, share)));
         }
         if !rows.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{MAX_RESPONSE_SIZE, CallError, PeerResponse};
+use super::{CallError, MAX_RESPONSE_SIZE, PeerResponse};
 use crate::base::{Actor, NodeName};
 use crate::cluster::membership::roster::Roster;
 use crate::cluster::wire::Reason;

@@ -49,7 +49,8 @@ impl CircuitSender {
                 return Vec::new();
             }
         }
-        let interval = REFRESH_INTERVAL.max(REFRESH_INTERVAL / SMALL_CLUSTER_PEERS * peer_count as u32);
+        let interval =
+            REFRESH_INTERVAL.max(REFRESH_INTERVAL / SMALL_CLUSTER_PEERS * peer_count as u32);
         if self.send_times.is_empty() && !self.last_sent.is_empty() {
             self.send_times.push(now + interval);
         }
@@ -74,7 +75,12 @@ fn to_row(backend: u64, state: &Stance, now: Instant) -> CircuitRow {
         let age = at.map(|at| now.saturating_duration_since(at).as_millis() + 1);
         age.map_or(0, |age| u32::try_from(age).unwrap_or(u32::MAX))
     };
-    CircuitRow { backend, in_use: state.uses, failure_age_ms: age(state.failed), recovery_age_ms: age(state.cured) }
+    CircuitRow {
+        backend,
+        in_use: state.uses,
+        failure_age_ms: age(state.failed),
+        recovery_age_ms: age(state.cured),
+    }
 }
 
 /// Converts a row received at `now` to a circuit state.
@@ -84,7 +90,11 @@ fn state_from_row(row: &CircuitRow, now: Instant) -> Stance {
         let age = age.checked_sub(1)?;
         now.checked_sub(Duration::from_millis(age.into()))
     };
-    Stance { uses: row.in_use, failed: event_time(row.failure_age_ms), cured: event_time(row.recovery_age_ms) }
+    Stance {
+        uses: row.in_use,
+        failed: event_time(row.failure_age_ms),
+        cured: event_time(row.recovery_age_ms),
+    }
 }
 
 /// The circuit states that peers reported.
@@ -108,7 +118,8 @@ impl CircuitReceiver {
         circuits: &CircuitRows,
         is_known: impl Fn(u64) -> bool,
     ) {
-        let interval = Duration::from_millis(circuits.interval_ms.into()).clamp(REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
+        let interval = Duration::from_millis(circuits.interval_ms.into())
+            .clamp(REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
         let peer = self.0.entry(actor).or_default();
         for row in circuits.rows.iter().filter(|row| is_known(row.backend)) {
             let previous = peer.get(&row.backend);
@@ -142,7 +153,11 @@ impl CircuitReceiver {
 /// Returns the newly reported time, or the earlier time if both refer to the same event.
 fn merge_event_time(previous: Option<Instant>, reported: Option<Instant>) -> Option<Instant> {
     match (previous, reported) {
-        (Some(previous), Some(reported)) if previous < reported && reported < previous + SAME_EVENT_TOLERANCE => Some(previous),
+        (Some(previous), Some(reported))
+            if previous < reported && reported < previous + SAME_EVENT_TOLERANCE =>
+        {
+            Some(previous)
+        }
         _ => reported,
     }
 }

@@ -41,7 +41,8 @@ impl Cluster {
         let (socket, udp_registration) = deps.sockets.bind_udp(plan.bind).map_err(bind_error)?;
         let bound = socket.local_addr().map_err(bind_error)?;
 
-        let (listener, sync_bound, tcp_registration) = bind_sync_listener(&deps.sockets, &plan, bound)?;
+        let (listener, sync_bound, tcp_registration) =
+            bind_sync_listener(&deps.sockets, &plan, bound)?;
         let sync = SyncAddress::new(sync_bound, bound);
 
         let (node, state, state_writer) = load_state(&plan, &deps.overrides)?;
@@ -113,7 +114,8 @@ impl Cluster {
         let (commands, thread) = (Some(commands), Some(thread));
         let requests = Arc::new(requests);
         let call_slots = Semaphore::new(MAX_CONCURRENT_CALLS);
-        let mut cluster = Cluster { status, requests, clock, probe_all_below, commands, call_slots, thread };
+        let mut cluster =
+            Cluster { status, requests, clock, probe_all_below, commands, call_slots, thread };
         match started.recv() {
             Ok(Ok(address)) => {
                 if !insecure && !encrypted && is_public(address.ip()) {
@@ -191,8 +193,14 @@ fn load_state(
 }
 
 /// Logs whether gossip can be forged, and how to prevent that.
-fn log_security(address: SocketAddr, loopback_only: bool, encrypted: bool, plaintext_until: Option<u64>) {
-    let plaintext_until = plaintext_until.filter(|plaintext_until| *plaintext_until > time::unix_ms());
+fn log_security(
+    address: SocketAddr,
+    loopback_only: bool,
+    encrypted: bool,
+    plaintext_until: Option<u64>,
+) {
+    let plaintext_until =
+        plaintext_until.filter(|plaintext_until| *plaintext_until > time::unix_ms());
     match (encrypted, plaintext_until) {
         (true, None) => tracing::info!(target: LOG, %address, "gossip is encrypted"),
         (true, Some(plaintext_until)) => tracing::warn!(

@@ -289,7 +289,13 @@ impl Links {
         self.queue_message(to, via, (seq, self.timestamp(now)), body);
     }
 
-    fn queue_message(&mut self, to: Actor, via: Option<Actor>, (seq, sent_at): (u32, u32), body: Body) {
+    fn queue_message(
+        &mut self,
+        to: Actor,
+        via: Option<Actor>,
+        (seq, sent_at): (u32, u32),
+        body: Body,
+    ) {
         let link = self.peers.get(&to);
         let message = UsageMessage {
             relay: via.map(|_| Relay { from: self.local, to }),

@@ -85,9 +85,18 @@ mod tests {
         newcomer_view.set_members(later, &[new]);
         newcomer_view.set_members(later, &[new, old, older]);
         for view in [&existing_view, &newcomer_view] {
-            assert!(view.defers_to_backup(later, new.0, old.0) && view.defers_to_backup(later, new.0, older.0));
-            assert!(!view.defers_to_backup(later, old.0, new.0) && !view.defers_to_backup(later, old.0, older.0));
-            assert!(!view.defers_to_backup(later + NEWCOMER_PERIOD, new.0, old.0), "the handover has finished by then");
+            assert!(
+                view.defers_to_backup(later, new.0, old.0)
+                    && view.defers_to_backup(later, new.0, older.0)
+            );
+            assert!(
+                !view.defers_to_backup(later, old.0, new.0)
+                    && !view.defers_to_backup(later, old.0, older.0)
+            );
+            assert!(
+                !view.defers_to_backup(later + NEWCOMER_PERIOD, new.0, old.0),
+                "the handover has finished by then"
+            );
         }
     }
 
@@ -102,7 +111,11 @@ mod tests {
             for (primary, backup) in [(0, 1), (1, 0), (1, 2), (2, 1), (0, 2), (2, 0)] {
                 let [primary, backup] = [members[primary], members[backup]];
                 let backup_is_older = backup.1 < primary.1;
-                assert_eq!(view.defers_to_backup(now, primary.0, backup.0), backup_is_older, "{local:?}");
+                assert_eq!(
+                    view.defers_to_backup(now, primary.0, backup.0),
+                    backup_is_older,
+                    "{local:?}"
+                );
             }
         }
     }

@@ -64,7 +64,8 @@ impl OwnerClient for RequestQueue {
             self.clock.queue_full_failures.fetch_add(1, Ordering::Relaxed);
             return Box::pin(std::future::ready(OwnerReply::Nobody));
         }
-        let expected_wait = Duration::from_micros(self.clock.expected_wait_us.load(Ordering::Relaxed));
+        let expected_wait =
+            Duration::from_micros(self.clock.expected_wait_us.load(Ordering::Relaxed));
         Box::pin(async move {
             let mut seemed_stalled = false;
             loop {
@@ -72,7 +73,9 @@ impl OwnerClient for RequestQueue {
                     Ok(Ok(reply)) => return reply,
                     // The agent is restarting.
                     Ok(Err(_)) => return self.clock.record_stall_failure(),
-                    Err(_) if seemed_stalled && self.clock.is_stalled() => return self.clock.record_stall_failure(),
+                    Err(_) if seemed_stalled && self.clock.is_stalled() => {
+                        return self.clock.record_stall_failure();
+                    }
                     // After the whole process was frozen, a worker can wake up before the agent.
                     Err(_) => seemed_stalled = self.clock.is_stalled(),
                 }
@@ -89,7 +92,8 @@ impl AgentClock {
 
     fn is_stalled(&self) -> bool {
         let uptime = time::now().saturating_duration_since(self.started_at);
-        uptime.saturating_sub(Duration::from_millis(self.last_run_ms.load(Ordering::Relaxed))) >= STALL_TIMEOUT
+        uptime.saturating_sub(Duration::from_millis(self.last_run_ms.load(Ordering::Relaxed)))
+            >= STALL_TIMEOUT
     }
 
     /// Records that the agent is running, and the usual wait for a request.
@@ -102,7 +106,10 @@ impl AgentClock {
     /// Returns the number of requests that failed due to a full channel, and due to a stalled
     /// agent.
     pub(in crate::cluster) fn failures(&self) -> (u64, u64) {
-        (self.queue_full_failures.load(Ordering::Relaxed), self.stall_failures.load(Ordering::Relaxed))
+        (
+            self.queue_full_failures.load(Ordering::Relaxed),
+            self.stall_failures.load(Ordering::Relaxed),
+        )
     }
 }
 
@@ -114,7 +121,8 @@ mod tests {
     use crate::base::{KeyHash, LimitId};
     use crate::traffic::UsageReport;
 
-    const PERMITS: OwnerRequest = OwnerRequest::Permits { limit: LimitId(1), key: KeyHash(2), cap: 3 };
+    const PERMITS: OwnerRequest =
+        OwnerRequest::Permits { limit: LimitId(1), key: KeyHash(2), cap: 3 };
     const TOKEN: OwnerRequest = OwnerRequest::Token(UsageReport {
         limit: LimitId(1),
         key: KeyHash(2),

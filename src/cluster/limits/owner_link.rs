@@ -75,7 +75,14 @@ impl OwnerLink {
             self.in_flight.pop_front();
         }
         let (first_sent, last_sent, estimated_until) = (now, now, now);
-        self.in_flight.push_back(InFlightBatch { seq, limit, keys, first_sent, last_sent, estimated_until });
+        self.in_flight.push_back(InFlightBatch {
+            seq,
+            limit,
+            keys,
+            first_sent,
+            last_sent,
+            estimated_until,
+        });
     }
 
     /// Records the response to batch `seq`.
@@ -120,7 +127,8 @@ impl OwnerLink {
         let mut actions = TimeoutActions::default();
         let rtt = self.rtt;
         let failover_timeout = FAILOVER_TIMEOUT.max(8 * rtt);
-        let oldest_age = self.in_flight.front().map(|batch| now.saturating_duration_since(batch.first_sent));
+        let oldest_age =
+            self.in_flight.front().map(|batch| now.saturating_duration_since(batch.first_sent));
         if oldest_age.is_some_and(|age| age >= failover_timeout)
             && now.saturating_duration_since(self.last_response) >= failover_timeout
         {
@@ -147,7 +155,9 @@ impl OwnerLink {
         // A resent report gets a new entry. The old entry is kept for a while to measure the
         // silence, unless a response to the new report supersedes it.
         for index in resent_indexes.into_iter().rev() {
-            if now.saturating_duration_since(self.in_flight[index].first_sent) >= 4 * RESEND_TIMEOUT.max(3 * rtt) {
+            if now.saturating_duration_since(self.in_flight[index].first_sent)
+                >= 4 * RESEND_TIMEOUT.max(3 * rtt)
+            {
                 self.in_flight.remove(index);
             }
         }
@@ -200,7 +210,9 @@ mod tests {
         assert!(!link.check_timeouts(start + 95 * MS).failed_over);
         let actions = link.check_timeouts(start + 100 * MS);
         assert!(actions.failed_over && actions.resend.contains(&(LIMIT, KeyHash(5))));
-        assert!(link.is_failed_over(start + 3_000 * MS) && !link.is_failed_over(start + 3_100 * MS));
+        assert!(
+            link.is_failed_over(start + 3_000 * MS) && !link.is_failed_over(start + 3_100 * MS)
+        );
         assert!(!link.is_waiting());
     }
 

@@ -23,8 +23,8 @@
 mod admissions;
 mod copies;
 mod messages;
-mod storage;
 mod rows;
+mod storage;
 mod table_time;
 #[cfg(test)]
 mod tests;
@@ -149,16 +149,27 @@ impl OwnerTable {
         };
         self.subtract_refill(now, meter, index);
         let first_row = self.entries[index].first_row;
-        let elapsed = self.rows.find(first_row, reporter).map(|row| elapsed_since(row.reported_at, now.stamp()));
+        let elapsed = self
+            .rows
+            .find(first_row, reporter)
+            .map(|row| elapsed_since(row.reported_at, now.stamp()));
         // A reporter's count of recent usage decays more slowly than the bucket refills, so cap it
         // at the tokens that its bucket is missing.
         let reporter_level = reporter_level.filter(|reporter_level| reporter_level.is_finite());
-        let missing = reporter_level.map(|reporter_level| (meter.burst() - f64::from(reporter_level)).round() as u32);
+        let missing = reporter_level
+            .map(|reporter_level| (meter.burst() - f64::from(reporter_level)).round() as u32);
         let recent = report.recent.min(missing.unwrap_or(u32::MAX));
-        let (new_tokens, was_active) =
-            self.merge_row(now, meter, index, (reporter, subscribes), CounterReport { recent, ..report });
+        let (new_tokens, was_active) = self.merge_row(
+            now,
+            meter,
+            index,
+            (reporter, subscribes),
+            CounterReport { recent, ..report },
+        );
         let backdated = match elapsed {
-            Some(elapsed) if was_active => self.backdate_old_tokens(now, meter, index, (new_tokens, report.recent), elapsed),
+            Some(elapsed) if was_active => {
+                self.backdate_old_tokens(now, meter, index, (new_tokens, report.recent), elapsed)
+            }
             _ => 0,
         };
         self.add_share(index, reporter, new_tokens - backdated);
@@ -245,7 +256,8 @@ impl OwnerTable {
                 return (0, false);
             }
             let new_tokens = row.counter.merge(report, silent);
-            let rate = row.rate.get() * decay_factor(elapsed) + f64::from(new_tokens) / RATE_TIME_CONSTANT_SECS;
+            let rate = row.rate.get() * decay_factor(elapsed)
+                + f64::from(new_tokens) / RATE_TIME_CONSTANT_SECS;
             (row.rate, row.reported_at) = (Bf16::new(rate), now.stamp());
             row.set_subscribed(subscribes);
             return (new_tokens, !silent);
@@ -271,7 +283,8 @@ impl OwnerTable {
         elapsed: Duration,
     ) -> u32 {
         let backdated = new_tokens.saturating_sub(recent);
-        if backdated == 0 || !meter.refills() || self.level(now, meter, index) < meter.burst() / 2.0 {
+        if backdated == 0 || !meter.refills() || self.level(now, meter, index) < meter.burst() / 2.0
+        {
             return 0;
         }
         let previous_report_ticks = now.ticks.saturating_sub(ticks_of(elapsed));
@@ -294,7 +307,8 @@ impl OwnerTable {
             return;
         }
         let mut excess = entry.excess.get();
-        let refills_slowly = entry.used > meter.full(now.ticks.saturating_add(ticks_of(FAST_REFILL_TIME)));
+        let refills_slowly =
+            entry.used > meter.full(now.ticks.saturating_add(ticks_of(FAST_REFILL_TIME)));
         if !was_active || refills_slowly {
             // A reporter's level already excludes its own usage. A known reporter's usage may also
             // be included in another's level, and counting it twice would persist until a slow
@@ -311,7 +325,9 @@ impl OwnerTable {
     /// Makes the lower of the two estimates permanent once the adoption period has elapsed.
     fn end_adoption(&mut self, now: TableTime, meter: &Meter, index: usize) {
         let entry = &mut self.entries[index];
-        if entry.adopting_since != 0 && elapsed_since(entry.adopting_since, now.stamp()) >= self.adoption_period {
+        if entry.adopting_since != 0
+            && elapsed_since(entry.adopting_since, now.stamp()) >= self.adoption_period
+        {
             let excess = std::mem::take(&mut entry.excess).get();
             entry.used = meter.debit(entry.used, now.ticks, excess);
             entry.adopting_since = 0;
@@ -328,7 +344,15 @@ impl OwnerTable {
 impl Default for KeyEntry {
     fn default() -> Self {
         let (used, excess) = (BucketState::default(), Bf16::default());
-        KeyEntry { key: 0, used, first_row: END_OF_LIST, adopting_since: 0, low_warned_at: 0, excess, changed: false }
+        KeyEntry {
+            key: 0,
+            used,
+            first_row: END_OF_LIST,
+            adopting_since: 0,
+            low_warned_at: 0,
+            excess,
+            changed: false,
+        }
     }
 }
 

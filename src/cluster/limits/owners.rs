@@ -138,10 +138,13 @@ mod tests {
 
     #[test]
     fn backup_replaces_removed_primary_and_other_keys_stay() {
-        let (before, after) = (owners_with_ids(1..=10), owners_with_ids((1..=10).filter(|id| *id != 4)));
+        let (before, after) =
+            (owners_with_ids(1..=10), owners_with_ids((1..=10).filter(|id| *id != 4)));
         for key in (0..5_000).map(KeyHash) {
-            let (old, new) = (before.for_key(LIMIT, key).unwrap(), after.for_key(LIMIT, key).unwrap());
-            let expected_primary = if old.primary.node == NodeId(4) { old.backup } else { Some(old.primary) };
+            let (old, new) =
+                (before.for_key(LIMIT, key).unwrap(), after.for_key(LIMIT, key).unwrap());
+            let expected_primary =
+                if old.primary.node == NodeId(4) { old.backup } else { Some(old.primary) };
             assert_eq!(Some(new.primary), expected_primary);
         }
     }
@@ -149,7 +152,11 @@ mod tests {
     #[test]
     fn member_order_does_not_affect_owners() {
         let (forward, reversed) = (owners_with_ids(1..=9), owners_with_ids((1..=9).rev()));
-        assert!((0..1000).map(KeyHash).all(|key| forward.for_key(LIMIT, key) == reversed.for_key(LIMIT, key)));
+        assert!(
+            (0..1000)
+                .map(KeyHash)
+                .all(|key| forward.for_key(LIMIT, key) == reversed.for_key(LIMIT, key))
+        );
     }
 
     #[test]

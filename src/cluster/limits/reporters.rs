@@ -46,7 +46,8 @@ impl Reporters {
     pub fn release_idle(&mut self, now: Instant, in_use: impl Fn(Reporter) -> bool) {
         let (actors, free) = (&mut self.actors, &mut self.free);
         self.numbers.retain(|_, (number, last_report)| {
-            let keep = now.saturating_duration_since(*last_report) <= IDLE_RETENTION || in_use(*number);
+            let keep =
+                now.saturating_duration_since(*last_report) <= IDLE_RETENTION || in_use(*number);
             if !keep {
                 actors[usize::from(number.0)] = None;
                 free.push(*number);

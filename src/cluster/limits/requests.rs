@@ -150,7 +150,10 @@ mod tests {
         assert_eq!(requests.expire(deadline - Duration::from_millis(1)), []);
         assert_eq!(requests.next_deadline(), Some(deadline));
         assert_eq!(requests.expire(deadline), [RequestId(2)]);
-        assert!(!requests.close(RequestId(2), &OwnerReply::Nobody) && requests.next_deadline().is_none());
+        assert!(
+            !requests.close(RequestId(2), &OwnerReply::Nobody)
+                && requests.next_deadline().is_none()
+        );
         let RequestCounts { total, granted, denied, failed } = requests.counts;
         assert_eq!((total, granted, denied, failed), (2, 1, 0, 1));
     }
@@ -169,7 +172,10 @@ mod tests {
         requests.record_round_trip(Duration::from_millis(30));
         assert_eq!(requests.expected_wait(), Duration::from_millis(120));
         requests.record_round_trip(Duration::from_millis(1));
-        assert!(requests.expected_wait() > Duration::from_millis(100), "the estimate decays slowly");
+        assert!(
+            requests.expected_wait() > Duration::from_millis(100),
+            "the estimate decays slowly"
+        );
         requests.record_round_trip(Duration::from_secs(5));
         assert_eq!(requests.expected_wait(), 4 * MAX_ROUND_TRIP);
     }

@@ -42,7 +42,12 @@ impl Reservations {
     }
 
     /// If claim `seq` or a later claim has been handled, returns the tokens granted to `seq`.
-    pub(super) fn granted_if_duplicate(&self, key: LimitedKey, holder: Actor, seq: u32) -> Option<u32> {
+    pub(super) fn granted_if_duplicate(
+        &self,
+        key: LimitedKey,
+        holder: Actor,
+        seq: u32,
+    ) -> Option<u32> {
         let (last_seq, granted) = match self.get(key, holder) {
             Some(reservation) => (reservation.seq, reservation.granted),
             None => (*self.finished.get(&(key, holder))?, 0),
@@ -67,7 +72,11 @@ impl Reservations {
             }
         }
         self.finished.insert((key, holder), reservation.seq);
-        self.expiry.push_back((reservation.renewed_at + FINISHED_RETENTION, (key, holder), reservation.seq));
+        self.expiry.push_back((
+            reservation.renewed_at + FINISHED_RETENTION,
+            (key, holder),
+            reservation.seq,
+        ));
     }
 
     /// Tokens of `key` that are reserved for nodes other than `except`.
@@ -92,7 +101,9 @@ impl Reservations {
 
     /// Forgets finished claims that are too old to be duplicated.
     pub(super) fn forget_finished(&mut self, now: Instant) {
-        while let Some((_, id, seq)) = self.expiry.pop_front_if(|(expires_at, ..)| *expires_at <= now) {
+        while let Some((_, id, seq)) =
+            self.expiry.pop_front_if(|(expires_at, ..)| *expires_at <= now)
+        {
             if self.finished.get(&id) == Some(&seq) {
                 self.finished.remove(&id);
             }
@@ -114,7 +125,11 @@ mod tests {
         let claim = Reservation { seq: u32::MAX, total: 0, tokens: 2, granted: 2, renewed_at: now };
         reservations.set(KEY, holder, claim);
         assert_eq!(reservations.granted_if_duplicate(KEY, holder, u32::MAX), Some(2));
-        assert_eq!(reservations.granted_if_duplicate(KEY, holder, 0), None, "sequence numbers wrap");
+        assert_eq!(
+            reservations.granted_if_duplicate(KEY, holder, 0),
+            None,
+            "sequence numbers wrap"
+        );
         assert_eq!(
             (reservations.reserved(KEY, None), reservations.reserved(KEY, Some(holder))),
             (2, 0)

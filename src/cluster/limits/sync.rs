@@ -142,7 +142,13 @@ impl LimitSync {
     /// Creates the state for the node `local`, without peers. `unix_ms` is the current wall-clock
     /// time, `hash_seed` is private to this node, and `interval` is the maximum time between
     /// reports of a changing key.
-    pub fn new(local: Actor, now: Instant, unix_ms: u64, hash_seed: u64, interval: Duration) -> Self {
+    pub fn new(
+        local: Actor,
+        now: Instant,
+        unix_ms: u64,
+        hash_seed: u64,
+        interval: Duration,
+    ) -> Self {
         LimitSync {
             local,
             started_at: now,
@@ -186,7 +192,10 @@ impl LimitSync {
     pub fn next_deadline(&self) -> Instant {
         let queued = self.queued.values().filter(|queued| !queued.records.is_empty());
         let legacy = self.legacy_requests.values().next().map(|request| request.deadline);
-        let deadlines = queued.map(|queued| queued.next_send).chain(legacy).chain(self.next_exchange_deadline());
+        let deadlines = queued
+            .map(|queued| queued.next_send)
+            .chain(legacy)
+            .chain(self.next_exchange_deadline());
         deadlines.fold(self.next_poll, Instant::min)
     }
 
@@ -208,7 +217,9 @@ impl LimitSync {
         self.owner_links.retain(|peer, _| current_members.contains(peer));
         self.queued.retain(|peer, _| current_members.contains(peer));
         if !self.has_peers() {
-            self.tables.keys().for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
+            self.tables
+                .keys()
+                .for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
         }
     }
 
@@ -313,7 +324,8 @@ impl LimitSync {
         };
         // This node sends levels to busy peers, so it must poll frequently too.
         self.last_traffic = Some(now);
-        let source = ReportSource { actor: from, seq: reports.seq, wants_response: reports.seq != 0 };
+        let source =
+            ReportSource { actor: from, seq: reports.seq, wants_response: reports.seq != 0 };
         for row in reports.rows.iter().take(MAX_REPORT_ROWS) {
             let counter =
                 CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
@@ -462,7 +474,12 @@ impl LimitSync {
     }
 
     /// Estimates remote usage, resends reports and counts failovers for owners that are silent.
-    fn check_link_timeouts(&mut self, now: Instant, usage: &dyn UsageSource, levels: &dyn LevelSink) {
+    fn check_link_timeouts(
+        &mut self,
+        now: Instant,
+        usage: &dyn UsageSource,
+        levels: &dyn LevelSink,
+    ) {
         let mut to_resend = BTreeSet::new();
         for link in self.owner_links.values_mut().filter(|link| link.is_waiting()) {
             let actions = link.check_timeouts(now);

@@ -64,7 +64,12 @@ impl UsageFile {
     pub fn push_local(&mut self, unix_ms: u64, saved: &SavedBuckets) {
         let window_left = saved.window_left.as_millis() as u64;
         let counts = saved.algorithm.into();
-        let limit = LimitInfo { id: saved.limit.0, algorithm: counts, max_keys: 0, window_left_ms: window_left };
+        let limit = LimitInfo {
+            id: saved.limit.0,
+            algorithm: counts,
+            max_keys: 0,
+            window_left_ms: window_left,
+        };
         for chunk in saved.used.chunks(LOCAL_ROWS_PER_BLOCK) {
             let rows = chunk.iter().map(|(key, used)| UsageRow {
                 key: key.0.to_be_bytes(),
@@ -128,8 +133,10 @@ fn age_records(mut records: UsageRecords, elapsed: Duration) -> Option<UsageReco
             records.rows.iter_mut().for_each(|row| row.used -= refill);
         }
         WireAlgorithm::Window { .. } => {
-            let remaining_ms = records.limit.window_left_ms.saturating_sub(elapsed.as_millis() as u64);
-            records.limit.window_left_ms = Some(remaining_ms).filter(|remaining_ms| *remaining_ms > 0)?;
+            let remaining_ms =
+                records.limit.window_left_ms.saturating_sub(elapsed.as_millis() as u64);
+            records.limit.window_left_ms =
+                Some(remaining_ms).filter(|remaining_ms| *remaining_ms > 0)?;
         }
     }
     records.rows.retain(|row| row.used > 0.0);
@@ -150,7 +157,8 @@ mod tests {
     /// minute.
     fn sample_file() -> Vec<u8> {
         let bucket = Algorithm::TokenBucket(Quota { rate: 0.1, burst: 100.0 });
-        let window = WireAlgorithm::Window { limit: 100, window_ms: 3_600_000 }.to_algorithm().unwrap();
+        let window =
+            WireAlgorithm::Window { limit: 100, window_ms: 3_600_000 }.to_algorithm().unwrap();
         let mut file = UsageFile::default();
         for (algorithm, seconds_left) in [(bucket, 0), (window, 60)] {
             let (window_left, used) = (Duration::from_secs(seconds_left), vec![(KeyHash(7), 10.0)]);

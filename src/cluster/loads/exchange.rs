@@ -21,7 +21,8 @@ const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_PER_PEER: Duration = Duration::from_secs(1);
 /// Delays after a peer joins at which all counts are sent. The peer may learn of this node later
 /// than this node learns of the peer, and drops its datagrams until then.
-const NEW_PEER_RESEND_DELAYS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
+const NEW_PEER_RESEND_DELAYS: [Duration; 3] =
+    [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3)];
 /// Longest interval that a peer may announce.
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Rows in one datagram: 9 bytes for the backend, at most 5 for the count.
@@ -60,9 +61,15 @@ impl LoadSender {
 
     /// Builds the next round from `local_counts`, which are keyed by backend ID. Returns one record
     /// per datagram, and marks the returned counts as sent.
-    pub(super) fn next_round(&mut self, now: Instant, local_counts: &[(u64, u32)], peer_count: usize) -> Vec<Record> {
+    pub(super) fn next_round(
+        &mut self,
+        now: Instant,
+        local_counts: &[(u64, u32)],
+        peer_count: usize,
+    ) -> Vec<Record> {
         let peer_count = peer_count as u32;
-        self.next_round_at = now + ROUND_INTERVAL.max(ROUND_INTERVAL / SMALL_CLUSTER_PEERS * peer_count);
+        self.next_round_at =
+            now + ROUND_INTERVAL.max(ROUND_INTERVAL / SMALL_CLUSTER_PEERS * peer_count);
         let interval = MIN_REFRESH_INTERVAL.max(REFRESH_PER_PEER * peer_count);
         let extra_refresh_due = self.extra_refreshes.extract_if(.., |at| *at <= now).count() > 0;
         let send_all = extra_refresh_due || now >= self.next_refresh_at;
@@ -74,7 +81,8 @@ impl LoadSender {
         for &(backend, count) in local_counts {
             let (last_count, sent_at) = self.sent.get(&backend).copied().unwrap_or((0, now));
             let change = u64::from(count.abs_diff(last_count));
-            let is_large = change * u64::from(SMALL_CHANGE_DIVISOR) > u64::from(count.max(last_count));
+            let is_large =
+                change * u64::from(SMALL_CHANGE_DIVISOR) > u64::from(count.max(last_count));
             let changed = change > 0 && (is_large || now >= sent_at + SMALL_CHANGE_DELAY);
             if changed {
                 self.sent.insert(backend, (count, now));
@@ -85,7 +93,8 @@ impl LoadSender {
             }
         }
         // Report zero connections for removed backends.
-        let current_backends: HashSet<u64> = local_counts.iter().map(|(backend, _)| *backend).collect();
+        let current_backends: HashSet<u64> =
+            local_counts.iter().map(|(backend, _)| *backend).collect();
         let removed = self.sent.extract_if(|backend, _| !current_backends.contains(backend));
         rows.extend(removed.filter(|(_, (count, _))| *count > 0).map(|(backend, _)| (backend, 0)));
         if rows.is_empty() {
@@ -93,8 +102,9 @@ impl LoadSender {
         }
         self.seq += 1;
         let (seq, interval) = (self.seq, interval.as_millis() as u32);
-        let to_record =
-            |rows: &[(u64, u32)]| Record::Load(LoadRows { seq, interval_ms: interval, rows: rows.to_vec() });
+        let to_record = |rows: &[(u64, u32)]| {
+            Record::Load(LoadRows { seq, interval_ms: interval, rows: rows.to_vec() })
+        };
         rows.chunks(ROWS_PER_DATAGRAM).map(to_record).collect()
     }
 
@@ -150,7 +160,8 @@ impl LoadReceiver {
     /// periodically, all nodes would pick the same backend between updates. Rows for unknown
     /// backends are dropped, which bounds memory use.
     pub(super) fn receive(&mut self, now: Instant, actor: Actor, load: &LoadRows) {
-        let interval = Duration::from_millis(load.interval_ms.into()).clamp(MIN_REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
+        let interval = Duration::from_millis(load.interval_ms.into())
+            .clamp(MIN_REFRESH_INTERVAL, MAX_REFRESH_INTERVAL);
         let new_peer = || Peer { interval, rows: HashMap::new() };
         let peer = self.peers.entry(actor).or_insert_with(new_peer);
         peer.interval = interval;
@@ -160,7 +171,8 @@ impl LoadReceiver {
             let row =
                 peer.rows.entry(backend).or_insert(PeerLoad { seq: 0, count: 0, received_at: now });
             if latest.seq > row.seq {
-                remote_load.sum = remote_load.sum.saturating_sub(row.count.into()) + u64::from(count);
+                remote_load.sum =
+                    remote_load.sum.saturating_sub(row.count.into()) + u64::from(count);
                 *row = latest;
                 remote_load.publish();
             }
@@ -249,12 +261,23 @@ mod tests {
     #[test]
     fn changed_count_is_sent_twice_and_unchanged_count_is_not() {
         let empty: Vec<u32> = Vec::new();
-        assert_eq!(counts_sent_per_round(&[0, 0, 0]), [empty.clone(), empty.clone(), empty.clone()]);
+        assert_eq!(
+            counts_sent_per_round(&[0, 0, 0]),
+            [empty.clone(), empty.clone(), empty.clone()]
+        );
         let sends = |count| vec![count];
         let sends_nothing = || empty.clone();
         assert_eq!(
             counts_sent_per_round(&[0, 4, 4, 4, 0, 0, 0]),
-            [sends_nothing(), sends(4), sends(4), sends_nothing(), sends(0), sends(0), sends_nothing()]
+            [
+                sends_nothing(),
+                sends(4),
+                sends(4),
+                sends_nothing(),
+                sends(0),
+                sends(0),
+                sends_nothing()
+            ]
         );
     }
 
@@ -266,7 +289,10 @@ mod tests {
         assert_eq!(sent[..2], [[1000], [1000]]);
         let first = sent.iter().position(|round| round.contains(&1010)).unwrap();
         let waited = ROUND_INTERVAL * first as u32;
-        assert!((SMALL_CHANGE_DELAY..SMALL_CHANGE_DELAY + ROUND_INTERVAL).contains(&waited), "since round 0: {waited:?}");
+        assert!(
+            (SMALL_CHANGE_DELAY..SMALL_CHANGE_DELAY + ROUND_INTERVAL).contains(&waited),
+            "since round 0: {waited:?}"
+        );
     }
 
     #[test]
@@ -275,8 +301,14 @@ mod tests {
         let mut sender = LoadSender::new(start);
         sender.next_round(start, &[(1, 5), (2, 0)], 2);
         sender.next_round(start + ROUND_INTERVAL, &[(1, 5), (2, 0)], 2);
-        assert_eq!(rows(&sender.next_round(start + MIN_REFRESH_INTERVAL, &[(1, 5), (2, 0)], 2)), [(1, 5)]);
-        assert_eq!(rows(&sender.next_round(start + MIN_REFRESH_INTERVAL + ROUND_INTERVAL, &[(2, 0)], 2)), [(1, 0)]);
+        assert_eq!(
+            rows(&sender.next_round(start + MIN_REFRESH_INTERVAL, &[(1, 5), (2, 0)], 2)),
+            [(1, 5)]
+        );
+        assert_eq!(
+            rows(&sender.next_round(start + MIN_REFRESH_INTERVAL + ROUND_INTERVAL, &[(2, 0)], 2)),
+            [(1, 0)]
+        );
         assert_eq!(rows(&sender.next_round(start + 9 * MIN_REFRESH_INTERVAL, &[(2, 0)], 2)), []);
     }
 
@@ -287,7 +319,9 @@ mod tests {
         let records = LoadSender::new(now).next_round(now, &local_counts, 2);
         assert_eq!(rows(&records).len(), 500);
         assert!(
-            records.iter().all(|record| record.to_bytes().len() <= crate::cluster::wire::MAX_PAYLOAD)
+            records
+                .iter()
+                .all(|record| record.to_bytes().len() <= crate::cluster::wire::MAX_PAYLOAD)
         );
     }
 

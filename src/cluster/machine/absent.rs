@@ -49,7 +49,9 @@ impl GossipMachine {
     /// Updates the set of absent peers.
     pub(super) fn update_absent_peers(&mut self) {
         let addresses = self.absent_peers().into_iter().map(|peer| peer.address);
-        self.absent_peers = AbsentPeers(addresses.map(|address| (address, self.absent_peers.last_datagram(address))).collect());
+        self.absent_peers = AbsentPeers(
+            addresses.map(|address| (address, self.absent_peers.last_datagram(address))).collect(),
+        );
     }
 
     /// Returns failed peers and configured peers that are not members, excluding addresses that
@@ -59,7 +61,14 @@ impl GossipMachine {
             let last = self.absent_peers.last_datagram(address);
             let rejection =
                 last.and_then(|(_, reason)| Some(self.explain_rejection(address, reason?)));
-            AbsentPeer { name, address, sync_address, failed, last_received: last.map(|(at, _)| at), rejection }
+            AbsentPeer {
+                name,
+                address,
+                sync_address,
+                failed,
+                last_received: last.map(|(at, _)| at),
+                rejection,
+            }
         };
         let failed = self.roster.rows().filter(|row| row.state == MemberState::Failed).map(|row| {
             let address = row.identity.address;
@@ -69,7 +78,8 @@ impl GossipMachine {
         let is_listed = |seed| self.roster.rows().any(|row| row.identity.address == seed);
         let seeds = self.isolation.seeds().iter().copied().filter(|seed| !is_listed(*seed));
         let name_from_address = |seed: SocketAddr| NodeName::from(seed.to_string().as_str());
-        let all = failed.chain(seeds.map(|seed| absent_peer(name_from_address(seed), seed, seed, false)));
+        let all =
+            failed.chain(seeds.map(|seed| absent_peer(name_from_address(seed), seed, seed, false)));
         all.filter(|peer| self.may_connect_to(peer.sync_address)).collect()
     }
 }

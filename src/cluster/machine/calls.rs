@@ -17,12 +17,12 @@ use super::push_pull::StreamState;
 use super::{GossipMachine, Output};
 use crate::base::{Actor, NodeId, NodeName};
 use crate::cluster::calls::pending::{CallId, PeerCall};
-use crate::cluster::calls::{RESPONSE_TIMEOUT, MAX_RESPONSE_SIZE, MAX_QUERIED_PEERS, CallError};
+use crate::cluster::calls::{CallError, MAX_QUERIED_PEERS, MAX_RESPONSE_SIZE, RESPONSE_TIMEOUT};
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::transport::push_pull::StreamId;
 use crate::cluster::wire::Kind;
-use crate::cluster::wire::records::{ResponsePart, MAX_RESPONSE_PART_SIZE, Query, Record};
+use crate::cluster::wire::records::{MAX_RESPONSE_PART_SIZE, Query, Record, ResponsePart};
 
 /// Maximum number of pending queries from peers, in total and per peer.
 const MAX_PENDING_QUERIES: usize = 32;
@@ -96,8 +96,9 @@ impl GossipMachine {
         state: &mut StreamState,
         query: Vec<u8>,
     ) -> bool {
-        let pending_from =
-            |peer: Option<Actor>| self.push_pulls.pending_queries().filter(|sender| *sender == peer).count();
+        let pending_from = |peer: Option<Actor>| {
+            self.push_pulls.pending_queries().filter(|sender| *sender == peer).count()
+        };
         let busy = self.push_pulls.pending_queries().count() >= MAX_PENDING_QUERIES
             || pending_from(state.session.peer) >= MAX_PENDING_QUERIES_PER_PEER;
         if busy {
@@ -111,9 +112,17 @@ impl GossipMachine {
     }
 
     /// Sends the node's response to a peer's query. `None` is sent as "busy".
-    pub(super) fn respond_to_query(&mut self, now: Instant, stream: StreamId, response: Option<&[u8]>) {
+    pub(super) fn respond_to_query(
+        &mut self,
+        now: Instant,
+        stream: StreamId,
+        response: Option<&[u8]>,
+    ) {
         // The stream may have closed in the meantime.
-        let Some(mut state) = self.push_pulls.take_if(stream, |state| state.response_pending) else { return };
+        let Some(mut state) = self.push_pulls.take_if(stream, |state| state.response_pending)
+        else {
+            return;
+        };
         let response = match response {
             Some(response) if response.len() > MAX_RESPONSE_SIZE => Err(CallError::TooLarge),
             response => response.ok_or(CallError::Busy),
@@ -134,7 +143,9 @@ impl GossipMachine {
         let mut turn = vec![Record::StateDigest(self.state_digest()).to_bytes()];
         match response {
             Ok([]) => turn.push(part(0, &[])),
-            Ok(response) => turn.extend(response.chunks(MAX_RESPONSE_PART_SIZE).map(|chunk| part(0, chunk))),
+            Ok(response) => {
+                turn.extend(response.chunks(MAX_RESPONSE_PART_SIZE).map(|chunk| part(0, chunk)))
+            }
             Err(error) => turn.push(part(error.code().unwrap_or(u8::MAX), &[])),
         }
         let (bytes, frames) = state.session.encode_turn(&turn);

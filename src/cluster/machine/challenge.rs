@@ -105,11 +105,17 @@ impl GossipMachine {
         }
         let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
         let last_challenged = sessions.last_challenged(sender);
-        if last_challenged.is_none_or(|at| now.saturating_duration_since(at) >= MIN_CHALLENGE_INTERVAL) {
+        if last_challenged
+            .is_none_or(|at| now.saturating_duration_since(at) >= MIN_CHALLENGE_INTERVAL)
+        {
             self.challenge_boot(now, sender, from);
         }
         // Every join starts this way, so it is not an error.
-        if kind == Kind::Join && status == SenderStatus::Unknown { Ok(()) } else { Err(drop_reason) }
+        if kind == Kind::Join && status == SenderStatus::Unknown {
+            Ok(())
+        } else {
+            Err(drop_reason)
+        }
     }
 
     /// Handles a known boot's hello, and returns whether it challenges this node.
@@ -146,7 +152,8 @@ impl GossipMachine {
     pub(super) fn challenge_boot(&mut self, now: Instant, actor: Actor, address: SocketAddr) {
         let Some(sessions) = &mut self.sessions else { return };
         let nonce = sessions.challenge(now, actor, &mut self.rng);
-        let hello = Record::SessionChallenge(SessionChallenge { nonce, boot: actor.boot }).to_bytes();
+        let hello =
+            Record::SessionChallenge(SessionChallenge { nonce, boot: actor.boot }).to_bytes();
         let datagram = sessions.encrypt(Kind::Hello, Some(actor), &hello);
         self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
     }
@@ -219,7 +226,9 @@ impl GossipMachine {
         let without_session = self.roster.rows().filter(|row| {
             let actor = row.identity.actor;
             let may_initiate = local < actor || elapsed(row.since) >= HIGHER_ID_CHALLENGE_DELAY;
-            let challenged = sessions.last_challenged(actor).is_some_and(|at| elapsed(at) < HIGHER_ID_CHALLENGE_DELAY);
+            let challenged = sessions
+                .last_challenged(actor)
+                .is_some_and(|at| elapsed(at) < HIGHER_ID_CHALLENGE_DELAY);
             row.state.is_active() && may_initiate && !challenged && !sessions.has_session(actor)
         });
         let without_session: Vec<_> = without_session

@@ -48,7 +48,13 @@ pub(super) struct Clock {
 impl Clock {
     pub(super) fn new(started_at: Instant, unix_ms: u64) -> Self {
         let ignored_peers = BTreeMap::new();
-        Clock { started_at, offset_ms: unix_ms, max_offset_ms: unix_ms, stepped: false, ignored_peers }
+        Clock {
+            started_at,
+            offset_ms: unix_ms,
+            max_offset_ms: unix_ms,
+            stepped: false,
+            ignored_peers,
+        }
     }
 
     fn elapsed_ms(&self, now: Instant) -> u64 {
@@ -71,7 +77,8 @@ impl GossipMachine {
     /// trusted with any generation, because a node whose clock is behind would otherwise drop all
     /// gossip that mentions a new node.
     pub(super) fn max_unix_ms_for_peer(&self, now: Instant, peer: Identity) -> u64 {
-        let has_session = self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(peer.actor));
+        let has_session =
+            self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(peer.actor));
         if has_session { u64::MAX } else { self.max_unix_ms(now) }
     }
 
@@ -136,7 +143,8 @@ impl GossipMachine {
             self.set_join_error(now, self.clock_mismatch_message(now, joiner), IGNORE_DURATION);
         }
         let sender_name = self.setup.name.0.to_string();
-        let record = Record::ClockSkew(ClockSkew { to: joiner.actor, unix_ms, sender_name }).to_bytes();
+        let record =
+            Record::ClockSkew(ClockSkew { to: joiner.actor, unix_ms, sender_name }).to_bytes();
         self.send_to(now, Kind::Join, Some(joiner.actor), from, &record, Priority::Views);
     }
 

@@ -70,11 +70,13 @@ impl GossipMachine {
     /// If another process runs with this node's ID, returns a description and the fix.
     pub fn duplicate_id_error(&self) -> Option<String> {
         let local = self.setup.actor;
-        let DuplicateId { first, second: other } = self.duplicate_ids.duplicates.get(&local.node)?.pair;
+        let DuplicateId { first, second: other } =
+            self.duplicate_ids.duplicates.get(&local.node)?.pair;
         let other = if first == local { other } else { first };
         let address = self.sessions.as_ref().and_then(|sessions| sessions.address(other));
         let address = address.or_else(|| Some(self.roster.row(other)?.identity.address));
-        let location = address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
+        let location =
+            address.map(|address: SocketAddr| format!(" at {address}")).unwrap_or_default();
         Some(format!(
             "another process{location} (boot {}) is using this node's ID, {}: its \
              `cluster.state_dir` is a copy of this node's, or the same directory; restart \
@@ -137,7 +139,10 @@ impl GossipMachine {
     pub(super) fn receive_duplicate_id(&mut self, now: Instant, pair: DuplicateId) {
         let local = self.setup.actor;
         let has_local_id = pair.first.node == local.node && pair.second.node == local.node;
-        if has_local_id && pair.first != pair.second && (pair.first == local || pair.second == local) {
+        if has_local_id
+            && pair.first != pair.second
+            && (pair.first == local || pair.second == local)
+        {
             self.record_duplicate(now, pair);
         }
     }
@@ -155,11 +160,15 @@ impl GossipMachine {
 
     fn record_duplicate(&mut self, now: Instant, pair: DuplicateId) {
         let node = pair.first.node;
-        if self.duplicate_ids.len() >= MAX_DUPLICATES && !self.duplicate_ids.duplicates.contains_key(&node) {
+        if self.duplicate_ids.len() >= MAX_DUPLICATES
+            && !self.duplicate_ids.duplicates.contains_key(&node)
+        {
             return;
         }
         let next_recheck = now + RECHECK_INTERVAL;
-        self.duplicate_ids.duplicates.insert(node, Duplicate { pair, confirmed_at: now, next_recheck });
+        self.duplicate_ids
+            .duplicates
+            .insert(node, Duplicate { pair, confirmed_at: now, next_recheck });
         if node == self.setup.actor.node {
             if self.should_log(now, "cloned", LOG_INTERVAL) {
                 tracing::error!(target: LOG, "{}", self.duplicate_id_error().unwrap_or_default());

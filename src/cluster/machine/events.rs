@@ -27,7 +27,11 @@ impl GossipMachine {
             MemberState::Alive => {
                 let started_later = identity.generation > self.driver.identity().generation;
                 if *rejoined || *is_new && started_later {
-                    self.pending_arrivals.push(Arrival { identity: *identity, rejoined: *rejoined, since: now });
+                    self.pending_arrivals.push(Arrival {
+                        identity: *identity,
+                        rejoined: *rejoined,
+                        since: now,
+                    });
                 }
                 return;
             }
@@ -36,7 +40,11 @@ impl GossipMachine {
             MemberState::Failed => (EventKind::NodeFailed, "stopped responding"),
             MemberState::Left => (EventKind::NodeLeft, "has left the cluster"),
         };
-        self.deps.events.tell(kind, name, format_args!("{name} ({}) {description}", identity.address));
+        self.deps.events.tell(
+            kind,
+            name,
+            format_args!("{name} ({}) {description}", identity.address),
+        );
     }
 
     /// Records that a member is about to leave, and returns whether that is new. Peers report it
@@ -62,7 +70,8 @@ impl GossipMachine {
             if row.meta.is_none() && now.saturating_duration_since(*since) < NAME_WAIT_TIMEOUT {
                 return true;
             }
-            let description = if *rejoined { "has rejoined the cluster" } else { "has joined the cluster" };
+            let description =
+                if *rejoined { "has rejoined the cluster" } else { "has joined the cluster" };
             let name = row.name();
             let text = format!("{name} ({}) {description}", identity.address);
             events.tell(EventKind::NodeJoined, &name, text);

@@ -34,7 +34,9 @@ impl Forgotten {
     /// Returns a sum over the tombstones that does not depend on their order.
     pub(super) fn digest(&self) -> u64 {
         let identities = self.tombstones.iter().map(|tombstone| tombstone.identity);
-        identities.map(|identity| digest_term(identity.actor, identity.generation)).fold(0, u64::wrapping_add)
+        identities
+            .map(|identity| digest_term(identity.actor, identity.generation))
+            .fold(0, u64::wrapping_add)
     }
 }
 

@@ -8,14 +8,17 @@ use super::{GossipMachine, Output};
 use crate::base::Actor;
 use crate::cluster::machine::member_sync::digest_term;
 use crate::cluster::state::DepartedMembers;
-use crate::cluster::wire::records::{InactiveMember, InactiveDigest, Record};
+use crate::cluster::wire::records::{InactiveDigest, InactiveMember, Record};
 
 impl GossipMachine {
     /// Restores the members that were inactive when the state was saved.
     pub(super) fn restore_inactive(&mut self, now: Instant) {
         let DepartedMembers { at_ms, rows } = self.setup.state.departed.clone();
         let downtime_ms = self.setup.unix_ms.saturating_sub(at_ms);
-        let add_downtime = |row: InactiveMember| InactiveMember { ago_ms: row.ago_ms.saturating_add(downtime_ms), ..row };
+        let add_downtime = |row: InactiveMember| InactiveMember {
+            ago_ms: row.ago_ms.saturating_add(downtime_ms),
+            ..row
+        };
         self.merge_inactive(now, rows.into_iter().map(add_downtime).collect(), true);
     }
 
@@ -36,7 +39,11 @@ impl GossipMachine {
 
     /// Returns records of the inactive members, unless the peer already has them or its version
     /// does not track them.
-    pub(super) fn inactive_diff(&self, now: Instant, remote: Option<InactiveDigest>) -> Vec<Vec<u8>> {
+    pub(super) fn inactive_diff(
+        &self,
+        now: Instant,
+        remote: Option<InactiveDigest>,
+    ) -> Vec<Vec<u8>> {
         let Some(remote) = remote else { return Vec::new() };
         let local = self.inactive_digest(now);
         let differs = remote.sum != local.sum;
@@ -49,7 +56,12 @@ impl GossipMachine {
     }
 
     /// Merges inactive members and tombstones, either from a peer or from disk.
-    pub(super) fn merge_inactive(&mut self, now: Instant, members: Vec<InactiveMember>, from_disk: bool) {
+    pub(super) fn merge_inactive(
+        &mut self,
+        now: Instant,
+        members: Vec<InactiveMember>,
+        from_disk: bool,
+    ) {
         let local = self.driver.identity();
         let mut changed = false;
         for member in members {
@@ -75,8 +87,12 @@ impl GossipMachine {
         let Some(remote) = state.inactive_digest() else { return };
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));
         let local_generation = self.driver.identity().generation;
-        let peer_started_earlier = peer.is_some_and(|peer| peer.identity.generation < local_generation);
-        if self.roster.reconcile_restored(peer_started_earlier && remote.sum != self.inactive_digest(now).sum) {
+        let peer_started_earlier =
+            peer.is_some_and(|peer| peer.identity.generation < local_generation);
+        if self
+            .roster
+            .reconcile_restored(peer_started_earlier && remote.sum != self.inactive_digest(now).sum)
+        {
             self.on_inactive_changed();
         }
     }

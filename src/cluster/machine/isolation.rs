@@ -77,7 +77,9 @@ impl Isolation {
 
     /// Returns the recently rejected sender, if any.
     fn recent_rejected_sender(&self, now: Instant) -> Option<RejectedSender> {
-        let is_recent = |sender: &RejectedSender| now.saturating_duration_since(sender.last_seen) < REJECTED_SENDER_TTL;
+        let is_recent = |sender: &RejectedSender| {
+            now.saturating_duration_since(sender.last_seen) < REJECTED_SENDER_TTL
+        };
         self.rejected_sender.filter(is_recent)
     }
 }
@@ -102,10 +104,12 @@ impl GossipMachine {
     /// not isolated.
     pub fn isolation_reason(&self) -> Option<String> {
         let now = self.last_input_at;
-        self.is_isolated(now).then(|| match (&self.join_error, self.isolation.recent_rejected_sender(now)) {
-            (Some((_, error)), _) => error.clone(),
-            (None, Some(sender)) => self.explain_rejection(sender.from, sender.reason),
-            (None, None) => self.explain_silence(),
+        self.is_isolated(now).then(|| {
+            match (&self.join_error, self.isolation.recent_rejected_sender(now)) {
+                (Some((_, error)), _) => error.clone(),
+                (None, Some(sender)) => self.explain_rejection(sender.from, sender.reason),
+                (None, None) => self.explain_silence(),
+            }
         })
     }
 
@@ -114,7 +118,9 @@ impl GossipMachine {
         // This node's host name may resolve to a loopback address on which it listens.
         let is_local_address = |seed: &SocketAddr| {
             *seed == local
-                || seed.ip().is_loopback() && !local.ip().is_loopback() && seed.port() == local.port()
+                || seed.ip().is_loopback()
+                    && !local.ip().is_loopback()
+                    && seed.port() == local.port()
         };
         let is_expected =
             |seed: &SocketAddr| !is_local_address(seed) && !self.forgotten.has_address(*seed);
@@ -130,14 +136,17 @@ impl GossipMachine {
             return;
         }
         let since = previous.map_or(now, |sender| sender.since);
-        self.isolation.rejected_sender = Some(RejectedSender { from, reason, since, last_seen: now });
+        self.isolation.rejected_sender =
+            Some(RejectedSender { from, reason, since, last_seen: now });
     }
 
     /// Logs isolation or a persistently rejected sender, with rate limiting.
     pub(super) fn log_isolation(&mut self, now: Instant) {
-        let is_log_due = |since| now.saturating_duration_since(since) >= self.isolation.next_log_delay;
+        let is_log_due =
+            |since| now.saturating_duration_since(since) >= self.isolation.next_log_delay;
         if self.isolation.since.is_some_and(is_log_due) {
-            self.isolation.next_log_delay = (self.isolation.next_log_delay * 4).min(self.isolation.next_log_delay + MAX_LOG_INTERVAL);
+            self.isolation.next_log_delay = (self.isolation.next_log_delay * 4)
+                .min(self.isolation.next_log_delay + MAX_LOG_INTERVAL);
             // A rejected join is logged separately.
             if let Some(message) = self.isolation_reason().filter(|_| self.join_error.is_none()) {
                 tracing::warn!("this node receives nothing from its peers: {message}");
@@ -146,7 +155,10 @@ impl GossipMachine {
         }
         let Some(sender) = self.isolation.recent_rejected_sender(now) else { return };
         let is_persistent = now.saturating_duration_since(sender.since) >= ISOLATION_TIMEOUT;
-        if is_persistent && self.isolation.since.is_none() && self.should_log(now, "unheard", MAX_LOG_INTERVAL) {
+        if is_persistent
+            && self.isolation.since.is_none()
+            && self.should_log(now, "unheard", MAX_LOG_INTERVAL)
+        {
             tracing::warn!(
                 "dropping all datagrams from a sender: {}",
                 self.explain_rejection(sender.from, sender.reason)
@@ -190,7 +202,8 @@ impl GossipMachine {
         if !message.is_empty() {
             message.push_str("; ");
         }
-        let listed: Vec<String> = seeds.iter().take(MAX_LOGGED_PEERS).map(ToString::to_string).collect();
+        let listed: Vec<String> =
+            seeds.iter().take(MAX_LOGGED_PEERS).map(ToString::to_string).collect();
         let ellipsis = if seeds.len() > MAX_LOGGED_PEERS { ", …" } else { "" };
         let from = if listed.is_empty() {
             "previously known peers".to_owned()

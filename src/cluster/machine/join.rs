@@ -23,7 +23,7 @@ use crate::cluster::membership::roster::MemberState;
 use crate::cluster::transport::budget::Priority;
 use crate::cluster::transport::public_ip::is_public;
 use crate::cluster::wire::encoding::encode;
-use crate::cluster::wire::records::{Challenge, Join, Record, JoinRejection};
+use crate::cluster::wire::records::{Challenge, Join, JoinRejection, Record};
 use crate::cluster::wire::{Kind, Reason};
 
 /// A challenge stays valid for between one and two of these windows.
@@ -134,11 +134,19 @@ impl GossipMachine {
                 && (known.actor != joiner.actor || known.generation > joiner.generation || dead)
         };
         let conflicting = self.driver.membership().filter(is_conflicting);
-        let highest_generation = conflicting.map(|member| member.id().generation).max().unwrap_or(0);
+        let highest_generation =
+            conflicting.map(|member| member.id().generation).max().unwrap_or(0);
         let nonce = self.join_nonces(now, joiner)[0];
         let to = joiner.actor;
         let claimed = joiner.address;
-        let challenge = Challenge { to, claimed_address: claimed, source_address: from, name, nonce, highest_generation };
+        let challenge = Challenge {
+            to,
+            claimed_address: claimed,
+            source_address: from,
+            name,
+            nonce,
+            highest_generation,
+        };
         let payload = Record::Challenge(challenge).to_bytes();
         self.send_to(now, Kind::Join, None, joiner.address, &payload, Priority::Membership);
     }
@@ -146,7 +154,8 @@ impl GossipMachine {
     /// Returns the nonces for the current and previous windows. They are derived rather than
     /// stored, so pending joins use no memory.
     fn join_nonces(&self, now: Instant, joiner: Identity) -> [u64; 2] {
-        let window = now.saturating_duration_since(self.started_at).as_secs() / NONCE_WINDOW.as_secs();
+        let window =
+            now.saturating_duration_since(self.started_at).as_secs() / NONCE_WINDOW.as_secs();
         let mut claim = Vec::with_capacity(40);
         encode(&(joiner.actor, joiner.address), &mut claim);
         [window, window.wrapping_sub(1)].map(|window| {
@@ -169,8 +178,15 @@ impl GossipMachine {
         let local = self.driver.identity();
         if challenge.to != local.actor {
             // A join sent from this same address came from a previous boot of this node.
-            if challenge.source_address != local.address && challenge.claimed_address == local.address {
-                self.reject_address_claim(now, challenge.to, &challenge.name, challenge.source_address);
+            if challenge.source_address != local.address
+                && challenge.claimed_address == local.address
+            {
+                self.reject_address_claim(
+                    now,
+                    challenge.to,
+                    &challenge.name,
+                    challenge.source_address,
+                );
             }
             return;
         }
@@ -184,8 +200,15 @@ impl GossipMachine {
     }
 
     /// Logs that another node claims this node's address, and rejects it.
-    fn reject_address_claim(&mut self, now: Instant, claimant: Actor, name: &str, from: SocketAddr) {
-        self.address_claimed_until = self.address_claimed_until.max(Some(now + REJECTED_CLAIM_REPORT_DURATION));
+    fn reject_address_claim(
+        &mut self,
+        now: Instant,
+        claimant: Actor,
+        name: &str,
+        from: SocketAddr,
+    ) {
+        self.address_claimed_until =
+            self.address_claimed_until.max(Some(now + REJECTED_CLAIM_REPORT_DURATION));
         if self.should_log(now, "rival", LOG_INTERVAL) {
             tracing::error!(
                 node = name, boot = %claimant, %from, address = %self.setup.address,

@@ -63,7 +63,8 @@ impl GossipMachine {
     /// Returns the local view, as one record per datagram.
     pub(super) fn view_parts(&self) -> Vec<Vec<u8>> {
         let view = self.driver.view();
-        let part = |members: &[_]| Record::ViewPart(ViewPart { members: members.to_vec() }).to_bytes();
+        let part =
+            |members: &[_]| Record::ViewPart(ViewPart { members: members.to_vec() }).to_bytes();
         view.chunks((MAX_PAYLOAD - 8) / MAX_MEMBER_SIZE).map(part).collect()
     }
 

@@ -54,7 +54,7 @@ use crate::traffic::ClusterSize;
 const UPGRADE_CHALLENGE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub use super::calls::pending::CallId;
-pub use super::io::{Input, MachineDeps, Output, Setup, StreamEvent, RouteLookup};
+pub use super::io::{Input, MachineDeps, Output, RouteLookup, Setup, StreamEvent};
 pub use absent::AbsentPeer;
 pub use startup::StartupSync;
 
@@ -154,7 +154,13 @@ impl GossipMachine {
             driver,
             roster: Roster::default(),
             rejoin: RejoinSchedule::new(now),
-            limit_sync: LimitSync::new(setup.actor, now, setup.unix_ms, secret, setup.report_interval),
+            limit_sync: LimitSync::new(
+                setup.actor,
+                now,
+                setup.unix_ms,
+                secret,
+                setup.report_interval,
+            ),
             requests: PendingRequests::default(),
             receive_budget: ReceiveBudget::new(now),
             traffic: DatagramCounts::default(),
@@ -201,7 +207,8 @@ impl GossipMachine {
             Input::Datagram { from, bytes } => {
                 let received = self.receive(now, from, bytes);
                 self.peer_reachable |= received.is_ok();
-                let reject_reason = received.err().filter(|reason| isolation::may_cause_isolation(*reason));
+                let reject_reason =
+                    received.err().filter(|reason| isolation::may_cause_isolation(*reason));
                 self.absent_peers.record(now, from, reject_reason);
                 if let Err(reason) = received {
                     self.traffic.record_dropped(reason);
@@ -235,7 +242,9 @@ impl GossipMachine {
             Input::Stream { stream, event } => self.receive_stream_event(now, stream, event),
             Input::Call { call, to, query } => self.call_peers(now, call, to, query),
             Input::Ping(to) => self.ping_peers(now, to),
-            Input::QueryResponse { stream, response } => self.respond_to_query(now, stream, response),
+            Input::QueryResponse { stream, response } => {
+                self.respond_to_query(now, stream, response)
+            }
             Input::Forget(node) => self.forget(now, node),
             Input::Leaving => self.announce_leaving(now),
             Input::Leave => {
@@ -261,7 +270,10 @@ impl GossipMachine {
 
     /// The latest time for the next [`Input::Tick`].
     pub fn poll_timeout(&self) -> Instant {
-        let earliest = self.next_maintenance.min(self.limit_sync.next_deadline()).min(self.rejoin.next_deadline());
+        let earliest = self
+            .next_maintenance
+            .min(self.limit_sync.next_deadline())
+            .min(self.rejoin.next_deadline());
         let others = self.driver.next_deadline().into_iter().chain(self.requests.next_deadline());
         let others = others.chain(self.protocol_deadline).chain([self.push_pulls.next_deadline()]);
         others.fold(earliest, Instant::min)
@@ -363,7 +375,8 @@ impl GossipMachine {
         let round_trips = active.filter_map(|row| row.round_trips.median());
         let drifted = self.roster.rows().filter(|row| {
             let digest = row.meta.as_ref().map(|meta| &meta.digest);
-            row.state.is_active() && digest.is_some_and(|digest| *digest != self.setup.config_digest)
+            row.state.is_active()
+                && digest.is_some_and(|digest| *digest != self.setup.config_digest)
         });
         ClusterMetrics {
             sent,
@@ -387,7 +400,8 @@ impl GossipMachine {
             backlog: self.driver.backlog() as u64,
             alive: self.cluster_size.alive as u64,
             isolated: self.is_isolated(self.last_input_at),
-            duplicates: self.roster.duplicates.len() as u64 + u64::from(self.has_recent_address_claim()),
+            duplicates: self.roster.duplicates.len() as u64
+                + u64::from(self.has_recent_address_claim()),
             restarts: 0,
             agent_idle_ms: 0,
             permits: PermitMetrics {
@@ -472,7 +486,8 @@ impl GossipMachine {
         payload: &[u8],
         priority: Priority,
     ) -> bool {
-        let has_session = |to| self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(to));
+        let has_session =
+            |to| self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(to));
         let unknown = to.filter(|to| !has_session(*to));
         if self.plaintext && (to.is_none() || unknown.is_some()) {
             let allowed = self.setup.allow_public || !is_public(address.ip());
@@ -485,7 +500,9 @@ impl GossipMachine {
             // The peer may have received keys by now, which a challenge detects.
             if let (Some(unknown), Some(sessions)) = (unknown, &self.sessions) {
                 let challenged = sessions.last_challenged(unknown);
-                if challenged.is_none_or(|at| now.saturating_duration_since(at) >= UPGRADE_CHALLENGE_INTERVAL) {
+                if challenged.is_none_or(|at| {
+                    now.saturating_duration_since(at) >= UPGRADE_CHALLENGE_INTERVAL
+                }) {
                     self.challenge_boot(now, unknown, address);
                 }
                 return allowed;

@@ -53,7 +53,10 @@ impl GossipMachine {
             return Ok(());
         }
         let address = SocketAddr::new(ip, local_address.port());
-        if self.setup.address_guessed && self.may_connect_to(address) && self.change_address(now, address) {
+        if self.setup.address_guessed
+            && self.may_connect_to(address)
+            && self.change_address(now, address)
+        {
             tracing::info!(%address, node, %from, "advertising the address on which the first peer reached this node");
             return Ok(());
         }
@@ -106,16 +109,25 @@ mod tests {
     /// Has a node on another host join a node that advertises loopback, and returns the latter's
     /// address and member count. `source_ip` is its source address towards the joiner, and `port`
     /// is the joiner's port.
-    fn join_loopback_node(source_ip: &str, address_guessed: bool, port: u16) -> (SocketAddr, usize) {
+    fn join_loopback_node(
+        source_ip: &str,
+        address_guessed: bool,
+        port: u16,
+    ) -> (SocketAddr, usize) {
         let now = Instant::now();
         let source_ip: IpAddr = source_ip.parse().unwrap();
         let node = |id: u64, address: SocketAddr, address_guessed| {
             let actor = Actor { node: NodeId(id), boot: BootId::new(id) };
-            let setup = Setup { address_guessed, rng_seed: id, ..Setup::new(actor, "n".into(), address) };
-            let deps = MachineDeps { route_lookup: Arc::new(move |_| Some(source_ip)), ..MachineDeps::empty() };
+            let setup =
+                Setup { address_guessed, rng_seed: id, ..Setup::new(actor, "n".into(), address) };
+            let deps = MachineDeps {
+                route_lookup: Arc::new(move |_| Some(source_ip)),
+                ..MachineDeps::empty()
+            };
             GossipMachine::new(setup, deps, now)
         };
-        let (first_address, joiner_address) = (SocketAddr::new(source_ip, 9090), ([10, 0, 0, 2], port).into());
+        let (first_address, joiner_address) =
+            (SocketAddr::new(source_ip, 9090), ([10, 0, 0, 2], port).into());
         let mut first = node(1, ([127, 0, 0, 1], 9090).into(), address_guessed);
         let mut joiner = node(2, joiner_address, false);
         joiner.handle(now, Input::Seeds(vec![first_address]));

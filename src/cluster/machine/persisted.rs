@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::{GossipMachine, Output};
 use crate::base::Actor;
-use crate::cluster::membership::identity::{next_generation, max_generation};
+use crate::cluster::membership::identity::{max_generation, next_generation};
 use crate::cluster::membership::roster::{MemberChange, MemberState};
 use crate::cluster::state::State;
 

@@ -89,7 +89,9 @@ impl GossipMachine {
 
     /// Starts a worker's request for permits.
     pub(super) fn request_permits(&mut self, now: Instant, id: RequestId, key: CapKey, cap: u32) {
-        self.with_protocols(now, |protocols, cx| protocols.permits.request_permit(cx, id, key, cap));
+        self.with_protocols(now, |protocols, cx| {
+            protocols.permits.request_permit(cx, id, key, cap)
+        });
     }
 
     /// Calls `call` for each protocol. Each one sees the budget that the previous ones left.

@@ -13,7 +13,7 @@ use super::member_sync::digest_term;
 use super::{GossipMachine, Output, StreamEvent};
 use crate::base::{Actor, NodeId};
 use crate::cluster::calls::pending::PeerCall;
-use crate::cluster::calls::{RESPONSE_TIMEOUT, CallError};
+use crate::cluster::calls::{CallError, RESPONSE_TIMEOUT};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::metrics::PushPullMetrics;
 use crate::cluster::transport::budget::Priority;
@@ -108,7 +108,14 @@ impl PushPulls {
     pub(super) fn new(now: Instant) -> Self {
         let (streams, last_incoming_by_node) = (BTreeMap::new(), HashMap::new());
         let metrics = PushPullMetrics::default();
-        PushPulls { streams, last_outgoing_id: 0, next_sync_at: now + BASE_INTERVAL, retry_delay: INITIAL_RETRY_DELAY, last_incoming_by_node, metrics }
+        PushPulls {
+            streams,
+            last_outgoing_id: 0,
+            next_sync_at: now + BASE_INTERVAL,
+            retry_delay: INITIAL_RETRY_DELAY,
+            last_incoming_by_node,
+            metrics,
+        }
     }
 
     /// Schedules a push/pull soon, because this node has peers again and they may have newer state.
@@ -118,7 +125,10 @@ impl PushPulls {
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        self.streams.values().map(|state| state.session.deadline).fold(self.next_sync_at, Instant::min)
+        self.streams
+            .values()
+            .map(|state| state.session.deadline)
+            .fold(self.next_sync_at, Instant::min)
     }
 
     /// Returns the peers whose queries are pending.
@@ -255,7 +265,8 @@ impl GossipMachine {
 
     fn accept_stream(&mut self, now: Instant, stream: StreamId, from: SocketAddr) {
         if self.push_pulls.incoming(false).count() >= MAX_UNAUTHENTICATED_STREAMS {
-            let oldest = self.push_pulls.incoming(false).min_by_key(|(_, session)| session.deadline);
+            let oldest =
+                self.push_pulls.incoming(false).min_by_key(|(_, session)| session.deadline);
             if let Some(oldest) = oldest.map(|(stream, _)| stream) {
                 self.traffic.record_dropped(Reason::RateLimited);
                 self.abort_stream(now, oldest, "too many incoming connections");
@@ -338,24 +349,42 @@ impl GossipMachine {
         // A non-member must join first, which verifies its address.
         self.active_peer(remote_hello.actor)?;
         let is_responder = matches!(stream, StreamId::In(_));
-        let local_hello = if is_responder { self.new_hello(remote_hello.key_id) } else { state.session.local_hello() };
+        let local_hello = if is_responder {
+            self.new_hello(remote_hello.key_id)
+        } else {
+            state.session.local_hello()
+        };
         if local_hello.key_id != remote_hello.key_id {
             return Err(Reason::UnknownKey);
         }
         if remote_hello.key_id == PLAINTEXT {
-            let has_session =
-                self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(remote_hello.actor));
+            let has_session = self
+                .sessions
+                .as_ref()
+                .is_some_and(|sessions| sessions.has_session(remote_hello.actor));
             if !self.plaintext || has_session {
                 return Err(Reason::Plaintext);
             }
             if !self.setup.allow_public && is_public(state.address.ip()) {
                 return Err(Reason::PublicAddress);
             }
-            state.session.establish(None, &self.setup.label, local_hello, remote_hello, is_responder);
+            state.session.establish(
+                None,
+                &self.setup.label,
+                local_hello,
+                remote_hello,
+                is_responder,
+            );
         } else {
             let sessions = self.sessions.as_ref().ok_or(Reason::UnknownKey)?;
             let root = sessions.root(remote_hello.key_id).ok_or(Reason::UnknownKey)?;
-            state.session.establish(Some(root), &self.setup.label, local_hello, remote_hello, is_responder);
+            state.session.establish(
+                Some(root),
+                &self.setup.label,
+                local_hello,
+                remote_hello,
+                is_responder,
+            );
         }
         if is_responder {
             self.write_stream(now, stream, local_hello.encode(), 1);
@@ -373,8 +402,10 @@ impl GossipMachine {
     fn admit_initiator(&mut self, now: Instant, initiator: Actor) -> Result<(), Reason> {
         let elapsed = |then: &Instant| now.saturating_duration_since(*then);
         let push_pulls = &mut self.push_pulls;
-        let too_soon =
-            push_pulls.last_incoming_by_node.get(&initiator.node).is_some_and(|last| elapsed(last) < MIN_INCOMING_INTERVAL);
+        let too_soon = push_pulls
+            .last_incoming_by_node
+            .get(&initiator.node)
+            .is_some_and(|last| elapsed(last) < MIN_INCOMING_INTERVAL);
         if too_soon || push_pulls.incoming(true).count() >= MAX_AUTHENTICATED_STREAMS {
             return Err(Reason::RateLimited);
         }
@@ -390,7 +421,11 @@ impl GossipMachine {
             Record::InactiveDigest(self.inactive_digest(now)),
         ];
         self.for_each_protocol(now, |protocol, cx| digests.extend(protocol.state_digest(cx)));
-        digests.iter().filter(|digest| encrypted || !digest.is_secret()).map(Record::to_bytes).collect()
+        digests
+            .iter()
+            .filter(|digest| encrypted || !digest.is_secret())
+            .map(Record::to_bytes)
+            .collect()
     }
 
     pub(super) fn state_digest(&self) -> StateDigest {
@@ -426,7 +461,9 @@ impl GossipMachine {
             records.extend(self.view_parts());
         }
         if local.meta_hash != remote.meta_hash {
-            records.extend(self.active_metadata().into_iter().map(|meta| Record::Meta(meta).to_bytes()));
+            records.extend(
+                self.active_metadata().into_iter().map(|meta| Record::Meta(meta).to_bytes()),
+            );
         }
         records.extend(self.inactive_diff(now, state.inactive_digest()));
         self.for_each_protocol(now, |protocol, cx| {
@@ -457,7 +494,9 @@ impl GossipMachine {
                         self.outputs.push_back(Output::MembersChanged);
                     }
                 }
-                record if record.is_secret() && !state.is_encrypted() => return Err(Reason::Plaintext),
+                record if record.is_secret() && !state.is_encrypted() => {
+                    return Err(Reason::Plaintext);
+                }
                 record if record.is_state_digest() => {
                     state.digests.retain(|old| discriminant(old) != discriminant(&record));
                     state.digests.push(record);
@@ -529,7 +568,8 @@ impl GossipMachine {
         self.outputs.push_back(Output::Close { stream, graceful: false });
         if let Some(call) = state.call {
             let timed_out = state.session.deadline <= now;
-            let error = if timed_out { CallError::TimedOut } else { CallError::Failed(reason.to_owned()) };
+            let error =
+                if timed_out { CallError::TimedOut } else { CallError::Failed(reason.to_owned()) };
             return self.end_call(call, Some(error));
         }
         if state.response_pending {
@@ -557,7 +597,8 @@ impl GossipMachine {
     }
 
     fn schedule_retry(&mut self, now: Instant) {
-        self.push_pulls.next_sync_at = self.push_pulls.next_sync_at.min(now + self.push_pulls.retry_delay);
+        self.push_pulls.next_sync_at =
+            self.push_pulls.next_sync_at.min(now + self.push_pulls.retry_delay);
         self.push_pulls.retry_delay = (self.push_pulls.retry_delay * 2).min(BASE_INTERVAL);
     }
 }

@@ -40,14 +40,16 @@ impl GossipMachine {
         bytes: &[u8],
     ) -> Result<Kind, Reason> {
         // Once a boot has proved that it has a key, plaintext from it is rejected.
-        let has_session = self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(header.sender));
+        let has_session =
+            self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(header.sender));
         if !self.plaintext || has_session {
             return Err(Reason::Plaintext);
         }
         if !self.setup.allow_public && is_public(from.ip()) {
             return Err(Reason::PublicAddress);
         }
-        let PlainDatagram { kind, sender, unaddressed, payload, .. } = self.plain_codec.decode(bytes)?;
+        let PlainDatagram { kind, sender, unaddressed, payload, .. } =
+            self.plain_codec.decode(bytes)?;
         // Anyone could have read or forged a secret sent in plaintext.
         if kind == Kind::Tickets {
             return Err(Reason::Plaintext);
@@ -101,7 +103,9 @@ impl GossipMachine {
             Ok(peer) => self.max_unix_ms_for_peer(now, peer),
             Err(_) => self.max_unix_ms(now),
         };
-        if self.driver.membership().len() >= MAX_MEMBERS && self.driver.mentions_unknown_member(payload) {
+        if self.driver.membership().len() >= MAX_MEMBERS
+            && self.driver.mentions_unknown_member(payload)
+        {
             return Err(Reason::MembersFull);
         }
         let received = self.driver.receive(now, max_unix_ms, sender, payload);

@@ -107,10 +107,15 @@ impl Simulation {
             let next_timer =
                 (0..self.nodes.len()).map(|node| (self.nodes[node].poll_timeout(), node)).min();
             let next_timer = next_timer.filter(|(at, _)| *at <= until);
-            let next_arrival = self.in_flight.peek().map(|Reverse((at, ..))| *at).filter(|at| *at <= until);
+            let next_arrival =
+                self.in_flight.peek().map(|Reverse((at, ..))| *at).filter(|at| *at <= until);
             match (next_timer, next_arrival) {
-                (next_timer, Some(at)) if next_timer.is_none_or(|(next_timer, _)| at <= next_timer) => {
-                    let Some(Reverse((at, _, from, to, bytes))) = self.in_flight.pop() else { break };
+                (next_timer, Some(at))
+                    if next_timer.is_none_or(|(next_timer, _)| at <= next_timer) =>
+                {
+                    let Some(Reverse((at, _, from, to, bytes))) = self.in_flight.pop() else {
+                        break;
+                    };
                     self.now = self.now.max(at);
                     self.input(to, Input::Datagram { from: address(from), bytes: &bytes });
                 }
@@ -127,7 +132,9 @@ impl Simulation {
     /// Returns the state of each peer as `node` sees it.
     fn states(&self, node: usize) -> Vec<(usize, MemberState)> {
         let members = self.nodes[node].members().into_iter().filter(|member| !member.is_local);
-        let node_index = |peer_address: SocketAddr| (0..self.nodes.len()).find(|other| address(*other) == peer_address);
+        let node_index = |peer_address: SocketAddr| {
+            (0..self.nodes.len()).find(|other| address(*other) == peer_address)
+        };
         members.filter_map(|member| Some((node_index(member.address.0)?, member.state))).collect()
     }
 
@@ -135,7 +142,8 @@ impl Simulation {
         let node_count = self.nodes.len();
         self.nodes.iter().all(|node| {
             let members = node.members();
-            members.len() == node_count && members.iter().all(|member| member.state == MemberState::Alive)
+            members.len() == node_count
+                && members.iter().all(|member| member.state == MemberState::Alive)
         })
     }
 
@@ -164,7 +172,8 @@ fn healed_partition_causes_no_false_failures() {
             sim.run(5 * SECOND + 37 * MS * seed as u32);
             (1..nodes).for_each(|other| sim.cut_link(0, other));
             // Some links heal while the partitioned node is still detecting failures.
-            let partition_duration = if seed % 3 == 0 { 20 * SECOND } else { 3 * SECOND + 100 * MS * seed as u32 };
+            let partition_duration =
+                if seed % 3 == 0 { 20 * SECOND } else { 3 * SECOND + 100 * MS * seed as u32 };
             sim.run(partition_duration);
             sim.failure_log.clear();
             sim.cut_links.retain(|(from, to)| *from != 1 && *to != 1);
@@ -173,8 +182,15 @@ fn healed_partition_causes_no_false_failures() {
             sim.cut_links.clear();
             let elapsed = sim.run_until_converged();
             sim.run(10 * SECOND);
-            println!("{nodes} nodes, seed {seed}: {elapsed:?}, {partial_heal_failures:?}, {:?}", sim.failure_log);
-            assert_eq!((partial_heal_failures, &*sim.failure_log), (vec![], &[][..]), "{nodes} nodes, seed {seed}");
+            println!(
+                "{nodes} nodes, seed {seed}: {elapsed:?}, {partial_heal_failures:?}, {:?}",
+                sim.failure_log
+            );
+            assert_eq!(
+                (partial_heal_failures, &*sim.failure_log),
+                (vec![], &[][..]),
+                "{nodes} nodes, seed {seed}"
+            );
         }
     }
 }
@@ -219,7 +235,9 @@ fn one_way_partition_is_distinguished_from_dead_node() {
     let absent = |sim: &Simulation, node: usize| -> Vec<(String, bool)> {
         let is_recent = |at: Instant| sim.now - at < 5 * SECOND;
         let absent = sim.nodes[node].absent_peers().into_iter();
-        absent.map(|peer| (peer.name.to_string(), peer.last_received.is_some_and(is_recent))).collect()
+        absent
+            .map(|peer| (peer.name.to_string(), peer.last_received.is_some_and(is_recent)))
+            .collect()
     };
     assert_eq!(absent(&sim, 0), [("n2".to_owned(), true)]);
     assert_eq!(absent(&sim, 2), [("n0".to_owned(), false), ("n1".to_owned(), false)]);

@@ -140,7 +140,9 @@ impl GossipMachine {
                 self.notify_protocols(now, MemberEvent::Alive(*identity));
             }
             // It may have restarted as a new boot that no other node contacts.
-            MemberState::Suspect | MemberState::Failed => self.rejoin.record_lost(now, identity.address),
+            MemberState::Suspect | MemberState::Failed => {
+                self.rejoin.record_lost(now, identity.address)
+            }
             MemberState::Left => self.rejoin.record_left(identity.address),
         }
     }
@@ -208,7 +210,8 @@ impl GossipMachine {
 
     /// Members that share limits and verdicts, this node first.
     pub(super) fn participants(&self) -> impl Iterator<Item = Actor> {
-        let peers = self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity.actor);
+        let peers =
+            self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity.actor);
         std::iter::once(self.setup.actor).chain(peers)
     }
 
@@ -241,8 +244,9 @@ impl GossipMachine {
 
     fn request_missing_names(&mut self, now: Instant) {
         let nameless = self.roster.rows().filter(|row| {
-            let may_request =
-                row.meta_requested.is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL);
+            let may_request = row
+                .meta_requested
+                .is_none_or(|at| now.saturating_duration_since(at) >= NAME_REQUEST_INTERVAL);
             row.state.is_active() && row.meta.is_none() && may_request
         });
         let nameless: Vec<Identity> =

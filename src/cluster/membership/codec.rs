@@ -102,7 +102,10 @@ impl SwimCodec {
         }
         let (local, address) = observed.local;
         let address_claim = (identity.generation, identity.actor);
-        if identity.address == address && identity.actor != local && observed.address_claim < Some(address_claim) {
+        if identity.address == address
+            && identity.actor != local
+            && observed.address_claim < Some(address_claim)
+        {
             observed.address_claim = Some(address_claim);
         }
         Ok(())

@@ -56,7 +56,8 @@ impl DeathReports {
         let alive: Vec<&Identity> = alive.chain(active_members).collect();
         let mut unconfirmed = Vec::new();
         for dead in updates.iter().filter(|member| member.state() == State::Down).map(Member::id) {
-            let has_moved = |other: &&Identity| other.actor == dead.actor && other.address != dead.address;
+            let has_moved =
+                |other: &&Identity| other.actor == dead.actor && other.address != dead.address;
             let confirmed = dead.actor == sender
                 || self.leaving.contains(&dead.actor)
                 || alive.iter().any(has_moved)
@@ -83,13 +84,18 @@ mod tests {
     }
 
     /// Returns whether node 1's report of node 2's death is unconfirmed at each of the given times.
-    fn unconfirmed_at(reports: &mut DeathReports, suspected_after: Option<Duration>, times_ms: &[u64]) -> Vec<bool> {
+    fn unconfirmed_at(
+        reports: &mut DeathReports,
+        suspected_after: Option<Duration>,
+        times_ms: &[u64],
+    ) -> Vec<bool> {
         let (start, member) = (time::now(), identity(2, 2));
         let dead = [Member::new(member, 0, State::Down)];
         let mut report_death = |ms: u64| {
             let now = start + Duration::from_millis(ms);
             let updates = (identity(1, 1).actor, &dead[..]);
-            let since = |_: &Identity| suspected_after.map(|suspected_after| start + suspected_after);
+            let since =
+                |_: &Identity| suspected_after.map(|suspected_after| start + suspected_after);
             !reports.unconfirmed_deaths(now, updates, &[member, identity(3, 3)], since).is_empty()
         };
         times_ms.iter().map(|ms| report_death(*ms)).collect()
@@ -97,7 +103,8 @@ mod tests {
 
     #[test]
     fn unsuspected_death_is_confirmed_by_repeated_report() {
-        let unconfirmed = unconfirmed_at(&mut DeathReports::default(), None, &[0, 100, 499, 500, 600]);
+        let unconfirmed =
+            unconfirmed_at(&mut DeathReports::default(), None, &[0, 100, 499, 500, 600]);
         assert_eq!(unconfirmed, [true, true, true, false, false]);
         // The first report has expired by then.
         assert_eq!(unconfirmed_at(&mut DeathReports::default(), None, &[0, 2000]), [true, true]);
@@ -107,7 +114,11 @@ mod tests {
     fn death_of_long_standing_suspect_is_confirmed_immediately() {
         let since = Some(Duration::ZERO);
         assert_eq!(unconfirmed_at(&mut DeathReports::default(), since, &[1500]), [false]);
-        assert_eq!(unconfirmed_at(&mut DeathReports::default(), since, &[100]), [true], "it may still refute");
+        assert_eq!(
+            unconfirmed_at(&mut DeathReports::default(), since, &[100]),
+            [true],
+            "it may still refute"
+        );
     }
 
     #[test]
@@ -116,13 +127,23 @@ mod tests {
         reports.record_leaving(identity(2, 2).actor);
         assert_eq!(unconfirmed_at(&mut reports, None, &[0]), [false]);
         let (member, sender) = (identity(2, 2), identity(1, 1).actor);
-        let updates = [Member::new(member, 0, State::Down), Member::new(identity(2, 9), 0, State::Alive)];
+        let updates =
+            [Member::new(member, 0, State::Down), Member::new(identity(2, 9), 0, State::Alive)];
         let report_death = |sender, updates| {
-            DeathReports::default().unconfirmed_deaths(time::now(), (sender, updates), &[member], |_| None)
+            DeathReports::default().unconfirmed_deaths(
+                time::now(),
+                (sender, updates),
+                &[member],
+                |_| None,
+            )
         };
         assert_eq!(report_death(sender, &updates[..1]), [member]);
         assert_eq!(report_death(sender, &updates), []);
-        assert_eq!(report_death(member.actor, &updates[..1]), [], "the member reports its own death");
+        assert_eq!(
+            report_death(member.actor, &updates[..1]),
+            [],
+            "the member reports its own death"
+        );
     }
 
     #[test]
@@ -134,9 +155,18 @@ mod tests {
             if has_contact {
                 reports.record_contact(member.actor);
             }
-            reports.unconfirmed_deaths(now, (identity(1, 1).actor, &dead), &[member], |_| None).len()
+            reports
+                .unconfirmed_deaths(now, (identity(1, 1).actor, &dead), &[member], |_| None)
+                .len()
         };
-        assert_eq!((report_death(now, false), report_death(now + GRACE_PERIOD, true), report_death(now + GRACE_PERIOD, false)), (1, 1, 1));
+        assert_eq!(
+            (
+                report_death(now, false),
+                report_death(now + GRACE_PERIOD, true),
+                report_death(now + GRACE_PERIOD, false)
+            ),
+            (1, 1, 1)
+        );
         assert_eq!(report_death(now + 2 * GRACE_PERIOD, false), 0);
     }
 }

@@ -10,11 +10,11 @@ use foca::{Config, Foca, Header, Member, Message, Notification, State, Timer};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 
-use super::local_health::LocalHealth;
 use super::broadcasts::{BroadcastFilter, Inbox};
 use super::codec::{Observed, SwimCodec, decode_member_updates};
 use super::death_reports::DeathReports;
 use super::identity::{Identity, max_generation};
+use super::local_health::LocalHealth;
 use super::round_trips::ProbeTimer;
 use super::timers::Timers;
 use crate::base::Actor;
@@ -198,18 +198,29 @@ impl Driver {
 
     /// Returns the members that `message` declares dead but that this node believes may be alive,
     /// and notifies them.
-    fn check_death_reports(&mut self, now: Instant, sender: Actor, message: &[u8]) -> Vec<Identity> {
+    fn check_death_reports(
+        &mut self,
+        now: Instant,
+        sender: Actor,
+        message: &[u8],
+    ) -> Vec<Identity> {
         self.death_reports.record_contact(sender);
         let member_updates = decode_member_updates(message);
         if member_updates.iter().all(|member| member.state() != State::Down) {
             return Vec::new();
         }
-        let active_members: Vec<Identity> = self.foca.iter_members().map(|member| *member.id()).collect();
+        let active_members: Vec<Identity> =
+            self.foca.iter_members().map(|member| *member.id()).collect();
         let suspected_since = |member: &Identity| {
             let suspicions = self.suspicions.iter().filter(|((suspect, _), _)| suspect == member);
             suspicions.map(|(_, suspicion)| suspicion.since).min()
         };
-        let unconfirmed = self.death_reports.unconfirmed_deaths(now, (sender, &member_updates), &active_members, suspected_since);
+        let unconfirmed = self.death_reports.unconfirmed_deaths(
+            now,
+            (sender, &member_updates),
+            &active_members,
+            suspected_since,
+        );
         unconfirmed.iter().for_each(|member| self.notify_declared_dead(*member));
         unconfirmed
     }
@@ -313,7 +324,12 @@ impl Driver {
 
     /// When the next timer is due.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.effects.timers.next_deadline().into_iter().chain(self.effects.warnings.next_deadline()).min()
+        self.effects
+            .timers
+            .next_deadline()
+            .into_iter()
+            .chain(self.effects.warnings.next_deadline())
+            .min()
     }
 
     /// Whether `suspect` is still a suspect.
@@ -352,8 +368,14 @@ impl Driver {
                     continue;
                 }
                 // A node with poor local health waits longer.
-                if self.health.score() > 0 && now < due.scheduled_at + self.profile.max_suspicion_timeout() {
-                    self.effects.timers.push(due.scheduled_at, now + SUSPECT_WARNING_INTERVAL, due.timer);
+                if self.health.score() > 0
+                    && now < due.scheduled_at + self.profile.max_suspicion_timeout()
+                {
+                    self.effects.timers.push(
+                        due.scheduled_at,
+                        now + SUSPECT_WARNING_INTERVAL,
+                        due.timer,
+                    );
                     continue;
                 }
                 // This node was declared dead in the meantime and took a new generation. foca
@@ -362,7 +384,11 @@ impl Driver {
                     let (member_id, incarnation) = (*member_id, *incarnation);
                     let token = self.effects.token;
                     let restarted = Timer::ChangeSuspectToDown { member_id, incarnation, token };
-                    self.effects.timers.push(now, now + self.profile.suspicion_timeout(), restarted);
+                    self.effects.timers.push(
+                        now,
+                        now + self.profile.suspicion_timeout(),
+                        restarted,
+                    );
                     continue;
                 }
             }
@@ -378,7 +404,10 @@ impl Driver {
     /// only have sent its member list. A healthy suspect refutes the warning. foca itself never
     /// retries.
     fn check_suspects(&mut self, now: Instant) {
-        if self.last_suspect_scan.is_some_and(|at| now.saturating_duration_since(at) < SUSPECT_SCAN_INTERVAL) {
+        if self
+            .last_suspect_scan
+            .is_some_and(|at| now.saturating_duration_since(at) < SUSPECT_SCAN_INTERVAL)
+        {
             return;
         }
         self.last_suspect_scan = Some(now);
@@ -386,7 +415,8 @@ impl Driver {
         for member in self.foca.iter_members().filter(|member| member.state() == State::Suspect) {
             let key = (*member.id(), member.incarnation());
             let existing = previous.get(&key).copied();
-            let new_suspicion = || Suspicion { since: now, next_warning: now + self.profile.suspicion_timeout() };
+            let new_suspicion =
+                || Suspicion { since: now, next_warning: now + self.profile.suspicion_timeout() };
             let mut suspicion = existing.unwrap_or_else(new_suspicion);
             if suspicion.next_warning <= now {
                 suspicion.next_warning = now + SUSPECT_WARNING_INTERVAL;

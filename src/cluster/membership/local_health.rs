@@ -30,7 +30,11 @@ impl LocalHealth {
 
     /// Records that both the direct and the indirect probes of `peer` failed.
     pub fn record_probe_failure(&mut self, now: Instant, peer: Actor) {
-        while self.recent_failures.front().is_some_and(|(at, _)| now.duration_since(*at) > self.failure_window) {
+        while self
+            .recent_failures
+            .front()
+            .is_some_and(|(at, _)| now.duration_since(*at) > self.failure_window)
+        {
             self.recent_failures.pop_front();
         }
         self.recent_failures.push_back((now, peer));

@@ -1,11 +1,11 @@
 //! Membership by SWIM: foca, its driver, and the members as the rest of the node sees them.
 
-pub mod local_health;
 pub mod broadcasts;
 pub mod codec;
-pub mod driver;
 pub mod death_reports;
+pub mod driver;
 pub mod identity;
+pub mod local_health;
 pub mod rejoin;
 pub mod roster;
 pub mod round_trips;

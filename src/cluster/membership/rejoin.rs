@@ -73,7 +73,11 @@ impl RejoinSchedule {
 
     /// When the next contacts are due.
     pub fn next_deadline(&self) -> Instant {
-        if self.lost_peers.is_empty() { self.next_seed_contact } else { self.next_seed_contact.min(self.next_lost_contact) }
+        if self.lost_peers.is_empty() {
+            self.next_seed_contact
+        } else {
+            self.next_seed_contact.min(self.next_lost_contact)
+        }
     }
 
     /// Sets whether this node has no peers. If it has just become alone, contacts are due
@@ -116,7 +120,9 @@ impl RejoinSchedule {
     /// Whether any peer was lost recently. A peer lost days ago does not count, as it may have
     /// moved.
     pub fn has_recently_lost_peer(&self, now: Instant) -> bool {
-        self.lost_peers.values().any(|since| now.saturating_duration_since(*since) <= FAILED_RETENTION)
+        self.lost_peers
+            .values()
+            .any(|since| now.saturating_duration_since(*since) <= FAILED_RETENTION)
     }
 
     /// Makes contact with lost peers due immediately. Used when the cluster wrongly declared this
@@ -130,11 +136,15 @@ impl RejoinSchedule {
         let mut plan = ContactPlan::default();
         if self.next_seed_contact <= now {
             plan.contact_seeds = true;
-            let newly_alone = self.alone && now.saturating_duration_since(self.since) < FAST_SEED_PERIOD;
-            self.next_seed_contact = now + if newly_alone { FAST_SEED_INTERVAL } else { self.seed_interval };
+            let newly_alone =
+                self.alone && now.saturating_duration_since(self.since) < FAST_SEED_PERIOD;
+            self.next_seed_contact =
+                now + if newly_alone { FAST_SEED_INTERVAL } else { self.seed_interval };
             if self.alone {
                 plan.lost_peers = self.sample_lost(MAX_CONTACTS_PER_ROUND, rng);
-                plan.lost_peers.extend(self.departed_peers.iter().copied().sample(rng, MAX_CONTACTS_PER_ROUND));
+                plan.lost_peers.extend(
+                    self.departed_peers.iter().copied().sample(rng, MAX_CONTACTS_PER_ROUND),
+                );
             } else {
                 self.seed_interval = (self.seed_interval * 2).min(MAX_SEED_INTERVAL);
             }
@@ -143,8 +153,12 @@ impl RejoinSchedule {
             if plan.lost_peers.is_empty() {
                 plan.lost_peers = self.sample_lost(1, rng);
             }
-            let any_recent = self.lost_peers.values().any(|since| now.duration_since(*since) < LOST_PEER_SLOWDOWN_AFTER);
-            self.next_lost_contact = now + if any_recent { LOST_PEER_INTERVAL } else { SLOW_LOST_PEER_INTERVAL };
+            let any_recent = self
+                .lost_peers
+                .values()
+                .any(|since| now.duration_since(*since) < LOST_PEER_SLOWDOWN_AFTER);
+            self.next_lost_contact =
+                now + if any_recent { LOST_PEER_INTERVAL } else { SLOW_LOST_PEER_INTERVAL };
         }
         plan
     }
@@ -181,7 +195,10 @@ mod tests {
         contacts
     }
 
-    fn seconds_matching(plans: &[(u64, ContactPlan)], predicate: impl Fn(&ContactPlan) -> bool) -> Vec<u64> {
+    fn seconds_matching(
+        plans: &[(u64, ContactPlan)],
+        predicate: impl Fn(&ContactPlan) -> bool,
+    ) -> Vec<u64> {
         plans.iter().filter(|(_, plan)| predicate(plan)).map(|(second, _)| *second).collect()
     }
 
@@ -196,7 +213,8 @@ mod tests {
     #[test]
     fn newly_isolated_node_contacts_seeds_more_often() {
         let start = now();
-        let contacts = run_schedule(&mut RejoinSchedule::new(start), start, start + Duration::from_secs(6));
+        let contacts =
+            run_schedule(&mut RejoinSchedule::new(start), start, start + Duration::from_secs(6));
         assert_eq!(
             seconds_matching(&contacts, |plan| plan.contact_seeds),
             [0, 0, 0, 0, 1, 1, 1, 1, 2, 2, 2, 2, 3, 4, 5, 6]
@@ -209,7 +227,10 @@ mod tests {
         let mut schedule = RejoinSchedule::new(start);
         schedule.set_alone(start, false);
         let contacts = run_schedule(&mut schedule, start, start + Duration::from_secs(250));
-        assert_eq!(seconds_matching(&contacts, |plan| plan.contact_seeds), [1, 2, 4, 8, 16, 32, 64, 124, 184, 244]);
+        assert_eq!(
+            seconds_matching(&contacts, |plan| plan.contact_seeds),
+            [1, 2, 4, 8, 16, 32, 64, 124, 184, 244]
+        );
     }
 
     #[test]
@@ -269,9 +290,14 @@ mod tests {
         let start = now();
         let mut schedule = RejoinSchedule::new(start);
         for port in 1..=1000u16 {
-            schedule.record_lost(start + Duration::from_millis(port.into()), ([10, 0, 0, 1], port).into());
+            schedule.record_lost(
+                start + Duration::from_millis(port.into()),
+                ([10, 0, 0, 1], port).into(),
+            );
         }
         assert_eq!(schedule.lost_peers.len(), MAX_LOST_PEERS);
-        assert!(schedule.lost_peers.keys().all(|address| address.port() > 1000 - MAX_LOST_PEERS as u16));
+        assert!(
+            schedule.lost_peers.keys().all(|address| address.port() > 1000 - MAX_LOST_PEERS as u16)
+        );
     }
 }

@@ -158,17 +158,28 @@ impl MemberRecord {
 
     /// Whether the peer failed within [`RECENT_FAILURE_WINDOW`].
     pub fn failed_recently(&self, now: Instant) -> bool {
-        self.state == MemberState::Failed && now.saturating_duration_since(self.since) <= RECENT_FAILURE_WINDOW
+        self.state == MemberState::Failed
+            && now.saturating_duration_since(self.since) <= RECENT_FAILURE_WINDOW
     }
 
     /// Whether this member may have stopped before another node arrived at `arrived_at`, given that
     /// detecting a failure takes up to `detection_time`.
-    fn may_have_stopped_before(&self, now: Instant, arrived_at: Instant, detection_time: Duration) -> bool {
+    fn may_have_stopped_before(
+        &self,
+        now: Instant,
+        arrived_at: Instant,
+        detection_time: Duration,
+    ) -> bool {
         // A replaced node may have stopped shortly after its successor started.
-        let (last, overlap) =
-            if self.state.is_active() { (now, Duration::ZERO) } else { (self.since, REPLACEMENT_OVERLAP) };
-        let ran_concurrently = self.last_contact.is_some_and(|contact| contact > arrived_at + overlap);
-        !ran_concurrently && last.saturating_duration_since(arrived_at.max(self.first_seen)) <= detection_time
+        let (last, overlap) = if self.state.is_active() {
+            (now, Duration::ZERO)
+        } else {
+            (self.since, REPLACEMENT_OVERLAP)
+        };
+        let ran_concurrently =
+            self.last_contact.is_some_and(|contact| contact > arrived_at + overlap);
+        !ran_concurrently
+            && last.saturating_duration_since(arrived_at.max(self.first_seen)) <= detection_time
     }
 }
 
@@ -245,7 +256,12 @@ impl Roster {
         events
     }
 
-    fn apply_member(&mut self, now: Instant, member: &Member<Identity>, events: &mut Vec<MemberChange>) {
+    fn apply_member(
+        &mut self,
+        now: Instant,
+        member: &Member<Identity>,
+        events: &mut Vec<MemberChange>,
+    ) {
         let identity = *member.id();
         let state = match member.state() {
             State::Alive => MemberState::Alive,
@@ -260,7 +276,8 @@ impl Roster {
             }
             let (meta, leaving) = self.early_reports.remove(&actor).unwrap_or_default();
             let since = now;
-            let same_address = self.rows.values().filter(|old| old.identity.address == identity.address);
+            let same_address =
+                self.rows.values().filter(|old| old.identity.address == identity.address);
             let previously_seen = same_address.map(|old| old.first_seen).min();
             // A restart at the same address does not count as a move.
             let first_seen = previously_seen.unwrap_or(now);
@@ -294,12 +311,23 @@ impl Roster {
                 (row.leaving, row.from_disk) = (false, false);
             }
             (row.state, row.since) = (state, now);
-            events.push(MemberChange { identity, name: row.name(), state, rejoined, is_new: false });
+            events.push(MemberChange {
+                identity,
+                name: row.name(),
+                state,
+                rejoined,
+                is_new: false,
+            });
         }
     }
 
     /// Removes expired rows, and rows whose node returned with another boot or address.
-    fn remove_obsolete(&mut self, now: Instant, local: LocalNameAndStart<'_>, detection_time: Duration) {
+    fn remove_obsolete(
+        &mut self,
+        now: Instant,
+        local: LocalNameAndStart<'_>,
+        detection_time: Duration,
+    ) {
         // An active node owns its address, regardless of its generation.
         let mut address_owners = HashMap::new();
         for row in self.rows.values() {
@@ -317,8 +345,12 @@ impl Roster {
                 || !is_superseded(row, now, local, &newest, detection_time)
                     && now.saturating_duration_since(row.since) <= row.state.retention()
         };
-        let obsolete: Vec<Actor> =
-            self.rows.values().filter(|row| !should_keep(row)).map(|row| row.identity.actor).collect();
+        let obsolete: Vec<Actor> = self
+            .rows
+            .values()
+            .filter(|row| !should_keep(row))
+            .map(|row| row.identity.actor)
+            .collect();
         for actor in obsolete {
             self.rows.remove(&actor);
         }
@@ -419,16 +451,25 @@ impl Roster {
         }
         self.duplicates = duplicates;
         let newest = self.newest_by_name();
-        let is_listed = |row: &&MemberRecord| !is_superseded(row, now, local, &newest, detection_time);
+        let is_listed =
+            |row: &&MemberRecord| !is_superseded(row, now, local, &newest, detection_time);
         let listed_count = self.rows.values().filter(is_listed).count();
         std::mem::replace(&mut self.listed_count, listed_count) != listed_count
     }
 
     /// Returns all members for display, this node first. A node that moved appears once.
-    pub fn views(&self, now: Instant, local: MemberView, detection_time: Duration) -> Vec<MemberView> {
+    pub fn views(
+        &self,
+        now: Instant,
+        local: MemberView,
+        detection_time: Duration,
+    ) -> Vec<MemberView> {
         let newest = self.newest_by_name();
         let local_name = (&*local.name.0, local.since);
-        let rows = self.rows.values().filter(|row| !is_superseded(row, now, local_name, &newest, detection_time));
+        let rows = self
+            .rows
+            .values()
+            .filter(|row| !is_superseded(row, now, local_name, &newest, detection_time));
         let mut views: Vec<MemberView> = rows.map(member_view).collect();
         views.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
         views.insert(0, local);

@@ -68,7 +68,13 @@ impl<T: Ord> Timers<T> {
         let heap = std::mem::take(&mut self.heap);
         self.heap = heap
             .into_iter()
-            .map(|Reverse(entry)| Reverse(TimerEntry { deadline: entry.deadline + delay, scheduled_at: entry.scheduled_at + delay, ..entry }))
+            .map(|Reverse(entry)| {
+                Reverse(TimerEntry {
+                    deadline: entry.deadline + delay,
+                    scheduled_at: entry.scheduled_at + delay,
+                    ..entry
+                })
+            })
             .collect();
     }
 

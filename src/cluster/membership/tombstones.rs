@@ -102,7 +102,13 @@ impl Tombstones {
         self.iter().map(move |Tombstone { identity, meta, expires_at }| {
             let age = LIFETIME.saturating_sub(expires_at.saturating_duration_since(now));
             let ago_ms = (age + AGE_OFFSET).as_millis() as u64;
-            InactiveMember { identity: *identity, left: true, ago_ms, meta: meta.clone(), forgotten: true }
+            InactiveMember {
+                identity: *identity,
+                left: true,
+                ago_ms,
+                meta: meta.clone(),
+                forgotten: true,
+            }
         })
     }
 

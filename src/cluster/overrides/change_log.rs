@@ -48,14 +48,21 @@ impl ChangeLog {
 }
 
 fn describe(key: &OverrideKey, after: Option<&Override>, now: Instant) -> String {
-    let remaining = after.and_then(|entry| entry.expires_at).map(|ends| ends.saturating_duration_since(now));
+    let remaining =
+        after.and_then(|entry| entry.expires_at).map(|ends| ends.saturating_duration_since(now));
     let value = after.map_or(OverrideValue::Lifted, |entry| entry.value);
     match (key, value) {
         (OverrideKey::Client(client), OverrideValue::Ban { close_connections }) => {
-            let remaining = remaining.map(|remaining| Duration::from_secs_f64(remaining.as_secs_f64().round()));
-            let remaining = remaining.map(|remaining| format!(" for {}", humantime::format_duration(remaining)));
+            let remaining =
+                remaining.map(|remaining| Duration::from_secs_f64(remaining.as_secs_f64().round()));
+            let remaining = remaining
+                .map(|remaining| format!(" for {}", humantime::format_duration(remaining)));
             let close_note = if close_connections { ", open connections are closed" } else { "" };
-            format!("{} is banned{}{close_note}", format_client(*client), remaining.unwrap_or_default())
+            format!(
+                "{} is banned{}{close_note}",
+                format_client(*client),
+                remaining.unwrap_or_default()
+            )
         }
         (OverrideKey::Client(client), _) => {
             format!("{} is no longer banned", format_client(*client))
@@ -112,9 +119,17 @@ mod tests {
         let target = BackendRef { rule: "web".into(), backend: "10.0.0.1:80".parse().unwrap() };
         let (drain, backend) = (OverrideKey::Drain(target.clone()), OverrideKey::Backend(target));
         let lines = log_lines_for(&[
-            (client.clone(), OverrideValue::Ban { close_connections: true }, Some(Duration::from_secs(600))),
+            (
+                client.clone(),
+                OverrideValue::Ban { close_connections: true },
+                Some(Duration::from_secs(600)),
+            ),
             (client, OverrideValue::Lifted, None),
-            (drain.clone(), OverrideValue::Drain { fingerprint: 7, close_connections: false }, None),
+            (
+                drain.clone(),
+                OverrideValue::Drain { fingerprint: 7, close_connections: false },
+                None,
+            ),
             (drain, OverrideValue::Lifted, None),
             (backend.clone(), OverrideValue::Add { weight: 3 }, None),
             (backend, OverrideValue::Remove { fingerprint: 7 }, None),

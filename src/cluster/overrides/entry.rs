@@ -88,7 +88,8 @@ pub struct Override {
 impl Override {
     /// Whether the override is in effect.
     pub fn is_active(&self, now: Instant) -> bool {
-        self.value != OverrideValue::Lifted && self.expires_at.is_none_or(|expires_at| expires_at > now)
+        self.value != OverrideValue::Lifted
+            && self.expires_at.is_none_or(|expires_at| expires_at > now)
     }
 }
 

@@ -27,7 +27,7 @@ pub use entry::{BackendRef, Override, OverrideKey, OverrideValue, format_client}
 pub(super) use protocol::OverrideProtocol;
 pub use row::OverrideRow;
 pub use shared::Overrides;
-pub use store::{TOMBSTONE_RETENTION, MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull};
+pub use store::{MAX_BACKEND_OVERRIDES, MAX_BANS, OverrideStore, StoreFull, TOMBSTONE_RETENTION};
 pub use sums::Digest;
 
 pub use crate::cluster::wire::overrides::{

@@ -221,7 +221,8 @@ impl OverrideProtocol {
             return;
         }
         if self.mismatches.get(&peer).is_none_or(|known| known.remote != remote) {
-            let mismatch = Mismatch { remote, local: None, backoff: INITIAL_BACKOFF, next_pull: cx.now };
+            let mismatch =
+                Mismatch { remote, local: None, backoff: INITIAL_BACKOFF, next_pull: cx.now };
             self.mismatches.insert(peer, mismatch);
         }
         self.pull_mismatch(cx);
@@ -231,7 +232,9 @@ impl OverrideProtocol {
     /// immediately. Otherwise pulls back off, because two nodes may never converge: one store may
     /// be full, or one version may not know a kind of override.
     fn pull_mismatch(&mut self, cx: &mut Context<'_>) {
-        if self.mismatches.is_empty() || self.pulled_within(cx, MIN_PULL_INTERVAL) || cx.local.has_left
+        if self.mismatches.is_empty()
+            || self.pulled_within(cx, MIN_PULL_INTERVAL)
+            || cx.local.has_left
         {
             return;
         }
@@ -241,9 +244,11 @@ impl OverrideProtocol {
             self.has_synced |= resolved;
             !resolved && cx.members.is_active(*peer)
         });
-        let progressed = |mismatch: &Mismatch| mismatch.local.is_some_and(|previous| previous != local);
+        let progressed =
+            |mismatch: &Mismatch| mismatch.local.is_some_and(|previous| previous != local);
         let mut mismatches = self.mismatches.iter_mut();
-        let next_due = mismatches.find(|(_, mismatch)| mismatch.next_pull <= cx.now || progressed(mismatch));
+        let next_due =
+            mismatches.find(|(_, mismatch)| mismatch.next_pull <= cx.now || progressed(mismatch));
         let Some((&peer, mismatch)) = next_due else { return };
         if progressed(mismatch) {
             mismatch.backoff = INITIAL_BACKOFF;

@@ -3,7 +3,9 @@
 
 use super::entry::{BackendRef, OverrideKey, OverrideValue};
 use crate::base::{Endpoint, NodeName, RuleName};
-use crate::cluster::wire::overrides::{BackendRow, BanRow, Change, DrainRow, MAX_ISSUER_LEN, Stamp};
+use crate::cluster::wire::overrides::{
+    BackendRow, BanRow, Change, DrainRow, MAX_ISSUER_LEN, Stamp,
+};
 use crate::cluster::wire::records::Record;
 
 /// An override in its serialized form.
@@ -32,13 +34,19 @@ impl OverrideRow {
                 OverrideRow::Ban(BanRow { client: network.to_string(), cut: None, stamp })
             }
             (OverrideKey::Client(network), OverrideValue::Ban { close_connections }) => {
-                OverrideRow::Ban(BanRow { client: network.to_string(), cut: Some(close_connections), stamp })
+                OverrideRow::Ban(BanRow {
+                    client: network.to_string(),
+                    cut: Some(close_connections),
+                    stamp,
+                })
             }
             (OverrideKey::Drain(target), value) => {
                 let (rule, backend) = names(target);
                 let (fingerprint, close_connections) = match value {
                     OverrideValue::Lifted => (None, false),
-                    OverrideValue::Drain { fingerprint, close_connections } => (Some(fingerprint), close_connections),
+                    OverrideValue::Drain { fingerprint, close_connections } => {
+                        (Some(fingerprint), close_connections)
+                    }
                     _ => return None,
                 };
                 let row = DrainRow { rule, backend, mark: fingerprint, stamp };
@@ -84,7 +92,9 @@ impl OverrideRow {
         let backend_ref = |(rule, backend): (RuleName, Endpoint)| BackendRef { rule, backend };
         let entry = match self {
             OverrideRow::Ban(row) => {
-                let value = row.cut.map_or(OverrideValue::Lifted, |close_connections| OverrideValue::Ban { close_connections });
+                let value = row.cut.map_or(OverrideValue::Lifted, |close_connections| {
+                    OverrideValue::Ban { close_connections }
+                });
                 (OverrideKey::Client(row.network()?), value)
             }
             OverrideRow::Drain(row) | OverrideRow::CutDrain(row) => {

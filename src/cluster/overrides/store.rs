@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::change_log::ChangeLog;
 use super::entry::{Override, OverrideKey, OverrideValue};
 use super::row::{OverrideRow, shorten_name};
-use super::sums::{Digest, BucketSums, EntryHash};
+use super::sums::{BucketSums, Digest, EntryHash};
 use crate::base::{Actor, NodeName};
 use crate::cluster::wire::overrides::Stamp;
 use crate::crdt::{Register, Registers};
@@ -92,14 +92,22 @@ impl OverrideStore {
         let from_now = |ms: Option<u64>| ms.map(|ms| now + Duration::from_millis(ms));
         let retain_until = match value {
             // Bound the retention time, or the tombstone could be kept forever.
-            OverrideValue::Lifted => {
-                Some(from_now(stamp.keep_ms).unwrap_or(now + TOMBSTONE_RETENTION).min(now + TOMBSTONE_RETENTION))
-            }
+            OverrideValue::Lifted => Some(
+                from_now(stamp.keep_ms)
+                    .unwrap_or(now + TOMBSTONE_RETENTION)
+                    .min(now + TOMBSTONE_RETENTION),
+            ),
             _ => from_now(stamp.keep_ms),
         };
         let expires_at = from_now(stamp.left_ms);
-        let retain_until = retain_until.or(expires_at.map(|expires_at| expires_at + EXPIRED_BAN_RETENTION));
-        let entry = Override { value, issued_by: NodeName::from(stamp.by.as_str()), expires_at, retain_until };
+        let retain_until =
+            retain_until.or(expires_at.map(|expires_at| expires_at + EXPIRED_BAN_RETENTION));
+        let entry = Override {
+            value,
+            issued_by: NodeName::from(stamp.by.as_str()),
+            expires_at,
+            retain_until,
+        };
         let register = Register { version: stamp.version, writer: stamp.writer, value: entry };
         self.insert(now, key, register) == Insertion::New
     }
@@ -133,7 +141,11 @@ impl OverrideStore {
             }
             // The replaced override must not come back when its successor is removed.
             if let Some(retain_until) = &mut register.value.retain_until {
-                let previous_retention = existing.value.retain_until.unwrap_or(now + TOMBSTONE_RETENTION).min(now + TOMBSTONE_RETENTION);
+                let previous_retention = existing
+                    .value
+                    .retain_until
+                    .unwrap_or(now + TOMBSTONE_RETENTION)
+                    .min(now + TOMBSTONE_RETENTION);
                 *retain_until = previous_retention.max(*retain_until);
             }
             let old_hash = EntryHash::new(&key, existing);
@@ -144,7 +156,8 @@ impl OverrideStore {
         }
         self.sums.add(EntryHash::new(&key, &register));
         let entry = &register.value;
-        let deadline = entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until);
+        let deadline =
+            entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until);
         self.next_sweep = self.next_sweep.into_iter().chain(deadline).min();
         self.table_mut(&key).merge(key, register, now);
         Insertion::New
@@ -152,13 +165,18 @@ impl OverrideStore {
 
     /// Upgrades a stored drain to one that closes connections. Such a drain is sent as two rows,
     /// and version 0.1.0 forwards only the plain row, so the closing row may arrive second.
-    fn upgrade_to_closing_drain(&mut self, key: &OverrideKey, register: &Register<Override>) -> Insertion {
+    fn upgrade_to_closing_drain(
+        &mut self,
+        key: &OverrideKey,
+        register: &Register<Override>,
+    ) -> Insertion {
         let Some(existing) = self.table_mut(key).register_mut(key) else { return Insertion::Stale };
         let same_write = (existing.version, existing.writer) == (register.version, register.writer);
         match (&mut existing.value.value, register.value.value) {
-            (OverrideValue::Drain { close_connections: closes, .. }, OverrideValue::Drain { close_connections: true, .. })
-                if same_write && !*closes =>
-            {
+            (
+                OverrideValue::Drain { close_connections: closes, .. },
+                OverrideValue::Drain { close_connections: true, .. },
+            ) if same_write && !*closes => {
                 *closes = true;
                 Insertion::New
             }
@@ -186,13 +204,17 @@ impl OverrideStore {
             }
         }
         inactive_deadlines.sort_unstable();
-        let Some(cutoff) = inactive_deadlines.get((inactive_deadlines.len() / EVICTION_DIVISOR).min(inactive_deadlines.len().saturating_sub(1))) else {
+        let Some(cutoff) = inactive_deadlines.get(
+            (inactive_deadlines.len() / EVICTION_DIVISOR)
+                .min(inactive_deadlines.len().saturating_sub(1)),
+        ) else {
             self.table_mut(key).set_full_until(full_until);
             return false;
         };
         let cutoff = *cutoff;
         self.remove_where(|entry| {
-            !entry.is_active(now) && entry.retain_until.is_some_and(|retain_until| retain_until <= cutoff)
+            !entry.is_active(now)
+                && entry.retain_until.is_some_and(|retain_until| retain_until <= cutoff)
         });
         self.table(key).has_room()
     }
@@ -204,9 +226,13 @@ impl OverrideStore {
         if self.next_sweep.is_none_or(|deadline| deadline > now) {
             return self.next_sweep;
         }
-        self.remove_where(|entry| entry.retain_until.is_some_and(|retain_until| retain_until <= now));
+        self.remove_where(|entry| {
+            entry.retain_until.is_some_and(|retain_until| retain_until <= now)
+        });
         let entries = self.clients.iter().chain(self.backends.iter());
-        let next_deadline = |entry: &Override| entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until);
+        let next_deadline = |entry: &Override| {
+            entry.expires_at.filter(|expires_at| *expires_at > now).or(entry.retain_until)
+        };
         let deadline = entries.filter_map(|(_, existing, _)| next_deadline(&existing.value)).min();
         self.next_sweep = deadline.map(|deadline| deadline.max(now + MIN_SWEEP_INTERVAL));
         self.next_sweep

@@ -49,7 +49,8 @@ impl EntryHash {
 }
 
 impl BucketSums {
-    pub(super) const ZERO: BucketSums = BucketSums { total: Digest { count: 0, hash: 0 }, buckets: [0; BUCKET_COUNT] };
+    pub(super) const ZERO: BucketSums =
+        BucketSums { total: Digest { count: 0, hash: 0 }, buckets: [0; BUCKET_COUNT] };
 
     pub(super) fn add(&mut self, EntryHash { hash, bucket }: EntryHash) {
         self.total.count += 1;

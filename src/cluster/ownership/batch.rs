@@ -31,7 +31,10 @@ impl Batch {
 
     pub(in crate::cluster) fn push_demand(&mut self, demand: BandwidthDemand) {
         let BandwidthDemand { key, rate, moved: throughput, hungry: wants_more } = demand;
-        self.demands.entry(key.limit.0).or_default().push((key.key.0, rate, throughput, wants_more));
+        self.demands
+            .entry(key.limit.0)
+            .or_default()
+            .push((key.key.0, rate, throughput, wants_more));
     }
 
     pub(in crate::cluster) fn push(&mut self, record: Record) {

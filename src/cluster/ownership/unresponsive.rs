@@ -56,10 +56,16 @@ mod tests {
         let peer = Actor { node: NodeId(1), boot: BootId::new(1) };
         let (mut unresponsive, now) = (UnresponsivePeers::default(), time::now());
         unresponsive.record_request(now, peer);
-        assert!(!unresponsive.is_presumed_dead(now + MIN_SILENCE, peer), "one datagram may be lost");
+        assert!(
+            !unresponsive.is_presumed_dead(now + MIN_SILENCE, peer),
+            "one datagram may be lost"
+        );
         assert!(!unresponsive.is_suspect(peer));
         (0..MIN_UNANSWERED).for_each(|_| unresponsive.record_request(now, peer));
-        assert!(unresponsive.is_suspect(peer) && !unresponsive.is_presumed_dead(now + MIN_SILENCE / 2, peer));
+        assert!(
+            unresponsive.is_suspect(peer)
+                && !unresponsive.is_presumed_dead(now + MIN_SILENCE / 2, peer)
+        );
         assert!(unresponsive.is_presumed_dead(now + MIN_SILENCE, peer));
         unresponsive.record_contact(peer);
         assert!(!unresponsive.is_presumed_dead(now + MIN_SILENCE, peer));

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::{MAX_SEQ, Grant, HolderReport, CONTENTION_PERIOD};
+use super::{CONTENTION_PERIOD, Grant, HolderReport, MAX_SEQ};
 use crate::base::Actor;
 use crate::cluster::limits::requests::RequestId;
 use crate::traffic::{CapKey, PermitUsage, spare_permits};
@@ -192,7 +192,13 @@ impl Borrower {
     }
 
     /// Queues `request` for a permit of `key`. Returns `false` if there are too many keys.
-    pub fn enqueue_request(&mut self, now: Instant, key: CapKey, cap: u32, request: RequestId) -> bool {
+    pub fn enqueue_request(
+        &mut self,
+        now: Instant,
+        key: CapKey,
+        cap: u32,
+        request: RequestId,
+    ) -> bool {
         if !self.claims.contains_key(&key) {
             if self.claims.len() >= MAX_CLAIMS {
                 return false;
@@ -336,7 +342,8 @@ impl Borrower {
         }
         claim.contention_timeout = MIN_RETRY_INTERVAL.max(round_trip) * CONTENTION_ROUND_TRIPS;
         let (needed, spare_count) = claim.needed_and_spare(now, usage);
-        let since_report = claim.reported_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
+        let since_report =
+            claim.reported_at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
         let ack_timeout = MIN_RETRY_INTERVAL.max(round_trip * 3 / 2);
         let retry_interval = (ack_timeout * (1 << claim.retries.min(8))).min(MAX_RETRY_INTERVAL);
         let waited = claim.waiting.front().map(|first| now.saturating_duration_since(first.since));
@@ -348,14 +355,17 @@ impl Borrower {
             || claim.taken != claim.reported_taken
             || owners_changed && (held > 0 || has_waiters)
             || claim.must_report
-            || has_waiters && (needed > claim.last_report.needed || since_report >= waiter_resend_interval)
-            || low_on_spares && (since_report >= SPARE_RETRY_INTERVAL || needed + spare_count > claim.last_report.wanted);
+            || has_waiters
+                && (needed > claim.last_report.needed || since_report >= waiter_resend_interval)
+            || low_on_spares
+                && (since_report >= SPARE_RETRY_INTERVAL
+                    || needed + spare_count > claim.last_report.wanted);
         let mut reports = [None; 2];
         if has_update || unacked && since_report >= retry_interval {
             self.seq += 1;
-            let silent_for =
-                now.saturating_duration_since(*claim.unacked_since.get_or_insert(now));
-            let failover = has_waiters && (silent_for >= ack_timeout || owners[0].is_some_and(is_unresponsive));
+            let silent_for = now.saturating_duration_since(*claim.unacked_since.get_or_insert(now));
+            let failover = has_waiters
+                && (silent_for >= ack_timeout || owners[0].is_some_and(is_unresponsive));
             claim.retries = if unacked { claim.retries + 1 } else { 0 };
             claim.must_report = false;
             claim.reported_at = Some(now);
@@ -391,7 +401,9 @@ impl Borrower {
         });
         let timers = [
             retry_at,
-            has_waiters.then_some(now + waiter_resend_interval.saturating_sub(since_report).max(MIN_RETRY_INTERVAL)),
+            has_waiters.then_some(
+                now + waiter_resend_interval.saturating_sub(since_report).max(MIN_RETRY_INTERVAL),
+            ),
             claim.idle_since.map(|since| since + IDLE_RETURN_DELAY),
             claim.last_arrival.filter(|_| used == 0 && held > 0).map(|at| at + IDLE_RETURN_DELAY),
             claim.reserved_until,
@@ -433,7 +445,10 @@ impl Borrower {
             return Some(GrantResult::default());
         }
         let mut result = GrantResult { cap: claim.cap, ..GrantResult::default() };
-        if grant.seq == claim.last_report.seq && claim.acked[owner_index] < grant.seq && claim.retries == 0 {
+        if grant.seq == claim.last_report.seq
+            && claim.acked[owner_index] < grant.seq
+            && claim.retries == 0
+        {
             result.round_trip = claim.reported_at.map(|at| now.saturating_duration_since(at));
         }
         claim.acked[owner_index] = claim.acked[owner_index].max(grant.seq);
@@ -461,7 +476,8 @@ impl Borrower {
         // A request that arrived after the acknowledged report may still get a permit. An owner
         // that has suspended lending sends neither `full` nor `contended`.
         let is_rejected = |waiter: &Waiter| {
-            let waited_too_long = now.saturating_duration_since(waiter.since) >= claim.contention_timeout;
+            let waited_too_long =
+                now.saturating_duration_since(waiter.since) >= claim.contention_timeout;
             waiter.enqueued_seq < grant.seq && (grant.full || grant.contended && waited_too_long)
         };
         let rejected_count = claim.waiting.partition_point(is_rejected);

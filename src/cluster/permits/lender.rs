@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use super::{MAX_SEQ, Grant, HolderReport, CONTENTION_PERIOD};
+use super::{CONTENTION_PERIOD, Grant, HolderReport, MAX_SEQ};
 use crate::base::Actor;
 use crate::traffic::CapKey;
 
@@ -136,7 +136,13 @@ impl HolderRow {
     }
 
     fn grant(&self, contended: bool) -> Grant {
-        Grant { epoch: self.epoch, seq: self.seq, granted: self.granted, contended, ..Grant::default() }
+        Grant {
+            epoch: self.epoch,
+            seq: self.seq,
+            granted: self.granted,
+            contended,
+            ..Grant::default()
+        }
     }
 
     fn add_granted(&mut self, permits: u32) {
@@ -237,7 +243,8 @@ impl Lender {
         let mut reply_rows = Vec::new();
         let mut needy_rows: Vec<usize> = (0..entry.rows.len())
             .filter(|i| {
-                entry.rows[*i].unmet_since.is_some() && entry.rows[*i].reported_at + NEED_TIMEOUT_MS >= now_ms
+                entry.rows[*i].unmet_since.is_some()
+                    && entry.rows[*i].reported_at + NEED_TIMEOUT_MS >= now_ms
             })
             .collect();
         needy_rows.sort_by_key(|i| entry.rows[*i].unmet_since);
@@ -262,12 +269,15 @@ impl Lender {
         if !unmet_rows.is_empty() {
             entry.contended_at = Some(now_ms);
         }
-        let contended = entry.contended_at.is_some_and(|at| at + CONTENTION_PERIOD.as_millis() as u64 > now_ms);
-        let requester = requester.and_then(|requester| entry.rows.iter().position(|row| row.holder == requester));
+        let contended =
+            entry.contended_at.is_some_and(|at| at + CONTENTION_PERIOD.as_millis() as u64 > now_ms);
+        let requester = requester
+            .and_then(|requester| entry.rows.iter().position(|row| row.holder == requester));
         // Top up the requester's spare permits, unless other holders are waiting.
         if let Some(i) = requester {
             let row = &mut entry.rows[i];
-            let free = fraction.cap(row.cap).saturating_sub(total_lent) / (2 * node_count.max(1) as u64);
+            let free =
+                fraction.cap(row.cap).saturating_sub(total_lent) / (2 * node_count.max(1) as u64);
             let permits = u64::from(row.wanted.saturating_sub(row.lent())).min(free) as u32;
             if permits > 0 && !contended {
                 row.add_granted(permits);
@@ -295,8 +305,9 @@ impl Lender {
             if unmet_rows.contains(&i) || row.lent() == 0 {
                 continue;
             }
-            let returns_eagerly =
-                row.eager && row.contention_notified_at > 0 && row.contention_notified_at + EAGER_TRUST_MS > now_ms;
+            let returns_eagerly = row.eager
+                && row.contention_notified_at > 0
+                && row.contention_notified_at + EAGER_TRUST_MS > now_ms;
             if returns_eagerly && row.lent() <= row.used {
                 continue;
             }
@@ -412,7 +423,9 @@ impl Lender {
         self.keys.retain(|_, entry| {
             entry.rows.retain(|row| {
                 let empty = row.lent() == 0 && row.needed == 0;
-                let keep = row.reported_at + if empty { EMPTY_ROW_RETENTION_MS } else { HOLDER_TIMEOUT_MS } > now_ms;
+                let keep = row.reported_at
+                    + if empty { EMPTY_ROW_RETENTION_MS } else { HOLDER_TIMEOUT_MS }
+                    > now_ms;
                 if !keep && let Some(rows) = holders.get_mut(&row.holder) {
                     *rows -= 1;
                     if *rows == 0 {

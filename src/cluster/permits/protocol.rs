@@ -128,7 +128,11 @@ impl Protocol for PermitProtocol {
             self.run_round(cx);
         }
         self.deliver_loopback(cx);
-        self.has_work().then_some(self.next_round).into_iter().chain(self.borrower.next_deadline()).min()
+        self.has_work()
+            .then_some(self.next_round)
+            .into_iter()
+            .chain(self.borrower.next_deadline())
+            .min()
     }
 
     fn maintain(&mut self, cx: &mut Context<'_>) {

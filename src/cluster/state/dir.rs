@@ -16,7 +16,7 @@ use super::{DepartedMembers, State};
 use crate::base::file::open;
 use crate::base::whole_file::{self, Access};
 use crate::base::{NodeId, time};
-use crate::cluster::overrides::{BackendRow, BanRow, DrainRow, TOMBSTONE_RETENTION, OverrideRow};
+use crate::cluster::overrides::{BackendRow, BanRow, DrainRow, OverrideRow, TOMBSTONE_RETENTION};
 
 const STATE_FILE: &str = "state.json";
 const TEMP_FILE: &str = "state.json.new";
@@ -103,10 +103,12 @@ impl StateDir {
         if let Err(error) = DirBuilder::new().recursive(true).mode(0o700).create(path) {
             tracing::error!(path = %path.display(), %error, "cannot create `cluster.state_dir`");
         }
-        let lock = private_file_options().open(path.join(LOCK_FILE)).and_then(|file| match file.try_lock() {
-            Ok(()) => Ok(Some(file)),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(error),
+        let lock = private_file_options().open(path.join(LOCK_FILE)).and_then(|file| {
+            match file.try_lock() {
+                Ok(()) => Ok(Some(file)),
+                Err(TryLockError::WouldBlock) => Ok(None),
+                Err(TryLockError::Error(error)) => Err(error),
+            }
         });
         let lock = match lock {
             Ok(Some(lock)) => Some(lock),

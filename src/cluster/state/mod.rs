@@ -51,7 +51,8 @@ impl State {
     pub fn prune(&mut self, unix_ms: u64) {
         self.peers.retain(|_, last_seen| unix_ms.saturating_sub(*last_seen) < PEER_RETENTION_MS);
         while self.peers.len() > MAX_SAVED_PEERS {
-            let oldest = self.peers.iter().min_by_key(|(_, last_seen)| **last_seen).map(|(peer, _)| *peer);
+            let oldest =
+                self.peers.iter().min_by_key(|(_, last_seen)| **last_seen).map(|(peer, _)| *peer);
             oldest.map(|peer| self.peers.remove(&peer));
         }
     }

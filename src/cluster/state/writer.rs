@@ -193,7 +193,10 @@ mod tests {
     fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
         let start = time::now();
         while !condition() {
-            assert!(start.elapsed() < Duration::from_secs(20), "timed out waiting until: {description}");
+            assert!(
+                start.elapsed() < Duration::from_secs(20),
+                "timed out waiting until: {description}"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -201,9 +204,12 @@ mod tests {
     #[test]
     fn drop_writes_newest_state_and_releases_lock() {
         let temp_dir = tempfile::tempdir().unwrap();
-        let writer =
-            StateWriter::start(StateDir::open(temp_dir.path()).unwrap(), NodeId(7), Overrides::empty())
-                .unwrap();
+        let writer = StateWriter::start(
+            StateDir::open(temp_dir.path()).unwrap(),
+            NodeId(7),
+            Overrides::empty(),
+        )
+        .unwrap();
         let status = writer.status();
         for generation in 1..=1000 {
             writer.save(state(generation));

@@ -6,6 +6,6 @@ mod rotation;
 
 pub(super) use protocol::TicketProtocol;
 pub use rotation::{
-    LocalRotation, MAX_SECRETS_PER_EPOCH, GeneratorRank, MergeResult, RandomSource, Rotation, PROPAGATION_DELAY, rank,
-    system_random,
+    GeneratorRank, LocalRotation, MAX_SECRETS_PER_EPOCH, MergeResult, PROPAGATION_DELAY,
+    RandomSource, Rotation, rank, system_random,
 };

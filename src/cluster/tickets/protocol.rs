@@ -128,7 +128,8 @@ impl TicketProtocol {
             let peers = peers.iter().map(|peer| peer.actor.node);
             GeneratorRank::Behind(rank(epoch, cx.local.actor.node, peers))
         };
-        let epoch_to_generate = self.rotation.advance(cx.unix_ms, local_rank).filter(|_| !cx.local.has_left);
+        let epoch_to_generate =
+            self.rotation.advance(cx.unix_ms, local_rank).filter(|_| !cx.local.has_left);
         if let Some(secret) = epoch_to_generate.and_then(|epoch| generate(&self.random, epoch)) {
             tracing::debug!(target: LOG_TARGET, ?secret, "generated a session ticket secret");
             self.rotation.merge(cx.unix_ms, secret.clone());
@@ -141,7 +142,8 @@ impl TicketProtocol {
 
     fn digest(&self, cx: &Context<'_>, is_reply: bool) -> Record {
         let epoch = self.rotation.epoch(cx.unix_ms);
-        let sums = [epoch.saturating_sub(1), epoch, epoch + 1].map(|sum_epoch| self.rotation.digest(sum_epoch));
+        let sums = [epoch.saturating_sub(1), epoch, epoch + 1]
+            .map(|sum_epoch| self.rotation.digest(sum_epoch));
         Record::TicketsDigest(TicketsDigest { epoch, sums, is_reply })
     }
 
@@ -174,7 +176,8 @@ impl TicketProtocol {
             |epoch: &u64| remote.sum(*epoch).is_some_and(|sum| sum != rotation.digest(*epoch));
         let epochs: Vec<u64> =
             Rotation::retained_epochs(rotation.epoch(cx.unix_ms)).filter(differs).collect();
-        let secrets = epochs.iter().flat_map(|epoch| rotation.secrets_of(*epoch)).map(encode).collect();
+        let secrets =
+            epochs.iter().flat_map(|epoch| rotation.secrets_of(*epoch)).map(encode).collect();
         (!epochs.is_empty()).then_some(secrets)
     }
 

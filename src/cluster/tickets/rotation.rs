@@ -105,8 +105,13 @@ impl Rotation {
     pub fn new(unix_ms: u64, epoch_length: Duration, previous: &TicketSet) -> Rotation {
         let epoch_length_ms = (epoch_length.as_millis() as u64).max(1);
         let secrets = BTreeMap::new();
-        let mut rotation =
-            Rotation { epoch_length_ms, secrets, active: None, missing_since: None, present_since: None };
+        let mut rotation = Rotation {
+            epoch_length_ms,
+            secrets,
+            active: None,
+            missing_since: None,
+            present_since: None,
+        };
         for secret in &previous.secrets {
             rotation.insert_secret(unix_ms, previous.since_ms, secret.clone());
         }
@@ -134,7 +139,11 @@ impl Rotation {
         if secret.epoch > self.epoch(unix_ms).saturating_add(1) {
             return MergeResult::TooEarly;
         }
-        if self.insert_secret(unix_ms, unix_ms, secret) { MergeResult::New } else { MergeResult::Ignored }
+        if self.insert_secret(unix_ms, unix_ms, secret) {
+            MergeResult::New
+        } else {
+            MergeResult::Ignored
+        }
     }
 
     /// Stores a secret, and returns whether it is new and was kept.
@@ -166,7 +175,9 @@ impl Rotation {
             let since = *self.missing_since.get_or_insert(unix_ms);
             let timeout_ms = match rank(epoch) {
                 GeneratorRank::Alone => 0,
-                GeneratorRank::Behind(nodes_ahead) => ms(MISSING_SECRET_TIMEOUT + DELAY_PER_RANK * nodes_ahead.min(MAX_DELAY_RANK)),
+                GeneratorRank::Behind(nodes_ahead) => {
+                    ms(MISSING_SECRET_TIMEOUT + DELAY_PER_RANK * nodes_ahead.min(MAX_DELAY_RANK))
+                }
             };
             return (unix_ms.saturating_sub(since) >= timeout_ms).then_some(epoch);
         }
@@ -176,12 +187,14 @@ impl Rotation {
             return None;
         }
         // A node that has just joined may not have received the existing secret yet.
-        let midpoint = epoch.saturating_mul(self.epoch_length_ms).saturating_add(self.epoch_length_ms / 2);
+        let midpoint =
+            epoch.saturating_mul(self.epoch_length_ms).saturating_add(self.epoch_length_ms / 2);
         let earliest = midpoint.max(since.saturating_add(ms(PROPAGATION_DELAY)));
         let wait = match rank(epoch + 1) {
             GeneratorRank::Alone => 0,
             GeneratorRank::Behind(nodes_ahead) => {
-                self.epoch_length_ms / u64::from(RANK_DELAY_DIVISOR) * u64::from(nodes_ahead.min(MAX_DELAY_RANK))
+                self.epoch_length_ms / u64::from(RANK_DELAY_DIVISOR)
+                    * u64::from(nodes_ahead.min(MAX_DELAY_RANK))
             }
         };
         (unix_ms >= earliest.saturating_add(wait)).then_some(epoch + 1)
@@ -193,13 +206,19 @@ impl Rotation {
     fn select_active(&mut self, unix_ms: u64, epoch: u64) {
         let propagation_ms = PROPAGATION_DELAY.as_millis() as u64;
         let in_use = self.active;
-        let epoch_secrets = self.secrets.get(&epoch).filter(|epoch_secrets| !epoch_secrets.is_empty());
+        let epoch_secrets =
+            self.secrets.get(&epoch).filter(|epoch_secrets| !epoch_secrets.is_empty());
         let chosen = match epoch_secrets {
             Some(epoch_secrets) => {
-                let is_propagated = |entry: &&KnownSecret| unix_ms.saturating_sub(entry.received_at) >= propagation_ms;
-                let propagated_id = epoch_secrets.values().find(is_propagated).map(|entry| entry.secret.id);
-                let in_use_id = in_use.map(|active| active.id).filter(|id| epoch_secrets.contains_key(id));
-                let id = propagated_id.or(in_use_id).or_else(|| epoch_secrets.keys().next().copied());
+                let is_propagated = |entry: &&KnownSecret| {
+                    unix_ms.saturating_sub(entry.received_at) >= propagation_ms
+                };
+                let propagated_id =
+                    epoch_secrets.values().find(is_propagated).map(|entry| entry.secret.id);
+                let in_use_id =
+                    in_use.map(|active| active.id).filter(|id| epoch_secrets.contains_key(id));
+                let id =
+                    propagated_id.or(in_use_id).or_else(|| epoch_secrets.keys().next().copied());
                 id.map(|id| (epoch, id))
             }
             None => in_use.map(|active| (active.epoch, active.id)).filter(|(epoch, id)| {
@@ -229,7 +248,11 @@ impl Rotation {
 
     /// Secrets of an epoch.
     pub fn secrets_of(&self, epoch: u64) -> impl Iterator<Item = &TicketSecret> {
-        self.secrets.get(&epoch).into_iter().flat_map(|epoch_secrets| epoch_secrets.values()).map(|entry| &entry.secret)
+        self.secrets
+            .get(&epoch)
+            .into_iter()
+            .flat_map(|epoch_secrets| epoch_secrets.values())
+            .map(|entry| &entry.secret)
     }
 
     /// Returns an order-independent digest of an epoch's secrets, or 0 if there are none.

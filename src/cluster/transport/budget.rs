@@ -45,7 +45,13 @@ impl SendBudget {
         let bytes_per_second = bytes_per_second as f64;
         // Allow at least a few datagrams, or nothing could be sent at a low rate.
         let capacity = (bytes_per_second / 10.0).max(8.0 * 1200.0);
-        SendBudget { bytes_per_second, capacity, available: capacity, last_refill: now, throttled: 0 }
+        SendBudget {
+            bytes_per_second,
+            capacity,
+            available: capacity,
+            last_refill: now,
+            throttled: 0,
+        }
     }
 
     /// Returns how many bytes of counters may be sent now. A result of 0 counts as throttled. This
@@ -112,7 +118,13 @@ impl ReceiveBudget {
     /// Creates an unused budget.
     pub fn new(now: Instant) -> Self {
         let (member_counts, derivation_tokens) = (HashMap::new(), MAX_KEY_DERIVATION_RATE / 10.0);
-        ReceiveBudget { window_start: now, member_counts, non_member_count: 0, derivation_tokens, last_refill: now }
+        ReceiveBudget {
+            window_start: now,
+            member_counts,
+            non_member_count: 0,
+            derivation_tokens,
+            last_refill: now,
+        }
     }
 
     /// Whether a datagram that requires a key derivation may be decrypted. The budget refills
@@ -120,7 +132,8 @@ impl ReceiveBudget {
     pub fn admit_key_derivation(&mut self, now: Instant) -> bool {
         let elapsed = now.saturating_duration_since(self.last_refill).as_secs_f64();
         self.last_refill = self.last_refill.max(now);
-        self.derivation_tokens = (self.derivation_tokens + elapsed * MAX_KEY_DERIVATION_RATE).min(MAX_KEY_DERIVATION_RATE / 10.0);
+        self.derivation_tokens = (self.derivation_tokens + elapsed * MAX_KEY_DERIVATION_RATE)
+            .min(MAX_KEY_DERIVATION_RATE / 10.0);
         let allowed = self.derivation_tokens >= 1.0;
         if allowed {
             self.derivation_tokens -= 1.0;
@@ -156,7 +169,8 @@ mod tests {
         let start = now();
         let mut budget = SendBudget::new(100_000, start);
         let rounds = (0..1000).take_while(|_| {
-            budget.bytes_for_counters(start) > 0 && budget.try_consume(start, 1000, Priority::Counters)
+            budget.bytes_for_counters(start) > 0
+                && budget.try_consume(start, 1000, Priority::Counters)
         });
         assert_eq!(rounds.count(), 8);
         let mut sent =
@@ -174,7 +188,8 @@ mod tests {
         let sent = (0..10_000u64)
             .filter(|ms| {
                 let now = start + Duration::from_millis(*ms);
-                budget.bytes_for_counters(now) > 0 && budget.try_consume(now, 1000, Priority::Counters)
+                budget.bytes_for_counters(now) > 0
+                    && budget.try_consume(now, 1000, Priority::Counters)
             })
             .count();
         assert!((950..=1012).contains(&sent), "{sent}");
@@ -187,7 +202,8 @@ mod tests {
         let sent = (0..100_000u64)
             .filter(|n| {
                 let now = start + Duration::from_micros(*n * 50);
-                budget.bytes_for_counters(now) > 0 && budget.try_consume(now, 40, Priority::Counters)
+                budget.bytes_for_counters(now) > 0
+                    && budget.try_consume(now, 40, Priority::Counters)
             })
             .count();
         assert!((45_000..=51_500).contains(&sent), "{sent} in five seconds");

@@ -54,8 +54,10 @@ impl Key {
     pub fn fingerprint(&self) -> String {
         let mut digest = [0; 4];
         // This cannot fail, because 4 bytes is far below HKDF's output limit.
-        let filled =
-            self.root().expand(&[b"fingerprint"], FingerprintLen).and_then(|okm| okm.fill(&mut digest));
+        let filled = self
+            .root()
+            .expand(&[b"fingerprint"], FingerprintLen)
+            .and_then(|okm| okm.fill(&mut digest));
         debug_assert!(filled.is_ok());
         hex(&digest)
     }

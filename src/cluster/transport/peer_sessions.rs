@@ -23,7 +23,7 @@ use super::keyring::{KeyId, Keyring};
 use super::replay::ReplayWindow;
 use crate::base::{Actor, NodeId};
 use crate::cluster::MAX_MEMBERS;
-use crate::cluster::wire::{AssociatedData, DatagramHeader, Kind, Reason, DatagramCipher};
+use crate::cluster::wire::{AssociatedData, DatagramCipher, DatagramHeader, Kind, Reason};
 
 /// Maximum known boots: the current and the previous boot of every member.
 const MAX_SESSIONS: usize = 2 * MAX_MEMBERS;
@@ -165,7 +165,9 @@ impl PeerSessions {
     /// Whether decrypting the datagram requires a key derivation, which is more expensive.
     pub fn needs_key_derivation(&self, header: &DatagramHeader) -> bool {
         let session = self.sessions.get(&header.sender);
-        !session.is_some_and(|session| session.ciphers.iter().any(|cipher| cipher.key_id().get() == header.key_id))
+        !session.is_some_and(|session| {
+            session.ciphers.iter().any(|cipher| cipher.key_id().get() == header.key_id)
+        })
     }
 
     /// Encrypts a datagram for `to`, or for any node at the destination address if `to` is `None`.
@@ -208,8 +210,9 @@ impl PeerSessions {
         if session.as_ref().is_some_and(|session| !session.replay.is_fresh(header.counter)) {
             return Err(Reason::Replay);
         }
-        let cached =
-            session.as_ref().and_then(|session| session.ciphers.iter().find(|cipher| cipher.key_id() == id));
+        let cached = session
+            .as_ref()
+            .and_then(|session| session.ciphers.iter().find(|cipher| cipher.key_id() == id));
         let (derived, content) = match cached {
             Some(cipher) => (None, cipher.decrypt(header, self.local.node, bytes)),
             None => {
@@ -267,7 +270,13 @@ impl PeerSessions {
         if passed {
             self.challenges.remove(&sender);
         }
-        Ok(DecryptedDatagram { kind, sender, status, unaddressed: header.is_unaddressed(), payload })
+        Ok(DecryptedDatagram {
+            kind,
+            sender,
+            status,
+            unaddressed: header.is_unaddressed(),
+            payload,
+        })
     }
 
     /// Returns the nonce with which to challenge `actor`. A recent nonce is reused, because the

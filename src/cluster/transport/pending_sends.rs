@@ -129,8 +129,8 @@ mod tests {
     fn challenge_is_repeated_until_queue_times_out() {
         let (mut pending, start) = (PendingSends::default(), now());
         pending.push(start, actor(1), address(), Kind::Swim, b"a");
-        let challenges =
-            (1..40).filter(|i| !pending.poll_challenges(start + *i * CHALLENGE_INTERVAL / 2).is_empty());
+        let challenges = (1..40)
+            .filter(|i| !pending.poll_challenges(start + *i * CHALLENGE_INTERVAL / 2).is_empty());
         assert_eq!(challenges.count(), 9);
         assert!(pending.is_empty());
     }

@@ -9,7 +9,8 @@ pub fn is_public(ip: IpAddr) -> bool {
         IpAddr::V4(ip) => {
             let [a, b, ..] = ip.octets();
             let carrier_grade_nat = a == 100 && (64..128).contains(&b);
-            let internal = ip.is_private() || ip.is_loopback() || ip.is_link_local() || carrier_grade_nat;
+            let internal =
+                ip.is_private() || ip.is_loopback() || ip.is_link_local() || carrier_grade_nat;
             !(internal || ip.is_unspecified())
         }
         IpAddr::V6(ip) => {

@@ -90,7 +90,8 @@ impl PushPullSession {
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(), Reason> {
         self.bytes_received += bytes.len();
         // A peer that is not authenticated needs no more than a hello and one frame.
-        let limit = if self.authenticated { MAX_STREAM_BYTES } else { HELLO_LEN + 2 * MAX_FRAME_PAYLOAD };
+        let limit =
+            if self.authenticated { MAX_STREAM_BYTES } else { HELLO_LEN + 2 * MAX_FRAME_PAYLOAD };
         if self.bytes_received > limit {
             return Err(Reason::TooLong);
         }
@@ -154,7 +155,9 @@ impl PushPullSession {
         let Some((half, _)) = &mut self.halves else { return (Vec::new(), 0) };
         let (mut out, mut frame, mut frames) = (Vec::new(), Vec::new(), 1);
         for record in records {
-            if self.bytes_sent + out.len() + frame.len() + record.len() > MAX_STREAM_BYTES - 2 * MAX_FRAME_PAYLOAD {
+            if self.bytes_sent + out.len() + frame.len() + record.len()
+                > MAX_STREAM_BYTES - 2 * MAX_FRAME_PAYLOAD
+            {
                 break;
             }
             if frame.len() + record.len() > MAX_FRAME_PAYLOAD {
@@ -185,7 +188,8 @@ mod tests {
     /// Returns both ends of a stream after the exchange of hellos.
     fn pair() -> (PushPullSession, PushPullSession) {
         let (initiator_hello, responder_hello) = (hello(1), hello(2));
-        let mut initiator = PushPullSession::new(initiator_hello, Some(responder_hello.actor), now());
+        let mut initiator =
+            PushPullSession::new(initiator_hello, Some(responder_hello.actor), now());
         let mut responder = PushPullSession::new(responder_hello, None, now());
         responder.receive(&initiator_hello.encode()).unwrap();
         let received = responder.read_hello().unwrap().unwrap();
@@ -224,7 +228,11 @@ mod tests {
     fn stream_size_is_bounded_on_both_ends() {
         let (mut initiator, mut responder) = pair();
         let (bytes, _) = initiator.encode_turn(&vec![vec![0; 16_000]; 1000]);
-        assert!(bytes.len() < MAX_STREAM_BYTES && bytes.len() > MAX_STREAM_BYTES - 100_000, "{}", bytes.len());
+        assert!(
+            bytes.len() < MAX_STREAM_BYTES && bytes.len() > MAX_STREAM_BYTES - 100_000,
+            "{}",
+            bytes.len()
+        );
         for chunk in bytes.chunks(8000) {
             responder.receive(chunk).unwrap();
             while responder.next_frame().unwrap().is_some() {}

@@ -96,7 +96,8 @@ impl VerdictSender {
         let part = |part: u16| {
             let start = usize::from(part) * ROWS_PER_PART;
             let end = rows.len().min(start + ROWS_PER_PART);
-            let rows = rows[start..end].iter().map(|(backend, health)| to_row(*backend, health, now));
+            let rows =
+                rows[start..end].iter().map(|(backend, health)| to_row(*backend, health, now));
             Record::HealthPart(HealthPart {
                 version: self.version,
                 part,
@@ -177,7 +178,8 @@ impl VerdictReceiver {
         actor: Actor,
         digest: HealthDigest,
     ) -> bool {
-        let interval = Duration::from_millis(digest.interval_ms.into()).clamp(MIN_DIGEST_INTERVAL, MAX_DIGEST_INTERVAL);
+        let interval = Duration::from_millis(digest.interval_ms.into())
+            .clamp(MIN_DIGEST_INTERVAL, MAX_DIGEST_INTERVAL);
         let observer = self.0.entry(actor).or_insert_with(|| Observer::new(now));
         observer.interval = interval;
         if observer.version == digest.version {
@@ -191,7 +193,10 @@ impl VerdictReceiver {
     pub(super) fn receive_part(&mut self, now: Instant, actor: Actor, part: HealthPart) -> bool {
         let max_parts = MAX_BACKENDS.div_ceil(ROWS_PER_PART);
         let part_count = usize::from(part.parts);
-        if part_count == 0 || part_count > max_parts || part.part >= part.parts || part.rows.len() > ROWS_PER_PART
+        if part_count == 0
+            || part_count > max_parts
+            || part.part >= part.parts
+            || part.rows.len() > ROWS_PER_PART
         {
             return false;
         }
@@ -200,11 +205,14 @@ impl VerdictReceiver {
             return false;
         }
         let incoming = match &mut observer.incoming {
-            Some(incoming) if incoming.version == part.version && incoming.parts.len() == part_count => incoming,
-            Some(incoming) if incoming.version > part.version => return false,
-            slot => {
-                slot.insert(IncomingVersion { version: part.version, parts: vec![None; part_count] })
+            Some(incoming)
+                if incoming.version == part.version && incoming.parts.len() == part_count =>
+            {
+                incoming
             }
+            Some(incoming) if incoming.version > part.version => return false,
+            slot => slot
+                .insert(IncomingVersion { version: part.version, parts: vec![None; part_count] }),
         };
         incoming.parts[usize::from(part.part)] = Some(part.rows);
         if incoming.parts.iter().any(Option::is_none) {
@@ -247,7 +255,13 @@ pub(super) type VotesByBackend = HashMap<u64, Vec<(Actor, HealthReport)>>;
 impl Observer {
     fn new(now: Instant) -> Self {
         let (version, rows, incoming) = (0, HashMap::new(), None);
-        Observer { version, rows, incoming, expires_at: now + 3 * MIN_DIGEST_INTERVAL, interval: MIN_DIGEST_INTERVAL }
+        Observer {
+            version,
+            rows,
+            incoming,
+            expires_at: now + 3 * MIN_DIGEST_INTERVAL,
+            interval: MIN_DIGEST_INTERVAL,
+        }
     }
 }
 
@@ -290,7 +304,9 @@ pub(super) fn diagnose(
     };
     let settled = |(_, local): &&&(BackendKey, OwnVerdict)| local.settled <= now;
     let contradicted_down = down.iter().filter(contradicted);
-    if down.len() * 2 > backend_count && contradicted_down.clone().filter(settled).count() * 2 > down.len() {
+    if down.len() * 2 > backend_count
+        && contradicted_down.clone().filter(settled).count() * 2 > down.len()
+    {
         return SelfDiagnosis::Impaired;
     }
     match local.len() < backend_count && contradicted_down.count() * 2 > down.len() {
@@ -315,8 +331,9 @@ mod tests {
 
     fn votes(now: Instant, ports: &[u16], verdicts: &[Verdict]) -> VotesByBackend {
         let votes_for_port = |_: &u16| -> Vec<(Actor, HealthReport)> {
-            let vote =
-                |(node, verdict): (u64, &Verdict)| (actor(node), HealthReport::first(*verdict, now));
+            let vote = |(node, verdict): (u64, &Verdict)| {
+                (actor(node), HealthReport::first(*verdict, now))
+            };
             (0..).zip(verdicts).map(vote).collect()
         };
         ports.iter().map(|port| (key(*port).id(), votes_for_port(port))).collect()
@@ -359,10 +376,17 @@ mod tests {
         let single = [local_verdict(1, Verdict::Down, now)];
         assert_eq!(diagnose(now, &single, 3, &up), SelfDiagnosis::Uncertain);
         // The node checks all three, so the failure may be limited to the path to that backend.
-        let one_path_down = [local_verdict(1, Verdict::Down, now), local_verdict(2, Verdict::Up, now), local_verdict(3, Verdict::Up, now)];
+        let one_path_down = [
+            local_verdict(1, Verdict::Down, now),
+            local_verdict(2, Verdict::Up, now),
+            local_verdict(3, Verdict::Up, now),
+        ];
         assert_eq!(diagnose(now, &one_path_down, 3, &up), SelfDiagnosis::Healthy);
-        let impaired =
-            [local_verdict(1, Verdict::Down, now), local_verdict(2, Verdict::Down, now), local_verdict(3, Verdict::Up, now)];
+        let impaired = [
+            local_verdict(1, Verdict::Down, now),
+            local_verdict(2, Verdict::Down, now),
+            local_verdict(3, Verdict::Up, now),
+        ];
         assert_eq!(diagnose(now, &impaired, 3, &up), SelfDiagnosis::Impaired);
     }
 
@@ -395,7 +419,9 @@ mod tests {
         let (mut sender, mut receiver) = (VerdictSender::default(), VerdictReceiver::default());
         let later = now + Duration::from_secs(40);
         sender.update(later, &local, false);
-        let Some(Record::HealthPart(part)) = sender.to_parts(later).pop() else { panic!("no part") };
+        let Some(Record::HealthPart(part)) = sender.to_parts(later).pop() else {
+            panic!("no part")
+        };
         receiver.receive_part(later, actor(1), part);
         let report = local.of(&"web".into(), key(1).address).unwrap().report;
         assert_eq!(receiver.votes()[&key(1).id()], [(actor(1), report)]);
@@ -412,7 +438,10 @@ mod tests {
         assert!(!sender.update(later, &local, false));
         assert!(sender.update(now + LATENCY_UPDATE_INTERVAL, &local, false));
         local.record(&key(1), later, check_result(Verdict::Up, 150, later));
-        assert!(!sender.update(now + 3 * LATENCY_UPDATE_INTERVAL, &local, false), "the latency has not doubled");
+        assert!(
+            !sender.update(now + 3 * LATENCY_UPDATE_INTERVAL, &local, false),
+            "the latency has not doubled"
+        );
     }
 
     #[test]
@@ -423,7 +452,9 @@ mod tests {
         sender.update(now, &local, false);
         let expired_at = now + Duration::from_secs(3600);
         assert!(sender.update(expired_at, &local, false));
-        let Some(Record::HealthPart(part)) = sender.to_parts(expired_at).pop() else { panic!("no part") };
+        let Some(Record::HealthPart(part)) = sender.to_parts(expired_at).pop() else {
+            panic!("no part")
+        };
         assert_eq!(part.rows, []);
     }
 }

@@ -116,7 +116,8 @@ impl VerdictProtocol {
             Some(Vote { observer: members.row(actor)?.name(), node: actor.node, report })
         };
         let by_backend = self.receiver.votes().into_iter();
-        by_backend.map(|(backend, votes)| (backend, votes.into_iter().filter_map(to_vote).collect()))
+        by_backend
+            .map(|(backend, votes)| (backend, votes.into_iter().filter_map(to_vote).collect()))
             .collect()
     }
 
@@ -139,7 +140,8 @@ impl VerdictProtocol {
 
     /// Compares the local verdicts with the peers' votes, and logs a changed diagnosis.
     fn update_diagnosis(&mut self, now: Instant) {
-        let diagnosis = diagnose(now, self.sender.local_verdicts(), self.local.used(), &self.receiver.votes());
+        let diagnosis =
+            diagnose(now, self.sender.local_verdicts(), self.local.used(), &self.receiver.votes());
         match (std::mem::replace(&mut self.diagnosis, diagnosis), diagnosis) {
             (previous, current) if previous == current => {}
             (_, SelfDiagnosis::Impaired) => tracing::warn!(

@@ -8,7 +8,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::Prk;
 
-use super::header::{FLAG_ECHO, FLAG_UNADDRESSED, HEADER_LEN, DatagramHeader};
+use super::header::{DatagramHeader, FLAG_ECHO, FLAG_UNADDRESSED, HEADER_LEN};
 use super::{Kind, OVERHEAD};
 use crate::base::{Actor, NodeId};
 use crate::cluster::transport::keyring::{Key, KeyId};
@@ -47,7 +47,12 @@ impl DatagramCipher {
         let node = sender.node.0.to_be_bytes();
         let boot = sender.boot.bits().to_be_bytes();
         let info = [HKDF_PURPOSE, &node, &boot, label.as_bytes()];
-        DatagramCipher { key_id: key.id, sender, label: label.as_bytes().into(), key: derive_key(root, &info) }
+        DatagramCipher {
+            key_id: key.id,
+            sender,
+            label: label.as_bytes().into(),
+            key: derive_key(root, &info),
+        }
     }
 
     /// Returns the ID of the cluster key from which the cipher is derived.
@@ -79,7 +84,8 @@ impl DatagramCipher {
         bytes.extend_from_slice(content);
         let content_buffer = &mut bytes[HEADER_LEN..];
         let nonce = counter_nonce(data.counter);
-        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), content_buffer).ok()?;
+        let tag =
+            self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), content_buffer).ok()?;
         bytes.extend_from_slice(tag.as_ref());
         Some(bytes)
     }
@@ -91,7 +97,8 @@ impl DatagramCipher {
         let (header_bytes, ciphertext) = bytes.split_at_checked(HEADER_LEN)?;
         let aad = self.aad(header_bytes, to);
         let mut content = ciphertext.to_vec();
-        let decrypted = self.key.open_in_place(counter_nonce(header.counter), Aad::from(aad), &mut content);
+        let decrypted =
+            self.key.open_in_place(counter_nonce(header.counter), Aad::from(aad), &mut content);
         let length = decrypted.ok()?.len();
         content.truncate(length);
         Some(content)

@@ -30,7 +30,8 @@ pub fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) {
 /// Decodes the value at the start of `bytes`. Trailing bytes, which a later version may append, are
 /// ignored.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
-    fields::decode(bytes, bincode::config::standard().with_limit::<MAX_DECODE_MEMORY>()).map_err(|_| Undecodable)
+    fields::decode(bytes, bincode::config::standard().with_limit::<MAX_DECODE_MEMORY>())
+        .map_err(|_| Undecodable)
 }
 
 #[cfg(test)]
@@ -101,12 +102,16 @@ mod tests {
     fn new_version_uses_defaults_for_missing_fields() {
         assert_eq!(decode(&encoded(&old_version())), Ok(new_version(None, 7)));
         let wrapper = Wrapper { nonce: 5, inner: old_version() };
-        assert_eq!(decode(&encoded(&wrapper)), Ok(Wrapper { nonce: 5, inner: new_version(None, 7) }));
+        assert_eq!(
+            decode(&encoded(&wrapper)),
+            Ok(Wrapper { nonce: 5, inner: new_version(None, 7) })
+        );
     }
 
     #[test]
     fn rejects_truncated_field_and_missing_required_field() {
-        let (complete, old_length) = (encoded(&new_version(Some("abc"), 300)), encoded(&old_version()).len());
+        let (complete, old_length) =
+            (encoded(&new_version(Some("abc"), 300)), encoded(&old_version()).len());
         // Truncation is valid only at a field boundary.
         let field_boundaries = [old_length, old_length + 5];
         for length in 0..complete.len() {

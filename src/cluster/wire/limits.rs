@@ -155,7 +155,9 @@ impl WireAlgorithm {
         /// Maximum window length in milliseconds.
         const MAX_WINDOW_MS: u64 = 365 * 24 * 3600 * 1000;
         match self {
-            WireAlgorithm::Bucket { rate, burst } => Quota::new(rate, burst).map(Algorithm::TokenBucket),
+            WireAlgorithm::Bucket { rate, burst } => {
+                Quota::new(rate, burst).map(Algorithm::TokenBucket)
+            }
             WireAlgorithm::Window { limit, window_ms } => Some(Algorithm::FixedWindow {
                 limit: NonZeroU32::new(limit)?,
                 window: Duration::from_millis(window_ms.clamp(1, MAX_WINDOW_MS)),

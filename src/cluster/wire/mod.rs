@@ -9,6 +9,7 @@
 //! [`cipher`]), and 0 means plaintext (see [`plain`]). The recipient is not transmitted, but the
 //! tag authenticates it. [`FLAG_UNADDRESSED`] means that the sender did not know the recipient.
 
+pub mod cipher;
 pub mod encoding;
 pub mod header;
 pub mod key_records;
@@ -18,15 +19,14 @@ pub mod permits;
 pub mod plain;
 pub mod reason;
 pub mod records;
-pub mod cipher;
 pub mod stream;
 mod text;
 pub mod usage;
 
-pub use header::{FLAG_ECHO, FLAG_UNADDRESSED, DatagramHeader};
+pub use cipher::{AssociatedData, DatagramCipher};
+pub use header::{DatagramHeader, FLAG_ECHO, FLAG_UNADDRESSED};
 pub use plain::{PlainCodec, PlainDatagram};
 pub use reason::Reason;
-pub use cipher::{AssociatedData, DatagramCipher};
 
 /// The wire format version. Datagrams with any other version are dropped.
 pub const VERSION: u8 = 1;

@@ -120,8 +120,18 @@ pub const MAX_ROWS_PER_PART: usize = 40;
 impl PermitReportRow {
     /// Converts a report to a row.
     pub fn new(key: KeyHash, report: &HolderReport) -> Self {
-        let HolderReport { epoch: life, seq, used, held, needed, wanted, cap, taken, eager, failover: instead } =
-            *report;
+        let HolderReport {
+            epoch: life,
+            seq,
+            used,
+            held,
+            needed,
+            wanted,
+            cap,
+            taken,
+            eager,
+            failover: instead,
+        } = *report;
         let flags = u8::from(eager) | u8::from(instead) << 1;
         PermitReportRow { key: key.0, life, seq, used, held, needed, wanted, cap, taken, flags }
     }
@@ -131,7 +141,18 @@ impl PermitReportRow {
         let PermitReportRow { key: _, life, seq, used, held, needed, wanted, cap, taken, flags } =
             *self;
         let (eager, instead) = (flags & 1 != 0, flags & 2 != 0);
-        HolderReport { epoch: life, seq, used, held, needed, wanted, cap, taken, eager, failover: instead }
+        HolderReport {
+            epoch: life,
+            seq,
+            used,
+            held,
+            needed,
+            wanted,
+            cap,
+            taken,
+            eager,
+            failover: instead,
+        }
     }
 }
 
@@ -176,7 +197,8 @@ mod tests {
             eager: true,
             failover: false,
         };
-        let grant = Grant { epoch: 3, seq: 300, granted: 6, full: false, contended: true, recall: true };
+        let grant =
+            Grant { epoch: 3, seq: 300, granted: 6, full: false, contended: true, recall: true };
         let actor = Actor { node: NodeId(7), boot: BootId::new(8) };
         vec![
             Record::PermitReport(PermitReport {

@@ -3,7 +3,7 @@
 //! label, over the recipient's node ID, the header and the payload. It detects corrupted and
 //! misdirected datagrams. The tag does not authenticate the sender.
 
-use super::header::{FLAG_UNADDRESSED, HEADER_LEN, DatagramHeader};
+use super::header::{DatagramHeader, FLAG_UNADDRESSED, HEADER_LEN};
 use super::{Kind, OVERHEAD, PLAINTEXT, Reason, TAG_LEN};
 use crate::base::id::stable_hash;
 use crate::base::{Actor, NodeId};
@@ -46,7 +46,8 @@ impl PlainCodec {
         let mut bytes = Vec::with_capacity(OVERHEAD + payload.len());
         let flags = if to.is_none() { FLAG_UNADDRESSED } else { 0 };
         let (sender, counter) = (self.local, self.counter);
-        DatagramHeader { key_id: PLAINTEXT, kind: kind as u8, flags, sender, counter }.encode_into(&mut bytes);
+        DatagramHeader { key_id: PLAINTEXT, kind: kind as u8, flags, sender, counter }
+            .encode_into(&mut bytes);
         bytes.extend_from_slice(payload);
         let checksum = self.checksum(to, &bytes);
         bytes.extend_from_slice(&self.label_hash.to_be_bytes());

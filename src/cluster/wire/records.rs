@@ -26,13 +26,14 @@ use super::permits::{
 };
 use super::usage::UsageMessage;
 
-pub use calls::{ResponsePart, MAX_RESPONSE_PART_SIZE, MAX_QUERY_SIZE, Query};
+pub use calls::{MAX_QUERY_SIZE, MAX_RESPONSE_PART_SIZE, Query, ResponsePart};
 pub use circuits::{CircuitRow, CircuitRows};
 pub use clock::ClockSkew;
 pub use health::{HealthDigest, HealthPart, HealthRow};
 pub use load::LoadRows;
 pub use members::{
-    Challenge, InactiveMember, InactiveDigest, Join, Leaving, Meta, JoinRejection, StateDigest, ViewDigest, ViewPart,
+    Challenge, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, Meta, StateDigest,
+    ViewDigest, ViewPart,
 };
 pub use sessions::{DuplicateId, SessionChallenge};
 pub use tickets::{TicketRow, TicketsDigest};

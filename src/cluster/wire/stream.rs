@@ -17,9 +17,9 @@
 use aws_lc_rs::aead::{Aad, LessSafeKey};
 use aws_lc_rs::hkdf::Prk;
 
-use super::header::{HEADER_LEN, DatagramHeader};
+use super::cipher::{counter_nonce, derive_key};
+use super::header::{DatagramHeader, HEADER_LEN};
 use super::plain::{checksum, hash_label};
-use super::cipher::{derive_key, counter_nonce};
 use super::{Kind, Reason, TAG_LEN};
 use crate::base::Actor;
 
@@ -51,7 +51,8 @@ impl StreamHello {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HELLO_LEN);
         let kind = Kind::PushPull as u8;
-        DatagramHeader { key_id: self.key_id, kind, flags: 0, sender: self.actor, counter: 0 }.encode_into(&mut bytes);
+        DatagramHeader { key_id: self.key_id, kind, flags: 0, sender: self.actor, counter: 0 }
+            .encode_into(&mut bytes);
         bytes.extend_from_slice(&self.nonce);
         bytes
     }
@@ -102,7 +103,13 @@ pub fn stream_halves(
     let half = |direction: u8| {
         let tag_key = match root {
             Some(root) => {
-                let info = [HKDF_PURPOSE, &[direction], &initiator_bytes, &responder_bytes, label.as_bytes()];
+                let info = [
+                    HKDF_PURPOSE,
+                    &[direction],
+                    &initiator_bytes,
+                    &responder_bytes,
+                    label.as_bytes(),
+                ];
                 TagKey::Encrypted(derive_key(root, &info))
             }
             None => {
@@ -139,7 +146,8 @@ impl StreamHalf {
         match &self.tag_key {
             TagKey::Encrypted(key) => {
                 let content = &mut out[start..];
-                let encrypted = key.seal_in_place_separate_tag(counter_nonce(number), Aad::empty(), content);
+                let encrypted =
+                    key.seal_in_place_separate_tag(counter_nonce(number), Aad::empty(), content);
                 // Encrypting a few KiB cannot fail. If it did, the peer would drop the stream.
                 out.extend_from_slice(encrypted.as_ref().map_or(&[0; TAG_LEN], |tag| tag.as_ref()));
             }
@@ -157,7 +165,9 @@ impl StreamHalf {
     /// # Errors
     /// The frame's length or tag is invalid.
     pub fn decode_frame(&mut self, bytes: &[u8]) -> Result<Option<(Frame, usize)>, Reason> {
-        let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_PREFIX_LEN>() else { return Ok(None) };
+        let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_PREFIX_LEN>() else {
+            return Ok(None);
+        };
         let length = usize::from(u16::from_be_bytes(*length));
         if length <= TAG_LEN {
             return Err(Reason::TooShort);
@@ -182,7 +192,11 @@ impl StreamHalf {
         match &self.tag_key {
             TagKey::Encrypted(key) => {
                 let mut content = frame.to_vec();
-                let decrypted = key.open_in_place(counter_nonce(self.frame_counter), Aad::empty(), &mut content);
+                let decrypted = key.open_in_place(
+                    counter_nonce(self.frame_counter),
+                    Aad::empty(),
+                    &mut content,
+                );
                 let length = decrypted.map_err(|_| Reason::AuthFailed)?.len();
                 content.truncate(length);
                 Ok(content)

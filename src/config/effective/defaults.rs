@@ -6,7 +6,7 @@ use crate::config::plan::Plan;
 use crate::proxy::RulePlan;
 
 /// The value to show for a key that is not set.
-pub(super) enum Fill {
+pub(super) enum ShownDefault {
     /// The default from the file types.
     Default,
     /// A specific value.
@@ -18,48 +18,58 @@ pub(super) enum Fill {
     Nothing,
 }
 
-/// The value to show for `key` in the section at `at`, whose explicit settings are `written`.
-pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill {
+/// The value to show for `key` in the section `field`, whose explicit settings are `written`.
+pub(super) fn shown_default(
+    key: &str,
+    field: &str,
+    written: &Mapping,
+    plan: &Plan,
+) -> ShownDefault {
     let has = |key: &str| written.contains_key(key);
-    let is = |key: &str, word: &str| written.get(key).and_then(Yaml::as_str) == Some(word);
-    let only_if = |holds: bool| if holds { Fill::Default } else { Fill::Nothing };
+    let has_value = |key: &str, word: &str| written.get(key).and_then(Yaml::as_str) == Some(word);
+    let only_if =
+        |applies: bool| if applies { ShownDefault::Default } else { ShownDefault::Nothing };
     // Use the last path segment: `rules[3].routes[0]` is a route.
-    let section = at.rsplit('.').next().unwrap_or_default();
+    let section = field.rsplit('.').next().unwrap_or_default();
     let section = section.split('[').next().unwrap_or_default();
     match (section, key) {
         // For an explicitly set key, the plan holds the configured value rather than a default.
         ("", "workers") | ("cluster", "node_name") | ("rules", "name" | "slow_start")
             if has(key) =>
         {
-            Fill::Nothing
+            ShownDefault::Nothing
         }
-        ("", "workers") => Fill::Value((plan.workers as u64).into()),
+        ("", "workers") => ShownDefault::Value((plan.workers as u64).into()),
         ("cluster", "node_name") => match &plan.cluster {
-            Some(cluster) => Fill::Value((&*cluster.node_name.0).into()),
-            None => Fill::Nothing,
+            Some(cluster) => ShownDefault::Value((&*cluster.node_name.0).into()),
+            None => ShownDefault::Nothing,
         },
-        ("rules", _) => match rule_at(at, plan) {
-            Some(rule) => of_rule(key, written, rule),
-            None => Fill::Default,
+        ("rules", _) => match rule_at(field, plan) {
+            Some(rule) => rule_default(key, written, rule),
+            None => ShownDefault::Default,
         },
-        ("tls", "min_version") => match has("min_version") || is("mode", "passthrough") {
-            true => Fill::Default,
-            false => Fill::Value("1.2".into()),
+        ("tls", "min_version") => match has("min_version") || has_value("mode", "passthrough") {
+            true => ShownDefault::Default,
+            false => ShownDefault::Value("1.2".into()),
         },
-        ("tls", "client_auth") if has("client_ca") => Fill::Value("required".into()),
-        ("rate_limit", "type") if !has(key) => Fill::Derived("token_bucket".into()),
-        ("rate_limit", "scope") if !has(key) => Fill::Derived(scope(plan)),
-        ("rate_limit", "headers") => Fill::Value(false.into()),
-        ("rate_limit", "burst") if !has(key) => burst(written).map_or(Fill::Nothing, Fill::Derived),
-        ("backend_connection_limit", "adaptive") => Fill::Value(false.into()),
+        ("tls", "client_auth") if has("client_ca") => ShownDefault::Value("required".into()),
+        ("rate_limit", "type") if !has(key) => ShownDefault::Derived("token_bucket".into()),
+        ("rate_limit", "scope") if !has(key) => ShownDefault::Derived(default_scope(plan)),
+        ("rate_limit", "headers") => ShownDefault::Value(false.into()),
+        ("rate_limit", "burst") if !has(key) => {
+            default_burst(written).map_or(ShownDefault::Nothing, ShownDefault::Derived)
+        }
+        ("backend_connection_limit", "adaptive") => ShownDefault::Value(false.into()),
         ("retries", "on") => {
             let causes = Retries::default().on.into_iter().flatten();
-            Fill::Value(Yaml::Sequence(causes.map(|cause| cause.0.word().into()).collect()))
+            ShownDefault::Value(Yaml::Sequence(
+                causes.map(|cause| cause.0.keyword().into()).collect(),
+            ))
         }
-        ("health_check", "on_down") => Fill::Value("keep".into()),
+        ("health_check", "on_down") => ShownDefault::Value("keep".into()),
         // These keys apply only to cookie-based sticky sessions.
         ("sticky", "name" | "ttl" | "path" | "domain" | "secure" | "same_site") => {
-            only_if(!has("by") || is("by", "cookie"))
+            only_if(!has("by") || has_value("by", "cookie"))
         }
         // These keys apply only to forward authentication.
         ("auth", "timeout" | "backend_headers" | "client_headers") => only_if(has("forward")),
@@ -67,38 +77,42 @@ pub(super) fn fill(key: &str, at: &str, written: &Mapping, plan: &Plan) -> Fill 
         ("circuit_breaker", "open_for") => {
             only_if(has("error_rate") || written.get("failures") != Some(&0_u64.into()))
         }
-        _ => Fill::Default,
+        _ => ShownDefault::Default,
     }
 }
 
-fn of_rule(key: &str, written: &Mapping, rule: &RulePlan) -> Fill {
+fn rule_default(key: &str, written: &Mapping, rule: &RulePlan) -> ShownDefault {
     match key {
-        "name" => Fill::Derived((&*rule.name.0).into()),
-        "http" if rule.http.is_some() => File::http_defaults().map_or(Fill::Nothing, Fill::Value),
-        "http" => Fill::Nothing,
+        "name" => ShownDefault::Derived((&*rule.name.0).into()),
+        "http" if rule.http.is_some() => {
+            File::http_defaults().map_or(ShownDefault::Nothing, ShownDefault::Value)
+        }
+        "http" => ShownDefault::Nothing,
         // The default depends on `balance`, whereas an explicit value applies to every route.
-        "slow_start" => Fill::Derived(format!("{}ns", rule.pool.slow_start.as_nanos()).into()),
+        "slow_start" => {
+            ShownDefault::Derived(format!("{}ns", rule.pool.slow_start.as_nanos()).into())
+        }
         // Hash-based sticky sessions determine the balancing algorithm.
         "balance" => match written.get("sticky").and_then(|sticky| sticky.get("by")) {
-            Some(by) if by.as_str() != Some("cookie") => Fill::Nothing,
-            _ => Fill::Default,
+            Some(by) if by.as_str() != Some("cookie") => ShownDefault::Nothing,
+            _ => ShownDefault::Default,
         },
-        _ => Fill::Default,
+        _ => ShownDefault::Default,
     }
 }
 
-/// The rule that contains the field `at`.
-pub(super) fn rule_at<'p>(at: &str, plan: &'p Plan) -> Option<&'p RulePlan> {
-    let index = at.strip_prefix("rules[")?.split(']').next()?;
+/// The rule that contains `field`.
+pub(super) fn rule_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p RulePlan> {
+    let index = field.strip_prefix("rules[")?.split(']').next()?;
     plan.rules.get(index.parse::<usize>().ok()?)
 }
 
-fn scope(plan: &Plan) -> Yaml {
+fn default_scope(plan: &Plan) -> Yaml {
     if plan.cluster.is_some() { "cluster" } else { "node" }.into()
 }
 
 /// The default burst of a token bucket. `None` if it is not an integer or there is no bucket.
-fn burst(written: &Mapping) -> Option<Yaml> {
+fn default_burst(written: &Mapping) -> Option<Yaml> {
     if written.get("type").and_then(Yaml::as_str) == Some("fixed_window") {
         return None;
     }

@@ -10,9 +10,9 @@ use serde_json::Value;
 use crate::base::RuleName;
 use crate::config::file::{File, Yaml};
 use crate::config::plan::Plan;
+use crate::config::schema::Kind;
 use crate::config::schema::walk::{for_each_text, join};
-use crate::config::schema::{self, Kind};
-use crate::config::written::{ContentHash, Written};
+use crate::config::written::{ContentHash, PlanSource};
 use crate::config::{documents, schema_check, variables};
 
 /// The paths of the settings that differ. Added and removed rules are not included.
@@ -31,7 +31,9 @@ pub fn diff(old: &Plan, new: &Plan) -> Diff {
     if same_plan && old.written.has_same_input(&new.written) {
         return Diff::default();
     }
-    let (Some(before), Some(after)) = (Parsed::of(&old.written), Parsed::of(&new.written)) else {
+    let (Some(before), Some(after)) =
+        (ParsedConfig::from_source(&old.written), ParsedConfig::from_source(&new.written))
+    else {
         return Diff::default();
     };
     let indexes: HashMap<_, _> =
@@ -41,20 +43,20 @@ pub fn diff(old: &Plan, new: &Plan) -> Diff {
         rules.filter_map(|(i, rule)| Some((&rule.name, *indexes.get(&rule.name)?, i))).collect();
     if same_plan {
         // Some files are outside the plan, such as the gossip keys.
-        return compare(&before, &after, &rules, Basis::FilesOnly);
+        return compare(&before, &after, &rules, CompareMode::FilesOnly);
     }
-    let diff = compare(&before, &after, &rules, Basis::Canonical);
+    let diff = compare(&before, &after, &rules, CompareMode::Canonical);
     let same_rules = rules.len() == old.rules.len() && rules.len() == new.rules.len();
     if same_rules && diff == Diff::default() {
         // The canonical form drops a few details that matter, such as a URL's default port.
-        return compare(&before, &after, &rules, Basis::Written);
+        return compare(&before, &after, &rules, CompareMode::Written);
     }
     diff
 }
 
 /// The form in which settings are compared. Referenced files are always compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::config) enum Basis {
+pub(in crate::config) enum CompareMode {
     FilesOnly,
     /// With defaults filled in and each value in one spelling.
     Canonical,
@@ -68,18 +70,20 @@ pub(in crate::config) type RulePair<'a> = (&'a RuleName, usize, usize);
 type Files = BTreeMap<String, (PathBuf, Option<ContentHash>)>;
 
 /// One side of a comparison.
-pub(in crate::config) struct Parsed {
+pub(in crate::config) struct ParsedConfig {
     file: File,
+    /// The values of `file` as they were written, without defaults.
+    written: Yaml,
     /// By rule index; `None` for files outside the rules.
     files: HashMap<Option<usize>, Files>,
 }
 
-impl Parsed {
+impl ParsedConfig {
     /// Parses the text again, which is cheaper than keeping the tree in memory between reloads.
-    pub(in crate::config) fn of(written: &Written) -> Option<Parsed> {
+    pub(in crate::config) fn from_source(written: &PlanSource) -> Option<ParsedConfig> {
         let (mut tree, names) = documents::parse(written.source.texts()).ok()?;
-        variables::fill(&mut tree, &|name| written.source.variable(name));
-        let (checked, ..) = schema_check::check(&tree, schema::FILE, names);
+        variables::substitute(&mut tree, &|name| written.source.variable(name));
+        let (checked, ..) = schema_check::check(&tree, File::KEYS, names);
         let mut files: HashMap<_, Files> = HashMap::new();
         for_each_text(&checked, |value| {
             if matches!(value.kind, Kind::Path) {
@@ -88,14 +92,14 @@ impl Parsed {
                 files.entry(rule).or_default().insert(field.to_owned(), file);
             }
         });
-        Some(Parsed { file: File::take(checked).ok()?, files })
+        Some(ParsedConfig { file: File::from_checked(&checked).ok()?, written: checked, files })
     }
 
-    fn global_settings(&self, basis: Basis) -> Value {
-        let mut settings = match basis {
-            Basis::FilesOnly => Value::Null,
-            Basis::Canonical => json(&self.file.without_rules()),
-            Basis::Written => json(&self.file.written),
+    fn global_settings(&self, mode: CompareMode) -> Value {
+        let mut settings = match mode {
+            CompareMode::FilesOnly => Value::Null,
+            CompareMode::Canonical => to_json(&self.file.without_rules()),
+            CompareMode::Written => to_json(&self.written),
         };
         if let Some(settings) = settings.as_object_mut() {
             settings.remove("rules");
@@ -104,16 +108,16 @@ impl Parsed {
     }
 
     fn written_rule(&self, index: usize) -> &Yaml {
-        &self.file.written["rules"][index]
+        &self.written["rules"][index]
     }
 
-    fn rule_settings(&self, index: usize, basis: Basis) -> Value {
-        match basis {
-            Basis::FilesOnly => Value::Null,
-            Basis::Written => json(self.written_rule(index)),
-            Basis::Canonical => {
-                let mut settings = json(&self.file.rules.get(index));
-                // Its effective default depends on `balance`, so writing `0s` is a change.
+    fn rule_settings(&self, index: usize, mode: CompareMode) -> Value {
+        match mode {
+            CompareMode::FilesOnly => Value::Null,
+            CompareMode::Written => to_json(self.written_rule(index)),
+            CompareMode::Canonical => {
+                let mut settings = to_json(&self.file.rules.get(index));
+                // The default of `slow_start` depends on `balance`, so writing `0s` is a change.
                 if let Some(settings) = settings.as_object_mut()
                     && self.written_rule(index).get("slow_start").is_none()
                 {
@@ -126,23 +130,34 @@ impl Parsed {
 }
 
 pub(in crate::config) fn compare(
-    old: &Parsed,
-    new: &Parsed,
+    old: &ParsedConfig,
+    new: &ParsedConfig,
     rules: &[RulePair<'_>],
-    basis: Basis,
+    mode: CompareMode,
 ) -> Diff {
     let mut diff = Diff::default();
-    changed_values(&old.global_settings(basis), &new.global_settings(basis), "", &mut diff.global);
-    changed_files(old.files.get(&None), new.files.get(&None), &mut diff.global);
-    diff.global.sort_by_key(|path| schema::FILE.iter().position(|key| key.name == first_key(path)));
-    for &(name, before, after) in rules {
+    collect_changed_values(
+        &old.global_settings(mode),
+        &new.global_settings(mode),
+        "",
+        &mut diff.global,
+    );
+    collect_changed_files(old.files.get(&None), new.files.get(&None), &mut diff.global);
+    diff.global.sort_by_key(|path| File::KEYS.iter().position(|key| key.name == first_key(path)));
+    for &(name, old_index, new_index) in rules {
         let mut paths = Vec::new();
-        if old.written_rule(before) != new.written_rule(after) {
-            let (old, new) = (old.rule_settings(before, basis), new.rule_settings(after, basis));
-            changed_values(&old, &new, "", &mut paths);
+        if old.written_rule(old_index) != new.written_rule(new_index) {
+            let (old, new) =
+                (old.rule_settings(old_index, mode), new.rule_settings(new_index, mode));
+            collect_changed_values(&old, &new, "", &mut paths);
         }
-        changed_files(old.files.get(&Some(before)), new.files.get(&Some(after)), &mut paths);
-        let keys = || new.written_rule(after).as_mapping().into_iter().flat_map(|rule| rule.keys());
+        collect_changed_files(
+            old.files.get(&Some(old_index)),
+            new.files.get(&Some(new_index)),
+            &mut paths,
+        );
+        let keys =
+            || new.written_rule(new_index).as_mapping().into_iter().flat_map(|rule| rule.keys());
         paths.sort_by_key(|path| {
             keys().position(|key| key.as_str() == Some(first_key(path))).unwrap_or(usize::MAX)
         });
@@ -159,16 +174,16 @@ pub fn first_key(path: &str) -> &str {
 }
 
 /// Appends the most specific paths at which the values differ. A missing key equals null.
-fn changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>) {
+fn collect_changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>) {
     match (old, new) {
         (Value::Object(before), Value::Object(after)) => {
             for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
-                changed_values(&old[key], &new[key], &join(path, key), paths);
+                collect_changed_values(&old[key], &new[key], &join(path, key), paths);
             }
         }
         (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
             for (i, (old, new)) in before.iter().zip(after).enumerate() {
-                changed_values(old, new, &format!("{path}[{i}]"), paths);
+                collect_changed_values(old, new, &format!("{path}[{i}]"), paths);
             }
         }
         _ if old != new => paths.push(path.to_owned()),
@@ -177,9 +192,9 @@ fn changed_values(old: &Value, new: &Value, path: &str, paths: &mut Vec<String>)
 }
 
 /// Appends the fields whose file has another path or content, unless `paths` already covers them.
-fn changed_files(old: Option<&Files>, new: Option<&Files>, paths: &mut Vec<String>) {
-    let none = Files::new();
-    let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+fn collect_changed_files(old: Option<&Files>, new: Option<&Files>, paths: &mut Vec<String>) {
+    let empty = Files::new();
+    let (old, new) = (old.unwrap_or(&empty), new.unwrap_or(&empty));
     let reported: HashSet<String> = paths.iter().cloned().collect();
     let is_covered = |field: &str| {
         let mut parents = field.match_indices(['.', '[']).map(|(end, _)| &field[..end]);
@@ -198,7 +213,7 @@ fn split_rule(field: &str) -> (Option<usize>, &str) {
     }
 }
 
-fn json(value: &impl Serialize) -> Value {
+fn to_json(value: &impl Serialize) -> Value {
     // Configurations contain only values that JSON can represent.
     serde_json::to_value(value).unwrap_or(Value::Null)
 }

@@ -11,16 +11,16 @@ mod walk;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::error::Faults;
+use super::error::ConfigErrors;
 use super::file::File;
 use super::plan::Plan;
-use super::written::Written;
-use super::{documents, schema, schema_check, variables};
+use super::written::PlanSource;
+use super::{documents, schema_check, variables};
 
 pub use overridden::{BackendChange, OverriddenBackend};
-pub use render::Shown;
+pub use render::EffectiveConfig;
 use secrets::Secrets;
-use walk::{Mode, Walk};
+use walk::{Mode, Walker};
 
 /// Selects the parts of a configuration to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct ShowOptions {
 }
 
 /// Builds the effective configuration of `plan`, which must have been loaded from a file, with the
-/// backend overrides in `overridden` applied.
+/// backend `overrides` applied.
 ///
 /// # Errors
 ///
@@ -40,46 +40,50 @@ pub struct ShowOptions {
 pub fn show(
     plan: &Plan,
     options: &ShowOptions,
-    overridden: &[OverriddenBackend],
-) -> Result<Shown, String> {
-    show_with(plan, options, overridden, false)
+    overrides: &[OverriddenBackend],
+) -> Result<EffectiveConfig, String> {
+    show_with(plan, options, overrides, false)
 }
 
-/// Like [`show`], but tests can set `revealed` to include secrets.
+/// Like [`show`], but tests can set `reveal_secrets` to disable redaction.
 fn show_with(
     plan: &Plan,
     options: &ShowOptions,
-    overridden: &[OverriddenBackend],
-    revealed: bool,
-) -> Result<Shown, String> {
-    let Written { source, name, dir, .. } = &plan.written;
-    let errors = |errors| Faults::new(name, errors).to_string();
+    overrides: &[OverriddenBackend],
+    reveal_secrets: bool,
+) -> Result<EffectiveConfig, String> {
+    let PlanSource { source, name, dir, .. } = &plan.written;
+    let errors = |errors| ConfigErrors::new(name, errors).to_string();
     let (mut tree, files) = documents::parse(source.texts()).map_err(errors)?;
     let environment = |variable: &str| source.variable(variable);
-    let named = secrets::with_variables(&tree, &environment);
-    variables::fill(&mut tree, &environment);
-    let (checked, positions, _) = schema_check::check(&tree, schema::FILE, files);
-    let walk = Walk {
+    let unexpanded = secrets::collect_unexpanded(&tree, &environment);
+    variables::substitute(&mut tree, &environment);
+    let (checked, positions, _) = schema_check::check(&tree, File::KEYS, files);
+    let walk = Walker {
         plan,
         positions: &positions,
         dir,
-        hidden: Secrets::new(named, revealed),
-        overridden,
+        secrets: Secrets::new(unexpanded, reveal_secrets),
+        overrides,
     };
-    let canonical = File::fill(checked.clone())?;
-    let defaults = File::fill(walk::without_values(&checked))?;
+    let canonical = File::fill_defaults(checked.clone())?;
+    let defaults = File::fill_defaults(walk::without_values(&checked))?;
     let mode = if options.changed { Mode::Changed } else { Mode::Full };
-    let mut root = walk.file(&checked, (&canonical, &defaults), mode);
+    let mut root = walk.root_node(&checked, (&canonical, &defaults), mode);
     if let Some(name) = &options.rule {
-        let at = plan.rules.iter().position(|rule| *rule.name.0 == **name);
-        let at = at.ok_or_else(|| {
-            let known: Vec<&str> = plan.rules.iter().map(|rule| &*rule.name.0).collect();
-            match schema_check::nearest(name, known.iter().copied()) {
-                Some(near) => format!("there is no rule `{name}`; did you mean `{near}`?"),
-                None => format!("there is no rule `{name}`; the rules are: {}", known.join(", ")),
+        let index = plan.rules.iter().position(|rule| *rule.name.0 == **name);
+        let index = index.ok_or_else(|| {
+            let rule_names: Vec<&str> = plan.rules.iter().map(|rule| &*rule.name.0).collect();
+            match schema_check::nearest(name, rule_names.iter().copied()) {
+                Some(suggestion) => {
+                    format!("there is no rule `{name}`; did you mean `{suggestion}`?")
+                }
+                None => {
+                    format!("there is no rule `{name}`; the rules are: {}", rule_names.join(", "))
+                }
             }
         })?;
-        root.keep_rule(at);
+        root.keep_rule(index);
     }
-    Ok(Shown::new(root))
+    Ok(EffectiveConfig::new(root))
 }

@@ -16,7 +16,7 @@ pub struct OverriddenBackend {
     /// The effect of the override.
     pub change: BackendChange,
     /// Human-readable text that says who made the change and when.
-    pub by: String,
+    pub attribution: String,
 }
 
 /// The effect of a backend override.
@@ -38,33 +38,36 @@ pub enum BackendChange {
 /// Applies overrides to `items` if they are the backends of a pool.
 pub(super) fn with_overrides(
     mut items: Vec<Node>,
-    at: &str,
+    field: &str,
     plan: &Plan,
-    overridden: &[OverriddenBackend],
+    overrides: &[OverriddenBackend],
 ) -> Vec<Node> {
-    let Some(pool) = pool_at(at, plan) else { return items };
-    let changes = overridden.iter().filter(|change| change.pool == pool.rule);
+    let Some(pool) = pool_at(field, plan) else { return items };
+    let changes = overrides.iter().filter(|change| change.pool == pool.rule);
     let mut added = Vec::new();
-    for OverriddenBackend { backend, change, by, .. } in changes {
-        let found = pool.backends.iter().position(|plan| plan.address == *backend);
-        let item = found.and_then(|found| items.get_mut(found));
+    for OverriddenBackend { backend, change, attribution, .. } in changes {
+        let index = pool.backends.iter().position(|plan| plan.address == *backend);
+        let item = index.and_then(|index| items.get_mut(index));
         match (change, item) {
             (BackendChange::Added { weight }, None) => {
-                let note = format!("added {by}");
-                let address = Node::noted(Content::Scalar(backend.to_string().into()), &note);
-                let weight = Node::noted(Content::Scalar((*weight).into()), &note);
+                let note = format!("added {attribution}");
+                let address =
+                    Node::from_override(Content::Scalar(backend.to_string().into()), &note);
+                let weight = Node::from_override(Content::Scalar((*weight).into()), &note);
                 let entries = [("address", address), ("weight", weight)];
                 let entries = entries.map(|(key, node)| (key.to_owned(), node));
-                added.push(Node::of(Content::Section(entries.into())));
+                added.push(Node::new(Content::Section(entries.into())));
             }
             (BackendChange::Removed, Some(item)) => {
-                *item = Node::of(Content::Remark(format!("{backend} was removed {by}")));
+                *item = Node::new(Content::Comment(format!("{backend} was removed {attribution}")));
             }
             (BackendChange::Weight(weight), Some(item)) => {
                 let weight = Content::Scalar((*weight).into());
-                item.set("weight", Node::noted(weight, &format!("set {by}")));
+                item.set("weight", Node::from_override(weight, &format!("set {attribution}")));
             }
-            (BackendChange::Drained, Some(item)) => item.note(&format!("drained {by}")),
+            (BackendChange::Drained, Some(item)) => {
+                item.set_comment(&format!("drained {attribution}"))
+            }
             // The file has changed since the override was made.
             (BackendChange::Added { .. }, Some(_)) | (_, None) => {}
         }
@@ -73,10 +76,10 @@ pub(super) fn with_overrides(
     items
 }
 
-/// The pool whose backend list is the field `at`.
-fn pool_at<'p>(at: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
-    let owner = at.strip_suffix(".backends")?;
-    let rule = rule_at(at, plan)?;
+/// The pool whose backend list is `field`.
+fn pool_at<'p>(field: &str, plan: &'p Plan) -> Option<&'p PoolPlan> {
+    let owner = field.strip_suffix(".backends")?;
+    let rule = rule_at(field, plan)?;
     let Some((_, route)) = owner.split_once(".routes[") else {
         return (!owner.contains('.')).then_some(&rule.pool);
     };

@@ -11,13 +11,13 @@ use crate::config::positions::Positions;
 use crate::config::yaml::Position;
 
 /// Comments start in this column unless the line is longer.
-const COLUMN: usize = 56;
+const COMMENT_COLUMN: usize = 56;
 
 /// A value with an optional comment.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     content: Content,
-    remark: Option<String>,
+    comment: Option<String>,
     origin: Origin,
 }
 
@@ -41,39 +41,39 @@ pub(super) enum Content {
     List(Vec<Node>),
     Section(Vec<(String, Node)>),
     /// An explanation in place of a value, rendered as a comment in YAML.
-    Remark(String),
+    Comment(String),
 }
 
 /// An effective configuration, ready to render.
 #[derive(Clone, Debug)]
-pub struct Shown(Node);
+pub struct EffectiveConfig(Node);
 
 impl Node {
     /// A node without a comment.
-    pub(super) fn of(content: Content) -> Self {
-        Node { content, remark: None, origin: Origin::File }
+    pub(super) fn new(content: Content) -> Self {
+        Node { content, comment: None, origin: Origin::File }
     }
 
-    pub(super) fn default(content: Content) -> Self {
+    pub(super) fn from_default(content: Content) -> Self {
         let content = match content {
-            Content::Scalar(value) => Content::Scalar(friendly(value)),
-            Content::Derived(value) => Content::Derived(friendly(value)),
+            Content::Scalar(value) => Content::Scalar(with_readable_unit(value)),
+            Content::Derived(value) => Content::Derived(with_readable_unit(value)),
             other => other,
         };
-        Node { content, remark: Some("default".to_owned()), origin: Origin::Default }
+        Node { content, comment: Some("default".to_owned()), origin: Origin::Default }
     }
 
-    pub(super) fn noted(content: Content, remark: &str) -> Self {
-        Node { content, remark: Some(remark.to_owned()), origin: Origin::Override }
+    pub(super) fn from_override(content: Content, comment: &str) -> Self {
+        Node { content, comment: Some(comment.to_owned()), origin: Origin::Override }
     }
 
     /// A node that is set in the file, at `position` if known.
-    pub(super) fn written(content: Content, position: Option<(&Positions, Position)>) -> Self {
-        let remark = position.map(|(positions, position)| match positions.file(position) {
+    pub(super) fn from_file(content: Content, position: Option<(&Positions, Position)>) -> Self {
+        let comment = position.map(|(positions, position)| match positions.file(position) {
             Some(file) => format!("{file}:{}", position.line),
             None => format!("line {}", position.line),
         });
-        Node { remark, ..Node::of(content) }
+        Node { comment, ..Node::new(content) }
     }
 
     /// Stores `node` under `key`, replacing any existing entry.
@@ -86,10 +86,10 @@ impl Node {
     }
 
     /// Attaches a comment to the value, or to the first value of a section.
-    pub(super) fn note(&mut self, remark: &str) {
+    pub(super) fn set_comment(&mut self, comment: &str) {
         match &mut self.content {
-            Content::Section(entries) if !entries.is_empty() => entries[0].1.note(remark),
-            _ => self.remark = Some(remark.to_owned()),
+            Content::Section(entries) if !entries.is_empty() => entries[0].1.set_comment(comment),
+            _ => self.comment = Some(comment.to_owned()),
         }
     }
 
@@ -102,7 +102,7 @@ impl Node {
         }
     }
 
-    fn is_flat(&self) -> bool {
+    fn is_scalar(&self) -> bool {
         matches!(self.content, Content::Scalar(_) | Content::Variable(_))
     }
 
@@ -117,34 +117,37 @@ impl Node {
                     entries.filter_map(|(key, node)| Some((key.clone(), node.to_json()?)));
                 Value::Object(entries.collect::<Map<_, _>>())
             }
-            Content::Remark(_) => return None,
+            Content::Comment(_) => return None,
         })
     }
 
-    /// Collects the comment of each value into `found`, keyed by field.
-    fn remarks(&self, at: &str, found: &mut BTreeMap<String, String>) {
+    /// Collects the comment of each non-default value into `origins`, keyed by field.
+    fn collect_origins(&self, field: &str, origins: &mut BTreeMap<String, String>) {
         match &self.content {
             Content::Section(entries) => {
                 for (key, node) in entries {
-                    let dot = if at.is_empty() { "" } else { "." };
-                    node.remarks(&format!("{at}{dot}{key}"), found);
+                    let dot = if field.is_empty() { "" } else { "." };
+                    node.collect_origins(&format!("{field}{dot}{key}"), origins);
                 }
             }
-            Content::List(items) if !items.iter().all(Node::is_flat) => {
-                let items = items.iter().filter(|item| !matches!(item.content, Content::Remark(_)));
-                items.enumerate().for_each(|(i, item)| item.remarks(&format!("{at}[{i}]"), found));
+            Content::List(items) if !items.iter().all(Node::is_scalar) => {
+                let items =
+                    items.iter().filter(|item| !matches!(item.content, Content::Comment(_)));
+                items
+                    .enumerate()
+                    .for_each(|(i, item)| item.collect_origins(&format!("{field}[{i}]"), origins));
             }
             _ => {
-                let remark = self.remark.as_ref().filter(|_| self.origin != Origin::Default);
-                found.extend(remark.map(|remark| (at.to_owned(), remark.clone())));
+                let comment = self.comment.as_ref().filter(|_| self.origin != Origin::Default);
+                origins.extend(comment.map(|comment| (field.to_owned(), comment.clone())));
             }
         }
     }
 }
 
-impl Shown {
+impl EffectiveConfig {
     pub(super) fn new(root: Node) -> Self {
-        Shown(root)
+        EffectiveConfig(root)
     }
 
     /// Renders a loadable configuration, with comments that give the origin of each value.
@@ -163,23 +166,25 @@ impl Shown {
 
     /// The origin of each non-default value, keyed by field, such as `rules[0].listen`.
     pub fn origins(&self) -> BTreeMap<String, String> {
-        let mut found = BTreeMap::new();
-        self.0.remarks("", &mut found);
-        found
+        let mut origins = BTreeMap::new();
+        self.0.collect_origins("", &mut origins);
+        origins
     }
 }
 
-/// Writes the entries indented by `indent` spaces. A non-empty `lead` prefixes the first entry.
-fn write_section(out: &mut String, entries: &[(String, Node)], indent: usize, lead: &str) {
+/// Writes the entries indented by `indent` spaces. A non-empty `first_prefix` replaces the
+/// indentation of the first entry.
+fn write_section(out: &mut String, entries: &[(String, Node)], indent: usize, first_prefix: &str) {
     let is_derived = |(_, node): &&(String, Node)| matches!(node.content, Content::Derived(_));
-    let space = " ".repeat(indent);
+    let padding = " ".repeat(indent);
     // Derived values are comments, which cannot be the first entry after a list dash.
-    for (count, (key, node)) in entries.iter().filter(|entry| !is_derived(entry)).enumerate() {
-        let before = if count == 0 && !lead.is_empty() { lead } else { space.as_str() };
-        write_value(out, &format!("{before}{}:", quoted(key)), node, indent);
+    for (index, (key, node)) in entries.iter().filter(|entry| !is_derived(entry)).enumerate() {
+        let prefix =
+            if index == 0 && !first_prefix.is_empty() { first_prefix } else { padding.as_str() };
+        write_value(out, &format!("{prefix}{}:", quoted(key)), node, indent);
     }
     for (key, node) in entries.iter().filter(is_derived) {
-        write_line(out, &format!("{space}# {key}:"), &flat(&node.content), node);
+        write_line(out, &format!("{padding}# {key}:"), &format_scalar(&node.content), node);
     }
 }
 
@@ -191,12 +196,13 @@ fn write_value(out: &mut String, key: &str, node: &Node, indent: usize) {
             _ = writeln!(out, "{key}");
             write_section(out, entries, indent + 2, "");
         }
-        Content::List(items) if items.iter().all(Node::is_flat) => {
-            let items: Vec<String> = items.iter().map(|item| flat(&item.content)).collect();
+        Content::List(items) if items.iter().all(Node::is_scalar) => {
+            let items: Vec<String> =
+                items.iter().map(|item| format_scalar(&item.content)).collect();
             write_line(out, key, &format!("[{}]", items.join(", ")), node);
         }
         Content::List(items) => {
-            let is_empty = items.iter().all(|item| matches!(item.content, Content::Remark(_)));
+            let is_empty = items.iter().all(|item| matches!(item.content, Content::Comment(_)));
             _ = writeln!(out, "{key}{}", if is_empty { " []" } else { "" });
             let dash = format!("{}- ", " ".repeat(indent + 2));
             for item in items {
@@ -204,27 +210,27 @@ fn write_value(out: &mut String, key: &str, node: &Node, indent: usize) {
                     Content::Section(entries) if !entries.is_empty() => {
                         write_section(out, entries, indent + 4, &dash);
                     }
-                    Content::Remark(text) => {
+                    Content::Comment(text) => {
                         _ = writeln!(out, "{}# {}", " ".repeat(indent + 2), masked(text))
                     }
                     _ => write_value(out, dash.trim_end(), item, indent + 2),
                 }
             }
         }
-        Content::Remark(text) => _ = writeln!(out, "{}# {}", " ".repeat(indent), masked(text)),
-        flat_content => write_line(out, key, &flat(flat_content), node),
+        Content::Comment(text) => _ = writeln!(out, "{}# {}", " ".repeat(indent), masked(text)),
+        scalar => write_line(out, key, &format_scalar(scalar), node),
     }
 }
 
 fn write_line(out: &mut String, key: &str, value: &str, node: &Node) {
     let line = format!("{key} {value}");
-    match &node.remark {
-        Some(remark) => _ = writeln!(out, "{line:<COLUMN$}  # {}", masked(remark)),
+    match &node.comment {
+        Some(comment) => _ = writeln!(out, "{line:<COMMENT_COLUMN$}  # {}", masked(comment)),
         None => _ = writeln!(out, "{line}"),
     }
 }
 
-fn flat(content: &Content) -> String {
+fn format_scalar(content: &Content) -> String {
     match content {
         Content::Scalar(value) | Content::Derived(value) => match value {
             // Escape `${` so that it is not expanded when the output is loaded.
@@ -249,17 +255,17 @@ fn quoted(text: &str) -> String {
     }
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
-    for sign in text.chars() {
-        match sign {
-            '"' | '\\' => quoted.extend(['\\', sign]),
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => quoted.extend(['\\', character]),
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
-            sign if steers(sign) => match u32::from(sign) {
+            character if steers(character) => match u32::from(character) {
                 code @ ..0x1_0000 => _ = write!(quoted, "\\u{code:04x}"),
                 code => _ = write!(quoted, "\\U{code:08x}"),
             },
-            sign => quoted.push(sign),
+            character => quoted.push(character),
         }
     }
     quoted.push('"');
@@ -267,7 +273,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// Formats durations and sizes in readable units. The file types use nanoseconds and bytes.
-fn friendly(value: Yaml) -> Yaml {
+fn with_readable_unit(value: Yaml) -> Yaml {
     let Yaml::String(text) = &value else { return value };
     let nanoseconds = text.strip_suffix("ns").and_then(|number| number.parse::<u128>().ok());
     let units: &[(u128, &str)] = match nanoseconds {
@@ -293,7 +299,7 @@ fn friendly(value: Yaml) -> Yaml {
 /// Formats a ratio as a percentage. The file types serialize a fraction, which is not valid input.
 pub(super) fn percentage(fraction: &str) -> Yaml {
     match fraction.parse::<f64>() {
-        Ok(share) => format!("{}%", (share * 1e5).round() / 1e3).into(),
+        Ok(ratio) => format!("{}%", (ratio * 1e5).round() / 1e3).into(),
         Err(_) => fraction.into(),
     }
 }

@@ -1,24 +1,24 @@
 use std::path::Path;
 
 use super::*;
-use crate::config::{Loaded, parse, parse_in};
+use crate::config::{Loaded, parse, parse_with_env};
 
 /// Asserts that the effective configuration of `loaded` loads as an equivalent configuration.
 #[track_caller]
-pub(in crate::config) fn assert_shown_alike(loaded: &Loaded) {
+pub(in crate::config) fn assert_effective_config_round_trips(loaded: &Loaded) {
     let dir = loaded.plan.written.dir.clone();
     for changed in [false, true] {
         let options = ShowOptions { changed, rule: None };
-        for revealed in [true, false] {
-            let shown = show_with(&loaded.plan, &options, &[], revealed).unwrap().to_yaml();
-            let again = parse(&shown, "shown.yaml", &dir)
+        for reveal_secrets in [true, false] {
+            let shown = show_with(&loaded.plan, &options, &[], reveal_secrets).unwrap().to_yaml();
+            let reloaded = parse(&shown, "shown.yaml", &dir)
                 .unwrap_or_else(|errors| panic!("{errors}\nof what is shown:\n{shown}"));
-            if revealed {
-                assert_eq!(again.plan, loaded.plan, "{shown}");
+            if reveal_secrets {
+                assert_eq!(reloaded.plan, loaded.plan, "{shown}");
                 // An explicit default must not cause a new warning.
                 let known = |text: &str| loaded.warnings.iter().any(|known| known.message == text);
-                let new = again.warnings.iter().find(|warning| !known(&warning.message));
-                assert!(new.is_none(), "{new:?} of\n{shown}");
+                let new_warning = reloaded.warnings.iter().find(|warning| !known(&warning.message));
+                assert!(new_warning.is_none(), "{new_warning:?} of\n{shown}");
             }
         }
     }
@@ -30,7 +30,7 @@ fn plan(text: &str) -> Plan {
         .plan
 }
 
-fn shown(text: &str, changed: bool) -> String {
+fn effective_yaml(text: &str, changed: bool) -> String {
     show(&plan(text), &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml()
 }
 
@@ -43,8 +43,8 @@ fn line(yaml: &str, key: &str) -> String {
 }
 
 #[test]
-fn every_value_says_where_it_comes_from() {
-    let yaml = shown(
+fn annotates_each_value_with_its_origin() {
+    let yaml = effective_yaml(
         "rules:
   - listen: \"127.0.0.1:8001\"
     backends: [\"127.0.0.1:1\"]
@@ -65,26 +65,26 @@ access_log: ./access.log
 }
 
 #[test]
-fn defaults_are_written_as_the_file_would() {
+fn defaults_use_configuration_syntax() {
     let text = "rules: [{ listen: \"127.0.0.1:1\", protocol: http, backends: [\"127.0.0.1:2\"], retries: {} }]";
-    assert_shown_alike(&parse(text, "lb.yaml", Path::new("")).unwrap());
-    let yaml = shown(text, false);
+    assert_effective_config_round_trips(&parse(text, "lb.yaml", Path::new("")).unwrap());
+    let yaml = effective_yaml(text, false);
     let causes = "on: [connect, refused, \"502\", \"503\", \"504\"] # default";
     assert_eq!(line(&yaml, "on:"), causes);
     assert_eq!(line(&yaml, "budget"), "budget: \"20%\" # default");
 }
 
 #[test]
-fn what_differs_from_the_defaults_can_be_shown_alone() {
+fn changed_option_shows_only_non_default_values() {
     let text = "workers: 2
 shutdown_timeout: 30s
 rules:
   - { name: web, listen: \"127.0.0.1:8001\", backends: [{ address: \"127.0.0.1:1\", weight: 1 }], balance: random }
 ";
-    let yaml = shown(text, true);
+    let yaml = effective_yaml(text, true);
     let lines: Vec<_> =
         yaml.lines().map(|line| line.split("  #").next().unwrap().trim_end()).collect();
-    let want = [
+    let expected = [
         "workers: 2",
         "rules:",
         "  - name: web",
@@ -93,11 +93,11 @@ rules:
         "    backends:",
         "      - address: \"127.0.0.1:1\"",
     ];
-    assert_eq!(lines, want);
+    assert_eq!(lines, expected);
 }
 
 #[test]
-fn no_secret_is_shown() {
+fn redacts_all_secrets() {
     let text = "rules:
   - name: web
     listen: \"127.0.0.1:8001\"
@@ -123,7 +123,7 @@ fn no_secret_is_shown() {
 }
 
 #[test]
-fn what_comes_from_variables_is_shown_by_their_names() {
+fn shows_variable_names_instead_of_values() {
     let text = "workers: \"${COUNT}\"
 access_log: \"./${WORD}.log\"
 trusted_proxies: \"10.0.0.${COUNT}\"
@@ -150,18 +150,18 @@ rules:
         "WORD" => Some("correct-horse-battery".into()),
         _ => None,
     };
-    let read = |text: &str| {
-        let read = parse_in(text, "lb.yaml", Path::new("/etc/tidegate"), &environment);
-        read.unwrap_or_else(|errors| panic!("{errors}\nof\n{text}")).plan
+    let parse_plan = |text: &str| {
+        let result = parse_with_env(text, "lb.yaml", Path::new("/etc/tidegate"), &environment);
+        result.unwrap_or_else(|errors| panic!("{errors}\nof\n{text}")).plan
     };
-    let plan = read(text);
+    let plan = parse_plan(text);
     for changed in [false, true] {
         let shown = show(&plan, &ShowOptions { changed, rule: None }, &[]).unwrap();
         let yaml = shown.to_yaml();
         for text in [&yaml, &shown.to_json().to_string()] {
             assert!(!text.contains("correct-horse"), "{text}");
         }
-        assert_eq!(read(&yaml), plan, "{yaml}");
+        assert_eq!(parse_plan(&yaml), plan, "{yaml}");
         for line in [
             r#"workers: "${COUNT}""#,
             r#"output: "/etc/tidegate/${WORD}.log""#,
@@ -185,26 +185,26 @@ rules:
 }
 
 #[test]
-fn a_default_in_place_of_a_variable_is_the_files_own() {
+fn default_of_unset_variable_is_treated_as_literal() {
     let text = "rules: [{ listen: \"127.0.0.1:1\", backends: [\"127.0.0.1:${NO_PORT:-2}\"], health_check: { type: redis, password: \"${NO_SECRET:-geheim}\" } }]";
-    let yaml = shown(text, false);
+    let yaml = effective_yaml(text, false);
     assert!(yaml.contains("password: \"(hidden 1)\""), "{yaml}");
     assert!(yaml.contains("address: \"127.0.0.1:2\""), "{yaml}");
 }
 
 #[test]
-fn one_rule_is_a_configuration_by_itself() {
+fn single_rule_output_is_a_valid_configuration() {
     let text = "workers: 1\nrules:\n  - { name: a, listen: \"127.0.0.1:1\", backends: [\"127.0.0.1:9\"] }\n  - { name: b, listen: \"127.0.0.1:2\", backends: [\"127.0.0.1:9\"] }\n";
     let options = |name: &str| ShowOptions { changed: false, rule: Some(name.to_owned()) };
     let yaml = show(&plan(text), &options("b"), &[]).unwrap().to_yaml();
-    let alone = parse(&yaml, "b.yaml", Path::new("")).unwrap().plan;
-    assert_eq!((alone.rules.len(), &*alone.rules[0].name.0), (1, "b"));
+    let single_rule_plan = parse(&yaml, "b.yaml", Path::new("")).unwrap().plan;
+    assert_eq!((single_rule_plan.rules.len(), &*single_rule_plan.rules[0].name.0), (1, "b"));
     let unknown = show(&plan(text), &options("c"), &[]).unwrap_err();
     assert_eq!(unknown, "there is no rule `c`; the rules are: a, b");
 }
 
 #[test]
-fn backends_are_shown_as_operators_have_changed_them() {
+fn shows_backend_overrides() {
     let text = "rules:
   - name: web
     listen: \"127.0.0.1:8001\"
@@ -213,19 +213,19 @@ fn backends_are_shown_as_operators_have_changed_them() {
     routes:
       - { name: api, match: { path: /a }, backends: [\"127.0.0.1:1\"] }
 ";
-    let of = |pool: &str, port: u16, change| OverriddenBackend {
+    let override_of = |pool: &str, port: u16, change| OverriddenBackend {
         pool: pool.into(),
         backend: format!("127.0.0.1:{port}").parse().unwrap(),
         change,
-        by: "at n2".to_owned(),
+        attribution: "at n2".to_owned(),
     };
     let changes = [
-        of("web", 1, BackendChange::Removed),
-        of("web", 2, BackendChange::Weight(7)),
-        of("web", 3, BackendChange::Drained),
-        of("web/api", 4, BackendChange::Added { weight: 2 }),
+        override_of("web", 1, BackendChange::Removed),
+        override_of("web", 2, BackendChange::Weight(7)),
+        override_of("web", 3, BackendChange::Drained),
+        override_of("web/api", 4, BackendChange::Added { weight: 2 }),
         // This backend has since been added to the file.
-        of("web/api", 1, BackendChange::Added { weight: 2 }),
+        override_of("web/api", 1, BackendChange::Added { weight: 2 }),
     ];
     let shown = show(&plan(text), &ShowOptions::default(), &changes).unwrap();
     let yaml = shown.to_yaml();

@@ -3,15 +3,15 @@
 
 use std::path::{Path, absolute};
 
-use super::defaults::{Fill, fill};
+use super::defaults::{ShownDefault, shown_default};
 use super::overridden::{OverriddenBackend, with_overrides};
 use super::render::{Content, Node, percentage};
 use super::secrets::Secrets;
-use crate::config::file::{Mapping, Yaml};
+use crate::config::file::{File, Mapping, Yaml};
 use crate::config::plan::Plan;
 use crate::config::positions::Positions;
-use crate::config::scalars::{boolean, is_word};
-use crate::config::schema::{self, Key, Kind, Presence};
+use crate::config::scalars::{matches_keyword, parse_bool};
+use crate::config::schema::{Key, Kind, Presence};
 use crate::config::yaml::Position;
 
 /// Controls whether unset keys and keys set to their default are shown.
@@ -26,16 +26,16 @@ pub(super) enum Mode {
 }
 
 /// The context for traversing a file.
-pub(super) struct Walk<'a> {
+pub(super) struct Walker<'a> {
     pub(super) plan: &'a Plan,
     pub(super) positions: &'a Positions,
     pub(super) dir: &'a Path,
-    pub(super) hidden: Secrets,
-    pub(super) overridden: &'a [OverriddenBackend],
+    pub(super) secrets: Secrets,
+    pub(super) overrides: &'a [OverriddenBackend],
 }
 
 /// A value as serialized by the file types, and its default.
-type Filled<'a> = (&'a Yaml, &'a Yaml);
+type CanonicalAndDefault<'a> = (&'a Yaml, &'a Yaml);
 
 /// Keeps the sections and lists of `checked` and removes its scalar values.
 pub(super) fn without_values(checked: &Yaml) -> Yaml {
@@ -53,63 +53,74 @@ pub(super) fn without_values(checked: &Yaml) -> Yaml {
     }
 }
 
-impl Walk<'_> {
+impl Walker<'_> {
     /// Builds the root node.
-    pub(super) fn file(&self, checked: &Yaml, filled: Filled<'_>, mode: Mode) -> Node {
+    pub(super) fn root_node(
+        &self,
+        checked: &Yaml,
+        filled: CanonicalAndDefault<'_>,
+        mode: Mode,
+    ) -> Node {
         let empty = Mapping::new();
         let written = checked.as_mapping().unwrap_or(&empty);
-        Node::of(Content::Section(self.section(schema::FILE, written, filled, "", mode)))
+        Node::new(Content::Section(self.section_entries(File::KEYS, written, filled, "", mode)))
     }
 
-    fn section(
+    fn section_entries(
         &self,
         keys: &'static [Key],
         written: &Mapping,
-        (canonical, default): Filled<'_>,
-        at: &str,
+        (canonical, default): CanonicalAndDefault<'_>,
+        section_field: &str,
         mode: Mode,
     ) -> Vec<(String, Node)> {
         // The defaults of a disabled section are irrelevant.
-        let off = written.get("enabled") == Some(&Yaml::Bool(false));
-        let mode = if off { Mode::Written } else { mode };
-        let mut shown = Vec::new();
+        let is_disabled = written.get("enabled") == Some(&Yaml::Bool(false));
+        let mode = if is_disabled { Mode::Written } else { mode };
+        let mut entries = Vec::new();
         for key in keys {
             let (Presence::Optional(kind)
             | Presence::Guard(kind, _)
             | Presence::Required(kind)
-            | Presence::Listed(kind, _)) = &key.presence
+            | Presence::RequiredUnless(kind, _)) = &key.presence
             else {
                 continue;
             };
-            let field =
-                if at.is_empty() { key.name.to_owned() } else { format!("{at}.{}", key.name) };
-            let own = |filled: &Yaml| filled.get(key.name).cloned().unwrap_or_default();
-            let default = match fill(key.name, at, written, self.plan) {
-                Fill::Default => own(default),
-                Fill::Value(value) => value,
-                Fill::Derived(value) if mode == Mode::Full => {
-                    shown.push((key.name.to_owned(), Node::default(Content::Derived(value))));
+            let field = if section_field.is_empty() {
+                key.name.to_owned()
+            } else {
+                format!("{section_field}.{}", key.name)
+            };
+            let value_in = |filled: &Yaml| filled.get(key.name).cloned().unwrap_or_default();
+            let default = match shown_default(key.name, section_field, written, self.plan) {
+                ShownDefault::Default => value_in(default),
+                ShownDefault::Value(value) => value,
+                ShownDefault::Derived(value) if mode == Mode::Full => {
+                    entries
+                        .push((key.name.to_owned(), Node::from_default(Content::Derived(value))));
                     continue;
                 }
-                Fill::Derived(_) | Fill::Nothing => Yaml::Null,
+                ShownDefault::Derived(_) | ShownDefault::Nothing => Yaml::Null,
             };
             let node = match written.get(key.name) {
-                Some(value) => self.written(kind, value, (&own(canonical), &default), &field, mode),
-                None if mode == Mode::Full => self.default(kind, &default, &field),
+                Some(value) => {
+                    self.explicit_node(kind, value, (&value_in(canonical), &default), &field, mode)
+                }
+                None if mode == Mode::Full => self.default_node(kind, &default, &field),
                 None => None,
             };
-            shown.extend(node.map(|node| (key.name.to_owned(), node)));
+            entries.extend(node.map(|node| (key.name.to_owned(), node)));
         }
-        shown
+        entries
     }
 
     /// Returns `None` if the value is the default and only changes are shown.
-    fn written(
+    fn explicit_node(
         &self,
         kind: &'static Kind,
         value: &Yaml,
-        filled: Filled<'_>,
-        at: &str,
+        filled: CanonicalAndDefault<'_>,
+        field: &str,
         mode: Mode,
     ) -> Option<Node> {
         let (canonical, default) = filled;
@@ -117,7 +128,7 @@ impl Walk<'_> {
         if mode == Mode::Changed && is_scalar && canonical == default && !canonical.is_null() {
             return None;
         }
-        let origin = self.position(at).map(|position| (self.positions, position));
+        let origin = self.position(field).map(|position| (self.positions, position));
         let content = match (kind, value) {
             (
                 Kind::Section(keys)
@@ -126,10 +137,10 @@ impl Walk<'_> {
                 | Kind::TextOr(_, keys),
                 Yaml::Mapping(map),
             ) => {
-                let entries = self.section(keys, map, filled, at, mode);
+                let entries = self.section_entries(keys, map, filled, field, mode);
                 // A section's presence may matter even if it contains only defaults.
                 Content::Section(match entries.is_empty() && !map.is_empty() {
-                    true => self.section(keys, map, filled, at, Mode::Written),
+                    true => self.section_entries(keys, map, filled, field, Mode::Written),
                     false => entries,
                 })
             }
@@ -137,25 +148,32 @@ impl Walk<'_> {
                 Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item),
                 Yaml::Sequence(items),
             ) => {
-                let alone = items.len() == 1 && !self.positions.has(&format!("{at}[0]"));
+                let is_bare_item = items.len() == 1 && !self.positions.has(&format!("{field}[0]"));
                 let node = |(i, value): (usize, &Yaml)| {
-                    let of = |list: &Yaml| match list {
+                    let item_in = |list: &Yaml| match list {
                         Yaml::Sequence(list) => list.get(i).cloned().unwrap_or_default(),
                         // A single item is not serialized as a list.
-                        one => one.clone(),
+                        single => single.clone(),
                     };
-                    let here = if alone { at.to_owned() } else { format!("{at}[{i}]") };
-                    let filled = (&of(canonical), &of(default));
-                    self.item(item, value, filled, &here, mode)
+                    let item_field =
+                        if is_bare_item { field.to_owned() } else { format!("{field}[{i}]") };
+                    let filled = (&item_in(canonical), &item_in(default));
+                    self.item_node(item, value, filled, &item_field, mode)
                 };
                 let items: Vec<Node> = items.iter().enumerate().map(node).collect();
-                Content::List(with_overrides(items, at, self.plan, self.overridden))
+                Content::List(with_overrides(items, field, self.plan, self.overrides))
             }
             (Kind::Map(_, item), Yaml::Mapping(map)) => {
                 let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str().unwrap_or_default();
-                    let nothing = (&Yaml::Null, &Yaml::Null);
-                    let node = self.written(item, value, nothing, &format!("{at}.{name}"), mode)?;
+                    let no_defaults = (&Yaml::Null, &Yaml::Null);
+                    let node = self.explicit_node(
+                        item,
+                        value,
+                        no_defaults,
+                        &format!("{field}.{name}"),
+                        mode,
+                    )?;
                     Some((name.to_owned(), node))
                 };
                 Content::Section(map.iter().filter_map(entry).collect())
@@ -163,78 +181,84 @@ impl Walk<'_> {
             (Kind::Pairs(..) | Kind::PairsOfMore(..), Yaml::Mapping(map)) => {
                 let entry = |(name, value): (&Yaml, &Yaml)| {
                     let name = name.as_str()?;
-                    let at = format!("{at}.{name}");
+                    let header_field = format!("{field}.{name}");
                     let node = match value {
                         Yaml::Sequence(values) => {
                             let values = values.iter().enumerate();
-                            let one = |(i, value): (usize, &Yaml)| {
-                                Some(self.header(name, value.as_str()?, &format!("{at}[{i}]")))
+                            let header_node_at = |(i, value): (usize, &Yaml)| {
+                                Some(self.header_node(
+                                    name,
+                                    value.as_str()?,
+                                    &format!("{header_field}[{i}]"),
+                                ))
                             };
-                            Node::of(Content::List(values.filter_map(one).collect()))
+                            Node::new(Content::List(values.filter_map(header_node_at).collect()))
                         }
-                        value => self.header(name, value.as_str()?, &at),
+                        value => self.header_node(name, value.as_str()?, &header_field),
                     };
                     Some((name.to_owned(), node))
                 };
                 Content::Section(map.iter().filter_map(entry).collect())
             }
-            (_, scalar) => match (self.named(at), scalar) {
-                (Some(named), _) => Content::Variable(self.text(kind, named, scalar, at)),
+            (_, scalar) => match (self.unexpanded_text(field), scalar) {
+                (Some(unexpanded), _) => {
+                    Content::Variable(self.text(kind, unexpanded, scalar, field))
+                }
                 (None, Yaml::String(text)) => {
-                    Content::Scalar(self.text(kind, text, scalar, at).into())
+                    Content::Scalar(self.text(kind, text, scalar, field).into())
                 }
                 (None, other) => Content::Scalar(other.clone()),
             },
         };
-        Some(Node::written(content, origin))
+        Some(Node::from_file(content, origin))
     }
 
     /// Builds the node for a header value, with secrets redacted.
-    fn header(&self, name: &str, value: &str, at: &str) -> Node {
-        Node::of(match self.named(at) {
-            Some(named) => Content::Variable(self.hidden.header(name, named)),
-            None => Content::Scalar(self.hidden.header(name, value).into()),
+    fn header_node(&self, name: &str, value: &str, field: &str) -> Node {
+        Node::new(match self.unexpanded_text(field) {
+            Some(unexpanded) => Content::Variable(self.secrets.redact_header(name, unexpanded)),
+            None => Content::Scalar(self.secrets.redact_header(name, value).into()),
         })
     }
 
-    /// The unexpanded text of the value at `at`, if it uses variables.
-    fn named(&self, at: &str) -> Option<&str> {
-        self.hidden.named(self.position(at)?)
+    /// The unexpanded text of the value at `field`, if it uses variables.
+    fn unexpanded_text(&self, field: &str) -> Option<&str> {
+        self.secrets.unexpanded_at(self.position(field)?)
     }
 
     /// The display form of `text`, with secrets redacted. `value` is its canonical form.
-    fn text(&self, kind: &'static Kind, text: &str, value: &Yaml, at: &str) -> String {
+    fn text(&self, kind: &'static Kind, text: &str, value: &Yaml, field: &str) -> String {
         match kind {
-            Kind::Secret(_) => self.hidden.hide(text),
-            Kind::Path => self.path(text, value.as_str().unwrap_or_default(), at),
-            _ if at.ends_with("health_check.send") => self.hidden.sent(text),
-            Kind::Text(_) | Kind::Verbatim(_) => self.hidden.in_url(text),
+            Kind::Secret(_) => self.secrets.redact(text),
+            Kind::Path => self.path(text, value.as_str().unwrap_or_default(), field),
+            _ if field.ends_with("health_check.send") => self.secrets.redact_payload(text),
+            Kind::Text(_) | Kind::Verbatim(_) => self.secrets.redact_urls(text),
             _ => text.to_owned(),
         }
     }
 
-    /// The position of the field `at`. A shorthand value uses the position of its section.
-    fn position(&self, at: &str) -> Option<Position> {
+    /// The position of `field`. A shorthand value uses the position of its section.
+    fn position(&self, field: &str) -> Option<Position> {
         let fields = &self.positions.fields;
-        fields.get(at).or_else(|| fields.get(at.rsplit_once('.')?.0)).copied()
+        fields.get(field).or_else(|| fields.get(field.rsplit_once('.')?.0)).copied()
     }
 
     /// Builds a list item, which is shown even if it has only default values.
-    fn item(
+    fn item_node(
         &self,
         kind: &'static Kind,
         value: &Yaml,
-        filled: Filled<'_>,
-        at: &str,
+        filled: CanonicalAndDefault<'_>,
+        field: &str,
         mode: Mode,
     ) -> Node {
-        let node = self.written(kind, value, filled, at, mode);
-        let node = node.or_else(|| self.written(kind, value, filled, at, Mode::Written));
-        node.unwrap_or_else(|| Node::of(Content::Scalar(Yaml::Null)))
+        let node = self.explicit_node(kind, value, filled, field, mode);
+        let node = node.or_else(|| self.explicit_node(kind, value, filled, field, Mode::Written));
+        node.unwrap_or_else(|| Node::new(Content::Scalar(Yaml::Null)))
     }
 
     /// Builds the node for a default. Returns `None` if there is no value to show.
-    fn default(&self, kind: &'static Kind, value: &Yaml, at: &str) -> Option<Node> {
+    fn default_node(&self, kind: &'static Kind, value: &Yaml, field: &str) -> Option<Node> {
         let content = match (kind, value) {
             (_, Yaml::Null) => return None,
             (_, Yaml::Sequence(items)) if items.is_empty() => return None,
@@ -242,7 +266,8 @@ impl Walk<'_> {
                 Kind::Section(keys) | Kind::AnyOf(_, keys) | Kind::Shorthand(keys),
                 Yaml::Mapping(_),
             ) => {
-                let entries = self.section(keys, &Mapping::new(), (value, value), at, Mode::Full);
+                let entries =
+                    self.section_entries(keys, &Mapping::new(), (value, value), field, Mode::Full);
                 if entries.is_empty() {
                     return None;
                 }
@@ -251,20 +276,21 @@ impl Walk<'_> {
             (_, Yaml::Mapping(_)) => return None,
             (_, Yaml::Sequence(items)) => {
                 let items = items.iter().cloned();
-                Content::List(items.map(|item| Node::of(Content::Scalar(item))).collect())
+                Content::List(items.map(|item| Node::new(Content::Scalar(item))).collect())
             }
             (Kind::Ratio, Yaml::String(fraction)) => Content::Scalar(percentage(fraction)),
             (_, scalar) => Content::Scalar(scalar.clone()),
         };
-        Some(Node::default(content))
+        Some(Node::from_default(content))
     }
 
     /// Formats a path so that it does not depend on where the output is loaded. `text` is the
     /// written form of `path`.
-    fn path(&self, text: &str, path: &str, at: &str) -> String {
-        let is_output = at == "access_log" || at.ends_with("access_log.output");
+    fn path(&self, text: &str, path: &str, field: &str) -> String {
+        let is_output = field == "access_log" || field.ends_with("access_log.output");
         let words = ["stdout", "stderr", "none"];
-        let word = words.iter().any(|word| is_word(path, word)) || boolean(path) == Some(false);
+        let word =
+            words.iter().any(|word| matches_keyword(path, word)) || parse_bool(path) == Some(false);
         if is_output && word || Path::new(path).is_absolute() {
             return text.to_owned();
         }

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use pulldown_cmark::{Event, Parser};
 
-const PAGE: &str = include_str!("../../../docs/reference.md");
+const REFERENCE_PAGE: &str = include_str!("../../../docs/reference.md");
 const TOP_LEVEL: &str = "Top-level keys";
 /// The sections that describe the keys of a rule, which routes share.
 const RULE_SECTIONS: [&str; 2] = ["rules", "Headers, rewrites and error pages"];
 
-/// Where the keys of a mapping are documented: a heading, and the prefix of their rows.
+/// The location of a mapping's keys in the reference: a heading, and the prefix of their rows.
 pub(super) struct Scope {
     section: &'static str,
     prefix: String,
@@ -52,10 +52,10 @@ impl Reference {
         let section = |text: &'static str| {
             let (heading, body) = text.split_once("\n\n")?;
             let first = body.split("\n\n").next().filter(|first| !first.starts_with('|'));
-            let rows = body.lines().filter_map(row).flatten().collect();
-            Some((heading.trim_matches('`'), Section { introduction: first.map(plain), rows }))
+            let rows = body.lines().filter_map(parse_row).flatten().collect();
+            Some((heading.trim_matches('`'), Section { introduction: first.map(plain_text), rows }))
         };
-        Reference(PAGE.split("\n## ").skip(1).filter_map(section).collect())
+        Reference(REFERENCE_PAGE.split("\n## ").skip(1).filter_map(section).collect())
     }
 
     /// The scope of the keys inside `key`.
@@ -71,37 +71,37 @@ impl Reference {
 
     /// Uses the row of `key`, or else the introduction of its section or the row of its parent.
     pub(super) fn describe(&self, scope: &Scope, key: &str) -> Option<String> {
-        let row = |path: &str| {
+        let find_row = |path: &str| {
             let is_rule = ["rules", "routes"].contains(&scope.section);
             let shared = RULE_SECTIONS.iter().filter(|_| is_rule);
             let mut sections = [&scope.section].into_iter().chain(shared);
             sections.find_map(|section| self.0.get(section)?.rows.get(path))
         };
-        let own_section = self.0.get(key).filter(|_| scope.has_subsections());
-        row(&format!("{}{key}", scope.prefix))
-            .or_else(|| own_section?.introduction.as_ref())
-            .or_else(|| row(scope.prefix.trim_end_matches('.')))
+        let key_section = self.0.get(key).filter(|_| scope.has_subsections());
+        find_row(&format!("{}{key}", scope.prefix))
+            .or_else(|| key_section?.introduction.as_ref())
+            .or_else(|| find_row(scope.prefix.trim_end_matches('.')))
             .cloned()
     }
 }
 
 /// Reads ``| `key`, `other` | default | ... | description |`` as one entry per key.
-fn row(line: &str) -> Option<Vec<(String, String)>> {
+fn parse_row(line: &str) -> Option<Vec<(String, String)>> {
     let cells: Vec<_> = line.strip_prefix("| ")?.strip_suffix(" |")?.split(" | ").collect();
     let [keys, default, .., description] = cells[..] else { return None };
     let description = match default {
-        "None" => plain(description),
+        "None" => plain_text(description),
         _ if default.starts_with("Required") => {
-            format!("{} {}.", plain(description), plain(default))
+            format!("{} {}.", plain_text(description), plain_text(default))
         }
-        _ => format!("{} Default: {}.", plain(description), plain(default)),
+        _ => format!("{} Default: {}.", plain_text(description), plain_text(default)),
     };
     let keys = keys.split('`').skip(1).step_by(2);
     Some(keys.map(|key| (key.replace("[]", ""), description.clone())).collect())
 }
 
 /// Removes links and emphasis, and keeps the backticks around code.
-fn plain(markdown: &str) -> String {
+fn plain_text(markdown: &str) -> String {
     let text = |event| match event {
         Event::Text(text) => Some(text.into_string()),
         Event::Code(code) => Some(format!("`{code}`")),

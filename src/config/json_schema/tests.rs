@@ -5,10 +5,14 @@ use regex::Regex;
 use super::*;
 
 /// Calls `visit` with the path and the kind of every value that has no keys of its own.
-fn leaves(path: &[&'static str], kind: &Kind, visit: &mut dyn FnMut(&[&'static str], &Kind)) {
+fn for_each_leaf(
+    path: &[&'static str],
+    kind: &Kind,
+    visit: &mut dyn FnMut(&[&'static str], &Kind),
+) {
     match kind {
         Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
-            leaves(path, item, visit);
+            for_each_leaf(path, item, visit);
         }
         Kind::Section(keys)
         | Kind::AnyOf(_, keys)
@@ -18,9 +22,9 @@ fn leaves(path: &[&'static str], kind: &Kind, visit: &mut dyn FnMut(&[&'static s
                 if let Presence::Optional(kind)
                 | Presence::Guard(kind, _)
                 | Presence::Required(kind)
-                | Presence::Listed(kind, _) = &key.presence
+                | Presence::RequiredUnless(kind, _) = &key.presence
                 {
-                    leaves(&[path, &[key.name]].concat(), kind, visit);
+                    for_each_leaf(&[path, &[key.name]].concat(), kind, visit);
                 }
             }
         }
@@ -42,9 +46,9 @@ fn description<'a>(root: &'a Value, path: &[&str]) -> &'a str {
 }
 
 #[test]
-fn the_reference_describes_every_key() {
+fn reference_describes_every_key() {
     let (root, mut count, mut missing) = (json_schema(), 0, Vec::new());
-    leaves(&[], &Kind::Section(schema::FILE), &mut |path, _| {
+    for_each_leaf(&[], &Kind::Section(File::KEYS), &mut |path, _| {
         count += 1;
         if description(&root, path).is_empty() {
             missing.push(path.join("."));
@@ -78,7 +82,7 @@ fn patterns_match_every_sample_that_the_parser_accepts() {
                    https://app.internal|tcp://192.0.2.1:80|192.0.2.1|10.0.0.0/8|2001:db8::/32|::1|/|\
                    /café|1.2|1.3|text|GET|200-299|2026-12-01T00:00:00Z";
     let mut checked = 0;
-    leaves(&[], &Kind::Section(schema::FILE), &mut |path, kind| {
+    for_each_leaf(&[], &Kind::Section(File::KEYS), &mut |path, kind| {
         let Kind::Text(parser) = kind else { return };
         let Some(format) = formats::recognize(*parser) else { return };
         let pattern = Regex::new(format.pattern).unwrap();

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 
-use super::{ConfigScalar, is_word};
+use super::{ConfigScalar, matches_keyword};
 use crate::base::{Endpoint, EndpointError, Host};
 use crate::config::error::{Problem, quote};
 
@@ -16,19 +16,21 @@ impl ConfigScalar for SocketAddr {
             return Ok(addr);
         }
         let port = |port: &str| port.parse::<u16>().ok();
-        let known = match text.rsplit_once(':') {
+        let shorthand = match text.rsplit_once(':') {
             None => port(text).map(|port| (Ipv4Addr::UNSPECIFIED, port)),
-            Some(("" | "*", after)) => port(after).map(|port| (Ipv4Addr::UNSPECIFIED, port)),
-            Some((host, after)) if host.eq_ignore_ascii_case("localhost") => {
-                port(after).map(|port| (Ipv4Addr::LOCALHOST, port))
+            Some(("" | "*", port_text)) => {
+                port(port_text).map(|port| (Ipv4Addr::UNSPECIFIED, port))
+            }
+            Some((host, port_text)) if host.eq_ignore_ascii_case("localhost") => {
+                port(port_text).map(|port| (Ipv4Addr::LOCALHOST, port))
             }
             _ => None,
         };
-        if let Some(addr) = known {
+        if let Some(addr) = shorthand {
             return Ok(addr.into());
         }
         let message = format!("{} is not a valid listen address", quote(text));
-        let hint = match (with_brackets(text), text.parse::<IpAddr>()) {
+        let hint = match (parse_unbracketed_ipv6(text), text.parse::<IpAddr>()) {
             (Some(address), _) => format!("write `{address}` in quotes"),
             (None, Ok(ip)) => format!("add a port: `{}`", SocketAddr::new(ip, 8080)),
             _ => "write an IP address and a port: `0.0.0.0:8080` or `[::]:8080`".to_owned(),
@@ -44,8 +46,8 @@ impl ConfigScalar for SocketAddr {
 impl ConfigScalar for Endpoint {
     /// `10.0.0.1:80`, `[::1]:80`, `app.internal:8082`.
     fn parse(text: &str) -> Result<Self, Problem> {
-        let port_wanted = "write a port from 1 to 65535";
-        if let Some(address) = with_brackets(text) {
+        let port_hint = "write a port from 1 to 65535";
+        if let Some(address) = parse_unbracketed_ipv6(text) {
             // The address may be wrong for a second reason, such as `[::]:80`.
             Endpoint::parse(&address.to_string())?;
             let message = format!("{} is an IPv6 address without brackets", quote(text));
@@ -57,7 +59,7 @@ impl ConfigScalar for Endpoint {
                 "write `host:port`, for example `10.0.0.1:8080`",
             ),
             EndpointError::BadPort(_) => {
-                Problem::new(format!("{} has an invalid port", quote(text)), port_wanted)
+                Problem::new(format!("{} has an invalid port", quote(text)), port_hint)
             }
             EndpointError::BadHost(_) => Problem::new(
                 format!("{} has neither an IP address nor a DNS name", quote(text)),
@@ -66,7 +68,7 @@ impl ConfigScalar for Endpoint {
         })?;
         if endpoint.port == 0 {
             let message = format!("{} has port 0, which cannot be connected to", quote(text));
-            return Err(Problem::new(message, port_wanted));
+            return Err(Problem::new(message, port_hint));
         }
         if let Host::Ip(ip) = endpoint.host
             && ip.is_unspecified()
@@ -107,7 +109,8 @@ impl ConfigScalar for BackendAddress {
             _ => {
                 let message = format!("{} has an unsupported scheme", quote(text));
                 // Keep the encryption that the scheme asks for.
-                let uses_tls = ["grpcs", "wss", "tls", "ssl"].iter().any(|s| is_word(scheme, s));
+                let uses_tls =
+                    ["grpcs", "wss", "tls", "ssl"].iter().any(|s| matches_keyword(scheme, s));
                 let prefix = if uses_tls { "https://" } else { "" };
                 let address = rest.split(['/', '?', '#']).next().unwrap_or(rest);
                 return Err(Problem::new(message, backend_hint(&format!("{prefix}{address}"))));
@@ -120,9 +123,9 @@ impl ConfigScalar for BackendAddress {
             let hint = format!("{hint}; use `rewrite_prefix` to change request paths");
             return Err(Problem::new(message, hint));
         }
-        let bare = rest.ends_with(']') || !rest.contains(':');
+        let lacks_port = rest.ends_with(']') || !rest.contains(':');
         let endpoint = match port {
-            Some(port) if bare => Endpoint::parse(&format!("{rest}:{port}"))?,
+            Some(port) if lacks_port => Endpoint::parse(&format!("{rest}:{port}"))?,
             _ => Endpoint::parse(rest)?,
         };
         Ok(BackendAddress { endpoint, tls })
@@ -155,7 +158,7 @@ impl ConfigScalar for IpNet {
 }
 
 /// Reads `::1:8080` as `[::1]:8080`.
-fn with_brackets(text: &str) -> Option<SocketAddr> {
+fn parse_unbracketed_ipv6(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.rsplit_once(':')?;
     Some((ip.parse::<Ipv6Addr>().ok()?, port.parse::<u16>().ok()?).into())
 }
@@ -173,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_may_be_a_port_alone() {
+    fn listen_address_accepts_bare_port() {
         let addr = |text| SocketAddr::read(text).unwrap().to_string();
         for port in [":8080", "*:8080", "8080"] {
             assert_eq!(addr(port), "0.0.0.0:8080", "{port}");
@@ -181,33 +184,33 @@ mod tests {
         assert_eq!(addr("localhost:80"), "127.0.0.1:80");
         let hint = |text| SocketAddr::read(text).unwrap_err().hint;
         assert!(hint("::1").contains("`[::1]:8080`"));
-        for wrong in ["", ":", ":x", "app:80", "70000", "::8080:"] {
-            assert!(SocketAddr::read(wrong).is_err(), "{wrong}");
+        for invalid in ["", ":", ":x", "app:80", "70000", "::8080:"] {
+            assert!(SocketAddr::read(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_backend_may_be_a_url_without_a_path() {
+    fn backend_address_accepts_url_without_path() {
         let read = |text| BackendAddress::read(text).map(|a| (a.endpoint.to_string(), a.tls));
         assert_eq!(read("tcp://a:1"), Ok(("a:1".to_owned(), None)));
         assert_eq!(read("http://a"), Ok(("a:80".to_owned(), Some(false))));
         assert_eq!(read("HTTPS://[::1]"), Ok(("[::1]:443".to_owned(), Some(true))));
         assert!(read("http://a:1/").unwrap_err().hint.contains("`http://a:1`"));
-        for wrong in ["tcp://a", "udp://a:1", "http://", "http://a:0", "://a:1"] {
-            assert!(read(wrong).is_err(), "{wrong}");
+        for invalid in ["tcp://a", "udp://a:1", "http://", "http://a:0", "://a:1"] {
+            assert!(read(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_backend_must_be_reachable() {
+    fn endpoint_rejects_unconnectable_addresses() {
         assert!(Endpoint::read("a.internal:80").is_ok());
-        for wrong in ["127.0.0.1:0", "0.0.0.0:80", "[::]:80", "127.0.0.1", "a b:1", ":80"] {
-            assert!(Endpoint::read(wrong).is_err(), "{wrong}");
+        for invalid in ["127.0.0.1:0", "0.0.0.0:80", "[::]:80", "127.0.0.1", "a b:1", ":80"] {
+            assert!(Endpoint::read(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn networks_drop_their_host_bits_and_an_address_is_a_network_of_one() {
+    fn network_drops_host_bits_and_accepts_single_address() {
         assert_eq!(IpNet::read("10.1.2.3/8").unwrap().to_string(), "10.0.0.0/8");
         assert_eq!(IpNet::read("10.1.2.3").unwrap().to_string(), "10.1.2.3/32");
         assert!(IpNet::read("10.0.0.0/33").is_err());

@@ -8,16 +8,16 @@ pub(in crate::config) fn unescape(text: &str) -> Result<Vec<u8>, Problem> {
     let mut rest = text;
     while let Some((plain, escape)) = rest.split_once('\\') {
         bytes.extend(plain.as_bytes());
-        let mut after = escape.chars();
-        let byte = match after.next() {
+        let mut chars = escape.chars();
+        let byte = match chars.next() {
             Some('r') => b'\r',
             Some('n') => b'\n',
             Some('t') => b'\t',
             Some('0') => 0,
             Some('\\') => b'\\',
-            Some('x') if hex_byte(after.as_str()).is_some() => {
-                let byte = hex_byte(after.as_str()).unwrap_or_default();
-                after.nth(1);
+            Some('x') if hex_byte(chars.as_str()).is_some() => {
+                let byte = hex_byte(chars.as_str()).unwrap_or_default();
+                chars.nth(1);
                 byte
             }
             other => {
@@ -31,7 +31,7 @@ pub(in crate::config) fn unescape(text: &str) -> Result<Vec<u8>, Problem> {
             }
         };
         bytes.push(byte);
-        rest = after.as_str();
+        rest = chars.as_str();
     }
     bytes.extend(rest.as_bytes());
     Ok(bytes)
@@ -48,12 +48,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escapes_stand_for_bytes_that_cannot_be_written() {
+    fn decodes_valid_escapes_and_rejects_others() {
         assert_eq!(unescape(r"PING\r\n").unwrap(), b"PING\r\n");
         assert_eq!(unescape(r"\x00\xfF\0\t\\x41é").unwrap(), b"\x00\xff\0\t\\x41\xc3\xa9");
-        for wrong in [r"\q", r"\x4", r"\xg0", r"a\", r"\x+1", r"\xé"] {
-            let problem = unescape(wrong).unwrap_err();
-            assert!(problem.message.contains("is not a valid escape"), "{wrong}: {problem:?}");
+        for invalid in [r"\q", r"\x4", r"\xg0", r"a\", r"\x+1", r"\xé"] {
+            let problem = unescape(invalid).unwrap_err();
+            assert!(problem.message.contains("is not a valid escape"), "{invalid}: {problem:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! HTTP scalars: status codes, methods and retry conditions.
 
-use super::{ConfigScalar, is_word};
+use super::{ConfigScalar, matches_keyword};
 use crate::config::error::{Problem, quote};
 use crate::http::grpc::GrpcStatus;
 
@@ -48,7 +48,7 @@ pub(in crate::config) enum RetryCause {
 
 impl RetryCause {
     /// The spelling used in the configuration.
-    pub(in crate::config) fn word(self) -> String {
+    pub(in crate::config) fn keyword(self) -> String {
         match self {
             RetryCause::Connect => "connect".to_owned(),
             RetryCause::Refused => "refused".to_owned(),
@@ -60,19 +60,21 @@ impl RetryCause {
 }
 
 impl ConfigScalar for RetryCause {
-    /// `connect`, `rejected`, `503`, `500-599`, `5xx`, `unavailable`.
+    /// `connect`, `refused`, `503`, `500-599`, `5xx`, `unavailable`.
     fn parse(text: &str) -> Result<Self, Problem> {
         let mut failures = GrpcStatus::ALL.into_iter().filter(|status| *status != GrpcStatus::Ok);
-        if let Some(status) = failures.find(|status| is_word(text, &status.name().to_lowercase())) {
+        if let Some(status) =
+            failures.find(|status| matches_keyword(text, &status.name().to_lowercase()))
+        {
             return Ok(RetryCause::Grpc(status));
         }
         let statuses = match text {
-            _ if is_word(text, "connect") => return Ok(RetryCause::Connect),
-            _ if is_word(text, "refused") => return Ok(RetryCause::Refused),
-            _ if is_word(text, "4xx") => Some((400, 499)),
-            _ if is_word(text, "5xx") => Some((500, 599)),
+            _ if matches_keyword(text, "connect") => return Ok(RetryCause::Connect),
+            _ if matches_keyword(text, "refused") => return Ok(RetryCause::Refused),
+            _ if matches_keyword(text, "4xx") => Some((400, 499)),
+            _ if matches_keyword(text, "5xx") => Some((500, 599)),
             _ => Statuses::read(text).ok().and_then(|Statuses(ranges)| match ranges[..] {
-                [one] => Some(one),
+                [range] => Some(range),
                 _ => None,
             }),
         };
@@ -107,8 +109,8 @@ impl ConfigScalar for RetryMethod {
     fn parse(text: &str) -> Result<Self, Problem> {
         let is_upper = |byte: u8| byte.is_ascii_uppercase() || b"-_".contains(&byte);
         match text {
-            _ if is_word(text, "idempotent") => Ok(RetryMethod::Idempotent),
-            _ if is_word(text, "all") => Ok(RetryMethod::All),
+            _ if matches_keyword(text, "idempotent") => Ok(RetryMethod::Idempotent),
+            _ if matches_keyword(text, "all") => Ok(RetryMethod::All),
             _ if !text.is_empty() && text.bytes().all(is_upper) => {
                 Ok(RetryMethod::One(text.to_owned()))
             }
@@ -136,10 +138,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn status_ranges_read_as_written() {
+    fn parses_status_ranges() {
         assert_eq!(Statuses::read("200-299,404").unwrap().0, [(200, 299), (404, 404)]);
-        for wrong in ["", "399-200", "99", "600", "2xx", "200-"] {
-            assert!(Statuses::read(wrong).is_err(), "{wrong}");
+        for invalid in ["", "399-200", "99", "600", "2xx", "200-"] {
+            assert!(Statuses::read(invalid).is_err(), "{invalid}");
         }
     }
 }

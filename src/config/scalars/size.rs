@@ -19,10 +19,10 @@ impl ConfigScalar for Size {
             "MiB" | "Mi" => 20,
             "GiB" | "Gi" => 30,
             "TiB" | "Ti" => 40,
-            _ => return Err(no_size(text)),
+            _ => return Err(invalid_size_error(text)),
         };
         let Some(thousandths) = thousandths(number).filter(|n| shift > 0 || n % 1000 == 0) else {
-            return Err(no_size(text));
+            return Err(invalid_size_error(text));
         };
         u64::try_from((thousandths << shift) / 1000)
             .ok()
@@ -41,7 +41,7 @@ impl ConfigScalar for Size {
 
 impl Size {
     /// Parses a size within `range`. `out_of_range` is the error for any other size, and for an
-    /// ambiguous text that has no reading within the range.
+    /// ambiguous text that has no interpretation within the range.
     pub(in crate::config) fn read_within(
         text: &str,
         range: RangeInclusive<u64>,
@@ -50,8 +50,8 @@ impl Size {
         match Size::read(text) {
             Ok(size) if range.contains(&size.0) => Ok(size),
             Ok(_) => Err(out_of_range),
-            Err(problem) => Err(match readings(text, range.clone()) {
-                Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
+            Err(problem) => Err(match interpretations(text, range.clone()) {
+                Some(valid) if !valid.is_empty() => ambiguous_size_error(text, &valid),
                 None if range.contains(&(10 << 20)) => problem,
                 // The general hint suggests `10MiB`.
                 _ => Problem::new(problem.message, out_of_range.hint),
@@ -62,9 +62,9 @@ impl Size {
 
 /// The error for an invalid or ambiguous size. For example, `10M` is 10485760 bytes in nginx but
 /// 10000000 bytes in SI units.
-fn no_size(text: &str) -> Problem {
-    match readings(text, 0..=u64::MAX) {
-        Some(valid) if !valid.is_empty() => ambiguous(text, &valid),
+fn invalid_size_error(text: &str) -> Problem {
+    match interpretations(text, 0..=u64::MAX) {
+        Some(valid) if !valid.is_empty() => ambiguous_size_error(text, &valid),
         _ => Problem::new(
             format!("{} is not a size", quote(text)),
             "write bytes, or a number with KiB, MiB or GiB, for example `10MiB`",
@@ -72,38 +72,38 @@ fn no_size(text: &str) -> Problem {
     }
 }
 
-fn ambiguous(text: &str, readings: &[String]) -> Problem {
+fn ambiguous_size_error(text: &str, interpretations: &[String]) -> Problem {
     let message = format!("{} may be a decimal or a binary size", quote(text));
-    Problem::new(message, format!("write `{}`", readings.join("` or `")))
+    Problem::new(message, format!("write `{}`", interpretations.join("` or `")))
 }
 
 /// The binary and decimal interpretations of a size such as `10M` that are within `range`.
-fn readings(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>> {
+fn interpretations(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>> {
     let (number, unit) = number_and_unit(text);
     let (prefix, power) = ["K", "M", "G", "T"].into_iter().zip(1..).find(|(prefix, _)| {
         unit.to_ascii_uppercase().strip_prefix(*prefix).is_some_and(|rest| matches!(rest, "" | "B"))
     })?;
     let decimal = number.parse::<u64>().ok()?.checked_mul(1000_u64.pow(power))?;
-    let readings = [format!("{number}{prefix}iB"), decimal.to_string()].into_iter();
+    let interpretations = [format!("{number}{prefix}iB"), decimal.to_string()].into_iter();
     let is_valid = |text: &String| Size::parse(text).is_ok_and(|size| range.contains(&size.0));
-    Some(readings.filter(is_valid).collect())
+    Some(interpretations.filter(is_valid).collect())
 }
 
 /// A number with up to three decimals, times 1000.
 fn thousandths(number: &str) -> Option<u128> {
-    let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
+    let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    if !digits(whole) || !digits(part) || part.len() > 3 {
+    if !digits(integer) || !digits(fraction) || fraction.len() > 3 {
         return None;
     }
-    let part = format!("{part:0<3}").parse::<u128>().ok()?;
+    let fraction = format!("{fraction:0<3}").parse::<u128>().ok()?;
     // Values that overflow a `u64` cannot be valid sizes.
-    whole.parse::<u64>().ok().map(|whole| u128::from(whole) * 1000 + part)
+    integer.parse::<u64>().ok().map(|integer| u128::from(integer) * 1000 + fraction)
 }
 
 fn number_and_unit(text: &str) -> (&str, &str) {
-    let number = |byte: u8| byte.is_ascii_digit() || byte == b'.';
-    let end = text.bytes().position(|byte| !number(byte)).unwrap_or(text.len());
+    let is_numeric = |byte: u8| byte.is_ascii_digit() || byte == b'.';
+    let end = text.bytes().position(|byte| !is_numeric(byte)).unwrap_or(text.len());
     let (digits, unit) = text.split_at(end);
     (digits, unit.trim_start())
 }
@@ -113,14 +113,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_as_written_and_never_overflow() {
+    fn parses_sizes_and_rejects_overflow() {
         let size = |text| Size::read(text).map(|size| size.0).ok();
         assert_eq!(size("10485760"), Some(10 << 20));
         assert_eq!(size("64KiB"), Some(64 << 10));
         assert_eq!(size("10 MiB"), Some(10 << 20));
         assert_eq!(size("10Mi"), Some(10 << 20));
         assert_eq!(size("1.5MiB"), Some(3 << 19));
-        for wrong in [
+        for invalid in [
             "",
             "MiB",
             "-1",
@@ -132,7 +132,7 @@ mod tests {
             "18446744073709551615",
             "99999999999999999999999KiB",
         ] {
-            assert_eq!(size(wrong), None, "{wrong}");
+            assert_eq!(size(invalid), None, "{invalid}");
         }
         let hint = |text| Size::read(text).unwrap_err().hint;
         assert_eq!(hint("10m"), "write `10MiB` or `10000000`");

@@ -43,7 +43,7 @@ pub(in crate::config) fn duration_within(
 }
 
 fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
-    let readings = match error {
+    let interpretations = match error {
         DurationError::NoUnit(number) => {
             [(format!("{number}s"), "seconds"), (format!("{number}ms"), "milliseconds")]
         }
@@ -53,8 +53,9 @@ fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
         }
         DurationError::OutOfRange | DurationError::Unreadable => return error.remedy(),
     };
-    let is_valid = |text: &str| parse_duration(text).is_ok_and(|read| range.contains(&read));
-    match &*readings.iter().filter(|(text, _)| is_valid(text)).collect::<Vec<_>>() {
+    let is_valid =
+        |text: &str| parse_duration(text).is_ok_and(|duration| range.contains(&duration));
+    match &*interpretations.iter().filter(|(text, _)| is_valid(text)).collect::<Vec<_>>() {
         [] => DurationError::Unreadable.remedy(),
         [(text, unit)] => format!("write `{text}` for {unit}"),
         _ => error.remedy(),
@@ -84,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_end_after_a_year() {
+    fn rejects_invalid_durations_and_those_over_a_year() {
         assert_eq!(Duration::read(" 1.5s ").unwrap().as_millis(), 1_500);
-        for wrong in ["", "3sec 2", "400d", "10M", "3"] {
-            assert!(Duration::read(wrong).is_err(), "{wrong}");
+        for invalid in ["", "3sec 2", "400d", "10M", "3"] {
+            assert!(Duration::read(invalid).is_err(), "{invalid}");
         }
     }
 }

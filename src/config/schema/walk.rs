@@ -1,11 +1,11 @@
 //! Visits the text values of a checked configuration together with their schema types.
 
-use super::{FILE, Key, Kind, Presence};
-use crate::config::file::Yaml;
+use super::{Key, Kind, Presence};
+use crate::config::file::{File, Yaml};
 
 /// One text value.
 pub(in crate::config) struct TextValue<'a> {
-    /// Its location, as errors name it: `rules[0].request_headers.set.Host`.
+    /// The field path, as shown in errors: `rules[0].request_headers.set.Host`.
     pub(in crate::config) field: &'a str,
     /// The schema keys that lead to it: `["rules", "request_headers", "set"]`.
     pub(in crate::config) keys: &'a [&'static str],
@@ -15,7 +15,7 @@ pub(in crate::config) struct TextValue<'a> {
 
 /// Calls `visit` for each text in `file`, in schema order.
 pub(in crate::config) fn for_each_text(file: &Yaml, mut visit: impl FnMut(TextValue<'_>)) {
-    Walker { keys: Vec::new(), visit: &mut visit }.section(FILE, file, "");
+    Walker { keys: Vec::new(), visit: &mut visit }.section(File::KEYS, file, "");
 }
 
 struct Walker<'v> {
@@ -29,7 +29,7 @@ impl Walker<'_> {
             let (Presence::Optional(kind)
             | Presence::Guard(kind, _)
             | Presence::Required(kind)
-            | Presence::Listed(kind, _)) = &key.presence
+            | Presence::RequiredUnless(kind, _)) = &key.presence
             else {
                 continue;
             };

@@ -2,12 +2,12 @@
 //! equivalent.
 
 use crate::config::error::Problem;
-use crate::config::scalars::is_word;
+use crate::config::scalars::matches_keyword;
 use crate::config::schema::Key;
 use crate::config::yaml::{SpannedNode, Value};
 
 /// Keys that specify a count.
-const COUNTS: &[&str] = &[
+const COUNT_KEYS: &[&str] = &[
     "limit",
     "requests",
     "request",
@@ -24,7 +24,7 @@ const COUNTS: &[&str] = &[
     "value",
 ];
 /// Keys that specify a time window.
-const SPANS: &[&str] =
+const WINDOW_KEYS: &[&str] =
     &["window", "per", "period", "interval", "unit", "every", "duration", "time", "time_unit"];
 /// Nouns that may appear between the count and the window.
 const NOUNS: &[&str] =
@@ -37,14 +37,14 @@ fn is_rate_limit(keys: &[Key]) -> bool {
 
 /// The key that `name` is an alias for.
 pub(super) fn alias(name: &str, keys: &'static [Key]) -> Option<&'static Key> {
-    let asked = is_word(name, "algorithm") && is_rate_limit(keys);
-    keys.iter().find(|key| asked && key.name == "type")
+    let is_alias = matches_keyword(name, "algorithm") && is_rate_limit(keys);
+    keys.iter().find(|key| is_alias && key.name == "type")
 }
 
 /// Adds a hint to `error` if a section was written as a string that describes a rate.
-pub(super) fn text_alone(error: Problem, keys: &[Key], node: &SpannedNode) -> Problem {
+pub(super) fn with_rate_hint(error: Problem, keys: &[Key], node: &SpannedNode) -> Problem {
     let Value::Scalar { text, .. } = &node.value else { return error };
-    match rate(text).filter(|_| is_rate_limit(keys)) {
+    match parse_rate(text).filter(|_| is_rate_limit(keys)) {
         Some((count, window)) => {
             let window = window.as_deref().unwrap_or("1s");
             Problem::new(error.message, format!("write `{{ limit: {count}, window: {window} }}`"))
@@ -54,8 +54,8 @@ pub(super) fn text_alone(error: Problem, keys: &[Key], node: &SpannedNode) -> Pr
 }
 
 /// The hint for a per-second rate that is not a plain number.
-pub(super) fn of_a_second(text: &str) -> Option<String> {
-    match rate(text)? {
+pub(super) fn per_second_hint(text: &str) -> Option<String> {
+    match parse_rate(text)? {
         (count, Some(window)) if window == "1s" => Some(format!("write `{count}`")),
         (count, Some(window)) => Some(format!("write `limit: {count}` and `window: {window}`")),
         _ => None,
@@ -63,25 +63,28 @@ pub(super) fn of_a_second(text: &str) -> Option<String> {
 }
 
 /// A rate written with foreign keys or values.
-pub(super) struct Foreign {
+pub(super) struct ForeignRate {
     /// The keys that are unknown or have a foreign value.
-    not_ours: Vec<String>,
+    foreign_keys: Vec<String>,
     pub(super) hint: String,
 }
 
-impl Foreign {
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.not_ours.iter().any(|key| key == name)
+impl ForeignRate {
+    pub(super) fn has_key(&self, name: &str) -> bool {
+        self.foreign_keys.iter().any(|key| key == name)
     }
 }
 
 /// The foreign rate in `pairs`. Returns `None` if there is no rate or it is already valid.
-pub(super) fn foreign(keys: &[Key], pairs: &[(SpannedNode, SpannedNode)]) -> Option<Foreign> {
+pub(super) fn find_foreign_rate(
+    keys: &[Key],
+    pairs: &[(SpannedNode, SpannedNode)],
+) -> Option<ForeignRate> {
     if !is_rate_limit(keys) {
         return None;
     }
-    let (mut count, mut window, mut not_ours) = (None, None, Vec::new());
-    let known = |name: &str| keys.iter().any(|key| is_word(name, key.name));
+    let (mut count, mut window, mut foreign_keys) = (None, None, Vec::new());
+    let is_known = |name: &str| keys.iter().any(|key| matches_keyword(name, key.name));
     for (name, value) in pairs {
         let (Value::Scalar { text: name, .. }, Value::Scalar { text, .. }) =
             (&name.value, &value.value)
@@ -89,50 +92,50 @@ pub(super) fn foreign(keys: &[Key], pairs: &[(SpannedNode, SpannedNode)]) -> Opt
             continue;
         };
         let name = name.trim();
-        let is_one = |words: &[&str]| words.iter().any(|word| is_word(name, word));
-        let (number, span) = if is_one(COUNTS) {
-            rate(text)?
-        } else if is_one(SPANS) {
-            window = Some(span(text)?);
-            if !known(name) {
-                not_ours.push(name.to_owned());
+        let is_one_of = |words: &[&str]| words.iter().any(|word| matches_keyword(name, word));
+        let (number, implied_window) = if is_one_of(COUNT_KEYS) {
+            parse_rate(text)?
+        } else if is_one_of(WINDOW_KEYS) {
+            window = Some(parse_window(text)?);
+            if !is_known(name) {
+                foreign_keys.push(name.to_owned());
             }
             continue;
-        } else if let Some(span) = span_of_key(name) {
-            (rate(text)?.0, Some(span))
+        } else if let Some(key_window) = window_of_key(name) {
+            (parse_rate(text)?.0, Some(key_window))
         } else {
             continue;
         };
         if count.replace(number).is_some() {
             return None;
         }
-        if !known(name) || span.is_some() {
-            not_ours.push(name.to_owned());
+        if !is_known(name) || implied_window.is_some() {
+            foreign_keys.push(name.to_owned());
         }
-        window = span.or(window);
+        window = implied_window.or(window);
     }
-    if not_ours.is_empty() {
+    if foreign_keys.is_empty() {
         return None;
     }
     let window = window.as_deref().unwrap_or("1s");
     let hint = format!("write `limit: {}` and `window: {window}`", count?);
-    Some(Foreign { not_ours, hint })
+    Some(ForeignRate { foreign_keys, hint })
 }
 
 /// The window implied by a key such as `rps` or `requests_per_minute`.
-fn span_of_key(name: &str) -> Option<String> {
+fn window_of_key(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase().replace('-', "_");
     match &*name {
         "rps" | "qps" | "cps" => Some("1s".to_owned()),
         "rpm" | "qpm" => Some("1m".to_owned()),
         // These are tidegate's own keys.
         "requests_per_second" | "connections_per_second" => None,
-        other => span(other.rsplit_once("per_")?.1),
+        other => parse_window(other.rsplit_once("per_")?.1),
     }
 }
 
 /// Parses the count and window from `100`, `100/s`, `100r/s` or `100 requests per minute`.
-fn rate(text: &str) -> Option<(u32, Option<String>)> {
+fn parse_rate(text: &str) -> Option<(u32, Option<String>)> {
     let text = text.trim().to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, rest) = text.split_at(digits);
@@ -148,15 +151,15 @@ fn rate(text: &str) -> Option<(u32, Option<String>)> {
                 rest.starts_with([' ', '/']).then_some(rest.trim_start())
             });
             let rest = noun.unwrap_or(rest);
-            let time = ["/", "per ", "every ", "in ", "a "];
-            span(time.iter().find_map(|before| rest.strip_prefix(before))?)?
+            let separators = ["/", "per ", "every ", "in ", "a "];
+            parse_window(separators.iter().find_map(|separator| rest.strip_prefix(separator))?)?
         }
     };
     Some((number, Some(window)))
 }
 
 /// Converts `s`, `minute` or `10s` to duration syntax.
-fn span(text: &str) -> Option<String> {
+fn parse_window(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let digits = text.find(|c: char| !c.is_ascii_digit())?;
     let (number, unit) = text.split_at(digits);

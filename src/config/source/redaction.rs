@@ -9,21 +9,21 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use super::Source;
 use crate::base::redact::{MASK, Syntax, secret_parameters, userinfo_ranges};
 use crate::base::secrecy::{looks_secret, names_secret};
-use crate::config::error::Fault;
+use crate::config::error::ConfigError;
 use crate::config::yaml::{SpannedNode, Value};
 use crate::config::{documents, variables};
 
 /// Secrets are indexed by this many leading bytes. Shorter ones would match ordinary words.
-const PREFIX: usize = 4;
+const PREFIX_LEN: usize = 4;
 
 /// Maximum number of delimiters at which a password is also masked in part.
 const MAX_DELIMITERS: usize = 8;
 
 /// Variables whose names end like this locate a secret rather than contain it.
-const LOCATIONS: [&str; 8] = ["FILE", "PATH", "DIR", "URL", "URI", "HOST", "PORT", "ADDR"];
+const LOCATION_SUFFIXES: [&str; 8] = ["FILE", "PATH", "DIR", "URL", "URI", "HOST", "PORT", "ADDR"];
 
 /// Text that marks a whole value as a private key, as base64-encoded PEM or as an htpasswd line.
-const MARKERS: [&str; 9] = [
+const SECRET_MARKERS: [&str; 9] = [
     "PRIVATE KEY-----",
     "LS0tLS1CRUdJT",
     ":$2",
@@ -47,42 +47,44 @@ impl Redactor {
         Redactor { source, secrets: OnceCell::new() }
     }
 
-    pub(in crate::config) fn mask_in(&self, error: &mut Fault) {
-        let secrets = self.secrets.get_or_init(|| Secrets::of(&self.source));
+    pub(in crate::config) fn mask_error(&self, error: &mut ConfigError) {
+        let secrets = self.secrets.get_or_init(|| Secrets::from_source(&self.source));
         // Variables are not substituted in keys.
         error.field = secrets.mask(&error.field, &|_| false);
         let position = error.line.zip(error.column);
-        let is_near = |uses: &Uses| position.is_none_or(|position| uses.contains(&position));
+        let is_at_use =
+            |uses: &UsePositions| position.is_none_or(|position| uses.contains(&position));
         for text in [&mut error.message, &mut error.hint] {
-            *text = secrets.mask(text, &is_near);
+            *text = secrets.mask(text, &is_at_use);
         }
     }
 }
 
 /// The line and column of each value that uses a variable, and of the keys and collections around it.
-type Uses = HashSet<(u64, u64)>;
+type UsePositions = HashSet<(u64, u64)>;
 
 /// The secrets of a configuration, in lower case.
 #[derive(Default)]
 struct Secrets {
     /// Each secret with its replacement.
-    by_prefix: HashMap<[u8; PREFIX], BTreeMap<String, String>>,
+    by_prefix: HashMap<[u8; PREFIX_LEN], BTreeMap<String, String>>,
     /// Variable values that may also be ordinary words of a message. They are masked only where the
     /// variable is used: elsewhere, a reader could infer the value from the missing word.
-    words: HashMap<String, Uses>,
+    words: HashMap<String, UsePositions>,
 }
 
 impl Secrets {
-    fn of(source: &Source) -> Secrets {
+    fn from_source(source: &Source) -> Secrets {
         let mut secrets = Secrets::default();
         // Syntax errors do not quote values.
         let Ok((mut tree, _)) = documents::parse(source.texts()) else { return secrets };
-        let mut used = BTreeMap::new();
-        find_uses(&tree, &mut Vec::new(), &mut used);
-        variables::fill(&mut tree, &|name| source.variable(name));
+        let mut uses_by_variable = BTreeMap::new();
+        find_uses(&tree, &mut Vec::new(), &mut uses_by_variable);
+        variables::substitute(&mut tree, &|name| source.variable(name));
         secrets.collect(&tree, "");
-        for (name, uses) in used {
-            let is_location = LOCATIONS.iter().any(|end| name.to_ascii_uppercase().ends_with(end));
+        for (name, uses) in uses_by_variable {
+            let is_location =
+                LOCATION_SUFFIXES.iter().any(|suffix| name.to_ascii_uppercase().ends_with(suffix));
             let value = source.variable(&name).filter(|_| names_secret(&name) && !is_location);
             let Some(value) = value else { continue };
             let value = value.to_string_lossy().trim().to_ascii_lowercase();
@@ -133,7 +135,7 @@ impl Secrets {
                 self.add(&value[start..], format!("{scheme}{MASK}"));
             }
         }
-        let is_marked = MARKERS.iter().any(|marker| value.contains(marker));
+        let is_marked = SECRET_MARKERS.iter().any(|marker| value.contains(marker));
         if is_marked || names_secret(key) && looks_secret(value) {
             self.add(value, MASK.to_owned());
         }
@@ -148,13 +150,13 @@ impl Secrets {
         }
     }
 
-    /// `is_near` decides whether the message concerns one of the uses of a variable.
-    fn mask(&self, message: &str, is_near: &dyn Fn(&Uses) -> bool) -> String {
+    /// `is_at_use` decides whether the message concerns one of the uses of a variable.
+    fn mask(&self, message: &str, is_at_use: &dyn Fn(&UsePositions) -> bool) -> String {
         let lower = message.to_ascii_lowercase();
         let (mut masked, mut copied) = (String::new(), 0);
         for (start, _) in message.char_indices() {
             if start >= copied
-                && let Some((length, replacement)) = self.longest_at(&lower[start..], is_near)
+                && let Some((length, replacement)) = self.longest_match(&lower[start..], is_at_use)
             {
                 masked.extend([&message[copied..start], replacement]);
                 copied = start + length;
@@ -165,39 +167,52 @@ impl Secrets {
 
     /// The length and the replacement of the secret that `text` starts with. A long value is quoted
     /// only in part, followed by an ellipsis.
-    fn longest_at(&self, text: &str, is_near: &dyn Fn(&Uses) -> bool) -> Option<(usize, &str)> {
-        let candidates = self.by_prefix.get(text.as_bytes().first_chunk::<PREFIX>()?)?;
+    fn longest_match(
+        &self,
+        text: &str,
+        is_at_use: &dyn Fn(&UsePositions) -> bool,
+    ) -> Option<(usize, &str)> {
+        let candidates = self.by_prefix.get(text.as_bytes().first_chunk::<PREFIX_LEN>()?)?;
         let matches = candidates.iter().filter_map(|(secret, replacement)| {
-            let same = text.chars().zip(secret.chars()).take_while(|(a, b)| a == b);
-            let length: usize = same.map(|(character, _)| character.len_utf8()).sum();
+            let common_prefix = text.chars().zip(secret.chars()).take_while(|(a, b)| a == b);
+            let length: usize = common_prefix.map(|(character, _)| character.len_utf8()).sum();
             let is_match = length == secret.len() || text[length..].starts_with('…');
-            let applies = is_match && self.words.get(secret).is_none_or(is_near);
+            let applies = is_match && self.words.get(secret).is_none_or(is_at_use);
             applies.then_some((length, replacement.as_str()))
         });
         matches.max_by_key(|(length, _)| *length)
     }
 }
 
-/// Records the uses of each variable in `node`. `around` contains the positions that lead to `node`.
-fn find_uses(node: &SpannedNode, around: &mut Vec<(u64, u64)>, used: &mut BTreeMap<String, Uses>) {
-    around.push((node.position.line, node.position.column));
+/// Records the uses of each variable in `node`. `ancestors` holds the positions that lead to it.
+fn find_uses(
+    node: &SpannedNode,
+    ancestors: &mut Vec<(u64, u64)>,
+    uses_by_variable: &mut BTreeMap<String, UsePositions>,
+) {
+    ancestors.push((node.position.line, node.position.column));
     match &node.value {
         Value::Scalar { text, .. } => {
             let mut rest = text.as_str();
-            while let Some(variable) = variables::first(rest) {
-                used.entry(variable.name.to_owned()).or_default().extend(around.iter().copied());
+            while let Some(variable) = variables::find_first(rest) {
+                uses_by_variable
+                    .entry(variable.name.to_owned())
+                    .or_default()
+                    .extend(ancestors.iter().copied());
                 rest = variable.after;
             }
         }
-        Value::List(items) => items.iter().for_each(|item| find_uses(item, around, used)),
+        Value::List(items) => {
+            items.iter().for_each(|item| find_uses(item, ancestors, uses_by_variable))
+        }
         Value::Map(pairs) => {
             for (key, value) in pairs {
-                around.push((key.position.line, key.position.column));
-                find_uses(value, around, used);
-                around.pop();
+                ancestors.push((key.position.line, key.position.column));
+                find_uses(value, ancestors, uses_by_variable);
+                ancestors.pop();
             }
         }
         Value::Null | Value::Unresolved(_) => {}
     }
-    around.pop();
+    ancestors.pop();
 }

@@ -16,7 +16,7 @@ pub(super) use crate::net::tls::ocsp;
 const DAY: u64 = 24 * 3600;
 /// The serial number of all certificates by default.
 const SERIAL: [u8; 2] = [0x0a, 1];
-const NAME: &str = "test";
+const COMMON_NAME: &str = "test";
 
 /// The properties of a certificate to write.
 pub(super) struct CertificateSpec<'a> {
@@ -45,7 +45,7 @@ impl Default for CertificateSpec<'_> {
 }
 
 /// A key algorithm other than the default.
-pub(super) static OTHER_KIND: &SignatureAlgorithm = &PKCS_ED25519;
+pub(super) static OTHER_ALGORITHM: &SignatureAlgorithm = &PKCS_ED25519;
 
 impl CertificateSpec<'_> {
     /// Writes `stem`.crt and `stem`.key.
@@ -53,13 +53,13 @@ impl CertificateSpec<'_> {
         let key = KeyPair::generate_for(self.algorithm).unwrap();
         let names: Vec<String> = self.names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
-        params.distinguished_name.push(DnType::CommonName, NAME);
+        params.distinguished_name.push(DnType::CommonName, COMMON_NAME);
         params.serial_number = Some(self.serial.to_vec().into());
         params.extended_key_usages = self.purposes.to_vec();
         let today = (time::unix_ms() / 1000 / DAY) as i64;
         let day = |day: i64| {
-            let since = std::time::Duration::from_secs((today + day) as u64 * DAY);
-            date_time_ymd(1970, 1, 1) + since
+            let since_epoch = std::time::Duration::from_secs((today + day) as u64 * DAY);
+            date_time_ymd(1970, 1, 1) + since_epoch
         };
         (params.not_before, params.not_after) = (day(self.from_day), day(self.until_day));
         let certificate = params.self_signed(&key).unwrap();
@@ -77,19 +77,19 @@ pub(super) fn write(stem: &Path, names: &[&str]) {
 
 /// Writes an empty CRL for the issuer of all test certificates.
 pub(super) fn write_crl(file: &Path) {
-    write_list(file, NAME, 2120);
+    write_crl_for(file, COMMON_NAME, 2120);
 }
 
 /// Writes an empty CRL for `issuer`, valid until the year `until`. It is signed with `ca.key` from
 /// the same directory, if that file exists.
-pub(super) fn write_list(file: &Path, issuer: &str, until: i32) {
-    let own = fs::read_to_string(file.with_file_name("ca.key"));
-    let key = own.map_or_else(|_| KeyPair::generate(), |key| KeyPair::from_pem(&key)).unwrap();
+pub(super) fn write_crl_for(file: &Path, issuer: &str, until: i32) {
+    let ca_key = fs::read_to_string(file.with_file_name("ca.key"));
+    let key = ca_key.map_or_else(|_| KeyPair::generate(), |key| KeyPair::from_pem(&key)).unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::CommonName, issuer);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::CrlSign];
-    let list = CertificateRevocationListParams {
+    let crl = CertificateRevocationListParams {
         this_update: date_time_ymd(2020, 1, 1),
         next_update: date_time_ymd(until, 1, 1),
         crl_number: 1.into(),
@@ -97,26 +97,26 @@ pub(super) fn write_list(file: &Path, issuer: &str, until: i32) {
         revoked_certs: Vec::new(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
-    let list = list.signed_by(&Issuer::new(params, key)).unwrap();
-    fs::write(file, list.pem().unwrap()).unwrap();
+    let crl = crl.signed_by(&Issuer::new(params, key)).unwrap();
+    fs::write(file, crl.pem().unwrap()).unwrap();
 }
 
 /// Writes an OCSP response about every certificate that [`write()`] made.
 pub(super) fn write_ocsp(file: &Path) {
-    write_response(file, ocsp::GOOD, None);
+    write_ocsp_response(file, ocsp::GOOD, None);
 }
 
 /// Writes an OCSP response with this status, valid until `next_update`.
-pub(super) fn write_response(file: &Path, status: &[u8], next_update: Option<&str>) {
+pub(super) fn write_ocsp_response(file: &Path, status: &[u8], next_update: Option<&str>) {
     fs::write(file, ocsp::response(&SERIAL, status, next_update)).unwrap();
 }
 
-/// Writes every TLS file that `text` references, under `dir`.
-pub(super) fn write_all_of(text: &str, dir: &Path) {
+/// Writes every TLS file and error page that `text` references, under `dir`.
+pub(super) fn write_referenced_files(text: &str, dir: &Path) {
     let words = text.split(|c: char| c.is_whitespace() || "{}[],\"".contains(c));
     for file in words.map(|word| dir.join(word.trim_start_matches("./"))) {
         fs::create_dir_all(file.parent().unwrap_or(dir)).unwrap();
-        match file.extension().and_then(|ending| ending.to_str()) {
+        match file.extension().and_then(|extension| extension.to_str()) {
             Some("crt") if !file.exists() => {
                 let names = ["localhost", "*.example.com", "www.example.com"];
                 write(&file.with_extension(""), &names);

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn disabled_http_sections_are_valid_on_a_tcp_rule() {
-    let digest = good(&rule("")).plan.digest;
+    let digest = load_valid(&rule("")).plan.digest;
     for section in [
         "compression: { enabled: false }",
         "compression: { enabled: False, algorithms: [deflate], level: 5, min_size: 1k }",
@@ -13,8 +13,8 @@ fn disabled_http_sections_are_valid_on_a_tcp_rule() {
         "cache: { enabled: false, size: 1G }",
         "auth: { enabled: false }",
     ] {
-        let loaded = good(&rule(section));
+        let loaded = load_valid(&rule(section));
         assert_eq!((&loaded.plan.digest, &loaded.warnings), (&digest, &Vec::new()), "{section}");
     }
-    assert!(reported(&rule("compression: {}"))[0].contains("not supported on a TCP rule"));
+    assert!(error_lines(&rule("compression: {}"))[0].contains("not supported on a TCP rule"));
 }

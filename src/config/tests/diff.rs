@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use super::guards::{Place, positions};
+use super::guards::{KeySite, key_sites};
 use super::*;
 use crate::base::RuleName;
 use crate::cluster::transport::keyring::{Key, KeyId, Keyring};
-use crate::config::effective::diff::{Basis, Parsed, compare, diff};
+use crate::config::effective::diff::{CompareMode, ParsedConfig, compare, diff};
 use crate::config::schema::{Kind, Word};
 
 /// Pairs of values with different meanings. Each text key accepts at least one pair.
@@ -27,8 +27,8 @@ const TEXTS: &[[&str; 2]] = &[
 ];
 
 /// Two different valid values of a key; `None` for a section, whose keys are tested instead.
-fn two_values(place: &Place) -> Option<[String; 2]> {
-    let pair = match place.item_kind() {
+fn two_values(site: &KeySite) -> Option<[String; 2]> {
+    let pair = match site.item_kind() {
         Kind::Section(_) | Kind::AnyOf(..) | Kind::Shorthand(_) | Kind::TextOr(..) => return None,
         Kind::Bool => ["true", "false"],
         Kind::Int(min, _) => return Some([min.to_string(), (min + 1).to_string()]),
@@ -36,11 +36,11 @@ fn two_values(place: &Place) -> Option<[String; 2]> {
         Kind::Words([Word::Name(first), Word::Name(second), ..]) => [*first, *second],
         Kind::Pairs(..) | Kind::PairsOfMore(..) => ["{ a: b }", "{ a: c }"],
         Kind::Map(..) => ["{ 503: a.html }", "{ 503: b.html }"],
-        _ if place.key.name == "allow_methods" => ["[]", "TRACE"],
+        _ if site.key.name == "allow_methods" => ["[]", "TRACE"],
         _ => {
             let mut pairs = TEXTS.iter().map(|pair| pair.map(|text| format!("\"{text}\"")));
-            let valid = pairs.find(|pair| pair.iter().all(|text| place.reported(text).is_empty()));
-            return Some(valid.unwrap_or_else(|| panic!("add values for {}", place.field)));
+            let valid = pairs.find(|pair| pair.iter().all(|text| site.errors_for(text).is_empty()));
+            return Some(valid.unwrap_or_else(|| panic!("add values for {}", site.field)));
         }
     };
     Some(pair.map(str::to_owned))
@@ -61,39 +61,40 @@ fn with_required_keys(mut text: String) -> String {
 }
 
 /// Parses a file that need not be complete.
-fn parsed(text: String) -> Parsed {
+fn parse_partial(text: String) -> ParsedConfig {
     let (source, _) = Source::record(vec![(String::new(), text)], &|_| None, |_, _| {
-        Err(Faults::new("lb.yaml", Vec::new()))
+        Err(ConfigErrors::new("lb.yaml", Vec::new()))
     });
-    let mut written = Written::default();
+    let mut written = PlanSource::default();
     written.source = source;
-    Parsed::of(&written).unwrap()
+    ParsedConfig::from_source(&written).unwrap()
 }
 
 #[test]
-fn a_change_of_any_key_in_the_schema_is_reported() {
+fn reports_change_of_any_schema_key() {
     let name = RuleName::from("web");
-    let (mut tested, mut wrong) = (0, Vec::new());
-    for place in positions() {
-        let Some(values) = two_values(&place) else { continue };
-        let [old, new] = values.map(|value| parsed(with_required_keys(place.file(&value))));
-        let (field, paths) = match place.field.strip_prefix("rules[0].") {
+    let (mut tested, mut failures) = (0, Vec::new());
+    for site in key_sites() {
+        let Some(values) = two_values(&site) else { continue };
+        let [old, new] =
+            values.map(|value| parse_partial(with_required_keys(site.config_with(&value))));
+        let (field, paths) = match site.field.strip_prefix("rules[0].") {
             Some(field) => {
-                let mut diff = compare(&old, &new, &[(&name, 0, 0)], Basis::Canonical);
+                let mut diff = compare(&old, &new, &[(&name, 0, 0)], CompareMode::Canonical);
                 (field, diff.rules.remove(&name).unwrap_or_default())
             }
-            None => (&*place.field, compare(&old, &new, &[], Basis::Canonical).global),
+            None => (&*site.field, compare(&old, &new, &[], CompareMode::Canonical).global),
         };
         // A disabled section counts as absent, and both keys for a rate are one setting.
         let field = field.strip_suffix(".enabled").unwrap_or(field);
         let field = field.replace("connections_per", "requests_per").replace("[0]", "");
         let is_expected = |path: &String| path.replace("[0]", "").starts_with(&field);
         if paths.is_empty() || !paths.iter().all(is_expected) {
-            wrong.push(format!("{}: {paths:?}", place.field));
+            failures.push(format!("{}: {paths:?}", site.field));
         }
         tested += 1;
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
     assert!(tested > 250, "{tested}");
 }
 

@@ -7,7 +7,7 @@ use super::*;
 struct Dir(tempfile::TempDir);
 
 impl Dir {
-    fn of(files: &[(&str, &str)]) -> Dir {
+    fn with_files(files: &[(&str, &str)]) -> Dir {
         let dir = tempfile::tempdir().unwrap();
         files.iter().for_each(|(name, text)| fs::write(dir.path().join(name), text).unwrap());
         Dir(dir)
@@ -26,9 +26,9 @@ const DB: (&str, &str) =
     ("20-db.yml", "Rules: { name: db, listen: \":5432\", backends: [\"127.0.0.1:2\"] }\n");
 
 #[test]
-fn the_rules_of_all_files_are_joined_in_the_order_of_their_names() {
+fn merges_rules_in_file_name_order() {
     // Files left by editors and ConfigMap mounts are ignored, as are comment-only files.
-    let dir = Dir::of(&[
+    let dir = Dir::with_files(&[
         DB,
         WEB,
         NODE,
@@ -42,26 +42,26 @@ fn the_rules_of_all_files_are_joined_in_the_order_of_their_names() {
     assert_eq!(rules, ["web", "db"]);
     assert_eq!(plan.admin.token.as_deref(), Some("secret"));
 
-    let one = tempfile::tempdir().unwrap();
-    let file = one.path().join("lb.yaml");
-    fs::write(one.path().join("token"), "secret").unwrap();
+    let single_file_dir = tempfile::tempdir().unwrap();
+    let file = single_file_dir.path().join("lb.yaml");
+    fs::write(single_file_dir.path().join("token"), "secret").unwrap();
     fs::write(&file, [NODE.1, WEB.1, "  - ", &DB.1["Rules: ".len()..]].concat()).unwrap();
     assert_eq!(load(&file).unwrap().plan.digest, plan.digest);
 }
 
 #[test]
-fn every_fault_and_warning_names_its_file() {
-    let dir = Dir::of(&[
+fn errors_and_warnings_name_their_file() {
+    let dir = Dir::with_files(&[
         ("a.yaml", "log: { level: loud }\n"),
         ("b.yaml", "\nrules:\n  - { name: b, listen: \":1\", listen: \":2\", backends: [x] }\n"),
         ("c.yaml", "rules:\n  - { name: c, listen: \":3\" }\n"),
     ]);
     let errors = dir.load().unwrap_err();
-    let places: Vec<_> = errors.lines().map(|line| line.split(": ").next().unwrap()).collect();
-    assert_eq!(places, ["a.yaml:1:15", "b.yaml:3:30", "b.yaml:3:55", "c.yaml:2:5"], "{errors}");
+    let locations: Vec<_> = errors.lines().map(|line| line.split(": ").next().unwrap()).collect();
+    assert_eq!(locations, ["a.yaml:1:15", "b.yaml:3:30", "b.yaml:3:55", "c.yaml:2:5"], "{errors}");
     assert!(errors.contains("first on line 3"), "{errors}");
 
-    let dir = Dir::of(&[
+    let dir = Dir::with_files(&[
         WEB,
         (
             "b.yaml",
@@ -69,22 +69,29 @@ fn every_fault_and_warning_names_its_file() {
         ),
     ]);
     let loaded = dir.load().unwrap();
-    assert!(loaded.warnings.iter().all(|warning| warning.in_file("x").contains("b.yaml:1:")));
+    assert!(
+        loaded.warnings.iter().all(|warning| warning.format_with_file("x").contains("b.yaml:1:"))
+    );
     assert_ne!(loaded.warnings, []);
 }
 
 #[test]
-fn what_there_may_be_one_of_stands_in_one_file() {
+fn rejects_duplicate_sections_and_invalid_files() {
     let log = "log: { level: info }\n";
-    let twice =
-        Dir::of(&[WEB, ("a.yaml", log), ("b.yaml", log), ("c.yaml", "- 1\n"), ("d.yaml", "a: [")]);
-    let errors = twice.load().unwrap_err();
+    let dir = Dir::with_files(&[
+        WEB,
+        ("a.yaml", log),
+        ("b.yaml", log),
+        ("c.yaml", "- 1\n"),
+        ("d.yaml", "a: ["),
+    ]);
+    let errors = dir.load().unwrap_err();
     let errors: Vec<_> = errors.lines().collect();
     assert_eq!(errors.len(), 3, "{errors:?}");
     assert!(errors[0].starts_with("b.yaml:1:1: `log` is already set in "), "{errors:?}");
     assert!(errors[1].starts_with("c.yaml:1:1: "), "{errors:?}");
     assert!(errors[2].starts_with("d.yaml:"), "{errors:?}");
 
-    let empty = Dir::of(&[("lb.conf", log)]).load().unwrap_err();
+    let empty = Dir::with_files(&[("lb.conf", log)]).load().unwrap_err();
     assert!(empty.ends_with("add a file with at least `rules:`"), "{empty}");
 }

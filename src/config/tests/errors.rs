@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn all_faults_show_at_once_in_the_order_of_the_file() {
+fn reports_all_errors_in_one_pass() {
     let text = r#"
 workers: 0
 shutdown_timout: 30s
@@ -65,21 +65,21 @@ cluster: { bind_addr: "9.9.9.9:9090", peers: ["n2"], advertise_addr: "0.0.0.0:90
 31 cluster.bind_addr: 9.9.9.9 is a public address, and gossip without `keys_file` is plaintext
 31 cluster.peers[0]: `n2` has no port
 31 cluster.advertise_addr: `0.0.0.0:9090` is not an address that peers can reach";
-    let mut reported = reported(text);
+    let mut reported = error_lines(text);
     let mut expected: Vec<_> = expected.lines().map(str::to_owned).collect();
     // The order of errors at the same position is unspecified.
     reported.sort();
     expected.sort();
     assert_eq!(reported, expected);
-    for error in &bad(text) {
+    for error in &load_invalid(text) {
         assert!(!error.hint.is_empty(), "{error:?}");
         assert!(error.line.is_some() && error.column.is_some(), "{error:?}");
     }
 }
 
 #[test]
-fn the_most_similar_key_or_word_is_named() {
-    for (text, near) in [
+fn suggests_closest_key_or_value() {
+    for (text, suggestion) in [
         ("ratelimit: {}", "rate_limit"),
         // Also a key of `bandwidth_limit`.
         ("backend: 10.0.0.1:80", "backends"),
@@ -92,32 +92,32 @@ fn the_most_similar_key_or_word_is_named() {
         ("balance: round", "weighted_round_robin"),
         ("balance: least", "least_connections"),
     ] {
-        let errors = bad(&rule(text));
+        let errors = load_invalid(&rule(text));
         let hint = &errors.iter().next().unwrap().hint;
-        assert!(hint.contains(&format!("did you mean `{near}`")), "{text}: {hint}");
+        assert!(hint.contains(&format!("did you mean `{suggestion}`")), "{text}: {hint}");
     }
-    let errors = bad(&rule("zzz: 1"));
+    let errors = load_invalid(&rule("zzz: 1"));
     assert!(errors.iter().next().unwrap().hint.contains("valid keys: name, listen"));
-    let errors = bad(&rule("connection_limit: 100"));
+    let errors = load_invalid(&rule("connection_limit: 100"));
     assert!(errors.iter().next().unwrap().hint.contains("valid keys: per_client, total"));
 }
 
 #[test]
-fn what_comes_later_is_refused_by_name() {
-    let cache = reported(&rule("cache: { enabled: true }"));
+fn rejects_reserved_keys_as_unsupported() {
+    let cache = error_lines(&rule("cache: { enabled: true }"));
     assert_eq!(cache.len(), 1, "{cache:?}");
     assert!(cache[0].contains("rules[0].cache: "), "{cache:?}");
     assert!(cache[0].contains("is not supported yet"), "{cache:?}");
     let zone = "rules: [{ listen: \"0.0.0.0:80\", backends: [{ address: \"a:1\", zone: a }] }]";
-    assert!(reported(zone)[0].contains("is not supported yet"), "{:?}", reported(zone));
+    assert!(error_lines(zone)[0].contains("is not supported yet"), "{:?}", error_lines(zone));
     assert!(
-        reported(&format!("{}tracing: {{ sample: 1% }}\n", rule("")))[0]
+        error_lines(&format!("{}tracing: {{ sample: 1% }}\n", rule("")))[0]
             .contains("is not supported")
     );
 }
 
 #[test]
-fn a_value_that_changes_nothing_is_accepted() {
+fn accepts_no_op_values() {
     for text in [
         "health_check:",
         "tls: { enabled: false, cert: a.crt }",
@@ -128,13 +128,13 @@ fn a_value_that_changes_nothing_is_accepted() {
         "backend_connection_limit: { limit: 100, scope: node }",
         "rate_limit: { requests_per_second: 5, consistency: auto, on_partition: full, on_isolated: local_full }",
     ] {
-        good(&rule(text));
+        load_valid(&rule(text));
     }
 }
 
 #[test]
-fn two_rules_on_one_address_are_a_fault_that_names_both() {
-    let two = |a: &str, b: &str| {
+fn listener_conflict_names_both_rules() {
+    let two_rules = |a: &str, b: &str| {
         format!(
             "rules:\n  - name: one\n    listen: {a}\n    backends: [\"b:1\"]\n  - name: two\n    listen: {b}\n    backends: [\"b:1\"]\n"
         )
@@ -145,55 +145,56 @@ fn two_rules_on_one_address_are_a_fault_that_names_both() {
         ("\"10.0.0.1:80\"", "\"0.0.0.0:80\""),
         ("\"[::]:80\"", "\"10.0.0.1:80\""),
     ] {
-        let reported = reported(&two(a, b));
+        let reported = error_lines(&two_rules(a, b));
         assert_eq!(reported.len(), 1, "{a} {b}: {reported:?}");
         assert!(reported[0].starts_with("6 rules[1].listen"), "{reported:?}");
         assert!(reported[0].contains("`one`") && reported[0].contains("`two`"), "{reported:?}");
     }
-    good(&two("\"10.0.0.1:80\"", "\"10.0.0.2:80\""));
-    good(&two("\"127.0.0.1:0\"", "\"127.0.0.2:0\""));
-    let both = good(&two("[\"[::]:80\", \"0.0.0.0:80\"]", "\"10.0.0.1:81\"")).plan;
-    assert!(both.rules[0].listen[0].is_ipv4(), "beside [::], IPv4 must be bound first");
+    load_valid(&two_rules("\"10.0.0.1:80\"", "\"10.0.0.2:80\""));
+    load_valid(&two_rules("\"127.0.0.1:0\"", "\"127.0.0.2:0\""));
+    let dual_stack =
+        load_valid(&two_rules("[\"[::]:80\", \"0.0.0.0:80\"]", "\"10.0.0.1:81\"")).plan;
+    assert!(dual_stack.rules[0].listen[0].is_ipv4(), "beside [::], IPv4 must be bound first");
     // A listener is identified by its configured address.
-    assert!(reported(&two("\"127.0.0.1:0\"", "\"127.0.0.1:0\""))[0].contains("already"));
+    assert!(error_lines(&two_rules("\"127.0.0.1:0\"", "\"127.0.0.1:0\""))[0].contains("already"));
     assert!(
-        reported(&two("[\"10.0.0.1:80\", \"10.0.0.1:80\"]", "\"10.0.0.1:81\""))[0]
+        error_lines(&two_rules("[\"10.0.0.1:80\", \"10.0.0.1:80\"]", "\"10.0.0.1:81\""))[0]
             .contains("twice")
     );
 }
 
 #[test]
-fn a_rule_that_would_connect_to_itself_is_refused() {
+fn rejects_proxy_loop() {
     for (listen, backend) in [
         ("127.0.0.1:8080", "127.0.0.1:8080"),
         ("0.0.0.0:8080", "127.0.0.1:8080"),
         ("[::]:8080", "127.0.0.1:8080"),
     ] {
         let text = format!("rules: [{{ listen: \"{listen}\", backends: [\"{backend}\"] }}]");
-        assert!(reported(&text)[0].contains("a loop"), "{listen} {backend}");
+        assert!(error_lines(&text)[0].contains("a loop"), "{listen} {backend}");
     }
-    good("rules: [{ listen: \"127.0.0.1:8080\", backends: [\"127.0.0.2:8080\"] }]");
+    load_valid("rules: [{ listen: \"127.0.0.1:8080\", backends: [\"127.0.0.2:8080\"] }]");
 }
 
 #[test]
-fn a_conflict_with_the_push_pull_listener_names_both() {
-    let cluster = |more: &str| {
+fn sync_listener_conflict_names_both_listeners() {
+    let cluster = |extra: &str| {
         format!(
-            "rules: [{{ name: web, listen: \"127.0.0.1:9911\", backends: [\"a:1\"] }}]\ncluster: {{ {more} }}\n"
+            "rules: [{{ name: web, listen: \"127.0.0.1:9911\", backends: [\"a:1\"] }}]\ncluster: {{ {extra} }}\n"
         )
     };
     // The cluster also listens on TCP; UDP alone would not conflict with a rule.
-    let found = reported(&cluster("bind_addr: \"0.0.0.0:9911\""));
+    let found = error_lines(&cluster("bind_addr: \"0.0.0.0:9911\""));
     assert_eq!(found.len(), 1, "{found:?}");
-    let both = "9911 of rule `web` conflicts with `cluster.sync_addr` (0.0.0.0:9911)";
-    assert!(found[0].contains("rules[0].listen: ") && found[0].contains(both), "{found:?}");
-    let found = reported(&cluster("sync_addr: \"0.0.0.0:9911\""));
-    assert!(found.len() == 1 && found[0].contains(both), "{found:?}");
-    let loaded = good(&cluster("bind_addr: \"0.0.0.0:9911\", sync_addr: \"0.0.0.0:9912\""));
+    let expected = "9911 of rule `web` conflicts with `cluster.sync_addr` (0.0.0.0:9911)";
+    assert!(found[0].contains("rules[0].listen: ") && found[0].contains(expected), "{found:?}");
+    let found = error_lines(&cluster("sync_addr: \"0.0.0.0:9911\""));
+    assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    let loaded = load_valid(&cluster("bind_addr: \"0.0.0.0:9911\", sync_addr: \"0.0.0.0:9912\""));
     let plan = loaded.plan.cluster.unwrap();
     assert_eq!((plan.bind.port(), plan.sync_bind.port()), (9911, 9912));
     let admin = format!("{}admin: {{ listen: \"127.0.0.1:9090\" }}\n", cluster("node_name: n"));
-    let found = reported(&admin);
+    let found = error_lines(&admin);
     assert!(
         found[0].contains("cluster.sync_addr") && found[0].contains("admin.listen"),
         "{found:?}"
@@ -201,26 +202,26 @@ fn a_conflict_with_the_push_pull_listener_names_both() {
 }
 
 #[test]
-fn plaintext_gossip_stays_private_unless_asked() {
-    let cluster = |more: &str| format!("{}cluster: {{ {more} }}\n", rule(""));
-    good(&cluster("bind_addr: \"127.0.0.1:0\""));
-    good(&cluster("peers: [\"10.0.0.2:9090\", \"seed.internal:9090\", \"[fd00::1]:9090\"]"));
+fn public_plaintext_gossip_requires_insecure() {
+    let cluster = |extra: &str| format!("{}cluster: {{ {extra} }}\n", rule(""));
+    load_valid(&cluster("bind_addr: \"127.0.0.1:0\""));
+    load_valid(&cluster("peers: [\"10.0.0.2:9090\", \"seed.internal:9090\", \"[fd00::1]:9090\"]"));
     for (field, text) in [
         ("bind_addr", "bind_addr: \"198.51.100.1:9090\""),
         ("sync_addr", "sync_addr: \"198.51.100.1:9090\""),
         ("advertise_addr", "advertise_addr: \"8.8.8.8:9090\""),
         ("peers[1]", "peers: [\"10.0.0.2:9090\", \"8.8.8.8:9090\"]"),
     ] {
-        let reported = reported(&cluster(text));
+        let reported = error_lines(&cluster(text));
         assert!(reported[0].contains(&format!("cluster.{field}: ")), "{reported:?}");
-        let loaded = good(&cluster(&format!("{text}, insecure: true")));
+        let loaded = load_valid(&cluster(&format!("{text}, insecure: true")));
         assert!(loaded.plan.cluster.unwrap().insecure);
         assert_eq!(loaded.warnings[0].field, "cluster.insecure");
     }
 }
 
 #[test]
-fn an_admin_that_others_can_reach_needs_a_token() {
+fn non_loopback_admin_listener_requires_token() {
     let dir = tempfile::tempdir().unwrap();
     let admin = |text: &str| {
         let text = format!("{}admin: {text}\n", rule(""));
@@ -228,96 +229,98 @@ fn an_admin_that_others_can_reach_needs_a_token() {
     };
     let reported = admin("{ listen: \"0.0.0.0:9900\" }").unwrap_err().to_string();
     assert!(reported.contains("lb.yaml:5:") && reported.contains("token_file"), "{reported}");
-    let with = "{ listen: \"0.0.0.0:9900\", token_file: ./token }";
-    assert!(admin(with).unwrap_err().to_string().contains("cannot be read"));
-    for (content, word) in [("\n", "empty"), ("two words", "token"), (&*"x".repeat(5000), "token")]
+    let settings = "{ listen: \"0.0.0.0:9900\", token_file: ./token }";
+    assert!(admin(settings).unwrap_err().to_string().contains("cannot be read"));
+    for (content, expected) in
+        [("\n", "empty"), ("two words", "token"), (&*"x".repeat(5000), "token")]
     {
         std::fs::write(dir.path().join("token"), content).unwrap();
-        let reported = admin(with).unwrap_err().to_string();
-        assert!(reported.contains("admin.token_file") && reported.contains(word), "{reported}");
+        let reported = admin(settings).unwrap_err().to_string();
+        assert!(reported.contains("admin.token_file") && reported.contains(expected), "{reported}");
     }
     std::fs::write(dir.path().join("token"), "secret\n").unwrap();
-    assert_eq!(admin(with).unwrap().as_deref(), Some("secret"));
+    assert_eq!(admin(settings).unwrap().as_deref(), Some("secret"));
 }
 
 #[test]
-fn keys_allow_public_addresses_and_are_checked_where_they_are_named() {
+fn keys_file_is_validated_and_allows_public_addresses() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = |text: &str| {
         let text = format!("{}cluster: {{ {text} }}\n", rule(""));
         parse(&text, "lb.yaml", dir.path())
     };
-    let reported = |text: &str| cluster(text).unwrap_err().to_string();
-    let with = "keys_file: ./k, bind_addr: \"9.9.9.9:9090\", peers: [\"8.8.8.8:1\"]";
+    let error_text = |text: &str| cluster(text).unwrap_err().to_string();
+    let settings = "keys_file: ./k, bind_addr: \"9.9.9.9:9090\", peers: [\"8.8.8.8:1\"]";
     assert!(
-        reported(with).contains("cluster.keys_file") && reported(with).contains("cannot be read")
+        error_text(settings).contains("cluster.keys_file")
+            && error_text(settings).contains("cannot be read")
     );
     let path = dir.path().join("k");
     std::fs::write(&path, "key 1 00").unwrap();
-    assert!(reported(with).contains("line 1: malformed key"), "{}", reported(with));
+    assert!(error_text(settings).contains("line 1: malformed key"), "{}", error_text(settings));
 
-    let good = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
-    std::fs::write(&path, good).unwrap();
-    let only_owner = std::os::unix::fs::PermissionsExt::from_mode;
-    std::fs::set_permissions(&path, only_owner(0o644)).unwrap();
-    let loaded = cluster(with).unwrap();
+    let valid_keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
+    std::fs::write(&path, valid_keys).unwrap();
+    let mode = std::os::unix::fs::PermissionsExt::from_mode;
+    std::fs::set_permissions(&path, mode(0o644)).unwrap();
+    let loaded = cluster(settings).unwrap();
     assert!(loaded.warnings[0].hint.contains("chmod 600"), "{:?}", loaded.warnings[0]);
-    std::fs::set_permissions(&path, only_owner(0o600)).unwrap();
-    let loaded = cluster(with).unwrap();
+    std::fs::set_permissions(&path, mode(0o600)).unwrap();
+    let loaded = cluster(settings).unwrap();
     assert!(loaded.warnings.is_empty());
     let keys = loaded.plan.cluster.unwrap().keys.unwrap();
     assert_eq!((keys.keyring.ids(), keys.file), (vec![1], path));
 
-    let warned = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
+    let first_warning = |text: &str| cluster(text).unwrap().warnings.remove(0).message;
     let past = "keys_file: k, accept_plaintext_until: 2020-01-01T00:00:00Z";
-    assert!(warned(past).contains("has passed"), "{}", warned(past));
+    assert!(first_warning(past).contains("has passed"), "{}", first_warning(past));
     let future = "keys_file: k, accept_plaintext_until: 2126-01-01T00:00:00Z";
-    assert!(warned(future).contains("anyone"), "{}", warned(future));
-    assert!(warned("keys_file: k, insecure: true").contains("encrypted"));
+    assert!(first_warning(future).contains("anyone"), "{}", first_warning(future));
+    assert!(first_warning("keys_file: k, insecure: true").contains("encrypted"));
     let until = cluster(future).unwrap().plan.cluster.unwrap().plaintext_until;
     assert_eq!(until, Some(4_922_899_200_000));
-    assert!(reported("accept_plaintext_until: 2126-01-01T00:00:00Z").contains("keys_file"));
-    assert!(reported("keys_file: k, accept_plaintext_until: tomorrow").contains("is not a time"));
+    assert!(error_text("accept_plaintext_until: 2126-01-01T00:00:00Z").contains("keys_file"));
+    assert!(error_text("keys_file: k, accept_plaintext_until: tomorrow").contains("is not a time"));
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_one_clear_fault() {
+fn reports_unreadable_config_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
-    let reported = |bytes: &[u8]| {
+    let load_error = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
         load(&file).unwrap_err().to_string()
     };
     assert!(load(&file).unwrap_err().to_string().contains("cannot be read"));
     assert!(
-        reported(b"a: 1\nb: \xff\n").contains(":2: is not UTF-8"),
+        load_error(b"a: 1\nb: \xff\n").contains(":2: is not UTF-8"),
         "{}",
-        reported(b"a: 1\nb: \xff\n")
+        load_error(b"a: 1\nb: \xff\n")
     );
-    assert!(reported(&vec![b' '; (16 << 20) + 1]).contains("larger than 16 MiB"));
-    assert!(reported(b"").contains("empty"));
-    assert!(reported(b"- a\n").contains("found a list"));
+    assert!(load_error(&vec![b' '; (16 << 20) + 1]).contains("larger than 16 MiB"));
+    assert!(load_error(b"").contains("empty"));
+    assert!(load_error(b"- a\n").contains("found a list"));
     std::fs::remove_file(&file).unwrap();
     assert!(load(dir.path()).unwrap_err().to_string().contains("is a directory without"));
 }
 
 #[test]
-fn an_empty_file_of_keys_says_what_is_missing() {
-    assert_eq!(reported("workers: 1\n"), ["1 rules: is missing"]);
-    assert_eq!(reported("workers: 1\nrules:\n"), ["2 rules: is missing"]);
-    assert_eq!(reported("rules: []\n"), ["1 rules: the list is empty"]);
-    let one = reported("rules:\n  - name: a\n");
-    assert_eq!(one, ["2 rules[0].listen: is missing", "2 rules[0].backends: is missing"]);
+fn reports_missing_required_keys() {
+    assert_eq!(error_lines("workers: 1\n"), ["1 rules: is missing"]);
+    assert_eq!(error_lines("workers: 1\nrules:\n"), ["2 rules: is missing"]);
+    assert_eq!(error_lines("rules: []\n"), ["1 rules: the list is empty"]);
+    let errors = error_lines("rules:\n  - name: a\n");
+    assert_eq!(errors, ["2 rules[0].listen: is missing", "2 rules[0].backends: is missing"]);
 }
 
 #[test]
-fn a_key_without_a_value_counts_as_not_written() {
-    let reported = reported(&rule("rate_limit: { requests_per_second: }"));
+fn empty_value_is_treated_as_absent() {
+    let reported = error_lines(&rule("rate_limit: { requests_per_second: }"));
     assert_eq!(reported, ["5 rules[0].rate_limit: has no rate"]);
 }
 
 #[test]
-fn a_syntax_fault_names_its_likely_cause() {
+fn syntax_error_hints_at_likely_cause() {
     for (text, line, hint) in [
         ("rules:\n\t- name: x\n", 2, "spaces instead of the tab"),
         ("rules: [{ listen: “127.0.0.1:80”, backends: [b:1] }]\n", 1, "replace each with `\""),
@@ -325,7 +328,7 @@ fn a_syntax_fault_names_its_likely_cause() {
         ("rules:\n  - name: @web\n", 2, "put quotes around"),
         ("rules:\n- a\n b: 3\n", 3, "indentation"),
     ] {
-        let errors = bad(text);
+        let errors = load_invalid(text);
         let error = errors.iter().next().unwrap();
         assert_eq!((errors.len(), error.line), (1, Some(line)), "{text}: {errors}");
         assert!(error.hint.contains(hint), "{text}: {errors}");
@@ -333,10 +336,14 @@ fn a_syntax_fault_names_its_likely_cause() {
 }
 
 #[test]
-fn a_rule_that_is_named_by_its_address_is_not_called_as_another_one() {
+fn default_rule_name_must_be_unique() {
     let text = "rules:
   - { name: \"10.0.0.1:81\", listen: \"10.0.0.1:80\", backends: [\"b:1\"] }
   - { listen: \"10.0.0.1:81\", backends: [\"b:1\"] }
 ";
-    assert!(reported(text)[0].contains("already the name of rules[0]"), "{:?}", reported(text));
+    assert!(
+        error_lines(text)[0].contains("already the name of rules[0]"),
+        "{:?}",
+        error_lines(text)
+    );
 }

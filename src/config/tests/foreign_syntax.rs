@@ -12,16 +12,16 @@ fn header(value: &str) -> String {
 }
 
 #[track_caller]
-fn only_warning(text: &str) -> Fault {
-    let mut warnings = good(text).warnings;
+fn only_warning(text: &str) -> ConfigError {
+    let mut warnings = load_valid(text).warnings;
     assert_eq!(warnings.len(), 1, "{warnings:?} for\n{text}");
     warnings.remove(0)
 }
 
 #[test]
-fn a_template_gets_its_translation_and_the_translation_is_clean() {
+fn suggests_valid_translation_of_foreign_template() {
     let redirect: fn(&str) -> String = |to| route(&format!("redirect: '{to}'"));
-    for (file, theirs, ours) in [
+    for (config, foreign, native) in [
         (redirect, "https://$host$request_uri", "https://{host}{path}{query}"),
         (redirect, "/new$uri$is_args$args", "/new{path}{query}"),
         (redirect, "https://%[hdr(host)]%[capture.req.uri]", "https://{host}{path}{query}"),
@@ -32,25 +32,25 @@ fn a_template_gets_its_translation_and_the_translation_is_clean() {
         (header, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%", "{client}"),
         (header, "$scheme://$http_host", "{scheme}://{host}"),
     ] {
-        assert_eq!(only_warning(&file(theirs)).hint, format!("write `{ours}` in quotes"));
-        assert_eq!(good(&file(ours)).warnings, []);
+        assert_eq!(only_warning(&config(foreign)).hint, format!("write `{native}` in quotes"));
+        assert_eq!(load_valid(&config(native)).warnings, []);
     }
 }
 
 #[test]
 fn invalid_templates_get_their_translation_in_an_error() {
-    for (to, ours) in [
+    for (to, native) in [
         ("$scheme://$host$request_uri", "`{scheme}://{host}{path}{query}`"),
         ("https://{http.request.host}/", "`{host}`"),
         ("https://${server_name}/", "`{host}`"),
     ] {
-        let errors = bad(&route(&format!("redirect: '{to}'"))).to_string();
-        assert!(errors.contains(ours), "{errors}");
+        let errors = load_invalid(&route(&format!("redirect: '{to}'"))).to_string();
+        assert!(errors.contains(native), "{errors}");
     }
 }
 
 #[test]
-fn foreign_syntax_is_found_wherever_it_can_be_written() {
+fn detects_foreign_syntax_in_every_context() {
     let http = |keys: &str| rule(&format!("protocol: http\n{keys}"));
     let matching = |keys: &str| http(&format!("routes: [{{ match: {{ {keys} }}, respond: 200 }}]"));
     for (text, field) in [
@@ -100,19 +100,19 @@ fn ordinary_values_cause_no_warning() {
         rule("health_check: { type: redis, password: $host }"),
         rule("health_check: { send: 'GET a\\r\\n', expect: '$1' }"),
     ] {
-        assert_eq!(good(&text).warnings, [], "{text}");
+        assert_eq!(load_valid(&text).warnings, [], "{text}");
     }
 }
 
 #[test]
-fn a_warning_does_not_repeat_a_credential() {
+fn warning_omits_credentials() {
     for text in [
         header("$hunter2"),
         header("hunter2 $host"),
         route("redirect: 'https://a/$uri?key=hunter2'"),
         rule("") + "access_log: 'tcp://user:hunter2@logs:514'",
     ] {
-        let warning = only_warning(&text).in_file("lb.yaml");
+        let warning = only_warning(&text).format_with_file("lb.yaml");
         assert!(!warning.contains("hunter2"), "{warning}");
     }
 }
@@ -120,17 +120,17 @@ fn a_warning_does_not_repeat_a_credential() {
 #[test]
 fn only_known_tokens_of_a_header_value_are_quoted() {
     for value in ["k9%[Zq7secretpart]x", "k9$http_secretpart", "k9%REQ(secretpart)%"] {
-        let warning = only_warning(&header(value)).in_file("lb.yaml");
+        let warning = only_warning(&header(value)).format_with_file("lb.yaml");
         assert!(!warning.contains("secretpart"), "{warning}");
     }
     for value in ["%[src]", "$msec", "%cp"] {
-        let warning = only_warning(&header(value)).in_file("lb.yaml");
+        let warning = only_warning(&header(value)).format_with_file("lb.yaml");
         assert!(warning.contains(&format!("`{value}` looks like")), "{warning}");
     }
 }
 
 #[test]
-fn the_query_hint_mentions_the_leading_question_mark() {
+fn query_hint_mentions_leading_question_mark() {
     for value in ["$args", "$query_string", "%[query]", "q $args"] {
         let hint = only_warning(&header(value)).hint;
         assert!(hint.contains("`{query}` includes the leading `?`"), "{hint}");
@@ -140,15 +140,15 @@ fn the_query_hint_mentions_the_leading_question_mark() {
 }
 
 #[test]
-fn a_rejected_redirect_is_not_described_as_used_literally() {
-    let errors = bad(&route("redirect: '$request_uri'")).to_string();
+fn rejected_redirect_is_not_described_as_used_literally() {
+    let errors = load_invalid(&route("redirect: '$request_uri'")).to_string();
     assert!(errors.contains("an nginx variable, but is not supported"), "{errors}");
     assert!(!errors.contains("used literally"), "{errors}");
 }
 
 #[test]
-fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
-    let file = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
+fn warns_about_foreign_log_destinations() {
+    let config = |output: &str| rule("") + &format!("access_log: {{ output: '{output}' }}");
     for output in [
         "syslog",
         "syslog:server=10.0.0.1",
@@ -166,17 +166,18 @@ fn log_destinations_of_other_proxies_are_not_silently_used_as_file_names() {
         "on",
         "-",
     ] {
-        assert_eq!(only_warning(&file(output)).field, "access_log.output");
+        assert_eq!(only_warning(&config(output)).field, "access_log.output");
     }
     for output in ["stdout", "STDERR", "off", "/dev/stdout", "./syslog", "syslog.log", "a b.log"] {
-        assert_eq!(good(&file(output)).warnings, [], "{output}");
+        assert_eq!(load_valid(&config(output)).warnings, [], "{output}");
     }
 }
 
 #[test]
-fn algorithm_names_of_haproxy_and_nginx_have_the_digest_of_ours() {
-    let digest = |name: &str| good(&rule(&format!("protocol: http\nbalance: {name}"))).plan.digest;
-    for (theirs, ours) in [
+fn accepts_haproxy_and_nginx_algorithm_aliases() {
+    let digest =
+        |name: &str| load_valid(&rule(&format!("protocol: http\nbalance: {name}"))).plan.digest;
+    for (foreign, native) in [
         ("roundrobin", "weighted_round_robin"),
         ("static-rr", "weighted_round_robin"),
         ("leastconn", "least_connections"),
@@ -189,10 +190,10 @@ fn algorithm_names_of_haproxy_and_nginx_have_the_digest_of_ours() {
         ("random two least_conn", "power_of_two"),
         ("least_time", "peak_ewma"),
     ] {
-        assert_eq!(digest(theirs), digest(ours), "{theirs}");
+        assert_eq!(digest(foreign), digest(native), "{foreign}");
     }
     // These hash something else, so accepting them would change the distribution.
     for other in ["uri", "hash $request_uri", "first"] {
-        bad(&rule(&format!("balance: {other}")));
+        load_invalid(&rule(&format!("balance: {other}")));
     }
 }

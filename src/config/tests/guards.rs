@@ -43,6 +43,8 @@ rule.retries rule.retries.on rule.retries.attempts rule.retries.per_try_timeout 
 rule.sticky rule.sticky.by rule.sticky.name rule.sticky.ttl rule.sticky.path rule.sticky.domain rule.sticky.secure
 rule.sticky.same_site
 rule.compression rule.compression.enabled rule.compression.algorithms rule.compression.min_size rule.compression.types
+rule.cors rule.cors.enabled rule.cors.origins rule.cors.methods rule.cors.headers rule.cors.expose_headers
+rule.cors.credentials rule.cors.max_age
 rule.auth.enabled rule.auth.realm rule.auth.timeout rule.auth.backend_headers rule.auth.client_headers rule.auth.user_header
 rule.auth.allow_preflight rule.auth.tls.enabled rule.auth.tls.server_name rule.auth.tls.cert rule.auth.tls.key
 rule.auth.tls.insecure_skip_verify
@@ -54,16 +56,16 @@ cluster.profile cluster.accept_plaintext_until
 ";
 
 /// A key, and the text of a file before and after its value.
-pub(super) struct Place {
+pub(super) struct KeySite {
     pub(super) key: &'static Key,
     pub(super) field: String,
     before: String,
     after: String,
 }
 
-impl Place {
+impl KeySite {
     /// A file that sets only this key.
-    pub(super) fn file(&self, value: &str) -> String {
+    pub(super) fn config_with(&self, value: &str) -> String {
         format!("{}{value}{}", self.before, self.after)
     }
 
@@ -72,7 +74,7 @@ impl Place {
         let (Presence::Optional(kind)
         | Presence::Guard(kind, _)
         | Presence::Required(kind)
-        | Presence::Listed(kind, _)) = &self.key.presence
+        | Presence::RequiredUnless(kind, _)) = &self.key.presence
         else {
             panic!("{} has no value", self.field)
         };
@@ -83,10 +85,10 @@ impl Place {
     }
 
     /// The errors for this key in an otherwise empty file.
-    pub(super) fn reported(&self, value: &str) -> Vec<Fault> {
-        let text = self.file(value);
+    pub(super) fn errors_for(&self, value: &str) -> Vec<ConfigError> {
+        let text = self.config_with(value);
         let (_, _, mut errors) =
-            schema_check::check(&yaml::read(&text).unwrap(), schema::FILE, Vec::new());
+            schema_check::check(&yaml::read(&text).unwrap(), File::KEYS, Vec::new());
         errors.retain(|error| error.field == self.field);
         errors
     }
@@ -100,12 +102,13 @@ impl Place {
     }
 }
 
-/// Every key that may be written.
-pub(super) fn positions() -> Vec<Place> {
-    fn below(kind: &'static Kind) -> Option<(&'static [Key], [&'static str; 3])> {
+/// Every key that accepts a value, at every nesting level.
+pub(super) fn key_sites() -> Vec<KeySite> {
+    /// The keys nested in `kind`, with their opening YAML, closing YAML and field separator.
+    fn nested_keys(kind: &'static Kind) -> Option<(&'static [Key], [&'static str; 3])> {
         match kind {
             Kind::List(item) | Kind::NonEmptyList(item) | Kind::OneOrMore(item) => {
-                below(item).map(|(keys, _)| (keys, ["[{ ", " }]", "[0]."]))
+                nested_keys(item).map(|(keys, _)| (keys, ["[{ ", " }]", "[0]."]))
             }
             Kind::Section(keys)
             | Kind::AnyOf(_, keys)
@@ -114,75 +117,82 @@ pub(super) fn positions() -> Vec<Place> {
             _ => None,
         }
     }
-    fn walk(keys: &'static [Key], before: &str, after: &str, at: &str, all: &mut Vec<Place>) {
+    fn walk(
+        keys: &'static [Key],
+        before: &str,
+        after: &str,
+        prefix: &str,
+        sites: &mut Vec<KeySite>,
+    ) {
         for key in keys {
             let (Presence::Optional(kind)
             | Presence::Guard(kind, _)
             | Presence::Required(kind)
-            | Presence::Listed(kind, _)) = &key.presence
+            | Presence::RequiredUnless(kind, _)) = &key.presence
             else {
                 continue;
             };
-            let (field, before) = (format!("{at}{}", key.name), format!("{before}{}: ", key.name));
-            if let Some((keys, [open, close, dot])) = below(kind) {
+            let (field, before) =
+                (format!("{prefix}{}", key.name), format!("{before}{}: ", key.name));
+            if let Some((keys, [open, close, separator])) = nested_keys(kind) {
                 let (before, after) = (before.clone() + open, close.to_owned() + after);
-                walk(keys, &before, &after, &format!("{field}{dot}"), all);
+                walk(keys, &before, &after, &format!("{field}{separator}"), sites);
             }
-            all.push(Place { key, field, before, after: after.to_owned() });
+            sites.push(KeySite { key, field, before, after: after.to_owned() });
         }
     }
-    let mut all = Vec::new();
-    walk(schema::FILE, "{ ", " }", "", &mut all);
-    all
+    let mut sites = Vec::new();
+    walk(File::KEYS, "{ ", " }", "", &mut sites);
+    sites
 }
 
 #[test]
-fn every_key_that_guards_something_needs_a_value() {
-    let mut free = Vec::new();
-    for place in positions() {
-        let reported = place.reported("");
-        match &place.key.presence {
+fn guard_keys_require_a_value() {
+    let mut unguarded = Vec::new();
+    for site in key_sites() {
+        let errors = site.errors_for("");
+        match &site.key.presence {
             Presence::Optional(_) => {
-                assert_eq!(reported, [], "{}", place.field);
-                free.push(place.name());
+                assert_eq!(errors, [], "{}", site.field);
+                unguarded.push(site.name());
             }
             Presence::Guard(_, guard) => {
-                assert_eq!(reported.len(), 1, "{}: {reported:?}", place.field);
-                assert!(reported[0].message.contains(guard.without), "{reported:?}");
+                assert_eq!(errors.len(), 1, "{}: {errors:?}", site.field);
+                assert!(errors[0].message.contains(guard.consequence), "{errors:?}");
                 assert!(
-                    reported[0].hint.contains("remove the key if that is intended"),
-                    "{reported:?}"
+                    errors[0].hint.contains("remove the key if that is intended"),
+                    "{errors:?}"
                 );
-                assert_eq!(reported[0].line, Some(1));
+                assert_eq!(errors[0].line, Some(1));
             }
-            _ => assert_eq!(reported.len(), 1, "{}: {reported:?}", place.field),
+            _ => assert_eq!(errors.len(), 1, "{}: {errors:?}", site.field),
         }
     }
-    let mut known: Vec<_> = UNGUARDED.split_whitespace().collect();
-    free.sort();
-    free.dedup();
-    known.sort_unstable();
-    assert_eq!(free, known);
+    let mut expected: Vec<_> = UNGUARDED.split_whitespace().collect();
+    unguarded.sort();
+    unguarded.dedup();
+    expected.sort_unstable();
+    assert_eq!(unguarded, expected);
 }
 
 #[test]
-fn an_empty_text_is_never_a_value_and_an_empty_list_only_where_none_is_meant() {
-    for place in positions() {
-        assert_ne!(place.reported("\"\""), [], "{}", place.field);
+fn rejects_empty_strings_and_empty_allow_list() {
+    for site in key_sites() {
+        assert_ne!(site.errors_for("\"\""), [], "{}", site.field);
     }
-    for (field, open) in [
+    for (field, is_rejected) in [
         ("rules[0].access.allow", true),
         ("rules[0].access.deny", false),
         ("rules[0].authorization.rules", false),
         ("trusted_proxies", false),
     ] {
-        let place = positions().into_iter().find(|place| place.field == field).unwrap();
-        assert_eq!(!place.reported("[]").is_empty(), open, "{field}");
+        let site = key_sites().into_iter().find(|site| site.field == field).unwrap();
+        assert_eq!(!site.errors_for("[]").is_empty(), is_rejected, "{field}");
     }
 }
 
 #[test]
-fn a_section_that_protects_nothing_is_a_fault() {
+fn rejects_ineffective_guard_sections() {
     for (field, text) in [
         ("access", "access: {}"),
         ("connection_limit", "connection_limit: {}"),
@@ -200,16 +210,17 @@ fn a_section_that_protects_nothing_is_a_fault() {
         ("access.alow", "access: { alow: [10.0.0.0/8] }"),
         ("access.allow[0]", "access: { allow: [~, 10.0.0.0/8] }"),
     ] {
-        let reported: Vec<_> = bad(&rule(text)).iter().map(|error| error.field.clone()).collect();
-        assert_eq!(reported, [format!("rules[0].{field}")], "{text}");
+        let fields: Vec<_> =
+            load_invalid(&rule(text)).iter().map(|error| error.field.clone()).collect();
+        assert_eq!(fields, [format!("rules[0].{field}")], "{text}");
     }
 }
 
 #[test]
-fn a_key_that_leaves_nothing_open_may_be_empty() {
-    good(&rule("access: { deny: [] }"));
-    good(&rule("access: { deny: [\"0.0.0.0/0\"] }"));
-    let plain = good(&rule("")).plan;
+fn accepts_empty_values_that_do_not_weaken_protection() {
+    load_valid(&rule("access: { deny: [] }"));
+    load_valid(&rule("access: { deny: [\"0.0.0.0/0\"] }"));
+    let baseline = load_valid(&rule("")).plan;
     for text in [
         "idle_timeout:\nhealth_check:\nbalance:",
         "tls: { enabled: false, client_ca: , min_version: }",
@@ -218,6 +229,6 @@ fn a_key_that_leaves_nothing_open_may_be_empty() {
         "backend_tls: { enabled: false, ca: }",
         "rate_limit: { enabled: false, on_isolated: }",
     ] {
-        assert_eq!(good(&rule(text)).plan, plain, "{text}");
+        assert_eq!(load_valid(&rule(text)).plan, baseline, "{text}");
     }
 }

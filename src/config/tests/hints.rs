@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use super::guards::positions;
+use super::guards::key_sites;
 use super::*;
 use crate::config::schema::Kind;
 
@@ -29,57 +29,57 @@ fn suggestions(hint: &str) -> impl Iterator<Item = String> {
 
 #[test]
 fn every_suggested_value_is_valid_for_its_key() {
-    let (mut seen, mut wrong, mut tested) = (HashSet::new(), BTreeSet::new(), 0);
-    for place in positions() {
+    let (mut seen, mut failures, mut tested) = (HashSet::new(), BTreeSet::new(), 0);
+    for site in key_sites() {
         let is_section = matches!(
-            place.item_kind(),
+            site.item_kind(),
             Kind::Section(_)
                 | Kind::AnyOf(..)
                 | Kind::Pairs(..)
                 | Kind::PairsOfMore(..)
                 | Kind::Map(..)
         );
-        if is_section || !seen.insert(place.name()) {
+        if is_section || !seen.insert(site.name()) {
             continue;
         }
-        let errors = MISTAKES.split(' ').flat_map(|text| place.reported(&format!("'{text}'")));
+        let errors = MISTAKES.split(' ').flat_map(|text| site.errors_for(&format!("'{text}'")));
         let hints: BTreeSet<_> = errors.map(|error| error.hint).collect();
         for hint in &hints {
             for value in suggestions(hint) {
                 tested += 1;
-                if !place.reported(&value).is_empty() {
-                    wrong.insert(format!("{}: {value} in: {hint}", place.field));
+                if !site.errors_for(&value).is_empty() {
+                    failures.insert(format!("{}: {value} in: {hint}", site.field));
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
     assert!(tested > 300, "{tested}");
 }
 
 /// Each case is a file, a part of its hint, and the edit that the hint describes.
 #[test]
-fn following_a_hint_gives_a_file_without_errors_or_warnings() {
+fn following_a_hint_fixes_the_config() {
     let http = |keys: &str| rule(&format!("protocol: http\n{keys}"));
-    let top = |keys: &str| rule("") + keys;
+    let top_level = |keys: &str| rule("") + keys;
     let route = |keys: &str| http(&format!("routes: [{{ match: {{ path: /a }}, {keys} }}]"));
     let limit = |keys: &str| rule(&format!("rate_limit: {{ {keys} }}"));
     let cases = [
-        (top("admin: { listen: '::1:9900' }"), "`[::1]:9900`", ("::1:", "[::1]:")),
+        (top_level("admin: { listen: '::1:9900' }"), "`[::1]:9900`", ("::1:", "[::1]:")),
         (route("backends: ['fd00::1:81']"), "`[fd00::1]:81`", ("fd00::1", "[fd00::1]")),
-        (top("admin: { listen: '0.0.0.0:1' }"), "`127.0.0.1:1`", ("0.0.0.0", "127.0.0.1")),
+        (top_level("admin: { listen: '0.0.0.0:1' }"), "`127.0.0.1:1`", ("0.0.0.0", "127.0.0.1")),
         (
-            top("access_log: { format: json }"),
+            top_level("access_log: { format: json }"),
             "`output: stdout`",
             ("format: json", "output: stdout"),
         ),
         (
-            top("cluster: { advertise_addr: '[fd00::1]:9090' }"),
+            top_level("cluster: { advertise_addr: '[fd00::1]:9090' }"),
             "`bind_addr: \"[::]:9090\"`",
             ("{ adv", "{ bind_addr: \"[::]:9090\", adv"),
         ),
         (
-            top("trusted_proxies: [10.0.0.0/8]"),
+            top_level("trusted_proxies: [10.0.0.0/8]"),
             "`proxy_protocol: { accept: true }`",
             ("name: web", "proxy_protocol: { accept: true }"),
         ),
@@ -165,16 +165,16 @@ fn following_a_hint_gives_a_file_without_errors_or_warnings() {
             "`path_prefix: /a`",
             ("path: /a/(.*)", "path_prefix: /a"),
         ),
-        (top("access_log: syslog"), "`stdout`", ("syslog", "stdout")),
-        (top("access_log: discard"), "`off`", ("discard", "off")),
+        (top_level("access_log: syslog"), "`stdout`", ("syslog", "stdout")),
+        (top_level("access_log: discard"), "`off`", ("discard", "off")),
     ];
     for (text, hint, (from, to)) in cases {
-        let report = match read_text(&text) {
+        let report = match parse_text(&text) {
             Ok(loaded) => summary(&loaded, "lb.yaml"),
             Err(errors) => errors.to_string(),
         };
         assert!(report.contains(hint), "no {hint} in:\n{report}");
-        assert_eq!(good(&text.replacen(from, to, 1)).warnings, [], "after {hint}");
+        assert_eq!(load_valid(&text.replacen(from, to, 1)).warnings, [], "after {hint}");
     }
 }
 
@@ -185,7 +185,7 @@ fn reserved_keys_are_never_suggested() {
         (rule("caches: 1"), "`cache`"),
         (rule("zone: a"), "`backends:`"),
     ] {
-        let errors = bad(&text);
+        let errors = load_invalid(&text);
         assert!(errors.iter().all(|error| !error.hint.contains(reserved)), "{errors}");
     }
 }

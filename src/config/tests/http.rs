@@ -2,6 +2,7 @@
 
 mod auth;
 mod compression;
+mod cors;
 mod errors;
 mod inherited;
 mod matches;
@@ -14,31 +15,31 @@ use super::*;
 use crate::base::Ratio;
 use crate::http::compression::CompressionPlan;
 use crate::http::forward::ForwardedHeaders;
-use crate::http::retry::{RetryableMethods, RetryPlan};
+use crate::http::retry::{RetryPlan, RetryableMethods};
 use crate::proxy::http_plan::{
     Group, HeaderEdits, HttpOptions, HttpPlan, PathMatch, RouteAction, RouteMatch, RoutePlan,
 };
 use crate::upstream::BackendProtocol;
 
-fn read_http(text: &str, dir: &Path) -> Result<Loaded, Faults> {
+fn parse_http(text: &str, dir: &Path) -> Result<Loaded, ConfigErrors> {
     parse(text, "lb.yaml", dir)
 }
 
-/// An HTTP rule with the lines in `more` appended, starting at line 5.
-fn http_rule(more: &str) -> String {
-    let more: String = more.lines().map(|line| format!("    {line}\n")).collect();
-    format!("rules:\n  - name: web\n    listen: \"127.0.0.1:8080\"\n    protocol: http\n{more}")
+/// An HTTP rule with the lines in `extra` appended, starting at line 5.
+fn http_rule(extra: &str) -> String {
+    let extra: String = extra.lines().map(|line| format!("    {line}\n")).collect();
+    format!("rules:\n  - name: web\n    listen: \"127.0.0.1:8080\"\n    protocol: http\n{extra}")
 }
 
 #[track_caller]
-fn loaded(more: &str) -> Loaded {
-    let text = http_rule(more);
-    read_http(&text, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{text}\n{errors}"))
+fn load_rule(extra: &str) -> Loaded {
+    let text = http_rule(extra);
+    parse_http(&text, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{text}\n{errors}"))
 }
 
 #[track_caller]
-fn plan(more: &str) -> HttpPlan {
-    loaded(more).plan.rules[0].http.clone().expect("an HTTP rule")
+fn plan(extra: &str) -> HttpPlan {
+    load_rule(extra).plan.rules[0].http.clone().expect("an HTTP rule")
 }
 
 /// The route that is written as `text` in a list.
@@ -52,7 +53,7 @@ pub(super) const USERS: &str =
     "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq\n";
 
 /// The example from the design document, verbatim.
-const DESIGN: &str = r#"
+const DESIGN_EXAMPLE: &str = r#"
 rules:
   - name: web
     listen: "0.0.0.0:8080"
@@ -127,19 +128,20 @@ cluster: {}
 "#;
 
 #[test]
-fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_is_refused() {
+fn design_example_loads_without_its_conflicting_keys() {
     let dir = tempfile::tempdir().unwrap();
     certs::write(&dir.path().join("a"), &["localhost"]);
     std::fs::write(dir.path().join("htpasswd"), USERS).unwrap();
-    let errors = read_http(DESIGN, dir.path()).unwrap_err();
-    let shown: Vec<_> = errors.iter().map(|f| format!("{}: {}", f.field, f.message)).collect();
+    let errors = parse_http(DESIGN_EXAMPLE, dir.path()).unwrap_err();
+    let messages: Vec<_> =
+        errors.iter().map(|error| format!("{}: {}", error.field, error.message)).collect();
     let expected = [
         "routes[0].match.path_prefix: cannot be combined with `path`",
         "routes[0].respond: cannot be combined with `backends`",
     ];
-    assert_eq!(shown, expected.map(|error| format!("rules[0].{error}")), "{errors}");
+    assert_eq!(messages, expected.map(|error| format!("rules[0].{error}")), "{errors}");
 
-    let served: String = DESIGN
+    let valid_text: String = DESIGN_EXAMPLE
         .lines()
         .filter(|line| {
             let key = line.trim_start().split(':').next().unwrap_or_default();
@@ -147,9 +149,9 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
         })
         .map(|line| line.replace("path: /exact, path_regex: \"^/v[0-9]+/\", ", "") + "\n")
         .collect();
-    let loaded = read_http(&served, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
-    let warned: Vec<_> = loaded.warnings.iter().map(|warning| &*warning.field).collect();
-    assert_eq!(warned, ["rules[0].circuit_breaker"], "it has one backend");
+    let loaded = parse_http(&valid_text, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
+    let warning_fields: Vec<_> = loaded.warnings.iter().map(|warning| &*warning.field).collect();
+    assert_eq!(warning_fields, ["rules[0].circuit_breaker"], "it has one backend");
     let rule = &loaded.plan.rules[0];
     let http = rule.http.as_ref().unwrap();
     let retries = http.options.retries.as_deref().expect("it has retries");
@@ -162,7 +164,7 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
     assert_eq!(options, defaults, "the example shows the defaults");
     assert_eq!(http.routes[0].name, "api");
     let crate::net::tls::TlsMode::Terminate(tls) = &rule.tls.as_ref().unwrap().mode else {
-        panic!("TLS ends here")
+        panic!("expected TLS termination")
     };
     assert_eq!(tls.alpn, [&b"h2"[..], b"http/1.1", b"http/1.0"]);
 }
@@ -170,12 +172,12 @@ fn the_designs_example_is_read_whole_and_only_what_is_not_served_or_contradicts_
 #[test]
 fn every_key_reaches_the_plan() {
     let Loaded { plan, warnings, .. } =
-        read_http(EVERY_KEY, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{errors}"));
-    // `auto`, though no backend is reached by TLS.
-    let warned: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
-    assert_eq!(warned, ["rules[0].http.backend_protocol"]);
+        parse_http(EVERY_KEY, Path::new("/nowhere")).unwrap_or_else(|errors| panic!("{errors}"));
+    // The protocol is `auto`, but no backend uses TLS.
+    let warning_fields: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
+    assert_eq!(warning_fields, ["rules[0].http.backend_protocol"]);
     let rule = &plan.rules[0];
-    assert_eq!(rule.rate_limit, None, "connections have no rate");
+    assert_eq!(rule.rate_limit, None, "an HTTP rule has no connection rate limit");
     let http = rule.http.as_ref().unwrap();
     let options = HttpOptions {
         max_body: Some(1 << 20),
@@ -199,7 +201,7 @@ fn every_key_reaches_the_plan() {
             headers: vec![("x-canary".into(), vec!["1".into()])],
         }
     );
-    let own = HttpOptions {
+    let route_options = HttpOptions {
         normalize_path: true,
         reuse_backends: false,
         max_body: None,
@@ -218,7 +220,7 @@ fn every_key_reaches_the_plan() {
         })),
         ..options
     };
-    assert_eq!(api.options, own);
+    assert_eq!(api.options, route_options);
     assert_eq!(
         (api.strip_prefix.as_deref(), api.rewrite_prefix.as_deref()),
         (Some("/apiA"), Some("/"))
@@ -267,7 +269,7 @@ fn every_key_reaches_the_plan() {
 }
 
 #[test]
-fn several_limits_of_one_rule_have_an_id_each_and_the_first_has_the_rules() {
+fn rate_limits_have_unique_ids_and_first_uses_rule_id() {
     let limits = plan(
         "backends: [\"b:1\"]\nrate_limit: [{ requests_per_second: 1 }, { limit: 9, window: 1h }, { requests_per_second: 5, key: rule }]",
     )
@@ -275,15 +277,15 @@ fn several_limits_of_one_rule_have_an_id_each_and_the_first_has_the_rules() {
     let ids: std::collections::HashSet<_> = limits.iter().map(|limit| limit.limit.id).collect();
     assert_eq!((limits.len(), ids.len()), (3, 3));
     assert_eq!(limits[0].limit.id, crate::base::LimitId::of_rule(&"web".into()));
-    let alone = plan("backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1 }").rate_limits;
-    assert_eq!(alone, limits[..1]);
-    let off = plan("backends: [\"b:1\"]\nrate_limit: [{ type: none }, { enabled: false }]");
-    assert_eq!(off.rate_limits, []);
+    let single = plan("backends: [\"b:1\"]\nrate_limit: { requests_per_second: 1 }").rate_limits;
+    assert_eq!(single, limits[..1]);
+    let disabled = plan("backends: [\"b:1\"]\nrate_limit: [{ type: none }, { enabled: false }]");
+    assert_eq!(disabled.rate_limits, []);
 }
 
 #[test]
-fn what_a_route_leaves_out_is_the_rules_or_the_default() {
-    let rule = &loaded(
+fn route_inherits_omitted_settings() {
+    let rule = &load_rule(
         "balance: random\nconnect_timeout: 7s\nhttp: { request_timeout: 9s }\nbackend_tls: { insecure_skip_verify: true }
 routes:
   - { match: { path_prefix: /a }, backends: [\"b:1\"] }
@@ -306,11 +308,11 @@ routes:
 }
 
 #[test]
-fn limits_of_requests_at_once_have_their_queue_and_may_follow_latency() {
+fn concurrency_limits_support_queues_and_adaptive_mode() {
     let text = "balance: peak_ewma\nbackend_connection_limit: { limit: 200, adaptive: true }\n\
                 backend_queue: { size: 9 }\nroutes: [{ name: a, backends: [\"b:1\"], \
                 connection_limit: { total: 5, queue: { size: 7, timeout: 2s } } }]";
-    let loaded = loaded(text);
+    let loaded = load_rule(text);
     assert_eq!(loaded.warnings, []);
     let route = &loaded.plan.rules[0].http.as_ref().unwrap().routes[0];
     assert_eq!((route.queue.size, route.queue.timeout.as_secs()), (7, 2));
@@ -319,7 +321,7 @@ fn limits_of_requests_at_once_have_their_queue_and_may_follow_latency() {
 }
 
 #[test]
-fn a_backend_that_comes_up_warms_up_where_the_less_loaded_is_preferred() {
+fn slow_start_defaults_on_for_load_aware_policies() {
     for (text, seconds) in [
         ("", [0, 0]),
         ("balance: least_connections\n", [10, 10]),
@@ -329,23 +331,26 @@ fn a_backend_that_comes_up_warms_up_where_the_less_loaded_is_preferred() {
         ("balance: power_of_two\nroutes: [{ backends: [\"b:1\"], balance: random }]\n", [10, 0]),
     ] {
         let routes = if text.contains("routes") { "" } else { "routes: [{ backends: [\"b:1\"] }]" };
-        let rule = &loaded(&format!("{text}{routes}")).plan.rules[0];
-        let of_route = rule.http.as_ref().unwrap().pools().next().unwrap().slow_start;
-        let found = [rule.pool.slow_start, of_route].map(|time| time.as_secs());
+        let rule = &load_rule(&format!("{text}{routes}")).plan.rules[0];
+        let route_slow_start = rule.http.as_ref().unwrap().pools().next().unwrap().slow_start;
+        let found = [rule.pool.slow_start, route_slow_start].map(|time| time.as_secs());
         assert_eq!(found, seconds, "{text}");
     }
 }
 
 #[test]
-fn short_forms_mean_what_the_long_ones_do() {
-    let same = |short: &str, long: &str| assert_eq!(route(short), route(long), "{short}");
-    same(
+fn shorthands_equal_long_forms() {
+    let assert_same = |short: &str, long: &str| assert_eq!(route(short), route(long), "{short}");
+    assert_same(
         "match: { method: GET }, backends: [\"b:1\"]",
         "match: { method: [GET] }, backends: [{ address: \"b:1\" }]",
     );
-    same("redirect: \"https://{host}\"", "redirect: { to: \"https://{host}\", status: 308 }");
-    same("respond: 404", "respond: { status: 404 }");
-    same(
+    assert_same(
+        "redirect: \"https://{host}\"",
+        "redirect: { to: \"https://{host}\", status: 308 }",
+    );
+    assert_same("respond: 404", "respond: { status: 404 }");
+    assert_same(
         "match: { path_prefix: /a }, rewrite_prefix: /b, backends: [\"b:1\"]",
         "match: { path_prefix: /a }, strip_prefix: /a, rewrite_prefix: /b, backends: [\"b:1\"]",
     );
@@ -353,19 +358,19 @@ fn short_forms_mean_what_the_long_ones_do() {
 }
 
 #[test]
-fn what_has_no_use_in_a_route_is_a_warning() {
-    let warned = |more: &str| loaded(more).warnings.remove(0).field;
+fn warns_about_unused_route_settings() {
+    let warning_field = |extra: &str| load_rule(extra).warnings.remove(0).field;
     let unused = "routes: [{ respond: 404, strip_prefix: /a }]";
-    assert_eq!(warned(unused), "rules[0].routes[0].strip_prefix");
-    let never = "backends: [\"b:1\"]\nroutes: [{ respond: 404 }]";
-    assert_eq!(warned(never), "rules[0].backends");
+    assert_eq!(warning_field(unused), "rules[0].routes[0].strip_prefix");
+    let catch_all = "backends: [\"b:1\"]\nroutes: [{ respond: 404 }]";
+    assert_eq!(warning_field(catch_all), "rules[0].backends");
 }
 
 #[test]
-fn trusted_proxies_are_believed_by_an_http_rule_without_a_proxy_header() {
+fn http_rule_uses_trusted_proxies_without_proxy_protocol() {
     let text =
         http_rule("routes: [{ backends: [\"b:1\", \"b:2\"] }]") + "trusted_proxies: [10.0.0.0/8]\n";
-    let loaded = read_http(&text, Path::new("")).unwrap();
+    let loaded = parse_http(&text, Path::new("")).unwrap();
     assert_eq!(loaded.warnings, []);
     let http = loaded.plan.rules[0].http.as_ref().unwrap();
     assert_eq!(http.trusted_proxies, loaded.plan.trusted_proxies);
@@ -377,8 +382,8 @@ fn trusted_proxies_are_believed_by_an_http_rule_without_a_proxy_header() {
 }
 
 #[test]
-fn a_summary_says_that_the_limits_of_an_http_rule_count_requests() {
-    let loaded = loaded(
+fn summary_describes_request_rate_limits() {
+    let loaded = load_rule(
         "rate_limit: { requests_per_second: 5, key: \"header:X-Key\" }\n\
          routes: [{ name: a, backends: [\"b:1\"], rate_limit: { limit: 7, window: 1s, type: fixed_window } }]",
     );
@@ -389,36 +394,37 @@ fn a_summary_says_that_the_limits_of_an_http_rule_count_requests() {
 }
 
 #[test]
-fn the_digest_of_a_rule_without_http_is_that_of_released_versions() {
+fn tcp_rule_digest_matches_released_versions() {
     let rules = include_str!("../../../tests/cluster/released/node.yaml");
-    let kept = include_str!("../../../tests/cluster/released/wire.txt");
-    let digits = kept.lines().find_map(|line| line.strip_prefix("agreed-config-digest ")).unwrap();
-    assert_eq!(crate::base::hex(good(rules).plan.digest.as_bytes()), digits);
+    let recorded = include_str!("../../../tests/cluster/released/wire.txt");
+    let expected =
+        recorded.lines().find_map(|line| line.strip_prefix("agreed-config-digest ")).unwrap();
+    assert_eq!(crate::base::hex(load_valid(rules).plan.digest.as_bytes()), expected);
 }
 
 #[test]
-fn the_digest_of_an_http_rule_depends_on_what_it_does_and_not_on_how_it_is_written() {
-    let digest = |more: &str| loaded(more).plan.digest;
+fn http_rule_digest_depends_only_on_effective_settings() {
+    let digest = |extra: &str| load_rule(extra).plan.digest;
     let route =
-        |more: &str| format!("backends: [\"b:1\"]\nroutes: [{{ name: a, respond: 404{more} }}]");
-    let plain = digest("backends: [\"b:1\"]");
-    for same in ["http: {}", "http: { keep_alive: 75s, max_body: 100MiB }", "routes: []"] {
-        assert_eq!(digest(&format!("backends: [\"b:1\"]\n{same}")), plain, "{same}");
+        |extra: &str| format!("backends: [\"b:1\"]\nroutes: [{{ name: a, respond: 404{extra} }}]");
+    let baseline = digest("backends: [\"b:1\"]");
+    for equivalent in ["http: {}", "http: { keep_alive: 75s, max_body: 100MiB }", "routes: []"] {
+        assert_eq!(digest(&format!("backends: [\"b:1\"]\n{equivalent}")), baseline, "{equivalent}");
     }
-    assert_ne!(digest("backends: [\"b:1\"]\nhttp: { keep_alive: 74s }"), plain);
-    let retries = |more: &str| digest(&format!("backends: [\"b:1\"]\nretries: {{ {more} }}"));
+    assert_ne!(digest("backends: [\"b:1\"]\nhttp: { keep_alive: 74s }"), baseline);
+    let retries = |extra: &str| digest(&format!("backends: [\"b:1\"]\nretries: {{ {extra} }}"));
     assert_eq!(retries("methods: Idempotent, attempts: 2"), retries(""));
-    assert!(retries("") != plain && retries("attempts: 3") != retries(""));
-    let one = digest(&route(""));
-    assert_ne!(one, plain);
-    for same in [
+    assert!(retries("") != baseline && retries("attempts: 3") != retries(""));
+    let with_route = digest(&route(""));
+    assert_ne!(with_route, baseline);
+    for equivalent in [
         ", balance: weighted_round_robin",
         ", connect_timeout: 2000ms",
         ", http: { max_body: 100MiB }",
         ", rate_limit: { type: none }",
         ", retries:",
     ] {
-        assert_eq!(digest(&route(same)), one, "{same}");
+        assert_eq!(digest(&route(equivalent)), with_route, "{equivalent}");
     }
     for other in [
         ", balance: random",
@@ -427,27 +433,31 @@ fn the_digest_of_an_http_rule_depends_on_what_it_does_and_not_on_how_it_is_writt
         ", rate_limit: { requests_per_second: 1 }",
         ", strip_prefix: /a",
     ] {
-        assert_ne!(digest(&route(other)), one, "{other}");
+        assert_ne!(digest(&route(other)), with_route, "{other}");
     }
 }
 
 #[test]
-fn retries_of_a_rule_hold_for_its_routes_until_they_have_their_own() {
+fn route_inherits_or_overrides_retries() {
     let http = plan(
         "backends: [\"b:1\"]\nretries: { attempts: 4, methods: ALL }\nroutes:\n\
          - { match: { path: /a }, backends: [\"b:1\"] }\n\
          - { match: { path: /b }, backends: [\"b:1\"], retries: {} }\n\
          - { match: { path: /c }, backends: [\"b:1\"], retries: { attempts: 1 } }",
     );
-    let own = RetryPlan { attempts: 4, methods: RetryableMethods::All, ..RetryPlan::default() };
-    assert_eq!(http.options.retries.as_deref(), Some(&own));
-    let of_routes = http.routes.iter().map(|route| route.options.retries.as_deref());
-    assert_eq!(of_routes.collect::<Vec<_>>(), [Some(&own), Some(&RetryPlan::default()), None]);
+    let rule_retries =
+        RetryPlan { attempts: 4, methods: RetryableMethods::All, ..RetryPlan::default() };
+    assert_eq!(http.options.retries.as_deref(), Some(&rule_retries));
+    let route_retries = http.routes.iter().map(|route| route.options.retries.as_deref());
+    assert_eq!(
+        route_retries.collect::<Vec<_>>(),
+        [Some(&rule_retries), Some(&RetryPlan::default()), None]
+    );
 }
 
 #[test]
 fn summary_counts_a_shared_backend_once() {
-    let loaded = loaded(
+    let loaded = load_rule(
         "backends: [\"b:1\"]\nroutes:\n\
          - { match: { path: /a }, backends: [\"b:1\", \"b:2\"] }\n\
          - { match: { path: /b }, backends: [\"b:2\"] }",

@@ -8,24 +8,25 @@ use proptest::prelude::*;
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../docs/reference.md");
+const REFERENCE_PAGE: &str = include_str!("../../../docs/reference.md");
 
 /// The longest example in the reference, which shows every supported key.
-pub(super) fn reference() -> String {
-    let blocks = PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
+pub(super) fn reference_example() -> String {
+    let blocks =
+        REFERENCE_PAGE.split("```yaml\n").skip(1).filter_map(|rest| rest.split("\n```").next());
     blocks.max_by_key(|block| block.len()).unwrap().to_owned() + "\n"
 }
 
-fn finishes(text: &str) {
+fn assert_no_panic(text: &str) {
     // Loading must terminate, and any errors must be printable.
-    if let Err(errors) = read_text(text) {
+    if let Err(errors) = parse_text(text) {
         assert!(!errors.is_empty() && !errors.to_string().is_empty());
     }
 }
 
 #[test]
-fn huge_and_deep_files_are_refused_in_a_moment() {
-    let began = Instant::now();
+fn rejects_huge_and_deeply_nested_files_quickly() {
+    let start = Instant::now();
     for text in [
         "[".repeat(1 << 20),
         "{a: ".repeat(1 << 18),
@@ -48,22 +49,22 @@ fn huge_and_deep_files_are_refused_in_a_moment() {
         format!("rules: [{{ tls: {{ {} client_ca: x }} }}]", "client_auth: ,".repeat(1 << 15)),
         "|\n".repeat(1 << 18),
     ] {
-        bad(&text);
+        load_invalid(&text);
     }
     // This allows for slow hosts and debug builds. Without the bounds, loading takes minutes.
-    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(60), "{:?}", start.elapsed());
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn no_text_makes_it_panic(text in "\\PC{0,200}|[-a-z0-9:{}\\[\\],&*!|>'\"%@`#?~\n\t ]{0,200}") {
-        finishes(&text);
+    fn arbitrary_text_does_not_panic(text in "\\PC{0,200}|[-a-z0-9:{}\\[\\],&*!|>'\"%@`#?~\n\t ]{0,200}") {
+        assert_no_panic(&text);
     }
 
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("lb.yaml");
         std::fs::write(&file, bytes).unwrap();
@@ -71,52 +72,53 @@ proptest! {
     }
 
     #[test]
-    fn no_change_to_a_good_file_makes_it_panic(
-        edits in proptest::collection::vec((any::<prop::sample::Index>(), 0_usize..40, EDIT), 1..6),
+    fn mutated_config_does_not_panic(
+        edits in proptest::collection::vec((any::<prop::sample::Index>(), 0_usize..40, INSERTION_REGEX), 1..6),
     ) {
-        let mut text: Vec<char> = reference().chars().collect();
-        for (at, cut, put) in edits {
-            let at = at.index(text.len());
-            let end = (at + cut).min(text.len());
-            text.splice(at..end, put.chars());
+        let mut text: Vec<char> = reference_example().chars().collect();
+        for (offset, delete_count, insertion) in edits {
+            let offset = offset.index(text.len());
+            let end = (offset + delete_count).min(text.len());
+            text.splice(offset..end, insertion.chars());
         }
-        finishes(&text.iter().collect::<String>());
+        assert_no_panic(&text.iter().collect::<String>());
     }
 
     #[test]
-    fn no_value_under_any_key_makes_it_panic(
-        key in prop::sample::select(keys(schema::FILE, &mut Vec::new())),
+    fn arbitrary_value_for_any_key_does_not_panic(
+        key in prop::sample::select(schema_keys(File::KEYS, &mut Vec::new())),
         value in "\\PC{0,20}|-?[0-9]{1,25}(\\.[0-9]{1,5})?(ms|s|m|h|KiB|GiB|%)?|\\[[a-z0-9,]{0,9}\\]|\\{[a-z]{0,5}: [0-9]{1,3}\\}",
     ) {
         // Replace the value on this key's line of the reference.
-        let text: String = reference()
+        let text: String = reference_example()
             .lines()
             .map(|line| match line.split_once(&format!("{key}: ")) {
                 Some((before, _)) if before.trim().is_empty() => format!("{before}{key}: {value}\n"),
                 _ => format!("{line}\n"),
             })
             .collect();
-        finishes(&text);
+        assert_no_panic(&text);
     }
 }
 
-const EDIT: &str = "\\PC{0,6}|[-:{}\\[\\],&*!|>'\"%#?\n\t ]{0,4}|: |\n  - |null|[0-9]{1,22}";
+const INSERTION_REGEX: &str =
+    "\\PC{0,6}|[-:{}\\[\\],&*!|>'\"%#?\n\t ]{0,4}|: |\n  - |null|[0-9]{1,22}";
 
 /// Every key of this version under `section`.
-pub(super) fn keys(
+pub(super) fn schema_keys(
     section: &'static [schema::Key],
     found: &mut Vec<&'static str>,
 ) -> Vec<&'static str> {
-    fn below(kind: &'static schema::Kind, found: &mut Vec<&'static str>) {
+    fn collect_nested(kind: &'static schema::Kind, found: &mut Vec<&'static str>) {
         match kind {
             schema::Kind::List(item)
             | schema::Kind::NonEmptyList(item)
-            | schema::Kind::OneOrMore(item) => below(item, found),
+            | schema::Kind::OneOrMore(item) => collect_nested(item, found),
             schema::Kind::Section(section)
             | schema::Kind::AnyOf(_, section)
             | schema::Kind::Shorthand(section)
             | schema::Kind::TextOr(_, section) => {
-                keys(section, found);
+                schema_keys(section, found);
             }
             _ => {}
         }
@@ -125,10 +127,10 @@ pub(super) fn keys(
         if let schema::Presence::Optional(kind)
         | schema::Presence::Guard(kind, _)
         | schema::Presence::Required(kind)
-        | schema::Presence::Listed(kind, _) = &key.presence
+        | schema::Presence::RequiredUnless(kind, _) = &key.presence
         {
             found.push(key.name);
-            below(kind, found);
+            collect_nested(kind, found);
         }
     }
     found.clone()

@@ -6,14 +6,14 @@ use super::*;
 /// The plan's digest, which is the same for all spellings.
 #[track_caller]
 fn digest(text: &str) -> String {
-    let loaded = good(text);
+    let loaded = load_valid(text);
     assert_eq!(loaded.warnings, [], "{text}");
     loaded.plan.digest
 }
 
 #[test]
-fn other_spellings_of_a_value_come_to_the_same() {
-    for (written, meant) in [
+fn equivalent_values_have_same_digest() {
+    for (input, canonical) in [
         ("connect_timeout: 1.5s", "connect_timeout: 1500ms"),
         ("idle_timeout: 1h30m", "idle_timeout: 90m"),
         ("slow_start: 10min", "slow_start: 10m"),
@@ -40,90 +40,91 @@ fn other_spellings_of_a_value_come_to_the_same() {
         ("bandwidth_limit: { enabled: no }", "bandwidth_limit: { enabled: false }"),
         ("tls: { enabled: \"off\", cert: a }", "tls: { enabled: false }"),
     ] {
-        assert_eq!(digest(&rule(written)), digest(&rule(meant)), "{written}");
+        assert_eq!(digest(&rule(input)), digest(&rule(canonical)), "{input}");
     }
 }
 
 #[test]
-fn other_spellings_of_a_file_come_to_the_same() {
-    let meant = digest(&rule(""));
-    let clean = rule("");
+fn equivalent_files_have_same_digest() {
+    let canonical = digest(&rule(""));
+    let original = rule("");
     for text in [
-        clean.replace('\n', "\r\n"),
-        format!("\u{feff}{clean}"),
-        format!("---\n{clean}---\n"),
-        format!("x-common: &all {{ anything: [1] }}\n{clean}"),
-        clean.replace("127.0.0.1:8080", ":8080"),
-        clean.replace("\"127.0.0.1:8080\"", "8080"),
-        clean.replace("[\"127.0.0.1:8081\"]", "127.0.0.1:8081"),
-        clean.replace("127.0.0.1:8081", "tcp://127.0.0.1:8081"),
-        clean.replace("127.0.0.1:8081", "http://127.0.0.1:8081"),
-        clean.replace("rules:\n  - name", "rules:\n    name"),
+        original.replace('\n', "\r\n"),
+        format!("\u{feff}{original}"),
+        format!("---\n{original}---\n"),
+        format!("x-common: &all {{ anything: [1] }}\n{original}"),
+        original.replace("127.0.0.1:8080", ":8080"),
+        original.replace("\"127.0.0.1:8080\"", "8080"),
+        original.replace("[\"127.0.0.1:8081\"]", "127.0.0.1:8081"),
+        original.replace("127.0.0.1:8081", "tcp://127.0.0.1:8081"),
+        original.replace("127.0.0.1:8081", "http://127.0.0.1:8081"),
+        original.replace("rules:\n  - name", "rules:\n    name"),
     ] {
-        assert_eq!(digest(&text), meant, "{text}");
+        assert_eq!(digest(&text), canonical, "{text}");
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
-    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-        let units = "\u{feff}".encode_utf16().chain(clean.encode_utf16());
-        std::fs::write(&file, units.flat_map(unit).collect::<Vec<_>>()).unwrap();
-        assert_eq!(load(&file).unwrap().plan.digest, meant);
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let units = "\u{feff}".encode_utf16().chain(original.encode_utf16());
+        std::fs::write(&file, units.flat_map(to_bytes).collect::<Vec<_>>()).unwrap();
+        assert_eq!(load(&file).unwrap().plan.digest, canonical);
     }
     std::fs::write(&file, b"\xff\xfea").unwrap();
     assert!(load(&file).unwrap_err().to_string().contains("UTF-16"));
 }
 
 #[test]
-fn a_rule_may_take_in_the_keys_of_another() {
+fn supports_yaml_merge_keys() {
     let text = "rules:
   - &web { name: web, listen: \"127.0.0.1:8080\", backends: [\"127.0.0.1:8081\"] }
   - { <<: *web, name: web2, listen: \"127.0.0.1:8090\" }
 ";
-    let rules = good(text).plan.rules;
+    let rules = load_valid(text).plan.rules;
     assert_eq!((&*rules[1].name.0, rules[1].listen[0].port()), ("web2", 8090));
     assert_eq!(rules[1].pool.backends.len(), 1);
 }
 
 #[test]
-fn an_https_address_turns_tls_on_and_contradicts_nothing() {
-    let with = |address: &str, more: &str| {
-        rule(more).replace("[\"127.0.0.1:8081\"]", &format!("[\"{address}\"]"))
+fn https_scheme_enables_backend_tls() {
+    let config = |address: &str, extra: &str| {
+        rule(extra).replace("[\"127.0.0.1:8081\"]", &format!("[\"{address}\"]"))
     };
-    let backend = |text: &str| good(text).plan.rules[0].pool.backends[0].clone();
-    let tls = backend(&with("https://app.internal", ""));
+    let backend = |text: &str| load_valid(text).plan.rules[0].pool.backends[0].clone();
+    let tls = backend(&config("https://app.internal", ""));
     assert!(tls.tls.is_some() && tls.address.port == 443);
-    assert_eq!(backend(&with("https://app.internal", "backend_tls: {}")), tls);
-    assert!(backend(&with("http://app.internal", "")).tls.is_none());
-    let found = reported(&with("http://app.internal", "backend_tls: {}"));
+    assert_eq!(backend(&config("https://app.internal", "backend_tls: {}")), tls);
+    assert!(backend(&config("http://app.internal", "")).tls.is_none());
+    let found = error_lines(&config("http://app.internal", "backend_tls: {}"));
     assert!(found[0].contains("TLS is enabled for this backend"), "{found:?}");
-    let found = reported(&with("http://app.internal/v1", ""));
+    let found = error_lines(&config("http://app.internal/v1", ""));
     assert!(found[0].contains("has a path"), "{found:?}");
 }
 
 #[test]
-fn variables_are_those_of_the_environment() {
+fn substitutes_environment_variables() {
     let environment = |name: &str| match name {
         "PORT" => Some("8080".into()),
         "KEYS" => Some(String::new().into()),
         _ => None,
     };
-    let read = |text: &str| parse_in(text, "lb.yaml", Path::new("/nowhere"), &environment);
-    let with = |port: &str| rule("").replace("127.0.0.1:8080", port);
-    let filled = read(&with("127.0.0.1:${PORT}")).unwrap().plan;
-    assert_eq!(filled.digest, digest(&rule("")));
-    let unset = read(&with("127.0.0.1:${LISTEN_PORT}")).unwrap_err().to_string();
+    let read = |text: &str| parse_with_env(text, "lb.yaml", Path::new("/nowhere"), &environment);
+    let config = |port: &str| rule("").replace("127.0.0.1:8080", port);
+    let substituted = read(&config("127.0.0.1:${PORT}")).unwrap().plan;
+    assert_eq!(substituted.digest, digest(&rule("")));
+    let unset = read(&config("127.0.0.1:${LISTEN_PORT}")).unwrap_err().to_string();
     assert!(
         unset.contains("lb.yaml:3:13: rules[0].listen: the variable `LISTEN_PORT` is not set"),
         "{unset}"
     );
     assert_eq!(unset.lines().count(), 1, "{unset}");
     // An empty protective key is an error, even if the empty value comes from a variable.
-    let open = read(&format!("{}cluster: {{ keys_file: \"${{KEYS}}\" }}\n", rule(""))).unwrap_err();
-    assert!(open.to_string().contains("gossip is plaintext"), "{open}");
+    let error =
+        read(&format!("{}cluster: {{ keys_file: \"${{KEYS}}\" }}\n", rule(""))).unwrap_err();
+    assert!(error.to_string().contains("gossip is plaintext"), "{error}");
 }
 
 #[test]
-fn what_can_never_match_or_mean_one_thing_is_refused_with_what_to_write() {
+fn rejects_ambiguous_values_with_hints() {
     for (text, hint) in [
         ("connect_timeout: 3", "write `3s` for seconds, `3ms` for milliseconds"),
         ("idle_timeout: 10M", "write `10m` for minutes, `300d` for months"),
@@ -134,14 +135,15 @@ fn what_can_never_match_or_mean_one_thing_is_refused_with_what_to_write() {
             "write `[h2, http/1.1]`",
         ),
     ] {
-        let errors = bad(&rule(text));
+        let errors = load_invalid(&rule(text));
         assert_eq!(errors.iter().next().unwrap().hint, hint, "{text}");
     }
 }
 
 #[test]
-fn the_access_log_may_be_switched_off_in_any_word() {
-    let output = |text: &str| good(&format!("{}access_log: {text}\n", rule(""))).plan.access_log;
+fn access_log_accepts_every_spelling_of_off() {
+    let output =
+        |text: &str| load_valid(&format!("{}access_log: {text}\n", rule(""))).plan.access_log;
     for off in ["off", "OFF", "{ output: none }", "{ output: \"no\" }"] {
         assert_eq!(output(off), None, "{off}");
     }
@@ -150,8 +152,8 @@ fn the_access_log_may_be_switched_off_in_any_word() {
 }
 
 #[test]
-fn a_rate_in_other_words_is_answered_by_ours() {
-    for (written, hint) in [
+fn suggests_native_syntax_for_foreign_rates() {
+    for (input, hint) in [
         ("100/s", "write `{ limit: 100, window: 1s }`"),
         ("100r/s", "write `{ limit: 100, window: 1s }`"),
         ("100", "write `{ limit: 100, window: 1s }`"),
@@ -165,27 +167,27 @@ fn a_rate_in_other_words_is_answered_by_ours() {
         ("{ requests_per_minute: 600 }", "write `limit: 600` and `window: 1m`"),
         ("{ requests_per_unit: 5, unit: hour }", "write `limit: 5` and `window: 1h`"),
     ] {
-        let errors = bad(&rule(&format!("rate_limit: {written}")));
+        let errors = load_invalid(&rule(&format!("rate_limit: {input}")));
         let hints: Vec<&str> = errors.iter().map(|error| &*error.hint).collect();
-        assert_eq!(hints, [hint], "{written}");
+        assert_eq!(hints, [hint], "{input}");
         // The suggested fix is accepted.
-        let ours = hint.trim_start_matches("write ").replace('`', "").replace(" and ", ", ");
-        let ours = format!("{{ {} }}", ours.trim_matches(['{', '}', ' ']));
-        good(&rule(&format!("rate_limit: {ours}")));
+        let suggestion = hint.trim_start_matches("write ").replace('`', "").replace(" and ", ", ");
+        let suggestion = format!("{{ {} }}", suggestion.trim_matches(['{', '}', ' ']));
+        load_valid(&rule(&format!("rate_limit: {suggestion}")));
     }
-    let errors = bad(&rule("rate_limit: { requests_per_second: 100r/s }"));
+    let errors = load_invalid(&rule("rate_limit: { requests_per_second: 100r/s }"));
     assert_eq!(errors.iter().next().unwrap().hint, "write `100`");
-    let word = |key: &str| {
+    let digest_with_key = |key: &str| {
         digest(&rule(&format!("rate_limit: {{ {key}: fixed_window, limit: 5, window: 1s }}")))
     };
-    assert_eq!(word("algorithm"), word("type"));
+    assert_eq!(digest_with_key("algorithm"), digest_with_key("type"));
 }
 
 #[test]
-fn a_protocol_that_no_backend_can_choose_is_warned_of() {
-    let with =
-        |more: &str| rule(&format!("protocol: http\nhttp: {{ backend_protocol: auto }}\n{more}"));
-    let warnings = good(&with("")).warnings;
+fn warns_about_auto_protocol_without_backend_tls() {
+    let config =
+        |extra: &str| rule(&format!("protocol: http\nhttp: {{ backend_protocol: auto }}\n{extra}"));
+    let warnings = load_valid(&config("")).warnings;
     assert!(warnings[0].field == "rules[0].http.backend_protocol", "{warnings:?}");
-    assert_eq!(good(&with("backend_tls: {}")).warnings, []);
+    assert_eq!(load_valid(&config("backend_tls: {}")).warnings, []);
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rcgen::ExtendedKeyUsagePurpose;
 
-use super::certs::{self, CertificateSpec, OTHER_KIND};
+use super::certs::{self, CertificateSpec, OTHER_ALGORITHM};
 use super::*;
 use crate::base::Endpoint;
 use crate::net::HeaderVersion;
@@ -27,50 +27,56 @@ impl Dir {
         Dir(dir)
     }
 
-    fn parse(&self, text: &str) -> Result<Loaded, Faults> {
+    fn parse(&self, text: &str) -> Result<Loaded, ConfigErrors> {
         parse(text, "lb.yaml", self.0.path())
     }
 
     #[track_caller]
-    fn loaded(&self, more: &str) -> Loaded {
-        self.parse(&rule(more)).unwrap_or_else(|errors| panic!("{more}\n{errors}"))
+    fn load_rule(&self, extra: &str) -> Loaded {
+        self.parse(&rule(extra)).unwrap_or_else(|errors| panic!("{extra}\n{errors}"))
     }
 
     #[track_caller]
-    fn rule(&self, more: &str) -> RulePlan {
-        self.loaded(more).plan.rules.remove(0)
+    fn rule(&self, extra: &str) -> RulePlan {
+        self.load_rule(extra).plan.rules.remove(0)
     }
 
     #[track_caller]
-    fn terminate(&self, more: &str) -> TerminatePlan {
-        match self.rule(more).tls.unwrap().mode {
+    fn terminate(&self, extra: &str) -> TerminatePlan {
+        match self.rule(extra).tls.unwrap().mode {
             TlsMode::Terminate(plan) => plan,
-            TlsMode::Passthrough => panic!("passes through"),
+            TlsMode::Passthrough => panic!("expected TLS termination"),
         }
     }
 
     /// Each error as `field: message; hint`.
     #[track_caller]
-    fn reported(&self, more: &str) -> Vec<String> {
-        match self.parse(&rule(more)) {
-            Ok(_) => panic!("accepted:\n{more}"),
-            Err(errors) => {
-                errors.iter().map(|f| format!("{}: {}; {}", f.field, f.message, f.hint)).collect()
-            }
+    fn errors(&self, extra: &str) -> Vec<String> {
+        match self.parse(&rule(extra)) {
+            Ok(_) => panic!("accepted:\n{extra}"),
+            Err(errors) => errors
+                .iter()
+                .map(|diagnostic| {
+                    format!("{}: {}; {}", diagnostic.field, diagnostic.message, diagnostic.hint)
+                })
+                .collect(),
         }
     }
 
     #[track_caller]
-    fn warned(&self, more: &str) -> Vec<String> {
-        let warnings = self.loaded(more).warnings;
-        warnings.iter().map(|f| format!("{}: {}", f.field, f.message)).collect()
+    fn warnings(&self, extra: &str) -> Vec<String> {
+        let warnings = self.load_rule(extra).warnings;
+        warnings
+            .iter()
+            .map(|diagnostic| format!("{}: {}", diagnostic.field, diagnostic.message))
+            .collect()
     }
 }
 
 const TLS: &str = "cert: a.crt, key: ./a.key";
 
 #[test]
-fn termination_reads_as_it_is_written() {
+fn parses_tls_termination() {
     let dir = Dir::new();
     let plan = dir.terminate(&format!("tls: {{ {TLS} }}"));
     assert_eq!((plan.certificates.len(), plan.min_version), (1, TlsVersion::Tls12));
@@ -80,7 +86,7 @@ fn termination_reads_as_it_is_written() {
     assert_eq!(files.cert, dir.0.path().join("a.crt"));
     assert_eq!(files.key, dir.0.path().join("a.key"), "relative to the file");
 
-    let more = format!(
+    let extra = format!(
         "tls:
   {TLS_LINES}
   ocsp: a.der
@@ -95,8 +101,8 @@ fn termination_reads_as_it_is_written() {
   handshake_timeout: 7s",
         TLS_LINES = "cert: a.crt\n  key: a.key",
     );
-    assert_eq!(dir.rule(&more).tls.unwrap().handshake_timeout, Duration::from_secs(7));
-    let plan = dir.terminate(&more);
+    assert_eq!(dir.rule(&extra).tls.unwrap().handshake_timeout, Duration::from_secs(7));
+    let plan = dir.terminate(&extra);
     let names: Vec<_> = plan.certificates.iter().map(|c| c.server_name.as_deref()).collect();
     assert_eq!(names, [None, Some("*.example.com"), None]);
     assert!(Arc::ptr_eq(&plan.certificates[1].certificate, &plan.certificates[2].certificate));
@@ -106,13 +112,13 @@ fn termination_reads_as_it_is_written() {
     assert_eq!(plan.min_version, TlsVersion::Tls13);
     assert_eq!(plan.alpn, [b"acme".to_vec(), b"http/1.1".to_vec()]);
     let required = dir.terminate(&format!("tls: {{ {TLS}, client_ca: ca.crt }}"));
-    assert!(required.clients.unwrap().required, "the default where an authority is named");
+    assert!(required.clients.unwrap().required, "the default with `client_ca`");
     let quoted = dir.terminate(&format!("tls: {{ {TLS}, min_version: \"1.2\" }}"));
     assert_eq!(quoted.min_version, TlsVersion::Tls12);
 }
 
 #[test]
-fn what_is_switched_off_is_not_read() {
+fn disabled_sections_do_not_read_files() {
     let dir = Dir::new();
     let plan = dir.rule(
         "tls: { enabled: false, cert: none.crt, mode: passthrough }
@@ -120,20 +126,20 @@ backend_tls: { enabled: false, ca: none.crt, pinned_cert: none.crt }",
     );
     assert_eq!((plan.tls, plan.pool.tls, plan.pool.backends[0].tls.clone()), (None, None, None));
     assert_eq!(
-        dir.loaded("tls: { enabled: false, cert: a }").plan.digest,
-        dir.loaded("").plan.digest
+        dir.load_rule("tls: { enabled: false, cert: a }").plan.digest,
+        dir.load_rule("").plan.digest
     );
 }
 
 #[test]
-fn each_fault_of_tls_is_reported_at_its_key() {
+fn tls_errors_point_to_their_key() {
     let dir = Dir::new();
     fs::write(dir.0.path().join("empty"), "nothing").unwrap();
     certs::write(&dir.0.path().join("other"), &["localhost"]);
     CertificateSpec { serial: &[7], ..CertificateSpec::default() }
         .write(&dir.0.path().join("another"));
-    certs::write_response(&dir.0.path().join("bad.der"), certs::ocsp::REVOKED, None);
-    for (field, words, tls) in [
+    certs::write_ocsp_response(&dir.0.path().join("bad.der"), certs::ocsp::REVOKED, None);
+    for (field, expected, tls) in [
         ("", "no certificate", "{}"),
         ("", "tidegate certs", "{ certificates: [] }"),
         ("", "no certificate", "{ cert: , key: }"),
@@ -186,17 +192,17 @@ fn each_fault_of_tls_is_reported_at_its_key() {
         (".handshake_timeout", "too short", "{ cert: a.crt, key: a.key, handshake_timeout: 0 }"),
         (".mode", "not a valid value", "{ cert: a.crt, key: a.key, mode: through }"),
     ] {
-        let reported = dir.reported(&format!("tls: {tls}"));
+        let reported = dir.errors(&format!("tls: {tls}"));
         assert_eq!(reported.len(), 1, "{tls}: {reported:?}");
         assert!(reported[0].starts_with(&format!("rules[0].tls{field}: ")), "{tls}: {reported:?}");
-        assert!(reported[0].contains(words), "{tls}: {reported:?}");
+        assert!(reported[0].contains(expected), "{tls}: {reported:?}");
     }
     let long = format!("tls: {{ {TLS}, alpn: [{}] }}", "x".repeat(256));
-    assert!(dir.reported(&long)[0].contains("255"));
+    assert!(dir.errors(&long)[0].contains("255"));
 }
 
 #[test]
-fn a_certificate_alone_does_where_its_file_holds_the_key_behind_an_authority() {
+fn accepts_combined_pem_with_ca_certificate_and_key() {
     let dir = Dir::new();
     let read = |name| fs::read_to_string(dir.0.path().join(name)).unwrap();
     let joined = ["b.crt", "a.crt", "a.key"].map(read).map(|text| text.trim().to_owned()).concat();
@@ -209,12 +215,12 @@ fn a_certificate_alone_does_where_its_file_holds_the_key_behind_an_authority() {
         panic!("no TLS")
     };
     assert!(pool.certificate.is_some());
-    let wrong = dir.reported("tls: { cert: a.pem, key: client.key }");
-    assert!(wrong[0].contains("client.key does not match"), "{wrong:?}");
+    let errors = dir.errors("tls: { cert: a.pem, key: client.key }");
+    assert!(errors[0].contains("client.key does not match"), "{errors:?}");
 }
 
 #[test]
-fn a_file_that_is_gone_or_empty_opens_nothing() {
+fn rejects_missing_or_empty_security_files() {
     let dir = Dir::new();
     fs::write(dir.0.path().join("empty"), "").unwrap();
     for file in ["empty", "gone"] {
@@ -240,7 +246,7 @@ fn a_file_that_is_gone_or_empty_opens_nothing() {
 }
 
 #[test]
-fn passthrough_says_of_each_key_that_it_decrypts_nothing() {
+fn passthrough_rejects_termination_keys() {
     let dir = Dir::new();
     let plan = dir.rule("tls: { mode: passthrough }");
     assert_eq!(plan.tls.unwrap().mode, TlsMode::Passthrough);
@@ -255,73 +261,79 @@ fn passthrough_says_of_each_key_that_it_decrypts_nothing() {
         "min_version: 1.2",
         "alpn: [h2]",
     ] {
-        let reported = dir.reported(&format!("tls: {{ mode: passthrough, {key} }}"));
+        let reported = dir.errors(&format!("tls: {{ mode: passthrough, {key} }}"));
         let name = key.split(':').next().unwrap();
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].starts_with(&format!("rules[0].tls.{name}: ")), "{reported:?}");
         assert!(reported[0].contains("not used with `mode: passthrough`"), "{reported:?}");
     }
-    let twice = dir.warned("tls: { mode: passthrough }\nbackend_tls: { ca: ca.crt }");
-    assert!(twice[0].contains("TLS within TLS"), "{twice:?}");
+    let warnings = dir.warnings("tls: { mode: passthrough }\nbackend_tls: { ca: ca.crt }");
+    assert!(warnings[0].contains("TLS within TLS"), "{warnings:?}");
 }
 
 #[test]
-fn a_server_name_is_a_name_and_stands_once() {
+fn server_names_must_be_valid_and_unique() {
     let dir = Dir::new();
-    for bad in
+    for invalid in
         ["10.0.0.1", "[::1]", "::1", "*", "a.*.com", "w*.example.com", "*.*.com", "a b", "a."]
     {
         for tls in [
-            format!("{{ certificates: [{{ server_name: \"{bad}\", cert: a.crt, key: a.key }}] }}"),
             format!(
-                "{{ mode: passthrough, routes: [{{ server_name: \"{bad}\", backends: [\"a:1\"] }}] }}"
+                "{{ certificates: [{{ server_name: \"{invalid}\", cert: a.crt, key: a.key }}] }}"
+            ),
+            format!(
+                "{{ mode: passthrough, routes: [{{ server_name: \"{invalid}\", backends: [\"a:1\"] }}] }}"
             ),
         ] {
-            let reported = dir.reported(&format!("tls: {tls}"));
-            assert!(reported[0].contains("is not a server name"), "{bad}: {reported:?}");
+            let reported = dir.errors(&format!("tls: {tls}"));
+            assert!(reported[0].contains("is not a server name"), "{invalid}: {reported:?}");
         }
     }
-    let both = |stem: &str| {
+    let two_certificates = |stem: &str| {
         format!(
             "tls: {{ certificates: [{{ server_name: a.example.com, cert: a.crt, key: a.key }}, \
              {{ server_name: A.example.com, cert: {stem}.crt, key: {stem}.key }}] }}"
         )
     };
-    let reported = dir.reported(&both("b"));
+    let reported = dir.errors(&two_certificates("b"));
     assert!(reported[0].starts_with("rules[0].tls.certificates[1].server_name: "), "{reported:?}");
     assert!(reported[0].contains("ECDSA key in certificates[0]"), "{reported:?}");
     let names = &["a.example.com"];
-    CertificateSpec { names, algorithm: OTHER_KIND, ..CertificateSpec::default() }
+    CertificateSpec { names, algorithm: OTHER_ALGORITHM, ..CertificateSpec::default() }
         .write(&dir.0.path().join("ed"));
-    assert_eq!(dir.terminate(&both("ed")).certificates.len(), 2, "one of each kind of key");
+    assert_eq!(
+        dir.terminate(&two_certificates("ed")).certificates.len(),
+        2,
+        "one of each kind of key"
+    );
     let route = |name: &str| format!("{{ server_name: {name}, backends: [\"b:1\"] }}");
-    let reported = dir.reported(&format!(
+    let reported = dir.errors(&format!(
         "tls: {{ mode: passthrough, routes: [{}, {}] }}",
         route("db.internal"),
         route("DB.internal")
     ));
     assert!(reported[0].contains("`db.internal` is already matched by routes[0]"), "{reported:?}");
     let empty = "tls: { mode: passthrough, routes: [{ server_name: a.b, backends: [] }] }";
-    assert!(dir.reported(empty)[0].contains("routes[0].backends: the list is empty"));
+    assert!(dir.errors(empty)[0].contains("routes[0].backends: the list is empty"));
 }
 
 #[test]
-fn a_route_is_for_a_name_or_a_protocol_and_each_pair_has_one() {
+fn tls_routes_require_a_unique_name_or_alpn_match() {
     let dir = Dir::new();
-    let passing = |routes: &str| {
+    let passthrough = |routes: &str| {
         format!(
             "tls: {{ mode: passthrough, routes: [{}] }}",
             routes.replace("TO", "backends: [\"b:1\"]")
         )
     };
-    let plan = dir.rule(&passing(
+    let plan = dir.rule(&passthrough(
         "{ server_name: A.b, alpn: [h2, http/1.1], TO }, { server_name: a.b, alpn: [h3], TO }, \
          { server_name: a.b, TO }, { alpn: [h2], TO }",
     ));
     let routes = plan.tls.unwrap().routes;
     assert_eq!(routes[0].alpn, [b"h2".to_vec(), b"http/1.1".to_vec()]);
     assert_eq!((routes[3].server_name.as_ref(), &routes[3].alpn), (None, &vec![b"h2".to_vec()]));
-    for (written, at, message) in [
+    for (input, field, message) in [
         ("{ TO }", "routes[0]: ", "has no match condition"),
         ("{ alpn: [], TO }", "routes[0]: ", "has no match condition"),
         (
@@ -337,31 +349,31 @@ fn a_route_is_for_a_name_or_a_protocol_and_each_pair_has_one() {
         ("{ alpn: [h2, h3, h2], TO }", "routes[0].alpn: ", "`h2` appears twice"),
         ("{ alpn: [\"\"], TO }", "routes[0].alpn[0]: ", "is not an ALPN protocol name"),
     ] {
-        let reported = dir.reported(&passing(written));
-        assert!(reported[0].starts_with(&format!("rules[0].tls.{at}")), "{written}: {reported:?}");
-        assert!(reported[0].contains(message), "{written}: {reported:?}");
+        let reported = dir.errors(&passthrough(input));
+        assert!(reported[0].starts_with(&format!("rules[0].tls.{field}")), "{input}: {reported:?}");
+        assert!(reported[0].contains(message), "{input}: {reported:?}");
     }
 }
 
 #[test]
-fn a_protocol_that_is_never_agreed_on_is_warned_of_where_tls_ends_here() {
+fn warns_about_route_alpn_that_is_never_negotiated() {
     let dir = Dir::new();
-    let ending = |alpn: &str| {
-        dir.warned(&format!(
+    let warnings_for = |alpn: &str| {
+        dir.warnings(&format!(
             "tls: {{ cert: a.crt, key: a.key, alpn: {alpn}, \
              routes: [{{ alpn: [postgresql], backends: [\"b:1\"] }}] }}"
         ))
     };
-    assert_eq!(ending("[postgresql]"), [""; 0]);
-    let warned = ending("[http/1.1]");
+    assert_eq!(warnings_for("[postgresql]"), [""; 0]);
+    let warnings = warnings_for("[http/1.1]");
     assert!(
-        warned[0].starts_with("rules[0].tls.routes[0].alpn: `postgresql` is never"),
-        "{warned:?}"
+        warnings[0].starts_with("rules[0].tls.routes[0].alpn: `postgresql` is never"),
+        "{warnings:?}"
     );
 }
 
 #[test]
-fn backends_of_routes_are_of_the_pool_and_not_the_rules_own() {
+fn tls_route_backends_join_the_pool_as_routed() {
     let dir = Dir::new();
     let plan = dir.rule(
         "tls:
@@ -371,34 +383,39 @@ fn backends_of_routes_are_of_the_pool_and_not_the_rules_own() {
     - { server_name: \"*.example.com\", backends: [\"10.0.0.7:5432\", \"App:1\"] }
 backend_tls: { ca: ca.crt }",
     );
-    let all: Vec<_> =
+    let backends: Vec<_> =
         plan.pool.backends.iter().map(|b| (b.address.to_string(), b.routed)).collect();
-    let want = [("127.0.0.1:8081", false), ("10.0.0.7:5432", true), ("app:1", true)];
-    assert_eq!(all, want.map(|(address, routed)| (address.to_owned(), routed)));
+    let expected = [("127.0.0.1:8081", false), ("10.0.0.7:5432", true), ("app:1", true)];
+    assert_eq!(backends, expected.map(|(address, routed)| (address.to_owned(), routed)));
     assert!(plan.pool.backends.iter().all(|backend| backend.tls == plan.pool.tls));
     let routes = plan.tls.unwrap().routes;
     assert_eq!(routes[0].server_name.as_deref(), Some("db.example.com"));
-    let want: Vec<Endpoint> = vec!["10.0.0.7:5432".parse().unwrap(), "app:1".parse().unwrap()];
-    assert_eq!(routes[1].backends, want);
+    let expected: Vec<Endpoint> = vec!["10.0.0.7:5432".parse().unwrap(), "app:1".parse().unwrap()];
+    assert_eq!(routes[1].backends, expected);
 
-    let only = |tls: &str| {
+    let parse_without_backends = |tls: &str| {
         let text = format!("rules: [{{ listen: \"127.0.0.1:80\", backends: [], tls: {tls} }}]");
         dir.parse(&text).map_err(|errors| errors.to_string())
     };
     let routed = "{ mode: passthrough, routes: [{ server_name: a.b, backends: [\"c:1\"] }] }";
-    let loaded = only(routed).unwrap();
+    let loaded = parse_without_backends(routed).unwrap();
     assert!(loaded.plan.rules[0].pool.backends[0].routed);
     assert_eq!(loaded.warnings, []);
-    assert!(only("{ mode: passthrough }").unwrap_err().contains("backends: the list is empty"));
-    let own = only(&routed.replace("c:1", "127.0.0.1:80")).unwrap_err();
     assert!(
-        own.contains("rules[0].tls.routes[0].backends[0]: ") && own.contains("a loop"),
-        "{own}"
+        parse_without_backends("{ mode: passthrough }")
+            .unwrap_err()
+            .contains("backends: the list is empty")
+    );
+    let loop_error = parse_without_backends(&routed.replace("c:1", "127.0.0.1:80")).unwrap_err();
+    assert!(
+        loop_error.contains("rules[0].tls.routes[0].backends[0]: ")
+            && loop_error.contains("a loop"),
+        "{loop_error}"
     );
 }
 
 #[test]
-fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
+fn backend_tls_has_one_trust_source_and_per_backend_overrides() {
     let dir = Dir::new();
     let trust =
         |tls: &str| dir.rule(&format!("backend_tls: {tls}")).pool.tls.unwrap().trust.clone();
@@ -406,7 +423,7 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
     assert!(matches!(trust("{ pinned_cert: a.crt }"), Trust::Pinned(_)));
     assert_eq!(trust("{ insecure_skip_verify: true }"), Trust::Anybody);
     assert_eq!(trust("{}"), Trust::System);
-    for (field, words, tls) in [
+    for (field, expected, tls) in [
         ("pinned_cert", "keep one of", "{ ca: ca.crt, pinned_cert: a.crt }"),
         ("insecure_skip_verify", "keep one of", "{ ca: ca.crt, insecure_skip_verify: true }"),
         ("ca", "cannot be read", "{ ca: none.crt }"),
@@ -415,15 +432,15 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
         ("server_name", "neither a DNS name", "{ ca: ca.crt, server_name: \"*.a.b\" }"),
         ("key", "cannot be read", "{ ca: ca.crt, cert: a.crt, key: none }"),
     ] {
-        let reported = dir.reported(&format!("backend_tls: {tls}"));
+        let reported = dir.errors(&format!("backend_tls: {tls}"));
         assert_eq!(reported.len(), 1, "{tls}: {reported:?}");
         let field = format!("rules[0].backend_tls.{field}: ");
         assert!(
-            reported[0].starts_with(&field) && reported[0].contains(words),
+            reported[0].starts_with(&field) && reported[0].contains(expected),
             "{tls}: {reported:?}"
         );
     }
-    assert!(dir.reported("backend_tls: { ca: ca.crt, cert: a.crt }")[0].contains("requires `key`"));
+    assert!(dir.errors("backend_tls: { ca: ca.crt, cert: a.crt }")[0].contains("requires `key`"));
 
     let text = "rules:
   - listen: \"127.0.0.1:80\"
@@ -444,25 +461,27 @@ fn tls_towards_backends_has_one_trust_and_a_backend_may_have_its_own() {
     assert!(Arc::ptr_eq(a.tls.as_ref().unwrap(), tls));
     assert_eq!(b.tls, None);
     let c = c.tls.as_ref().unwrap();
-    assert!(matches!(c.trust, Trust::Pinned(_)), "the whole section is its own");
+    assert!(matches!(c.trust, Trust::Pinned(_)), "the backend's section replaces the rule's");
     assert_eq!((&c.server_name, &c.certificate), (&None, &None));
     let d = d.tls.as_ref().unwrap();
     assert_eq!((d.server_name.as_deref(), &d.trust), (Some("d.internal"), &tls.trust));
     assert_eq!(e.tls.as_ref().unwrap().server_name.as_deref(), Some("::1"));
 
-    let one = |backend: &str| {
+    let parse_backend = |backend: &str| {
         dir.parse(&format!("rules: [{{ listen: \"127.0.0.1:80\", backends: [{backend}] }}]"))
     };
-    let idle = one("{ address: \"a:1\", server_name: a }").unwrap().warnings;
-    assert_eq!(idle[0].field, "rules[0].backends[0].server_name");
-    let twice = one("{ address: \"a:1\", server_name: a, tls: { ca: ca.crt, server_name: b } }");
-    assert!(twice.unwrap_err().to_string().contains("conflicts with `tls.server_name`"));
-    let off = one("{ address: \"a:1\", tls: { enabled: false } }").unwrap().plan.digest;
-    assert_eq!(off, one("\"a:1\"").unwrap().plan.digest);
+    let warnings = parse_backend("{ address: \"a:1\", server_name: a }").unwrap().warnings;
+    assert_eq!(warnings[0].field, "rules[0].backends[0].server_name");
+    let conflict =
+        parse_backend("{ address: \"a:1\", server_name: a, tls: { ca: ca.crt, server_name: b } }");
+    assert!(conflict.unwrap_err().to_string().contains("conflicts with `tls.server_name`"));
+    let disabled =
+        parse_backend("{ address: \"a:1\", tls: { enabled: false } }").unwrap().plan.digest;
+    assert_eq!(disabled, parse_backend("\"a:1\"").unwrap().plan.digest);
 }
 
 #[test]
-fn authorization_is_read_in_both_forms() {
+fn parses_short_and_long_authorization_rules() {
     let dir = Dir::new();
     let tls = format!("tls: {{ {TLS}, client_ca: ca.crt }}\n");
     let plan = dir.rule(&format!(
@@ -484,19 +503,19 @@ fn authorization_is_read_in_both_forms() {
             (rule.text.as_str(), rule.identity.as_str(), rule.action, backend)
         })
         .collect();
-    let at = "127.0.0.1:8081".to_owned();
+    let address = "127.0.0.1:8081".to_owned();
     assert_eq!(
         rules,
         [
-            ("client.a-deny-127.0.0.1:8081", "client.a", Permission::Deny, at.clone()),
-            ("spiffe://prod/*-allow-127.0.0.1:8081", "spiffe://prod/*", Permission::Allow, at),
+            ("client.a-deny-127.0.0.1:8081", "client.a", Permission::Deny, address.clone()),
+            ("spiffe://prod/*-allow-127.0.0.1:8081", "spiffe://prod/*", Permission::Allow, address),
             ("ops-allow-*", "ops", Permission::Allow, String::new()),
             ("my-deny-list-allow-[::1]:1", "my-deny-list", Permission::Allow, "[::1]:1".to_owned()),
         ]
     );
     let default = dir.rule(&format!("{tls}authorization: {{ rules: [] }}")).authorization.unwrap();
     assert_eq!((default.default, default.rules.len()), (Permission::Allow, 0));
-    for bad in [
+    for invalid in [
         "client.a",
         "\"-deny-127.0.0.1:8081\"",
         "client.a-deny-127.0.0.1",
@@ -506,24 +525,24 @@ fn authorization_is_read_in_both_forms() {
         "\"\"",
         "5",
     ] {
-        let reported = dir.reported(&format!("{tls}authorization: {{ rules: [{bad}] }}"));
+        let reported = dir.errors(&format!("{tls}authorization: {{ rules: [{invalid}] }}"));
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].starts_with("rules[0].authorization.rules[0]: "), "{reported:?}");
         let hints = ["write IDENTITY-allow-BACKEND or", "write the backend as it appears"];
         assert!(hints.iter().any(|hint| reported[0].contains(hint)), "{reported:?}");
     }
     let reported =
-        dir.reported(&format!("{tls}authorization: {{ rules: [{{ backend: \"a:1\" }}] }}"));
+        dir.errors(&format!("{tls}authorization: {{ rules: [{{ backend: \"a:1\" }}] }}"));
     assert_eq!(reported.len(), 2, "{reported:?}");
-    let reported = dir.reported(&format!(
+    let reported = dir.errors(&format!(
         "{tls}authorization: {{ rules: [{{ identity: a, action: deny, route: nowhere.test }}] }}"
     ));
     assert_eq!(reported.len(), 1, "{reported:?}");
-    let place = "rules[0].authorization.rules[0].route: the rule has no route for nowhere.test";
-    assert!(reported[0].starts_with(place), "{reported:?}");
+    let prefix = "rules[0].authorization.rules[0].route: the rule has no route for nowhere.test";
+    assert!(reported[0].starts_with(prefix), "{reported:?}");
 
     let digest = |rules: &str| {
-        dir.loaded(&format!("{tls}authorization: {{ rules: [{rules}] }}")).plan.digest
+        dir.load_rule(&format!("{tls}authorization: {{ rules: [{rules}] }}")).plan.digest
     };
     let short = digest("a-deny-127.0.0.1:8081");
     let long = "{ identity: a, action: deny, backend: \"127.0.0.1:8081\" }";
@@ -532,14 +551,14 @@ fn authorization_is_read_in_both_forms() {
 }
 
 #[test]
-fn a_rule_that_could_never_match_is_a_fault() {
+fn rejects_authorization_rules_that_never_match() {
     let dir = Dir::new();
     let tls = format!(
         "tls: {{ {TLS}, client_ca: ca.crt, routes: [{{ server_name: db.test, backends: [\"db:1\"] }}] }}\n"
     );
     let rules = |rules: &str| format!("{tls}authorization: {{ rules: [{rules}] }}");
-    let who = "identity: a, action: deny";
-    for (field, words, written) in [
+    let deny_a = "identity: a, action: deny";
+    for (field, expected, input) in [
         ("[0].identity", "CN=client.a", "{ identity: CN=client.a, action: deny }".to_owned()),
         ("[0].identity", "whitespace or quotes", "{ identity: \"'a'\", action: deny }".to_owned()),
         ("[0].identity", "the value is empty", "{ identity: \"\", action: deny }".to_owned()),
@@ -555,11 +574,11 @@ fn a_rule_that_could_never_match_is_a_fault() {
             "\"client.a -deny-127.0.0.1:8081\"".to_owned(),
         ),
         ("[0]", "wildcard address", "a-deny-0.0.0.0:8081".to_owned()),
-        ("[0].route", "no route for x.test", format!("{{ {who}, route: x.test }}")),
+        ("[0].route", "no route for x.test", format!("{{ {deny_a}, route: x.test }}")),
         (
             "[0].backend",
             "the route for db.test does not include 127.0.0.1:8081",
-            format!("{{ {who}, route: db.test, backend: \"127.0.0.1:8081\" }}"),
+            format!("{{ {deny_a}, route: db.test, backend: \"127.0.0.1:8081\" }}"),
         ),
         (
             "[1]",
@@ -567,40 +586,48 @@ fn a_rule_that_could_never_match_is_a_fault() {
             "\"*-allow-127.0.0.1:8081\", a-deny-127.0.0.1:8081".to_owned(),
         ),
     ] {
-        let reported = dir.reported(&rules(&written));
-        assert_eq!(reported.len(), 1, "{written}: {reported:?}");
+        let reported = dir.errors(&rules(&input));
+        assert_eq!(reported.len(), 1, "{input}: {reported:?}");
         assert!(
             reported[0].starts_with(&format!("rules[0].authorization.rules{field}: ")),
             "{reported:?}"
         );
-        assert!(reported[0].contains(words), "{written}: {reported:?}");
+        assert!(reported[0].contains(expected), "{input}: {reported:?}");
     }
-    for written in [
-        format!("{{ {who}, route: db.test, backend: \"db:1\" }}"),
-        format!("{{ {who}, route: db.test, backend: \"10.0.0.9:1\" }}"),
+    for input in [
+        format!("{{ {deny_a}, route: db.test, backend: \"db:1\" }}"),
+        format!("{{ {deny_a}, route: db.test, backend: \"10.0.0.9:1\" }}"),
         "a-allow-127.0.0.1:8081, \"*-deny-127.0.0.1:8081\"".to_owned(),
         "{ identity: \"team=ops, Jane Doe\", action: deny, backend: , route: }".to_owned(),
     ] {
-        assert_eq!(dir.warned(&rules(&written)), [""; 0], "{written}");
+        assert_eq!(dir.warnings(&rules(&input)), [""; 0], "{input}");
     }
     // `tidegate backend add` may add the backend later.
-    assert_eq!(dir.warned(&rules("a-deny-10.0.0.9:9")).len(), 1);
-    let closed = format!("{tls}authorization: {{ default: deny, rules: }}");
-    assert_eq!(dir.rule(&closed).authorization.unwrap().default, Permission::Deny);
+    assert_eq!(dir.warnings(&rules("a-deny-10.0.0.9:9")).len(), 1);
+    let default_deny = format!("{tls}authorization: {{ default: deny, rules: }}");
+    assert_eq!(dir.rule(&default_deny).authorization.unwrap().default, Permission::Deny);
 }
 
 #[test]
-fn what_needs_an_identity_needs_an_authority_for_clients() {
+fn identity_settings_require_client_ca() {
     let dir = Dir::new();
     let tls = format!("tls: {{ {TLS} }}\n");
     let limit = "rate_limit: { requests_per_second: 5, key: identity }\n";
-    let rights = "authorization: { default: deny }\n";
-    for (field, more, words) in [
-        ("authorization", rights.to_owned(), "certificates are not requested"),
-        ("authorization", format!("{tls}{rights}"), "certificates are not requested"),
-        ("tls.client_ca", format!("tls: {{ {TLS}, client_ca: }}\n{rights}"), "are not requested"),
-        ("authorization", format!("tls: {{ enabled: false, client_ca: ca.crt }}\n{rights}"), "not"),
-        ("authorization", format!("tls: {{ mode: passthrough }}\n{rights}"), "passthrough"),
+    let authorization = "authorization: { default: deny }\n";
+    for (field, extra, expected) in [
+        ("authorization", authorization.to_owned(), "certificates are not requested"),
+        ("authorization", format!("{tls}{authorization}"), "certificates are not requested"),
+        (
+            "tls.client_ca",
+            format!("tls: {{ {TLS}, client_ca: }}\n{authorization}"),
+            "are not requested",
+        ),
+        (
+            "authorization",
+            format!("tls: {{ enabled: false, client_ca: ca.crt }}\n{authorization}"),
+            "not",
+        ),
+        ("authorization", format!("tls: {{ mode: passthrough }}\n{authorization}"), "passthrough"),
         ("rate_limit.key", limit.to_owned(), "not requested"),
         ("rate_limit.key", format!("{tls}{limit}"), "add `client_ca:`"),
         (
@@ -609,45 +636,46 @@ fn what_needs_an_identity_needs_an_authority_for_clients() {
             "write `mode: terminate` with",
         ),
     ] {
-        let reported = dir.reported(&more);
-        assert_eq!(reported.len(), 1, "{more}: {reported:?}");
-        assert!(reported[0].starts_with(&format!("rules[0].{field}: ")), "{more}: {reported:?}");
-        assert!(reported[0].contains(words), "{more}: {reported:?}");
+        let reported = dir.errors(&extra);
+        assert_eq!(reported.len(), 1, "{extra}: {reported:?}");
+        assert!(reported[0].starts_with(&format!("rules[0].{field}: ")), "{extra}: {reported:?}");
+        assert!(reported[0].contains(expected), "{extra}: {reported:?}");
     }
     let plan = dir.rule(&format!("tls: {{ {TLS}, client_ca: ca.crt }}\n{limit}"));
     assert_eq!(plan.rate_limit.unwrap().key, LimitKey::Identity);
 }
 
 #[test]
-fn proxy_headers_are_read_from_trusted_proxies_alone() {
+fn accepting_proxy_protocol_requires_trusted_proxies() {
     let dir = Dir::new();
-    let whole = |proxies: &str, more: &str| dir.parse(&format!("{}{proxies}", rule(more)));
+    let parse_with = |proxies: &str, extra: &str| dir.parse(&format!("{}{proxies}", rule(extra)));
     let trusted = "trusted_proxies: [\"10.0.0.0/8\", \"127.0.0.1\"]\n";
-    let loaded = whole(trusted, "proxy_protocol: { accept: true, send: v1 }").unwrap();
+    let loaded = parse_with(trusted, "proxy_protocol: { accept: true, send: v1 }").unwrap();
     assert_eq!(loaded.warnings, []);
     let plan = &loaded.plan.rules[0];
-    let from: Vec<_> = plan.proxy_from.iter().flatten().map(ToString::to_string).collect();
-    assert_eq!(from, ["10.0.0.0/8", "127.0.0.1/32"]);
+    let networks: Vec<_> = plan.proxy_from.iter().flatten().map(ToString::to_string).collect();
+    assert_eq!(networks, ["10.0.0.0/8", "127.0.0.1/32"]);
     assert_eq!(plan.pool.send_proxy, Some(HeaderVersion::V1));
     let send = dir.rule("proxy_protocol: { send: v2 }");
     assert_eq!((send.proxy_from, send.pool.send_proxy), (None, Some(HeaderVersion::V2)));
-    let reported = whole("", "proxy_protocol: { accept: true }").unwrap_err().to_string();
+    let reported = parse_with("", "proxy_protocol: { accept: true }").unwrap_err().to_string();
     assert!(reported.contains("rules[0].proxy_protocol.accept: "), "{reported}");
     assert!(reported.contains("`trusted_proxies:`"), "{reported}");
-    let broken = whole("trusted_proxies: [\"10.0.0.0/99\"]\n", "proxy_protocol: { accept: true }");
-    assert_eq!(broken.unwrap_err().len(), 1, "one mistake is one fault");
-    let idle = whole(trusted, "").unwrap().warnings;
-    assert_eq!(idle[0].field, "trusted_proxies");
+    let broken =
+        parse_with("trusted_proxies: [\"10.0.0.0/99\"]\n", "proxy_protocol: { accept: true }");
+    assert_eq!(broken.unwrap_err().len(), 1, "one mistake is one error");
+    let warnings = parse_with(trusted, "").unwrap().warnings;
+    assert_eq!(warnings[0].field, "trusted_proxies");
 }
 
 #[test]
-fn likely_mistakes_are_warnings_and_each_is_given_once() {
+fn warns_once_about_each_likely_mistake() {
     let dir = Dir::new();
-    let at = |stem: &str| dir.0.path().join(stem);
+    let path = |stem: &str| dir.0.path().join(stem);
     CertificateSpec { from_day: -40, until_day: -10, ..CertificateSpec::default() }
-        .write(&at("old"));
-    CertificateSpec { until_day: 5, ..CertificateSpec::default() }.write(&at("ending"));
-    CertificateSpec { from_day: 3, ..CertificateSpec::default() }.write(&at("early"));
+        .write(&path("old"));
+    CertificateSpec { until_day: 5, ..CertificateSpec::default() }.write(&path("ending"));
+    CertificateSpec { from_day: 3, ..CertificateSpec::default() }.write(&path("early"));
     for (stem, purpose) in [
         ("for-clients", ExtendedKeyUsagePurpose::ClientAuth),
         ("for-servers", ExtendedKeyUsagePurpose::ServerAuth),
@@ -655,27 +683,27 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
     ] {
         let names = &["localhost"];
         CertificateSpec { names, purposes: &[purpose], ..CertificateSpec::default() }
-            .write(&at(stem));
+            .write(&path(stem));
     }
-    certs::write(&at("nameless"), &[]);
-    certs::write(&at("open"), &["localhost"]);
+    certs::write(&path("nameless"), &[]);
+    certs::write(&path("open"), &["localhost"]);
     let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-    fs::set_permissions(at("open.key"), readable).unwrap();
-    certs::write_list(&at("stale.crl"), "test", 2021);
-    certs::write_list(&at("strange.crl"), "somebody", 2120);
-    certs::write_response(&at("over.der"), certs::ocsp::GOOD, Some("20240601000000Z"));
-    let shown = |stem: &str| format!("tls: {{ cert: {stem}.crt, key: {stem}.key }}");
-    let begun =
+    fs::set_permissions(path("open.key"), readable).unwrap();
+    certs::write_crl_for(&path("stale.crl"), "test", 2021);
+    certs::write_crl_for(&path("strange.crl"), "somebody", 2120);
+    certs::write_ocsp_response(&path("over.der"), certs::ocsp::GOOD, Some("20240601000000Z"));
+    let server_tls = |stem: &str| format!("tls: {{ cert: {stem}.crt, key: {stem}.key }}");
+    let backend_tls =
         |stem: &str| format!("backend_tls: {{ ca: ca.crt, cert: {stem}.crt, key: {stem}.key }}");
     let crl = |file: &str| format!("tls: {{ {TLS}, client_ca: ca.crt, client_crl: {file} }}");
-    let rights = "authorization: { rules: [\"a-deny-127.0.0.1:8081\"] }";
-    for (field, words, more) in [
-        ("tls.cert", "expired on 20", shown("old")),
-        ("tls.cert", "expires on 20", shown("ending")),
-        ("tls.cert", "not valid before 20", shown("early")),
-        ("tls.cert", "excludes server authentication", shown("for-clients")),
-        ("backend_tls.cert", "excludes client authentication", begun("for-servers")),
-        ("tls.key", "is readable by other users", shown("open")),
+    let authorization = "authorization: { rules: [\"a-deny-127.0.0.1:8081\"] }";
+    for (field, expected, extra) in [
+        ("tls.cert", "expired on 20", server_tls("old")),
+        ("tls.cert", "expires on 20", server_tls("ending")),
+        ("tls.cert", "not valid before 20", server_tls("early")),
+        ("tls.cert", "excludes server authentication", server_tls("for-clients")),
+        ("backend_tls.cert", "excludes client authentication", backend_tls("for-servers")),
+        ("tls.key", "is readable by other users", server_tls("open")),
         ("tls.alpn", "must support HTTP/2", format!("tls: {{ {TLS}, alpn: [h2] }}")),
         (
             "tls.client_ca",
@@ -716,7 +744,7 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
         (
             "authorization",
             "match only `default`",
-            format!("tls: {{ {TLS}, client_ca: ca.crt, client_auth: optional }}\n{rights}"),
+            format!("tls: {{ {TLS}, client_ca: ca.crt, client_auth: optional }}\n{authorization}"),
         ),
         (
             "authorization",
@@ -735,29 +763,29 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
             ),
         ),
     ] {
-        let warned = dir.warned(&more);
-        assert_eq!(warned.len(), 1, "{more}: {warned:?}");
-        assert!(warned[0].starts_with(&format!("rules[0].{field}: ")), "{more}: {warned:?}");
-        assert!(warned[0].contains(words), "{more}: {warned:?}");
+        let warnings = dir.warnings(&extra);
+        assert_eq!(warnings.len(), 1, "{extra}: {warnings:?}");
+        assert!(warnings[0].starts_with(&format!("rules[0].{field}: ")), "{extra}: {warnings:?}");
+        assert!(warnings[0].contains(expected), "{extra}: {warnings:?}");
     }
-    let twice =
+    let repeated_files =
         "tls: { cert: old.crt, key: open.key, certificates: [{ cert: old.crt, key: open.key }] }";
-    fs::copy(at("old.key"), at("open.key")).unwrap();
-    assert_eq!(dir.warned(twice).len(), 2, "once for each file");
-    for none in [
-        shown("for-servers"),
-        shown("for-all"),
-        begun("for-clients"),
-        begun("for-all"),
+    fs::copy(path("old.key"), path("open.key")).unwrap();
+    assert_eq!(dir.warnings(repeated_files).len(), 2, "once for each file");
+    for settings in [
+        server_tls("for-servers"),
+        server_tls("for-all"),
+        backend_tls("for-clients"),
+        backend_tls("for-all"),
         format!("tls: {{ {TLS}, alpn: [http/1.1], client_ca: ca.crt, client_auth: optional }}"),
-        format!("tls: {{ {TLS}, client_ca: ca.crt }}\n{rights}"),
+        format!("tls: {{ {TLS}, client_ca: ca.crt }}\n{authorization}"),
         "backend_tls: { pinned_cert: old.crt }".to_owned(),
         crl("ca.crl"),
         format!("tls: {{ {TLS}, ocsp: a.der }}"),
         "tls: { certificates: [{ server_name: \"*.example.com\", cert: a.crt, key: a.key }] }"
             .into(),
     ] {
-        assert_eq!(dir.warned(&none), Vec::<String>::new(), "{none}");
+        assert_eq!(dir.warnings(&settings), Vec::<String>::new(), "{settings}");
     }
     // The DNS name of one of the rule's backends may resolve to this address.
     let named = format!(
@@ -768,33 +796,33 @@ fn likely_mistakes_are_warnings_and_each_is_given_once() {
 }
 
 #[test]
-fn the_digest_ignores_the_paths_of_files_and_nothing_else() {
+fn digest_ignores_only_file_paths() {
     let dir = Dir::new();
-    let digest = |tls: &str, more: &str| {
+    let digest = |tls: &str, extra: &str| {
         let backend = "{ address: \"a:1\", tls: { ca: CA } }";
         let ca = if tls.contains("b.crt") { "client.crt" } else { "ca.crt" };
         let text = format!(
-            "rules: [{{ listen: \"127.0.0.1:80\", backends: [{}], tls: {tls} {more} }}]",
+            "rules: [{{ listen: \"127.0.0.1:80\", backends: [{}], tls: {tls} {extra} }}]",
             backend.replace("CA", ca)
         );
         dir.parse(&text).unwrap_or_else(|errors| panic!("{errors}")).plan.digest
     };
-    let one = digest(
+    let baseline = digest(
         "{ cert: a.crt, key: a.key, ocsp: a.der, client_ca: ca.crt, client_crl: ca.crl, \
          certificates: [{ server_name: localhost, cert: a.crt, key: a.key }] }",
         ", backend_tls: { ca: ca.crt, cert: a.crt, key: a.key }",
     );
     fs::copy(dir.0.path().join("ca.crl"), dir.0.path().join("other.crl")).unwrap();
-    let elsewhere = digest(
+    let other_paths = digest(
         "{ cert: ./b.crt, key: b.key, ocsp: ./a.der, client_ca: client.crt, client_crl: other.crl, \
          client_auth: required, min_version: 1.2, mode: terminate, \
          certificates: [{ server_name: LOCALHOST, cert: b.crt, key: b.key }] }",
         ", backend_tls: { ca: client.crt, cert: client.crt, key: client.key }",
     );
-    assert_eq!(one, elsewhere, "paths, defaults and spelling");
+    assert_eq!(baseline, other_paths, "paths, defaults and spelling");
 
     let plain = digest("{ cert: a.crt, key: a.key }", "");
-    for (tls, more) in [
+    for (tls, extra) in [
         ("{ cert: a.crt, key: a.key, client_ca: ca.crt }", ""),
         ("{ cert: a.crt, key: a.key, ocsp: a.der }", ""),
         ("{ cert: a.crt, key: a.key, min_version: 1.3 }", ""),
@@ -805,22 +833,22 @@ fn the_digest_ignores_the_paths_of_files_and_nothing_else() {
         ("{ cert: a.crt, key: a.key }", ", backend_tls: { pinned_cert: ca.crt }"),
         ("{ cert: a.crt, key: a.key }", ", proxy_protocol: { send: v2 }"),
     ] {
-        assert_ne!(plain, digest(tls, more), "{tls} {more}");
+        assert_ne!(plain, digest(tls, extra), "{tls} {extra}");
     }
 }
 
 #[test]
-fn a_summary_shows_where_tls_ends_and_begins() {
+fn summary_describes_tls_settings() {
     let dir = Dir::new();
-    let says = |more: &str| {
-        let text = summary(&dir.loaded(more), "lb.yaml");
+    let describe = |extra: &str| {
+        let text = summary(&dir.load_rule(extra), "lb.yaml");
         let line = text.lines().find(|line| line.starts_with("rule web")).unwrap().to_owned();
         line.replace("rule web: 127.0.0.1:8080 → 1 backend", "")
     };
-    assert_eq!(says(""), "");
-    assert_eq!(says(&format!("tls: {{ {TLS} }}")), "; TLS termination (1 certificate)");
+    assert_eq!(describe(""), "");
+    assert_eq!(describe(&format!("tls: {{ {TLS} }}")), "; TLS termination (1 certificate)");
     assert_eq!(
-        says(&format!(
+        describe(&format!(
             "tls: {{ {TLS}, client_ca: ca.crt, certificates: [{{ cert: b.crt, key: b.key }}] }}\n\
              authorization: {{ default: deny, rules: [\"a-allow-127.0.0.1:8081\"] }}\n\
              backend_tls: {{ insecure_skip_verify: true }}\nproxy_protocol: {{ send: v2 }}"
@@ -829,19 +857,19 @@ fn a_summary_shows_where_tls_ends_and_begins() {
          are denied; TLS to the backends, NOT VERIFIED; sends PROXY headers (v2)"
     );
     assert_eq!(
-        says(
+        describe(
             "tls: { mode: passthrough, routes: [{ server_name: a.b, backends: [\"127.0.0.1:8081\"] }] }"
         ),
         "; TLS passthrough (1 route)"
     );
-    assert_eq!(says("tls: { mode: passthrough }"), "; TLS passthrough");
+    assert_eq!(describe("tls: { mode: passthrough }"), "; TLS passthrough");
 }
 
 #[test]
-fn files_are_read_again_each_once_and_all_faults_are_reported() {
+fn reload_reads_each_file_once_and_reports_all_errors() {
     let dir = Dir::new();
     let plan = dir
-        .loaded(&format!(
+        .load_rule(&format!(
             "tls: {{ {TLS}, ocsp: a.der, client_ca: ca.crt, client_crl: ca.crl, \
              certificates: [{{ cert: b.crt, key: b.key }}, {{ cert: b.crt, key: b.key }}] }}\n\
              backend_tls: {{ pinned_cert: b.crt, cert: client.crt, key: client.key }}"
@@ -852,7 +880,7 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
         .iter()
         .map(|file| file.file_name().unwrap().to_string_lossy().into_owned())
         .collect();
-    let all = [
+    let expected = [
         "a.crt",
         "a.der",
         "a.key",
@@ -863,7 +891,7 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
         "client.crt",
         "client.key",
     ];
-    assert_eq!(files, all);
+    assert_eq!(files, expected);
     assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
 
     for stem in ["b", "client"] {
@@ -881,8 +909,8 @@ fn files_are_read_again_each_once_and_all_faults_are_reported() {
         panic!()
     };
     assert_eq!(*a, old.certificates[0]);
-    let (own, pool) = (&rule.pool.backends[0].tls, &rule.pool.tls);
-    assert!(Arc::ptr_eq(own.as_ref().unwrap(), pool.as_ref().unwrap()), "shared as before");
+    let (backend_tls, pool) = (&rule.pool.backends[0].tls, &rule.pool.tls);
+    assert!(Arc::ptr_eq(backend_tls.as_ref().unwrap(), pool.as_ref().unwrap()), "shared as before");
     assert_ne!(*pool, plan.rules[0].pool.tls);
 
     fs::write(dir.0.path().join("b.key"), "no key").unwrap();

@@ -12,7 +12,7 @@ pub(super) fn plan(
     authorization: &file::Authorization,
     backends: &[BackendPlan],
     routes: &[TlsRoute],
-    at: &str,
+    section_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> AuthorizationPlan {
     let mut rules = Vec::with_capacity(authorization.rules.len());
@@ -27,33 +27,42 @@ pub(super) fn plan(
             continue;
         };
         let backend = backend.as_ref().map(|backend| backend.0.clone());
-        let here = format!("{at}.rules[{i}]");
-        let own = backends.iter().map(|backend| &backend.address);
-        if let Some(backend) = backend.as_ref().filter(|backend| !may_be_of(backend, own)) {
+        let rule_path = format!("{section_path}.rules[{i}]");
+        let addresses = backends.iter().map(|backend| &backend.address);
+        if let Some(backend) = backend.as_ref().filter(|backend| !may_be_among(backend, addresses))
+        {
             // The backend may be added by command, so the rule may apply later.
             let message = format!("the rule has no backend {backend}");
-            diagnostics.warn(&here, message, "use one of the rule's backends, or add this backend");
+            diagnostics.warn(
+                &rule_path,
+                message,
+                "use one of the rule's backends, or add this backend",
+            );
         }
-        if let Some(sign) = doubtful_sign(identity) {
-            let at = format!("{here}.identity");
-            let at = if diagnostics.positions.has(&at) { &at } else { &here };
+        if let Some(character) = doubtful_sign(identity) {
+            let identity_field = format!("{rule_path}.identity");
+            let field = if diagnostics.positions.has(&identity_field) {
+                &identity_field
+            } else {
+                &rule_path
+            };
             let message = format!(
-                "{identity:?} is probably not the intended name, because `{sign}` is \
+                "{identity:?} is probably not the intended name, because `{character}` is \
                          matched literally"
             );
             let hint = "write `*` to match any characters";
             match action {
                 // An ineffective deny rule would admit the clients that it should block.
-                file::Permission::Deny => diagnostics.error(at, message, hint),
-                file::Permission::Allow => diagnostics.warn(at, message, hint),
+                file::Permission::Deny => diagnostics.error(field, message, hint),
+                file::Permission::Allow => diagnostics.warn(field, message, hint),
             }
         }
         let route = route.as_ref().map(|route| route.0.clone());
         if let Some(route) = &route {
-            check_route(route, backend.as_ref(), routes, &here, diagnostics);
+            check_route(route, backend.as_ref(), routes, &rule_path, diagnostics);
         }
         let action = permission(*action);
-        let text = text(identity, action, backend.as_ref(), route.as_deref());
+        let text = format_rule(identity, action, backend.as_ref(), route.as_deref());
         let identity = identity.clone();
         let rule = AuthorizationRule { text, identity, action, backend, route };
         let allows = |earlier: &&AuthorizationRule| earlier.action == Permission::Allow;
@@ -64,7 +73,7 @@ pub(super) fn plan(
                 "has no effect, because the earlier rule `{}` allows the same access",
                 first.text
             );
-            diagnostics.error(&here, message, "put the deny rule first");
+            diagnostics.error(&rule_path, message, "put the deny rule first");
         }
         rules.push(rule);
     }
@@ -76,19 +85,26 @@ fn check_route(
     route: &str,
     backend: Option<&Endpoint>,
     routes: &[TlsRoute],
-    here: &str,
+    rule_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let named = |one: &&TlsRoute| one.server_name.as_deref() == Some(route);
-    if !routes.iter().any(|one| named(&one)) {
+    let has_name = |tls_route: &&TlsRoute| tls_route.server_name.as_deref() == Some(route);
+    if !routes.iter().any(|tls_route| has_name(&tls_route)) {
         let message = format!("the rule has no route for {route}");
         let hint = "use the `server_name` of one of its `tls.routes`";
-        diagnostics.error(&format!("{here}.route"), message, hint);
+        diagnostics.error(&format!("{rule_path}.route"), message, hint);
     } else if let Some(backend) = backend
-        && !may_be_of(backend, routes.iter().filter(named).flat_map(|one| &one.backends))
+        && !may_be_among(
+            backend,
+            routes.iter().filter(has_name).flat_map(|tls_route| &tls_route.backends),
+        )
     {
         let message = format!("the route for {route} does not include {backend}");
-        diagnostics.error(&format!("{here}.backend"), message, "use one of the route's backends");
+        diagnostics.error(
+            &format!("{rule_path}.backend"),
+            message,
+            "use one of the route's backends",
+        );
     }
 }
 
@@ -100,8 +116,8 @@ pub(super) fn require_identity(
 ) {
     let rule = context.rule;
     // A rejected value already has its own error.
-    let written = diagnostics.positions.has(&format!("{}.tls.client_ca", context.rule_at));
-    if rule.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some() || written) {
+    let has_client_ca = diagnostics.positions.has(&format!("{}.tls.client_ca", context.rule_path));
+    if rule.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some() || has_client_ca) {
         return;
     }
     let (message, hint) = match &rule.tls {
@@ -125,7 +141,7 @@ pub(super) fn check_default(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let (Some(tls), at) = (&context.rule.tls, context.at) else { return };
+    let (Some(tls), path) = (&context.rule.tls, context.path) else { return };
     let denies = |rule: &file::AuthorizationRule| rule.action == Some(file::Permission::Deny);
     let mut rules = authorization.rules.iter().flatten();
     if authorization.default == file::Permission::Deny || authorization.rules.is_empty() {
@@ -133,19 +149,19 @@ pub(super) fn check_default(
     }
     if !rules.any(denies) {
         let message = "denies no client, because there is no deny rule and `default` is `allow`";
-        diagnostics.warn(&format!("{at}.authorization"), message, "write `default: deny`");
+        diagnostics.warn(&format!("{path}.authorization"), message, "write `default: deny`");
     } else if tls.client_auth == Some(ClientAuth::Optional) {
         let message = "clients without a certificate match only `default`, which allows everything";
         let hint = "write `default: deny` with allow rules, or `client_auth: required`";
-        diagnostics.warn(&format!("{at}.authorization"), message, hint);
+        diagnostics.warn(&format!("{path}.authorization"), message, hint);
     }
 }
 
-/// Whether `named` may be one of `backends`. An IP address may match any backend with a DNS name.
-fn may_be_of<'a>(named: &Endpoint, mut backends: impl Iterator<Item = &'a Endpoint>) -> bool {
-    backends.any(|own| {
-        let resolved = matches!((&named.host, &own.host), (Host::Ip(_), Host::Name(_)));
-        *own == *named || (resolved && own.port == named.port)
+/// Whether `target` may be one of `backends`. An IP address may match any backend with a DNS name.
+fn may_be_among<'a>(target: &Endpoint, mut backends: impl Iterator<Item = &'a Endpoint>) -> bool {
+    backends.any(|backend| {
+        let may_resolve = matches!((&target.host, &backend.host), (Host::Ip(_), Host::Name(_)));
+        *backend == *target || (may_resolve && backend.port == target.port)
     })
 }
 
@@ -157,7 +173,7 @@ fn permission(permission: file::Permission) -> Permission {
 }
 
 /// Formats the rule for logs: the short form plus the route, which that form cannot express.
-fn text(
+fn format_rule(
     identity: &str,
     action: Permission,
     backend: Option<&Endpoint>,
@@ -168,6 +184,6 @@ fn text(
         Permission::Deny => "deny",
     };
     let backend = backend.map_or("*".to_owned(), ToString::to_string);
-    let by = route.map(|route| format!(" by {route}")).unwrap_or_default();
-    format!("{identity}-{action}-{backend}{by}")
+    let route_suffix = route.map(|route| format!(" by {route}")).unwrap_or_default();
+    format!("{identity}-{action}-{backend}{route_suffix}")
 }

@@ -22,11 +22,11 @@ pub(super) struct DefaultTls {
 /// `backend_tls` of a rule or a route.
 pub(super) fn default_tls(
     tls: &BackendTls,
-    at: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> DefaultTls {
     match tls.enabled {
-        true => DefaultTls { enabled: true, plan: originate::plan(tls, at, diagnostics) },
+        true => DefaultTls { enabled: true, plan: originate::plan(tls, field_path, diagnostics) },
         false => DefaultTls::default(),
     }
 }
@@ -34,13 +34,13 @@ pub(super) fn default_tls(
 /// `backend_tls` of the rule.
 pub(super) fn rule_tls(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) -> DefaultTls {
     let rule = context.rule;
-    let Some(written) = &rule.backend_tls else { return DefaultTls::default() };
-    let here = context.field("backend_tls");
-    let plan = default_tls(written, &here, diagnostics);
+    let Some(config) = &rule.backend_tls else { return DefaultTls::default() };
+    let field_path = context.field("backend_tls");
+    let plan = default_tls(config, &field_path, diagnostics);
     if rule.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Passthrough) {
         let message = "backends receive TLS within TLS, because `mode: passthrough` does not \
                     decrypt the client's";
-        diagnostics.warn(&here, message, "remove it, or write `mode: terminate`");
+        diagnostics.warn(&field_path, message, "remove it, or write `mode: terminate`");
     }
     plan
 }
@@ -60,45 +60,45 @@ pub(super) fn add_routed(
     }
 }
 
-/// Builds the plans for `backends`, whose field is `list`.
+/// Builds the plans for `backends`, whose field is `list_path`.
 pub(super) fn plans(
     backends: &Items<file::Backend>,
     default: &DefaultTls,
-    list: &str,
+    list_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<BackendPlan> {
-    let mut first: HashMap<_, usize> = HashMap::new();
+    let mut index_by_address: HashMap<_, usize> = HashMap::new();
     let mut plans = Vec::with_capacity(backends.len());
     for (i, backend) in backends.iter().enumerate() {
-        let Some((backend, BackendAddress { endpoint: address, tls: by_scheme })) =
+        let Some((backend, BackendAddress { endpoint: address, tls: scheme_tls })) =
             backend.as_ref().and_then(|backend| Some((backend, &backend.address.as_ref()?.0)))
         else {
             continue;
         };
-        let here = format!("{list}[{i}]");
-        if let Some(first) = first.insert(address.clone(), i) {
+        let field_path = format!("{list_path}[{i}]");
+        if let Some(first) = index_by_address.insert(address.clone(), i) {
             let message = format!("{address} duplicates backends[{first}]");
             diagnostics.error(
-                &format!("{here}.address"),
+                &format!("{field_path}.address"),
                 message,
                 "keep one, and set its share with `weight`",
             );
         }
         let has_tls = backend.tls.as_ref().map_or(default.enabled, |tls| tls.enabled);
-        if by_scheme.is_some_and(|by_scheme| by_scheme != has_tls) {
+        if scheme_tls.is_some_and(|scheme_tls| scheme_tls != has_tls) {
             let (message, scheme) = match has_tls {
                 true => ("uses `http://`, but TLS is enabled for this backend", "https://"),
                 false => ("uses `https://`, but TLS is disabled for this backend", "http://"),
             };
             diagnostics.error(
-                &format!("{here}.address"),
+                &format!("{field_path}.address"),
                 message,
                 format!("write `{scheme}{address}`"),
             );
         }
-        let tls = tls_of_backend(backend, default, &here, diagnostics);
+        let tls = backend_tls_plan(backend, default, &field_path, diagnostics);
         if let Some(tls) = &tls {
-            originate::check_setup(tls, address, &here, diagnostics);
+            originate::check_setup(tls, address, &field_path, diagnostics);
         }
         plans.push(BackendPlan {
             address: address.clone(),
@@ -111,7 +111,7 @@ pub(super) fn plans(
     }
     if !plans.is_empty() && plans.iter().all(|backend| backend.weight == 0) {
         diagnostics.warn(
-            list,
+            list_path,
             "every weight is 0, so no backend receives traffic",
             "set at least one weight above 0",
         );
@@ -120,20 +120,20 @@ pub(super) fn plans(
 }
 
 /// The backend's own TLS settings or the rule's, with the backend's `server_name` applied.
-fn tls_of_backend(
+fn backend_tls_plan(
     backend: &file::Backend,
     default: &DefaultTls,
-    here: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<OriginatePlan>> {
-    let (has, plan) = match &backend.tls {
+    let (has_tls, plan) = match &backend.tls {
         Some(BackendTls { enabled: false, .. }) => (false, None),
-        Some(own) => (true, originate::plan(own, &format!("{here}.tls"), diagnostics)),
+        Some(config) => (true, originate::plan(config, &format!("{field_path}.tls"), diagnostics)),
         None => (default.enabled, default.plan.clone()),
     };
     let Some(name) = &backend.server_name else { return plan };
-    let field = format!("{here}.server_name");
-    if !has {
+    let field = format!("{field_path}.server_name");
+    if !has_tls {
         let message = "has no effect, because this backend does not use TLS";
         diagnostics.warn(&field, message, "add `backend_tls:` to the rule, or remove it");
     }

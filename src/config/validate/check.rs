@@ -10,10 +10,14 @@ use crate::upstream::{BackendPlan, PoolPlan};
 const POSTGRES: &str = "postgres";
 const MYSQL_PORT: u16 = 3306;
 
-pub(super) fn plan(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> CheckPlan {
-    warn_of_unused(check, at, diagnostics);
+pub(super) fn plan(
+    check: &HealthCheck,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> CheckPlan {
+    warn_about_unused_keys(check, field_path, diagnostics);
     CheckPlan {
-        kind: kind(check, at, diagnostics),
+        kind: check_kind(check, field_path, diagnostics),
         interval: check.interval.0,
         timeout: check.timeout.0,
         rise: check.rise,
@@ -23,23 +27,36 @@ pub(super) fn plan(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<
 }
 
 /// Warns if a MySQL backend is checked with connections that do not log in.
-pub(super) fn warn_of_mysql(pool: &PoolPlan, at: &str, diagnostics: &mut Diagnostics<'_>) {
+pub(super) fn warn_about_mysql_tcp_check(
+    pool: &PoolPlan,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
     let port = |backend: &BackendPlan| pool.check.port.unwrap_or(backend.address.port);
-    let plain = pool.check.kind == Some(CheckKind::Tcp);
-    if plain && pool.backends.iter().any(|backend| port(backend) == MYSQL_PORT) {
+    let is_tcp_check = pool.check.kind == Some(CheckKind::Tcp);
+    if is_tcp_check && pool.backends.iter().any(|backend| port(backend) == MYSQL_PORT) {
         let message = "MySQL counts each TCP-only health check as a connection error, and blocks \
                     this node after `max_connect_errors` of them";
-        diagnostics.warn(at, message, "write `type: mysql` and a `user`, or `type: none`");
+        diagnostics.warn(field_path, message, "write `type: mysql` and a `user`, or `type: none`");
     }
 }
 
 /// Warns about keys that this type of check ignores.
-fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) {
+fn warn_about_unused_keys(
+    check: &HealthCheck,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) {
     use CheckType::{Grpc, Http, Mysql, Postgresql, Redis, Tcp};
     if check.kind == CheckType::None && check.on_down == OnDown::Reset {
         let message = "has no effect, because health checks are disabled";
-        diagnostics.warn(&format!("{at}.on_down"), message, "write another `type`, or remove it");
+        diagnostics.warn(
+            &format!("{field_path}.on_down"),
+            message,
+            "write another `type`, or remove it",
+        );
     }
+    // Each tuple has the check types that use a key, their description, and the hint.
     let http = (&[Http][..], "an HTTP check", "write `type: http`, or remove it");
     let host = (&[Http, Grpc][..], "an HTTP or gRPC check", "write `type: http`, or remove it");
     let grpc = (&[Grpc][..], "a gRPC check", "write `type: grpc`, or remove it");
@@ -54,7 +71,7 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
         "remove it; the MySQL check uses an account without a password, and the PostgreSQL \
          check does not authenticate",
     );
-    for (key, written, (types, by, hint)) in [
+    for (key, is_set, (types, description, hint)) in [
         ("path", check.path.is_some(), http),
         ("host", check.host.is_some(), host),
         ("expect_status", check.expect_status.is_some(), http),
@@ -66,13 +83,21 @@ fn warn_of_unused(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'
         ("database", check.database.is_some(), database),
         ("service", check.service.is_some(), grpc),
     ] {
-        if written && !types.contains(&check.kind) {
-            diagnostics.warn(&format!("{at}.{key}"), format!("is used only by {by}"), hint);
+        if is_set && !types.contains(&check.kind) {
+            diagnostics.warn(
+                &format!("{field_path}.{key}"),
+                format!("is used only by {description}"),
+                hint,
+            );
         }
     }
 }
 
-fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Option<CheckKind> {
+fn check_kind(
+    check: &HealthCheck,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<CheckKind> {
     let bytes = |text: &Option<String>| {
         // The schema has already rejected invalid escapes.
         text.as_deref().map(|text| unescape(text).unwrap_or_default()).unwrap_or_default()
@@ -83,7 +108,11 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         CheckType::Tcp => {
             if check.expect.is_none() {
                 let hint = "add `expect: '…'` with text that a healthy response contains";
-                diagnostics.error(&format!("{at}.send"), "the response would not be checked", hint);
+                diagnostics.error(
+                    &format!("{field_path}.send"),
+                    "the response would not be checked",
+                    hint,
+                );
             }
             CheckKind::Exchange { send: bytes(&check.send), expect: bytes(&check.expect) }
         }
@@ -108,7 +137,7 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
                             `max_connect_errors` checks";
                 let hint = "write `user: tidegate`, and create that user without a password \
                               or privileges: CREATE USER tidegate@'%'";
-                diagnostics.error(at, message, hint);
+                diagnostics.error(field_path, message, hint);
             }
             CheckKind::Mysql { user: check.user.clone().unwrap_or_default() }
         }
@@ -120,7 +149,7 @@ fn kind(check: &HealthCheck, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opt
         CheckType::Redis => {
             if check.user.is_some() && check.password.is_none() {
                 let hint = "add `password`, or remove `user`";
-                diagnostics.error(&format!("{at}.user"), "requires a password", hint);
+                diagnostics.error(&format!("{field_path}.user"), "requires a password", hint);
             }
             CheckKind::Redis {
                 user: check.user.clone(),

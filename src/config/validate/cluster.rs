@@ -18,7 +18,7 @@ pub(super) fn plan(
     let bind = cluster.bind_addr.0;
     let sync = cluster.sync_addr.as_ref().map_or(bind, |addr| addr.0);
     let advertise = cluster.advertise_addr.as_ref().map(|addr| addr.0);
-    let keys = keys(cluster, dir, diagnostics);
+    let keys = load_keys(cluster, dir, diagnostics);
     if has_keys(cluster, diagnostics) {
         if cluster.insecure {
             let message = "has no effect, because gossip is encrypted";
@@ -84,20 +84,24 @@ fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
     cluster.keys_file.is_some() || diagnostics.positions.has("cluster.keys_file")
 }
 
-fn keys(cluster: &file::Cluster, dir: &Path, diagnostics: &mut Diagnostics<'_>) -> Option<Keys> {
-    let written = cluster.keys_file.as_deref()?;
-    let path = resolve(dir, written);
+fn load_keys(
+    cluster: &file::Cluster,
+    dir: &Path,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<Keys> {
+    let configured_path = cluster.keys_file.as_deref()?;
+    let path = resolve(dir, configured_path);
     // A copy is read only once; the original file is watched for new keys.
-    let read = diagnostics.file(written);
-    diagnostics.cache.fingerprints.record(&read);
-    let ring = match keys_file::read(&read) {
+    let read_path = diagnostics.resolve_path(configured_path);
+    diagnostics.cache.fingerprints.record(&read_path);
+    let ring = match keys_file::read(&read_path) {
         Ok(ring) => Arc::new(ring),
         Err(error) => {
             diagnostics.error("cluster.keys_file", error.to_string(), error.hint());
             return None;
         }
     };
-    if keys_file::is_accessible_to_others(&read) {
+    if keys_file::is_accessible_to_others(&read_path) {
         let message = format!("{} is readable by other users", path.display());
         diagnostics.warn("cluster.keys_file", message, format!("chmod 600 {}", path.display()));
     }
@@ -123,7 +127,7 @@ fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -
     Some(until)
 }
 
-/// Plaintext must not cross a public network unless the user asks for it.
+/// Reports a public address, because plaintext gossip there requires `insecure: true`.
 fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
     if is_public(ip) {
         let message =
@@ -136,9 +140,10 @@ fn require_private(field: &str, ip: IpAddr, diagnostics: &mut Diagnostics<'_>) {
 }
 
 fn host_name() -> String {
-    let read = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    let read = read.or_else(|_| std::fs::read_to_string("/etc/hostname")).unwrap_or_default();
-    match read.trim() {
+    let contents = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let contents =
+        contents.or_else(|_| std::fs::read_to_string("/etc/hostname")).unwrap_or_default();
+    match contents.trim() {
         "" => "localhost".to_owned(),
         name => name.chars().filter(|c| c.is_ascii_graphic()).take(100).collect(),
     }
@@ -149,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_that_cross_the_internet_are_public() {
+    fn classifies_public_and_private_addresses() {
         let private = "127.0.0.1 10.1.2.3 172.16.0.1 192.168.0.1 169.254.1.1 100.64.0.1 0.0.0.0 \
                        ::1 fd00::1 fe80::1 :: ::ffff:10.0.0.1";
         for ip in private.split_whitespace() {

@@ -7,19 +7,19 @@ use crate::config::file;
 #[derive(Clone, Copy)]
 pub(super) struct RuleContext<'a> {
     pub(super) rule: &'a file::Rule,
-    /// The rule's field in the file.
-    pub(super) rule_at: &'a str,
+    /// The field path of the rule, such as `rules[0]`.
+    pub(super) rule_path: &'a str,
     /// The name that identifies limits and backend health; `rule/route` for a route.
     pub(super) name: &'a RuleName,
-    /// The field of the rule or route being validated.
-    pub(super) at: &'a str,
+    /// The field path of the rule or route being validated, such as `rules[0].routes[1]`.
+    pub(super) path: &'a str,
     /// Whether there are other nodes to share limits with.
     pub(super) clustered: bool,
 }
 
 impl RuleContext<'_> {
-    /// The field of `key`.
+    /// The field path of `key` within this rule or route.
     pub(super) fn field(&self, key: &str) -> String {
-        format!("{}.{key}", self.at)
+        format!("{}.{key}", self.path)
     }
 }

@@ -20,10 +20,10 @@ const MAX_LISTED: usize = 8;
 /// error instead, because warnings are not shown for an invalid configuration.
 pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
     for_each_text(file, |value| {
-        let Some(context) = context(&value) else { return };
+        let Some(context) = value_context(&value) else { return };
         let is_rejected = context == Context::Redirect && !is_valid_template(value.text, context);
-        let problem =
-            placeholder(value.text, context, is_rejected).or_else(|| special_value(&value));
+        let problem = check_placeholders(value.text, context, is_rejected)
+            .or_else(|| check_special_value(&value));
         let Some(problem) = problem else { return };
         match is_rejected {
             true => diagnostics.error(value.field, problem.message, problem.hint),
@@ -33,7 +33,7 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
 }
 
 /// `None` for values that are not scanned.
-fn context(value: &TextValue<'_>) -> Option<Context> {
+fn value_context(value: &TextValue<'_>) -> Option<Context> {
     Some(match (value.kind, value.keys) {
         (Kind::Secret(_), _) => return None,
         (Kind::Path, _) => Context::File,
@@ -45,22 +45,24 @@ fn context(value: &TextValue<'_>) -> Option<Context> {
     })
 }
 
-fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Problem> {
+fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option<Problem> {
     let found = placeholders::find(text, context);
     let first = found.first()?;
     // Report a placeholder that has no equivalent first: it decides how the value is fixed.
-    let shown = found.iter().find(|one| one.equivalent.is_none()).unwrap_or(first);
-    let token = match shown.syntax {
+    let reported = found.iter().find(|item| item.equivalent.is_none()).unwrap_or(first);
+    let token = match reported.syntax {
         // This may be part of a credential that only looks like a variable.
         Syntax::CustomVariable if context == Context::Header => "a `$name` in the value".to_owned(),
-        _ if context == Context::Header && !placeholders::is_known(&text[shown.range.clone()]) => {
+        _ if context == Context::Header
+            && !placeholders::is_known(&text[reported.range.clone()]) =>
+        {
             "part of the value".to_owned()
         }
-        _ => quote(&text[shown.range.clone()]),
+        _ => quote(&text[reported.range.clone()]),
     };
     let effect = if is_rejected { "is not supported" } else { "is used literally" };
-    let message = format!("{token} looks like {}, but {effect}", shown.syntax.description());
-    let hint = match (context, shown.syntax) {
+    let message = format!("{token} looks like {}, but {effect}", reported.syntax.description());
+    let hint = match (context, reported.syntax) {
         (_, Syntax::Capture) => {
             "regex captures are not supported; use `strip_prefix` and `rewrite_prefix` to change \
              a path, or `{path}` in a redirect"
@@ -69,7 +71,7 @@ fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Proble
         (Context::Header, _) if text.contains("$proxy_add_x_forwarded_for") => {
             "remove this header, because tidegate sets X-Forwarded-For itself".to_owned()
         }
-        (Context::Redirect | Context::Header, _) => replacement(text, &found, context)
+        (Context::Redirect | Context::Header, _) => replacement_hint(text, &found, context)
             .unwrap_or_else(|| {
                 "write a fixed value, or use the placeholders `{scheme}`, `{host}`, `{path}`, \
                  `{query}`, `{client}`, `{identity}` and `{request_id}`"
@@ -94,13 +96,13 @@ fn placeholder(text: &str, context: Context, is_rejected: bool) -> Option<Proble
 }
 
 /// The hint for a template, if every placeholder has an equivalent and the result is valid.
-fn replacement(text: &str, found: &[Placeholder], context: Context) -> Option<String> {
+fn replacement_hint(text: &str, found: &[Placeholder], context: Context) -> Option<String> {
     let (mut fixed, mut literal, mut end) = (String::new(), String::new(), 0);
-    for one in found {
-        let before = &text[end..one.range.start];
+    for item in found {
+        let before = &text[end..item.range.start];
         literal += before;
-        fixed.extend([before, one.equivalent?]);
-        end = one.range.end;
+        fixed.extend([before, item.equivalent?]);
+        end = item.range.end;
     }
     literal += &text[end..];
     fixed += &text[end..];
@@ -115,9 +117,9 @@ fn replacement(text: &str, found: &[Placeholder], context: Context) -> Option<St
     let is_printable =
         fixed.len() <= 200 && fixed.bytes().all(|byte| (b' '..=b'~').contains(&byte));
     // Directly after a `?`, `{query}` adds no separator, so it is an exact equivalent there.
-    let adds_separator = found.iter().any(|one| {
-        placeholders::is_bare_query(&text[one.range.clone()])
-            && !text[..one.range.start].ends_with('?')
+    let adds_separator = found.iter().any(|item| {
+        placeholders::is_bare_query(&text[item.range.clone()])
+            && !text[..item.range.start].ends_with('?')
     });
     let note = match adds_separator {
         true => "; unlike the original, `{query}` includes the leading `?` (`&` after a parameter)",
@@ -126,8 +128,12 @@ fn replacement(text: &str, found: &[Placeholder], context: Context) -> Option<St
     if is_printable && !may_be_secret {
         return Some(format!("write `{fixed}` in quotes{note}"));
     }
-    let pairs = found.iter().take(MAX_LISTED).map(|one| {
-        format!("{} with `{}`", quote(&text[one.range.clone()]), one.equivalent.unwrap_or_default())
+    let pairs = found.iter().take(MAX_LISTED).map(|item| {
+        format!(
+            "{} with `{}`",
+            quote(&text[item.range.clone()]),
+            item.equivalent.unwrap_or_default()
+        )
     });
     Some(format!("replace {}{note}", pairs.collect::<Vec<_>>().join(", ")))
 }
@@ -140,7 +146,7 @@ fn is_valid_template(text: &str, context: Context) -> bool {
 }
 
 /// Values that have a special meaning for the same setting in another proxy.
-fn special_value(value: &TextValue<'_>) -> Option<Problem> {
+fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
     let text = value.text;
     match value.keys {
         ["access_log", "output"] => log_output::check(text),

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use self::names::name_routes;
-pub(super) use self::sticky::settle;
+pub(super) use self::sticky::apply_sticky_policy;
 use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, limits};
@@ -25,7 +25,7 @@ use crate::config::error::quote;
 use crate::config::file::{self, BackendReuse, PathForm};
 use crate::http::forward::ForwardedHeaders;
 use crate::proxy::http_plan::{HttpOptions, HttpPlan, RouteAction, RouteMatch, RoutePlan};
-use crate::proxy::{ShadowedRoute, HttpRule};
+use crate::proxy::{HttpRule, ShadowedRoute};
 use crate::traffic::request_limits::MAX_REQUEST_LIMITS;
 use crate::upstream::PoolPlan;
 
@@ -39,13 +39,13 @@ pub(super) fn plan(
 ) -> HttpPlan {
     let rule = context.rule;
     let mut options = HttpOptions {
-        error_pages: pages::pages(&rule.error_pages, &Arc::default(), context, diagnostics),
+        error_pages: pages::plan(&rule.error_pages, &Arc::default(), context, diagnostics),
         sticky: rule
             .sticky
             .as_ref()
             .and_then(|sticky| sticky::plan(sticky, Some(rule.balance), &[], context, diagnostics)),
         auth: auth::plan(rule.auth.as_ref(), None, context, diagnostics),
-        ..options(&rule.http, &HttpOptions::default())
+        ..merge_options(&rule.http, &HttpOptions::default())
     };
     options.retries = retries::plan(rule.retries.as_ref(), &options, context, diagnostics);
     options.compression =
@@ -58,7 +58,7 @@ pub(super) fn plan(
         headers::plan(&rule.request_headers, "request_headers", context, diagnostics);
     let response_headers =
         headers::plan(&rule.response_headers, "response_headers", context, diagnostics);
-    let mut of_rule = HttpPlan {
+    let mut rule_plan = HttpPlan {
         options,
         rate_limits: Vec::new(),
         trusted_proxies: trusted.to_vec(),
@@ -68,42 +68,43 @@ pub(super) fn plan(
         rewrite_prefix: rule.rewrite_prefix.clone(),
         routes: Vec::new(),
     };
-    let names = name_routes(&rule.routes, context.at, diagnostics);
+    let names = name_routes(&rule.routes, context.path, diagnostics);
     let mut routes: Vec<RoutePlan> = Vec::with_capacity(rule.routes.len());
-    let (mut matches, mut written_as) = (Vec::new(), Vec::new());
-    for (i, (written, name)) in rule.routes.iter().zip(names).enumerate() {
-        let Some((written, name)) = written.as_ref().zip(name) else { continue };
-        let at = format!("{}.routes[{i}]", context.at);
-        let full = full_name(context.name, &name);
-        let context = RuleContext { name: &full, at: &at, ..context };
-        let base = Base { pool, tls, rule: &of_rule };
-        let route = route::plan(written, name, &base, context, diagnostics);
-        if is_whole(&at, diagnostics) {
+    let (mut matches, mut file_indexes) = (Vec::new(), Vec::new());
+    for (i, (config, name)) in rule.routes.iter().zip(names).enumerate() {
+        let Some((config, name)) = config.as_ref().zip(name) else { continue };
+        let path = format!("{}.routes[{i}]", context.path);
+        let qualified_name = full_name(context.name, &name);
+        let context = RuleContext { name: &qualified_name, path: &path, ..context };
+        let base = RuleDefaults { pool, tls, rule: &rule_plan };
+        let route = route::plan(config, name, &base, context, diagnostics);
+        if has_valid_match(&path, diagnostics) {
             matches.push(route.matches.clone());
-            written_as.push(i);
+            file_indexes.push(i);
         }
         // A missing redirect target has already been reported.
-        let whole = !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
-        if whole && let Err(error) = HttpRule::validate_route(&route) {
-            diagnostics.error(&at, error.to_string(), "see docs/routing.md for the syntax");
+        let is_complete =
+            !matches!(&route.action, RouteAction::Redirect { to, .. } if to.is_empty());
+        if is_complete && let Err(error) = HttpRule::validate_route(&route) {
+            diagnostics.error(&path, error.to_string(), "see docs/routing.md for the syntax");
         }
-        let limits = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
-        if limits > MAX_REQUEST_LIMITS {
+        let limit_count = rule.rate_limit.iter().flatten().count() + route.rate_limits.len();
+        if limit_count > MAX_REQUEST_LIMITS {
             let message =
-                format!("{limits} rate limits apply to one request, including the rule's");
+                format!("{limit_count} rate limits apply to one request, including the rule's");
             let hint = format!("keep at most {MAX_REQUEST_LIMITS}");
-            diagnostics.error(&format!("{at}.rate_limit"), message, &hint);
+            diagnostics.error(&format!("{path}.rate_limit"), message, &hint);
         }
         routes.push(route);
     }
     for ShadowedRoute { route, shadowed_by: behind, part } in HttpRule::shadowed_routes(&matches) {
-        let at = format!("{}.routes[{}]", context.at, written_as[route]);
-        let other = written_as[behind];
+        let path = format!("{}.routes[{}]", context.path, file_indexes[route]);
+        let other = file_indexes[behind];
         match part {
             None => {
                 let message = format!("routes[{other}] matches the same requests");
                 diagnostics.error(
-                    &at,
+                    &path,
                     message,
                     "keep one, and use `groups:` if both have backends",
                 );
@@ -111,7 +112,7 @@ pub(super) fn plan(
             Some(part) => {
                 let message = format!("routes[{other}] already matches {}", quote(&part));
                 diagnostics.warn(
-                    &format!("{at}.match"),
+                    &format!("{path}.match"),
                     message,
                     "remove it from one of the routes",
                 );
@@ -123,15 +124,15 @@ pub(super) fn plan(
         let hint = "add `match:` to that route, or remove these backends";
         diagnostics.warn(&context.field("backends"), message, hint);
     }
-    let of_routes = routes.iter().map(|route| &route.options);
-    let all = iter::once(&of_rule.options).chain(of_routes);
-    let auth = all.filter_map(|options| options.auth.as_ref());
+    let route_options = routes.iter().map(|route| &route.options);
+    let all_options = iter::once(&rule_plan.options).chain(route_options);
+    let auth = all_options.filter_map(|options| options.auth.as_ref());
     auth::check_headers(&rule.request_headers, auth, context, diagnostics);
-    let of_routes = routes.iter_mut().map(|route| &mut route.options);
-    auth::reserve_headers(iter::once(&mut of_rule.options).chain(of_routes));
-    of_rule.rate_limits = limits::rates(&rule.rate_limit, context, diagnostics);
+    let route_options = routes.iter_mut().map(|route| &mut route.options);
+    auth::reserve_headers(iter::once(&mut rule_plan.options).chain(route_options));
+    rule_plan.rate_limits = limits::rate_limits(&rule.rate_limit, context, diagnostics);
     user_limits::check(context, diagnostics);
-    HttpPlan { routes, ..of_rule }
+    HttpPlan { routes, ..rule_plan }
 }
 
 /// The name that identifies a route in limits, health state, metrics and commands.
@@ -141,12 +142,12 @@ pub(super) fn full_name(rule: &RuleName, route: &str) -> RuleName {
 
 /// Whether the route's `match` has no rejected values. An incomplete match could falsely appear to
 /// duplicate another route's.
-fn is_whole(at: &str, diagnostics: &Diagnostics<'_>) -> bool {
-    !diagnostics.positions.is_rejected(&format!("{at}.match"))
+fn has_valid_match(path: &str, diagnostics: &Diagnostics<'_>) -> bool {
+    !diagnostics.positions.is_rejected(&format!("{path}.match"))
 }
 
 /// The settings that routes inherit from their rule.
-struct Base<'a> {
+struct RuleDefaults<'a> {
     pool: &'a PoolPlan,
     tls: &'a DefaultTls,
     /// The rule's plan, without its routes.
@@ -154,8 +155,9 @@ struct Base<'a> {
 }
 
 /// Applies the settings in `http` on top of `base`.
-fn options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
-    let time = |own: &Option<file::Scalar<_>>, base| own.as_ref().map_or(base, |own| own.0);
+fn merge_options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
+    let duration_or =
+        |value: &Option<file::Scalar<_>>, base| value.as_ref().map_or(base, |value| value.0);
     HttpOptions {
         normalize_path: http.path.map_or(base.normalize_path, |path| path == PathForm::Normalize),
         reuse_backends: http
@@ -166,10 +168,10 @@ fn options(http: &file::Http, base: &HttpOptions) -> HttpOptions {
             None => base.max_body,
         },
         max_header: http.max_header.as_ref().map_or(base.max_header, |size| size.0.0 as usize),
-        header_timeout: time(&http.header_timeout, base.header_timeout),
-        request_timeout: time(&http.request_timeout, base.request_timeout),
-        first_byte_timeout: time(&http.first_byte_timeout, base.first_byte_timeout),
-        keep_alive: time(&http.keep_alive, base.keep_alive),
+        header_timeout: duration_or(&http.header_timeout, base.header_timeout),
+        request_timeout: duration_or(&http.request_timeout, base.request_timeout),
+        first_byte_timeout: duration_or(&http.first_byte_timeout, base.first_byte_timeout),
+        keep_alive: duration_or(&http.keep_alive, base.keep_alive),
         max_streams: http.max_streams.unwrap_or(base.max_streams),
         allow_methods: match &http.allow_methods {
             Some(methods) => methods.iter().flatten().cloned().collect(),

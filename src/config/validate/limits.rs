@@ -14,21 +14,21 @@ use crate::traffic::{
     LimitScope, OnIsolated, OnPartition, Quota, Rates, Sharing,
 };
 
-/// `rate_limit` of a rule or a route.
-pub(super) fn rates(
+/// Builds the plans for `rate_limit` of a rule or route.
+pub(super) fn rate_limits(
     limits: &Items<file::RateLimit>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<RequestLimitPlan> {
     let mut plans: Vec<RequestLimitPlan> = Vec::with_capacity(limits.len());
-    let listed = diagnostics.positions.has(&context.field("rate_limit[0]"));
+    let is_list = diagnostics.positions.has(&context.field("rate_limit[0]"));
     for (i, limit) in limits.iter().enumerate() {
         let Some(limit) = limit else { continue };
-        let key = if listed { format!("rate_limit[{i}]") } else { "rate_limit".to_owned() };
+        let key = if is_list { format!("rate_limit[{i}]") } else { "rate_limit".to_owned() };
         if limit.key == file::LimitKey::Identity {
             authorization::require_identity(context, &format!("{key}.key"), diagnostics);
         }
-        let Some(mut plan) = rate(limit, context, &context.field(&key), diagnostics) else {
+        let Some(mut plan) = rate_limit(limit, context, &context.field(&key), diagnostics) else {
             continue;
         };
         let header = match &limit.key {
@@ -40,12 +40,12 @@ pub(super) fn rates(
         // they count, so that they keep their counters when the list changes.
         let mut name = context.name.to_string();
         if !plans.is_empty() {
-            let alike = |other: &&RequestLimitPlan| {
+            let has_same_key = |other: &&RequestLimitPlan| {
                 other.limit.key == plan.key && other.header == header && other.per_user == per_user
             };
-            let same = plans.iter().filter(alike).count();
+            let ordinal = plans.iter().filter(has_same_key).count();
             plan.id =
-                plan.id.part(&format!("rate_limit {} {same}", String::from(limit.key.clone())));
+                plan.id.part(&format!("rate_limit {} {ordinal}", String::from(limit.key.clone())));
             name = format!("{name}#{}", plans.len() + 1);
         }
         let told = limit.headers;
@@ -61,25 +61,25 @@ pub(super) fn rates(
 }
 
 /// Returns `None` if the limit was rejected.
-fn rate(
+fn rate_limit(
     limit: &file::RateLimit,
     context: RuleContext<'_>,
-    at: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<LimitPlan> {
     let clustered = context.clustered;
     if limit.scope == Some(Scope::Cluster) && !clustered {
         let message = "no cluster is configured, so the limit applies to this node only";
-        diagnostics.warn(&format!("{at}.scope"), message, "add a `cluster:` section");
+        diagnostics.warn(&format!("{field_path}.scope"), message, "add a `cluster:` section");
     }
     if limit.action != file::Action::Delay {
-        for (key, written) in
+        for (key, is_set) in
             [("delay_queue", limit.delay_queue.is_some()), ("delay_max", limit.delay_max.is_some())]
         {
-            if written {
+            if is_set {
                 let message = "is used only with `action: delay`";
                 diagnostics.warn(
-                    &format!("{at}.{key}"),
+                    &format!("{field_path}.{key}"),
                     message,
                     "write `action: delay`, or remove it",
                 );
@@ -87,7 +87,7 @@ fn rate(
         }
     }
     Some(LimitPlan {
-        algorithm: algorithm(limit, context.rule.protocol, at, diagnostics)?,
+        algorithm: algorithm(limit, context.rule.protocol, field_path, diagnostics)?,
         id: LimitId::of_rule(context.name),
         scope: match limit.scope {
             Some(Scope::Cluster) | None if clustered => LimitScope::Cluster,
@@ -137,13 +137,13 @@ fn sharing(limit: &file::RateLimit) -> Sharing {
 }
 
 /// The rate key used in the file, or else the preferred key for `protocol`.
-fn rate_key(protocol: Protocol, at: &str, diagnostics: &Diagnostics<'_>) -> &'static str {
-    let written = |key: &&str| diagnostics.positions.has(&format!("{at}.{key}"));
-    let best = match protocol {
+fn rate_key(protocol: Protocol, field_path: &str, diagnostics: &Diagnostics<'_>) -> &'static str {
+    let is_set = |key: &&str| diagnostics.positions.has(&format!("{field_path}.{key}"));
+    let preferred = match protocol {
         Protocol::Tcp => "connections_per_second",
         Protocol::Http => "requests_per_second",
     };
-    ["requests_per_second", "connections_per_second"].into_iter().find(written).unwrap_or(best)
+    ["requests_per_second", "connections_per_second"].into_iter().find(is_set).unwrap_or(preferred)
 }
 
 /// Reads either form of a limit: a per-second rate with `burst`, or `limit` per `window`. In the
@@ -151,29 +151,29 @@ fn rate_key(protocol: Protocol, at: &str, diagnostics: &Diagnostics<'_>) -> &'st
 fn algorithm(
     limit: &file::RateLimit,
     protocol: Protocol,
-    at: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Algorithm> {
-    let of_connections = format!("{at}.connections_per_second");
-    if protocol == Protocol::Http && diagnostics.positions.has(&of_connections) {
+    let connections_field = format!("{field_path}.connections_per_second");
+    if protocol == Protocol::Http && diagnostics.positions.has(&connections_field) {
         // A rejected value already has its own error.
-        if !diagnostics.positions.is_rejected(&of_connections) {
+        if !diagnostics.positions.is_rejected(&connections_field) {
             let message = "an HTTP rule limits requests, not connections";
-            diagnostics.error(&of_connections, message, "write `requests_per_second:` instead");
+            diagnostics.error(&connections_field, message, "write `requests_per_second:` instead");
         }
         return None;
     }
     if limit.connections_per_second.is_some() {
         let message = "cannot be combined with `requests_per_second`";
-        diagnostics.error(&of_connections, message, "keep one of them");
+        diagnostics.error(&connections_field, message, "keep one of them");
         return None;
     }
-    let key = rate_key(protocol, at, diagnostics);
+    let key = rate_key(protocol, field_path, diagnostics);
     let fixed = limit.kind == Some(LimitKind::FixedWindow);
     // The other key of the pair was rejected and already has its own error.
     if ["limit", "window"]
         .iter()
-        .any(|key| diagnostics.positions.is_rejected(&format!("{at}.{key}")))
+        .any(|key| diagnostics.positions.is_rejected(&format!("{field_path}.{key}")))
     {
         return None;
     }
@@ -183,15 +183,19 @@ fn algorithm(
             let extra = if limit.limit.is_some() { "limit" } else { "window" };
             let message = format!("cannot be combined with `{key}`");
             let hint = format!("remove it, or write `limit` and `window` instead of `{key}`");
-            diagnostics.error(&format!("{at}.{extra}"), message, hint);
+            diagnostics.error(&format!("{field_path}.{extra}"), message, hint);
             return None;
         }
         (Some(_), None) => {
-            diagnostics.error(&format!("{at}.limit"), "requires `window`", "add `window: 1s`");
+            diagnostics.error(
+                &format!("{field_path}.limit"),
+                "requires `window`",
+                "add `window: 1s`",
+            );
             return None;
         }
         (None, Some(_)) => {
-            diagnostics.error(&format!("{at}.window"), "requires `limit`", "add `limit:`");
+            diagnostics.error(&format!("{field_path}.window"), "requires `limit`", "add `limit:`");
             return None;
         }
         (None, None) => None,
@@ -199,19 +203,19 @@ fn algorithm(
     match (limit.requests_per_second, window) {
         (Some(_), Some(_)) => {
             let message = "cannot be combined with `limit` and `window`";
-            diagnostics.error(&format!("{at}.{key}"), message, "keep one of them");
+            diagnostics.error(&format!("{field_path}.{key}"), message, "keep one of them");
             None
         }
         (Some(_), None) if fixed => {
             let message = "a fixed window requires `limit` and `window`";
             let hint = "write `limit:` and `window: 1s` instead";
-            diagnostics.error(&format!("{at}.{key}"), message, hint);
+            diagnostics.error(&format!("{field_path}.{key}"), message, hint);
             None
         }
         (None, Some(_)) if fixed && limit.burst.is_some() => {
             let message = "a fixed window has no burst";
             diagnostics.error(
-                &format!("{at}.burst"),
+                &format!("{field_path}.burst"),
                 message,
                 "remove it, or write `type: token_bucket`",
             );
@@ -232,7 +236,7 @@ fn algorithm(
                 true => "add `limit:` and `window:`".to_owned(),
                 false => format!("add `{key}:`, or `limit:` and `window:`, or `type: none`"),
             };
-            diagnostics.error_unless_set(at, &[key, "limit"], "has no rate", &hint);
+            diagnostics.error_unless_set(field_path, &[key, "limit"], "has no rate", &hint);
             None
         }
     }
@@ -261,29 +265,29 @@ pub(super) fn cluster_limit_id(
     Some(LimitId::of_rule(context.name))
 }
 
-pub(super) fn caps(
-    caps: &file::ConnectionLimit,
+pub(super) fn connection_limits(
+    config: &file::ConnectionLimit,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> CapsPlan {
     CapsPlan {
-        shared: cluster_limit_id(caps.scope, "connection_limit", context, diagnostics),
-        per_client: caps.per_client.and_then(NonZeroU32::new),
-        total: caps.total.and_then(NonZeroU32::new),
+        shared: cluster_limit_id(config.scope, "connection_limit", context, diagnostics),
+        per_client: config.per_client.and_then(NonZeroU32::new),
+        total: config.total.and_then(NonZeroU32::new),
     }
 }
 
 /// The queue for requests that exceed a route's concurrency limit.
 pub(super) fn queue(
-    caps: &file::ConnectionLimit,
+    config: &file::ConnectionLimit,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> CapQueuePlan {
-    let Some(file::BackendQueue { size, timeout }) = &caps.queue else {
+    let Some(file::BackendQueue { size, timeout }) = &config.queue else {
         return CapQueuePlan::default();
     };
     let total = context.field("connection_limit.total");
-    if caps.total.is_none() && !diagnostics.positions.is_rejected(&total) {
+    if config.total.is_none() && !diagnostics.positions.is_rejected(&total) {
         let message = "the queue is never used, because only requests over `total` are queued";
         diagnostics.error(&context.field("connection_limit.queue"), message, "add `total:`");
     }

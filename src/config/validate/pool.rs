@@ -7,7 +7,6 @@ use super::backends::DefaultTls;
 use super::context::RuleContext;
 use super::{Diagnostics, backends, check, limits};
 use crate::balance::Policy;
-use crate::base::Ratio;
 use crate::config::file::{self, Balance, SendProxy};
 use crate::health::{BreakerPlan, CheckKind, OutlierPlan, most_out};
 use crate::net::tls::TlsRoute;
@@ -16,7 +15,7 @@ use crate::traffic::BandwidthPlan;
 use crate::upstream::{BackendProtocol, OnDown, PoolPlan, QueuePlan};
 
 /// The default [`PoolPlan::slow_start`] for load-aware balancing algorithms.
-const WARM_UP: Duration = Duration::from_secs(10);
+const DEFAULT_SLOW_START: Duration = Duration::from_secs(10);
 
 /// Builds the pool of a rule. `routes` are its TLS routes.
 pub(super) fn plan(
@@ -29,12 +28,12 @@ pub(super) fn plan(
 ) -> PoolPlan {
     let rule = context.rule;
     let mut backends = Vec::new();
-    if let Some(written) = &rule.backends {
-        let list = context.field("backends");
-        if written.is_empty() && routes.is_empty() && rule.routes.is_empty() {
-            diagnostics.error(&list, "the list is empty", "add at least one item");
+    if let Some(configured) = &rule.backends {
+        let list_path = context.field("backends");
+        if configured.is_empty() && routes.is_empty() && rule.routes.is_empty() {
+            diagnostics.error(&list_path, "the list is empty", "add at least one item");
         }
-        backends = backends::plans(written, tls, &list, diagnostics);
+        backends = backends::plans(configured, tls, &list_path, diagnostics);
     }
     backends::add_routed(routes, tls.plan.as_ref(), &mut backends);
     let mut pool = PoolPlan {
@@ -51,120 +50,71 @@ pub(super) fn plan(
         tcp,
         ..PoolPlan::new(context.name.clone())
     };
-    Settings::from(rule).apply(&mut pool, context, diagnostics);
+    apply(rule.into(), &mut pool, context, diagnostics);
     check_queue(&pool, context, diagnostics);
     check_breaker(&pool, context, diagnostics);
-    check::warn_of_mysql(&pool, &context.field("health_check"), diagnostics);
+    check::warn_about_mysql_tcp_check(&pool, &context.field("health_check"), diagnostics);
     pool
 }
 
-/// The pool settings of a rule or route. `None` keeps the current value.
-pub(super) struct Settings<'a> {
-    balance: Option<Balance>,
-    health_check: Option<&'a file::HealthCheck>,
-    outlier: Option<&'a file::Outlier>,
-    breaker: Option<&'a file::CircuitBreaker>,
-    panic_threshold: Option<Ratio>,
-    slow_start: Option<Duration>,
-    connect_timeout: Option<Duration>,
-    connect_attempts: Option<u32>,
-    connection_limit: Option<&'a file::BackendConnectionLimit>,
-    queue: Option<&'a file::BackendQueue>,
-}
-
-impl<'a> From<&'a file::Rule> for Settings<'a> {
-    fn from(rule: &'a file::Rule) -> Self {
-        Settings {
-            balance: Some(rule.balance),
-            health_check: Some(&rule.health_check),
-            outlier: Some(&rule.outlier),
-            breaker: rule.circuit_breaker.as_ref(),
-            panic_threshold: Some(rule.panic_threshold.0),
-            slow_start: Some(rule.slow_start.0),
-            connect_timeout: Some(rule.connect_timeout.0),
-            connect_attempts: Some(rule.connect_attempts),
-            connection_limit: rule.backend_connection_limit.as_ref(),
-            queue: Some(&rule.backend_queue),
+/// Copies the settings of a rule or route into `pool`. An unset key keeps the current value.
+pub(super) fn apply(
+    settings: file::InheritedSettings<'_>,
+    pool: &mut PoolPlan,
+    context: RuleContext<'_>,
+    diagnostics: &mut Diagnostics<'_>,
+) {
+    pool.policy = settings.balance.copied().map_or(pool.policy, policy);
+    if let Some(config) = settings.health_check {
+        pool.check = check::plan(config, &context.field("health_check"), diagnostics);
+        pool.on_down = match config.on_down {
+            file::OnDown::Keep => OnDown::Keep,
+            file::OnDown::Reset => OnDown::Reset,
+        };
+    }
+    if let Some(file::Outlier { failures, eject_for, max_ejected }) = settings.outlier {
+        let (eject_for, max_ejected) = (eject_for.0, max_ejected.0);
+        pool.outlier = OutlierPlan { failures: *failures, eject_for, max_ejected };
+    }
+    pool.breaker = settings.circuit_breaker.map(breaker_plan).or(pool.breaker);
+    pool.panic_threshold = settings.panic_threshold.map_or(pool.panic_threshold, |ratio| ratio.0);
+    pool.slow_start = settings.slow_start.map_or(pool.slow_start, |time| time.0);
+    let has_slow_start = |path: &str| diagnostics.positions.has(&format!("{path}.slow_start"));
+    if !has_slow_start(context.path) && !has_slow_start(context.rule_path) {
+        // Without slow start, a new backend would receive all new connections.
+        let is_load_aware = pool.policy.counts_load();
+        pool.slow_start = if is_load_aware { DEFAULT_SLOW_START } else { Duration::ZERO };
+    }
+    pool.connect_timeout = settings.connect_timeout.map_or(pool.connect_timeout, |time| time.0);
+    pool.connect_attempts = settings.connect_attempts.copied().unwrap_or(pool.connect_attempts);
+    if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) =
+        settings.backend_connection_limit
+    {
+        if *adaptive && *scope == Some(file::Scope::Cluster) {
+            let message =
+                "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
+            let hint = "remove it, or write `scope: node`";
+            let field = context.field("backend_connection_limit.adaptive");
+            diagnostics.error(&field, message, hint);
         }
+        pool.adaptive = *adaptive;
+        pool.connection_limit = limit.and_then(NonZeroU32::new);
+        pool.shared_caps =
+            limits::cluster_limit_id(*scope, "backend_connection_limit", context, diagnostics);
+    }
+    if let Some(file::BackendQueue { size, timeout }) = settings.backend_queue {
+        pool.queue = QueuePlan { size: *size, timeout: timeout.0 };
     }
 }
 
-impl<'a> From<&'a file::Route> for Settings<'a> {
-    fn from(route: &'a file::Route) -> Self {
-        Settings {
-            balance: route.balance,
-            health_check: route.health_check.as_ref(),
-            outlier: route.outlier.as_ref(),
-            breaker: route.circuit_breaker.as_ref(),
-            panic_threshold: route.panic_threshold.as_ref().map(|ratio| ratio.0),
-            slow_start: route.slow_start.as_ref().map(|time| time.0),
-            connect_timeout: route.connect_timeout.as_ref().map(|time| time.0),
-            connect_attempts: route.connect_attempts,
-            connection_limit: route.backend_connection_limit.as_ref(),
-            queue: route.backend_queue.as_ref(),
-        }
-    }
-}
-
-impl Settings<'_> {
-    /// Overrides the settings of `pool`.
-    pub(super) fn apply(
-        self,
-        pool: &mut PoolPlan,
-        context: RuleContext<'_>,
-        diagnostics: &mut Diagnostics<'_>,
-    ) {
-        pool.policy = self.balance.map_or(pool.policy, policy);
-        if let Some(written) = self.health_check {
-            pool.check = check::plan(written, &context.field("health_check"), diagnostics);
-            pool.on_down = match written.on_down {
-                file::OnDown::Keep => OnDown::Keep,
-                file::OnDown::Reset => OnDown::Reset,
-            };
-        }
-        if let Some(file::Outlier { failures, eject_for, max_ejected }) = self.outlier {
-            let (eject_for, max_ejected) = (eject_for.0, max_ejected.0);
-            pool.outlier = OutlierPlan { failures: *failures, eject_for, max_ejected };
-        }
-        pool.breaker = self.breaker.map(breaker).or(pool.breaker);
-        pool.panic_threshold = self.panic_threshold.unwrap_or(pool.panic_threshold);
-        pool.slow_start = self.slow_start.unwrap_or(pool.slow_start);
-        let written = |at: &str| diagnostics.positions.has(&format!("{at}.slow_start"));
-        if !written(context.at) && !written(context.rule_at) {
-            // Without slow start, a new backend would receive all new connections.
-            let prefers_idle = pool.policy.counts_load();
-            pool.slow_start = if prefers_idle { WARM_UP } else { Duration::ZERO };
-        }
-        pool.connect_timeout = self.connect_timeout.unwrap_or(pool.connect_timeout);
-        pool.connect_attempts = self.connect_attempts.unwrap_or(pool.connect_attempts);
-        if let Some(file::BackendConnectionLimit { limit, scope, adaptive }) = self.connection_limit
-        {
-            if *adaptive && *scope == Some(file::Scope::Cluster) {
-                let message =
-                    "an adaptive limit is computed per node, so it cannot have `scope: cluster`";
-                let hint = "remove it, or write `scope: node`";
-                let field = context.field("backend_connection_limit.adaptive");
-                diagnostics.error(&field, message, hint);
-            }
-            pool.adaptive = *adaptive;
-            pool.connection_limit = limit.and_then(NonZeroU32::new);
-            pool.shared_caps =
-                limits::cluster_limit_id(*scope, "backend_connection_limit", context, diagnostics);
-        }
-        if let Some(file::BackendQueue { size, timeout }) = self.queue {
-            pool.queue = QueuePlan { size: *size, timeout: timeout.0 };
-        }
-    }
-}
-
-fn breaker(written: &file::CircuitBreaker) -> BreakerPlan {
+fn breaker_plan(config: &file::CircuitBreaker) -> BreakerPlan {
     BreakerPlan {
-        failures: written.failures,
-        error_rate: written.error_rate.as_ref().map(|rate| rate.0),
-        min_requests: written.min_requests,
-        max_latency: written.max_latency.as_ref().map(|time| time.0),
-        open_for: written.open_for.0,
-        max_requests: written.max_requests.and_then(NonZeroU32::new),
+        failures: config.failures,
+        error_rate: config.error_rate.as_ref().map(|rate| rate.0),
+        min_requests: config.min_requests,
+        max_latency: config.max_latency.as_ref().map(|time| time.0),
+        open_for: config.open_for.0,
+        max_requests: config.max_requests.and_then(NonZeroU32::new),
     }
 }
 
@@ -185,10 +135,10 @@ pub(super) fn check_queue(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let capped = pool.connection_limit.is_some()
+    let has_limit = pool.connection_limit.is_some()
         || pool.backends.iter().any(|backend| backend.max_connections.is_some());
     // If the rule has no backends, the queue applies to the backends of its routes.
-    if pool.queue.size > 0 && !capped && !pool.backends.is_empty() {
+    if pool.queue.size > 0 && !has_limit && !pool.backends.is_empty() {
         let message = "the queue is never used, because no backend has a connection limit";
         let hint = "add `backend_connection_limit` or `max_connections`";
         diagnostics.warn(&context.field("backend_queue"), message, hint);
@@ -196,7 +146,7 @@ pub(super) fn check_queue(
 }
 
 /// Warns if gRPC health checks would pass while gRPC calls cannot succeed.
-pub(super) fn check_calls(
+pub(super) fn check_grpc_protocol(
     pool: &PoolPlan,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
@@ -219,7 +169,7 @@ pub(super) fn check_breaker(
     diagnostics: &mut Diagnostics<'_>,
 ) {
     let Some(breaker) = pool.breaker else { return };
-    let at = |key: &str| context.field(&format!("circuit_breaker.{key}"));
+    let field = |key: &str| context.field(&format!("circuit_breaker.{key}"));
     if !breaker.opens() && breaker.max_requests.is_none() {
         let message =
             "has no effect, because neither `failures` nor `error_rate` can open a circuit";
@@ -230,24 +180,28 @@ pub(super) fn check_breaker(
         );
         return;
     }
-    for (key, counts) in [
+    for (key, has_effect) in [
         ("min_requests", breaker.error_rate.is_some()),
         ("max_latency", breaker.opens()),
         ("open_for", breaker.opens()),
     ] {
-        if !counts && diagnostics.positions.has(&at(key)) {
+        if !has_effect && diagnostics.positions.has(&field(key)) {
             let message = "has no effect without the setting that it refines";
             let hint = if key == "min_requests" { "add `error_rate`" } else { "add `failures`" };
-            diagnostics.warn(&at(key), message, hint);
+            diagnostics.warn(&field(key), message, hint);
         }
     }
     // A DNS name may resolve to any number of addresses.
-    let known = pool.backends.iter().all(|backend| backend.address.literal().is_some());
-    let taking = pool.backends.iter().filter(|backend| backend.weight > 0).count();
-    if breaker.opens() && known && taking > 0 && most_out(&pool.outlier, taking) == 0 {
+    let is_count_known = pool.backends.iter().all(|backend| backend.address.literal().is_some());
+    let active_count = pool.backends.iter().filter(|backend| backend.weight > 0).count();
+    if breaker.opens()
+        && is_count_known
+        && active_count > 0
+        && most_out(&pool.outlier, active_count) == 0
+    {
         let message = format!(
             "can never open, because at most {:.0}% of the backends can be ejected, which is 0 \
-             of {taking}",
+             of {active_count}",
             pool.outlier.max_ejected.fraction() * 100.0
         );
         let hint = "raise `outlier: { max_ejected: … }`; at 100%, every backend can be ejected and \

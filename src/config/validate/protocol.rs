@@ -7,7 +7,7 @@ use crate::config::file::{self, Balance, LimitKey, Mode, Protocol};
 
 /// Reports settings that the rule's protocol does not support.
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    // The intended protocol is unknown.
+    // Skip these checks if `protocol` is invalid, because the intended protocol is unknown.
     if diagnostics.positions.is_rejected(&context.field("protocol")) {
         return;
     }
@@ -22,40 +22,25 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     }
 }
 
-/// Rule keys that apply only to HTTP requests.
-const OF_REQUESTS: &[&str] = &[
-    "routes",
-    "http",
-    "strip_prefix",
-    "rewrite_prefix",
-    "request_headers",
-    "response_headers",
-    "sticky",
-    "circuit_breaker",
-    "auth",
-    "error_pages",
-    "retries",
-    "compression",
-];
-
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
-    let of_requests = |limit: &file::RateLimit| {
+    let requires_http = |limit: &file::RateLimit| {
         limit.headers || matches!(limit.key, LimitKey::Header(_) | LimitKey::User)
     };
     let limits = || rule.rate_limit.iter().flatten();
-    let has = |key: &&&str| diagnostics.positions.has(&context.field(key));
-    let mut written: Vec<_> = OF_REQUESTS.iter().filter(has).copied().collect();
+    let http_keys = file::Rule::KEYS.iter().filter(|key| key.http_only).map(|key| key.name);
+    let mut unsupported: Vec<_> =
+        http_keys.filter(|key| diagnostics.positions.has(&context.field(key))).collect();
     // A disabled section requests nothing, and has already been dropped from `rule`.
-    written.retain(|key| match *key {
+    unsupported.retain(|key| match *key {
         "compression" => rule.compression.is_some(),
         "auth" => rule.auth.is_some(),
         _ => true,
     });
-    if limits().count() > 1 || limits().any(of_requests) {
-        written.push("rate_limit");
+    if limits().count() > 1 || limits().any(requires_http) {
+        unsupported.push("rate_limit");
     }
-    for key in written {
+    for key in unsupported {
         let message = "is not supported on a TCP rule";
         diagnostics.error(&context.field(key), message, "write `protocol: http`, or remove it");
     }

@@ -12,14 +12,14 @@ use crate::traffic::request_limits::RequestLimitPlan;
 /// The result is meaningful only for a valid file, whose routes and limits all have a plan.
 pub(super) fn collect(file: &File, rules: &[(usize, RulePlan)]) -> WrittenRates {
     let mut rates = WrittenRates::default();
-    for (written, (_, rule)) in file.rules.iter().flatten().zip(rules) {
+    for (config, (_, rule)) in file.rules.iter().flatten().zip(rules) {
         let Some(http) = &rule.http else {
-            add(&mut rates, &written.rate_limit, rule.rate_limit.iter());
+            add(&mut rates, &config.rate_limit, rule.rate_limit.iter());
             continue;
         };
-        add(&mut rates, &written.rate_limit, limits(&http.rate_limits));
-        for (written, route) in written.routes.iter().flatten().zip(&http.routes) {
-            add(&mut rates, &written.rate_limit, limits(&route.rate_limits));
+        add(&mut rates, &config.rate_limit, limits(&http.rate_limits));
+        for (config, route) in config.routes.iter().flatten().zip(&http.routes) {
+            add(&mut rates, &config.rate_limit, limits(&route.rate_limits));
         }
     }
     rates
@@ -31,22 +31,22 @@ fn limits(plans: &[RequestLimitPlan]) -> impl Iterator<Item = &LimitPlan> {
 
 fn add<'a>(
     rates: &mut WrittenRates,
-    written: &Items<RateLimit>,
+    config: &Items<RateLimit>,
     plans: impl Iterator<Item = &'a LimitPlan>,
 ) {
-    let pairs = written.iter().flatten().zip(plans);
-    rates.0.extend(pairs.filter_map(|(written, plan)| Some((plan.id, text(written)?))));
+    let pairs = config.iter().flatten().zip(plans);
+    rates.0.extend(pairs.filter_map(|(config, plan)| Some((plan.id, format_rate(config)?))));
 }
 
-fn text(limit: &RateLimit) -> Option<String> {
+fn format_rate(limit: &RateLimit) -> Option<String> {
     match limit.requests_per_second {
         Some(rate) => Some(format!("{rate} per second")),
-        None => Some(format!("{} per {}", limit.limit?, period(limit.window.as_ref()?.0))),
+        None => Some(format!("{} per {}", limit.limit?, format_window(limit.window.as_ref()?.0))),
     }
 }
 
 /// A window in the largest unit that divides it: "day", "90 seconds".
-fn period(window: Duration) -> String {
+fn format_window(window: Duration) -> String {
     const SECOND: u128 = 1_000_000_000;
     const UNITS: [(&str, u128); 5] = [
         ("day", 86_400 * SECOND),

@@ -19,7 +19,7 @@ use crate::proxy::http_plan::HttpPlan;
 use crate::traffic::{AccessPlan, AuthorizationPlan};
 use crate::upstream::{BackendPlan, BackendProtocol, PoolPlan};
 
-/// Each rule with its index in the file.
+/// Builds the plan of each rule, paired with the rule's index in the file.
 pub(super) fn plans(
     rules: &Items<file::Rule>,
     clustered: bool,
@@ -27,49 +27,49 @@ pub(super) fn plans(
     trusted: &[IpNet],
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<(usize, RulePlan)> {
-    let mut named: HashMap<RuleName, usize> = HashMap::new();
+    let mut index_by_name: HashMap<RuleName, usize> = HashMap::new();
     let mut plans = Vec::with_capacity(rules.len());
-    let unnamed = |i: usize| rules[i].as_ref().is_some_and(|rule| rule.name.is_none());
+    let is_unnamed = |i: usize| rules[i].as_ref().is_some_and(|rule| rule.name.is_none());
     for (i, rule) in rules.iter().enumerate() {
         let Some(rule) = rule else { continue };
-        let at = format!("rules[{i}]");
-        let name = name(rule, i);
-        match named.get(&name) {
+        let path = format!("rules[{i}]");
+        let name = rule_name(rule, i);
+        match index_by_name.get(&name) {
             // Both rules are named after the same address, which `listeners` reports.
-            Some(first) if rule.name.is_none() && unnamed(*first) => {}
+            Some(first) if rule.name.is_none() && is_unnamed(*first) => {}
             Some(first) => {
                 let message = format!("{} is already the name of rules[{first}]", quote(&name.0));
-                diagnostics.error(&format!("{at}.name"), message, "give each rule a unique name");
+                diagnostics.error(&format!("{path}.name"), message, "give each rule a unique name");
             }
             None => {
-                named.insert(name.clone(), i);
+                index_by_name.insert(name.clone(), i);
             }
         }
         if clustered
             && rule.name.is_none()
-            && (rule.rate_limit.iter().any(Option::is_some) || is_cluster_wide(rule))
+            && (rule.rate_limit.iter().any(Option::is_some) || has_cluster_wide_limit(rule))
             && rule.listen.iter().flatten().any(|listen| !listen.0.ip().is_unspecified())
         {
             let message = "the rule has a cluster-wide limit but no name; nodes match limits by \
                         rule name, which defaults to the listen address";
-            diagnostics.warn(&at, message, "give the rule the same `name:` on every node");
+            diagnostics.warn(&path, message, "give the rule the same `name:` on every node");
         }
-        let context = RuleContext { rule, rule_at: &at, name: &name, at: &at, clustered };
+        let context = RuleContext { rule, rule_path: &path, name: &name, path: &path, clustered };
         plans.push((i, plan(context, tcp, trusted, diagnostics)));
     }
     check_route_names(&plans, diagnostics);
     plans
 }
 
-/// Whether the rule has a cluster-wide limit.
-fn is_cluster_wide(rule: &file::Rule) -> bool {
+/// Whether a connection or bandwidth limit of the rule has `scope: cluster`.
+fn has_cluster_wide_limit(rule: &file::Rule) -> bool {
     let backends = rule.backend_connection_limit.as_ref().and_then(|limit| limit.scope);
     let bandwidth = rule.bandwidth_limit.as_ref().and_then(|limit| limit.scope);
     [rule.connection_limit.scope, backends, bandwidth].contains(&Some(file::Scope::Cluster))
 }
 
 /// The explicit name, or else the address of the first listener.
-fn name(rule: &file::Rule, i: usize) -> RuleName {
+fn rule_name(rule: &file::Rule, i: usize) -> RuleName {
     let name = rule.name.clone();
     let name =
         name.or_else(|| rule.listen.iter().flatten().next().map(|listen| listen.0.to_string()));
@@ -95,33 +95,37 @@ fn plan(
     let http = (rule.protocol == Protocol::Http)
         .then(|| http::plan(&pool, &backend_tls, trusted, context, diagnostics));
     if http.is_some() {
-        pool::check_calls(&pool, context, diagnostics);
+        pool::check_grpc_protocol(&pool, context, diagnostics);
     }
-    http::settle(http.as_ref().and_then(|http| http.options.sticky.as_ref()), &mut pool);
+    http::apply_sticky_policy(
+        http.as_ref().and_then(|http| http.options.sticky.as_ref()),
+        &mut pool,
+    );
     if let Some(http) = &http {
-        warn_of_auto(&pool, http, context, diagnostics);
+        check_auto_protocol(&pool, http, context, diagnostics);
         shadowing::check(http, context, diagnostics);
     }
     // An HTTP rule limits requests, so its limits are in the HTTP plan.
     let rate_limit = match &http {
         Some(_) => None,
         None => {
-            let limits = limits::rates(&rule.rate_limit, context, diagnostics);
+            let limits = limits::rate_limits(&rule.rate_limit, context, diagnostics);
             limits.into_iter().next().map(|plan| plan.limit)
         }
     };
-    let mut all = pool.backends.clone();
-    all.extend(http.iter().flat_map(HttpPlan::pools).flat_map(|pool| pool.backends.clone()));
+    let mut all_backends = pool.backends.clone();
+    all_backends
+        .extend(http.iter().flat_map(HttpPlan::pools).flat_map(|pool| pool.backends.clone()));
     RulePlan {
         name: context.name.clone(),
         listen: values(&rule.listen),
         idle_timeout: rule.idle_timeout.0,
         rate_limit,
-        caps: limits::caps(&rule.connection_limit, context, diagnostics),
+        caps: limits::connection_limits(&rule.connection_limit, context, diagnostics),
         bandwidth,
         access: AccessPlan { allow: values(&rule.access.allow), deny: values(&rule.access.deny) },
-        proxy_from: proxy_from(rule, trusted, context.at, diagnostics),
-        authorization: authorization(&all, routes, context, diagnostics),
+        proxy_from: proxy_protocol_sources(rule, trusted, context.path, diagnostics),
+        authorization: authorization(&all_backends, routes, context, diagnostics),
         pool,
         tls,
         http,
@@ -129,7 +133,7 @@ fn plan(
 }
 
 /// Warns if the backend protocol is `auto` but no backend uses TLS, which ALPN requires.
-fn warn_of_auto(
+fn check_auto_protocol(
     pool: &PoolPlan,
     http: &HttpPlan,
     context: RuleContext<'_>,
@@ -144,7 +148,7 @@ fn warn_of_auto(
     let routes = (0..context.rule.routes.len()).map(|i| format!("routes[{i}]."));
     let mut fields = iter::once(String::new())
         .chain(routes)
-        .map(|of| context.field(&format!("{of}http.backend_protocol")));
+        .map(|prefix| context.field(&format!("{prefix}http.backend_protocol")));
     if let Some(field) = fields.find(|field| diagnostics.positions.has(field)) {
         let message =
             "`auto` negotiates over TLS, but no backend uses TLS, so all receive HTTP/1.1";
@@ -159,11 +163,11 @@ fn authorization(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<AuthorizationPlan> {
-    let written = context.rule.authorization.as_ref()?;
+    let config = context.rule.authorization.as_ref()?;
     authorization::require_identity(context, "authorization", diagnostics);
-    authorization::check_default(written, context, diagnostics);
-    let at = context.field("authorization");
-    Some(authorization::plan(written, backends, routes, &at, diagnostics))
+    authorization::check_default(config, context, diagnostics);
+    let field = context.field("authorization");
+    Some(authorization::plan(config, backends, routes, &field, diagnostics))
 }
 
 /// Reports rule names that collide with the full name of a route.
@@ -188,10 +192,10 @@ fn check_route_names(plans: &[(usize, RulePlan)], diagnostics: &mut Diagnostics<
 }
 
 /// The networks whose PROXY headers are read.
-fn proxy_from(
+fn proxy_protocol_sources(
     rule: &file::Rule,
     trusted: &[IpNet],
-    at: &str,
+    path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Vec<IpNet>> {
     if !rule.proxy_protocol.accept {
@@ -201,7 +205,7 @@ fn proxy_from(
     if trusted.is_empty() && !diagnostics.positions.has("trusted_proxies[0]") {
         let message = "no proxy is trusted, so every connection would be rejected";
         let hint = "list the proxies' addresses in `trusted_proxies:`";
-        diagnostics.error(&format!("{at}.proxy_protocol.accept"), message, hint);
+        diagnostics.error(&format!("{path}.proxy_protocol.accept"), message, hint);
     }
     Some(trusted.to_vec())
 }

@@ -14,25 +14,27 @@ use crate::net::tls::{
 pub(super) fn plan(
     tls: &file::Tls,
     protocol: Protocol,
-    at: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> TlsPlan {
     TlsPlan {
         mode: match tls.mode {
-            Mode::Terminate => TlsMode::Terminate(terminate(tls, protocol, at, diagnostics)),
+            Mode::Terminate => {
+                TlsMode::Terminate(termination_plan(tls, protocol, field_path, diagnostics))
+            }
             Mode::Passthrough => {
-                check_passthrough(tls, at, diagnostics);
+                check_passthrough(tls, field_path, diagnostics);
                 TlsMode::Passthrough
             }
         },
         handshake_timeout: tls.handshake_timeout.0,
-        routes: routes(tls, at, diagnostics),
+        routes: routes(tls, field_path, diagnostics),
     }
 }
 
 /// Reports keys that require TLS termination.
-fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) {
-    for (key, written) in [
+fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) {
+    for (key, is_set) in [
         ("cert", tls.cert.is_some()),
         ("key", tls.key.is_some()),
         ("ocsp", tls.ocsp.is_some()),
@@ -43,10 +45,10 @@ fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_
         ("min_version", tls.min_version.is_some()),
         ("alpn", !tls.alpn.is_empty()),
     ] {
-        if written {
+        if is_set {
             let message = "is not used with `mode: passthrough`, where the backend terminates TLS";
             diagnostics.error(
-                &format!("{at}.{key}"),
+                &format!("{field_path}.{key}"),
                 message,
                 "remove it, or write `mode: terminate`",
             );
@@ -54,10 +56,10 @@ fn check_passthrough(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_
     }
 }
 
-fn terminate(
+fn termination_plan(
     tls: &file::Tls,
     protocol: Protocol,
-    at: &str,
+    field_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> TerminatePlan {
     let mut alpn: Vec<_> =
@@ -72,11 +74,11 @@ fn terminate(
         }
     } else if alpn.iter().any(|name| name == b"h2") {
         let message = "`h2` is advertised to clients, so the TCP backends must support HTTP/2";
-        diagnostics.warn(&format!("{at}.alpn"), message, "remove `h2` if they do not");
+        diagnostics.warn(&format!("{field_path}.alpn"), message, "remove `h2` if they do not");
     }
     let plan = TerminatePlan {
-        certificates: certificates(tls, at, diagnostics),
-        clients: clients(tls, at, diagnostics),
+        certificates: certificates(tls, field_path, diagnostics),
+        clients: client_auth_plan(tls, field_path, diagnostics),
         min_version: match tls.min_version {
             Some(MinVersion::Tls13) => TlsVersion::Tls13,
             Some(MinVersion::Tls12) | None => TlsVersion::Tls12,
@@ -86,38 +88,48 @@ fn terminate(
     // Build the terminator now to report files that are valid individually but not in combination.
     let tickets = Arc::new(TicketKeys::default()).ticketer(b"tried");
     if let Err(error) = Terminator::new(&plan, tickets) {
-        diagnostics.error(at, error.to_string(), "fix the certificate files");
+        diagnostics.error(field_path, error.to_string(), "fix the certificate files");
     }
     plan
 }
 
-fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<ServedPlan> {
+fn certificates(
+    tls: &file::Tls,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Vec<ServedPlan> {
     let mut served = Vec::with_capacity(1 + tls.certificates.len());
-    let key = diagnostics.key_file(at, tls.cert.as_deref(), tls.key.as_deref());
-    if diagnostics.check_key_pair(at, tls.cert.is_some(), key.is_some())
+    let key = diagnostics.key_file(field_path, tls.cert.as_deref(), tls.key.as_deref());
+    if diagnostics.check_key_pair(field_path, tls.cert.is_some(), key.is_some())
         && let (Some(cert), Some(key)) = (&tls.cert, key)
     {
-        let certificate = diagnostics.server_certificate(at, cert, key, tls.ocsp.as_deref());
+        let certificate =
+            diagnostics.server_certificate(field_path, cert, key, tls.ocsp.as_deref());
         served.extend(certificate.map(|certificate| ServedPlan { server_name: None, certificate }));
     }
     if tls.ocsp.is_some() && tls.cert.is_none() {
         let message = "requires `cert`";
-        diagnostics.error(&format!("{at}.ocsp"), message, "add `cert:` and `key:`, or remove it");
+        diagnostics.error(
+            &format!("{field_path}.ocsp"),
+            message,
+            "add `cert:` and `key:`, or remove it",
+        );
     }
-    let mut named: HashMap<(String, &'static str), usize> = HashMap::new();
-    for (i, written) in tls.certificates.iter().enumerate() {
-        let Some(file::Certificate { server_name, cert: Some(cert), key, ocsp }) = written else {
+    let mut index_by_name: HashMap<(String, &'static str), usize> = HashMap::new();
+    for (i, config) in tls.certificates.iter().enumerate() {
+        let Some(file::Certificate { server_name, cert: Some(cert), key, ocsp }) = config else {
             continue;
         };
-        let here = format!("{at}.certificates[{i}]");
-        let Some(key) = diagnostics.key_file(&here, Some(cert), key.as_deref()) else {
-            let field = format!("{here}.key");
+        let item_path = format!("{field_path}.certificates[{i}]");
+        let Some(key) = diagnostics.key_file(&item_path, Some(cert), key.as_deref()) else {
+            let field = format!("{item_path}.key");
             if !diagnostics.positions.has(&field) {
                 diagnostics.error(&field, "is missing", "write `key:`");
             }
             continue;
         };
-        let Some(certificate) = diagnostics.server_certificate(&here, cert, key, ocsp.as_deref())
+        let Some(certificate) =
+            diagnostics.server_certificate(&item_path, cert, key, ocsp.as_deref())
         else {
             continue;
         };
@@ -125,19 +137,23 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
         match &server_name {
             Some(name) => {
                 let kind = certificate.key_kind();
-                if let Some(first) = named.insert((name.clone(), kind), i) {
+                if let Some(first) = index_by_name.insert((name.clone(), kind), i) {
                     let message = format!(
                         "{} already has a certificate with an {kind} key in \
                          certificates[{first}]",
                         quote(name)
                     );
-                    diagnostics.error(&format!("{here}.server_name"), message, "keep one of them");
+                    diagnostics.error(
+                        &format!("{item_path}.server_name"),
+                        message,
+                        "keep one of them",
+                    );
                 }
-                check_server_name(&certificate, name, &here, diagnostics);
+                check_server_name(&certificate, name, &item_path, diagnostics);
             }
             None if certificate.facts.identity.dns.is_empty() => {
                 let message = "the certificate contains no DNS name, so SNI never selects it";
-                diagnostics.warn(&format!("{here}.cert"), message, "add `server_name:`");
+                diagnostics.warn(&format!("{item_path}.cert"), message, "add `server_name:`");
             }
             None => {}
         }
@@ -146,7 +162,7 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
     if tls.cert.is_none() && tls.key.is_none() && tls.certificates.is_empty() {
         let hint = "add `cert:` and `key:`, or `certificates:`; `tidegate certs` generates test \
              certificates";
-        diagnostics.error(at, "has no certificate", hint);
+        diagnostics.error(field_path, "has no certificate", hint);
     }
     served
 }
@@ -155,44 +171,53 @@ fn certificates(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) ->
 fn check_server_name(
     certificate: &Certificate,
     name: &str,
-    here: &str,
+    item_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
     let names = &certificate.facts.identity.dns;
-    let wild = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
-    let holds = |own: &String| {
-        own.eq_ignore_ascii_case(name)
-            || wild.as_ref().is_some_and(|wild| own.eq_ignore_ascii_case(wild))
+    let wildcard = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
+    let covers_name = |dns_name: &String| {
+        dns_name.eq_ignore_ascii_case(name)
+            || wildcard.as_ref().is_some_and(|wildcard| dns_name.eq_ignore_ascii_case(wildcard))
     };
-    if !names.iter().any(holds) {
+    if !names.iter().any(covers_name) {
         let message = if names.is_empty() {
             format!("{} is not in the certificate, which contains no DNS name", quote(name))
         } else {
             format!("{} is not among the certificate's names: {}", quote(name), names.join(", "))
         };
         diagnostics.warn(
-            &format!("{here}.server_name"),
+            &format!("{item_path}.server_name"),
             message,
             "use a certificate that includes this name, or clients will reject it",
         );
     }
 }
 
-fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Option<ClientsPlan> {
-    for (key, written) in
+fn client_auth_plan(
+    tls: &file::Tls,
+    field_path: &str,
+    diagnostics: &mut Diagnostics<'_>,
+) -> Option<ClientsPlan> {
+    for (key, is_set) in
         [("client_auth", tls.client_auth.is_some()), ("client_crl", tls.client_crl.is_some())]
     {
         // A rejected value already has its own error.
-        if written
+        if is_set
             && tls.client_ca.is_none()
-            && !diagnostics.positions.has(&format!("{at}.client_ca"))
+            && !diagnostics.positions.has(&format!("{field_path}.client_ca"))
         {
             let message = "has no effect without `client_ca`";
-            diagnostics.error(&format!("{at}.{key}"), message, "add `client_ca:`, or remove it");
+            diagnostics.error(
+                &format!("{field_path}.{key}"),
+                message,
+                "add `client_ca:`, or remove it",
+            );
         }
     }
-    let ca = diagnostics.ca_certificates(&format!("{at}.client_ca"), tls.client_ca.as_deref()?);
-    let field = format!("{at}.client_crl");
+    let ca =
+        diagnostics.ca_certificates(&format!("{field_path}.client_ca"), tls.client_ca.as_deref()?);
+    let field = format!("{field_path}.client_crl");
     let crl = tls.client_crl.as_deref();
     let crl = crl.and_then(|file| diagnostics.crl(&field, file));
     let ca = ca?;
@@ -206,12 +231,12 @@ fn clients(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Opti
     Some(ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl })
 }
 
-fn routes(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<TlsRoute> {
-    let mut first: HashMap<(Option<&str>, Option<&str>), usize> = HashMap::new();
+fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<TlsRoute> {
+    let mut index_by_match: HashMap<(Option<&str>, Option<&str>), usize> = HashMap::new();
     let mut routes = Vec::with_capacity(tls.routes.len());
     for (i, route) in tls.routes.iter().enumerate() {
         let Some(file::TlsRoute { server_name, alpn, backends }) = route else { continue };
-        let field = format!("{at}.routes[{i}]");
+        let field = format!("{field_path}.routes[{i}]");
         let name = server_name.as_ref().map(|name| &*name.0);
         let protocols: Vec<_> = alpn.iter().flatten().map(String::as_str).collect();
         if name.is_none() && protocols.is_empty() {
@@ -219,16 +244,16 @@ fn routes(tls: &file::Tls, at: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<T
             let hint = "add `server_name:` or `alpn:`, or list its backends in `backends`";
             diagnostics.error_unless_set(&field, &["server_name", "alpn[0]"], message, hint);
         }
-        let every = [None].into_iter().filter(|_| protocols.is_empty());
-        for protocol in protocols.iter().copied().map(Some).chain(every) {
-            let Some(first) = first.insert((name, protocol), i) else { continue };
+        let any_protocol = [None].into_iter().filter(|_| protocols.is_empty());
+        for protocol in protocols.iter().copied().map(Some).chain(any_protocol) {
+            let Some(first) = index_by_match.insert((name, protocol), i) else { continue };
             if let Some(protocol) = protocol.filter(|_| first == i) {
                 let message = format!("{} appears twice", quote(protocol));
                 diagnostics.error(&format!("{field}.alpn"), message, "remove one of them");
             } else {
-                let whom: Vec<_> = name.into_iter().chain(protocol).map(quote).collect();
+                let conditions: Vec<_> = name.into_iter().chain(protocol).map(quote).collect();
                 let message =
-                    format!("{} is already matched by routes[{first}]", whom.join(" with "));
+                    format!("{} is already matched by routes[{first}]", conditions.join(" with "));
                 diagnostics.error(&field, message, "merge the two routes");
             }
         }

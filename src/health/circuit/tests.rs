@@ -72,7 +72,11 @@ fn stalled_probe_delays_next_probe_no_longer_than_failure() {
         let next = circuit.begin_probe(now + OPEN_FOR).unwrap();
         let end = now + OPEN_FOR + SECOND;
         circuit.end_probe(stalled, end, late_result, OPEN_FOR);
-        assert_eq!(circuit.is_open(), late_result != Some(true), "a late success closes the circuit");
+        assert_eq!(
+            circuit.is_open(),
+            late_result != Some(true),
+            "a late success closes the circuit"
+        );
         let expected = if late_result.is_none() { now + 2 * OPEN_FOR } else { end + OPEN_FOR };
         assert_eq!(circuit.next_probe(), circuit.is_open().then_some(expected), "{late_result:?}");
         circuit.end_probe(next, end, Some(true), OPEN_FOR);
@@ -128,7 +132,11 @@ fn peer_probe_success_closes_circuit_and_clears_earlier_failures() {
     assert!(!circuit.apply_peers(recovered_at, &[failing_peer(now), failing_peer(now)], OPEN_FOR));
     // Later failures count.
     let failed_again_at = recovered_at + SECOND;
-    assert!(circuit.apply_peers(failed_again_at, &[failing_peer(failed_again_at), failing_peer(failed_again_at)], OPEN_FOR));
+    assert!(circuit.apply_peers(
+        failed_again_at,
+        &[failing_peer(failed_again_at), failing_peer(failed_again_at)],
+        OPEN_FOR
+    ));
     assert!(circuit.trip(failed_again_at, String::new(), OPEN_FOR));
     assert!(!circuit.apply_peers(failed_again_at, &[recovered_peer], OPEN_FOR));
     assert!(circuit.is_open(), "an earlier recovery does not close the circuit");

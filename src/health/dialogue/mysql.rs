@@ -115,8 +115,10 @@ impl Dialogue for MysqlLogin {
             Err(TooLong) => return down("not a MySQL response"),
         };
         let used = 4 + payload.len();
-        let respond =
-            |body: &[u8]| Step::Continue { used, send: encode_packet(sequence_id.wrapping_add(1), body) };
+        let respond = |body: &[u8]| Step::Continue {
+            used,
+            send: encode_packet(sequence_id.wrapping_add(1), body),
+        };
         let Some((kind, rest)) = payload.split_first() else {
             return down("not a MySQL response");
         };

@@ -43,7 +43,10 @@ impl Dialogue for PostgresqlStartup {
         let mut used = 0;
         while let Some((kind, length)) =
             received[used..].split_first_chunk::<5>().map(|(header, _)| {
-                (header[0], u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize)
+                (
+                    header[0],
+                    u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize,
+                )
             })
         {
             if !(4..=MAX_MESSAGE_SIZE).contains(&length) {
@@ -101,7 +104,9 @@ fn classify_error(content: &[u8]) -> Finding {
         b"53300" => Finding::Full(text),
         // As for `pg_isready`, a wrong user or database does not make the server unhealthy.
         b"3D000" | b"42501" => Finding::Up(format!("accepting connections: {text}")),
-        sqlstate if sqlstate.starts_with(b"28") => Finding::Up(format!("accepting connections: {text}")),
+        sqlstate if sqlstate.starts_with(b"28") => {
+            Finding::Up(format!("accepting connections: {text}"))
+        }
         // PostgreSQL reports this as 28000, but PgBouncer and CockroachDB use 08P01.
         _ if requires_tls(&text) => Finding::Up(format!("accepting connections: {text}")),
         // Usually 57P03: starting up, shutting down or recovering.

@@ -54,10 +54,15 @@ impl Dialogue for RedisPing {
             };
         };
         let line = &received[..end];
-        if std::mem::take(&mut self.authenticating) && (line == b"+OK" || is_no_password_error(line)) {
+        if std::mem::take(&mut self.authenticating)
+            && (line == b"+OK" || is_no_password_error(line))
+        {
             return Step::Continue { used: end + 2, send: encode_command(&["PING"]) };
         }
-        Step::End { send: encode_command(&["QUIT"]), finding: classify_reply(line, |text| self.redact_reply(text)) }
+        Step::End {
+            send: encode_command(&["QUIT"]),
+            finding: classify_reply(line, |text| self.redact_reply(text)),
+        }
     }
 }
 

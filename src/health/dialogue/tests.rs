@@ -81,7 +81,8 @@ fn redis_check_sends_auth_ping_and_quit() {
 
 #[test]
 fn redis_errors_are_classified() {
-    let down_reason = |password, response: &[u8]| match check_result(&redis(password), &[response]) {
+    let down_reason = |password, response: &[u8]| match check_result(&redis(password), &[response])
+    {
         Finding::Down(text) => text,
         other => panic!("{other:?}"),
     };
@@ -95,7 +96,10 @@ fn redis_errors_are_classified() {
     // The server has no password, for example during a configuration change.
     let no_password_error =
         b"-ERR AUTH <password> called without any password configured for the default user.\r\n";
-    assert_eq!(check_result(&redis(Some("a")), &[no_password_error, b"+PONG\r\n"]), Finding::Up("PONG".into()));
+    assert_eq!(
+        check_result(&redis(Some("a")), &[no_password_error, b"+PONG\r\n"]),
+        Finding::Up("PONG".into())
+    );
 }
 
 #[test]
@@ -112,7 +116,8 @@ fn mysql_check_logs_in_queries_and_quits() {
     assert_eq!(sent[2..], [b"\x05\0\0\0\x03DO 1".to_vec(), vec![1, 0, 0, 0, 1]]);
 
     let switch = mysql_packet(2, b"\xfecaching_sha2_password\0nonce");
-    let (sent, finding) = run_dialogue(&mysql(), &[&greeting, &switch, &mysql_packet(4, &[0]), &done]);
+    let (sent, finding) =
+        run_dialogue(&mysql(), &[&greeting, &switch, &mysql_packet(4, &[0]), &done]);
     assert_eq!(sent[2], [0, 0, 0, 3], "an empty response with the next sequence ID");
     assert!(matches!(finding, Some(Finding::Up(_))));
 }
@@ -129,7 +134,8 @@ fn server_that_requires_tls_is_up() {
         let finding = check_result(&postgresql(), &[&pg_error(state, text)]);
         assert!(matches!(finding, Finding::Up(_)), "{finding:?}");
     }
-    let other = check_result(&postgresql(), &[&pg_error("08P01", "pgbouncer cannot connect to server")]);
+    let other =
+        check_result(&postgresql(), &[&pg_error("08P01", "pgbouncer cannot connect to server")]);
     assert!(matches!(other, Finding::Down(_)));
 }
 
@@ -155,9 +161,12 @@ fn mysql_errors_mean_down_except_too_many_connections() {
     let greeting = mysql_packet(0, b"\x0a8.4.1\0");
     let denied = mysql_error(2, 1045, "#28000Access denied for user 'check'@'10.0.0.1'");
     let finding = check_result(&mysql(), &[&greeting, &denied]);
-    assert!(matches!(finding, Finding::Down(text) if text.starts_with("error 1045: Access denied")));
+    assert!(
+        matches!(finding, Finding::Down(text) if text.starts_with("error 1045: Access denied"))
+    );
     // A Galera node that has lost its cluster still accepts logins.
-    let not_ready = mysql_error(1, 1047, "#08S01WSREP has not yet prepared node for application use");
+    let not_ready =
+        mysql_error(1, 1047, "#08S01WSREP has not yet prepared node for application use");
     let finding = check_result(&mysql(), &[&greeting, &mysql_packet(2, &[0; 7]), &not_ready]);
     assert!(matches!(finding, Finding::Down(text) if text.starts_with("error 1047: WSREP")));
     let auth_more_data = mysql_packet(2, &[1, 4]);
@@ -182,7 +191,8 @@ fn postgresql_check_sends_startup_and_terminate() {
     assert_eq!(startup.len(), 0x3e);
     assert_eq!(finding, Some(Finding::Up("ready for queries".into())));
     // After a password request, nothing more is sent.
-    let (sent, finding) = run_dialogue(&postgresql(), &[&pg_message(b'R', b"\0\0\0\x0aSCRAM-SHA-256\0\0")]);
+    let (sent, finding) =
+        run_dialogue(&postgresql(), &[&pg_message(b'R', b"\0\0\0\x0aSCRAM-SHA-256\0\0")]);
     assert_eq!((sent.len(), finding), (1, Some(Finding::Up("password requested".into()))));
 }
 
@@ -200,7 +210,8 @@ fn postgresql_errors_are_classified_by_sqlstate() {
     ] {
         assert_eq!(error(state, text), Finding::Up(format!("accepting connections: {text}")));
     }
-    let finding = check_result(&postgresql(), &[b"Ecould not fork new process for connection: memory\n\0"]);
+    let finding =
+        check_result(&postgresql(), &[b"Ecould not fork new process for connection: memory\n\0"]);
     assert!(matches!(finding, Finding::Down(text) if text.starts_with("could not fork")));
 }
 

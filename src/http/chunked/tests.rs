@@ -92,7 +92,10 @@ fn whitespace_after_chunk_size_is_dropped() {
     let longest = " ".repeat(256);
     assert_forwards(&format!("1{longest}\r\na\r\n0\r\n\r\n"), "1\r\na\r\n0\r\n\r\n");
     assert_eq!(filter_chunks(&format!("1{longest} \r\na\r\n")), Err(ChunkedError::Size));
-    assert_eq!(filter_chunks(&format!("1 ;{}\r\na\r\n", "x".repeat(255))), Err(ChunkedError::Extension));
+    assert_eq!(
+        filter_chunks(&format!("1 ;{}\r\na\r\n", "x".repeat(255))),
+        Err(ChunkedError::Extension)
+    );
     assert_eq!(filter_chunks("1 \rb\r\n"), Err(ChunkedError::LineEnd));
 }
 
@@ -161,14 +164,21 @@ fn requires_crlf_after_lines_and_chunks() {
 #[test]
 fn forbidden_trailers_are_dropped() {
     assert_forwards("0\r\nDigest: x\r\nB:\r\n\r\n", "0\r\nDigest: x\r\nB:\r\n\r\n");
-    assert_forwards("0\r\nHost: a\r\nDigest: x\r\ncontent-length: 5\r\n\r\n", "0\r\nDigest: x\r\n\r\n");
+    assert_forwards(
+        "0\r\nHost: a\r\nDigest: x\r\ncontent-length: 5\r\n\r\n",
+        "0\r\nDigest: x\r\n\r\n",
+    );
     assert_forwards("0\r\nTransfer-Encoding: chunked\r\nX-Forwarded-For: a\r\n\r\n", "0\r\n\r\n");
 }
 
 #[test]
 fn rejects_malformed_and_oversized_trailers() {
     for line in ["A : b", " a: b", "a", ": b", "a: \0", "a: b\nc: d"] {
-        assert_eq!(filter_chunks(&format!("0\r\n{line}\r\n\r\n")), Err(ChunkedError::Trailer), "{line:?}");
+        assert_eq!(
+            filter_chunks(&format!("0\r\n{line}\r\n\r\n")),
+            Err(ChunkedError::Trailer),
+            "{line:?}"
+        );
     }
     let lines = |count| format!("0\r\n{}\r\n", "Host: 78\r\n".repeat(count));
     assert_forwards(&lines(4096), "0\r\n\r\n");

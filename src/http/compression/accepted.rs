@@ -50,7 +50,8 @@ impl AcceptEncoding {
                 best = Some((*encoding, weight));
             }
         }
-        best.filter(|(_, weight)| *weight >= self.identity.unwrap_or(0)).map(|(encoding, _)| encoding)
+        best.filter(|(_, weight)| *weight >= self.identity.unwrap_or(0))
+            .map(|(encoding, _)| encoding)
     }
 }
 

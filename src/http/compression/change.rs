@@ -30,7 +30,11 @@ impl HeaderChanges {
     pub(super) fn for_not_modified(fields: &[Field<'_>], if_none_match: &[u8]) -> Option<Self> {
         let etag = to_weak_etag(strong_etag(fields)?);
         let client_has_etag = if_none_match.windows(etag.len()).any(|part| part == etag);
-        client_has_etag.then(|| Self { encoding: None, etag: Some(etag), vary: updated_vary(fields) })
+        client_has_etag.then(|| Self {
+            encoding: None,
+            etag: Some(etag),
+            vary: updated_vary(fields),
+        })
     }
 
     /// Returns `fields` with the changes applied.
@@ -45,7 +49,9 @@ impl HeaderChanges {
                 let Some(etag) = etag.take() else { continue };
                 etag
             } else if self.encoding.is_some()
-                && (has_name("content-length") || has_name("content-encoding") || has_name("accept-ranges"))
+                && (has_name("content-length")
+                    || has_name("content-encoding")
+                    || has_name("accept-ranges"))
             {
                 continue;
             } else {
@@ -53,7 +59,8 @@ impl HeaderChanges {
             };
             changed.push(Field { name: field.name, value });
         }
-        let encoding = self.encoding.map(|encoding| ("Content-Encoding", encoding.name().as_bytes()));
+        let encoding =
+            self.encoding.map(|encoding| ("Content-Encoding", encoding.name().as_bytes()));
         let added = [encoding, vary.map(|vary| ("Vary", vary))];
         changed.extend(added.into_iter().flatten().map(|(name, value)| Field { name, value }));
         changed
@@ -72,7 +79,8 @@ impl HeaderChanges {
 /// The first strong `ETag`. An unquoted tag is invalid but counts, because a client may treat it as
 /// strong.
 fn strong_etag<'a>(fields: &[Field<'a>]) -> Option<&'a [u8]> {
-    let mut tags = fields.iter().filter(|field| names_equal(field.name, "etag")).map(|field| field.value);
+    let mut tags =
+        fields.iter().filter(|field| names_equal(field.name, "etag")).map(|field| field.value);
     tags.find(|tag| !tag.is_empty() && !tag.starts_with(b"W/"))
 }
 
@@ -83,7 +91,8 @@ fn to_weak_etag(etag: &[u8]) -> Vec<u8> {
 /// The new value of the first `Vary` header, or `None` if `Accept-Encoding` is already covered.
 fn updated_vary(fields: &[Field<'_>]) -> Option<Vec<u8>> {
     let mut vary_fields = fields.iter().filter(|field| names_equal(field.name, "vary"));
-    let covers_encoding = |name: &[u8]| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding");
+    let covers_encoding =
+        |name: &[u8]| name == b"*" || name.eq_ignore_ascii_case(b"accept-encoding");
     if vary_fields.clone().flat_map(|field| elements(field.value)).any(covers_encoding) {
         return None;
     }

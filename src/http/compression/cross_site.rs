@@ -10,7 +10,8 @@ use crate::http::message::Field;
 
 /// Whether a request to `host` with these `fields` is cross-site.
 pub(super) fn is_cross_site(fields: &[Field<'_>], host: &str) -> bool {
-    let value = |name| fields.iter().find(|field| names_equal(field.name, name)).map(|field| field.value);
+    let value =
+        |name| fields.iter().find(|field| names_equal(field.name, name)).map(|field| field.value);
     // Browsers set this header, and pages cannot override it.
     if let Some(site) = value("sec-fetch-site") {
         let same_site_values = [&b"same-origin"[..], b"same-site", b"none"];
@@ -21,7 +22,9 @@ pub(super) fn is_cross_site(fields: &[Field<'_>], host: &str) -> bool {
     source.is_some_and(|source| {
         let referrer = host_of(source);
         let target = Authority::parse(host.as_bytes());
-        !target.zip(referrer).is_some_and(|(target, referrer)| target.host.eq_ignore_ascii_case(referrer.host))
+        !target
+            .zip(referrer)
+            .is_some_and(|(target, referrer)| target.host.eq_ignore_ascii_case(referrer.host))
     })
 }
 

@@ -48,7 +48,8 @@ pub(super) fn is_eligible(plan: &CompressionPlan, head: &ResponseHead<'_>) -> bo
     }
     // Most servers omit a type that the client already knows. Multipart ranges carry it in the
     // body.
-    let is_type_unknown = is_partial_or_not_modified(head) && (content_type.is_empty() || is_multipart_byteranges(content_type));
+    let is_type_unknown = is_partial_or_not_modified(head)
+        && (content_type.is_empty() || is_multipart_byteranges(content_type));
     length.is_none_or(|length| length > 0 && length >= plan.min_size)
         && (is_type_unknown || plan.types.should_compress(content_type))
 }
@@ -64,7 +65,9 @@ fn is_multipart_byteranges(content_type: &[u8]) -> bool {
 
 /// Whether the response already has a content encoding.
 pub(super) fn has_content_encoding(fields: &[Field<'_>]) -> bool {
-    fields.iter().any(|field| names_equal(field.name, "content-encoding") && !is_identity(field.value))
+    fields
+        .iter()
+        .any(|field| names_equal(field.name, "content-encoding") && !is_identity(field.value))
 }
 
 /// Whether a `Content-Encoding` value is empty or `identity`.
@@ -75,7 +78,9 @@ pub(super) fn is_identity(value: &[u8]) -> bool {
 /// Whether the field `name` is a digest of the bytes that the client receives (RFC 9530, RFC 3230).
 /// Compression would invalidate it.
 pub(crate) fn is_digest(name: &str) -> bool {
-    ["content-digest", "repr-digest", "content-md5", "digest"].iter().any(|known| names_equal(name, known))
+    ["content-digest", "repr-digest", "content-md5", "digest"]
+        .iter()
+        .any(|known| names_equal(name, known))
 }
 
 fn announces_digest(trailer: &[u8]) -> bool {

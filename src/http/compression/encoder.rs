@@ -53,7 +53,8 @@ impl Encoder {
     /// The encoder could not be allocated.
     pub fn new(encoding: ContentEncoding, size_hint: Option<u64>) -> io::Result<Self> {
         let window = |max_bits: u32| {
-            let needed = size_hint.map_or(max_bits, |size_hint| 64 - size_hint.saturating_sub(1).leading_zeros());
+            let needed = size_hint
+                .map_or(max_bits, |size_hint| 64 - size_hint.saturating_sub(1).leading_zeros());
             needed.clamp(MIN_WINDOW_BITS, max_bits)
         };
         Ok(Self(match encoding {
@@ -68,7 +69,8 @@ impl Encoder {
                 Kind::Brotli(encoder)
             }
             ContentEncoding::Zstd => {
-                let (mut encoder, window) = (ZstdEncoder::new(ZSTD_LEVEL)?, window(MAX_WINDOW_BITS));
+                let (mut encoder, window) =
+                    (ZstdEncoder::new(ZSTD_LEVEL)?, window(MAX_WINDOW_BITS));
                 // By default, zstd would allocate megabytes of tables.
                 encoder.set_parameter(CParameter::WindowLog(window))?;
                 encoder.set_parameter(CParameter::HashLog(window.min(16)))?;

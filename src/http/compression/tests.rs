@@ -35,7 +35,8 @@ const GZIP: Option<ContentEncoding> = Some(ContentEncoding::Gzip);
 
 #[track_caller]
 fn assert_gzip_headers(fields: &str, expected: &[&str]) {
-    let (lines, encoding) = rewrite_response(GET, fields, GZIP, "").expect("the response is compressed");
+    let (lines, encoding) =
+        rewrite_response(GET, fields, GZIP, "").expect("the response is compressed");
     assert_eq!((lines, encoding), (expected.iter().map(|line| (*line).to_owned()).collect(), GZIP));
 }
 
@@ -43,7 +44,10 @@ fn assert_gzip_headers(fields: &str, expected: &[&str]) {
 fn compression_updates_invalidated_headers() {
     let expected = ["Content-Type: text/html", "Content-Encoding: gzip", "Vary: Accept-Encoding"];
     assert_gzip_headers(TEXT, &expected);
-    assert_gzip_headers(&format!("{TEXT}Accept-Ranges: bytes\r\nContent-Encoding: identity\r\n"), &expected);
+    assert_gzip_headers(
+        &format!("{TEXT}Accept-Ranges: bytes\r\nContent-Encoding: identity\r\n"),
+        &expected,
+    );
     let assert_rewrites = |fields: &str, line| {
         assert_gzip_headers(&format!("{fields}{TEXT}"), &[&[line][..], &expected].concat());
     };
@@ -77,13 +81,17 @@ fn uncompressed_eligible_response_only_gains_vary() {
     let (lines, encoding) = rewrite_response(GET, &fields, None, "").unwrap();
     assert_eq!(encoding, None);
     assert_eq!(lines.join("\r\n") + "\r\n", fields + "Vary: Accept-Encoding\r\n");
-    assert_eq!(rewrite_response(GET, "Content-Type: image/png\r\nContent-Length: 5000\r\n", None, ""), None);
+    assert_eq!(
+        rewrite_response(GET, "Content-Type: image/png\r\nContent-Length: 5000\r\n", None, ""),
+        None
+    );
 }
 
 #[test]
 fn ineligible_responses_are_not_compressed() {
     for encoding_header in ["Content-Encoding: gzip", "Content-Encoding: br"] {
-        let (lines, encoding) = rewrite_response(GET, &format!("{TEXT}{encoding_header}\r\n"), GZIP, "").unwrap();
+        let (lines, encoding) =
+            rewrite_response(GET, &format!("{TEXT}{encoding_header}\r\n"), GZIP, "").unwrap();
         assert_eq!(
             (lines.join("\r\n"), encoding),
             (format!("{TEXT}{encoding_header}\r\nVary: Accept-Encoding"), None)
@@ -101,7 +109,10 @@ fn ineligible_responses_are_not_compressed() {
     }
     let chunked = "Content-Type: text/html\r\nTransfer-Encoding: chunked\r\n";
     assert!(rewrite_response(GET, chunked, GZIP, "").is_some());
-    assert_eq!(rewrite_response(GET, &format!("{chunked}Trailer: a, Content-Digest\r\n"), GZIP, ""), None);
+    assert_eq!(
+        rewrite_response(GET, &format!("{chunked}Trailer: a, Content-Digest\r\n"), GZIP, ""),
+        None
+    );
     for status in [204, 205] {
         assert_eq!(rewrite_response(("GET", status), TEXT, GZIP, ""), None, "{status}");
     }
@@ -131,7 +142,9 @@ fn head_gets_same_headers_as_get() {
 fn partial_and_304_responses_get_vary_but_no_compression() {
     let varies = |status, fields: &str| {
         [GZIP, None].map(|encoding| {
-            let Some((lines, encoding)) = rewrite_response(("GET", status), fields, encoding, "\"v1\"") else {
+            let Some((lines, encoding)) =
+                rewrite_response(("GET", status), fields, encoding, "\"v1\"")
+            else {
                 return false;
             };
             assert_eq!(encoding, None);
@@ -166,14 +179,22 @@ fn not_modified_keeps_weak_etag_of_compressed_response() {
     let etag = "ETag: \"v1\"\r\n";
     let weak = vec!["ETag: W/\"v1\"".to_owned(), "Vary: Accept-Encoding".to_owned()];
     for if_none_match in ["W/\"v1\"", "\"v0\", W/\"v1\","] {
-        assert_eq!(rewrite_response(not_modified, etag, GZIP, if_none_match), Some((weak.clone(), None)), "{if_none_match}");
+        assert_eq!(
+            rewrite_response(not_modified, etag, GZIP, if_none_match),
+            Some((weak.clone(), None)),
+            "{if_none_match}"
+        );
     }
     let unchanged = |etag: &str| {
         let lines = [etag, "Vary: Accept-Encoding"].into_iter().filter(|line| !line.is_empty());
         Some((lines.map(str::to_owned).collect::<Vec<_>>(), None))
     };
     for if_none_match in ["\"v1\"", "*", "", "W/\"v10\""] {
-        assert_eq!(rewrite_response(not_modified, etag, GZIP, if_none_match), unchanged("ETag: \"v1\""), "{if_none_match}");
+        assert_eq!(
+            rewrite_response(not_modified, etag, GZIP, if_none_match),
+            unchanged("ETag: \"v1\""),
+            "{if_none_match}"
+        );
     }
     assert_eq!(rewrite_response(not_modified, etag, None, "W/\"v1\""), unchanged("ETag: \"v1\""));
     let weak = "ETag: W/\"v1\"\r\n";

@@ -124,16 +124,19 @@ impl MediaTypes {
 
     /// Whether a response with this `Content-Type` should be compressed.
     pub(super) fn should_compress(&self, content_type: &[u8]) -> bool {
-        let media_type = content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+        let media_type =
+            content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
         // gRPC has its own compression, and each message must be delivered without delay.
         if media_type.is_empty() || matches_pattern("application/grpc*", media_type) {
             return false;
         }
-        let is_one_of = |patterns: &[&str]| patterns.iter().any(|pattern| matches_pattern(pattern, media_type));
+        let is_one_of =
+            |patterns: &[&str]| patterns.iter().any(|pattern| matches_pattern(pattern, media_type));
         if self.patterns.is_empty() {
             return is_one_of(DEFAULT_TYPES);
         }
-        let mut matching = self.patterns.iter().filter(|pattern| matches_pattern(pattern, media_type)).peekable();
+        let mut matching =
+            self.patterns.iter().filter(|pattern| matches_pattern(pattern, media_type)).peekable();
         matching.peek().is_some()
             && (matching.any(|pattern| !pattern.contains('*'))
                 || !is_one_of(ALREADY_COMPRESSED)
@@ -199,11 +202,20 @@ mod tests {
     #[test]
     fn wildcard_skips_compressed_formats_unless_listed() {
         for media_type in ["image/png", "application/gzip", "application/x-bzip2", "video/webm"] {
-            assert!(!compresses(&["*"], media_type) && !compresses(&["image/*", "*/*"], media_type), "{media_type}");
+            assert!(
+                !compresses(&["*"], media_type) && !compresses(&["image/*", "*/*"], media_type),
+                "{media_type}"
+            );
             assert!(compresses(&["*", media_type], media_type), "{media_type}");
         }
-        assert!(compresses(&["*"], "application/octet-stream") && compresses(&["image/*"], "image/svg+xml"));
-        assert!(!compresses(&["*", "application/grpc"], "application/grpc"), "gRPC is never compressed");
+        assert!(
+            compresses(&["*"], "application/octet-stream")
+                && compresses(&["image/*"], "image/svg+xml")
+        );
+        assert!(
+            !compresses(&["*", "application/grpc"], "application/grpc"),
+            "gRPC is never compressed"
+        );
     }
 
     #[test]

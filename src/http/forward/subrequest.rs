@@ -7,12 +7,16 @@
 use super::super::cookie::CookieFilter;
 use super::super::edits::Edits;
 use super::super::encode;
-use super::super::field_name::{Role, starts_with_folded, starts_with_alias, is_alias, names_equal};
+use super::super::field_name::{
+    Role, is_alias, names_equal, starts_with_alias, starts_with_folded,
+};
 use super::super::header_list::HeaderList;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides::is_override;
 use super::super::sink::{FieldSink, HeadSink};
-use super::{ForwardedHeaders, RequestHop, listed_in_connection, write_forwarded_headers, write_field};
+use super::{
+    ForwardedHeaders, RequestHop, listed_in_connection, write_field, write_forwarded_headers,
+};
 use crate::http::client::Origin;
 
 /// The context needed to build an auth subrequest.
@@ -48,14 +52,20 @@ const AUTH_HEADERS: ForwardedHeaders = ForwardedHeaders {
 };
 
 /// Writes the auth subrequest for the client request `head`.
-pub fn write_subrequest(out: &mut impl HeadSink, head: &RequestHead<'_>, subrequest: &Subrequest<'_>) {
+pub fn write_subrequest(
+    out: &mut impl HeadSink,
+    head: &RequestHead<'_>,
+    subrequest: &Subrequest<'_>,
+) {
     out.start_request("GET", subrequest.target, None);
     out.add("Host", subrequest.host.as_bytes());
     let hop_by_hop = listed_in_connection(head.fields);
     for (index, field) in head.fields.iter().enumerate() {
         let is_forwarded = match Role::of(field.name) {
             Role::Date | Role::Via => true,
-            Role::EndToEnd | Role::MaxForwards => !hop_by_hop.contains(index) && !is_request_override(field.name),
+            Role::EndToEnd | Role::MaxForwards => {
+                !hop_by_hop.contains(index) && !is_request_override(field.name)
+            }
             Role::ClientCert => subrequest.origin.trusted,
             // These credentials are meant for this hop, which delegates the check.
             Role::HopByHop => field.name.eq_ignore_ascii_case("proxy-authorization"),

@@ -250,7 +250,8 @@ fn client_from_forwarded_is_added_to_x_forwarded_for() {
     );
     // An element appended after an unclosed quote could not be parsed.
     let text = "GET / HTTP/1.1\nHost: a\nForwarded: for=\"x, for=203.0.113.9";
-    let forwarded = Case::via_trusted_proxy(ForwardedHeaders { forwarded: true, ..NO_HEADERS }).send(text);
+    let forwarded =
+        Case::via_trusted_proxy(ForwardedHeaders { forwarded: true, ..NO_HEADERS }).send(text);
     assert_eq!(forwarded, ["Forwarded: for=203.0.113.9;host=a;proto=http"]);
 }
 
@@ -270,7 +271,10 @@ fn decrements_max_forwards_for_options_and_trace() {
 #[test]
 fn enables_forwarding_headers_by_name() {
     let mut forwarded_headers = ForwardedHeaders::NONE;
-    assert!(forwarded_headers.enable("x-forwarded-for") && forwarded_headers.enable("X-Forwarded-Proto"));
+    assert!(
+        forwarded_headers.enable("x-forwarded-for")
+            && forwarded_headers.enable("X-Forwarded-Proto")
+    );
     assert_eq!(forwarded_headers, ForwardedHeaders::default());
     assert!(!forwarded_headers.enable("X-Forwarded") && !forwarded_headers.enable("Host"));
     assert!(forwarded_headers.enable("VIA"));
@@ -305,8 +309,13 @@ fn replaces_x_real_ip_from_trusted_peer() {
 fn normalizes_connection_and_scheme_for_websocket() {
     let text = "GET / HTTP/1.1\nHost: a\nConnection: keep-alive, Upgrade\nUpgrade: websocket\n\
                 TE: trailers\nX-Forwarded-Proto: wss";
-    let forwarded = Case::via_trusted_proxy(ForwardedHeaders { forwarded_proto: true, ..NO_HEADERS }).send(text);
-    assert_eq!(forwarded, ["Connection: Upgrade", "Upgrade: websocket", "X-Forwarded-Proto: https"]);
+    let forwarded =
+        Case::via_trusted_proxy(ForwardedHeaders { forwarded_proto: true, ..NO_HEADERS })
+            .send(text);
+    assert_eq!(
+        forwarded,
+        ["Connection: Upgrade", "Upgrade: websocket", "X-Forwarded-Proto: https"]
+    );
     let without_upgrade = with_request(text, |head| {
         Case::direct(NO_HEADERS).write(&RequestHead { upgrade: None, ..*head })
     });
@@ -529,7 +538,8 @@ fn forwards_upgrade_headers_in_101_and_426() {
 fn interim_response_gets_no_added_headers() {
     let text = "HTTP/1.1 103 Early Hints\nLink: </a>\nServer: x\nConnection: close";
     let edits = Edits::new(&["X-New"], &[], &["Server"]).unwrap();
-    let (lines, client_framing) = forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
+    let (lines, client_framing) =
+        forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
     assert_eq!(lines, ["HTTP/1.1 103 Early Hints", "Link: </a>"]);
     assert!(client_framing.keep_alive);
 }
@@ -538,7 +548,8 @@ fn interim_response_gets_no_added_headers() {
 fn response_set_edit_leaves_one_header() {
     let edits = Edits::new(&["Date", "server"], &["Set-Cookie"], &["X-Powered-By"]).unwrap();
     let text = "HTTP/1.1 200 OK\nServer: a\nServer: b\nSet-Cookie: a\nX-Powered-By: PHP";
-    let (lines, _) = forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
+    let (lines, _) =
+        forward_response_with_edits(text, Framing::None, Version::Http11, true, &edits);
     assert_eq!(
         lines[1..],
         ["Set-Cookie: a", "Date: edited", "server: edited", "Set-Cookie: edited"]

@@ -39,7 +39,9 @@ impl Call {
     /// The HTTP status used to evaluate the health of a backend that returned `status`.
     pub fn health_status(&self, status: GrpcStatus) -> u16 {
         match status {
-            GrpcStatus::DeadlineExceeded if !self.has_reasonable_timeout() => GrpcStatus::Cancelled.as_http(),
+            GrpcStatus::DeadlineExceeded if !self.has_reasonable_timeout() => {
+                GrpcStatus::Cancelled.as_http()
+            }
             _ => status.as_http(),
         }
     }

@@ -149,8 +149,8 @@ impl FrameHeaderReader {
 
     /// Bytes to collect of the current frame: its header, plus the error code for RST_STREAM.
     fn needed_len(&self) -> usize {
-        let is_reset =
-            self.filled >= FRAME_HEADER_LEN && self.head.starts_with(&[0, 0, ERROR_CODE_LEN as u8, RST_STREAM]);
+        let is_reset = self.filled >= FRAME_HEADER_LEN
+            && self.head.starts_with(&[0, 0, ERROR_CODE_LEN as u8, RST_STREAM]);
         if is_reset { FRAME_HEADER_LEN + ERROR_CODE_LEN } else { FRAME_HEADER_LEN }
     }
 }
@@ -183,7 +183,8 @@ impl FrameBudget {
     pub fn try_spend(&mut self, amount: u32, now: impl FnOnce() -> Instant) -> bool {
         if self.remaining < amount {
             let now = now();
-            let elapsed = now.saturating_duration_since(self.last_refill).min(Duration::from_secs(60));
+            let elapsed =
+                now.saturating_duration_since(self.last_refill).min(Duration::from_secs(60));
             let refill = elapsed.as_millis() * Self::REFILL_PER_SECOND / 1000;
             self.credit(refill as u32);
             self.last_refill = now;
@@ -238,7 +239,8 @@ mod tests {
 
     #[test]
     fn only_unproductive_frames_are_charged() {
-        let head = |kind, flags, length| FrameHeader { length, kind, flags, stream: 1, reset: None };
+        let head =
+            |kind, flags, length| FrameHeader { length, kind, flags, stream: 1, reset: None };
         let cost = |kind, flags, length| head(kind, flags, length).cost();
         assert_eq!([cost(DATA, 0, 5), cost(DATA, END_STREAM, 0), cost(HEADERS, 0, 40)], [0; 3]);
         // A tiny DATA, PRIORITY, RST_STREAM, PING, WINDOW_UPDATE, CONTINUATION, and an unknown one.
@@ -258,7 +260,8 @@ mod tests {
         let at = |ms| move || start + Duration::from_millis(ms);
         let mut budget = FrameBudget::new(start);
         assert!(
-            (0..FrameBudget::CAPACITY).all(|_| budget.try_spend(1, || unreachable!("the clock must not be read")))
+            (0..FrameBudget::CAPACITY)
+                .all(|_| budget.try_spend(1, || unreachable!("the clock must not be read")))
         );
         assert!(!budget.try_spend(1, at(5)));
         budget.credit(3);

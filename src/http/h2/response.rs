@@ -113,7 +113,10 @@ mod tests {
         let content_length = ("content-length", "5");
         assert_eq!(framing(200, &[], false, "GET"), Framing::Chunked);
         assert_eq!(framing(200, &[content_length], false, "GET"), Framing::Length(5));
-        assert_eq!(framing(200, &[content_length, ("trailer", "x")], false, "GET"), Framing::Chunked);
+        assert_eq!(
+            framing(200, &[content_length, ("trailer", "x")], false, "GET"),
+            Framing::Chunked
+        );
         let grpc = ("content-type", "application/grpc+proto");
         assert_eq!(framing(200, &[content_length, grpc], false, "POST"), Framing::Chunked);
         assert_eq!(framing(200, &[grpc, ("grpc-status", "12")], true, "POST"), Framing::None);

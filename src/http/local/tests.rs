@@ -188,7 +188,10 @@ fn edits_do_not_change_protected_headers() {
                 lines.iter().filter_map(|line| line.strip_prefix(&start)).collect::<Vec<_>>()
             };
             assert_eq!(values_of(name), [value], "{lines:?}");
-            assert!(values_of("Content-Encoding").is_empty() && values_of("ETag").is_empty(), "{lines:?}");
+            assert!(
+                values_of("Content-Encoding").is_empty() && values_of("ETag").is_empty(),
+                "{lines:?}"
+            );
             assert_eq!(values_of("Content-Security-Policy"), ["edited"]);
         }
         let grpc = LocalHop { grpc: Some(GrpcStatus::Unavailable), ..hop };

@@ -14,7 +14,7 @@
 //!
 //! Case and the trailing slash depend on the route patterns, so the router handles them.
 
-use super::{is_normalized, normalize, replace_prefix, normalize_segment};
+use super::{is_normalized, normalize, normalize_segment, replace_prefix};
 
 /// Maximum total size of the interpretations of one path. A path has at most 48 of them.
 const MAX_BYTES: usize = 128 * 1024;
@@ -39,9 +39,12 @@ pub fn interpretations(path: &str, prefix: Option<(&str, &str)>) -> Option<Vec<I
     if path == "*" || is_unambiguous(path.as_bytes()) {
         return Some(Vec::new());
     }
-    let stripped =
-        prefix.and_then(|(strip, replacement)| Some((replace_prefix(path, strip, "")?, strip, replacement)));
-    let Some((rest, strip, replacement)) = stripped else { return interpretations_below("", path, true) };
+    let stripped = prefix.and_then(|(strip, replacement)| {
+        Some((replace_prefix(path, strip, "")?, strip, replacement))
+    });
+    let Some((rest, strip, replacement)) = stripped else {
+        return interpretations_below("", path, true);
+    };
     if is_unambiguous(rest.as_bytes()) {
         return Some(Vec::new());
     }
@@ -65,7 +68,11 @@ fn is_unambiguous(path: &[u8]) -> bool {
         })
 }
 
-fn interpretations_below(base: &str, path: &str, is_backend_root: bool) -> Option<Vec<Interpretation>> {
+fn interpretations_below(
+    base: &str,
+    path: &str,
+    is_backend_root: bool,
+) -> Option<Vec<Interpretation>> {
     const STEPS: [fn(&str) -> String; 5] = [
         |path| map_segments(path, |segment| truncate_at(segment, ";")),
         |path| path.replace("%2F", "/"),
@@ -125,7 +132,11 @@ fn resolve<'p>(
     Some(resolved)
 }
 
-fn join<'p>(base: &str, segments: impl IntoIterator<Item = &'p str>, trailing_slash: bool) -> String {
+fn join<'p>(
+    base: &str,
+    segments: impl IntoIterator<Item = &'p str>,
+    trailing_slash: bool,
+) -> String {
     let mut path = base.to_owned();
     for segment in segments {
         path.push('/');
@@ -159,7 +170,11 @@ mod tests {
     use super::*;
 
     fn paths(path: &str, prefix: Option<(&str, &str)>) -> Vec<String> {
-        interpretations(path, prefix).unwrap().into_iter().map(|interpretation| interpretation.path).collect()
+        interpretations(path, prefix)
+            .unwrap()
+            .into_iter()
+            .map(|interpretation| interpretation.path)
+            .collect()
     }
 
     #[test]
@@ -186,7 +201,10 @@ mod tests {
             ("/a/%2e%2e/b", "/a/../b"),
             ("/a/b/..", "/a/"),
         ] {
-            assert!(paths(path, None).iter().any(|candidate| candidate == interpretation), "{path} as {interpretation}");
+            assert!(
+                paths(path, None).iter().any(|candidate| candidate == interpretation),
+                "{path} as {interpretation}"
+            );
         }
     }
 

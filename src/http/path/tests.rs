@@ -176,7 +176,11 @@ fn replaces_prefix_without_doubling_or_losing_slash() {
 #[test]
 fn dot_dot_cannot_escape_replacement_prefix() {
     for raw_path in ["/../admin", "/a/../../admin", "/./%2e%2e/admin"] {
-        assert_eq!(replace_prefix(raw_path, "/", "/v2").as_deref(), Some("/v2/admin"), "{raw_path}");
+        assert_eq!(
+            replace_prefix(raw_path, "/", "/v2").as_deref(),
+            Some("/v2/admin"),
+            "{raw_path}"
+        );
     }
     assert_eq!(replace_prefix("/..", "/", "/v2").as_deref(), Some("/v2/"));
 }

@@ -6,7 +6,10 @@ use super::super::head::is_token_byte;
 use super::*;
 use crate::http::message::Framing;
 
-fn with_parsed<T>(bytes: &[u8], inspect: impl FnOnce(Result<Option<RequestHead<'_>>, HeadError>) -> T) -> T {
+fn with_parsed<T>(
+    bytes: &[u8],
+    inspect: impl FnOnce(Result<Option<RequestHead<'_>>, HeadError>) -> T,
+) -> T {
     inspect(parse_request(bytes, &mut FieldStorage::new(), &HeadLimits::default()))
 }
 
@@ -16,7 +19,9 @@ fn assert_parses<T>(bytes: impl AsRef<[u8]>, inspect: impl FnOnce(RequestHead<'_
     let bytes = bytes.as_ref();
     let text = String::from_utf8_lossy(bytes);
     for cut in 0..bytes.len() {
-        with_parsed(&bytes[..cut], |head| assert!(matches!(head, Ok(None)), "{text:?} cut at {cut}"));
+        with_parsed(&bytes[..cut], |head| {
+            assert!(matches!(head, Ok(None)), "{text:?} cut at {cut}")
+        });
     }
     with_parsed(&[bytes, b"GET /\0\n"].concat(), |head| match head {
         Ok(Some(head)) => {
@@ -79,7 +84,9 @@ fn accepts_unusual_but_valid_fields() {
 #[test]
 fn skips_leading_empty_lines() {
     assert_parses(format!("\r\n{}", get_request("")), |head| assert_eq!(head.method, "GET"));
-    assert_parses(format!("{}{}", "\r\n".repeat(4), get_request("")), |head| assert_eq!(head.method, "GET"));
+    assert_parses(format!("{}{}", "\r\n".repeat(4), get_request("")), |head| {
+        assert_eq!(head.method, "GET")
+    });
     assert_rejects("\r\n".repeat(5), HeadError::LineEnd);
     assert_rejects(format!("\n{}", get_request("")), HeadError::LineEnd);
     assert_rejects(format!("\r\n\n{}", get_request("")), HeadError::LineEnd);
@@ -195,13 +202,19 @@ fn rejects_control_bytes_at_any_offset() {
             let legal = byte == b'\t' || !byte.is_ascii_control();
             // The text after a bare LF may parse as another field, but the request is still
             // rejected.
-            with_parsed(&field, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
+            with_parsed(&field, |head| {
+                assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}")
+            });
             let target = [b"GET /", &long[..], b" HTTP/1.1\r\nHost: a\r\n\r\n"].concat();
             let legal = byte.is_ascii_graphic() && byte != b'#';
-            with_parsed(&target, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
+            with_parsed(&target, |head| {
+                assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}")
+            });
             let name = [b"GET / HTTP/1.1\r\nHost: a\r\n", &long[..], b"x: a\r\n\r\n"].concat();
             let legal = is_token_byte(byte) || (byte == b':' && index > 0);
-            with_parsed(&name, |head| assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}"));
+            with_parsed(&name, |head| {
+                assert_eq!(matches!(head, Ok(Some(_))), legal, "{byte} at {index}")
+            });
         }
     }
 }
@@ -269,20 +282,34 @@ fn derives_framing_and_keep_alive_from_headers() {
     assert_parses(get_request("Transfer-Encoding: Chunked\r\nConnection: x,close\r\n"), |head| {
         assert_eq!((head.body, head.keep_alive), (Framing::Chunked, false));
     });
-    assert_parses("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n", |head| assert!(head.keep_alive));
+    assert_parses("GET / HTTP/1.0\r\nConnection: Keep-Alive\r\n\r\n", |head| {
+        assert!(head.keep_alive)
+    });
     assert_parses("GET / HTTP/1.0\r\n\r\n", |head| assert!(!head.keep_alive));
-    assert_rejects("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", HeadError::CodingInHttp10);
+    assert_rejects(
+        "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n",
+        HeadError::CodingInHttp10,
+    );
     let both = "Content-Length: 5\r\nTransfer-Encoding: chunked\r\n";
     assert_rejects(get_request(both), HeadError::LengthAndCoding);
-    assert_rejects(get_request("Content-Length: 5\r\nContent-Length: 5\r\n"), HeadError::ContentLengthRepeated);
-    assert_rejects(get_request("Transfer-Encoding: gzip, chunked\r\n"), HeadError::CodingNotSupported);
+    assert_rejects(
+        get_request("Content-Length: 5\r\nContent-Length: 5\r\n"),
+        HeadError::ContentLengthRepeated,
+    );
+    assert_rejects(
+        get_request("Transfer-Encoding: gzip, chunked\r\n"),
+        HeadError::CodingNotSupported,
+    );
 }
 
 #[test]
 fn expect_header_applies_only_to_http11() {
     let expects = |head: RequestHead<'_>| head.expects_continue;
     assert!(assert_parses(get_request("Expect: 100-Continue\r\nContent-Length: 5\r\n"), expects));
-    assert!(assert_parses(get_request("Expect: , 100-continue\r\nTransfer-Encoding: chunked\r\n"), expects));
+    assert!(assert_parses(
+        get_request("Expect: , 100-continue\r\nTransfer-Encoding: chunked\r\n"),
+        expects
+    ));
     assert!(assert_parses(get_request("Expect: 100-continue\r\n"), expects));
     assert!(!assert_parses(get_request("Expect:\r\nContent-Length: 5\r\n"), expects));
     assert_rejects(get_request("Expect: 200-ok\r\nContent-Length: 5\r\n"), HeadError::Expectation);
@@ -327,7 +354,11 @@ fn limits_are_exact_for_partial_and_complete_input() {
         for cut in 0..bytes.len() {
             match parse_request(&bytes.as_bytes()[..cut], &mut FieldStorage::new(), &limits) {
                 Ok(None) => {}
-                prefix_result => assert_eq!(prefix_result.map(|head| head.is_some()), full_result, "cut at {cut}"),
+                prefix_result => assert_eq!(
+                    prefix_result.map(|head| head.is_some()),
+                    full_result,
+                    "cut at {cut}"
+                ),
             }
         }
         full_result
@@ -375,7 +406,9 @@ fn head_sent_bytewise_is_parsed_once_per_line() {
         let bytes = &bytes.as_bytes()[..length];
         if super::super::head::should_reparse(bytes, length - 1, &limits) {
             parse_count += 1;
-            with_parsed(bytes, |head| assert_eq!(head.unwrap().is_some(), length == full_len, "{length}"));
+            with_parsed(bytes, |head| {
+                assert_eq!(head.unwrap().is_some(), length == full_len, "{length}")
+            });
         }
     }
     assert_eq!(parse_count, 102);

@@ -10,7 +10,7 @@ use super::super::client::{Origin, forwarded_hosts};
 use super::super::edits::Edits;
 use super::super::message::{Field, RequestHead};
 use super::super::overrides;
-use super::super::path::{Interpretation, to_comparable, normalize, interpretations};
+use super::super::path::{Interpretation, interpretations, normalize, to_comparable};
 use super::host::{MAX_HOST_LEN, RequestHost, split_port};
 use super::rank::{HostRank, Rank};
 use super::table::Conditions;
@@ -115,10 +115,17 @@ impl Alternatives {
         let hosts = self.other_hosts(router, request)?;
         let paths = self.other_paths(request, &fields)?;
         let mut found = Vec::new();
-        if methods.is_empty() && hosts.is_empty() && paths.is_empty() && self.has_only_strict_match(request) {
+        if methods.is_empty()
+            && hosts.is_empty()
+            && paths.is_empty()
+            && self.has_only_strict_match(request)
+        {
             return Some(found);
         }
-        let original = Candidate { path: to_comparable(normalized_path), unrouted: Some(Alternative::Unrouted) };
+        let original = Candidate {
+            path: to_comparable(normalized_path),
+            unrouted: Some(Alternative::Unrouted),
+        };
         let paths = || [&original].into_iter().chain(&paths);
         let bytes: usize = paths().map(|path| path.path.len() + LOOKUP_OVERHEAD).sum();
         if bytes * (methods.len() + 1) * (hosts.len() + 1) > MAX_LOOKUP_BYTES {
@@ -243,7 +250,8 @@ impl Alternatives {
             let selected_rank = selected.map_or(HostRank::Any, |route| route.rank.host());
             let ports = router.ports(host).filter(|(_, port)| !host.matches_port(Some(*port)));
             // Routes with the same host pattern and different ports are distinct on purpose.
-            let ports = ports.filter(|(rank, port)| *rank > selected_rank || *port == origin.connection.port);
+            let ports = ports
+                .filter(|(rank, port)| *rank > selected_rank || *port == origin.connection.port);
             hosts.extend(ports.map(|(_, port)| format!("{}:{port}", split_port(head.host).0)));
         }
         Some(hosts)
@@ -255,12 +263,19 @@ impl Alternatives {
         fields: &[Field<'_>],
     ) -> Option<Vec<Candidate<'a>>> {
         let mut paths = Vec::new();
-        for interpretation in request.interpretations.iter().filter(|interpretation| interpretation.path != request.normalized_path) {
+        for interpretation in request
+            .interpretations
+            .iter()
+            .filter(|interpretation| interpretation.path != request.normalized_path)
+        {
             let unrouted = match interpretation.keeps_dot_segments {
                 true => Alternative::UnroutedDots,
                 false => Alternative::Unrouted,
             };
-            paths.push(Candidate { path: to_comparable(&interpretation.path), unrouted: Some(unrouted) });
+            paths.push(Candidate {
+                path: to_comparable(&interpretation.path),
+                unrouted: Some(unrouted),
+            });
         }
         if self.case_insensitive.is_none() {
             return Some(paths);
@@ -270,7 +285,9 @@ impl Alternatives {
                 return None;
             }
             let override_path = overrides::escape_stray_percent(override_path);
-            let others = interpretations(&override_path, None)?.into_iter().map(|interpretation| interpretation.path);
+            let others = interpretations(&override_path, None)?
+                .into_iter()
+                .map(|interpretation| interpretation.path);
             for path in others.chain([normalize(&override_path).ok()?.into_owned()]) {
                 let path = Cow::Owned(to_comparable(&path).into_owned());
                 paths.push(Candidate { path, unrouted: None });

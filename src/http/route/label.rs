@@ -24,7 +24,8 @@ impl MatchPlan {
 
         let full = format!("{host}{modifier}{path}");
         let mut label: String = full.chars().take(MAX_LABEL_LEN).collect();
-        let is_lossy = label.len() < full.len() || label.bytes().any(|byte| !byte.is_ascii_graphic());
+        let is_lossy =
+            label.len() < full.len() || label.bytes().any(|byte| !byte.is_ascii_graphic());
         label = label.replace(|character: char| !character.is_ascii_graphic(), "_");
         if !conditions.is_empty() {
             let _ = write!(label, "[{}]", conditions.join(","));
@@ -33,7 +34,8 @@ impl MatchPlan {
         if is_lossy || !headers.is_empty() || modifier == "~" && !methods.is_empty() {
             let values: Vec<_> = headers.iter().map(|(_, values)| values.join("\0")).collect();
             let values = values.iter().map(String::as_str);
-            let digest_input: Vec<_> = [full.as_str()].into_iter().chain(conditions).chain(values).collect();
+            let digest_input: Vec<_> =
+                [full.as_str()].into_iter().chain(conditions).chain(values).collect();
             let _ = write!(label, "#{:08x}", digest(&digest_input.join("\n")));
         }
         label

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use super::super::path::{PathError, to_comparable, normalize};
+use super::super::path::{PathError, normalize, to_comparable};
 use super::HostPattern;
 
 /// Maximum compiled size of a regex. It is enough for any path, and makes `(a{999}){999}` a
@@ -210,7 +210,8 @@ fn parse_path(text: &str) -> Result<String, MatchError> {
     if text.ends_with('*') || text.contains("/*/") {
         return Err(MatchError::UnsupportedWildcard(text.to_owned()));
     }
-    let normalized = normalize(text).map_err(|reason| MatchError::Path { text: text.to_owned(), reason })?;
+    let normalized =
+        normalize(text).map_err(|reason| MatchError::Path { text: text.to_owned(), reason })?;
     Ok(to_comparable(&normalized).into_owned())
 }
 

@@ -68,7 +68,8 @@ impl PathTable {
         let last_slash = path.match_indices('/').nth(self.max_depth);
         let mut end = last_slash.map_or(path.len(), |(slash, _)| slash);
         loop {
-            let found = self.prefixes.get(&path[..end]).and_then(|routes| first_match(routes, head));
+            let found =
+                self.prefixes.get(&path[..end]).and_then(|routes| first_match(routes, head));
             if found.is_some() || end == 0 {
                 return found;
             }
@@ -90,7 +91,8 @@ impl Conditions {
                     && values.iter().any(|value| field.value == value.as_bytes())
             })
         };
-        (self.methods.is_empty() || self.lists_method(head.method)) && self.headers.iter().all(has_header)
+        (self.methods.is_empty() || self.lists_method(head.method))
+            && self.headers.iter().all(has_header)
     }
 }
 

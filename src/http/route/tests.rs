@@ -302,12 +302,17 @@ fn rejects_invalid_host_patterns() {
 #[test]
 fn rejects_invalid_path_patterns() {
     for text in ["/api/*", "/api*", "*", "/a/*/b"] {
-        assert_eq!(PathPattern::prefix(text), Err(MatchError::UnsupportedWildcard(text.to_owned())));
+        assert_eq!(
+            PathPattern::prefix(text),
+            Err(MatchError::UnsupportedWildcard(text.to_owned()))
+        );
         assert_eq!(PathPattern::exact(text), Err(MatchError::UnsupportedWildcard(text.to_owned())));
     }
     let error_text = |text| PathPattern::prefix(text).unwrap_err().to_string();
     assert_eq!(error_text("api"), "`api` is not a valid path: a path must start with `/`");
-    assert!(error_text("/a?b=1").contains("`%3F`") && error_text("/a/..%2f").contains("encoded slash"));
+    assert!(
+        error_text("/a?b=1").contains("`%3F`") && error_text("/a/..%2f").contains("encoded slash")
+    );
     assert!(PathPattern::prefix("/a%2A").is_ok());
 }
 
@@ -387,11 +392,34 @@ fn later_route_with_same_match_is_unreachable() {
     assert_eq!(unreachable_pairs(&[plan("/a"), plan("/b"), plan("/%61/")]), [(2, 0)]);
     assert_eq!(unreachable_pairs(&[plan("A.example/"), plan("a.example./")]), [(1, 0)]);
     assert_eq!(unreachable_pairs(&[plan("/"), MatchPlan::default()]), [(1, 0)]);
-    assert_eq!(unreachable_pairs(&[plan("/a").with_method("GET").with_method("PUT"), plan("/a").with_method("PUT")]), [(1, 0)]);
+    assert_eq!(
+        unreachable_pairs(&[
+            plan("/a").with_method("GET").with_method("PUT"),
+            plan("/a").with_method("PUT")
+        ]),
+        [(1, 0)]
+    );
     assert_eq!(unreachable_pairs(&[plan("/a"), plan("a.example/a"), plan("=/a"), plan("~/a")]), []);
-    assert_eq!(unreachable_pairs(&[plan("/a"), plan("/a").with_method("GET"), plan("/a").with_header("x", "1")]), []);
-    assert_eq!(unreachable_pairs(&[plan("/a").with_method("GET"), plan("/a").with_method("PUT"), plan("/a")]), []);
-    assert_eq!(unreachable_pairs(&[plan("/a").with_header("x", "1"), plan("/a").with_header("x", "2")]), []);
+    assert_eq!(
+        unreachable_pairs(&[
+            plan("/a"),
+            plan("/a").with_method("GET"),
+            plan("/a").with_header("x", "1")
+        ]),
+        []
+    );
+    assert_eq!(
+        unreachable_pairs(&[
+            plan("/a").with_method("GET"),
+            plan("/a").with_method("PUT"),
+            plan("/a")
+        ]),
+        []
+    );
+    assert_eq!(
+        unreachable_pairs(&[plan("/a").with_header("x", "1"), plan("/a").with_header("x", "2")]),
+        []
+    );
     let several = || plan("/a").with_header("x", "1").or_value("2");
     assert_eq!(unreachable_pairs(&[several(), plan("/a").with_header("x", "2")]), [(1, 0)]);
     assert_eq!(unreachable_pairs(&[plan("/a").with_header("x", "2"), several()]), []);

@@ -30,7 +30,8 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
         }
     }
     let find = |(route, plan): (usize, &MatchPlan)| {
-        let same = [Some(plan.path.modifier_and_text()), None].map(|path| by_host_and_path.get(&(&plan.host, path)));
+        let same = [Some(plan.path.modifier_and_text()), None]
+            .map(|path| by_host_and_path.get(&(&plan.host, path)));
         let mut candidates = same.into_iter().flatten().flatten().copied();
         let shadowed_by = candidates.find(|&other| {
             let first = &plans[other];
@@ -56,10 +57,9 @@ fn covers(first: &MatchPlan, second: &MatchPlan) -> bool {
     let methods = first.methods.is_empty()
         || !second.methods.is_empty() && second.methods.iter().all(|m| first.methods.contains(m));
     let is_implied = |(name, values): &(String, Vec<String>)| {
-        second
-            .headers
-            .iter()
-            .any(|(other_name, other_values)| other_name == name && other_values.iter().all(|v| values.contains(v)))
+        second.headers.iter().any(|(other_name, other_values)| {
+            other_name == name && other_values.iter().all(|v| values.contains(v))
+        })
     };
     methods && first.headers.iter().all(is_implied)
 }

@@ -108,7 +108,11 @@ fn client_path_cannot_cause_open_redirect() {
     assert_redirect("/{query}{path}", &values, "/evil.example");
     assert_redirect("/{identity}/x", &values, "/x");
     assert_redirect("{path}", &Values { path: "/\\evil.example", ..VALUES }, "/%5Cevil.example");
-    assert_redirect("https://{host}{path}", &Values { path: "*", ..VALUES }, "https://example.com/");
+    assert_redirect(
+        "https://{host}{path}",
+        &Values { path: "*", ..VALUES },
+        "https://example.com/",
+    );
 }
 
 #[test]

@@ -89,7 +89,11 @@ fn reassembles_two_records_split_anywhere() {
     let message = &openssl_hello()[RECORD_HEADER_LEN..];
     for cut in 1..message.len() {
         let (head, tail) = message.split_at(cut);
-        let bytes = [split_into_records(head, MAX_RECORD_PAYLOAD), split_into_records(tail, MAX_RECORD_PAYLOAD)].concat();
+        let bytes = [
+            split_into_records(head, MAX_RECORD_PAYLOAD),
+            split_into_records(tail, MAX_RECORD_PAYLOAD),
+        ]
+        .concat();
         assert_eq!(read_hello(&bytes), Ok(Some(expected_openssl_hello())), "cut at {cut}");
         for end in 0..bytes.len() {
             assert_eq!(read_hello(&bytes[..end]), Ok(None), "cut at {cut}, {end} bytes");
@@ -99,7 +103,10 @@ fn reassembles_two_records_split_anywhere() {
 
 #[test]
 fn reassembles_one_byte_records() {
-    assert_eq!(read_hello(&split_into_records(&openssl_hello()[RECORD_HEADER_LEN..], 1)), Ok(Some(expected_openssl_hello())));
+    assert_eq!(
+        read_hello(&split_into_records(&openssl_hello()[RECORD_HEADER_LEN..], 1)),
+        Ok(Some(expected_openssl_hello()))
+    );
 }
 
 #[test]
@@ -151,7 +158,10 @@ fn non_tls_input_is_rejected_immediately() {
 #[test]
 fn server_name_is_normalized() {
     assert_eq!(parse_server_name(b"WWW.Example_1.org."), Ok(Some("www.example_1.org".to_owned())));
-    assert_eq!(parse_server_name(b"xn--bcher-kva.example"), Ok(Some("xn--bcher-kva.example".to_owned())));
+    assert_eq!(
+        parse_server_name(b"xn--bcher-kva.example"),
+        Ok(Some("xn--bcher-kva.example".to_owned()))
+    );
     let longest = [&[b'a'; 63][..]; 4].join(&b'.');
     assert!(parse_server_name(&longest[..253]).unwrap().is_some());
     assert!(parse_server_name(&longest[..254]).is_err());
@@ -178,10 +188,16 @@ fn invalid_dns_names_are_malformed() {
 fn sni_allows_only_one_host_name() {
     let entry = |kind: u8, name: &[u8]| [&[kind], &length_prefixed(name)[..]].concat();
     let two_host_names = [entry(HOST_NAME, b"a"), entry(HOST_NAME, b"b")].concat();
-    assert_malformed(&hello_with_extensions(&[extension(SERVER_NAME, &length_prefixed(&two_host_names))]));
+    assert_malformed(&hello_with_extensions(&[extension(
+        SERVER_NAME,
+        &length_prefixed(&two_host_names),
+    )]));
     assert_malformed(&hello_with_extensions(&[sni(b"a"), sni(b"a")]));
     let with_unknown_type = [entry(9, b"\xff"), entry(HOST_NAME, b"b")].concat();
-    let result = read_hello(&hello_with_extensions(&[extension(SERVER_NAME, &length_prefixed(&with_unknown_type))]));
+    let result = read_hello(&hello_with_extensions(&[extension(
+        SERVER_NAME,
+        &length_prefixed(&with_unknown_type),
+    )]));
     assert_eq!(result, Ok(Some(hello(Some("b"), &[]))));
     assert_malformed(&hello_with_extensions(&[extension(SERVER_NAME, &[])]));
     assert_malformed(&hello_with_extensions(&[extension(SERVER_NAME, &[0, 0])]));

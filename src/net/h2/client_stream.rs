@@ -21,9 +21,9 @@ use crate::net::client_watch::CancellableStream;
 use crate::net::relay::message_stream::SharedStream;
 use crate::net::relay::transport::RelayIo;
 
-use super::stream_slots::StreamSlot;
 use super::recv_body::RecvBody;
-use super::send_body::{SendBody, BodyState};
+use super::send_body::{BodyState, SendBody};
+use super::stream_slots::StreamSlot;
 use super::to_io_error;
 
 /// How long to wait for the end of a stream whose body was read completely.
@@ -196,8 +196,7 @@ impl Drop for ClientStream {
         if !request.has_ended() {
             return;
         }
-        let RecvState::Body(body) = std::mem::replace(&mut self.response, RecvState::Idle)
-        else {
+        let RecvState::Body(body) = std::mem::replace(&mut self.response, RecvState::Idle) else {
             return;
         };
         let mut stream = body.into_stream();

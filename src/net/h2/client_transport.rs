@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::base::time;
-use crate::http::h2::flood::{FrameBudget, BudgetChange, FrameHeaderReader, StreamRejection};
+use crate::http::h2::flood::{BudgetChange, FrameBudget, FrameHeaderReader, StreamRejection};
 use crate::net::MaybeTlsStream;
 use crate::net::relay::transport::RelayIo;
 use crate::net::tls::Session;
@@ -264,7 +264,8 @@ impl State {
     /// Charges the received frames to the allowance. Returns `false` if it is exceeded.
     fn charge_received_frames(&mut self, bytes: &[u8]) -> bool {
         let State { inbound_frames, allowance, behavior, .. } = self;
-        inbound_frames.read(bytes, |head| behavior.flooded |= !allowance.try_spend(head.cost(), time::now));
+        inbound_frames
+            .read(bytes, |head| behavior.flooded |= !allowance.try_spend(head.cost(), time::now));
         !self.behavior.flooded
     }
 
@@ -275,7 +276,9 @@ impl State {
         outbound_frames.read(bytes, |head| {
             match head.budget_change() {
                 BudgetChange::Credit(amount) => allowance.credit(amount),
-                BudgetChange::Debit(amount) => behavior.flooded |= !allowance.try_spend(amount, time::now),
+                BudgetChange::Debit(amount) => {
+                    behavior.flooded |= !allowance.try_spend(amount, time::now)
+                }
             }
             rejections.extend(head.rejection().map(|rejection| (head.stream, rejection)));
         });
@@ -390,7 +393,10 @@ mod tests {
         assert_eq!(client.try_read(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         poll_fn(|cx| transport.poll_flush(cx)).await.unwrap();
         let mut received = [0; 8];
-        assert_eq!((client.read(&mut received).await.unwrap(), &received[..7]), (7, &b"one two"[..]));
+        assert_eq!(
+            (client.read(&mut received).await.unwrap(), &received[..7]),
+            (7, &b"one two"[..])
+        );
         assert!(transport.take_write_activity() && !transport.take_write_activity());
         drop(io);
         assert!(transport.into_stream().is_some());

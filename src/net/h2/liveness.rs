@@ -81,15 +81,24 @@ impl Liveness {
 mod tests {
     use super::*;
 
-    const BUSY: PeerActivity = PeerActivity { has_open_streams: true, received_frame: false, received_pong: false, socket_active: false };
+    const BUSY: PeerActivity = PeerActivity {
+        has_open_streams: true,
+        received_frame: false,
+        received_pong: false,
+        socket_active: false,
+    };
 
     /// Returns the seconds at which the peer is pinged or declared dead. If `acks_pings`, the peer
     /// acknowledges each PING immediately.
-    fn simulate(mut activity_at: impl FnMut(u64) -> PeerActivity, acks_pings: bool) -> Vec<(u64, LivenessAction)> {
+    fn simulate(
+        mut activity_at: impl FnMut(u64) -> PeerActivity,
+        acks_pings: bool,
+    ) -> Vec<(u64, LivenessAction)> {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
         let (mut actions, mut pinged) = (Vec::new(), false);
         for second in 0..700 {
-            let activity = PeerActivity { received_pong: pinged && acks_pings, ..activity_at(second) };
+            let activity =
+                PeerActivity { received_pong: pinged && acks_pings, ..activity_at(second) };
             let action = liveness.check(start + Duration::from_secs(second), activity);
             pinged = action == LivenessAction::SendPing;
             if action != LivenessAction::Wait {
@@ -104,19 +113,35 @@ mod tests {
 
     #[test]
     fn silent_peer_is_pinged_and_closed_without_a_pong() {
-        assert_eq!(simulate(|_| BUSY, false), [(10, LivenessAction::SendPing), (20, LivenessAction::Close)]);
+        assert_eq!(
+            simulate(|_| BUSY, false),
+            [(10, LivenessAction::SendPing), (20, LivenessAction::Close)]
+        );
         assert_eq!(simulate(|_| PeerActivity::default(), false), []);
         // While data is moving, the reply may still be in flight.
         let uploading = |second| PeerActivity { socket_active: second < 60, ..BUSY };
-        assert_eq!(simulate(uploading, false), [(10, LivenessAction::SendPing), (69, LivenessAction::Close)]);
+        assert_eq!(
+            simulate(uploading, false),
+            [(10, LivenessAction::SendPing), (69, LivenessAction::Close)]
+        );
         // Any other frame also proves liveness.
         let late_frame = |second| PeerActivity { received_frame: second == 15, ..BUSY };
-        assert_eq!(simulate(late_frame, false)[..2], [(10, LivenessAction::SendPing), (25, LivenessAction::SendPing)]);
+        assert_eq!(
+            simulate(late_frame, false)[..2],
+            [(10, LivenessAction::SendPing), (25, LivenessAction::SendPing)]
+        );
     }
 
     #[test]
     fn pings_are_rate_limited_during_long_requests() {
-        assert_eq!(simulate(|_| BUSY, true), [(10, LivenessAction::SendPing), (320, LivenessAction::SendPing), (630, LivenessAction::SendPing)]);
+        assert_eq!(
+            simulate(|_| BUSY, true),
+            [
+                (10, LivenessAction::SendPing),
+                (320, LivenessAction::SendPing),
+                (630, LivenessAction::SendPing)
+            ]
+        );
         // Each response resets the PING interval.
         let periodic_responses = |second| PeerActivity { received_frame: second % 30 == 0, ..BUSY };
         assert!(simulate(periodic_responses, true).iter().all(|(second, _)| second % 30 == 10));

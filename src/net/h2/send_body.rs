@@ -79,7 +79,11 @@ impl SendBody {
     }
 
     /// See [`end_body`](super::end_body). Ending a stream needs no window.
-    pub(super) fn end_at_length(&mut self, length: u64, trailers: Option<HeaderMap>) -> io::Result<()> {
+    pub(super) fn end_at_length(
+        &mut self,
+        length: u64,
+        trailers: Option<HeaderMap>,
+    ) -> io::Result<()> {
         (self.length, self.trailers) = (Some(length), trailers);
         if self.sent == length && !self.has_ended() { self.send(Bytes::new()) } else { Ok(()) }
     }

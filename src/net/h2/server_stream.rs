@@ -16,7 +16,7 @@ use crate::net::relay::transport::RelayIo;
 
 use super::client_transport::{ClientTransport, StreamQuota};
 use super::recv_body::RecvBody;
-use super::send_body::{SendBody, BodyState};
+use super::send_body::{BodyState, SendBody};
 use super::to_io_error;
 
 /// An upload beyond this size would go faster with a larger window.
@@ -48,7 +48,11 @@ enum ResponseState {
 }
 
 impl ServerStream {
-    pub(crate) fn new(request: RecvStream, response: SendResponse<Bytes>, transport: ClientTransport) -> Self {
+    pub(crate) fn new(
+        request: RecvStream,
+        response: SendResponse<Bytes>,
+        transport: ClientTransport,
+    ) -> Self {
         transport.update_stream_count(true);
         ServerStream {
             request: RecvBody::new(request),
@@ -93,7 +97,8 @@ impl ServerStream {
 
     /// Ends an unfinished response with `trailers`. Returns `false` if it can only be reset.
     pub(crate) fn abort_with_trailers(&mut self, trailers: HeaderMap) -> bool {
-        !self.has_content_length && self.send_body().is_some_and(|body| body.abort_with_trailers(trailers))
+        !self.has_content_length
+            && self.send_body().is_some_and(|body| body.abort_with_trailers(trailers))
     }
 
     /// Whether the stream was reset because the request body or its trailers are malformed.

@@ -18,9 +18,9 @@ use tokio::task::AbortHandle;
 
 use crate::net::{Keepalive, MaybeTlsStream};
 
-use super::client_stream::ClientStream;
 use super::backend_io::BackendIo;
-use super::liveness::{Liveness, PeerActivity, LivenessAction};
+use super::client_stream::ClientStream;
+use super::liveness::{Liveness, LivenessAction, PeerActivity};
 use super::stream_slots::{CapacityObserver, StreamSlots};
 
 /// Response bytes that may be buffered per stream before the client reads them.
@@ -84,7 +84,9 @@ impl SharedConnection {
         let (sender, mut connection) = handshake.await.map_err(handshake_error)?;
         poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(handshake_error(error))),
-            Poll::Ready(Ok(())) => Poll::Ready(Err(handshake_error("the backend closed the connection"))),
+            Poll::Ready(Ok(())) => {
+                Poll::Ready(Err(handshake_error("the backend closed the connection")))
+            }
             Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
             Poll::Pending => Poll::Pending,
         })
@@ -115,7 +117,10 @@ impl SharedConnection {
         let received_pong = matches!(ping_pong.poll_pong(cx), Poll::Ready(Ok(_)));
         let has_open_streams = self.slots.active_count() > 0;
         let socket_active = self.activity_flag.swap(false, Relaxed);
-        match self.liveness.check(now, PeerActivity { has_open_streams, received_frame, received_pong, socket_active }) {
+        match self.liveness.check(
+            now,
+            PeerActivity { has_open_streams, received_frame, received_pong, socket_active },
+        ) {
             LivenessAction::Wait => {}
             LivenessAction::SendPing => _ = ping_pong.send_ping(Ping::opaque()),
             // Aborting the driver fails all streams.

@@ -94,7 +94,8 @@ fn encode_v1(source: SocketAddr, destination: SocketAddr) -> Vec<u8> {
     let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
     let (source_ip, destination_ip) = (source.ip(), destination.ip());
     let (source_port, destination_port) = (source.port(), destination.port());
-    format!("PROXY {family} {source_ip} {destination_ip} {source_port} {destination_port}\r\n").into_bytes()
+    format!("PROXY {family} {source_ip} {destination_ip} {source_port} {destination_port}\r\n")
+        .into_bytes()
 }
 
 fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) -> Vec<u8> {

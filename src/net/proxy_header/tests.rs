@@ -137,7 +137,10 @@ fn invalid_v2_fields_are_rejected_immediately() {
     }
     assert!(matches!(parse_v2(&[0x11]), Err(HeaderFault::Malformed(_))));
     for family in [0x01, 0x10, 0x12, 0x22, 0x32, 0x41] {
-        assert!(matches!(parse_v2(&[0x21, family]), Err(HeaderFault::Unsupported(_))), "{family:x}");
+        assert!(
+            matches!(parse_v2(&[0x21, family]), Err(HeaderFault::Unsupported(_))),
+            "{family:x}"
+        );
     }
     // Lengths above the limit, and below the size of the address block.
     assert_eq!(parse_v2(&[0x21, 0x11, 0x10, 0x01]), Err(HeaderFault::TooLarge));

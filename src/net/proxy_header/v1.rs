@@ -66,7 +66,9 @@ fn parse(line: &[u8], complete: bool) -> Result<Option<Header>, HeaderFault> {
         HeaderFault::Malformed("expected two addresses and two ports, separated by single spaces");
     let text = str::from_utf8(rest).map_err(|_| wrong_fields)?;
     let words: Vec<_> = text.split(' ').collect();
-    let [source, destination, source_port, destination_port] = words[..] else { return Err(wrong_fields) };
+    let [source, destination, source_port, destination_port] = words[..] else {
+        return Err(wrong_fields);
+    };
     let address = |text| match family_entry.1 {
         Family::Tcp4 => parse_ip::<Ipv4Addr>(text),
         Family::Tcp6 | Family::Unknown => parse_ip::<Ipv6Addr>(text),

@@ -54,7 +54,12 @@ impl Batching {
 
     /// Stops batching if the batch takes too long. The timer is rearmed only when it fires, because
     /// rearming can cost a system call.
-    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>, source: &TcpStream, transferred: u64) {
+    pub(super) fn poll_timeout(
+        &mut self,
+        cx: &mut Context<'_>,
+        source: &TcpStream,
+        transferred: u64,
+    ) {
         while self.enabled && self.timer.as_mut().poll(cx).is_ready() {
             let deadline = self.drained_at + BATCH_TIMEOUT;
             if deadline <= time::now() {
@@ -123,7 +128,9 @@ mod tests {
             batching.poll_timeout(cx, &reader, 1000);
             reader.poll_read_ready(cx).map(|ready| ready.unwrap())
         });
-        timeout(Duration::from_secs(5), with_timer).await.expect("the partial batch was not delivered");
+        timeout(Duration::from_secs(5), with_timer)
+            .await
+            .expect("the partial batch was not delivered");
         assert!(!batching.enabled);
         batching.start_batch(&reader, 1999);
         assert!(!batching.enabled, "batching resumed too soon");

@@ -123,7 +123,8 @@ impl<'a> BodyTransfer<'a> {
                 return yield_to_reactor(cx);
             }
             let active = &mut self.active;
-            let read = ready!(self.direction.poll_transfer_chunk(cx, from, to, self.remaining, active))?;
+            let read =
+                ready!(self.direction.poll_transfer_chunk(cx, from, to, self.remaining, active))?;
             self.remaining = match self.remaining {
                 remaining if read > 0 => remaining.map(|remaining| remaining - read as u64),
                 // Over TLS a close can be forged, and a reset can look like a close.

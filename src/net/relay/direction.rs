@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use super::batch::Batching;
 use super::buffer::with_shared_buffer;
-use super::pace::{Throttle, Pacers};
+use super::pace::{Pacers, Throttle};
 use super::splice::{self, PIPE_SIZE, Pipe};
 use super::transport::RelayIo;
 
@@ -170,11 +170,13 @@ impl<'a> Direction<'a> {
                 Stage::Open => {}
                 Stage::Ending if is_last && to.close_signals_end() => return Poll::Ready(Ok(())),
                 Stage::Ending => {
-                    return Poll::Ready(match ready!(to.poll_end(cx, from.is_input_complete(false))) {
-                        Err(error) if is_reset(&error) => Err(TransferError::Write(error)),
-                        // The destination has disconnected, which the other direction will report.
-                        _ => Ok(()),
-                    });
+                    return Poll::Ready(
+                        match ready!(to.poll_end(cx, from.is_input_complete(false))) {
+                            Err(error) if is_reset(&error) => Err(TransferError::Write(error)),
+                            // The destination has disconnected, which the other direction will report.
+                            _ => Ok(()),
+                        },
+                    );
                 }
                 Stage::Finished => return Poll::Ready(Ok(())),
             }
@@ -238,7 +240,11 @@ impl<'a> Direction<'a> {
     }
 
     /// Waits until the pacers allow a read, and returns its maximum size.
-    pub(super) fn poll_read_quota(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
+    pub(super) fn poll_read_quota(
+        &mut self,
+        cx: &mut Context<'_>,
+        active: &mut bool,
+    ) -> Poll<usize> {
         match &mut self.throttle {
             None => Poll::Ready(usize::MAX),
             Some(throttle) => throttle.poll_read_quota(cx, active),
@@ -269,7 +275,8 @@ impl<'a> Direction<'a> {
                 return Poll::Ready(Ok(0));
             }
             self.write_or_buffer(cx, to, &buffer[..read]).map_err(TransferError::Write)?;
-            let is_large = self.bytes_transferred >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
+            let is_large =
+                self.bytes_transferred >= SPLICE_THRESHOLD || remaining.is_some_and(is_bulk);
             self.use_splice = is_large && read >= SPLICE_MIN_READ;
             Poll::Ready(Ok(read))
         })

@@ -174,7 +174,11 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
 
     /// Returns the result if the relay has finished. `up` and `down` are the read errors from the
     /// last poll.
-    fn check_finished(&mut self, up: Option<io::Error>, down: Option<io::Error>) -> Option<RelayEnd> {
+    fn check_finished(
+        &mut self,
+        up: Option<io::Error>,
+        down: Option<io::Error>,
+    ) -> Option<RelayEnd> {
         let (client, upstream) = (up.map(|e| (Side::Client, e)), down.map(|e| (Side::Upstream, e)));
         if let Some((side, error)) = client.or(upstream) {
             return Some(self.failure_result(side, error));
@@ -245,7 +249,10 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
     fn report_bytes(&mut self) {
         let transferred = (self.up.bytes_transferred(), self.down.bytes_transferred());
         if transferred != self.reported_bytes {
-            self.counter.moved(transferred.0 - self.reported_bytes.0, transferred.1 - self.reported_bytes.1);
+            self.counter.moved(
+                transferred.0 - self.reported_bytes.0,
+                transferred.1 - self.reported_bytes.1,
+            );
             self.reported_bytes = transferred;
         }
     }
@@ -268,7 +275,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         loop {
             ready!(timer.as_mut().poll(cx));
             let now = time::now();
-            let idle_deadline = (self.idle_timeout_ms > 0).then(|| self.last_active_at + self.idle_timeout());
+            let idle_deadline =
+                (self.idle_timeout_ms > 0).then(|| self.last_active_at + self.idle_timeout());
             if idle_deadline.is_some_and(|deadline| deadline <= now) {
                 return Poll::Ready(RelayEnd::Idle);
             }
@@ -304,8 +312,9 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
         let keepalive = keepalive.effective();
         let is_idle = now.duration_since(self.last_active_at) >= keepalive.interval;
-        let reads_paused =
-            [&self.up, &self.down].iter().any(|direction| direction.is_finished() || direction.is_write_blocked());
+        let reads_paused = [&self.up, &self.down]
+            .iter()
+            .any(|direction| direction.is_finished() || direction.is_write_blocked());
         let mut next_check = keepalive.idle;
         if reads_paused {
             next_check = next_check.min(keepalive.interval);
@@ -326,7 +335,10 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
                 },
             };
             // The peer closed cleanly, and its remaining data may still be in the receive queue.
-            if state == Liveness::Closed && !is_reset(&error) && !self.direction_from(side).is_finished() {
+            if state == Liveness::Closed
+                && !is_reset(&error)
+                && !self.direction_from(side).is_finished()
+            {
                 next_check = next_check.min(keepalive.interval);
                 continue;
             }
@@ -334,8 +346,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
             let direction = self.direction_from(side);
             // Keep forwarding a complete stream. Forward the rest of a truncated stream only while
             // the other side keeps reading.
-            let truncated =
-                direction.was_reset() && (state == Liveness::Dead || is_idle && direction.is_write_blocked());
+            let truncated = direction.was_reset()
+                && (state == Liveness::Dead || is_idle && direction.is_write_blocked());
             if direction.is_finished() || truncated {
                 return Err(self.failure_result(side, error));
             }

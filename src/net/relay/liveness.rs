@@ -137,7 +137,9 @@ mod tests {
     fn unresponsive_peer_is_dead_after_the_keepalive_timeout() {
         for prior_silence in 0..60 {
             // The peer had been silent for `prior_silence` seconds when the segment was first sent.
-            let liveness = |silence_secs: u64| liveness_after(silence_secs, retransmitting_for(silence_secs - prior_silence));
+            let liveness = |silence_secs: u64| {
+                liveness_after(silence_secs, retransmitting_for(silence_secs - prior_silence))
+            };
             assert_eq!(
                 liveness(100),
                 Liveness::Alive(Duration::from_secs(20)),
@@ -151,9 +153,13 @@ mod tests {
     fn zero_window_peer_is_alive_while_it_answers_probes() {
         // The peer's window is closed. Probes back off to every two minutes, and it answers them.
         let zero_window = TcpState { rto: Duration::from_millis(200), ..TcpState::default() };
-        let liveness_with_probes = |probes, silence| liveness_after(silence, TcpState { probes, ..zero_window });
+        let liveness_with_probes =
+            |probes, silence| liveness_after(silence, TcpState { probes, ..zero_window });
         assert!(matches!(liveness_with_probes(0, 119), Liveness::Alive(_)));
-        assert!(matches!(liveness_with_probes(1, 121), Liveness::Alive(_)), "one probe may be lost");
+        assert!(
+            matches!(liveness_with_probes(1, 121), Liveness::Alive(_)),
+            "one probe may be lost"
+        );
         assert_eq!(liveness_with_probes(2, 240), Liveness::Dead);
         // The window closed with segments in flight, some of them lost. The peer answers the
         // retransmissions.
@@ -165,7 +171,10 @@ mod tests {
     fn host_suspend_does_not_mark_peers_dead() {
         let sent = TcpState { unacked: 1, rto: Duration::from_millis(200), ..TcpState::default() };
         assert!(matches!(liveness_after(3600, sent), Liveness::Alive(_)));
-        assert!(matches!(liveness_after(3600, TcpState { retransmits: 1, ..sent }), Liveness::Alive(_)));
+        assert!(matches!(
+            liveness_after(3600, TcpState { retransmits: 1, ..sent }),
+            Liveness::Alive(_)
+        ));
     }
 
     #[tokio::test]
@@ -176,7 +185,10 @@ mod tests {
         assert!(matches!(check(&socket, &KEEPALIVE), Liveness::Alive(_)));
         assert!(is_open(&socket));
         tokio::io::AsyncWriteExt::shutdown(&mut peer).await.unwrap();
-        assert!(matches!(check(&socket, &KEEPALIVE), Liveness::Alive(_)), "a half-closed peer is alive");
+        assert!(
+            matches!(check(&socket, &KEEPALIVE), Liveness::Alive(_)),
+            "a half-closed peer is alive"
+        );
         assert!(!is_open(&socket));
         SockRef::from(&peer).set_linger(Some(Duration::ZERO)).unwrap();
         drop(peer);

@@ -18,7 +18,7 @@ use std::time::Instant;
 use tokio::net::TcpStream;
 
 use crate::net::client_watch::{ClientEvent, ClientWatch};
-use crate::net::tls::{Session, MAX_RECORD_SIZE};
+use crate::net::tls::{MAX_RECORD_SIZE, Session};
 
 use super::direction::is_reset;
 use super::transport::{MaybeTlsStream, RelayIo};
@@ -96,7 +96,14 @@ impl MessageStream {
 
     fn with_transport(stream: MessageTransport, read_ahead: Vec<u8>) -> Self {
         let unsent = Vec::new();
-        MessageStream { stream, read_ahead, needs_more_input: false, unsent, was_reset: false, write_failed: false }
+        MessageStream {
+            stream,
+            read_ahead,
+            needs_more_input: false,
+            unsent,
+            was_reset: false,
+            write_failed: false,
+        }
     }
 
     /// Returns the connection and its read-ahead bytes, or `None` for a multiplexed stream. The
@@ -147,7 +154,11 @@ impl MessageStream {
     /// Monitors a client that has sent its request and has been waiting since `started`. Ready
     /// with `true` if it disconnected, or `false` if a disconnect can no longer be detected.
     /// Pipelined data is read ahead, because it would hide a reset that follows it.
-    pub(crate) fn poll_disconnected(&mut self, cx: &mut Context<'_>, started: Instant) -> Poll<bool> {
+    pub(crate) fn poll_disconnected(
+        &mut self,
+        cx: &mut Context<'_>,
+        started: Instant,
+    ) -> Poll<bool> {
         loop {
             match ready!(self.watch().poll_event(cx, started)) {
                 ClientEvent::Disconnected => return Poll::Ready(true),
@@ -165,7 +176,8 @@ impl MessageStream {
 
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         HeadBuffers::with_borrowed(|HeadBuffers { read, .. }| {
-            let bytes_read = ready!(self.stream.poll_read(cx, &mut read[..MAX_RECORD_SIZE], usize::MAX))?;
+            let bytes_read =
+                ready!(self.stream.poll_read(cx, &mut read[..MAX_RECORD_SIZE], usize::MAX))?;
             self.read_ahead.extend_from_slice(&read[..bytes_read]);
             self.needs_more_input = false;
             Poll::Ready(Ok(bytes_read))
@@ -328,7 +340,8 @@ impl MessageStream {
         body: &[u8],
     ) -> io::Result<()> {
         let use_vectored = body.len() > MAX_COALESCED_BODY && self.unsent.is_empty();
-        let vectored = use_vectored.then(|| self.stream.poll_write_head_and_body(cx, [head, body])).flatten();
+        let vectored =
+            use_vectored.then(|| self.stream.poll_write_head_and_body(cx, [head, body])).flatten();
         let written = match vectored {
             None => {
                 head.extend_from_slice(body);
@@ -378,7 +391,11 @@ impl MessageStream {
     ///
     /// # Errors
     /// The connection is broken.
-    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>, complete: bool) -> Poll<io::Result<()>> {
+    pub(crate) fn poll_end(
+        &mut self,
+        cx: &mut Context<'_>,
+        complete: bool,
+    ) -> Poll<io::Result<()>> {
         RelayIo::poll_end(self, cx, complete)
     }
 
@@ -410,7 +427,11 @@ impl RelayIo for MessageStream {
     }
 
     fn plain_socket(&mut self) -> Option<&mut TcpStream> {
-        if self.read_ahead.is_empty() && self.unsent.is_empty() { self.stream.plain_socket() } else { None }
+        if self.read_ahead.is_empty() && self.unsent.is_empty() {
+            self.stream.plain_socket()
+        } else {
+            None
+        }
     }
 
     /// Reads at most `max_len` bytes, and buffers any excess from a TLS record.

@@ -31,7 +31,11 @@ impl<'a> Throttle<'a> {
     }
 
     /// Waits until a read is allowed, and returns its maximum size.
-    pub(super) fn poll_read_quota(&mut self, cx: &mut Context<'_>, active: &mut bool) -> Poll<usize> {
+    pub(super) fn poll_read_quota(
+        &mut self,
+        cx: &mut Context<'_>,
+        active: &mut bool,
+    ) -> Poll<usize> {
         loop {
             if self.waiting {
                 // The proxy causes this delay, so it must not count toward the idle timeout.

@@ -45,7 +45,10 @@ pub(super) async fn stream_pair(transport: TestTransport) -> (MaybeTlsStream, Ma
         keys.publish(TicketSet { secrets: vec![secret], sealing, ..TicketSet::default() });
     }
     let plan = TerminatePlan {
-        certificates: vec![ServedPlan { server_name: None, certificate: self_signed_certificate() }],
+        certificates: vec![ServedPlan {
+            server_name: None,
+            certificate: self_signed_certificate(),
+        }],
         clients: None,
         min_version: TlsVersion::Tls13,
         alpn: Vec::new(),
@@ -57,9 +60,14 @@ pub(super) async fn stream_pair(transport: TestTransport) -> (MaybeTlsStream, Ma
         certificate: None,
     };
     let originator = Originator::new(&plan, &Endpoint::from(client_socket.peer_addr().unwrap()));
-    let (client, server) =
-        tokio::join!(originator.connect(&mut client_socket), terminator.accept(&mut server_socket, Vec::new()));
-    (MaybeTlsStream::sealed(client_socket, client.unwrap()), MaybeTlsStream::sealed(server_socket, server.unwrap().0))
+    let (client, server) = tokio::join!(
+        originator.connect(&mut client_socket),
+        terminator.accept(&mut server_socket, Vec::new())
+    );
+    (
+        MaybeTlsStream::sealed(client_socket, client.unwrap()),
+        MaybeTlsStream::sealed(server_socket, server.unwrap().0),
+    )
 }
 
 fn self_signed_certificate() -> Arc<Certificate> {

@@ -44,21 +44,22 @@ async fn run_scripted_relay<T>(
 #[tokio::test]
 async fn half_close_leaves_the_other_direction_open() {
     for client_first in [true, false] {
-        let (end, counted, response) = run_scripted_relay(RelayOptions::default(), async |client, server| {
-            let (mut first, mut second) =
-                if client_first { (client, server) } else { (server, client) };
-            first.write_all(b"question").await.unwrap();
-            first.shutdown().await.unwrap();
-            let mut request = Vec::new();
-            second.read_to_end(&mut request).await.unwrap();
-            assert_eq!(request, b"question");
-            second.write_all(b"late answer").await.unwrap();
-            drop(second);
-            let mut response = Vec::new();
-            first.read_to_end(&mut response).await.unwrap();
-            response
-        })
-        .await;
+        let (end, counted, response) =
+            run_scripted_relay(RelayOptions::default(), async |client, server| {
+                let (mut first, mut second) =
+                    if client_first { (client, server) } else { (server, client) };
+                first.write_all(b"question").await.unwrap();
+                first.shutdown().await.unwrap();
+                let mut request = Vec::new();
+                second.read_to_end(&mut request).await.unwrap();
+                assert_eq!(request, b"question");
+                second.write_all(b"late answer").await.unwrap();
+                drop(second);
+                let mut response = Vec::new();
+                first.read_to_end(&mut response).await.unwrap();
+                response
+            })
+            .await;
         assert_eq!(response, b"late answer");
         let (expected_side, expected_counts) =
             if client_first { (Side::Client, (8, 11)) } else { (Side::Upstream, (11, 8)) };
@@ -140,31 +141,32 @@ async fn slow_reader_applies_backpressure_and_loses_nothing() {
 async fn bursts_after_a_bulk_transfer_are_not_stalled() {
     const BURSTS: usize = 100;
     let started = time::now();
-    let (end, _, ()) = run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
-        let payload = random_bytes(40 * 1024 * 1024, 3);
-        let burst = random_bytes(100 * 1024, 4);
-        let serve = async {
-            server.write_all(&payload).await.unwrap();
-            for _ in 0..BURSTS {
-                server.write_all(&burst).await.unwrap();
-                server.read_u8().await.unwrap();
-            }
-        };
-        let read = async {
-            let mut received = vec![0; payload.len()];
-            client.read_exact(&mut received).await.unwrap();
-            assert!(received == payload, "data was corrupted");
-            let mut received = vec![0; burst.len()];
-            for _ in 0..BURSTS {
+    let (end, _, ()) =
+        run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
+            let payload = random_bytes(40 * 1024 * 1024, 3);
+            let burst = random_bytes(100 * 1024, 4);
+            let serve = async {
+                server.write_all(&payload).await.unwrap();
+                for _ in 0..BURSTS {
+                    server.write_all(&burst).await.unwrap();
+                    server.read_u8().await.unwrap();
+                }
+            };
+            let read = async {
+                let mut received = vec![0; payload.len()];
                 client.read_exact(&mut received).await.unwrap();
-                assert!(received == burst, "data was corrupted");
-                client.write_u8(0).await.unwrap();
-            }
-        };
-        tokio::join!(serve, read);
-        drop((client, server));
-    })
-    .await;
+                assert!(received == payload, "data was corrupted");
+                let mut received = vec![0; burst.len()];
+                for _ in 0..BURSTS {
+                    client.read_exact(&mut received).await.unwrap();
+                    assert!(received == burst, "data was corrupted");
+                    client.write_u8(0).await.unwrap();
+                }
+            };
+            tokio::join!(serve, read);
+            drop((client, server));
+        })
+        .await;
     assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
     println!("{:?}", started.elapsed());
 }
@@ -175,17 +177,18 @@ async fn bulk_transfer_falls_back_to_copying() {
     let all_pipes: Vec<_> = std::iter::from_fn(splice::acquire).collect();
     assert!(!all_pipes.is_empty() && splice::acquire().is_none(), "the pipe pool is unbounded");
     let sent = random_bytes(LEN, 7);
-    let (end, counted, ()) = run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
-        let mut received = Vec::new();
-        let write = async {
-            client.write_all(&sent).await.unwrap();
-            client.shutdown().await.unwrap();
-        };
-        let (_, read) = tokio::join!(write, server.read_to_end(&mut received));
-        read.unwrap();
-        assert!(received == sent, "data was corrupted");
-    })
-    .await;
+    let (end, counted, ()) =
+        run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
+            let mut received = Vec::new();
+            let write = async {
+                client.write_all(&sent).await.unwrap();
+                client.shutdown().await.unwrap();
+            };
+            let (_, read) = tokio::join!(write, server.read_to_end(&mut received));
+            read.unwrap();
+            assert!(received == sent, "data was corrupted");
+        })
+        .await;
     assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
     assert_eq!(counted, (LEN as u64, 0));
     all_pipes.into_iter().for_each(splice::release);
@@ -211,37 +214,43 @@ async fn idle_timeout_is_reset_by_activity() {
     .await;
     assert!(matches!(end, RelayEnd::Idle), "{end:?}");
     let elapsed = started.elapsed();
-    assert!(elapsed >= Duration::from_millis(500) + idle_timeout, "timed out while active: {elapsed:?}");
+    assert!(
+        elapsed >= Duration::from_millis(500) + idle_timeout,
+        "timed out while active: {elapsed:?}"
+    );
 }
 
 #[tokio::test]
 async fn response_sent_before_a_reset_is_delivered() {
-    let (end, _, ()) = run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
-        // Closing a socket with unread data sends a reset.
-        client.write_all(&random_bytes(4096, 1)).await.unwrap();
-        server.readable().await.unwrap();
-        server.write_all(b"too large").await.unwrap();
-        let mut response = [0; 9];
-        client.read_exact(&mut response).await.unwrap();
-        assert_eq!(&response, b"too large");
-        drop(server);
-        // Further writes eventually hit the reset, and the relay must then end.
-        while client.write_all(&[0; 4096]).await.is_ok() {}
-    })
-    .await;
+    let (end, _, ()) =
+        run_scripted_relay(RelayOptions::default(), async |mut client, mut server| {
+            // Closing a socket with unread data sends a reset.
+            client.write_all(&random_bytes(4096, 1)).await.unwrap();
+            server.readable().await.unwrap();
+            server.write_all(b"too large").await.unwrap();
+            let mut response = [0; 9];
+            client.read_exact(&mut response).await.unwrap();
+            assert_eq!(&response, b"too large");
+            drop(server);
+            // Further writes eventually hit the reset, and the relay must then end.
+            while client.write_all(&[0; 4096]).await.is_ok() {}
+        })
+        .await;
     assert!(matches!(end, RelayEnd::Failed { side: Side::Upstream, .. }), "{end:?}");
 }
 
 #[tokio::test]
 async fn reset_is_forwarded() {
     for client_resets in [true, false] {
-        let (end, _, error) = run_scripted_relay(RelayOptions::default(), async |client, server| {
-            let (resetting, mut survivor) = if client_resets { (client, server) } else { (server, client) };
-            SockRef::from(&resetting).set_linger(Some(Duration::ZERO)).unwrap();
-            drop(resetting);
-            survivor.read(&mut [0; 8]).await.unwrap_err()
-        })
-        .await;
+        let (end, _, error) =
+            run_scripted_relay(RelayOptions::default(), async |client, server| {
+                let (resetting, mut survivor) =
+                    if client_resets { (client, server) } else { (server, client) };
+                SockRef::from(&resetting).set_linger(Some(Duration::ZERO)).unwrap();
+                drop(resetting);
+                survivor.read(&mut [0; 8]).await.unwrap_err()
+            })
+            .await;
         let expected_side = if client_resets { Side::Client } else { Side::Upstream };
         assert!(
             matches!(end, RelayEnd::Failed { side, after_its_end: false, .. } if side == expected_side),
@@ -284,7 +293,8 @@ async fn slow_reader_gets_the_response_of_a_closed_server() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(4096).unwrap();
         let client = socket.connect(listener.local_addr().unwrap()).await.unwrap();
-        let (mut downstream, (mut upstream, mut server)) = (listener.accept().await.unwrap().0, pair().await);
+        let (mut downstream, (mut upstream, mut server)) =
+            (listener.accept().await.unwrap().0, pair().await);
         let response = random_bytes(300_000, 7);
         let options = RelayOptions { idle_timeout, ..RelayOptions::default() };
         let relaying = async {
@@ -317,7 +327,12 @@ async fn slow_reader_gets_the_response_of_a_closed_server() {
         };
         let joined = timeout(TIMEOUT, async { tokio::join!(relaying, script) });
         let (end, (received, error)) = joined.await.unwrap();
-        assert!(received == response, "{} bytes of {} received, then {error:?}", received.len(), response.len());
+        assert!(
+            received == response,
+            "{} bytes of {} received, then {error:?}",
+            received.len(),
+            response.len()
+        );
         assert_eq!(error, (!clean_close).then_some(io::ErrorKind::ConnectionReset));
         let failed =
             matches!(end, RelayEnd::Failed { side: Side::Upstream, after_its_end: false, .. });
@@ -413,7 +428,8 @@ async fn backend_keepalive_is_enabled_after_a_delay() {
 async fn relay_future_is_send() {
     fn is_send<T: Send>(_: &T) {}
     let ((_client, downstream), (upstream, _server)) = (pair().await, pair().await);
-    let (mut downstream, mut upstream) = (MaybeTlsStream::from(downstream), MaybeTlsStream::from(upstream));
+    let (mut downstream, mut upstream) =
+        (MaybeTlsStream::from(downstream), MaybeTlsStream::from(upstream));
     is_send(&relay_legs(&mut downstream, &mut upstream, RelayOptions::default(), &()));
 }
 
@@ -422,7 +438,8 @@ async fn timer_wakes_a_relay_that_moved_to_another_task() {
     let ((_client, mut downstream), (mut upstream, _server)) = (pair().await, pair().await);
     let options =
         RelayOptions { idle_timeout: Duration::from_millis(100), ..RelayOptions::default() };
-    let mut relay = Box::pin(async move { relay(&mut downstream, &mut upstream, options, &()).await });
+    let mut relay =
+        Box::pin(async move { relay(&mut downstream, &mut upstream, options, &()).await });
     let mut first_cx = Context::from_waker(std::task::Waker::noop());
     assert!(relay.as_mut().poll(&mut first_cx).is_pending());
     // Spawn it, so that this task's timeout cannot be the wakeup that polls it.
@@ -456,7 +473,8 @@ async fn relay_future_is_small() {
     let (_client, mut downstream) = pair().await;
     let (mut upstream, _server) = pair().await;
     let counter = TestCounter::default();
-    let size = size_of_val(&relay(&mut downstream, &mut upstream, RelayOptions::default(), &counter));
+    let size =
+        size_of_val(&relay(&mut downstream, &mut upstream, RelayOptions::default(), &counter));
     println!("{size} bytes, of which {} are the timer", size_of::<Sleep>());
     assert!(size <= 384, "{size} bytes");
 }

@@ -122,7 +122,10 @@ impl MaybeTlsStream {
     }
 
     /// Combines `stream` with an optional TLS session.
-    pub(crate) fn with_optional_tls(stream: TcpStream, session: Option<Box<Session>>) -> MaybeTlsStream {
+    pub(crate) fn with_optional_tls(
+        stream: TcpStream,
+        session: Option<Box<Session>>,
+    ) -> MaybeTlsStream {
         match session {
             None => MaybeTlsStream::Bare(stream),
             Some(session) => MaybeTlsStream::sealed(stream, session),
@@ -149,7 +152,9 @@ impl MaybeTlsStream {
     pub(crate) fn watch(&self) -> ClientWatch<'_> {
         match self {
             MaybeTlsStream::Bare(stream) => ClientWatch::new(stream, ReceivedData::Nothing),
-            MaybeTlsStream::Sealed(tls) => ClientWatch::new(&tls.stream, tls.session.received_data()),
+            MaybeTlsStream::Sealed(tls) => {
+                ClientWatch::new(&tls.stream, tls.session.received_data())
+            }
         }
     }
 

@@ -81,7 +81,10 @@ mod tests {
     }
 
     fn address_answer(texts: &[&str], now: Instant, secs: u64) -> DnsAnswer {
-        DnsAnswer::Addresses { addresses: parse_ips(texts), valid_until: now + Duration::from_secs(secs) }
+        DnsAnswer::Addresses {
+            addresses: parse_ips(texts),
+            valid_until: now + Duration::from_secs(secs),
+        }
     }
 
     fn failed_answer() -> DnsAnswer {
@@ -115,7 +118,10 @@ mod tests {
         assert_eq!(combine_answers(DnsAnswer::Unreachable, failed_answer(), now), failed);
         let not_found = LookupResult::NotFound { unreachable: false };
         assert_eq!(combine_answers(DnsAnswer::NoRecords, DnsAnswer::NoRecords, now), not_found);
-        assert_eq!(combine_answers(DnsAnswer::FallbackNxDomain, DnsAnswer::FallbackNxDomain, now), not_found);
+        assert_eq!(
+            combine_answers(DnsAnswer::FallbackNxDomain, DnsAnswer::FallbackNxDomain, now),
+            not_found
+        );
         let not_found = LookupResult::NotFound { unreachable: true };
         assert_eq!(combine_answers(DnsAnswer::NoRecords, DnsAnswer::Unreachable, now), not_found);
     }

@@ -41,7 +41,11 @@ impl RuntimeProvider for ConnectedProvider {
         self.tokio.connect_tcp(self.server, local, timeout)
     }
 
-    fn bind_udp(&self, local: SocketAddr, _server: SocketAddr) -> BoxedIoFuture<'static, ConnectedUdp> {
+    fn bind_udp(
+        &self,
+        local: SocketAddr,
+        _server: SocketAddr,
+    ) -> BoxedIoFuture<'static, ConnectedUdp> {
         let server = self.server;
         Box::pin(async move {
             let socket = UdpSocket::bind(local).await?;

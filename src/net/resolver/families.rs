@@ -38,19 +38,27 @@ pub(super) struct HostConnectivity {
 }
 
 impl HostConnectivity {
-    pub(super) const ALL: HostConnectivity = HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::Routable };
+    pub(super) const ALL: HostConnectivity =
+        HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::Routable };
 
     /// Derives connectivity from the current interface addresses. Assumes full connectivity if they
     /// cannot be listed.
     pub(super) fn detect() -> HostConnectivity {
-        interfaces::addresses().map_or(HostConnectivity::ALL, |local| HostConnectivity::from_addresses(&local))
+        interfaces::addresses()
+            .map_or(HostConnectivity::ALL, |local| HostConnectivity::from_addresses(&local))
     }
 
     fn from_addresses(local: &[IpAddr]) -> HostConnectivity {
         let connectivity = |family| {
             let local = local.iter().filter(|ip| Family::of(**ip) == family);
             local
-                .map(|ip| if is_routable(*ip) { Connectivity::Routable } else { Connectivity::LoopbackOnly })
+                .map(|ip| {
+                    if is_routable(*ip) {
+                        Connectivity::Routable
+                    } else {
+                        Connectivity::LoopbackOnly
+                    }
+                })
                 .max()
                 .unwrap_or(Connectivity::Unavailable)
         };
@@ -64,7 +72,8 @@ impl HostConnectivity {
 
     /// Whether this host has the connectivity needed to reach `ip`.
     pub(super) fn can_reach(self, ip: IpAddr) -> bool {
-        let needed = if ip.is_loopback() { Connectivity::LoopbackOnly } else { Connectivity::Routable };
+        let needed =
+            if ip.is_loopback() { Connectivity::LoopbackOnly } else { Connectivity::Routable };
         self.has_connectivity(Family::of(ip), needed)
     }
 
@@ -89,7 +98,9 @@ mod tests {
     use super::*;
 
     fn host_with_addresses(local: &[&str]) -> HostConnectivity {
-        HostConnectivity::from_addresses(&local.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>())
+        HostConnectivity::from_addresses(
+            &local.iter().map(|ip| ip.parse().unwrap()).collect::<Vec<_>>(),
+        )
     }
 
     fn reachable_addresses(connectivity: HostConnectivity) -> Vec<&'static str> {

@@ -13,7 +13,7 @@ use hickory_resolver::proto::rr::{Name, RecordType};
 
 use super::answer::DnsAnswer;
 use super::connected_socket::ConnectedProvider;
-use super::families::{HostConnectivity, Family};
+use super::families::{Family, HostConnectivity};
 use super::settings::Settings;
 use super::{MAX_NEGATIVE_TTL, ResolveError};
 
@@ -36,7 +36,12 @@ impl NameServers {
 
     /// Looks up the addresses of one family for exactly this name, using the first server that
     /// answers.
-    pub(super) async fn query(&self, name: &Name, family: Family, connectivity: HostConnectivity) -> DnsAnswer {
+    pub(super) async fn query(
+        &self,
+        name: &Name,
+        family: Family,
+        connectivity: HostConnectivity,
+    ) -> DnsAnswer {
         let record_type = match family {
             Family::V6 if self.settings.no_ipv6 => return DnsAnswer::NoRecords,
             _ if !connectivity.should_query(family) => return DnsAnswer::NoRecords,
@@ -51,14 +56,17 @@ impl NameServers {
                 Ok(found) => {
                     let record_ips =
                         found.answers().iter().filter_map(|record| record.data.ip_addr());
-                    let family_ips: Vec<_> = record_ips.filter(|ip| Family::of(*ip) == family).collect();
+                    let family_ips: Vec<_> =
+                        record_ips.filter(|ip| Family::of(*ip) == family).collect();
                     let no_records = family_ips.is_empty();
                     let addresses: Vec<_> =
                         family_ips.into_iter().filter(|ip| connectivity.can_reach(*ip)).collect();
                     return match addresses.is_empty() {
                         _ if no_records => DnsAnswer::NoRecords,
                         true => DnsAnswer::Unreachable,
-                        false => DnsAnswer::Addresses { addresses, valid_until: found.valid_until() },
+                        false => {
+                            DnsAnswer::Addresses { addresses, valid_until: found.valid_until() }
+                        }
                     };
                 }
                 Err(error) if error.is_nx_domain() && !errors.is_empty() => {

@@ -154,7 +154,10 @@ mod tests {
     #[test]
     fn options_are_clamped() {
         let parsed = parse_settings("options timeout:0 attempts:0 ndots:99");
-        assert_eq!((parsed.timeout, parsed.attempts, parsed.ndots), (Duration::from_secs(1), 1, 15));
+        assert_eq!(
+            (parsed.timeout, parsed.attempts, parsed.ndots),
+            (Duration::from_secs(1), 1, 15)
+        );
     }
 
     #[test]
@@ -164,7 +167,10 @@ mod tests {
             ["app.b.test.", "app.c.test.", "app."]
         );
         assert_eq!(candidates_for("search b.test\ndomain a.test", "app"), ["app.a.test.", "app."]);
-        assert_eq!(candidates_for("search b.test\nsearch \ndomain", "app"), ["app.b.test.", "app."]);
+        assert_eq!(
+            candidates_for("search b.test\nsearch \ndomain", "app"),
+            ["app.b.test.", "app."]
+        );
         assert_eq!(candidates_for("", "app"), ["app.own.test.", "app."]);
     }
 

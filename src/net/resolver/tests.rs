@@ -66,7 +66,11 @@ impl MockNameServer {
             Reply::Addresses(addresses) => {
                 for ip in *addresses {
                     let data = RData::from(ip.parse::<IpAddr>().unwrap());
-                    response.add_answer(Record::from_rdata(question.name().clone(), zone.ttl, data));
+                    response.add_answer(Record::from_rdata(
+                        question.name().clone(),
+                        zone.ttl,
+                        data,
+                    ));
                 }
             }
             Reply::Code(code) => response.metadata.response_code = *code,
@@ -322,7 +326,11 @@ async fn first_search_domain_with_any_address_wins() {
     // Some providers' signed zones return NODATA for names that do not exist.
     server.set_replies("app.a.test", NO_DATA, NO_DATA);
     server.set_replies("app.b.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
-    server.set_replies("app.c.test", Reply::Addresses(&["10.0.0.3"]), Reply::Addresses(&["fd00::3"]));
+    server.set_replies(
+        "app.c.test",
+        Reply::Addresses(&["10.0.0.3"]),
+        Reply::Addresses(&["fd00::3"]),
+    );
     assert_eq!(fixture.addresses("app").await, ["fd00::1"]);
     assert_eq!(server.take_queried_names().last().unwrap(), "app.b.test.");
 }
@@ -331,7 +339,11 @@ async fn first_search_domain_with_any_address_wins() {
 async fn server_failure_ends_the_search() {
     let (port, [server]) = start_name_servers();
     let fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+    server.set_replies(
+        "app.b.test",
+        Reply::Addresses(&["10.0.0.2"]),
+        Reply::Addresses(&["fd00::2"]),
+    );
     for (v4, v6) in [(SERVFAIL, SERVFAIL), (SERVFAIL, NO_DATA), (NO_DATA, SERVFAIL)] {
         server.set_replies("app.a.test", v4, v6);
         let unknown = fixture.resolve("app").await;
@@ -344,9 +356,14 @@ async fn server_failure_ends_the_search() {
 async fn unreachable_addresses_are_filtered() {
     let (port, [server]) = start_name_servers();
     let mut fixture = Fixture::new(port, "nameserver 127.0.0.1\nsearch a.test b.test");
-    fixture.resolver.families = || HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::LoopbackOnly };
+    fixture.resolver.families =
+        || HostConnectivity { v4: Connectivity::Routable, v6: Connectivity::LoopbackOnly };
     server.set_replies("app.a.test", NO_DATA, Reply::Addresses(&["fd00::1"]));
-    server.set_replies("app.b.test", Reply::Addresses(&["10.0.0.2"]), Reply::Addresses(&["fd00::2"]));
+    server.set_replies(
+        "app.b.test",
+        Reply::Addresses(&["10.0.0.2"]),
+        Reply::Addresses(&["fd00::2"]),
+    );
     assert_eq!(fixture.addresses("app").await, ["10.0.0.2"]);
     server.set_replies("far", NO_DATA, Reply::Addresses(&["fd00::1"]));
     let error = fixture.resolve("far").await.unwrap_err().to_string();

@@ -113,7 +113,8 @@ mod tests {
 
     #[tokio::test]
     async fn new_handshakes_use_replaced_certificates() {
-        let ((old, old_der), (new, new_der)) = (issue_certificate(&["a.test"]), issue_certificate(&["a.test"]));
+        let ((old, old_der), (new, new_der)) =
+            (issue_certificate(&["a.test"]), issue_certificate(&["a.test"]));
         let terminator = build_terminator(vec![old]);
         assert_eq!(presented_certificate(&terminator, "a.test").await, old_der);
         terminator.replace_certificates(&[new]);
@@ -125,7 +126,8 @@ mod tests {
         let (old, _) = issue_certificate(&["a.test", "*.a.test"]);
         let old_certificate = Arc::downgrade(&old.certificate);
         let terminator = build_terminator(vec![old]);
-        let ((default, default_der), (added, added_der)) = (issue_certificate(&["b.test"]), issue_certificate(&["c.test"]));
+        let ((default, default_der), (added, added_der)) =
+            (issue_certificate(&["b.test"]), issue_certificate(&["c.test"]));
         terminator.replace_certificates(&[default, added]);
         assert!(old_certificate.upgrade().is_none());
         assert_eq!(presented_certificate(&terminator, "c.test").await, added_der);

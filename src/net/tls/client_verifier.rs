@@ -46,7 +46,8 @@ impl ClientVerifier {
             builder.build().map_err(|error| SetupError::Clients(error.to_string()))
         };
         let sets = plan.crl.as_ref().map(|crls| crls.verifier_sets(&plan.ca.certificates));
-        let with_crl_sets = sets.into_iter().flatten().map(build_verifier).collect::<Result<_, _>>()?;
+        let with_crl_sets =
+            sets.into_iter().flatten().map(build_verifier).collect::<Result<_, _>>()?;
         Ok(ClientVerifier {
             without_crls: build_verifier(Vec::new())?,
             with_crl_sets,
@@ -92,7 +93,9 @@ fn is_crl_key_mismatch(error: &Error) -> bool {
 }
 
 /// Extracts the client's identity from its certificate.
-pub(super) fn extract_identity(certificate: &CertificateDer<'_>) -> Result<Identity, CertificateError> {
+pub(super) fn extract_identity(
+    certificate: &CertificateDer<'_>,
+) -> Result<Identity, CertificateError> {
     let info = CertInfo::of(certificate).map_err(|_| CertificateError::BadEncoding)?;
     if info.identity.names().all(str::is_empty) {
         return Err(CertificateError::Other(OtherError(Arc::new(MissingIdentity))));

@@ -59,8 +59,13 @@ impl RevocationLists {
             read_items(FileRole::Crl, &file, "revocation list")?;
         let infos =
             crls.iter().map(CrlInfo::parse).collect::<Result<Vec<_>, _>>().map_err(|error| {
-                let message = format!("a revocation list in {} is malformed: {error}", file.display());
-                MaterialError::new(FileRole::Crl, message, "have the CA reissue it as a version 2 CRL")
+                let message =
+                    format!("a revocation list in {} is malformed: {error}", file.display());
+                MaterialError::new(
+                    FileRole::Crl,
+                    message,
+                    "have the CA reissue it as a version 2 CRL",
+                )
             })?;
         let mut entries: Vec<_> = crls.into_iter().zip(infos).collect();
         entries.sort_by_key(|(_, info)| std::cmp::Reverse(info.this_update_ms));
@@ -191,7 +196,10 @@ struct Ca {
 
 impl Ca {
     fn parse(certificate: &CertificateDer<'_>) -> Option<Ca> {
-        Some(Ca { name: subject(certificate)?, key: PublicKey::from_certificate(certificate).ok()? })
+        Some(Ca {
+            name: subject(certificate)?,
+            key: PublicKey::from_certificate(certificate).ok()?,
+        })
     }
 
     fn has_signed(&self, crl: &CertificateRevocationListDer<'_>, info: &CrlInfo) -> bool {
@@ -201,8 +209,7 @@ impl Ca {
 
 impl CrlInfo {
     fn parse(crl: &CertificateRevocationListDer<'_>) -> Result<CrlInfo, Error> {
-        let CertificateList { tbs_cert_list: crl, .. } =
-            CertificateList::<Rfc5280>::from_der(crl)?;
+        let CertificateList { tbs_cert_list: crl, .. } = CertificateList::<Rfc5280>::from_der(crl)?;
         let millis = |time: Time| time.to_unix_duration().as_millis() as u64;
         let extension = |id: &str| {
             let mut extensions = crl.crl_extensions.iter().flatten();

@@ -82,7 +82,11 @@ impl Expiring {
         } else if from > now_ms {
             Some(format!("is not valid before {}", format_date(from)))
         } else if warns_early && until - now_ms < WARNING_PERIOD_MS {
-            Some(format!("expires on {}, in {} days", format_date(until), (until - now_ms) / DAY_MS))
+            Some(format!(
+                "expires on {}, in {} days",
+                format_date(until),
+                (until - now_ms) / DAY_MS
+            ))
         } else {
             None
         }
@@ -139,7 +143,11 @@ mod tests {
             (ExpiringKind::Authority, "still trusted"),
         ] {
             let short_lived = kind != ExpiringKind::Authority;
-            assert_eq!(expiring(kind).trouble(1_100 * DAY_MS - 1).is_none(), short_lived, "{kind:?}");
+            assert_eq!(
+                expiring(kind).trouble(1_100 * DAY_MS - 1).is_none(),
+                short_lived,
+                "{kind:?}"
+            );
             let expired = expiring(kind).trouble(1_100 * DAY_MS).unwrap();
             assert!(expired.contains(consequence), "{expired}");
         }

@@ -122,7 +122,8 @@ impl Certificate {
             Err(_) => (items, None),
         };
         let info = CertInfo::of(&chain[0]).map_err(|error| {
-            let message = format!("the first certificate in {} is malformed: {error}", path.display());
+            let message =
+                format!("the first certificate in {} is malformed: {error}", path.display());
             MaterialError::new(FileRole::Cert, message, "reissue the certificate")
         })?;
         let key = key.unwrap_or(keys?.swap_remove(0));
@@ -170,7 +171,9 @@ impl Certificate {
     /// Returns the certificate for clients, with the OCSP response if that is valid at `now_ms`.
     pub(super) fn certified_key_at(&self, now_ms: u64) -> &Arc<CertifiedKey> {
         match &self.stapled {
-            Some(StapledCertificate { certified_key, status }) if status.is_good(now_ms) => certified_key,
+            Some(StapledCertificate { certified_key, status }) if status.is_good(now_ms) => {
+                certified_key
+            }
             _ => &self.certified_key,
         }
     }
@@ -327,8 +330,7 @@ fn read_keys(path: &Path) -> Result<Vec<PrivateKeyDer<'static>>, MaterialError> 
     if bytes.windows(9).any(|text| text == b"ENCRYPTED") {
         let message =
             format!("the key {display_path} is encrypted, and passphrases are not supported");
-        let hint =
-            "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
+        let hint = "decrypt it with `openssl pkey -in KEY -out NEW`, and let only tidegate read it";
         return Err(MaterialError::new(FileRole::Key, message, hint));
     }
     let items = parse_items(FileRole::Key, path, &bytes)?;
@@ -378,9 +380,14 @@ mod tests {
         let keys = [KeyPair::generate().unwrap().serialize_pem(), key.serialize_pem()].concat();
         fs::write(file("keys.pem"), keys).unwrap();
         for order in [[0, 1, 2], [2, 1, 0], [1, 2, 0], [0, 2, 1]] {
-            fs::write(file("chain.pem"), order.map(|index| certificates[index].pem()).concat()).unwrap();
+            fs::write(file("chain.pem"), order.map(|index| certificates[index].pem()).concat())
+                .unwrap();
             let loaded = load("chain.pem", "keys.pem");
-            assert_eq!(loaded.certified_key().cert, certificates.map(|cert| cert.der().clone()), "{order:?}");
+            assert_eq!(
+                loaded.certified_key().cert,
+                certificates.map(|cert| cert.der().clone()),
+                "{order:?}"
+            );
             assert_eq!(loaded.facts.name(), "own");
         }
 

@@ -44,8 +44,8 @@ pub use plan::{
 pub use renamed::*;
 pub use roots::Roots;
 pub use route::TlsRoute;
-pub use session::Session;
 pub(crate) use session::MAX_RECORD_SIZE;
+pub use session::Session;
 pub use setup_error::SetupError;
 pub use terminate::Terminator;
 pub use tickets::{MOST_TICKET, TICKET_LIFETIME, TicketKeys, TicketSecret, TicketSet};

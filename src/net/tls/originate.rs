@@ -340,7 +340,12 @@ impl ServerCertVerifier for PinnedVerifier {
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &provider().signature_verification_algorithms;
-        verify_tls13_signature_with_raw_key(message, &extract_public_key(cert)?.info, dss, algorithms)
+        verify_tls13_signature_with_raw_key(
+            message,
+            &extract_public_key(cert)?.info,
+            dss,
+            algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -29,21 +29,22 @@ impl PublicKey {
     /// # Errors
     /// The certificate is malformed.
     pub(super) fn from_certificate(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
-        let info = SliceReader::new(SignedData::parse(certificate)?.content)?.sequence(|fields| {
-            // Skip the serial number, which is preceded by the version except in v1 certificates.
-            if fields.tlv_bytes()?.starts_with(&[VERSION_TAG]) {
-                fields.tlv_bytes()?;
-            }
-            // Skip the signature algorithm, issuer, validity and subject.
-            for _ in 0..4 {
-                fields.tlv_bytes()?;
-            }
-            let info = fields.tlv_bytes()?;
-            while !fields.is_finished() {
-                fields.tlv_bytes()?;
-            }
-            Ok::<_, Error>(info)
-        })?;
+        let info =
+            SliceReader::new(SignedData::parse(certificate)?.content)?.sequence(|fields| {
+                // Skip the serial number, which is preceded by the version except in v1 certificates.
+                if fields.tlv_bytes()?.starts_with(&[VERSION_TAG]) {
+                    fields.tlv_bytes()?;
+                }
+                // Skip the signature algorithm, issuer, validity and subject.
+                for _ in 0..4 {
+                    fields.tlv_bytes()?;
+                }
+                let info = fields.tlv_bytes()?;
+                while !fields.is_finished() {
+                    fields.tlv_bytes()?;
+                }
+                Ok::<_, Error>(info)
+            })?;
         let (algorithm, key) = SliceReader::new(info)?.sequence(|parts| {
             let algorithm = AnyRef::decode(parts)?.value();
             Ok::<_, Error>((algorithm, BitStringRef::decode(parts)?.raw_bytes()))
@@ -70,10 +71,13 @@ impl PublicKey {
 
     /// Whether this key signed the CRL.
     pub(super) fn has_signed_crl(&self, list: &CertificateRevocationListDer<'_>) -> bool {
-        let Ok(SignedData { content, algorithm, signature }) = SignedData::parse(list) else { return false };
+        let Ok(SignedData { content, algorithm, signature }) = SignedData::parse(list) else {
+            return false;
+        };
         let supported = provider().signature_verification_algorithms.all.iter().copied();
-        let matching: Vec<_> =
-            supported.filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm).collect();
+        let matching: Vec<_> = supported
+            .filter(|candidate| candidate.signature_alg_id().as_ref() == algorithm)
+            .collect();
         self.has_signed(content, signature, &matching)
     }
 }

@@ -39,7 +39,8 @@ thread_local! {
     static CIPHERTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; CIPHERTEXT_SIZE].into_boxed_slice());
 }
 
-const CIPHERTEXT_SIZE: usize = MAX_WRITE_SIZE + (MAX_WRITE_SIZE / MAX_RECORD_PLAINTEXT + 1) * RECORD_OVERHEAD;
+const CIPHERTEXT_SIZE: usize =
+    MAX_WRITE_SIZE + (MAX_WRITE_SIZE / MAX_RECORD_PLAINTEXT + 1) * RECORD_OVERHEAD;
 
 /// A client or server TLS session.
 pub struct Session {
@@ -141,7 +142,10 @@ impl Session {
     /// Whether there is no pending input: no plaintext, partial record, close_notify or error.
     pub(crate) fn has_no_pending_input(&self) -> bool {
         let no_input = self.unread.is_empty() && self.partial_input.is_empty();
-        no_input && !self.received_close_notify && self.read_error.is_none() && self.deferred_write_error.is_none()
+        no_input
+            && !self.received_close_notify
+            && self.read_error.is_none()
+            && self.deferred_write_error.is_none()
     }
 
     /// Whether all ciphertext has been written to the socket.
@@ -251,7 +255,8 @@ impl Session {
     fn process_buffered(&mut self, stream: &TcpStream) -> io::Result<Stage> {
         let mut bytes = std::mem::take(&mut self.partial_input);
         let mut unread = std::mem::take(&mut self.unread);
-        let result = self.process_records(&mut bytes, stream, &mut |plaintext| unread.extend(plaintext));
+        let result =
+            self.process_records(&mut bytes, stream, &mut |plaintext| unread.extend(plaintext));
         self.unread = unread;
         let (consumed, stage) = result?;
         self.store_partial(&bytes[consumed..]);
@@ -274,12 +279,20 @@ impl Session {
     ) -> io::Result<(usize, Stage)> {
         let (unsent, received_close_notify) = (&mut self.unsent, &mut self.received_close_notify);
         let result = match &mut self.conn {
-            Conn::Server(conn) => {
-                unbuffered::process_records(&mut **conn, bytes, unsent, received_close_notify, on_plaintext)
-            }
-            Conn::Client(conn) => {
-                unbuffered::process_records(&mut **conn, bytes, unsent, received_close_notify, on_plaintext)
-            }
+            Conn::Server(conn) => unbuffered::process_records(
+                &mut **conn,
+                bytes,
+                unsent,
+                received_close_notify,
+                on_plaintext,
+            ),
+            Conn::Client(conn) => unbuffered::process_records(
+                &mut **conn,
+                bytes,
+                unsent,
+                received_close_notify,
+                on_plaintext,
+            ),
         };
         result.map_err(|error| {
             // If the write fails, the peer has disconnected and needs no alert.
@@ -421,12 +434,20 @@ impl Session {
             // rustls keeps offsets into the partial input, so it must be given that input again.
             let (partial_input, unsent) = (&mut self.partial_input, &mut self.unsent);
             let length = match &mut self.conn {
-                Conn::Server(conn) => {
-                    unbuffered::encrypt_outgoing(&mut **conn, partial_input, unsent, outgoing, ciphertext)
-                }
-                Conn::Client(conn) => {
-                    unbuffered::encrypt_outgoing(&mut **conn, partial_input, unsent, outgoing, ciphertext)
-                }
+                Conn::Server(conn) => unbuffered::encrypt_outgoing(
+                    &mut **conn,
+                    partial_input,
+                    unsent,
+                    outgoing,
+                    ciphertext,
+                ),
+                Conn::Client(conn) => unbuffered::encrypt_outgoing(
+                    &mut **conn,
+                    partial_input,
+                    unsent,
+                    outgoing,
+                    ciphertext,
+                ),
             }?;
             self.send(cx, stream, &ciphertext[..length])
         })

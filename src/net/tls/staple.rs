@@ -33,7 +33,8 @@ pub(super) enum OcspVerdict {
 impl OcspStatus {
     /// Whether the status is good and the response is valid at `now_ms`.
     pub(super) fn is_good(&self, now_ms: u64) -> bool {
-        let is_current = self.this_update_ms <= now_ms && self.next_update_ms.is_none_or(|until| now_ms < until);
+        let is_current =
+            self.this_update_ms <= now_ms && self.next_update_ms.is_none_or(|until| now_ms < until);
         self.verdict == OcspVerdict::Good && is_current
     }
 }
@@ -170,7 +171,10 @@ mod tests {
     fn parses_status_and_validity_period() {
         let bytes = response(&[0x0a, 1], GOOD, Some("20300102030405Z"));
         let status = parse_status(&bytes, "0a01").unwrap();
-        assert_eq!((status.this_update_ms, status.next_update_ms), (1_704_067_200_000, Some(1_893_553_445_000)));
+        assert_eq!(
+            (status.this_update_ms, status.next_update_ms),
+            (1_704_067_200_000, Some(1_893_553_445_000))
+        );
         assert!(status.is_good(1_893_553_444_999) && !status.is_good(1_893_553_445_000));
         assert!(!status.is_good(1_704_067_199_999), "the response is not valid before thisUpdate");
         let without_expiry = parse_status(&response(&[1], GOOD, None), "01").unwrap();

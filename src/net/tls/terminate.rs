@@ -173,7 +173,8 @@ impl Terminator {
                 false => Ok(None),
             };
         };
-        let identity = client_verifier::extract_identity(certificate).map_err(Error::InvalidCertificate)?;
+        let identity =
+            client_verifier::extract_identity(certificate).map_err(Error::InvalidCertificate)?;
         Ok(Some(identity))
     }
 }

@@ -52,7 +52,8 @@ fn api_backend(
     if let Some(local_report) = backend.own {
         check_results.insert(node.name.to_string(), api_check_result(&local_report, now));
     }
-    let verdicts = check_results.iter().map(|(name, result)| (name.clone(), result.verdict.clone()));
+    let verdicts =
+        check_results.iter().map(|(name, result)| (name.clone(), result.verdict.clone()));
     let votes = verdicts.collect();
     let name = backend.name.to_string();
     api_types::Backend {

@@ -13,7 +13,8 @@ pub(super) fn view(node: &Node) -> api_types::Bans {
 }
 
 fn entry(entry: BanEntry) -> api_types::Ban {
-    let remaining_seconds = |expires_at: Instant| expires_at.saturating_duration_since(time::now()).as_secs_f64();
+    let remaining_seconds =
+        |expires_at: Instant| expires_at.saturating_duration_since(time::now()).as_secs_f64();
     let left_s = entry.expires_at.map(remaining_seconds);
     let now = time::unix_ms() as f64 / 1000.0;
     api_types::Ban {

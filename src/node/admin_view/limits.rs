@@ -19,7 +19,9 @@ fn rule_limits(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
     let connection_limits =
         rule.limiter.iter().map(|limiter| api_limit(&name, "connections", limiter, rates));
     let request_limits = rule.http.iter().flat_map(|http| http.limits());
-    let request_limits = request_limits.map(|request_limit| api_limit(request_limit.name(), "requests", request_limit.limiter(), rates));
+    let request_limits = request_limits.map(|request_limit| {
+        api_limit(request_limit.name(), "requests", request_limit.limiter(), rates)
+    });
     connection_limits.chain(request_limits).collect()
 }
 

@@ -10,7 +10,8 @@ pub(super) fn view(counts: &RequestCounts) -> api_types::Requests {
     let classes = (1..).map(|class| format!("{class}xx")).zip(counts.by_class);
     let grpc_statuses = GrpcStatus::ALL.map(|status| status.name().to_owned());
     let grpc_statuses = grpc_statuses.into_iter().zip(counts.by_grpc_status);
-    let quantile = |fraction| counts.quantile(fraction).map(|time: Duration| time.as_secs_f64() * 1000.0);
+    let quantile =
+        |fraction| counts.quantile(fraction).map(|time: Duration| time.as_secs_f64() * 1000.0);
     api_types::Requests {
         requests: counts.requests(),
         errors: counts.errors(),

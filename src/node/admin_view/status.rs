@@ -7,9 +7,9 @@ use crate::base::time;
 use crate::cluster::overrides::OverrideValue;
 use crate::cluster::{Cluster, MemberState};
 use crate::net::tls::Expiring;
+use crate::node::backend_overrides::OverrideEntry;
 use crate::node::changes::keys_requiring_restart;
 use crate::node::instance::Node;
-use crate::node::backend_overrides::OverrideEntry;
 use crate::node::pool_group::PoolGroup;
 use crate::upstream::{BackendState, PoolStatus};
 
@@ -60,8 +60,12 @@ fn unserved_rules(node: &Node) -> Vec<api_types::UnservedRule> {
         let pools = group.pools.iter().filter(|(weight, _)| *weight > 0);
         let pools: Vec<_> = pools.map(|(_, pool)| pool.snapshot()).collect();
         // An HTTP rule does not need backends of its own.
-        let has_no_backends = pools.iter().all(|pool| pool.backends.is_empty()) && rule.http.is_some();
-        (!has_no_backends).then(|| api_types::UnservedRule { rule: group.name.to_string(), why: describe_outage(&pools) })
+        let has_no_backends =
+            pools.iter().all(|pool| pool.backends.is_empty()) && rule.http.is_some();
+        (!has_no_backends).then(|| api_types::UnservedRule {
+            rule: group.name.to_string(),
+            why: describe_outage(&pools),
+        })
     });
     entries.collect()
 }
@@ -117,7 +121,9 @@ fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
     let plan = node.boot_plan.cluster.as_ref();
     let is_loopback = plan.is_some_and(|plan| plan.bind.ip().is_loopback());
     let plaintext_until = plan.and_then(|plan| plan.plaintext_until);
-    let plaintext_until = plaintext_until.filter(|plaintext_until| *plaintext_until > time::unix_ms()).map(time::rfc3339);
+    let plaintext_until = plaintext_until
+        .filter(|plaintext_until| *plaintext_until > time::unix_ms())
+        .map(time::rfc3339);
     let advice = match (metrics.key_ids.first(), &plaintext_until) {
         (None, _) if is_loopback => format!("{LOOPBACK_WARNING}, {KEYS_HINT}"),
         (None, _) => format!("{UNAUTHENTICATED_WARNING}; {KEYS_HINT}"),

@@ -29,7 +29,10 @@ impl<'a> Authenticators<'a> {
     }
 
     /// Returns the authenticator for `plan`, reusing one if possible.
-    pub(super) fn get_or_create(&mut self, plan: Option<&Arc<AuthPlan>>) -> Option<Arc<Authenticator>> {
+    pub(super) fn get_or_create(
+        &mut self,
+        plan: Option<&Arc<AuthPlan>>,
+    ) -> Option<Arc<Authenticator>> {
         let plan = plan?;
         let existing = self.new.iter().find(|auth| auth.plan() == plan);
         if let Some(auth) = existing {
@@ -47,7 +50,8 @@ impl<'a> Authenticators<'a> {
     /// Authenticators that use the same auth service share its pool.
     fn pool(&self, plan: &PoolPlan) -> Arc<Pool> {
         let authenticators = self.new.iter().chain(self.old.iter().copied());
-        let existing = authenticators.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
+        let existing =
+            authenticators.filter_map(|auth| auth.pool()).find(|pool| pool.plan() == plan);
         existing.map_or_else(|| start_pool(plan, None, self.deps), Arc::clone)
     }
 }

@@ -56,7 +56,9 @@ impl Node {
             !in_scope(pool) || status.name != *backend && !has_address(status, backend)
         };
         let groups = snapshot.rules.iter().flat_map(|rule| PoolGroup::for_rule(rule));
-        let unserved = groups.filter(|group| group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains));
+        let unserved = groups.filter(|group| {
+            group.has_usable_backend(|_, _| true) && !group.has_usable_backend(remains)
+        });
         unserved.map(|group| group.name.to_string()).collect()
     }
 }
@@ -88,8 +90,14 @@ mod tests {
         assert_eq!(loss_warning(false, true, Some("no space")), None);
         assert_eq!(loss_warning(true, true, None), None);
         let write_failed = loss_warning(true, true, Some("no space")).unwrap();
-        assert!(write_failed.ends_with("cannot write to its `cluster.state_dir`: no space"), "{write_failed}");
+        assert!(
+            write_failed.ends_with("cannot write to its `cluster.state_dir`: no space"),
+            "{write_failed}"
+        );
         let no_state_dir = loss_warning(true, false, None).unwrap();
-        assert!(no_state_dir.ends_with("neither peers nor a `cluster.state_dir`"), "{no_state_dir}");
+        assert!(
+            no_state_dir.ends_with("neither peers nor a `cluster.state_dir`"),
+            "{no_state_dir}"
+        );
     }
 }

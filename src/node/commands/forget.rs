@@ -36,14 +36,19 @@ impl Node {
 }
 
 /// Returns the members that `node` refers to and that are gone. Several can share a name.
-fn select_departed<'a>(members: &'a [MemberView], node: &str) -> Result<Vec<&'a MemberView>, CommandError> {
+fn select_departed<'a>(
+    members: &'a [MemberView],
+    node: &str,
+) -> Result<Vec<&'a MemberView>, CommandError> {
     let matches = |member: &&MemberView| {
         [member.name.to_string(), member.address.to_string(), member.node_id.to_string()]
             .iter()
             .any(|text| text == node)
     };
-    let (live, departed): (Vec<_>, Vec<_>) =
-        members.iter().filter(matches).partition(|member| member.is_local || member.state.is_active());
+    let (live, departed): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(matches)
+        .partition(|member| member.is_local || member.state.is_active());
     match live.first() {
         _ if !departed.is_empty() => Ok(departed),
         Some(member) => Err(CommandError::Conflict(format!(

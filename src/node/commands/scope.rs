@@ -91,7 +91,8 @@ impl<'a> Scope<'a> {
         let rule_pools: Vec<_> =
             all_pools(self.file_plan).filter(|pool| self.matches_rule(&pool.rule.name.0)).collect();
         if let (Some(name), true) = (self.rule, rule_pools.is_empty()) {
-            let available = join_truncated(self.file_plan.rules.iter().map(|rule| rule.name.to_string()));
+            let available =
+                join_truncated(self.file_plan.rules.iter().map(|rule| rule.name.to_string()));
             let problem = format!("unknown rule `{name}`; available: {available}");
             return Err(CommandError::NotFound(problem));
         }
@@ -118,7 +119,8 @@ impl<'a> Scope<'a> {
         }
         match &pools[..] {
             [pool] if self.route.is_none() && has_only_route_backends(pool.rule) => {
-                let rule_pools = all_pools(self.file_plan).filter(|other| other.rule.name == pool.rule.name);
+                let rule_pools =
+                    all_pools(self.file_plan).filter(|other| other.rule.name == pool.rule.name);
                 Err(CommandError::Invalid(format!(
                     "{} has backends only in its routes; select one with `--route`: {}",
                     pool.rule.name,
@@ -194,7 +196,9 @@ fn has_only_route_backends(rule: &RulePlan) -> bool {
 
 /// Lists the routes among `pools` as values for `--route`.
 fn list_routes<'a>(pools: impl Iterator<Item = NamedPool<'a>>) -> String {
-    join_truncated(pools.filter_map(|pool| Some(format!("{} ({})", pool.route_option()?, pool.rule.name))))
+    join_truncated(
+        pools.filter_map(|pool| Some(format!("{} ({})", pool.route_option()?, pool.rule.name))),
+    )
 }
 
 /// Joins `names` with commas, and truncates a long list.
@@ -262,7 +266,8 @@ rules:
             assert_eq!(included.copied().collect::<Vec<_>>(), expected, "{rule:?} {route:?}");
         }
         // A route that is no longer configured.
-        let (removed, other) = (selector(Some("web"), Some("old")), selector(Some("web"), Some("a")));
+        let (removed, other) =
+            (selector(Some("web"), Some("old")), selector(Some("web"), Some("a")));
         assert!(Scope::from_selector(&removed, &file).includes(&"web/old#2".into()));
         assert!(!Scope::from_selector(&other, &file).includes(&"web/old".into()));
     }

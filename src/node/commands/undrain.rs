@@ -44,7 +44,10 @@ pub(super) fn plan_undrain(
             for other in names.addresses(rule, drained).filter(|other| *other != backend) {
                 let pool = backend_overrides::find_pool(file_plan, rule);
                 let configured = pool.and_then(|pool| backend_overrides::find_backend(pool, other));
-                let value = OverrideValue::Drain { fingerprint: backend_overrides::fingerprint(configured), close_connections: cut };
+                let value = OverrideValue::Drain {
+                    fingerprint: backend_overrides::fingerprint(configured),
+                    close_connections: cut,
+                };
                 let single_address = BackendRef { rule: rule.clone(), backend: other.clone() };
                 result.overrides.push((OverrideKey::Drain(single_address), value));
                 result.still_drained.insert(other.to_string());
@@ -81,10 +84,19 @@ mod tests {
         ]);
         let drain = |drained: &&str| {
             let target = BackendRef { rule: "web".into(), backend: endpoint(drained) };
-            let configured = backend_overrides::find_backend(&file_plan.rules[0].pool, &target.backend);
-            let value =
-                OverrideValue::Drain { fingerprint: backend_overrides::fingerprint(configured), close_connections: true };
-            OverrideEntry { target, value, issued_by: String::new(), since_ms: 0, inactive_reason: None }
+            let configured =
+                backend_overrides::find_backend(&file_plan.rules[0].pool, &target.backend);
+            let value = OverrideValue::Drain {
+                fingerprint: backend_overrides::fingerprint(configured),
+                close_connections: true,
+            };
+            OverrideEntry {
+                target,
+                value,
+                issued_by: String::new(),
+                since_ms: 0,
+                inactive_reason: None,
+            }
         };
         let entries = drained.iter().map(drain).collect();
         let result = plan_undrain(&endpoint(backend), entries, &file_plan, &names);
@@ -94,7 +106,10 @@ mod tests {
             OverrideValue::Drain { fingerprint: 0, close_connections: true } => key.to_string(),
             other => panic!("{other:?}"),
         };
-        (result.overrides.iter().map(describe).collect(), Vec::from_iter(result.still_drained).join(" "))
+        (
+            result.overrides.iter().map(describe).collect(),
+            Vec::from_iter(result.still_drained).join(" "),
+        )
     }
 
     #[test]
@@ -102,16 +117,25 @@ mod tests {
         let expected_overrides = |lines: &[&str]| -> Vec<String> {
             lines.iter().map(|line| format!("drain web {line}")).collect()
         };
-        assert_eq!(run_undrain(&["db:1"], "db:1"), (expected_overrides(&["db:1 lifted"]), String::new()));
+        assert_eq!(
+            run_undrain(&["db:1"], "db:1"),
+            (expected_overrides(&["db:1 lifted"]), String::new())
+        );
         assert_eq!(
             run_undrain(&["db:1"], "10.0.0.2:1"),
-            (expected_overrides(&["10.0.0.1:1", "10.0.0.3:1", "db:1 lifted"]), "10.0.0.1:1 10.0.0.3:1".to_owned())
+            (
+                expected_overrides(&["10.0.0.1:1", "10.0.0.3:1", "db:1 lifted"]),
+                "10.0.0.1:1 10.0.0.3:1".to_owned()
+            )
         );
         assert_eq!(
             run_undrain(&["10.0.0.2:1", "10.0.0.9:1"], "db:1"),
             (expected_overrides(&["10.0.0.2:1 lifted"]), String::new())
         );
-        assert_eq!(run_undrain(&["10.0.0.3:1"], "app:1"), (expected_overrides(&["10.0.0.3:1 lifted"]), String::new()));
+        assert_eq!(
+            run_undrain(&["10.0.0.3:1"], "app:1"),
+            (expected_overrides(&["10.0.0.3:1 lifted"]), String::new())
+        );
         assert_eq!(run_undrain(&["10.0.0.2:1"], "10.0.0.1:1"), (Vec::new(), String::new()));
         assert_eq!(
             run_undrain(&["10.0.0.2:1", "db:1"], "10.0.0.2:1").0.last().unwrap(),

@@ -103,7 +103,9 @@ impl FromStr for Cursor {
         for part in rest.into_iter().flat_map(|rest| rest.split('~')) {
             match parse_numbers(part)?[..] {
                 [ring, number] => cursor.positions.push((ring, number)),
-                [ring, unix_ms, hash] => cursor.delivered.push(DeliveredEvent { ring, unix_ms, hash }),
+                [ring, unix_ms, hash] => {
+                    cursor.delivered.push(DeliveredEvent { ring, unix_ms, hash })
+                }
                 _ => return Err(InvalidCursor),
             }
             if cursor.positions.len() > MAX_RINGS || cursor.delivered.len() > MAX_DELIVERED {

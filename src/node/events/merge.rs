@@ -35,12 +35,16 @@ pub(in crate::node) fn merge(
     let mut groups: Vec<EventGroup<'_>> = Vec::new();
     let mut by_subject: HashMap<(&str, &str), Vec<usize>> = HashMap::new();
     for (node, response, event) in all_events {
-        let (already_delivered, released) = (event.number <= response.known, event.number <= response.last);
+        let (already_delivered, released) =
+            (event.number <= response.known, event.number <= response.last);
         let candidates = by_subject.entry((&event.kind, &event.subject)).or_default();
         // A repeat from the same node is a separate event.
         let gap_ms = |index: usize| event.unix_ms - groups[index].first.unix_ms;
         let window_start = candidates.partition_point(|index| gap_ms(*index) > MERGE_WINDOW_MS);
-        let duplicate_of = candidates[window_start..].iter().copied().find(|index| !groups[*index].seen_by.contains(&node));
+        let duplicate_of = candidates[window_start..]
+            .iter()
+            .copied()
+            .find(|index| !groups[*index].seen_by.contains(&node));
         match duplicate_of {
             Some(index) => {
                 groups[index].seen_by.push(node);
@@ -50,13 +54,21 @@ pub(in crate::node) fn merge(
             None => {
                 candidates.push(groups.len());
                 let (ring, seen_by) = (response.ring, vec![node]);
-                groups.push(EventGroup { first: event, ring, seen_by, already_delivered, released });
+                groups.push(EventGroup {
+                    first: event,
+                    ring,
+                    seen_by,
+                    already_delivered,
+                    released,
+                });
             }
         }
     }
 
     groups.retain(|group| {
-        group.released && !group.already_delivered && !delivered_by_absent_node(group, responses, cursor)
+        group.released
+            && !group.already_delivered
+            && !delivered_by_absent_node(group, responses, cursor)
     });
     let delivered = groups.iter().map(|group| DeliveredEvent {
         ring: group.ring,

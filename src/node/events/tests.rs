@@ -1,6 +1,6 @@
 use super::cursor::DeliveredEvent;
 use super::*;
-use crate::admin::api_types::{Event as Shown, Events, NodeResponses, NodeResponse};
+use crate::admin::api_types::{Event as Shown, Events, NodeResponse, NodeResponses};
 use crate::base::events::EventKind;
 use crate::base::time;
 
@@ -195,7 +195,10 @@ fn ring_is_bounded_and_reports_omitted_events() {
     }
     nodes.advance_ms(1000);
     let batch = nodes.read(&mut cursor_text);
-    assert_eq!((batch.events.len(), batch.left_off), (MAX_EVENTS_PER_READ, (total - MAX_EVENTS_PER_READ) as u64));
+    assert_eq!(
+        (batch.events.len(), batch.left_off),
+        (MAX_EVENTS_PER_READ, (total - MAX_EVENTS_PER_READ) as u64)
+    );
     assert_eq!(batch.events.last().unwrap().subject, (total - 1).to_string());
     nodes.emit("n1", ClientBanned, "one more");
     nodes.advance_ms(1000);

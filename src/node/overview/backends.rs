@@ -1,8 +1,8 @@
 //! Per-backend traffic for the overview, read from the counters that the pools already keep.
 
+use crate::admin::overview::aggregate::ReportResponse;
 use crate::admin::overview::history::TrafficCounters;
 use crate::admin::overview::history::backends::PoolCounters;
-use crate::admin::overview::aggregate::ReportResponse;
 use crate::proxy::Rule;
 use crate::upstream::BackendStatus;
 

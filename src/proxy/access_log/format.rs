@@ -15,7 +15,8 @@ use crate::proxy::plan::AccessLogFormat;
 /// Appends the line for `record`, including the newline.
 pub(super) fn write_line(format: AccessLogFormat, record: &Record, out: &mut Vec<u8>) {
     let Record { rule, client, listener, wait, connect, total, up, down, attempts, .. } = record;
-    let [handshake, wait, connect, total] = [record.handshake, *wait, *connect, *total].map(FractionalMillis);
+    let [handshake, wait, connect, total] =
+        [record.handshake, *wait, *connect, *total].map(FractionalMillis);
     let request = record.request.as_deref();
     let reason = request.map_or(record.outcome.reason.label(), |request| request.reason);
     let side = record.outcome.side.label();
@@ -86,7 +87,8 @@ struct JsonRequest<'a>(Option<&'a RequestDetails>);
 impl Display for JsonRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } = details;
+        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } =
+            details;
         let encoding = details.encoding;
         write!(
             f,
@@ -115,7 +117,8 @@ struct TextRequest<'a>(Option<&'a RequestDetails>);
 impl Display for TextRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(details) = self.0 else { return Ok(()) };
-        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } = details;
+        let RequestDetails { strings, version, route, status, first_byte, grpc_status, .. } =
+            details;
         let encoding = details.encoding;
         write!(
             f,

@@ -55,8 +55,11 @@ fn json_line_is_valid_and_has_all_fields() {
         "fault": null, "handshake_ms": 2.5,
     });
     assert_eq!(line, expected);
-    let without_backend = format_line(AccessLogFormat::Json, &sample_record(Reason::NoBackend, None));
-    assert!(serde_json::from_str::<serde_json::Value>(&without_backend).unwrap()["backend"].is_null());
+    let without_backend =
+        format_line(AccessLogFormat::Json, &sample_record(Reason::NoBackend, None));
+    assert!(
+        serde_json::from_str::<serde_json::Value>(&without_backend).unwrap()["backend"].is_null()
+    );
 }
 
 #[test]

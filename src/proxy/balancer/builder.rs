@@ -199,7 +199,8 @@ impl BalancerBuilder {
     }
 
     fn validate_backends(&self) -> Result<(), StartError> {
-        let mut addresses: Vec<_> = self.pool.backends.iter().map(|backend| &backend.address).collect();
+        let mut addresses: Vec<_> =
+            self.pool.backends.iter().map(|backend| &backend.address).collect();
         if addresses.is_empty() {
             return Err(StartError::NoBackend);
         }

@@ -12,7 +12,8 @@ use crate::upstream::PrivateConnections;
 impl Authenticated {
     /// Converts the client of an HTTP rule into an [`HttpClient`] after its handshake.
     pub(super) fn into_http(self, record: &SessionRecord) -> HttpClient {
-        let sends_proxy_headers = record.rule.http.as_ref().is_some_and(|http| http.sends_proxy_header());
+        let sends_proxy_headers =
+            record.rule.http.as_ref().is_some_and(|http| http.sends_proxy_header());
         let protocol = self.protocol();
         // The PROXY header names the protocol of the backend connection, not the client's.
         let alpn_override = (protocol == ClientProtocol::Http2).then_some(&b"http/1.1"[..]);

@@ -12,15 +12,15 @@ use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::pending_close::PendingClose;
 use crate::proxy::session_record::SessionRecord;
 
+use super::client_info::ClientInfo;
 use super::connection_access;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::exchange;
-use super::client_info::ClientInfo;
 use super::filter::RequestContext;
 use super::h2;
 use super::record::RequestRecord;
-use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, follow_reload, readmit, find_replacement};
+use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, find_replacement, follow_reload, readmit};
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
 use super::timer::Timer;
@@ -139,7 +139,8 @@ impl HttpClient {
         accepts_http2: bool,
     ) -> impl Future<Output = Result<NextMessage, Outcome>> {
         let (stream, info) = (&mut self.stream, &self.info);
-        let (mut bytes_seen, mut is_last_request, mut has_rule, mut was_polled) = (0, false, true, false);
+        let (mut bytes_seen, mut is_last_request, mut has_rule, mut was_polled) =
+            (0, false, true, false);
         poll_fn(move |cx| {
             let activity = if bytes_seen == 0 { Activity::Idle } else { Activity::Reading };
             session.report(activity, |_| ());
@@ -171,7 +172,12 @@ impl HttpClient {
                 });
                 match polled {
                     Poll::Pending => break,
-                    Poll::Ready(Ok(Some((_, ReadOutcome::Request(mut request), replacement_rule, snapshot)))) => {
+                    Poll::Ready(Ok(Some((
+                        _,
+                        ReadOutcome::Request(mut request),
+                        replacement_rule,
+                        snapshot,
+                    )))) => {
                         request.set_default_host(|| stream.local_address());
                         if !has_rule {
                             request.is_last = true;
@@ -257,7 +263,11 @@ impl HttpClient {
 }
 
 /// Moves the connection to the rule that serves its last request.
-fn switch_rule(session: &mut SessionRecord, http: &mut Arc<HttpRule>, replacement_rule: Replacement) {
+fn switch_rule(
+    session: &mut SessionRecord,
+    http: &mut Arc<HttpRule>,
+    replacement_rule: Replacement,
+) {
     if !Arc::ptr_eq(&session.rule.stats, &replacement_rule.rule.stats) {
         // Each rule must count the end of every connection that it counts as open.
         let worker = session.listener.worker.index;

@@ -9,18 +9,13 @@ use std::net::IpAddr;
 use crate::proxy::outcome::Reason;
 use crate::proxy::rule::{Rule, Snapshot};
 
-use super::error::ProxyError;
 use super::client_info::ClientInfo;
+use super::error::ProxyError;
 use super::request::Request;
 
 /// Rejects the request with a 403 if `rule` no longer admits the connection, or does not
 /// authorize the client for a redirect or fixed response.
-pub(super) fn enforce(
-    request: &mut Request,
-    info: &ClientInfo,
-    rule: &Rule,
-    snapshot: &Snapshot,
-) {
+pub(super) fn enforce(request: &mut Request, info: &ClientInfo, rule: &Rule, snapshot: &Snapshot) {
     let result =
         check_addresses(request, info.connection.peer, info.proxy.sender(), rule, snapshot)
             .and_then(|()| check_local_response(request, info, rule));

@@ -28,7 +28,8 @@ use crate::upstream::Pool;
 
 use super::error::ProxyError;
 pub(super) use caller::{
-    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest, ReceivedResponse,
+    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest,
+    ReceivedResponse,
 };
 use state::{BackendConnection, Fetch, Step};
 pub(super) use state::{FetchOutcome, RetryPolicy};

@@ -12,14 +12,14 @@ use crate::net::{ByteCounter as _, HeaderVersion, MessageStream};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
-use crate::upstream::{SelectionParams, Lease, ConnectionOwner, Pool, PrivateScope};
+use crate::upstream::{ConnectionOwner, Lease, Pool, PrivateScope, SelectionParams};
 
 use super::bandwidth::ClientBandwidth;
 use super::disposition::Disposition;
 use super::error::{ProxyError, RequestReason};
 use super::fetch::{
-    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchRequest, FetchOutcome,
-    ReceivedResponse, RetryPolicy, fetch,
+    Attempt, BackendPolicy, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchEvent, FetchOutcome,
+    FetchRequest, ReceivedResponse, RetryPolicy, fetch,
 };
 use super::filter::{RequestContext, ResponseSource, sticky_pool};
 use super::respond::{Download, OutgoingResponse, send_response};
@@ -43,7 +43,9 @@ pub(super) async fn forward(
     let result = fetch(pool, &mut proxied, policy).await;
     match (proxied.progress, result) {
         (ResponseProgress::TunnelEnded(disposition), _) => Ok(disposition),
-        (ResponseProgress::Responding(framing), Ok(outcome)) => Ok(proxied.finish(framing, outcome)),
+        (ResponseProgress::Responding(framing), Ok(outcome)) => {
+            Ok(proxied.finish(framing, outcome))
+        }
         (ResponseProgress::Responding(framing), Err(error)) => Ok(proxied.abort(framing, error)),
         (ResponseProgress::Waiting, result) => {
             Err(result.err().unwrap_or(ProxyError::upstream(502, RequestReason::NoResponse)))
@@ -85,20 +87,35 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         let has_connection_auth = request.sends_connection_auth(route, |out| {
             request.write_backend_head(out, route, cx.info.identity(), true);
         });
-        let private_scope = cx.info.private_connections.scope_for(connection_owner(cx), has_connection_auth, || groups.pools());
+        let private_scope = cx.info.private_connections.scope_for(
+            connection_owner(cx),
+            has_connection_auth,
+            || groups.pools(),
+        );
         let limits = [cx.rule.client_pacers.as_ref(), route.parts.client_pacers.as_ref()];
         // A load balancer's own health check uses no client's bandwidth.
         let limits = if cx.session.is_health_check { [None; 2] } else { limits };
         let bandwidth = ClientBandwidth::for_client(limits, request.client.ip());
-        ProxiedRequest { cx, route, groups, private_scope, bandwidth, reloaded: None, progress: ResponseProgress::Waiting }
+        ProxiedRequest {
+            cx,
+            route,
+            groups,
+            private_scope,
+            bandwidth,
+            reloaded: None,
+            progress: ResponseProgress::Waiting,
+        }
     }
 
     /// The pool that has the client's login or sticky session, or else one chosen by weight.
     fn select_pool<'g>(&self, route: &Route, groups: &'g Groups) -> Option<&'g Arc<Pool>> {
-        let login_backend = self.private_scope.as_ref().and_then(|private_scope| private_scope.backend.as_ref());
+        let login_backend =
+            self.private_scope.as_ref().and_then(|private_scope| private_scope.backend.as_ref());
         let binding = self.cx.request.binding.as_ref().filter(|_| groups.pools().len() > 1);
         login_backend
-            .and_then(|backend| groups.pools().find(|pool| pool.contains(backend) && pool.has_available_backend()))
+            .and_then(|backend| {
+                groups.pools().find(|pool| pool.contains(backend) && pool.has_available_backend())
+            })
             .or_else(|| sticky_pool(binding?, route, groups))
             .or_else(|| groups.pick(|bound| self.random_below(bound)))
     }
@@ -144,7 +161,8 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         }
         if outcome.is_request_sent && framing.keep_alive {
             Disposition::KeepAlive(cx.record.ended_at())
-        } else if outcome.is_request_sent && !cx.request.keep_alive && cx.client.can_close_cleanly() {
+        } else if outcome.is_request_sent && !cx.request.keep_alive && cx.client.can_close_cleanly()
+        {
             // The client sends nothing more, so closing immediately cannot discard the response.
             Disposition::Ended(Outcome::new(Reason::Ok, Side::Proxy))
         } else {
@@ -239,12 +257,22 @@ impl Caller for ProxiedRequest<'_, '_> {
         response: ReceivedResponse<'_, '_>,
     ) -> Result<Option<ResponseRemainder>, RequestReason> {
         self.check_upgrade(&response)?;
-        let ReceivedResponse { head, body, received_at, is_paced, is_request_sent, finishes_upload } = response;
+        let ReceivedResponse {
+            head,
+            body,
+            received_at,
+            is_paced,
+            is_request_sent,
+            finishes_upload,
+        } = response;
         // After an early response, the client may or may not send the rest of its body.
         let keep_alive = (is_request_sent || finishes_upload) && self.cx.may_keep_alive();
         let source = ResponseSource::Backend(head);
-        let sent =
-            send_response(task, self.cx, OutgoingResponse { source, body, is_paced, keep_alive, ready_at: received_at })?;
+        let sent = send_response(
+            task,
+            self.cx,
+            OutgoingResponse { source, body, is_paced, keep_alive, ready_at: received_at },
+        )?;
         self.progress = ResponseProgress::Responding(sent.framing);
         let client = &mut *self.cx.client;
         let remainder = match sent.download {
@@ -304,8 +332,12 @@ impl Caller for ProxiedRequest<'_, '_> {
                 self.bind_sticky_session(pool, lease);
             }
             FetchEvent::ConnectFailed(error) => record.record_connect_failure(error),
-            FetchEvent::Waiting { is_request_sent: true } => record.report(Activity::Answering, |_| ()),
-            FetchEvent::Waiting { is_request_sent: false } => record.report(Activity::Relaying, |_| ()),
+            FetchEvent::Waiting { is_request_sent: true } => {
+                record.report(Activity::Answering, |_| ())
+            }
+            FetchEvent::Waiting { is_request_sent: false } => {
+                record.report(Activity::Relaying, |_| ())
+            }
             FetchEvent::Uploaded(0) => {}
             FetchEvent::Uploaded(bytes) => record.moved(bytes, 0),
             FetchEvent::AttemptEnded => record.record_attempt_end(),

@@ -93,8 +93,14 @@ mod tests {
         assert_eq!(final_status(1, 200, Reason::Ok, Side::Client), GrpcStatus::Unknown);
         assert_eq!(final_status(1, 502, Reason::Ok, Side::Client), GrpcStatus::Unavailable);
         assert_eq!(final_status(1, 200, Reason::ClientGone, Side::Client), GrpcStatus::Cancelled);
-        assert_eq!(final_status(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::DeadlineExceeded);
-        assert_eq!(final_status(1, 200, Reason::AnswerTruncated, Side::Upstream), GrpcStatus::Unavailable);
+        assert_eq!(
+            final_status(9, 200, Reason::ClientGone, Side::Client),
+            GrpcStatus::DeadlineExceeded
+        );
+        assert_eq!(
+            final_status(1, 200, Reason::AnswerTruncated, Side::Upstream),
+            GrpcStatus::Unavailable
+        );
         call.set_status(GrpcStatus::NotFound);
         assert_eq!(final_status(9, 200, Reason::ClientGone, Side::Client), GrpcStatus::NotFound);
     }

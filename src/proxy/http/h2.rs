@@ -26,7 +26,9 @@ use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
 
 use super::client_info::ClientInfo;
-use super::reload::{LAST_REQUEST_TIMEOUT, RevocationReason, follow_reload, readmit, find_replacement};
+use super::reload::{
+    LAST_REQUEST_TIMEOUT, RevocationReason, find_replacement, follow_reload, readmit,
+};
 use super::rule::HttpRule;
 use super::timer::Timer;
 use scheduler::Scheduler;
@@ -85,7 +87,8 @@ pub(super) async fn serve(
     let Some((stream, read_ahead)) = stream.into_connection() else {
         return Ok(Outcome::new(Reason::ClientGone, Side::Client));
     };
-    let _http2_guard = session.rule.stats.shard(session.listener.worker.index).track_http2_connection();
+    let _http2_guard =
+        session.rule.stats.shard(session.listener.worker.index).track_http2_connection();
     let link = ClientTransport::new(stream, read_ahead);
     let mut timer = Timer::new(time::now() + http.options.header_timeout);
     // The future and its result are boxed, so that an idle connection has no room for both.
@@ -155,7 +158,8 @@ impl Http2Client<'_> {
         let (mut requests, mut spare_timers) = (Scheduler::new(), Vec::new());
         let mut allowance = FrameBudget::new(time::now());
         let (mut phase, mut is_idle, mut is_window_enlarged) = (Phase::Serving, true, false);
-        let first_request_timeout = self.http.options.header_timeout.max(self.http.options.keep_alive);
+        let first_request_timeout =
+            self.http.options.header_timeout.max(self.http.options.keep_alive);
         // A new timer, because moving the old one would wake every idle connection once more.
         *timer = Timer::new(time::now() + first_request_timeout);
         let waker = requests.waker();
@@ -225,13 +229,20 @@ impl Http2Client<'_> {
                     Poll::Pending => {
                         self.select_rule(link);
                         // After this time, the client must have received the GOAWAY.
-                        let is_past_cutoff = request_cutoff.is_some_and(|cutoff| cutoff <= time::now());
+                        let is_past_cutoff =
+                            request_cutoff.is_some_and(|cutoff| cutoff <= time::now());
                         for mut accepted in new_streams.drain(..) {
                             if is_past_cutoff {
                                 accepted.1.send_reset(h2::Reason::REFUSED_STREAM);
                                 continue;
                             }
-                            requests.push(stream::accept(cx, accepted, &self, link, spare_timers.pop()));
+                            requests.push(stream::accept(
+                                cx,
+                                accepted,
+                                &self,
+                                link,
+                                spare_timers.pop(),
+                            ));
                         }
                     }
                 }
@@ -309,14 +320,20 @@ impl Http2Client<'_> {
     }
 
     /// Records the requests that the `h2` crate rejected itself in this turn.
-    fn record_rejections(&self, link: &ClientTransport, last_accepted_id: &mut u32, accepted_ids: &mut Vec<u32>) {
+    fn record_rejections(
+        &self,
+        link: &ClientTransport,
+        last_accepted_id: &mut u32,
+        accepted_ids: &mut Vec<u32>,
+    ) {
         for (stream_id, rejection) in link.take_rejections() {
             if stream_id > *last_accepted_id && !accepted_ids.contains(&stream_id) {
                 accepted_ids.push(stream_id);
                 stream::record_rejection(self, rejection);
             }
         }
-        *last_accepted_id = std::mem::take(accepted_ids).into_iter().fold(*last_accepted_id, u32::max);
+        *last_accepted_id =
+            std::mem::take(accepted_ids).into_iter().fold(*last_accepted_id, u32::max);
     }
 
     /// Switches to the current version of the rule. Returns `false` if there is none.
@@ -333,12 +350,18 @@ impl Http2Client<'_> {
         }
         self.replaced = true;
         let listener = &self.session.listener;
-        let replacement_rule = find_replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
-        if replacement_rule.as_ref().is_some_and(|replacement_rule| Arc::ptr_eq(&replacement_rule.rule, &self.rule)) {
+        let replacement_rule =
+            find_replacement(&listener.worker.snapshot.load(), listener.address, &self.rule);
+        if replacement_rule
+            .as_ref()
+            .is_some_and(|replacement_rule| Arc::ptr_eq(&replacement_rule.rule, &self.rule))
+        {
             return;
         }
         match link.with_tls_session(|session| readmit(replacement_rule, session)) {
-            Ok(replacement_rule) => (self.rule, self.http) = (replacement_rule.rule, replacement_rule.http),
+            Ok(replacement_rule) => {
+                (self.rule, self.http) = (replacement_rule.rule, replacement_rule.http)
+            }
             Err(revoked) => self.revoked = Some(revoked),
         }
     }
@@ -377,7 +400,8 @@ mod tests {
     /// The `h2` crate also holds three buffers, of 28 KiB in total.
     #[test]
     fn idle_connection_state_is_small() {
-        let (future, connection) = (future_size(serve), size_of::<Connection<ClientTransportIo, Bytes>>());
+        let (future, connection) =
+            (future_size(serve), size_of::<Connection<ClientTransportIo, Bytes>>());
         println!("serve {future}, connection {connection}");
         assert!(future + connection <= 3072, "{future} and {connection} bytes");
     }

@@ -108,16 +108,22 @@ mod tests {
     #[test]
     fn detects_fully_and_partly_shadowed_routes() {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
-        let shadowed_after = |others: &[RouteMatch]| find_shadowed(&[others, slice::from_ref(&target)].concat());
+        let shadowed_after =
+            |others: &[RouteMatch]| find_shadowed(&[others, slice::from_ref(&target)].concat());
         let shadowed = |shadowed_by, route, part: Option<&str>| {
             vec![ShadowedRoute { route, shadowed_by, part: part.map(str::to_owned) }]
         };
         assert_eq!(shadowed_after(&[]), []);
-        assert_eq!(shadowed_after(&[route_match(&[], &["/x", "/y"]), route_match(&["a.example"], &[])]), []);
+        assert_eq!(
+            shadowed_after(&[route_match(&[], &["/x", "/y"]), route_match(&["a.example"], &[])]),
+            []
+        );
         let partial_overlap = route_match(&["A.example."], &["/y/"]);
         assert_eq!(shadowed_after(&[partial_overlap]), shadowed(0, 1, Some("a.example/y")));
-        let halves =
-            [route_match(&["a.example"], &["/y", "/x"]), route_match(&["b.example"], &["/x", "/y"])];
+        let halves = [
+            route_match(&["a.example"], &["/y", "/x"]),
+            route_match(&["b.example"], &["/x", "/y"]),
+        ];
         assert_eq!(shadowed_after(&halves), shadowed(0, 2, None));
         let duplicate_host = route_match(&["a.example", "A.example"], &["/x"]);
         assert_eq!(super::find_shadowed(slice::from_ref(&duplicate_host)), []);

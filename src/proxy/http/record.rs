@@ -13,13 +13,13 @@ use crate::proxy::live_connection::{Activity, LiveConnection};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;
-use crate::upstream::{DialError, AcquiredConnection};
+use crate::upstream::{AcquiredConnection, DialError};
 
 use super::error::RequestReason;
 use super::grpc_call::GrpcCall;
 use super::request::Request;
-use super::route::Route;
 use super::request_strings::RequestStrings;
+use super::route::Route;
 
 /// The timings and the outcome of one request. Dropping it unfinished records that the request was
 /// cut with its connection.
@@ -102,7 +102,10 @@ impl<'c> RequestRecord<'c> {
             log_fields.attempts += acquired.attempts;
         }
         self.connect += acquired.connect_time;
-        self.wait += acquired.acquired_at.duration_since(self.waiting_since).saturating_sub(acquired.connect_time);
+        self.wait += acquired
+            .acquired_at
+            .duration_since(self.waiting_since)
+            .saturating_sub(acquired.connect_time);
     }
 
     pub(super) fn record_connect_failure(&mut self, error: &DialError) {
@@ -115,7 +118,8 @@ impl<'c> RequestRecord<'c> {
         let wait_start = self.waiting_since;
         self.record_attempt_end();
         self.connect += error.connect_time();
-        self.wait += self.waiting_since.duration_since(wait_start).saturating_sub(error.connect_time());
+        self.wait +=
+            self.waiting_since.duration_since(wait_start).saturating_sub(error.connect_time());
     }
 
     /// Starts the wait for the next attempt.
@@ -124,7 +128,12 @@ impl<'c> RequestRecord<'c> {
     }
 
     /// Records the head of the final response. `coding` is set if this node compresses its body.
-    pub(super) fn record_response_start(&mut self, status: u16, at: Instant, coding: Option<ContentEncoding>) {
+    pub(super) fn record_response_start(
+        &mut self,
+        status: u16,
+        at: Instant,
+        coding: Option<ContentEncoding>,
+    ) {
         self.status = status;
         self.first_byte = at.duration_since(self.started_at);
         if let Some(log_fields) = &mut self.log_fields {
@@ -241,7 +250,8 @@ impl Drop for RequestRecord<'_> {
         let cut_reason = || self.session.listener.worker.registry.cut_reason();
         let reason = match std::thread::panicking() {
             true => Reason::Panic,
-            false => cut_reason().map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
+            false => cut_reason()
+                .map_or(Reason::ShutdownCut, |close_reason| Outcome::from(close_reason).reason),
         };
         // An operator disconnected the client, which is not a failure of this node or a backend.
         if self.status == 0 && matches!(reason, Reason::BanCut | Reason::KillCut) {

@@ -91,6 +91,9 @@ mod tests {
         let head = parse_request(bytes, &mut space, &HeadLimits::default()).unwrap().unwrap();
         let strings = RequestStrings::new(&OwnedRequestHead::new(&head, "7", None), head.host);
         assert_eq!([strings.request_id(), strings.method(), strings.host()], ["7", "GET", "c:80"]);
-        assert_eq!([&strings.target(), strings.user_agent(), strings.referer()], ["/a?b=1", "d", "e"]);
+        assert_eq!(
+            [&strings.target(), strings.user_agent(), strings.referer()],
+            ["/a?b=1", "d", "e"]
+        );
     }
 }

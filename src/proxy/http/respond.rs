@@ -15,7 +15,7 @@ use crate::http::message::{Framing, ResponseHead, Version};
 use crate::net::ByteCounter as _;
 
 use super::error::RequestReason;
-use super::filter::{Filter, RequestContext, Response, ResponseSource};
+use super::filter::{RequestContext, Response, ResponseSource};
 use super::record::RequestRecord;
 use super::reply::Reply;
 use super::request::Request;
@@ -40,7 +40,13 @@ pub(super) struct OutgoingResponse<'r, 'b> {
 impl<'r> OutgoingResponse<'r, '_> {
     /// An interim or local response, which has no body to read from a backend.
     pub(super) fn without_body(source: ResponseSource<'r>, keep_alive: bool) -> Self {
-        OutgoingResponse { source, body: BodyStart::None, is_paced: false, keep_alive, ready_at: time::now() }
+        OutgoingResponse {
+            source,
+            body: BodyStart::None,
+            is_paced: false,
+            keep_alive,
+            ready_at: time::now(),
+        }
     }
 }
 
@@ -87,7 +93,7 @@ pub(super) fn send_response(
     let request = &*cx.request;
     let (filters, edits) = match request.route.as_deref() {
         Some(route) => (&*route.filters, &route.response_edits),
-        None => (Filter::UNROUTED, &cx.http.response_edits),
+        None => (&*cx.http.filters.unrouted, &cx.http.response_edits),
     };
     let status = match source {
         ResponseSource::Backend(head) => head.status,

@@ -15,10 +15,10 @@ use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
 use crate::traffic::Authorization;
 use crate::upstream::Pool;
 
-use super::plan_error::HttpPlanError;
-use super::filter::Filter;
+use super::filter::{Filter, FilterSettings};
 use super::identity_headers::IdentityHeaders;
 use super::matches::matches_delimiter;
+use super::plan_error::HttpPlanError;
 use super::reply::FixedResponse;
 use super::sticky::StickySessions;
 pub(super) use edits::{PrefixRewrite, RouteEdits};
@@ -68,6 +68,7 @@ impl Route {
     pub(super) fn new(
         plan: &RoutePlan,
         parts: RouteParts,
+        settings: &FilterSettings,
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
         let (options, pools) = (&plan.options, &parts.pools);
@@ -97,15 +98,19 @@ impl Route {
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
-            filters: Filter::for_route(plan, &parts),
-            prefix: PrefixRewrite::new(plan.strip_prefix.as_deref(), plan.rewrite_prefix.as_deref()),
+            filters: Filter::for_route(plan, &parts, settings),
+            prefix: PrefixRewrite::new(
+                plan.strip_prefix.as_deref(),
+                plan.rewrite_prefix.as_deref(),
+            ),
             sets_authorization: request_edits.edits.writes("Authorization"),
             request_edits,
             trusted_edits,
             response_edits: RouteEdits::new(&plan.response_headers)?,
             authorization: plan.authorization.as_ref().map(Authorization::new),
-            sticky: sticky
-                .map(|(plan, pool)| StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)),
+            sticky: sticky.map(|(plan, pool)| {
+                StickySessions::new(plan, &pool.plan().rule.0, &parts.cookie_keys)
+            }),
             protections: Protection::for_route(plan, &parts.limits),
             matches_delimiter: matches_delimiter(&plan.matches),
             // A connection that starts with a PROXY header is for a single client.

@@ -14,9 +14,10 @@ use crate::proxy::http_plan::{
 };
 use crate::traffic::request_limits::RequestLimit;
 
-use super::plan_error::HttpPlanError;
+use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::{ShadowedRoute, find_shadowed, match_plans};
+use super::plan_error::HttpPlanError;
 use super::route::{Route, RouteEdits, RouteParts};
 
 /// The name under which requests without a route are counted. No route can have it.
@@ -38,6 +39,8 @@ pub struct HttpRule {
     pub(super) fallback: Option<Arc<Route>>,
     /// The edits for responses to requests without a route.
     pub(super) response_edits: RouteEdits,
+    pub(super) filters: RuleFilters,
+    filter_settings: RuleFilterSettings,
     /// The counters for requests without a route. They persist across reloads.
     pub unrouted: Arc<RequestStats>,
 }
@@ -53,6 +56,20 @@ impl HttpRule {
         default_parts: Option<RouteParts>,
         parts: Vec<RouteParts>,
     ) -> Result<HttpRule, HttpPlanError> {
+        HttpRule::with_filter_settings(plan, default_parts, parts, &RuleFilterSettings::default())
+    }
+
+    /// Like [`HttpRule::new`], with the settings that `plan` has no fields for.
+    ///
+    /// # Errors
+    /// The plan has an invalid pattern, template or header edit.
+    #[doc(hidden)]
+    pub fn with_filter_settings(
+        plan: &HttpPlan,
+        default_parts: Option<RouteParts>,
+        parts: Vec<RouteParts>,
+        settings: &RuleFilterSettings,
+    ) -> Result<HttpRule, HttpPlanError> {
         let mut matches = Vec::with_capacity(plan.routes.len());
         for (index, route) in plan.routes.iter().enumerate() {
             matches.extend(match_plans(&route.matches)?.into_iter().map(|plan| (index, plan)));
@@ -60,12 +77,17 @@ impl HttpRule {
         let router = Router::from_indexed(matches.iter().cloned())?;
         let identity_headers = IdentityHeaders::from_plan(plan);
         let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
-        let matches_trusted_header = matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
-        let build =
-            |plan: &RoutePlan, parts| Route::new(plan, parts, &identity_headers).map(Arc::new);
-        let routes = plan.routes.iter().zip(parts).map(|(route, parts)| build(route, parts));
+        let matches_trusted_header =
+            matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
+        let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
+            Route::new(plan, parts, settings, &identity_headers).map(Arc::new)
+        };
+        let routes = plan.routes.iter().zip(parts).enumerate();
+        let routes =
+            routes.map(|(index, (route, parts))| build(route, parts, settings.route(index)));
         let routes = routes.collect::<Result<Vec<_>, _>>()?;
-        let fallback = default_parts.map(|parts| build(&fallback_plan(plan), parts)).transpose()?;
+        let fallback =
+            default_parts.map(|parts| build(&fallback_plan(plan), parts, &settings.rule));
         Ok(HttpRule {
             options: plan.options.clone(),
             trusted_proxies: plan.trusted_proxies.clone(),
@@ -77,10 +99,18 @@ impl HttpRule {
             identity_headers,
             matches_trusted_header,
             routes,
-            fallback,
+            fallback: fallback.transpose()?,
             response_edits: RouteEdits::new(&plan.response_headers)?,
+            filters: RuleFilters::new(plan, settings),
+            filter_settings: settings.clone(),
             unrouted: Arc::default(),
         })
+    }
+
+    /// The settings that the rule was built with, in addition to its plan.
+    #[doc(hidden)]
+    pub fn filter_settings(&self) -> &RuleFilterSettings {
+        &self.filter_settings
     }
 
     /// Validates `route`.
@@ -89,7 +119,8 @@ impl HttpRule {
     /// The route has an invalid pattern, template or header edit.
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
         match_plans(&route.matches)?;
-        Route::new(route, RouteParts::default(), &IdentityHeaders::default()).map(drop)
+        let (parts, settings) = (RouteParts::default(), FilterSettings::default());
+        Route::new(route, parts, &settings, &IdentityHeaders::default()).map(drop)
     }
 
     /// Validates `edits`.

@@ -13,7 +13,7 @@ use crate::http::message::Field;
 use crate::http::sink::FieldSink;
 use crate::http::sticky_cookie::{CookieKeys, CookieNonce, Placement};
 use crate::proxy::http_plan::{CookiePlan, StickyPlan};
-use crate::upstream::{SelectionParams, StickyBackend, Lease};
+use crate::upstream::{Lease, SelectionParams, StickyBackend};
 
 /// Maximum number of cookies decrypted per request. Few hosts have more applications than this.
 const MAX_COOKIES: usize = 16;
@@ -58,7 +58,11 @@ struct ParsedCookie {
 
 impl StickySessions {
     /// `pool_name` is the name of the route's first pool.
-    pub(super) fn new(plan: &StickyPlan, pool_name: &str, keys: &Arc<CookieKeys>) -> StickySessions {
+    pub(super) fn new(
+        plan: &StickyPlan,
+        pool_name: &str,
+        keys: &Arc<CookieKeys>,
+    ) -> StickySessions {
         StickySessions { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(pool_name) }
     }
 
@@ -102,13 +106,22 @@ impl StickySessions {
             let placement = self.keys.read(name, value)?;
             // The cookie may come from a node whose clock is ahead.
             let age = now.abs_diff(placement.issued_at);
-            let backend = StickyBackend { address_hash: placement.address, name_hash: placement.name };
+            let backend =
+                StickyBackend { address_hash: placement.address, name_hash: placement.name };
             let is_route_backend = has_backend(&backend);
             let needs_renewal = ttl > 0 && age >= ttl / 2;
             let is_usable = (is_route_backend || scope == self.scope) && (ttl == 0 || age <= ttl);
-            is_usable.then_some(ParsedCookie { scope, placement, backend, is_route_backend, needs_renewal })
+            is_usable.then_some(ParsedCookie {
+                scope,
+                placement,
+                backend,
+                is_route_backend,
+                needs_renewal,
+            })
         });
-        candidates.max_by_key(|found| (found.is_route_backend, found.placement.issued_at, found.placement.address))
+        candidates.max_by_key(|found| {
+            (found.is_route_backend, found.placement.issued_at, found.placement.address)
+        })
     }
 
     /// Whether the cookie called `name` is withheld from the backend, because `binding` was read from
@@ -156,9 +169,10 @@ impl Binding {
     pub(super) fn apply<'a>(&'a self, choice: SelectionParams<'a>) -> SelectionParams<'a> {
         match self {
             Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
-            Binding::Cookie(cookie) => {
-                SelectionParams { sticky: cookie.current.as_ref().map(|found| &found.backend), ..choice }
-            }
+            Binding::Cookie(cookie) => SelectionParams {
+                sticky: cookie.current.as_ref().map(|found| &found.backend),
+                ..choice
+            },
         }
     }
 
@@ -181,11 +195,14 @@ impl Binding {
         let group = group.or(matching_cookie.map(|found| found.placement.group)).unwrap_or(0);
         // The cookie of a draining backend is not renewed, but stays valid until it expires.
         let may_renew = lease.accepts_new_clients();
-        let is_unchanged =
-            matching_cookie.is_some_and(|found| found.placement.group == group && !(found.needs_renewal && may_renew));
+        let is_unchanged = matching_cookie.is_some_and(|found| {
+            found.placement.group == group && !(found.needs_renewal && may_renew)
+        });
         cookie.next = (!is_unchanged).then(|| {
             let StickyBackend { address_hash: address, name_hash: name } = lease.sticky_backend();
-            let since = matching_cookie.filter(|_| !may_renew).map_or(cookie.now, |found| found.placement.issued_at);
+            let since = matching_cookie
+                .filter(|_| !may_renew)
+                .map_or(cookie.now, |found| found.placement.issued_at);
             Placement { address, name, group, issued_at: since }
         });
     }

@@ -43,13 +43,19 @@ impl Timeouts {
     pub(super) fn expired_reason(&self, now: Instant) -> Option<Reason> {
         self.deadline().filter(|deadline| *deadline <= now)?;
         Some(match self.grpc {
-            Some(timeout) if self.started_at + timeout.min(NO_TIMEOUT) <= now => Reason::GrpcTimeout,
+            Some(timeout) if self.started_at + timeout.min(NO_TIMEOUT) <= now => {
+                Reason::GrpcTimeout
+            }
             _ => Reason::RequestTimeout,
         })
     }
 
     /// The reason for a timeout at `now`: the request's expired deadline, or else `default_reason`.
-    pub(super) fn timeout_reason(&self, now: Instant, default_reason: impl Into<RequestReason>) -> RequestReason {
+    pub(super) fn timeout_reason(
+        &self,
+        now: Instant,
+        default_reason: impl Into<RequestReason>,
+    ) -> RequestReason {
         self.expired_reason(now).map_or(default_reason.into(), RequestReason::from)
     }
 
@@ -65,7 +71,8 @@ impl Timeouts {
 
     /// The deadline of a wait of `timeout` from `start`, capped at the request's deadline.
     pub(super) fn deadline_after(&self, start: Instant, timeout: Duration) -> Instant {
-        let wait_deadline = start + if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };
+        let wait_deadline =
+            start + if timeout.is_zero() { NO_TIMEOUT } else { timeout.min(NO_TIMEOUT) };
         self.deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline))
     }
 
@@ -84,7 +91,8 @@ mod tests {
     #[test]
     fn earliest_deadline_determines_timeout_reason() {
         let (started_at, seconds) = (Instant::now(), Duration::from_secs);
-        let plain = Timeouts { request: seconds(5), idle: seconds(1), ..Timeouts::none(started_at) };
+        let plain =
+            Timeouts { request: seconds(5), idle: seconds(1), ..Timeouts::none(started_at) };
         let grpc_call = Timeouts { grpc: Some(seconds(2)), ..plain };
         assert_eq!(plain.expired_reason(started_at + seconds(2)), None);
         assert_eq!(plain.expired_reason(started_at + seconds(5)), Some(Reason::RequestTimeout));

@@ -29,7 +29,10 @@ pub(in crate::proxy) const CLIENT_DISCONNECTED: Outcome =
 
 /// Returns the limiter's decision. A strict limiter may first query another node, which takes
 /// milliseconds.
-pub(in crate::proxy) async fn check_rate_limit(limiter: &Limiter, client: LimitSubject<'_>) -> Decision {
+pub(in crate::proxy) async fn check_rate_limit(
+    limiter: &Limiter,
+    client: LimitSubject<'_>,
+) -> Decision {
     match limiter.admit(client, time::now()) {
         Decision::Ask(query) => {
             let reply = limiter.asker().ask(query).await;
@@ -171,7 +174,11 @@ pub(in crate::proxy) async fn apply_limit_action(
 }
 
 /// Like [`wait_for_token`], but follows reloads that change or remove the rule's limit.
-async fn wait_across_reloads(limited: RateLimitedClient<'_>, record: &SessionRecord, deadline: Instant) -> bool {
+async fn wait_across_reloads(
+    limited: RateLimitedClient<'_>,
+    record: &SessionRecord,
+    deadline: Instant,
+) -> bool {
     let (client, mut retry_after) = (limited.client, limited.retry_after);
     let mut limiter = Arc::clone(limited.limiter);
     loop {
@@ -181,7 +188,9 @@ async fn wait_across_reloads(limited: RateLimitedClient<'_>, record: &SessionRec
             new_limiter = wait_for_new_limiter(record, &limiter) => new_limiter,
         };
         let Some(new_limiter) = new_limiter else { return true };
-        let Decision::Refuse { retry_after: next_retry_after } = check_rate_limit(&new_limiter, client).await else {
+        let Decision::Refuse { retry_after: next_retry_after } =
+            check_rate_limit(&new_limiter, client).await
+        else {
             return true;
         };
         (limiter, retry_after) = (new_limiter, next_retry_after);
@@ -189,7 +198,10 @@ async fn wait_across_reloads(limited: RateLimitedClient<'_>, record: &SessionRec
 }
 
 /// Resolves to the rule's new limiter, if any, once a reload replaces `limiter`.
-async fn wait_for_new_limiter(record: &SessionRecord, limiter: &Arc<Limiter>) -> Option<Arc<Limiter>> {
+async fn wait_for_new_limiter(
+    record: &SessionRecord,
+    limiter: &Arc<Limiter>,
+) -> Option<Arc<Limiter>> {
     loop {
         // Subscribe before reading the rule, so that no reload is missed.
         let reloaded = record.listener.worker.reloaded.notified();
@@ -247,7 +259,11 @@ pub(in crate::proxy) async fn request_permit(
 }
 
 /// Records the rejection of `client`, if `reason` comes from `caps` or their queue.
-pub(in crate::proxy) fn record_cap_rejection(caps: &ConnectionCaps, client: IpAddr, reason: Reason) {
+pub(in crate::proxy) fn record_cap_rejection(
+    caps: &ConnectionCaps,
+    client: IpAddr,
+    reason: Reason,
+) {
     let cap = match reason {
         Reason::ClientCap => CapReached::PerClient,
         Reason::RuleCap | Reason::QueueFull | Reason::QueueTimeout => CapReached::Total,

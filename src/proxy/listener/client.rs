@@ -115,17 +115,22 @@ impl Peer {
         Box::pin(self.read_proxy_header(record)).await
     }
 
-    async fn read_proxy_header(mut self, record: &mut SessionRecord) -> Result<Client, PendingClose> {
+    async fn read_proxy_header(
+        mut self,
+        record: &mut SessionRecord,
+    ) -> Result<Client, PendingClose> {
         let ip = record.client.ip();
         let trusted = record.rule.plan.proxy_from.iter().flatten().any(|net| net.contains(&ip));
         if !trusted {
             return Err(self.0.reject(Outcome::new(Reason::ProxyUntrusted, Side::Client)));
         }
         let mut peeked = Vec::new();
-        let header_timeout = record.rule.tls.as_ref().map_or(PROXY_HEADER_TIMEOUT, |tls| tls.handshake_timeout);
+        let header_timeout =
+            record.rule.tls.as_ref().map_or(PROXY_HEADER_TIMEOUT, |tls| tls.handshake_timeout);
         let eviction = EvictionNotice::for_slot(self.0.handshake.as_ref());
         let started_at = record.age();
-        let read = handshake::read_proxy_header(&mut self.0.stream, &mut peeked, header_timeout, eviction);
+        let read =
+            handshake::read_proxy_header(&mut self.0.stream, &mut peeked, header_timeout, eviction);
         let read = record.with_activity(Activity::Handshake, pin!(read)).await;
         record.add_handshake_time(started_at);
         let header = match read {
@@ -199,14 +204,16 @@ impl Client {
         if let Some(limiter) = &rule.limiter
             && rule.http.is_none()
             && limiter.plan().key != LimitKey::Identity
-            && let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, ip.into()).await
+            && let Decision::Refuse { retry_after } =
+                admission::check_rate_limit(limiter, ip.into()).await
         {
             let received = self.received(rule.tls.is_some());
             let Accepted { stream, handshake } = &mut self.peer.0;
             let (watch, client) = (ClientWatch::new(stream, received), ip.into());
             let limited = RateLimitedClient { limiter, client, retry_after };
             let waiting = admission::apply_limit_action(limited, record, handshake, watch);
-            if let Err((mode, outcome)) = record.with_activity(Activity::Waiting, Box::pin(waiting)).await
+            if let Err((mode, outcome)) =
+                record.with_activity(Activity::Waiting, Box::pin(waiting)).await
             {
                 return Err(PendingClose::new(self.peer.0.stream, mode, outcome));
             }
@@ -231,7 +238,10 @@ impl Admitted {
         Box::pin(self.tls_handshake(record)).await
     }
 
-    async fn tls_handshake(mut self, record: &mut SessionRecord) -> Result<Authenticated, PendingClose> {
+    async fn tls_handshake(
+        mut self,
+        record: &mut SessionRecord,
+    ) -> Result<Authenticated, PendingClose> {
         let rule = Arc::clone(&record.rule);
         let Some(tls) = &rule.tls else {
             return Ok(Authenticated { admitted: self, client_tls: None });
@@ -286,7 +296,8 @@ impl Authenticated {
         record: &SessionRecord,
     ) -> Result<Authenticated, PendingClose> {
         let subject = LimitSubject { address: record.client.ip(), identity: record.identity() };
-        let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, subject).await else {
+        let Decision::Refuse { retry_after } = admission::check_rate_limit(limiter, subject).await
+        else {
             return Ok(self);
         };
         let received = self.received();

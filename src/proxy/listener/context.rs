@@ -106,7 +106,9 @@ impl HandshakeSlot {
     /// Tracks the slot's client as silent from `now` until the notice is dropped.
     fn track_silence(&self, now: Instant) -> EvictionNotice {
         let mut silent_clients = self.0.silent_clients.lock();
-        if silent_clients.len() >= MAX_STALE_ENTRIES + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize {
+        if silent_clients.len()
+            >= MAX_STALE_ENTRIES + 2 * self.0.handshakes.load(Ordering::Relaxed) as usize
+        {
             silent_clients.retain(|client| !client.evict.is_closed());
         }
         let (evict, evicted) = oneshot::channel();

@@ -198,7 +198,10 @@ async fn terminate_tls(
 /// Sends the alert for a passthrough client without a route. `server_name_matched` means that the
 /// SNI name matched a route but none of the ALPN protocols did.
 pub(super) fn send_no_route_alert(stream: &TcpStream, server_name_matched: bool) {
-    send_alert(stream, if server_name_matched { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME });
+    send_alert(
+        stream,
+        if server_name_matched { NO_APPLICATION_PROTOCOL } else { UNRECOGNIZED_NAME },
+    );
 }
 
 fn send_alert(stream: &TcpStream, description: u8) {

@@ -8,7 +8,7 @@ use std::task::Waker;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{MAX_SCAN_SLOTS, CUT_MARKER, ConnectionRegistry, Slots, Survey, VACANT_MARKER};
+use super::{CUT_MARKER, ConnectionRegistry, MAX_SCAN_SLOTS, Slots, Survey, VACANT_MARKER};
 
 /// Maximum number of sessions woken per round.
 const MAX_WAKEUPS_PER_ROUND: usize = 1024;
@@ -28,13 +28,19 @@ pub(super) struct Round {
 
 impl ConnectionRegistry {
     /// Queries all open sessions that may match. Returns how many were not reached by `deadline`.
-    pub(in crate::proxy) async fn run_survey(&self, survey: &Arc<Survey>, deadline: Instant) -> u64 {
+    pub(in crate::proxy) async fn run_survey(
+        &self,
+        survey: &Arc<Survey>,
+        deadline: Instant,
+    ) -> u64 {
         let Ok(_survey_guard) = timeout_at(deadline, self.survey_lock.lock()).await else {
             return self.slots.lock().count_candidates(survey, 0);
         };
         let _round_guard = RoundGuard(self);
         let mut start = 0;
-        while let Some(RoundWakeups { next_slot, wakers, completed }) = self.start_round(survey, start) {
+        while let Some(RoundWakeups { next_slot, wakers, completed }) =
+            self.start_round(survey, start)
+        {
             if !wakers.is_empty() {
                 self.advance_generation();
             }
@@ -72,7 +78,8 @@ impl ConnectionRegistry {
         let (done, completed) = oneshot::channel();
         if pending_count > 0 {
             let survey = Arc::clone(survey);
-            slots.round = Some(Round { survey, first_slot: start, pending, pending_count, _done: done });
+            slots.round =
+                Some(Round { survey, first_slot: start, pending, pending_count, _done: done });
         }
         Some(RoundWakeups { next_slot, wakers, completed })
     }
@@ -114,7 +121,9 @@ impl Slots {
         if survey.is_some_and(|survey| !Arc::ptr_eq(survey, &round.survey)) {
             return;
         }
-        let is_pending = (slot as usize).checked_sub(round.first_slot).and_then(|offset| round.pending.get_mut(offset));
+        let is_pending = (slot as usize)
+            .checked_sub(round.first_slot)
+            .and_then(|offset| round.pending.get_mut(offset));
         if is_pending.is_some_and(std::mem::take) {
             round.pending_count -= 1;
             if round.pending_count == 0 {
@@ -167,7 +176,9 @@ mod tests {
             let reporting = poll_fn(|_| {
                 polls.fetch_add(1, Relaxed);
                 if registry.is_report_requested() {
-                    registry.update_report(|report| *report = Some(LiveConnection::sample(slot, client)));
+                    registry.update_report(|report| {
+                        *report = Some(LiveConnection::sample(slot, client))
+                    });
                 }
                 Poll::<()>::Pending
             });
@@ -199,12 +210,14 @@ mod tests {
         // Another connection on the worker that is always runnable.
         let max_polls_between_yields = Arc::new(AtomicUsize::new(0));
         let busy_task = tokio::spawn({
-            let (polls, max_polls_between_yields) = (Arc::clone(&polls), Arc::clone(&max_polls_between_yields));
+            let (polls, max_polls_between_yields) =
+                (Arc::clone(&polls), Arc::clone(&max_polls_between_yields));
             async move {
                 loop {
                     let polls_before = polls.load(Relaxed);
                     tokio::task::yield_now().await;
-                    max_polls_between_yields.fetch_max(polls.load(Relaxed).saturating_sub(polls_before), Relaxed);
+                    max_polls_between_yields
+                        .fetch_max(polls.load(Relaxed).saturating_sub(polls_before), Relaxed);
                 }
             }
         });
@@ -212,8 +225,15 @@ mod tests {
         assert_eq!(registry.run_survey(&survey, generous_deadline()).await, 0);
         let result = survey.finish(0);
         assert_eq!((result.matched, result.connections.len()), (SESSION_COUNT.into(), 10));
-        assert_eq!(polls.swap(0, Relaxed), SESSION_COUNT as usize, "a session was polled more than once");
-        assert!((1..2 * MAX_WAKEUPS_PER_ROUND).contains(&max_polls_between_yields.load(Relaxed)), "{max_polls_between_yields:?}");
+        assert_eq!(
+            polls.swap(0, Relaxed),
+            SESSION_COUNT as usize,
+            "a session was polled more than once"
+        );
+        assert!(
+            (1..2 * MAX_WAKEUPS_PER_ROUND).contains(&max_polls_between_yields.load(Relaxed)),
+            "{max_polls_between_yields:?}"
+        );
 
         // Filtering by client wakes only that client's sessions.
         let survey = list_survey("10.0.0.7/32");
@@ -271,7 +291,8 @@ mod tests {
         let mut first_session = Box::pin(first_session.run_until_closed(first.as_mut()));
         let mut second_session = Box::pin(second_session.run_until_closed(second.as_mut()));
         assert!(
-            first_session.poll_unpin(&mut noop_cx).is_pending() && second_session.poll_unpin(&mut noop_cx).is_pending()
+            first_session.poll_unpin(&mut noop_cx).is_pending()
+                && second_session.poll_unpin(&mut noop_cx).is_pending()
         );
 
         let deadline = Instant::now() + Duration::from_secs(1);

@@ -59,7 +59,11 @@ impl Authenticated {
                     }
                     _ => Duration::ZERO,
                 };
-                record.set_phase_times(age_before_dial, dial_time.saturating_sub(connect_time), connect_time);
+                record.set_phase_times(
+                    age_before_dial,
+                    dial_time.saturating_sub(connect_time),
+                    connect_time,
+                );
                 if matches!(error, DialError::NotAllowed) {
                     return Err(self.reject_without_backend(record));
                 }
@@ -69,7 +73,10 @@ impl Authenticated {
     }
 
     /// Dials under the connection's rule, and under its replacement after a reload.
-    async fn dial_across_reloads(&self, record: &mut SessionRecord) -> Result<Dialed, WaitingDialError> {
+    async fn dial_across_reloads(
+        &self,
+        record: &mut SessionRecord,
+    ) -> Result<Dialed, WaitingDialError> {
         let client = &self.admitted.client;
         let is_plain_tcp = self.client_tls.is_none()
             && client.peeked.is_empty()
@@ -82,11 +89,17 @@ impl Authenticated {
             record.with_activity(Activity::Waiting, pin!(dialing)).await
         } else if record.is_health_check {
             // A health check may disconnect right after its PROXY header.
-            let dialing = self.client_watch().run_until_disconnect(self.dial_allowed_backends(record, None));
+            let dialing =
+                self.client_watch().run_until_disconnect(self.dial_allowed_backends(record, None));
             let dialed = record.with_activity(Activity::Waiting, Box::pin(dialing)).await;
             dialed.unwrap_or(Err(WaitingDialError::ClientGone))
         } else {
-            record.with_activity(Activity::Waiting, Box::pin(self.dial_allowed_backends(record, None))).await
+            record
+                .with_activity(
+                    Activity::Waiting,
+                    Box::pin(self.dial_allowed_backends(record, None)),
+                )
+                .await
         };
         match dialed {
             Err(WaitingDialError::PoolReplaced(entry)) => {
@@ -132,7 +145,8 @@ impl Authenticated {
         let has_routes = rule.tls.as_ref().is_some_and(|tls| !tls.routes.is_empty());
         let dialed: Result<_, WaitingDialError> = if has_routes || rule.authorization.is_some() {
             let route = self.route(record);
-            let is_allowed = |name: &Endpoint, address| self.may_use_backend(record, route, name, address);
+            let is_allowed =
+                |name: &Endpoint, address| self.may_use_backend(record, route, name, address);
             rule.pool.dial_waiting(client.address, Some(&is_allowed), preamble, waiting).await
         } else {
             rule.pool.dial_waiting(client.address, None, preamble, waiting).await

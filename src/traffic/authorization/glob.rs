@@ -50,7 +50,9 @@ mod tests {
             ([b'*', rest @ ..], _) => {
                 (0..=text.len()).any(|skip| reference_matches(rest, &text[skip..]))
             }
-            ([pattern_byte, rest @ ..], [text_byte, text_rest @ ..]) => pattern_byte == text_byte && reference_matches(rest, text_rest),
+            ([pattern_byte, rest @ ..], [text_byte, text_rest @ ..]) => {
+                pattern_byte == text_byte && reference_matches(rest, text_rest)
+            }
             _ => false,
         }
     }

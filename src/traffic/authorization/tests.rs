@@ -27,7 +27,8 @@ fn decide(
     let address = "10.0.0.1:80".parse().unwrap();
     let decision =
         authorization.judge(identity, Destination { name: &backend, address, route: Some("*.db") });
-    let index = decision.rule.map(|rule| rules.iter().position(|candidate| candidate == rule).unwrap());
+    let index =
+        decision.rule.map(|rule| rules.iter().position(|candidate| candidate == rule).unwrap());
     (decision.permission, index)
 }
 
@@ -79,7 +80,10 @@ fn any_name_in_the_certificate_can_match() {
 #[test]
 fn whitespace_around_a_common_name_is_ignored() {
     for name in ["client.a", " client.a", "client.a "] {
-        assert_eq!(decide(Allow, &[rule("client.a", Deny, None)], Some(&with_common_name(name))).0, Deny);
+        assert_eq!(
+            decide(Allow, &[rule("client.a", Deny, None)], Some(&with_common_name(name))).0,
+            Deny
+        );
     }
 }
 
@@ -147,7 +151,8 @@ fn only_dns_names_are_case_insensitive() {
         let destination =
             Destination { name: &name, address: "127.0.0.1:1".parse().unwrap(), route: None };
         let authorization = Authorization::new(&plan);
-        let denied = authorization.judge(Some(identity), destination).permission == Permission::Deny;
+        let denied =
+            authorization.judge(Some(identity), destination).permission == Permission::Deny;
         assert_eq!(denied, matches, "{pattern}");
     }
 }

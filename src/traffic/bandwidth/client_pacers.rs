@@ -144,7 +144,12 @@ impl ClientPacers {
     }
 
     /// Makes the limits cluster-wide. `rule` is the rule's ID, and `salt` is used to hash keys.
-    pub fn with_shared(mut self, shared_pacers: &Arc<SharedPacers>, rule: LimitId, salt: u64) -> Self {
+    pub fn with_shared(
+        mut self,
+        shared_pacers: &Arc<SharedPacers>,
+        rule: LimitId,
+        salt: u64,
+    ) -> Self {
         self.shared = Some((Arc::clone(shared_pacers), rule, salt));
         self
     }
@@ -315,7 +320,8 @@ mod tests {
     #[test]
     fn list_of_throttled_clients_is_bounded() {
         let (pacers, now) = (pacers(), now());
-        let pacer_for = |host: u32| pacers.for_address(IpAddr::V4((0x0a00_0000 + host).into()), now);
+        let pacer_for =
+            |host: u32| pacers.for_address(IpAddr::V4((0x0a00_0000 + host).into()), now);
         let clients: Vec<_> = (0..1500).map(pacer_for).collect();
         for client in &clients[..1200] {
             client.upload().unwrap().charge(1000, now);
@@ -334,7 +340,8 @@ mod tests {
             let address = IpAddr::V4((0x0a00_0000 + host).into());
             pacers.for_address(address, now).upload().unwrap().charge(1000, now);
         }
-        let entry_count = || pacers.clients.iter().map(|shard| shard.lock().clients.len()).sum::<usize>();
+        let entry_count =
+            || pacers.clients.iter().map(|shard| shard.lock().clients.len()).sum::<usize>();
         assert_eq!(entry_count(), 1000);
         for host in 0..2000_u32 {
             drop(pacers.for_address(IpAddr::V4((0x0b00_0000 + host).into()), later));

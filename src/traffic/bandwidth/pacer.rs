@@ -43,7 +43,7 @@ struct ClusterState {
 
 impl fmt::Debug for ClusterState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared").field("key", &self.key).finish_non_exhaustive()
+        f.debug_struct("ClusterState").field("key", &self.key).finish_non_exhaustive()
     }
 }
 
@@ -132,10 +132,9 @@ impl Pacer {
         let earliest = now.saturating_sub(MAX_CREDIT.as_nanos() as u64);
         let add_cost = |paid_at: u64| paid_at.max(earliest).saturating_add(cost);
         let previous =
-            match self
-                .paid_at
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |paid_at| Some(add_cost(paid_at)))
-            {
+            match self.paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |paid_at| {
+                Some(add_cost(paid_at))
+            }) {
                 Ok(previous) | Err(previous) => previous,
             };
         Duration::from_nanos(add_cost(previous).saturating_sub(now))
@@ -173,7 +172,12 @@ mod tests {
 
     /// Simulates `readers` that share a pacer for `duration`, with maximum-size reads and timers
     /// that fire `timer_delay` late. Returns the bytes transferred.
-    fn simulate_transfer(rate: u64, readers: usize, duration: Duration, timer_delay: Duration) -> u64 {
+    fn simulate_transfer(
+        rate: u64,
+        readers: usize,
+        duration: Duration,
+        timer_delay: Duration,
+    ) -> u64 {
         let start = time::now();
         let pacer = pacer(rate, start);
         let mut next_read = vec![start; readers];
@@ -197,10 +201,12 @@ mod tests {
         for rate in [64 * KIB, 512 * KIB, 10 * MIB, 100 * MIB, 1024 * MIB] {
             for (readers, timer_delay) in [(1, 0), (1, 1_500), (4, 1_500), (50, 3_000)] {
                 let timer_delay = Duration::from_micros(timer_delay);
-                let share = simulate_transfer(rate, readers, duration, timer_delay) as f64 / (5 * rate) as f64;
-                // Each reader's first read is not delayed, so allow one extra quantum per reader.
-                let first_read_allowance = (readers as u64 * pacer(rate, time::now()).quantum() as u64) as f64
+                let share = simulate_transfer(rate, readers, duration, timer_delay) as f64
                     / (5 * rate) as f64;
+                // Each reader's first read is not delayed, so allow one extra quantum per reader.
+                let first_read_allowance =
+                    (readers as u64 * pacer(rate, time::now()).quantum() as u64) as f64
+                        / (5 * rate) as f64;
                 assert!(
                     (0.95..1.05 + first_read_allowance).contains(&share),
                     "{rate} B/s, {readers} readers: {share}"

@@ -132,7 +132,8 @@ impl PacerControl for SharedPacers {
             sampler.tracked.insert(key, TrackedPacer { pacer, last_reply: now });
         }
         let elapsed = sampler.sampled_at.replace(now).map(|at| now.saturating_duration_since(at));
-        let Some(seconds) = elapsed.map(|elapsed| elapsed.as_secs_f64()).filter(|s| *s > 0.0) else {
+        let Some(seconds) = elapsed.map(|elapsed| elapsed.as_secs_f64()).filter(|s| *s > 0.0)
+        else {
             return;
         };
         sampler.tracked.retain(|key, tracked| {
@@ -153,7 +154,12 @@ impl PacerControl for SharedPacers {
                 pacer.set_rate(self.equal_share(rate));
             }
             let is_saturated = throughput >= pacer.current_rate() as f64 * SATURATION;
-            out.push(BandwidthDemand { key: *key, rate, moved: throughput as u64, hungry: is_saturated });
+            out.push(BandwidthDemand {
+                key: *key,
+                rate,
+                moved: throughput as u64,
+                hungry: is_saturated,
+            });
             true
         });
     }

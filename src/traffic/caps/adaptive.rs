@@ -46,8 +46,11 @@ impl AdaptiveCap {
     /// `remote_in_flight` are the in-flight requests of this node and of other nodes. Returns
     /// whether the limit increased.
     pub fn end(&self, now: Instant, ending: Ending, in_flight: u32, remote_in_flight: u32) -> bool {
-        let load =
-            RequestCounts { started: self.started.load(Ordering::Relaxed), in_flight, remote_in_flight };
+        let load = RequestCounts {
+            started: self.started.load(Ordering::Relaxed),
+            in_flight,
+            remote_in_flight,
+        };
         let mut gradient = self.gradient.lock();
         gradient.record_completion(now, ending, load) && self.publish(&gradient)
     }

@@ -154,7 +154,8 @@ impl Gradient {
     /// probe together.
     pub(super) fn new(max: u32, now: Instant, phase: Duration) -> Self {
         // Round numbers only need to agree modulo the longest probe interval.
-        let phase = phase.as_nanos() % (ROUND_DURATION.as_nanos() * u128::from(LONG_PROBE_INTERVAL));
+        let phase =
+            phase.as_nanos() % (ROUND_DURATION.as_nanos() * u128::from(LONG_PROBE_INTERVAL));
         let phase = Duration::from_nanos(phase as u64);
         Gradient {
             max: max.into(),
@@ -180,10 +181,17 @@ impl Gradient {
 
     /// Records that a response has started or a request has ended without one. Returns whether the
     /// limit may have changed.
-    pub(super) fn record_completion(&mut self, now: Instant, mut ending: Ending, counts: RequestCounts) -> bool {
+    pub(super) fn record_completion(
+        &mut self,
+        now: Instant,
+        mut ending: Ending,
+        counts: RequestCounts,
+    ) -> bool {
         let RequestCounts { started, in_flight, remote_in_flight } = counts;
         // A request that was abandoned within the acceptable latency carries no information.
-        if ending.tells == Tells::AtLeast && ending.took.as_secs_f64() * 1e6 < self.acceptable_latency() {
+        if ending.tells == Tells::AtLeast
+            && ending.took.as_secs_f64() * 1e6 < self.acceptable_latency()
+        {
             ending.tells = Tells::Nothing;
         }
         if ending.took <= self.stall_timeout() {
@@ -214,7 +222,8 @@ impl Gradient {
         let long_running_threshold =
             LONG_RUNNING_MIN.max(Duration::from_secs_f64(median * LONG_RUNNING_FACTOR / 1e6));
         if now.saturating_duration_since(self.checkpoints[1].started_at) >= long_running_threshold {
-            self.checkpoints = [self.checkpoints[1], Checkpoint { started_at: now, started, ended: 0 }];
+            self.checkpoints =
+                [self.checkpoints[1], Checkpoint { started_at: now, started, ended: 0 }];
         }
         let active = (in_flight - self.long_running).max(1.0);
         let (total, mostly_timed_out) =
@@ -254,8 +263,8 @@ impl Gradient {
     /// Returns whether it did.
     fn cap_if_overloaded(&mut self, now: Instant, in_flight: u32) -> bool {
         let active = f64::from(in_flight) - self.long_running;
-        let is_overloaded =
-            self.baseline > 0.0 && self.window.median_lower_bound(now) > 2.0 * self.acceptable_latency();
+        let is_overloaded = self.baseline > 0.0
+            && self.window.median_lower_bound(now) > 2.0 * self.acceptable_latency();
         let should_cap = is_overloaded && active >= MIN_LIMIT && active < self.limit;
         if should_cap {
             self.limit = active;
@@ -265,8 +274,8 @@ impl Gradient {
 
     /// Adjusts the limit at the end of a window.
     fn adapt(&mut self, now: Instant, sample: &Sample) {
-        let round =
-            (now.saturating_duration_since(self.origin).as_nanos() / ROUND_DURATION.as_nanos()) as u64;
+        let round = (now.saturating_duration_since(self.origin).as_nanos()
+            / ROUND_DURATION.as_nanos()) as u64;
         if let Some(probe) = self.probe.take() {
             return self.continue_probe(probe, round, sample);
         }
@@ -282,7 +291,8 @@ impl Gradient {
             let limit = self.limit.min(sample.peak);
             // Other nodes start slightly earlier or later, so measure only the middle of three
             // windows.
-            let (windows_left, measured_window) = if sample.total > sample.active { (3, 2) } else { (1, 1) };
+            let (windows_left, measured_window) =
+                if sample.total > sample.active { (3, 2) } else { (1, 1) };
             let (total, latency) = (sample.total.max(sample.peak), sample.latency);
             self.probe = Some(Probe {
                 started_at: now,
@@ -347,7 +357,8 @@ impl Gradient {
                 self.baseline = self.baseline.max(zero_load_latency);
                 self.next_probe = round + 1;
             }
-            let acceptable_concurrency = total + (self.acceptable_latency() - latency) / slope.max(1e-6);
+            let acceptable_concurrency =
+                total + (self.acceptable_latency() - latency) / slope.max(1e-6);
             probe.limit *= (acceptable_concurrency / probe.total).clamp(0.0, 1.0);
         }
     }

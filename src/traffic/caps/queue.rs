@@ -70,7 +70,11 @@ impl CapQueue {
     }
 
     /// Joins the queue, or returns `None` if it already has `size` waiters.
-    pub(super) fn enter(self: &Arc<Self>, size: u32, enqueued_at: Instant) -> Option<CapQueueEntry> {
+    pub(super) fn enter(
+        self: &Arc<Self>,
+        size: u32,
+        enqueued_at: Instant,
+    ) -> Option<CapQueueEntry> {
         let mut state = self.state.lock();
         if state.waiters.len() as u64 >= u64::from(size) {
             return None;
@@ -174,8 +178,8 @@ mod tests {
         let queue = Arc::new(CapQueue::default());
         let woken = [(); 3].map(|()| Arc::new(WakeFlag::default()));
         let now = Instant::now();
-        let mut entries =
-            [0, 1, 2].map(|seconds| Some(queue.enter(3, now + Duration::from_secs(seconds)).unwrap()));
+        let mut entries = [0, 1, 2]
+            .map(|seconds| Some(queue.enter(3, now + Duration::from_secs(seconds)).unwrap()));
         assert!(queue.enter(3, now).is_none(), "the queue is full");
         assert_eq!(queue.oldest(), Some(now));
         let [first, second, third] = &mut entries;
@@ -190,7 +194,9 @@ mod tests {
         drop(second.take());
         assert!(!poll_is_ready(third.as_mut().unwrap(), &woken[2]));
         drop(first.take());
-        assert!(woken[2].0.load(Ordering::Relaxed) && poll_is_ready(third.as_mut().unwrap(), &woken[2]));
+        assert!(
+            woken[2].0.load(Ordering::Relaxed) && poll_is_ready(third.as_mut().unwrap(), &woken[2])
+        );
         assert_eq!(queue.oldest(), Some(now + Duration::from_secs(2)));
         third.take().unwrap().served(Instant::now());
         assert_eq!((queue.waiting(), queue.oldest()), (0, None));

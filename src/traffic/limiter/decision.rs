@@ -13,7 +13,7 @@ use super::counts::add;
 use super::meter::{BucketState, Meter};
 use super::owner_client::{OwnerReply, OwnerRequest};
 use super::subject::LimitSubject;
-use super::table::{Entry, Insertion, Shard, Location, TableKey};
+use super::table::{Entry, Insertion, Location, Shard, TableKey};
 use super::ticks::{Ticks, duration};
 use super::usage_sync::wrapping_millis;
 use super::{Limiter, optimistic};
@@ -175,7 +175,8 @@ impl LockedKey<'_> {
             return if is_exact { query_owner() } else { Decision::Admit };
         };
         let recently_denied = || {
-            reports.denied_at != 0 && denial_timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL_MS
+            reports.denied_at != 0
+                && denial_timestamp(now).wrapping_sub(reports.denied_at) < DENIAL_TTL_MS
         };
         match meter.take(slot.used, now) {
             Err(wait) if !is_exact || recently_denied() => {
@@ -218,7 +219,9 @@ impl LockedKey<'_> {
             used = used.max(entry.slot.used);
         }
         match self.cache_level(&meter, used) {
-            Some(entry) => limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (location, now)),
+            Some(entry) => {
+                limiter.record_exact(TokenUse::Taken, (key, entry), &meter, (location, now))
+            }
             None => self.record_untracked(TokenUse::Taken),
         }
         self.finish(Decision::Admit)

@@ -239,7 +239,12 @@ impl Meter {
     }
 
     /// The local usage that has not leaked yet, in tokens.
-    pub(in crate::traffic) fn local_usage(&self, local_usage: BucketState, now: Ticks, nodes: u32) -> f64 {
+    pub(in crate::traffic) fn local_usage(
+        &self,
+        local_usage: BucketState,
+        now: Ticks,
+        nodes: u32,
+    ) -> f64 {
         match &self.0 {
             Kind::Bucket(bucket) => {
                 local_usage.0.saturating_sub(now) as f64 / bucket.leak_interval(nodes) as f64
@@ -271,7 +276,9 @@ impl Meter {
         match &self.0 {
             Kind::Bucket(bucket) => {
                 let tokens = tokens.min(bucket.burst);
-                BucketState(at.saturating_add((bucket.leak_interval(nodes) as f64 * tokens) as Ticks))
+                BucketState(
+                    at.saturating_add((bucket.leak_interval(nodes) as f64 * tokens) as Ticks),
+                )
             }
             Kind::Window(window) => window.pack(window.window_number(at), tokens.round() as u64),
         }
@@ -307,8 +314,14 @@ impl Bucket {
     fn scaled(self, share: f64) -> Self {
         let share = if share.is_finite() { share.clamp(1e-6, 1.0) } else { 1.0 };
         let ticks_per_token = self.ticks_per_token as f64 / share;
-        let Bucket { full_burst, max_debt_ticks, max_leak_ticks, .. } = Bucket::with_token_interval(ticks_per_token, self.burst);
-        Bucket { full_burst, max_debt_ticks, max_leak_ticks, ..Bucket::with_token_interval(ticks_per_token, share_of(self.burst, share)) }
+        let Bucket { full_burst, max_debt_ticks, max_leak_ticks, .. } =
+            Bucket::with_token_interval(ticks_per_token, self.burst);
+        Bucket {
+            full_burst,
+            max_debt_ticks,
+            max_leak_ticks,
+            ..Bucket::with_token_interval(ticks_per_token, share_of(self.burst, share))
+        }
     }
 
     /// How long one token of local usage takes to leak, at the node's equal share of the rate.
@@ -354,7 +367,11 @@ impl Window {
     /// still counts in the newest window.
     fn unpack(&self, used: BucketState, now: Ticks) -> (u64, u64) {
         let (number, current) = (used.0 >> self.count_bits, self.window_number(now));
-        if number < current { (current, 0) } else { (number, used.0 & ((1 << self.count_bits) - 1)) }
+        if number < current {
+            (current, 0)
+        } else {
+            (number, used.0 & ((1 << self.count_bits) - 1))
+        }
     }
 }
 
@@ -539,16 +556,23 @@ mod tests {
             (100_000_000, DAY),
         ] {
             let rate = f64::from(limit) / window.as_secs_f64();
-            let fixed_window = Algorithm::FixedWindow { limit: NonZeroU32::new(limit).unwrap(), window };
+            let fixed_window =
+                Algorithm::FixedWindow { limit: NonZeroU32::new(limit).unwrap(), window };
             for meter in [bucket(rate, f64::from(limit)), Meter::new(fixed_window, 0)] {
                 for now in [0, ticks_of(400 * DAY), ticks_of(5 * 365 * DAY)] {
                     let attempts = limit.min(5_000) + 5;
                     let (taken, used) = take_repeatedly(meter, now, attempts);
                     assert_eq!(taken, limit.min(attempts), "{meter:?} at {now}");
                     let expected_level = f64::from(limit - taken);
-                    assert!((meter.level(used, now) - expected_level).abs() < 1e-3, "{meter:?} at {now}");
+                    assert!(
+                        (meter.level(used, now) - expected_level).abs() < 1e-3,
+                        "{meter:?} at {now}"
+                    );
                     let refilled_level = meter.level(used, now + ticks_of(window));
-                    assert!((refilled_level - f64::from(limit)).abs() < 1e-3, "{meter:?} at {now}: {refilled_level}");
+                    assert!(
+                        (refilled_level - f64::from(limit)).abs() < 1e-3,
+                        "{meter:?} at {now}: {refilled_level}"
+                    );
                 }
             }
         }
@@ -558,7 +582,9 @@ mod tests {
     fn burst_is_capped_by_max_refill_time() {
         let one_per_month = 1.0 / (30.0 * 86_400.0);
         let unscaled = bucket(one_per_month, 1e6);
-        for (meter, expected) in [(unscaled, 36), (unscaled.slowed(0.1), 3), (unscaled.slowed(1e-6), 1)] {
+        for (meter, expected) in
+            [(unscaled, 36), (unscaled.slowed(0.1), 3), (unscaled.slowed(1e-6), 1)]
+        {
             let (taken, used) = take_repeatedly(meter, 7, 100);
             assert_eq!(taken, expected);
             assert!(meter.level(used, 7) < 1.0, "{meter:?}");
@@ -569,7 +595,8 @@ mod tests {
     fn local_usage_of_slow_limit_is_accurate_in_large_cluster() {
         let meter = bucket(10.0 / (30.0 * 86_400.0), 10.0);
         let now = ticks_of(365 * DAY);
-        let local = (0..10).fold(BucketState::default(), |local, _| meter.add_local_usage(local, now, 1000));
+        let local = (0..10)
+            .fold(BucketState::default(), |local, _| meter.add_local_usage(local, now, 1000));
         assert!((meter.local_usage(local, now, 1000) - 10.0).abs() < 1e-3);
     }
 

@@ -30,7 +30,8 @@ pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32) -> bool 
         return burst >= LARGE_BURST;
     }
     let allowed_excess = rate / 2.0 + (rate + burst) / 12.0;
-    burst >= 4.0 * nodes && (burst >= MAX_UNSYNCED_ARRIVALS || (nodes - 1.0) * burst <= allowed_excess)
+    burst >= 4.0 * nodes
+        && (burst >= MAX_UNSYNCED_ARRIVALS || (nodes - 1.0) * burst <= allowed_excess)
 }
 
 #[cfg(test)]
@@ -46,14 +47,21 @@ mod tests {
         };
         for burst in [1.0, 49.0, 100.0, 1000.0] {
             for seconds in [10.0, 60.0, 86_400.0] {
-                assert!([2, 3, 10].iter().all(|nodes| !is_accurate(burst / seconds, burst, *nodes)));
+                assert!([2, 3, 10].iter().all(|nodes| !is_accurate(
+                    burst / seconds,
+                    burst,
+                    *nodes
+                )));
             }
         }
         assert!(is_accurate(10_000.0 / 86_400.0, 10_000.0, 3));
         // The excess from simultaneous bursts on both nodes is refilled in half a second.
         assert!(is_accurate(100.0, 20.0, 2) && !is_accurate(20.0, 20.0, 2));
         for (rate, burst) in [(50.0, 50.0), (100.0, 200.0), (1000.0, 10.0), (1000.0, 200.0)] {
-            assert!([2, 3, 10].iter().all(|nodes| is_accurate(rate, burst, *nodes)), "{rate} {burst}");
+            assert!(
+                [2, 3, 10].iter().all(|nodes| is_accurate(rate, burst, *nodes)),
+                "{rate} {burst}"
+            );
         }
     }
 }

@@ -22,7 +22,11 @@ impl Limiter {
 
     /// Applies the plan and the current rate share to the table, effective from `since`.
     fn apply_spec(&self, since: Ticks) {
-        let spec = TableSpec { meter: self.scale_to_share(self.spec.meter), effective_at: since, ..self.spec };
+        let spec = TableSpec {
+            meter: self.scale_to_share(self.spec.meter),
+            effective_at: since,
+            ..self.spec
+        };
         let mut current_spec = self.state.spec.lock();
         if (current_spec.meter, current_spec.max_keys) != (spec.meter, spec.max_keys) {
             *current_spec = spec;
@@ -48,7 +52,10 @@ impl Limiter {
         let ClockOrigin { at, unix_ms } = self.state.origin;
         let later = start.saturating_duration_since(at).as_millis() as u64;
         let earlier = at.saturating_duration_since(start).as_millis() as u64;
-        self.scale_to_share(Meter::new(self.plan.algorithm, (unix_ms + later).saturating_sub(earlier)))
+        self.scale_to_share(Meter::new(
+            self.plan.algorithm,
+            (unix_ms + later).saturating_sub(earlier),
+        ))
     }
 
     /// The number of live nodes that share the limit, including this one.

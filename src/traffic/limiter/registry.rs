@@ -94,13 +94,18 @@ impl LimiterRegistry {
             .map(|limiter| (limiter.plan().id, Arc::clone(limiter)))
             .collect();
         let is_retained = |limiter: &Arc<Limiter>| {
-            shared.get(&limiter.plan().id).is_some_and(|successor| successor.shares_state_with(limiter))
+            shared
+                .get(&limiter.plan().id)
+                .is_some_and(|successor| successor.shares_state_with(limiter))
         };
         for removed in previous.values().filter(|limiter| !is_retained(limiter)) {
-            initial.total_floor = initial.total_floor.max(removed.highest_total().saturating_add(TOTAL_MARGIN));
+            initial.total_floor =
+                initial.total_floor.max(removed.highest_total().saturating_add(TOTAL_MARGIN));
         }
         for limiter in shared.values() {
-            let is_new = !previous.get(&limiter.plan().id).is_some_and(|existing| Arc::ptr_eq(existing, limiter));
+            let is_new = !previous
+                .get(&limiter.plan().id)
+                .is_some_and(|existing| Arc::ptr_eq(existing, limiter));
             if is_new {
                 limiter.raise_total_floor(initial.total_floor);
                 limiter.set_wakeup(&self.wakeup);
@@ -145,7 +150,9 @@ impl UsageSource for LimiterRegistry {
         // The first pass gives each limiter an equal share, so that a flood on one cannot starve
         // the others. The second pass fills the remaining space.
         for share in [(max / shared.len()).max(1), max] {
-            for limiter in shared.values().cycle().skip(drain_rotation % shared.len()).take(shared.len()) {
+            for limiter in
+                shared.values().cycle().skip(drain_rotation % shared.len()).take(shared.len())
+            {
                 let end = (out.len() + share).min(start_len + max);
                 limiter.drain(now, include_all, end, out);
             }
@@ -169,7 +176,11 @@ impl UsageSource for LimiterRegistry {
     }
 
     fn admissions(&self) -> u64 {
-        self.all_limiters.lock().iter().map(|limiter| limiter.counts().admitted).fold(0, u64::wrapping_add)
+        self.all_limiters
+            .lock()
+            .iter()
+            .map(|limiter| limiter.counts().admitted)
+            .fold(0, u64::wrapping_add)
     }
 
     fn save_buckets(&self, now: Instant, save: &mut dyn FnMut(SavedBuckets)) {
@@ -246,7 +257,9 @@ fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
     for (id, limiter) in shared {
         let alternate = limiter.alternate_ids();
         catalog.positional.insert(*id, alternate.map_or(*id, |alternate| alternate.positional));
-        let aliases = alternate.into_iter().flat_map(|alternate| [Some(alternate.positional), alternate.previous]);
+        let aliases = alternate
+            .into_iter()
+            .flat_map(|alternate| [Some(alternate.positional), alternate.previous]);
         let aliases = aliases.flatten().filter(|alias| !shared.contains_key(alias));
         catalog.aliases.extend(aliases.map(|alias| (alias, *id)));
     }

@@ -7,7 +7,7 @@ use super::subject::LimitSubject;
 use super::table::TableKey;
 use crate::traffic::client_key::{client_hash, client_key};
 use crate::traffic::plan::LimitKey;
-use crate::traffic::refusals::{ClientName, Rejection, RefusedClients};
+use crate::traffic::refusals::{ClientName, RefusedClients, Rejection};
 
 impl Limiter {
     /// Records a rejection of `client` for [`Limiter::refused_clients`]. The caller must do this,
@@ -56,7 +56,9 @@ impl Limiter {
     /// mode, these are the clients that would have been rejected.
     pub fn refused_clients(&self, now: Instant) -> RefusedClients {
         let is_rule_wide = self.plan.key == LimitKey::Rule;
-        self.state.refusals.clients(now, |key| if is_rule_wide { None } else { self.admitted_total(key) })
+        self.state
+            .refusals
+            .clients(now, |key| if is_rule_wide { None } else { self.admitted_total(key) })
     }
 
     /// This node's admissions for a key, or `None` if the key is not tracked.

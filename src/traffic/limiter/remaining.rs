@@ -26,7 +26,8 @@ impl Limiter {
         let location = table.locate(key);
         let mut shard = table.lock(location);
         let meter = *shard.meter();
-        let used = shard.find(location, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
+        let used =
+            shard.find(location, key).map_or_else(|| meter.full(now), |entry| entry.slot.used);
         drop(shard);
         let rejects_all = self.active_meter(&meter).is_none();
         Remaining {

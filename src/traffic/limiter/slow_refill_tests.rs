@@ -159,8 +159,9 @@ fn full_table_keeps_clients_close_to_slow_limit() {
             limiter.admit(client(1000 + n), start + Duration::from_secs(30) * n / 10);
         }
         let later = start + DAY;
-        (0..100)
-            .for_each(|n| assert_eq!(count_admitted(&limiter, client(n), 20, later), 5, "client {n}"));
+        (0..100).for_each(|n| {
+            assert_eq!(count_admitted(&limiter, client(n), 20, later), 5, "client {n}")
+        });
     }
 }
 
@@ -184,9 +185,17 @@ fn usage_carries_over_when_limit_changes() {
         // A reload that is ultimately rejected changes nothing.
         drop(old.succeed(plan(token_bucket(DAY, 1)), reloaded_at));
         registry.replace(vec![Arc::clone(&new)]);
-        assert_eq!(count_admitted(&new, client(1), 30, reloaded_at), tokens_left, "{old_algorithm:?}, {new_algorithm:?}");
+        assert_eq!(
+            count_admitted(&new, client(1), 30, reloaded_at),
+            tokens_left,
+            "{old_algorithm:?}, {new_algorithm:?}"
+        );
         // The old limiter shares the same bucket.
-        assert_eq!(count_admitted(&old, client(1), 30, reloaded_at), 0, "{old_algorithm:?}, {new_algorithm:?}");
+        assert_eq!(
+            count_admitted(&old, client(1), 30, reloaded_at),
+            0,
+            "{old_algorithm:?}, {new_algorithm:?}"
+        );
         assert_eq!(new.counts().admitted, u64::from(6 + tokens_left));
     }
 }
@@ -211,7 +220,8 @@ fn key_change_resets_usage_but_not_totals() {
 fn remote_usage_persists_across_days_of_idleness() {
     let start = time::now();
     let sharing = Sharing { consistency: Consistency::Optimistic, ..Sharing::default() };
-    let cluster_plan = LimitPlan { scope: LimitScope::Cluster, sharing, ..plan(token_bucket(30 * DAY, 30)) };
+    let cluster_plan =
+        LimitPlan { scope: LimitScope::Cluster, sharing, ..plan(token_bucket(30 * DAY, 30)) };
     let limiter = Limiter::new(cluster_plan, 1, 2, start);
     limiter.set_cluster_size(start, ClusterSize { alive: 2, known: 2 });
     let key = limiter.key(client(1)).unwrap();

@@ -31,8 +31,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::overflow::Overflow;
-use self::set::{PREFETCH_BYTES, Set, WAYS};
 pub(in crate::traffic) use self::set::{Entry, KeyState, ReportState, Slot};
+use self::set::{PREFETCH_BYTES, Set, WAYS};
 use super::meter::{BucketState, Meter};
 use super::ticks::{Ticks, ticks_of};
 use crate::base::id::stable_hash;
@@ -173,8 +173,12 @@ impl Table {
         let shards = sets.min(SHARDS).max(sets.div_ceil(MAX_SETS_PER_SHARD));
         let meter = Arc::new(spec.meter);
         let shard = |_| {
-            let shard =
-                Shard { sets: [].into(), overflow: None, max_evicted_total: 0, meter: Arc::clone(&meter) };
+            let shard = Shard {
+                sets: [].into(),
+                overflow: None,
+                max_evicted_total: 0,
+                meter: Arc::clone(&meter),
+            };
             AlignedShard { shard: Mutex::new(shard), sets_addr: 0.into(), set_count: 0.into() }
         };
         Table {
@@ -270,7 +274,9 @@ impl Table {
         };
         match &evicted {
             None => _ = self.key_count.fetch_add(1, Ordering::Relaxed),
-            Some(evicted) => shard.max_evicted_total = shard.max_evicted_total.max(evicted.slot.total),
+            Some(evicted) => {
+                shard.max_evicted_total = shard.max_evicted_total.max(evicted.slot.total)
+            }
         }
         let state = KeyState::new(key, used, self.initial_total(shard));
         let Some(way) = way else {
@@ -327,9 +333,11 @@ impl Table {
         dirty_bit: usize,
         mut visit: impl FnMut(&Meter, TableKey, Entry<'_>) -> bool,
     ) {
-        let Shard { sets, overflow, meter, .. } = &mut *self.shards[dirty_bit / DIRTY_BITS_PER_SHARD].shard.lock();
+        let Shard { sets, overflow, meter, .. } =
+            &mut *self.shards[dirty_bit / DIRTY_BITS_PER_SHARD].shard.lock();
         let dirty_bit = dirty_bit % DIRTY_BITS_PER_SHARD;
-        let set_range = dirty_bit * sets.len() / DIRTY_BITS_PER_SHARD..((dirty_bit + 1) * sets.len()).div_ceil(DIRTY_BITS_PER_SHARD);
+        let set_range = dirty_bit * sets.len() / DIRTY_BITS_PER_SHARD
+            ..((dirty_bit + 1) * sets.len()).div_ceil(DIRTY_BITS_PER_SHARD);
         let width = u64::MAX / DIRTY_BITS_PER_SHARD as u64;
         let first = dirty_bit as u64 * (width + 1);
         let overflow = overflow.iter_mut().flat_map(|keys| keys.entries(first..=first + width));
@@ -352,7 +360,12 @@ impl Table {
             if *old_meter != *meter {
                 for (_, Entry { slot, .. }) in shard.entries() {
                     slot.used = meter.rewrite(&old_meter, slot.used, spec.effective_at);
-                    slot.local_usage = meter.convert_local_usage(&old_meter, slot.local_usage, spec.effective_at, nodes);
+                    slot.local_usage = meter.convert_local_usage(
+                        &old_meter,
+                        slot.local_usage,
+                        spec.effective_at,
+                        nodes,
+                    );
                 }
             }
             if shrinks && !shard.sets.is_empty() {
@@ -382,7 +395,10 @@ impl Table {
             }
             let Some(displaced) = (if fits { occupant } else { Some(state) }) else { continue };
             if displaced.slot.used > full && shard.uses_overflow() && !self.is_full() {
-                shard.overflow.get_or_insert_default().insert(self.locate(displaced.key), displaced);
+                shard
+                    .overflow
+                    .get_or_insert_default()
+                    .insert(self.locate(displaced.key), displaced);
             } else {
                 shard.max_evicted_total = shard.max_evicted_total.max(displaced.slot.total);
                 self.key_count.fetch_sub(1, Ordering::Relaxed);
@@ -431,7 +447,11 @@ impl Shard {
     }
 
     /// The entry of `key`, if it has one.
-    pub(in crate::traffic) fn find(&mut self, location: Location, key: TableKey) -> Option<Entry<'_>> {
+    pub(in crate::traffic) fn find(
+        &mut self,
+        location: Location,
+        key: TableKey,
+    ) -> Option<Entry<'_>> {
         let set_index = location.set_index(self.sets.len());
         let set = self.sets.get_mut(set_index)?;
         match set.find_way(key) {

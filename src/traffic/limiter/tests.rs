@@ -329,7 +329,11 @@ fn partition_and_isolation_policies_scale_rate() {
         assert!(total.abs_diff(expected) <= 1, "{sharing:?} {size:?}: {total}");
         limiter.set_cluster_size(start, cluster_of(4));
         let later = start + Duration::from_secs(20);
-        assert_eq!(count_admitted(&limiter, client(1), 1, later), 1, "{sharing:?} after all nodes return");
+        assert_eq!(
+            count_admitted(&limiter, client(1), 1, later),
+            1,
+            "{sharing:?} after all nodes return"
+        );
     }
 }
 
@@ -392,11 +396,13 @@ fn concurrent_threads_admit_and_report_exactly_the_burst() {
     let start = time::now();
     let limiter = clustered_limiter(3, plan(0.001, 5_000.0), start);
     let reported = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..4).map(|_| scope.spawn(|| count_admitted(&limiter, client(1), 4_000, start))).collect();
+        let threads: Vec<_> = (0..4)
+            .map(|_| scope.spawn(|| count_admitted(&limiter, client(1), 4_000, start)))
+            .collect();
         let mut reported = 0;
         while !threads.iter().all(|thread| thread.is_finished()) {
-            reported = drain_reports(&limiter, start, true).last().map_or(reported, |report| report.total);
+            reported =
+                drain_reports(&limiter, start, true).last().map_or(reported, |report| report.total);
         }
         let total: u32 = threads.into_iter().map(|thread| thread.join().unwrap()).sum();
         assert_eq!(total, 5_000);
@@ -422,8 +428,9 @@ fn concurrent_drains_lose_no_tokens_across_many_keys() {
                 })
             })
             .collect();
-        let mut collect_reports =
-            |reports: Vec<UsageReport>| reported.extend(reports.iter().map(|report| (report.key, report.total)));
+        let mut collect_reports = |reports: Vec<UsageReport>| {
+            reported.extend(reports.iter().map(|report| (report.key, report.total)))
+        };
         while !threads.iter().all(|thread| thread.is_finished()) {
             collect_reports(drain_reports(limiter, start, false));
             collect_reports(drain_reports(limiter, start, true));
@@ -466,7 +473,11 @@ fn consistency_and_limit_size_decide_whether_owner_is_queried() {
         let queried = matches!(limiter.admit(client(1), start), Decision::Ask(_));
         assert_eq!(queried, expects_query, "{consistency:?} {nodes} {rate} {burst}");
         // A shadow limit never waits.
-        let shadow = clustered_limiter(nodes, LimitPlan { sharing, shadow: true, ..plan(rate, burst) }, start);
+        let shadow = clustered_limiter(
+            nodes,
+            LimitPlan { sharing, shadow: true, ..plan(rate, burst) },
+            start,
+        );
         assert_eq!(shadow.admit(client(1), start), Decision::Admit);
     }
 }
@@ -611,7 +622,8 @@ fn queued_client_is_keyed_by_identity() {
     let start = time::now();
     let action = Action::Delay { queue: 1, max: Duration::from_secs(60) };
     let limiter = limiter(LimitPlan { action, ..identity_plan() }, start);
-    (0..2).for_each(|_| assert_eq!(limiter.admit(subject("192.0.2.1", "a"), start), Decision::Admit));
+    (0..2)
+        .for_each(|_| assert_eq!(limiter.admit(subject("192.0.2.1", "a"), start), Decision::Admit));
     let mut queue_slot = limiter.enter_queue().unwrap();
     // Another address with the same identity waits just as long, and takes that identity's token.
     assert_ne!(queue_slot.admit(subject("192.0.2.2", "a"), start), Decision::Admit);

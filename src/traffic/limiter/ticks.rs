@@ -25,5 +25,6 @@ pub fn duration(ticks: Ticks) -> Duration {
 
 /// Converts `span` to ticks, saturating for very long durations.
 pub fn ticks_of(span: Duration) -> Ticks {
-    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128) * TICKS_PER_NANOSECOND
+    u64::try_from(span.as_nanos()).unwrap_or(u64::MAX / 128).min(u64::MAX / 128)
+        * TICKS_PER_NANOSECOND
 }

@@ -27,7 +27,7 @@ use super::Limiter;
 use super::counts::add;
 use super::dirty_bits::Visit;
 use super::meter::Meter;
-use super::table::{Entry, Insertion, KeyState, ReportState, Slot, Location, TableKey};
+use super::table::{Entry, Insertion, KeyState, Location, ReportState, Slot, TableKey};
 use super::ticks::{Ticks, duration, ticks_of};
 use crate::base::KeyHash;
 
@@ -80,8 +80,10 @@ impl Limiter {
         }
         reports.ack(slot, unsynced);
         reports.remote_rate = update.remote;
-        let unacked_usage = f64::from(unsynced).min(meter.local_usage(slot.local_usage, now, self.nodes()));
-        let (local_level, level) = (meter.level(slot.used, now), f64::from(update.level) - unacked_usage);
+        let unacked_usage =
+            f64::from(unsynced).min(meter.local_usage(slot.local_usage, now, self.nodes()));
+        let (local_level, level) =
+            (meter.level(slot.used, now), f64::from(update.level) - unacked_usage);
         slot.used = meter.at_level(level, now);
         if f64::from(update.level) < meter.burst() / 2.0 {
             slot.low_level_at = wrapping_tenths(now);
@@ -104,37 +106,45 @@ impl Limiter {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let location = self.state.table.locate(key);
         let mut shard = self.state.table.lock(location);
-        let Some(meter) = self.active_meter(shard.meter()).filter(|_| level.is_finite()) else { return };
+        let Some(meter) = self.active_meter(shard.meter()).filter(|_| level.is_finite()) else {
+            return;
+        };
         let initial_state = meter.at_level(level.into(), now);
         let mut local_level = meter.burst();
-        let slot =
-            match self.state.table.find_or_insert(&mut shard, (location, key), initial_state, meter.full(now))
-            {
-                Insertion::Found(Entry { slot, reports }) => {
-                    // The owner's level does not include unacknowledged local usage.
-                    let unacked_usage = f64::from(reports.unacked(slot)).min(meter.local_usage(
-                        slot.local_usage,
-                        now,
-                        self.nodes(),
-                    ));
-                    let used = meter.at_level(f64::from(level) - unacked_usage, now);
-                    local_level = meter.level(slot.used, now);
-                    slot.used = slot.used.max(used);
-                    slot
-                }
-                Insertion::New(entry, evicted) => {
-                    self.init_slot(entry.slot, evicted, &meter, location, now);
-                    entry.slot
-                }
-                Insertion::NoRoom => return,
-            };
+        let slot = match self.state.table.find_or_insert(
+            &mut shard,
+            (location, key),
+            initial_state,
+            meter.full(now),
+        ) {
+            Insertion::Found(Entry { slot, reports }) => {
+                // The owner's level does not include unacknowledged local usage.
+                let unacked_usage = f64::from(reports.unacked(slot)).min(meter.local_usage(
+                    slot.local_usage,
+                    now,
+                    self.nodes(),
+                ));
+                let used = meter.at_level(f64::from(level) - unacked_usage, now);
+                local_level = meter.level(slot.used, now);
+                slot.used = slot.used.max(used);
+                slot
+            }
+            Insertion::New(entry, evicted) => {
+                self.init_slot(entry.slot, evicted, &meter, location, now);
+                entry.slot
+            }
+            Insertion::NoRoom => return,
+        };
         slot.low_level_at = wrapping_tenths(now);
         if slot.unreported() > 0 {
             self.state.dirty.mark(location.dirty_bit());
         }
         let level_drop = local_level - meter.level(slot.used, now);
         drop(shard);
-        add(&self.state.counts.stripe(location.shard).remote_tokens, level_drop.max(0.0).round() as u64);
+        add(
+            &self.state.counts.stripe(location.shard).remote_tokens,
+            level_drop.max(0.0).round() as u64,
+        );
     }
 
     /// Deducts other nodes' estimated usage for a further period of `silence` from the owner.
@@ -189,11 +199,14 @@ impl Limiter {
             let mut outcome = Visit::Done;
             state.table.visit(dirty_bit, |table_meter, key, Entry { slot, reports }| {
                 let Some(meter) = self.active_meter(table_meter) else { return false };
-                let threshold = if include_all { 1.0 } else { self.urgent_threshold(slot, &meter, now) };
+                let threshold =
+                    if include_all { 1.0 } else { self.urgent_threshold(slot, &meter, now) };
                 if f64::from(slot.unreported()) < threshold || self.is_quiet(slot, &meter, now) {
                     return true;
                 }
-                if !include_all && wrapping_millis(now).wrapping_sub(slot.reported_at) < MIN_REPORT_INTERVAL_MS {
+                if !include_all
+                    && wrapping_millis(now).wrapping_sub(slot.reported_at) < MIN_REPORT_INTERVAL_MS
+                {
                     outcome = Visit::Revisit;
                 } else if out.len() >= max {
                     outcome = Visit::Stop;
@@ -231,7 +244,10 @@ impl Limiter {
                 }
                 evicted.push(self.build_report(key, &slot, &reports, meter, now));
             }
-            _ => add(&self.state.counts.stripe(location.shard).unreported, u64::from(slot.unreported())),
+            _ => add(
+                &self.state.counts.stripe(location.shard).unreported,
+                u64::from(slot.unreported()),
+            ),
         }
     }
 
@@ -260,7 +276,8 @@ impl Limiter {
         wrapping_tenths(now).wrapping_sub(slot.low_level_at) >= LOW_LEVEL_TTL_TENTHS
             && meter.level(slot.used, now) >= burst / 2.0
             && slot.used <= meter.full(now.saturating_add(ticks_of(SLOW_REFILL)))
-            && meter.local_usage(slot.local_usage, now, nodes) < (burst / 4.0 / f64::from(nodes)).max(1.0)
+            && meter.local_usage(slot.local_usage, now, nodes)
+                < (burst / 4.0 / f64::from(nodes)).max(1.0)
     }
 
     /// The number of unreported tokens that triggers an urgent report. A fixed window cannot make

@@ -118,7 +118,9 @@ impl Refusals {
         let at = now.saturating_duration_since(log.origin);
         log.totals.add(at, 1 + self.take_missed());
         let create_client = || TrackedClient::new((rejection.name)(), at, (rejection.admitted)());
-        log.clients.add(rejection.key, whole_seconds(at), create_client).record_rejection(at, rejection.admitted);
+        log.clients
+            .add(rejection.key, whole_seconds(at), create_client)
+            .record_rejection(at, rejection.admitted);
     }
 
     /// Returns the recently rejected clients. `admitted` returns this node's admission count for a
@@ -183,7 +185,13 @@ impl WindowCounts {
 impl TrackedClient {
     fn new(name: ClientName, at: Duration, admitted: Option<u64>) -> Self {
         let checkpoint = Checkpoint { at, rejections: 0, admitted };
-        TrackedClient { name, counts: WindowCounts::new(), last_rejected_at: at, rejections: 0, checkpoints: [checkpoint; 2] }
+        TrackedClient {
+            name,
+            counts: WindowCounts::new(),
+            last_rejected_at: at,
+            rejections: 0,
+            checkpoints: [checkpoint; 2],
+        }
     }
 
     fn record_rejection(&mut self, at: Duration, admitted: &dyn Fn() -> Option<u64>) {

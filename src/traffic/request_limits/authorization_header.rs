@@ -17,7 +17,8 @@ const SCHEMES: [&str; 7] =
 pub(super) fn canonicalize(value: &[u8]) -> Cow<'_, [u8]> {
     let parts = str::from_utf8(value).ok().and_then(|text| text.split_once([' ', '\t']));
     let Some((scheme, rest)) = parts else { return Cow::Borrowed(value) };
-    let known_scheme = SCHEMES.into_iter().find(|known_scheme| known_scheme.eq_ignore_ascii_case(scheme));
+    let known_scheme =
+        SCHEMES.into_iter().find(|known_scheme| known_scheme.eq_ignore_ascii_case(scheme));
     // Basic authentication ignores Unicode whitespace too, and any amount of padding.
     let (credentials, padding) = if known_scheme == Some("Basic") {
         let unpadded = rest.trim().trim_end_matches('=');
@@ -25,11 +26,12 @@ pub(super) fn canonicalize(value: &[u8]) -> Cow<'_, [u8]> {
     } else {
         (rest.trim(), 0)
     };
-    let scheme = known_scheme.unwrap_or(scheme).bytes().enumerate().map(|(index, byte)| match index {
-        _ if known_scheme.is_some() => byte,
-        0 => byte.to_ascii_uppercase(),
-        _ => byte.to_ascii_lowercase(),
-    });
+    let scheme =
+        known_scheme.unwrap_or(scheme).bytes().enumerate().map(|(index, byte)| match index {
+            _ if known_scheme.is_some() => byte,
+            0 => byte.to_ascii_uppercase(),
+            _ => byte.to_ascii_lowercase(),
+        });
     let bytes = scheme.chain([b' ']).chain(credentials.bytes()).chain(repeat_n(b'=', padding));
     if bytes.clone().eq(value.iter().copied()) {
         Cow::Borrowed(value)
@@ -62,7 +64,10 @@ mod tests {
         let values: [&[u8]; 6] =
             [b"Basic YTpiYw==", b"Basic YTpi", b"Bearer aB", b"NTLM aB==", b"bareKey", b"a \xff"];
         for value in values {
-            assert!(matches!(canonicalize(value), Cow::Borrowed(borrowed) if borrowed == value), "{value:?}");
+            assert!(
+                matches!(canonicalize(value), Cow::Borrowed(borrowed) if borrowed == value),
+                "{value:?}"
+            );
         }
     }
 }

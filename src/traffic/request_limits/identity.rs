@@ -24,7 +24,9 @@ pub struct PreviousLimits<'a>(HashMap<LimitId, Vec<&'a Arc<RequestLimit>>>);
 impl<'a> FromIterator<&'a Arc<RequestLimit>> for PreviousLimits<'a> {
     fn from_iter<T: IntoIterator<Item = &'a Arc<RequestLimit>>>(limits: T) -> Self {
         let mut lists = PreviousLimits::default();
-        for (limit, ids) in limits.into_iter().filter_map(|limit| Some((limit, alternate_ids_of(limit)?))) {
+        for (limit, ids) in
+            limits.into_iter().filter_map(|limit| Some((limit, alternate_ids_of(limit)?)))
+        {
             lists.0.entry(ids.list).or_default().push(limit);
         }
         lists
@@ -56,7 +58,9 @@ pub fn load_limits(
         });
         let ids = AlternateIds { list, positional: configured.limit.id, previous };
         let limit = match old {
-            Some(old) if *old.plan() == plan && alternate_ids_of(old) == Some(ids) => return Arc::clone(old),
+            Some(old) if *old.plan() == plan && alternate_ids_of(old) == Some(ids) => {
+                return Arc::clone(old);
+            }
             Some(old) => old.successor(plan, origin),
             None => create(plan),
         };
@@ -173,7 +177,11 @@ mod tests {
     #[test]
     fn similar_and_identical_limits_have_different_ids() {
         let limit_ids = ids(&[(100.0, DAY), (50.0, DAY), (100.0, DAY)]);
-        assert!(limit_ids[0] != limit_ids[1] && limit_ids[0] != limit_ids[2] && limit_ids[1] != limit_ids[2]);
+        assert!(
+            limit_ids[0] != limit_ids[1]
+                && limit_ids[0] != limit_ids[2]
+                && limit_ids[1] != limit_ids[2]
+        );
         assert_eq!(ids(&[(50.0, DAY), (100.0, DAY)]), [limit_ids[1], limit_ids[0]]);
     }
 

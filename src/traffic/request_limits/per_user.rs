@@ -28,7 +28,8 @@ impl RequestLimits {
     /// Returns the keys of a failed login. User limits count it by client IP address, unless
     /// another limit already does that.
     pub fn keys_for_failed_login(&self, anonymous: &RequestKeys) -> RequestKeys {
-        let is_active_ip_limit = |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
+        let is_active_ip_limit =
+            |(limit, key): (_, Option<TableKey>)| key.is_some() && is_ip_limit(limit);
         if self.limits.iter().map(|limit| &**limit).zip(anonymous.0).any(is_active_ip_limit) {
             return self.keys_without_user_limits(anonymous);
         }

@@ -67,7 +67,9 @@ fn expect_rejection(decision: RequestDecision) -> LimitExceeded {
 
 /// The position of the limit with this id.
 fn position(limits: &RequestLimits, id: u64) -> usize {
-    (0..limits.limits.len()).find(|index| limits.get(*index).plan().limit.id == LimitId(id)).unwrap()
+    (0..limits.limits.len())
+        .find(|index| limits.get(*index).plan().limit.id == LimitId(id))
+        .unwrap()
 }
 
 fn admitted_total(limits: &RequestLimits, id: u64) -> u64 {
@@ -120,7 +122,11 @@ fn header_key_ignores_address_and_falls_back_to_it_when_absent() {
     assert_eq!(count_admitted(&limits, &keys_of(2, Some("a")), 9, start), 1);
     assert_eq!(count_admitted(&limits, &keys_of(1, Some("b")), 9, start), 2);
     assert_eq!(count_admitted(&limits, &keys_of(1, None), 9, start), 2);
-    assert_eq!(count_admitted(&limits, &keys_of(1, Some("")), 9, start), 0, "an empty value counts as absent");
+    assert_eq!(
+        count_admitted(&limits, &keys_of(1, Some("")), 9, start),
+        0,
+        "an empty value counts as absent"
+    );
     assert_eq!(count_admitted(&limits, &keys_of(2, None), 9, start), 2);
 }
 
@@ -202,8 +208,14 @@ fn quotas_match_ratelimit_header_fields() {
     let (bucket_index, window_index) = (position(&limits, 1), position(&limits, 2));
     let quota_of = |limit| limits.quotas(&keys, now).find(|quota| quota.limit == limit).unwrap();
     // Four tokens take 2.4 s, of which half a second has passed.
-    assert_eq!(quota_of(bucket_index), RemainingQuota { limit: bucket_index, quota: 100, window: 60, remaining: 96, reset: 2 });
-    assert_eq!(quota_of(window_index), RemainingQuota { limit: window_index, quota: 10, window: 60, remaining: 6, reset: 60 });
+    assert_eq!(
+        quota_of(bucket_index),
+        RemainingQuota { limit: bucket_index, quota: 100, window: 60, remaining: 96, reset: 2 }
+    );
+    assert_eq!(
+        quota_of(window_index),
+        RemainingQuota { limit: window_index, quota: 10, window: 60, remaining: 6, reset: 60 }
+    );
 }
 
 #[test]
@@ -236,9 +248,11 @@ fn routes_sharing_limits_neither_deadlock_nor_lose_tokens() {
 }
 
 fn algorithm() -> impl Strategy<Value = Algorithm> {
-    (1..60u64, 1..12u32, any::<bool>()).prop_map(|(seconds, limit, is_fixed_window)| match is_fixed_window {
-        true => window(limit, Duration::from_secs(seconds)),
-        false => bucket(f64::from(limit) / seconds as f64, f64::from(limit)),
+    (1..60u64, 1..12u32, any::<bool>()).prop_map(|(seconds, limit, is_fixed_window)| {
+        match is_fixed_window {
+            true => window(limit, Duration::from_secs(seconds)),
+            false => bucket(f64::from(limit) / seconds as f64, f64::from(limit)),
+        }
     })
 }
 

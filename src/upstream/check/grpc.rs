@@ -9,7 +9,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, header};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{CLOSE_TIMEOUT, MAX_BODY_BYTES, MAX_HEADER_BYTES, CheckOutcome};
+use super::{CLOSE_TIMEOUT, CheckOutcome, MAX_BODY_BYTES, MAX_HEADER_BYTES};
 use crate::health::{Finding, grpc_health_request, read_grpc_health, shown};
 use crate::http::grpc::{GrpcStatus, is_grpc, read_message};
 
@@ -30,8 +30,9 @@ pub(super) async fn run_check(
     let request = match request {
         Ok(request) => request,
         Err(error) => {
-            return *outcome =
-                Some(CheckOutcome::Unhealthy(format!("cannot build the request for `{host}`: {error}")));
+            return *outcome = Some(CheckOutcome::Unhealthy(format!(
+                "cannot build the request for `{host}`: {error}"
+            )));
         }
     };
     let handshake = Builder::new()

@@ -57,7 +57,8 @@ async fn check_over_tls(
     outcome: &mut Option<CheckOutcome>,
 ) -> bool {
     let Ok(mut stream) = connect(target).await else { return false };
-    let Ok((Finding::Up(version), request)) = exchange_messages(&mut MysqlTlsRequest, &mut stream).await
+    let Ok((Finding::Up(version), request)) =
+        exchange_messages(&mut MysqlTlsRequest, &mut stream).await
     else {
         return false;
     };

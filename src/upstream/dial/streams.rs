@@ -12,7 +12,7 @@ use crate::upstream::error::DialError;
 use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};
-use crate::upstream::shared::{StreamGrant, OpenedConnection, SharedBackend, open_connection};
+use crate::upstream::shared::{OpenedConnection, SharedBackend, StreamGrant, open_connection};
 
 /// The lease, the stream, whether its connection was reused, and the time spent connecting.
 pub(super) type AcquiredStream = (Lease, MessageStream, bool, Duration);
@@ -36,15 +36,20 @@ impl Pool {
             };
             let started_at = time::now();
             let grant = match find(&lease, started_at) {
-                ConnectionLookup::Ready { stream, reused } => return Ok((lease, stream, reused, connect_time)),
+                ConnectionLookup::Ready { stream, reused } => {
+                    return Ok((lease, stream, reused, connect_time));
+                }
                 ConnectionLookup::Shared(shared) => match shared.wait_for_stream(deadline).await {
                     Ok(StreamGrant::NeedsNew) => {
                         self.open_dedicated(lease.backend(), header, deadline, drop).await
                     }
                     grant => grant,
                 },
-                ConnectionLookup::NeedsNewHttp1 if self.plan().protocol == BackendProtocol::Auto => {
-                    self.open_dedicated(&lease.backend().clone_for_http1(), header, deadline, drop).await
+                ConnectionLookup::NeedsNewHttp1
+                    if self.plan().protocol == BackendProtocol::Auto =>
+                {
+                    self.open_dedicated(&lease.backend().clone_for_http1(), header, deadline, drop)
+                        .await
                 }
                 ConnectionLookup::NeedsNew | ConnectionLookup::NeedsNewHttp1 => {
                     self.open_dedicated(lease.backend(), header, deadline, drop).await
@@ -60,10 +65,17 @@ impl Pool {
                     let stream: Box<dyn SharedStream> = Box::new(stream);
                     return Ok((lease, stream.into(), reused, connect_time));
                 }
-                Ok(StreamGrant::Http1(stream)) => return Ok((lease, stream.into(), false, connect_time)),
+                Ok(StreamGrant::Http1(stream)) => {
+                    return Ok((lease, stream.into(), false, connect_time));
+                }
                 Ok(StreamGrant::NeedsNew) => return Err(DialError::Deadline.into()),
                 Err(error) => {
-                    last_error = Some(selection.skip_failed_backend(lease, error, connect_time, last_error)?);
+                    last_error = Some(selection.skip_failed_backend(
+                        lease,
+                        error,
+                        connect_time,
+                        last_error,
+                    )?);
                 }
             }
         }

@@ -15,11 +15,12 @@ use crate::base::{BackendKey, Endpoint, KeyHash, id, spawn_supervised, time};
 use crate::health::BreakerPlan;
 use crate::net::tls::{OriginatePlan, Originator};
 use crate::traffic::{AdaptiveCap, CapKey, Pacer};
-use crate::upstream::backend::{BackendCounters, SlotObserver as _, PoolBackend};
+use crate::upstream::backend::{BackendCounters, PoolBackend, SlotObserver as _};
 use crate::upstream::plan::BackendPlan;
 use crate::upstream::source::Source;
 use crate::upstream::state::{
-    BackendEntry, BackendHealth, InheritedState, InheritedBackend, ListedBackend, PoolState, AbortOnDropTask,
+    AbortOnDropTask, BackendEntry, BackendHealth, InheritedBackend, InheritedState, ListedBackend,
+    PoolState,
 };
 use crate::upstream::verdict_entry::VerdictEntry;
 
@@ -142,11 +143,14 @@ impl PoolInner {
             shared_cap
         });
         // Reuse the previous pacer if its rate and key are unchanged.
-        let pacer = |direction: &str, rate: Option<NonZeroU64>, previous_pacer: Option<&Arc<Pacer>>| {
+        let pacer = |direction: &str,
+                     rate: Option<NonZeroU64>,
+                     previous_pacer: Option<&Arc<Pacer>>| {
             let rate = rate?;
             let limit = self.plan.shared_bandwidth.map(|rule| rule.part("backend").part(direction));
             let key = limit.map(|limit| CapKey { limit, key: KeyHash(stable_id) });
-            let reusable = previous_pacer.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
+            let reusable =
+                previous_pacer.filter(|pacer| pacer.rate() == rate && pacer.key() == key).cloned();
             Some(reusable.unwrap_or_else(|| match key {
                 Some(key) => self.deps.shared_pacers.pacer(key, rate, now),
                 None => Arc::new(Pacer::new(rate, now)),
@@ -154,7 +158,8 @@ impl PoolInner {
         };
         let adaptive = cap.filter(|_| self.plan.adaptive).map(|cap| {
             let previous_cap = previous_backend.and_then(|backend| backend.adaptive.as_ref());
-            let reusable = previous_cap.filter(|previous_cap| previous_cap.most() == cap.get()).cloned();
+            let reusable =
+                previous_cap.filter(|previous_cap| previous_cap.most() == cap.get()).cloned();
             // All nodes measure a backend at the same moment, and each backend at a different one.
             let phase = Duration::from_millis(time::unix_ms()) + Duration::from_nanos(stable_id);
             reusable.unwrap_or_else(|| Arc::new(AdaptiveCap::new(cap.get(), now, phase)))

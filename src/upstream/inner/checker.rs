@@ -12,7 +12,7 @@ use tokio::time::sleep_until;
 use super::PoolInner;
 use crate::base::time;
 use crate::upstream::backend::PoolBackend;
-use crate::upstream::check::{MysqlTransport, CheckTarget, run_check};
+use crate::upstream::check::{CheckTarget, MysqlTransport, run_check};
 
 /// Minimum time between two checks of a backend, whatever the configuration.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);

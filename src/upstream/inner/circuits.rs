@@ -73,7 +73,9 @@ impl PoolInner {
         let Some(breaker) = self.breaker().filter(|breaker| breaker.failures > 0) else {
             return false;
         };
-        if consecutive_failures >= breaker.failures && !counters.circuit().with(|circuit| circuit.is_open()) {
+        if consecutive_failures >= breaker.failures
+            && !counters.circuit().with(|circuit| circuit.is_open())
+        {
             let mut state = self.state.lock();
             if !state.closed && state.may_open_circuit(counters, self) {
                 let reason = format!("{reason}, {consecutive_failures} in a row");
@@ -166,7 +168,8 @@ impl PoolInner {
                     entry.health.slow_start.begin(now);
                     entry.health.error_rate.reset();
                     entry.backend.counters.circuit_closed(now);
-                    let description = "receives requests again: a probe succeeded and its circuit closed";
+                    let description =
+                        "receives requests again: a probe succeeded and its circuit closed";
                     self.emit_event(EventKind::CircuitClosed, address, description);
                     tracing::info!(target: LOG_TARGET, %rule, %address, "backend circuit closed after a successful probe");
                 }
@@ -188,7 +191,8 @@ impl PoolInner {
     ) -> Option<Instant> {
         let breaker = self.breaker()?;
         let mut open = state.backends().filter(|entry| entry.health.circuit_open).peekable();
-        let next_evaluation = (breaker.error_rate.is_some() || open.peek().is_some()).then(|| now + EVALUATION_INTERVAL);
+        let next_evaluation = (breaker.error_rate.is_some() || open.peek().is_some())
+            .then(|| now + EVALUATION_INTERVAL);
         let probes = open.filter_map(|entry| {
             let next = entry.backend.counters.circuit().with(|circuit| circuit.next_probe());
             next.filter(|at| *at > now)
@@ -206,7 +210,8 @@ impl PoolInner {
         let open_for = self.breaker()?.open_for;
         // If the lock is held, another request may be starting the probe.
         let mut state = self.state.try_lock()?;
-        let is_suitable = |entry: &&BackendEntry| state.is_suitable_probe(entry, &request, self, now);
+        let is_suitable =
+            |entry: &&BackendEntry| state.is_suitable_probe(entry, &request, self, now);
         let entry = state.backends_due_for_probe(self, now).find(is_suitable)?;
         let backend = Arc::clone(&entry.backend);
         let id = backend.counters.circuit().with(|circuit| circuit.begin_probe(now))?;
@@ -220,7 +225,8 @@ impl PoolState {
     /// in service unless that limit is 100%.
     fn may_open_circuit(&self, counters: &BackendCounters, pool: &PoolInner) -> bool {
         let plan = &pool.plan;
-        let accepts_traffic = |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
+        let accepts_traffic =
+            |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);
         let is_excluded = |entry: &BackendEntry| {
             entry.health.circuit_open || entry.health.ejection.until().is_some()
         };
@@ -262,7 +268,9 @@ impl PoolState {
         };
         request.filter.is_none_or(|filter| filter(&backend.name, entry.address()))
             && (request.retryable || waited >= RETRYABLE_REQUEST_WAIT || !retryable_expected())
-            && (pool.plan.policy != Policy::ConsistentHash || waited >= HASH_MATCH_WAIT || hashes_to_backend())
+            && (pool.plan.policy != Policy::ConsistentHash
+                || waited >= HASH_MATCH_WAIT
+                || hashes_to_backend())
     }
 
     /// The backends with a due probe. Excludes those that fail their health checks, and backups
@@ -286,7 +294,12 @@ impl PoolState {
                 && !(entry.backend.backup && has_usable_primary)
                 && !self.is_drained(entry)
                 && entry.combined_verdict(&pool.plan) != CombinedVerdict::Bad
-                && entry.backend.counters.circuit().with(|circuit| circuit.next_probe()).is_some_and(is_due)
+                && entry
+                    .backend
+                    .counters
+                    .circuit()
+                    .with(|circuit| circuit.next_probe())
+                    .is_some_and(is_due)
         })
     }
 }

@@ -9,7 +9,7 @@ use super::Selection;
 use super::waiting::{WaitingDialError, wait_for_disconnect};
 use crate::balance::PickSeed;
 use crate::traffic::OwnerReply;
-use crate::upstream::backend::{Lease, SlotObserver as _, PoolBackend};
+use crate::upstream::backend::{Lease, PoolBackend, SlotObserver as _};
 use crate::upstream::pool::Pool;
 use crate::upstream::selection_order::SlotResult;
 use crate::upstream::subset::Subset;
@@ -41,7 +41,8 @@ impl Pool {
         if let Some(_requesting) = self.queue().try_start_permit_request(subset) {
             // A subset of an older set gets nothing. The change is about to wake its dial.
             let set = self.view().load();
-            let backends = set.order_for(subset).map(|order| order.backends_with_shared_caps(seed, excluded));
+            let backends =
+                set.order_for(subset).map(|order| order.backends_with_shared_caps(seed, excluded));
             drop(set);
             for backend in backends.into_iter().flatten().take(MAX_BACKENDS) {
                 self.request_permit(&backend).await;
@@ -58,7 +59,9 @@ impl Pool {
 
 impl Selection<'_> {
     /// Requests another permit for a backend that has only used up this node's permits.
-    pub(super) async fn request_slot_from_cluster(&mut self) -> Result<Option<Lease>, WaitingDialError> {
+    pub(super) async fn request_slot_from_cluster(
+        &mut self,
+    ) -> Result<Option<Lease>, WaitingDialError> {
         if self.pool.plan().shared_caps.is_none() {
             return Ok(None);
         }

@@ -43,7 +43,8 @@ impl Pool {
             let usable = {
                 let set = self.view().load();
                 let SetInputs { backends, eligibility, .. } = &**set.inputs();
-                let index = backends.iter().position(|backend| backend.counters.address == sticky_address);
+                let index =
+                    backends.iter().position(|backend| backend.counters.address == sticky_address);
                 index.is_some_and(|index| eligibility[index].condition != Condition::Out)
                     || set.order().is_in_first_tier(sticky_address)
             };
@@ -63,7 +64,9 @@ impl Selection<'_> {
         match self.sticky_slot(sticky) {
             StickySlot::Free(lease) => Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
-            StickySlot::Full(sticky_address) => Box::pin(self.wait_for_sticky_slot(sticky_address)).await,
+            StickySlot::Full(sticky_address) => {
+                Box::pin(self.wait_for_sticky_slot(sticky_address)).await
+            }
             StickySlot::Unavailable => Ok(None),
         }
     }
@@ -92,7 +95,8 @@ impl Selection<'_> {
         }
         let has_queue = pool.plan().queue.size > 0;
         // Released slots belong to the queued connections.
-        let has_waiters = self.wait_context.entry.is_some() || (has_queue && pool.queue().waiter_count() > 0);
+        let has_waiters =
+            self.wait_context.entry.is_some() || (has_queue && pool.queue().waiter_count() > 0);
         if !has_waiters && let Some(lease) = backend.try_acquire_slot() {
             // Keep idle connections to it, or every sticky request would open a new one.
             if !lease.accepts_new_clients() {
@@ -108,12 +112,16 @@ impl Selection<'_> {
 
     /// Queues for a slot at one backend only. Returns `None` if the wait times out or the backend
     /// becomes unusable.
-    async fn wait_for_sticky_slot(&mut self, sticky_address: SocketAddr) -> Result<Option<Lease>, WaitingDialError> {
+    async fn wait_for_sticky_slot(
+        &mut self,
+        sticky_address: SocketAddr,
+    ) -> Result<Option<Lease>, WaitingDialError> {
         let client_filter = self.filter;
         let sticky_filter = |name: &Endpoint, address: SocketAddr| {
             address == sticky_address && client_filter.is_none_or(|filter| filter(name, address))
         };
-        let wait_context = WaitContext { client: self.wait_context.client, entry: self.wait_context.entry.take() };
+        let wait_context =
+            WaitContext { client: self.wait_context.client, entry: self.wait_context.entry.take() };
         let mut sticky_selection = Selection {
             pool: self.pool,
             wait_context,

@@ -12,7 +12,7 @@ use crate::net::ClientWatch;
 use crate::upstream::backend::Lease;
 use crate::upstream::error::DialError;
 use crate::upstream::plan::QueuePlan;
-use crate::upstream::queue::{SlotRequest, QueueEntry, QueueFull, QueueReply};
+use crate::upstream::queue::{QueueEntry, QueueFull, QueueReply, SlotRequest};
 use crate::upstream::selection_order::SlotResult;
 use crate::upstream::subset::Subset;
 

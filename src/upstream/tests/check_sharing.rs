@@ -115,8 +115,10 @@ async fn other_nodes_take_over_checks_from_unreachable_nodes() {
     // The worst case: all three at the same time.
     original.iter().for_each(|id| cluster.set_reachable(*id, false));
     wait_until("three others check", || {
-        let replacements: Vec<u64> =
-            checking_nodes(&pools, a.address).into_iter().filter(|id| !original.contains(id)).collect();
+        let replacements: Vec<u64> = checking_nodes(&pools, a.address)
+            .into_iter()
+            .filter(|id| !original.contains(id))
+            .collect();
         assert!(pools.iter().all(|pool| backend_state(pool, a.address) == BackendState::Up));
         replacements.len() == 3
     })
@@ -160,19 +162,26 @@ async fn failed_connect_triggers_local_check_of_delegated_backend() {
     let deps =
         PoolDeps { peers: Arc::new(PeerVotes(Arc::clone(&cluster), node_id.unwrap())), ..deps() };
     let pool = Pool::start(plan, deps, None, 1);
-    wait_until("the peers' votes arrive", || backend_status(&pool, b.address).votes.len() == 12).await;
+    wait_until("the peers' votes arrive", || backend_status(&pool, b.address).votes.len() == 12)
+        .await;
     wait_until("the local check of the partitioned backend fails", || {
         backend_state(&pool, partitioned.1) == BackendState::Down
     })
     .await;
     // Its verdict differs from the peers', so it keeps checking that backend.
     assert!(backend_status(&pool, partitioned.1).checked_here);
-    wait_until("the other backend's check is delegated", || !backend_status(&pool, b.address).checked_here).await;
+    wait_until("the other backend's check is delegated", || {
+        !backend_status(&pool, b.address).checked_here
+    })
+    .await;
     let address = b.address;
     b.stop().await;
     assert_eq!(backend_state(&pool, address), BackendState::Up, "no node has checked yet");
     let _ = pool.dial(client(), None).await;
-    wait_until("the failed connect triggers a check", || backend_state(&pool, address) == BackendState::Down).await;
+    wait_until("the failed connect triggers a check", || {
+        backend_state(&pool, address) == BackendState::Down
+    })
+    .await;
 }
 
 fn check_result(verdict: Verdict, until: std::time::Instant) -> crate::health::CheckResult {

@@ -33,7 +33,11 @@ async fn stopped_backend_is_marked_down_and_recovers() {
     let started_at = time::now();
     wait_until("it is down", || backend_state(&pool, address) == BackendState::Down).await;
     // Three failed checks, plus a margin for a loaded host.
-    assert!(started_at.elapsed() < Duration::from_millis(3 * 50 + 2000), "{:?}", started_at.elapsed());
+    assert!(
+        started_at.elapsed() < Duration::from_millis(3 * 50 + 2000),
+        "{:?}",
+        started_at.elapsed()
+    );
     assert_eq!(
         verdicts.of(&"web".into(), address).map(|local| local.report.verdict),
         Some(Verdict::Down)
@@ -42,7 +46,10 @@ async fn stopped_backend_is_marked_down_and_recovers() {
 
     let restarted = Server::start_at(address).await;
     wait_until("it is up again", || backend_state(&pool, address) == BackendState::Up).await;
-    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(restarted.address, 2), (b.address, 2)]));
+    assert_eq!(
+        dial_counts(&pool, 4).await,
+        HashMap::from([(restarted.address, 2), (b.address, 2)])
+    );
 }
 
 #[tokio::test]
@@ -62,7 +69,8 @@ async fn connections_stay_open_when_backend_goes_down() {
     pool.first_checks().await;
     assert_eq!(backend_state(&pool, a.address), BackendState::Down);
     let mut byte = [0; 1];
-    let pending_read = tokio::time::timeout(Duration::from_millis(50), dialed.stream.read(&mut byte));
+    let pending_read =
+        tokio::time::timeout(Duration::from_millis(50), dialed.stream.read(&mut byte));
     assert!(pending_read.await.is_err(), "the connection was cut");
 }
 
@@ -201,7 +209,8 @@ async fn http_check_times_out_on_silent_backend() {
 async fn panic_mode_uses_all_backends() {
     let (live, dead) = (Server::start().await, [dead_backend(), dead_backend()]);
     let addresses = [dead[0].1, dead[1].1, live.address];
-    let pool = start_pool(PoolPlan { panic_threshold: Ratio::percent(50.0), ..checked_plan(&addresses) });
+    let pool =
+        start_pool(PoolPlan { panic_threshold: Ratio::percent(50.0), ..checked_plan(&addresses) });
     pool.first_checks().await;
     assert!(pool.snapshot().panic);
     for _ in 0..6 {
@@ -213,7 +222,11 @@ async fn panic_mode_uses_all_backends() {
     pool.first_checks().await;
     assert!(!pool.snapshot().panic);
     dial_counts(&pool, 6).await;
-    assert_eq!(backend_status(&pool, dead[0].1).connect_failures, 0, "only the healthy one is used");
+    assert_eq!(
+        backend_status(&pool, dead[0].1).connect_failures,
+        0,
+        "only the healthy one is used"
+    );
 }
 
 #[tokio::test]
@@ -253,7 +266,8 @@ async fn recovered_backend_gets_slow_start() {
 /// addresses. It returns 421 unless the `Host` header matches `host`.
 async fn tls_backend(proxied: bool, host: Option<&'static str>) -> SocketAddr {
     let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
+    let key =
+        rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -270,7 +284,8 @@ async fn tls_backend(proxied: bool, host: Option<&'static str>) -> SocketAddr {
             let ports = format!("{} {}", peer.port(), address.port());
             let header = format!("PROXY TCP4 127.0.0.1 127.0.0.1 {ports}\r\n");
             let mut received = vec![0; if proxied { header.len() } else { 0 }];
-            if stream.read_exact(&mut received).await.is_err() || !header.as_bytes().starts_with(&received)
+            if stream.read_exact(&mut received).await.is_err()
+                || !header.as_bytes().starts_with(&received)
             {
                 continue;
             }
@@ -311,12 +326,14 @@ async fn check_uses_backend_tls_and_proxy_header() {
         expect_status: vec![(200, 200)],
         expect_body: None,
     };
-    let (state, message) = first_check_result(tls_plan(tls_backend(false, None).await, http_kind())).await;
+    let (state, message) =
+        first_check_result(tls_plan(tls_backend(false, None).await, http_kind())).await;
     assert_eq!((state, &*message), (BackendState::Up, "status 200"));
 
     // Some backends reject `UNKNOWN`.
     let address = tls_backend(true, None).await;
-    let with_header = PoolPlan { send_proxy: Some(HeaderVersion::V1), ..tls_plan(address, http_kind()) };
+    let with_header =
+        PoolPlan { send_proxy: Some(HeaderVersion::V1), ..tls_plan(address, http_kind()) };
     let (state, message) = first_check_result(with_header).await;
     assert_eq!((state, &*message), (BackendState::Up, "status 200"));
 
@@ -329,7 +346,11 @@ async fn check_uses_backend_tls_and_proxy_header() {
     let mut port_plan = tls_plan(tls_backend(false, None).await, CheckKind::Tcp);
     port_plan.check.port = Some(plain.port());
     let (state, message) = first_check_result(port_plan).await;
-    assert_eq!((state, &*message), (BackendState::Up, "connected"), "a separate check port has no TLS");
+    assert_eq!(
+        (state, &*message),
+        (BackendState::Up, "connected"),
+        "a separate check port has no TLS"
+    );
 }
 
 /// If `Host` differs from the SNI name, a server with virtual hosts returns 421 or serves another
@@ -351,6 +372,10 @@ async fn http_check_host_defaults_to_sni_name() {
         let server_name = server_name.map(str::to_owned);
         let tls = OriginatePlan { trust: Trust::Anybody, server_name, certificate: None };
         plan.backends[0].tls = Some(Arc::new(tls));
-        assert_eq!(first_check_result(plan).await, (BackendState::Up, "status 200".into()), "{expected_host}");
+        assert_eq!(
+            first_check_result(plan).await,
+            (BackendState::Up, "status 200".into()),
+            "{expected_host}"
+        );
     }
 }

@@ -14,7 +14,8 @@ fn opens_after(failures: u32, open_for: Duration) -> BreakerPlan {
 
 /// Takes a slot for one request.
 async fn acquire_lease(pool: &Pool) -> Result<Lease, DialError> {
-    let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default())?;
+    let mut selection =
+        pool.select(SelectionParams::for_client(client()), WaitContext::default())?;
     selection.next().await.map_err(DialError::from)
 }
 
@@ -59,8 +60,13 @@ async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
     assert!(!is_circuit_open(&pool, failing.1), "4xx responses reset the streak");
     report_status(&lease, 500);
     assert!(is_circuit_open(&pool, failing.1));
-    assert_eq!((backend_state(&pool, failing.1), pool.snapshot().usable), (BackendState::Ejected, 1));
-    let Some(CircuitStatus::Open(circuit)) = backend_status(&pool, failing.1).circuit else { panic!() };
+    assert_eq!(
+        (backend_state(&pool, failing.1), pool.snapshot().usable),
+        (BackendState::Ejected, 1)
+    );
+    let Some(CircuitStatus::Open(circuit)) = backend_status(&pool, failing.1).circuit else {
+        panic!()
+    };
     assert_eq!(circuit.reason, "requests failed (status 500), 3 in a row");
 
     wait_until("a probe is due", || pool.is_probe_due()).await;
@@ -70,7 +76,11 @@ async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
     assert_eq!(request_counts(&pool, 20).await, HashMap::from([(healthy.1, 20)]), "one at a time");
     report_status(&probe, 500);
     assert!(is_circuit_open(&pool, failing.1));
-    assert_eq!(request_counts(&pool, 3).await, HashMap::from([(healthy.1, 3)]), "the next probe is not due yet");
+    assert_eq!(
+        request_counts(&pool, 3).await,
+        HashMap::from([(healthy.1, 3)]),
+        "the next probe is not due yet"
+    );
 
     wait_until("the next probe is due", || pool.is_probe_due()).await;
     let probe = acquire_lease(&pool).await.unwrap();
@@ -91,7 +101,11 @@ async fn truncated_response_counts_as_exactly_one_failure() {
         for expect_open in [false, true] {
             let (lease, started_at) = (acquire_lease_at(&pool, failing.1).await, time::now());
             let counted_as_failure = lease.report_request((0, started_at), Ok((status, latency)));
-            lease.report_truncated_response((0, started_at), (status, counted_as_failure), &"answer_truncated");
+            lease.report_truncated_response(
+                (0, started_at),
+                (status, counted_as_failure),
+                &"answer_truncated",
+            );
             assert_eq!(is_circuit_open(&pool, failing.1), expect_open, "{status} {latency:?}");
         }
     }
@@ -118,7 +132,11 @@ async fn probe_prefers_retryable_request_that_hashes_to_backend() {
     let mut plan = breaker_plan(&all, opens_after(1, SHORT_DELAY));
     plan.policy = Policy::ConsistentHash;
     let pool = start_pool(plan);
-    let params_for = |key: u64, retryable| SelectionParams { hash_key: key, retryable, ..SelectionParams::for_client(client()) };
+    let params_for = |key: u64, retryable| SelectionParams {
+        hash_key: key,
+        retryable,
+        ..SelectionParams::for_client(client())
+    };
     let select = async |params: SelectionParams<'_>| {
         pool.select(params, WaitContext::default()).unwrap().next().await.unwrap()
     };
@@ -162,7 +180,10 @@ async fn probe_is_not_delayed_without_retryable_requests() {
         tokio::time::sleep(SHORT_DELAY / 10).await;
     }
     let latency = started_at.elapsed();
-    assert!(latency >= open_for - SHORT_DELAY && latency < open_for + 10 * SHORT_DELAY, "{latency:?}");
+    assert!(
+        latency >= open_for - SHORT_DELAY && latency < open_for + 10 * SHORT_DELAY,
+        "{latency:?}"
+    );
 }
 
 #[tokio::test]
@@ -199,7 +220,10 @@ async fn last_backend_stays_in_service_unless_max_ejected_allows_all() {
         true => (a.1, b.1),
         false => (b.1, a.1),
     };
-    assert!(is_circuit_open(&pool, opened) && !is_circuit_open(&pool, in_service), "only 50% may be open");
+    assert!(
+        is_circuit_open(&pool, opened) && !is_circuit_open(&pool, in_service),
+        "only 50% may be open"
+    );
     let counters = pool.inner().state.lock().find(opened).unwrap().backend.counters.clone();
     counters.circuit().with(|circuit| circuit.hasten_probe(time::now()));
     wait_until("a probe is due", || pool.is_probe_due()).await;
@@ -239,7 +263,8 @@ async fn requests_sent_before_circuit_closed_do_not_reopen_it() {
     let (failing, healthy) = (dead_backend(), dead_backend());
     let pool = start_pool(breaker_plan(&[failing.1, healthy.1], opens_after(2, SHORT_DELAY)));
     let (lease, started_at) = (acquire_lease_at(&pool, failing.1).await, time::now());
-    let report_timeout = |started_at| lease.report_request((0, started_at), Err(&"first_byte_timeout"));
+    let report_timeout =
+        |started_at| lease.report_request((0, started_at), Err(&"first_byte_timeout"));
     report_timeout(started_at);
     report_timeout(started_at);
     assert!(is_circuit_open(&pool, failing.1));
@@ -265,13 +290,20 @@ async fn reload_keeps_circuit_and_applies_in_flight_probe() {
     wait_until("a probe is due", || old.is_probe_due()).await;
     let probe = acquire_lease(&old).await.unwrap();
     assert_eq!(probe.address().0, failing.1);
-    let new =
-        Pool::start(PoolPlan { slow_start: SHORT_DELAY, ..plan.clone() }, old_deps(&old), Some(&old), 1);
+    let new = Pool::start(
+        PoolPlan { slow_start: SHORT_DELAY, ..plan.clone() },
+        old_deps(&old),
+        Some(&old),
+        1,
+    );
     old.close();
     assert!(is_circuit_open(&new, failing.1));
     assert_eq!(request_counts(&new, 4).await, HashMap::from([(healthy.1, 4)]));
     report_status(&probe, 200);
-    wait_until("the new pool sees the probe's result", || backend_state(&new, failing.1) == BackendState::Up).await;
+    wait_until("the new pool sees the probe's result", || {
+        backend_state(&new, failing.1) == BackendState::Up
+    })
+    .await;
     let disabled = Pool::start(PoolPlan { breaker: None, ..plan }, old_deps(&old), Some(&new), 1);
     assert_eq!(backend_status(&disabled, failing.1).circuit, None);
 }
@@ -284,7 +316,10 @@ fn old_deps(old: &Pool) -> PoolDeps {
 #[tokio::test]
 async fn successful_probe_begins_slow_start() {
     let (failing, healthy) = (dead_backend(), dead_backend());
-    let pool = start_pool(PoolPlan { slow_start: HOUR, ..breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY)) });
+    let pool = start_pool(PoolPlan {
+        slow_start: HOUR,
+        ..breaker_plan(&[failing.1, healthy.1], opens_after(1, SHORT_DELAY))
+    });
     report_status(&acquire_lease_at(&pool, failing.1).await, 500);
     wait_until("a probe is due", || pool.is_probe_due()).await;
     report_status(&acquire_lease(&pool).await.unwrap(), 200);
@@ -305,10 +340,18 @@ async fn max_requests_limits_concurrent_requests() {
     for _ in 0..3 {
         held.push(acquire_lease(&pool).await.unwrap());
     }
-    assert_eq!(acquire_lease(&pool).await.unwrap_err().label(), "max_requests", "the request is not queued");
+    assert_eq!(
+        acquire_lease(&pool).await.unwrap_err().label(),
+        "max_requests",
+        "the request is not queued"
+    );
     assert_eq!(backend_status(&pool, a.1).circuit, None);
     let new = Pool::start(plan, old_deps(&pool), Some(&pool), 1);
-    assert_eq!(acquire_lease(&new).await.unwrap_err().label(), "max_requests", "the count persists");
+    assert_eq!(
+        acquire_lease(&new).await.unwrap_err().label(),
+        "max_requests",
+        "the count persists"
+    );
     held.pop();
     held.push(acquire_lease(&new).await.unwrap());
     assert!(acquire_lease(&new).await.is_err());
@@ -320,19 +363,26 @@ async fn max_requests_limits_concurrent_requests() {
 async fn recovered_backend_is_probed_before_circuit_closes() {
     let (a, b) = (Server::start().await, Server::start().await);
     let address = a.address;
-    let pool = start_pool(PoolPlan { breaker: Some(opens_after(2, HOUR)), ..checked_plan(&[address, b.address]) });
+    let pool = start_pool(PoolPlan {
+        breaker: Some(opens_after(2, HOUR)),
+        ..checked_plan(&[address, b.address])
+    });
     pool.first_checks().await;
     a.stop().await;
     dial_counts(&pool, 6).await;
     assert!(is_circuit_open(&pool, address));
-    let is_down_locally = || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
+    let is_down_locally =
+        || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
     wait_until("its checks have noticed", is_down_locally).await;
     assert!(!pool.is_probe_due(), "a down backend is not probed");
     let restarted = Server::start_at(address).await;
     wait_until("a probe is due", || pool.is_probe_due()).await;
     assert!(is_circuit_open(&pool, address), "a check alone does not close it");
     assert_eq!(request_counts(&pool, 1).await, HashMap::from([(restarted.address, 1)]));
-    assert_eq!(request_counts(&pool, 4).await, HashMap::from([(restarted.address, 2), (b.address, 2)]));
+    assert_eq!(
+        request_counts(&pool, 4).await,
+        HashMap::from([(restarted.address, 2), (b.address, 2)])
+    );
 }
 
 #[tokio::test]

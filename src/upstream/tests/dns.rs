@@ -88,7 +88,10 @@ async fn pool_follows_dns_changes() {
 
     name_server.set(&["127.0.0.1", "127.0.0.2"]);
     wait_until("the second address is used", || is_listed_and_up(&pool, second.address)).await;
-    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(first.address, 2), (second.address, 2)]));
+    assert_eq!(
+        dial_counts(&pool, 4).await,
+        HashMap::from([(first.address, 2), (second.address, 2)])
+    );
 
     name_server.set(&["127.0.0.2"]);
     wait_until("the first address is gone", || addresses(&pool) == [second.address]).await;
@@ -135,7 +138,8 @@ async fn failed_address_family_keeps_its_addresses() {
             addresses(pool).iter().map(|address| address.ip().to_string()).collect();
         actual == expected
     };
-    wait_until("both families are there", || has_ips(&pool, &["127.0.0.1", "127.0.0.2", "::1"])).await;
+    wait_until("both families are there", || has_ips(&pool, &["127.0.0.1", "127.0.0.2", "::1"]))
+        .await;
 
     *name_server.failing_type.lock() = Some(RecordType::A);
     name_server.set(&["127.0.0.1", "::1", "::2"]);
@@ -144,7 +148,10 @@ async fn failed_address_family_keeps_its_addresses() {
     // The previous pool's addresses are kept too.
     let reloaded = Pool::start(plan, deps, Some(&pool), 1);
     name_server.set(&["127.0.0.1", "::1"]);
-    wait_until("the addresses persist across a reload", || has_ips(&reloaded, &["127.0.0.1", "127.0.0.2", "::1"])).await;
+    wait_until("the addresses persist across a reload", || {
+        has_ips(&reloaded, &["127.0.0.1", "127.0.0.2", "::1"])
+    })
+    .await;
 
     *name_server.failing_type.lock() = None;
     wait_until("the stale address is removed", || has_ips(&reloaded, &["127.0.0.1", "::1"])).await;
@@ -158,7 +165,8 @@ async fn unresolved_name_does_not_block_startup_and_is_used_later() {
     let pool = Pool::start(plan_with_host_name(first.address.port()), deps, None, 1);
     pool.first_checks().await;
     assert!(matches!(pool.dial(client(), None).await, Err(DialError::NoBackend)));
-    wait_until("the backend is down", || pool.snapshot().backends[0].state == BackendState::Down).await;
+    wait_until("the backend is down", || pool.snapshot().backends[0].state == BackendState::Down)
+        .await;
     let status = pool.snapshot().backends.remove(0);
     assert_eq!((status.address, status.active), (None, 0));
     assert!(status.last_check.contains("app.test"), "{}", status.last_check);
@@ -220,14 +228,16 @@ async fn sticky_client_follows_host_name_to_new_address() {
     let mut plan = plan(&[dead_backend().1, dead_backend().1]);
     plan.backends.extend(plan_with_host_name(80).backends);
     let pool = Pool::start(plan, deps, None, 1);
-    let [old, new] = ["127.0.0.1:80", "127.0.0.2:80"].map(|text| text.parse::<SocketAddr>().unwrap());
+    let [old, new] =
+        ["127.0.0.1:80", "127.0.0.2:80"].map(|text| text.parse::<SocketAddr>().unwrap());
     wait_until("it has an address", || addresses(&pool).contains(&old)).await;
     let only_old = |_: &Endpoint, address| address == old;
     let sticky = pool.try_lease(client(), Some(&only_old)).unwrap().sticky_backend();
     name_server.set(&["127.0.0.2"]);
     wait_until("it has moved", || addresses(&pool).contains(&new)).await;
     for _ in 0..3 {
-        let params = SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
+        let params =
+            SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
         let mut selection = pool.select(params, WaitContext::default()).unwrap();
         assert_eq!(selection.next().await.unwrap().address().0, new);
     }

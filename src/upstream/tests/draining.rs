@@ -25,7 +25,8 @@ async fn drained_backend_gets_no_dials_but_keeps_leases_and_checks() {
 
     let address = a.address;
     a.stop().await;
-    let is_down_locally = || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
+    let is_down_locally =
+        || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
     wait_until("health checks continue", is_down_locally).await;
     assert_eq!(backend_state(&pool, address), BackendState::Draining);
     pool.drain(HashSet::new());
@@ -36,7 +37,10 @@ async fn drained_backend_gets_no_dials_but_keeps_leases_and_checks() {
 async fn panic_mode_ignores_drained_backends() {
     let (a, b) = (Server::start().await, Server::start().await);
     let threshold = Ratio::percent(50.0);
-    let pool = start_pool(PoolPlan { panic_threshold: threshold, ..checked_plan(&[a.address, b.address]) });
+    let pool = start_pool(PoolPlan {
+        panic_threshold: threshold,
+        ..checked_plan(&[a.address, b.address])
+    });
     pool.first_checks().await;
     pool.drain(endpoint_set(a.address));
     assert!(!pool.snapshot().panic, "half of the backends are drained, none is unhealthy");

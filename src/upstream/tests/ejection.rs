@@ -25,7 +25,8 @@ async fn max_ejected_limits_ejections() {
     let pool = start_pool(ejecting_plan(&addresses, LONG_EJECTION));
     dial_counts(&pool, 30).await;
     let is_ejected = |b: &BackendStatus| b.state == BackendState::Ejected;
-    let ejected_count = |pool: &Pool| pool.snapshot().backends.iter().filter(|b| is_ejected(b)).count();
+    let ejected_count =
+        |pool: &Pool| pool.snapshot().backends.iter().filter(|b| is_ejected(b)).count();
     assert_eq!(ejected_count(&pool), 1, "50% of 3 backends rounds down to 1");
 
     let mut plan = ejecting_plan(&addresses, LONG_EJECTION);
@@ -45,7 +46,11 @@ async fn ejection_expires_and_resets_failure_streak() {
     wait_until("it is back", || backend_state(&pool, dead.1) == BackendState::Up).await;
     let failures_before = backend_status(&pool, dead.1).connect_failures;
     dial_counts(&pool, 2).await;
-    assert_eq!(backend_status(&pool, dead.1).connect_failures, failures_before + 1, "it is tried again");
+    assert_eq!(
+        backend_status(&pool, dead.1).connect_failures,
+        failures_before + 1,
+        "it is tried again"
+    );
     assert_eq!(backend_state(&pool, dead.1), BackendState::Up, "earlier failures do not count");
     dial_counts(&pool, 2).await;
     assert_eq!(backend_state(&pool, dead.1), BackendState::Ejected);
@@ -56,7 +61,8 @@ async fn success_resets_failure_streak() {
     let live = Server::start().await;
     let pool = start_pool(ejecting_plan(&[live.address, dead_backend().1], LONG_EJECTION));
     let dialed = pool.dial(client(), None).await.unwrap();
-    let timeout_error = || DialError::Timeout { address: dialed.lease.address(), attempts: 1, took_us: 0 };
+    let timeout_error =
+        || DialError::Timeout { address: dialed.lease.address(), attempts: 1, took_us: 0 };
     for _ in 0..5 {
         pool.record_connect_failure(dialed.lease.counters(), &timeout_error());
         dialed.lease.report(Ok(()));
@@ -79,13 +85,17 @@ async fn health_check_recovery_ends_ejection_early() {
     a.stop().await;
     dial_counts(&pool, 4).await;
     assert_eq!(backend_state(&pool, address), BackendState::Ejected);
-    let is_down_locally = || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
+    let is_down_locally =
+        || backend_status(&pool, address).own.is_some_and(|report| report.verdict == Verdict::Down);
     wait_until("its checks have noticed", is_down_locally).await;
     assert_eq!(backend_state(&pool, address), BackendState::Ejected);
 
     let restarted = Server::start_at(address).await;
     wait_until("it is up again", || backend_state(&pool, address) == BackendState::Up).await;
-    assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(restarted.address, 2), (b.address, 2)]));
+    assert_eq!(
+        dial_counts(&pool, 4).await,
+        HashMap::from([(restarted.address, 2), (b.address, 2)])
+    );
 }
 
 #[tokio::test]

@@ -91,7 +91,10 @@ async fn first_check_result(address: SocketAddr, kind: CheckKind) -> (BackendSta
 #[tokio::test]
 async fn grpc_check_passes_on_serving_status() {
     let (address, requests) = grpc_server(SERVING).await;
-    assert_eq!(first_check_result(address, grpc_check("my.Service")).await, (BackendState::Up, "SERVING".into()));
+    assert_eq!(
+        first_check_result(address, grpc_check("my.Service")).await,
+        (BackendState::Up, "SERVING".into())
+    );
     wait_until("the server records the request", || !requests.lock().is_empty()).await;
     let (authority, message) = requests.lock()[0].clone();
     assert_eq!(authority, address.to_string());
@@ -101,7 +104,8 @@ async fn grpc_check_passes_on_serving_status() {
 #[tokio::test]
 async fn failed_grpc_check_describes_the_response() {
     let not_serving = GrpcResponse { message: b"\0\0\0\0\x02\x08\x02", ..SERVING };
-    let unknown = &[GRPC_CONTENT_TYPE, ("grpc-status", "5"), ("grpc-message", "unknown service%20a%0A")];
+    let unknown =
+        &[GRPC_CONTENT_TYPE, ("grpc-status", "5"), ("grpc-message", "unknown service%20a%0A")];
     let headers_only = |headers| GrpcResponse { headers, message: b"", trailers: &[], ..SERVING };
     for (response, message) in [
         (not_serving, "NOT_SERVING"),
@@ -117,7 +121,10 @@ async fn failed_grpc_check_describes_the_response() {
         ),
     ] {
         let (address, _) = grpc_server(response).await;
-        assert_eq!(first_check_result(address, grpc_check("a")).await, (BackendState::Down, message.into()));
+        assert_eq!(
+            first_check_result(address, grpc_check("a")).await,
+            (BackendState::Down, message.into())
+        );
     }
 }
 
@@ -140,7 +147,8 @@ async fn grpc_check_fails_on_http1_server() {
 #[tokio::test]
 async fn grpc_check_over_tls_offers_h2_in_alpn() {
     let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let key = rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
+    let key =
+        rustls::pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

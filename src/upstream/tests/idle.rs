@@ -80,7 +80,8 @@ async fn closed_connection_or_one_with_unread_data_is_not_reused() {
     wait_for_accepted(&server, 3).await;
     let take_server_side = |client_addr: SocketAddr| {
         let mut accepted = server.accepted.lock();
-        let index = accepted.iter().position(|stream| stream.peer_addr().unwrap() == client_addr).unwrap();
+        let index =
+            accepted.iter().position(|stream| stream.peer_addr().unwrap() == client_addr).unwrap();
         accepted.swap_remove(index)
     };
     let mut sends_data = take_server_side(local_addrs[2]);
@@ -160,7 +161,10 @@ async fn unused_backend_keeps_no_idle_connections() {
     let new_pool = Pool::start(pool.plan().clone(), deps(), Some(&pool), 1);
     pool.close();
     let lease = new_pool.try_lease(client(), None).unwrap();
-    assert!(worker.idle.take(&lease, time::now(), true).is_none(), "the connection belongs to the old pool");
+    assert!(
+        worker.idle.take(&lease, time::now(), true).is_none(),
+        "the connection belongs to the old pool"
+    );
     worker.idle.prune(time::now());
     assert_eq!(worker.idle.len(), 0, "replaced");
 }
@@ -193,7 +197,11 @@ async fn connection_limit_evicts_idle_connections_of_other_workers() {
     assert_eq!(evicted.read(&mut [0]).await.unwrap(), 0);
     first.idle.prune(time::now());
     assert_eq!(first.idle.len(), 1);
-    assert_eq!(local_addr(&first.take(time::now()).unwrap().1), local_addrs[1], "the newer one is still open");
+    assert_eq!(
+        local_addr(&first.take(time::now()).unwrap().1),
+        local_addrs[1],
+        "the newer one is still open"
+    );
     drop(held);
 }
 
@@ -211,7 +219,8 @@ async fn queued_request_reuses_connection_of_previous_request() {
     let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
         async move {
-            let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+            let mut selection =
+                pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
             selection.next().await.unwrap()
         }
     });

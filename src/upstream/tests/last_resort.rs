@@ -69,7 +69,8 @@ async fn last_resort_requires_plain_connect_check() {
 #[tokio::test]
 async fn drained_backend_is_not_a_last_resort() {
     let DeadBackend(socket, address) = dead_backend();
-    let pool = start_all_down(PoolPlan { check: slow_to_rise(CheckKind::Tcp), ..plan(&[address]) }).await;
+    let pool =
+        start_all_down(PoolPlan { check: slow_to_rise(CheckKind::Tcp), ..plan(&[address]) }).await;
     let _listener = socket.listen(16).unwrap();
     pool.drain(HashSet::from([address.into()]));
     assert!(matches!(pool.dial(client(), None).await, Err(DialError::NoBackend)));

@@ -11,7 +11,9 @@ type ScriptStep = (&'static [u8], &'static [u8]);
 
 /// Runs the script on each connection and reads to the end. Reports whether each connection closed
 /// gracefully, and its last bytes.
-async fn scripted_server(script: &'static [ScriptStep]) -> (SocketAddr, mpsc::UnboundedReceiver<(bool, Vec<u8>)>) {
+async fn scripted_server(
+    script: &'static [ScriptStep],
+) -> (SocketAddr, mpsc::UnboundedReceiver<(bool, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (close_sender, close_receiver) = mpsc::unbounded_channel();
@@ -20,9 +22,9 @@ async fn scripted_server(script: &'static [ScriptStep]) -> (SocketAddr, mpsc::Un
             let (mut stream, _) = listener.accept().await.unwrap();
             for (expected, reply) in script {
                 let mut received = Vec::new();
-                while !received.ends_with(expected) && stream.read_buf(&mut received).await.unwrap_or(0) > 0
-                {
-                }
+                while !received.ends_with(expected)
+                    && stream.read_buf(&mut received).await.unwrap_or(0) > 0
+                {}
                 let _ = stream.write_all(reply).await;
             }
             let mut last_bytes = Vec::new();
@@ -35,7 +37,10 @@ async fn scripted_server(script: &'static [ScriptStep]) -> (SocketAddr, mpsc::Un
 
 /// Runs one check against `script`. Returns the backend's status, whether the connection closed
 /// gracefully, and the last bytes that the server received.
-async fn run_scripted_check(kind: CheckKind, script: &'static [ScriptStep]) -> (BackendStatus, bool, Vec<u8>) {
+async fn run_scripted_check(
+    kind: CheckKind,
+    script: &'static [ScriptStep],
+) -> (BackendStatus, bool, Vec<u8>) {
     let (address, mut close_receiver) = scripted_server(script).await;
     let pool = start_pool(PoolPlan { check: fast_check(kind), ..plan(&[address]) });
     wait_until("it was checked", || !backend_status(&pool, address).last_check.is_empty()).await;
@@ -101,7 +106,10 @@ async fn server_at_connection_limit_keeps_its_state() {
     let pool = start_pool(PoolPlan { check: fast_check(redis), ..plan(&[address]) });
     pool.first_checks().await;
     assert_eq!(backend_state(&pool, address), BackendState::Up);
-    wait_until("it is full", || backend_status(&pool, address).last_check.starts_with("full: ERR max")).await;
+    wait_until("it is full", || {
+        backend_status(&pool, address).last_check.starts_with("full: ERR max")
+    })
+    .await;
     // Longer than `fall` checks take.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(backend_state(&pool, address), BackendState::Up);

@@ -56,7 +56,8 @@ impl Rule {
         let stream = TcpStream::connect(server.address).await.unwrap();
         let rule = Arc::clone(self);
         let waiter = tokio::spawn(async move { rule.dial(&stream).await.unwrap() });
-        wait_until("the dial is queued", || self.pool().snapshot().queued == queued_before + 1).await;
+        wait_until("the dial is queued", || self.pool().snapshot().queued == queued_before + 1)
+            .await;
         waiter
     }
 }
@@ -71,16 +72,29 @@ async fn wait_for_backend(waiter: JoinHandle<Dialed>) -> SocketAddr {
 async fn reload_that_adds_capacity_serves_queue() {
     let (a, b) = (Server::start().await, Server::start().await);
     let weighted_b = |weight| BackendPlan { weight, ..backend(b.address) };
-    let with_b =
-        |weight| PoolPlan { backends: vec![backend(a.address), weighted_b(weight)], ..single_slot_plan(&[]) };
-    let raised = PoolPlan { connection_limit: NonZeroU32::new(2), ..single_slot_plan(&[a.address]) };
+    let with_b = |weight| PoolPlan {
+        backends: vec![backend(a.address), weighted_b(weight)],
+        ..single_slot_plan(&[])
+    };
+    let raised =
+        PoolPlan { connection_limit: NonZeroU32::new(2), ..single_slot_plan(&[a.address]) };
     let no_queue = PoolPlan { queue: QueuePlan::default(), ..raised.clone() };
     for (case, before, after, expected) in [
         ("a raised limit", single_slot_plan(&[a.address]), raised, a.address),
-        ("a raised limit, and no queue any more", single_slot_plan(&[a.address]), no_queue, a.address),
+        (
+            "a raised limit, and no queue any more",
+            single_slot_plan(&[a.address]),
+            no_queue,
+            a.address,
+        ),
         ("another backend", single_slot_plan(&[a.address]), with_b(1), b.address),
         ("a weight", with_b(0), with_b(1), b.address),
-        ("a replaced backend", single_slot_plan(&[a.address]), single_slot_plan(&[b.address]), b.address),
+        (
+            "a replaced backend",
+            single_slot_plan(&[a.address]),
+            single_slot_plan(&[b.address]),
+            b.address,
+        ),
     ] {
         println!("{case}");
         let rule = Rule::start(before);
@@ -132,8 +146,10 @@ async fn spawn_queued_dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn granted_permit_serves_queue() {
     let a = Server::start().await;
-    let shared =
-        PoolPlan { shared_caps: Some(LimitId::of_rule(&"web".into())), ..single_slot_plan(&[a.address]) };
+    let shared = PoolPlan {
+        shared_caps: Some(LimitId::of_rule(&"web".into())),
+        ..single_slot_plan(&[a.address])
+    };
     let deps = deps();
     let old = Pool::start(shared.clone(), deps.clone(), None, 1);
     let held = old.dial(client(), None).await.unwrap();
@@ -166,7 +182,10 @@ async fn reload_preserves_queue_order() {
         rule.reload(PoolPlan { connection_limit, ..single_slot_plan(&[a.address]) });
         let first = waiters.pop_front().unwrap();
         held.push(tokio::time::timeout(LONG_TIMEOUT, first).await.unwrap().unwrap());
-        assert!(waiters.iter().all(|waiter| !waiter.is_finished()), "a waiter was served out of order");
+        assert!(
+            waiters.iter().all(|waiter| !waiter.is_finished()),
+            "a waiter was served out of order"
+        );
     }
     // A released slot goes to the next waiter.
     held.pop();

@@ -33,12 +33,14 @@ async fn reload_keeps_backend_health_and_counters() {
     drop(old);
     drop(held);
     assert_eq!(backend_status(&new, live.address).active, 0);
-    let mut expected = vec![(backend_key(dead.1), Verdict::Down, 1), (backend_key(live.address), Verdict::Up, 1)];
+    let mut expected =
+        vec![(backend_key(dead.1), Verdict::Down, 1), (backend_key(live.address), Verdict::Up, 1)];
     expected.sort_by(|a, b| a.0.cmp(&b.0));
     let remaining: Vec<_> = fresh_verdicts(&verdicts);
     assert_eq!(remaining, expected, "closing the old pool keeps verdicts that are in use");
     drop(new);
-    wait_until("dropping the pool removes its verdicts", || fresh_verdicts(&verdicts).is_empty()).await;
+    wait_until("dropping the pool removes its verdicts", || fresh_verdicts(&verdicts).is_empty())
+        .await;
 }
 
 #[tokio::test]
@@ -68,7 +70,8 @@ async fn failed_reload_leaves_old_pool_running() {
     drop(Pool::start(checked_plan(&[a.address]), deps, Some(&old), 1));
     let address = a.address;
     a.stop().await;
-    wait_until("the old pool still checks", || backend_state(&old, address) == BackendState::Down).await;
+    wait_until("the old pool still checks", || backend_state(&old, address) == BackendState::Down)
+        .await;
     assert_eq!(
         verdicts.of(&"web".into(), address).map(|local| local.report.verdict),
         Some(Verdict::Down)
@@ -142,7 +145,10 @@ async fn first_result_of_changed_check_applies_immediately() {
     let closed_port = dead_backend();
     plan.check.port = Some(closed_port.1.port());
     let new = Pool::start(plan, deps(), Some(&old), 1);
-    wait_until("one failure takes it down", || backend_state(&new, a.address) == BackendState::Down).await;
+    wait_until("one failure takes it down", || {
+        backend_state(&new, a.address) == BackendState::Down
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -208,8 +214,12 @@ async fn slow_start_completes_between_checks() {
     let new = Pool::start(slow_start_plan(&[a.address, b.address]), deps(), Some(&old), 1);
     new.first_checks().await;
     let eligibility = || new.inner().state.lock().eligibility.clone();
-    assert!(eligibility().iter().any(|entry| entry.condition != full_weight), "no slow start began");
-    wait_until("its weight has grown", || eligibility().iter().all(|s| s.condition == full_weight)).await;
+    assert!(
+        eligibility().iter().any(|entry| entry.condition != full_weight),
+        "no slow start began"
+    );
+    wait_until("its weight has grown", || eligibility().iter().all(|s| s.condition == full_weight))
+        .await;
 }
 
 fn fresh_verdicts(verdicts: &crate::health::LocalVerdicts) -> Vec<(BackendKey, Verdict, u64)> {
@@ -237,7 +247,11 @@ async fn load_persists_across_reloads_and_new_backend_is_not_flooded() {
     );
     old.close();
     held.extend((0..40).map(|_| lease(&second)));
-    assert_eq!((backend_status(&second, a).active, backend_status(&second, b).active), (40, 40), "old leases still count");
+    assert_eq!(
+        (backend_status(&second, a).active, backend_status(&second, b).active),
+        (40, 40),
+        "old leases still count"
+    );
 
     let third = Pool::start(plan(&[a, b, c]), deps, Some(&second), 1);
     second.close();

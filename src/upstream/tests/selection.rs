@@ -29,7 +29,8 @@ async fn try_lease_fails_when_full_or_others_are_queued() {
     let waiter = tokio::spawn({
         let pool = Arc::clone(&pool);
         async move {
-            let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+            let mut selection =
+                pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
             selection.next().await.unwrap()
         }
     });
@@ -54,12 +55,18 @@ async fn selection_that_cannot_queue_fails_immediately() {
         let waiter = has_waiters.then(|| {
             let pool = Arc::clone(&pool);
             tokio::spawn(async move {
-                let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+                let mut selection = pool
+                    .select(SelectionParams::for_client(client()), WaitContext::default())
+                    .unwrap();
                 selection.next().await.map(drop)
             })
         });
         wait_until("the other waits", || pool.snapshot().queued == u32::from(has_waiters)).await;
-        let params = SelectionParams { tried: &tried, may_queue: false, ..SelectionParams::for_client(client()) };
+        let params = SelectionParams {
+            tried: &tried,
+            may_queue: false,
+            ..SelectionParams::for_client(client())
+        };
         let error = pool.select(params, WaitContext::default()).unwrap().next().await.unwrap_err();
         assert!(matches!(error, WaitingDialError::Failed(DialError::Full)), "{error:?}");
         // It also does not wait for backends that it may not use.
@@ -74,7 +81,8 @@ async fn selection_that_cannot_queue_fails_immediately() {
 async fn selection_yields_each_backend_once() {
     let addresses = [dead_backend().1, dead_backend().1, dead_backend().1];
     let pool = start_pool(plan(&addresses));
-    let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+    let mut selection =
+        pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
     let mut selected = Vec::new();
     for _ in 0..3 {
         let lease = selection.next().await.unwrap();
@@ -96,7 +104,8 @@ async fn selection_excludes_failed_lease_from_try_lease() {
     for _ in 0..4 {
         let lease = pool.try_lease(client(), None).unwrap();
         let first = lease.address();
-        let mut selection = pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
+        let mut selection =
+            pool.select(SelectionParams::for_client(client()), WaitContext::default()).unwrap();
         selection.mark_failed(lease);
         assert_ne!(selection.next().await.unwrap().address(), first);
     }
@@ -135,7 +144,10 @@ async fn filter_applies_to_first_attempt_and_retries() {
         assert_eq!(pool.try_lease(client(), Some(&filter)).unwrap().address().0, allowed);
     }
     let mut selection = pool
-        .select(SelectionParams { filter: Some(&filter), ..SelectionParams::for_client(client()) }, WaitContext::default())
+        .select(
+            SelectionParams { filter: Some(&filter), ..SelectionParams::for_client(client()) },
+            WaitContext::default(),
+        )
         .unwrap();
     let lease = selection.next().await.unwrap();
     selection.mark_failed(lease);
@@ -144,7 +156,10 @@ async fn filter_applies_to_first_attempt_and_retries() {
     let deny_all = |_: &Endpoint, _| false;
     assert!(pool.try_lease(client(), Some(&deny_all)).is_none());
     let error = pool
-        .select(SelectionParams { filter: Some(&deny_all), ..SelectionParams::for_client(client()) }, WaitContext::default())
+        .select(
+            SelectionParams { filter: Some(&deny_all), ..SelectionParams::for_client(client()) },
+            WaitContext::default(),
+        )
         .err();
     assert!(matches!(error, Some(DialError::NotAllowed)), "{error:?}");
 }

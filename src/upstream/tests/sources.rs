@@ -64,7 +64,8 @@ async fn update_replaces_only_backends_of_its_source() {
 async fn update_keeps_health_and_connections_of_other_sources() {
     let sockets = [dead_backend(), dead_backend(), dead_backend(), dead_backend(), dead_backend()];
     let [configured, resolved, added, second, third] = sockets.each_ref().map(|socket| socket.1);
-    let (pool, _server) = start_without_dns(ejecting_plan(vec![backend(configured), backend(host_name())]));
+    let (pool, _server) =
+        start_without_dns(ejecting_plan(vec![backend(configured), backend(host_name())]));
     pool.update(dns_source(), vec![backend(resolved)]);
     pool.update(Source::Admin, vec![backend(added)]);
     let held = lease_at(&pool, configured);
@@ -73,7 +74,10 @@ async fn update_keeps_health_and_connections_of_other_sources() {
 
     pool.update(Source::Admin, vec![backend(added), backend(second)]);
     pool.update(dns_source(), vec![backend(resolved), backend(third)]);
-    assert_eq!([resolved, added].map(|address| backend_state(&pool, address)), [BackendState::Ejected; 2]);
+    assert_eq!(
+        [resolved, added].map(|address| backend_state(&pool, address)),
+        [BackendState::Ejected; 2]
+    );
     assert_eq!([second, third].map(|address| backend_state(&pool, address)), [BackendState::Up; 2]);
     assert_eq!(backend_status(&pool, configured).active, 1);
     let same = Arc::ptr_eq(held.backend(), lease_at(&pool, configured).backend());
@@ -90,15 +94,22 @@ async fn added_backend_is_checked_and_other_verdicts_are_kept() {
     let before = backend_status(&pool, down.1).own;
     pool.update(Source::Admin, vec![backend(added.address)]);
     assert_eq!(backend_state(&pool, added.address), BackendState::Unchecked);
-    wait_until("the added backend is up", || backend_state(&pool, added.address) == BackendState::Up).await;
-    assert_eq!((backend_state(&pool, down.1), backend_status(&pool, down.1).own), (BackendState::Down, before));
+    wait_until("the added backend is up", || {
+        backend_state(&pool, added.address) == BackendState::Up
+    })
+    .await;
+    assert_eq!(
+        (backend_state(&pool, down.1), backend_status(&pool, down.1).own),
+        (BackendState::Down, before)
+    );
 }
 
 #[tokio::test]
 async fn shared_address_keeps_its_source_then_moves_with_its_health() {
     let shared = dead_backend();
     let (pool, _server) = start_without_dns(ejecting_plan(vec![weighted_backend(host_name(), 2)]));
-    let settings = || (backend_status(&pool, shared.1).name, backend_status(&pool, shared.1).weight);
+    let settings =
+        || (backend_status(&pool, shared.1).name, backend_status(&pool, shared.1).weight);
     pool.update(Source::Admin, vec![weighted_backend(shared.1, 5)]);
     eject(&pool, shared.1);
     pool.update(dns_source(), vec![backend(shared.1)]);

@@ -9,7 +9,10 @@ use super::*;
 use crate::net::{ClientWatch, ReceivedData};
 
 /// Takes a slot for a client with the given sticky backend, without connecting.
-async fn acquire_lease(pool: &Pool, sticky: Option<&StickyBackend>) -> Result<Lease, WaitingDialError> {
+async fn acquire_lease(
+    pool: &Pool,
+    sticky: Option<&StickyBackend>,
+) -> Result<Lease, WaitingDialError> {
     let params = SelectionParams { sticky, ..SelectionParams::for_client(client()) };
     pool.select(params, WaitContext::default())?.next().await
 }
@@ -93,9 +96,16 @@ async fn sticky_client_leaves_down_tried_or_disallowed_backend() {
     let pool = start_pool(checked_plan(&[a.address, b.address]));
     pool.first_checks().await;
     let sticky = sticky_backend_at(&pool, a.address).await;
-    let sticky_params = SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
+    let sticky_params =
+        SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(client()) };
     // The fast path, which looks for an idle connection.
-    assert!(pool.select(sticky_params, WaitContext::default()).unwrap().try_next().unwrap().is_for_backend(&sticky));
+    assert!(
+        pool.select(sticky_params, WaitContext::default())
+            .unwrap()
+            .try_next()
+            .unwrap()
+            .is_for_backend(&sticky)
+    );
     let tried = SelectionParams { tried: &[a.address], ..sticky_params };
     let exclude_a = |_: &Endpoint, address| address != a.address;
     let not_allowed = SelectionParams { filter: Some(&exclude_a), tried: &[], ..tried };
@@ -104,7 +114,8 @@ async fn sticky_client_leaves_down_tried_or_disallowed_backend() {
         assert_eq!(selection.next().await.unwrap().address().0, b.address);
     }
     // After a failed connect, the selection moves to the next backend.
-    let mut selection = pool.select(SelectionParams { tried: &[], ..tried }, WaitContext::default()).unwrap();
+    let mut selection =
+        pool.select(SelectionParams { tried: &[], ..tried }, WaitContext::default()).unwrap();
     let first = selection.next().await.unwrap();
     assert!(first.is_for_backend(&sticky));
     selection.mark_failed(first);
@@ -143,7 +154,11 @@ async fn sticky_client_waits_for_full_backend_only_with_queue() {
     let pool = start_pool(limited.clone());
     let sticky = sticky_backend_at(&pool, a).await;
     let held = acquire_lease(&pool, Some(&sticky)).await.unwrap();
-    assert_eq!(acquire_lease(&pool, Some(&sticky)).await.unwrap().address().0, b, "there is no queue");
+    assert_eq!(
+        acquire_lease(&pool, Some(&sticky)).await.unwrap().address().0,
+        b,
+        "there is no queue"
+    );
     drop(held);
 
     let timeout = Duration::from_secs(60);
@@ -205,7 +220,10 @@ async fn queued_sticky_client_keeps_its_backend_across_reload() {
             loop {
                 let pool = Arc::clone(&pools.lock());
                 let client = Some(ClientWatch::new(&stream, ReceivedData::Request));
-                let params = SelectionParams { sticky: Some(&sticky), ..SelectionParams::for_client(super::client()) };
+                let params = SelectionParams {
+                    sticky: Some(&sticky),
+                    ..SelectionParams::for_client(super::client())
+                };
                 let mut selection = pool.select(params, WaitContext { client, entry }).unwrap();
                 match selection.next().await {
                     Err(WaitingDialError::PoolReplaced(queue_entry)) => entry = Some(queue_entry),

@@ -13,7 +13,10 @@ async fn dial_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> Result<Dialed, 
 }
 
 /// As [`dial_among`], in a task.
-fn spawn_dial_among(pool: &Arc<Pool>, allowed: &[SocketAddr]) -> JoinHandle<Result<Dialed, DialError>> {
+fn spawn_dial_among(
+    pool: &Arc<Pool>,
+    allowed: &[SocketAddr],
+) -> JoinHandle<Result<Dialed, DialError>> {
     let (pool, allowed) = (Arc::clone(pool), allowed.to_vec());
     tokio::spawn(async move { dial_among(&pool, &allowed).await })
 }
@@ -253,7 +256,10 @@ async fn recovered_backend_serves_only_waiters_that_may_use_it() {
     let (denied_address, allowed_address) = (denied.1, allowed.1);
     drop((denied, allowed));
     let _denied_server = Server::start_at(denied_address).await;
-    wait_until("the denied backend is up", || backend_state(&pool, denied_address) == BackendState::Up).await;
+    wait_until("the denied backend is up", || {
+        backend_state(&pool, denied_address) == BackendState::Up
+    })
+    .await;
     let other = dial_among(&pool, &[denied_address]).await;
     assert_eq!(dialed_address(&other), denied_address);
     drop(other);
@@ -266,7 +272,10 @@ async fn recovered_backend_serves_only_waiters_that_may_use_it() {
 async fn concurrent_filtered_dials_neither_leak_nor_misassign_slots() {
     let servers = [Server::start().await, Server::start().await, Server::start().await];
     let all = servers.each_ref().map(|server| server.address);
-    let pool = start_pool(PoolPlan { connection_limit: NonZeroU32::new(2), ..single_slot_plan(&all, 300) });
+    let pool = start_pool(PoolPlan {
+        connection_limit: NonZeroU32::new(2),
+        ..single_slot_plan(&all, 300)
+    });
     let dials: Vec<_> = (0..240_usize)
         .map(|number| {
             let allowed = match number % 4 {
@@ -307,7 +316,11 @@ async fn subset_cache_is_bounded() {
     assert_eq!(max_cached, 64);
     drop(set);
     pool.drain(HashSet::from([Endpoint::from(all[0])]));
-    assert_eq!(pool.view().load().subsets().cached_count(), 0, "a new set starts with an empty cache");
+    assert_eq!(
+        pool.view().load().subsets().cached_count(),
+        0,
+        "a new set starts with an empty cache"
+    );
 }
 
 #[tokio::test]
@@ -332,11 +345,14 @@ async fn one_waiter_per_subset_requests_permits() {
     let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();
     let pool = start_pool(plan(&all));
     let set = pool.view().load();
-    let subset_for = |port: u16| set.subset(&|_: &Endpoint, address: SocketAddr| address.port() == port, 0);
+    let subset_for =
+        |port: u16| set.subset(&|_: &Endpoint, address: SocketAddr| address.port() == port, 0);
     let (first, second, unrestricted) = (subset_for(1), subset_for(2), set.subset(&|_, _| true, 0));
     let queue = pool.queue();
     let first_guard = queue.try_start_permit_request(Some(&first));
-    assert!(first_guard.is_some() && queue.try_start_permit_request(Some(&subset_for(1))).is_none());
+    assert!(
+        first_guard.is_some() && queue.try_start_permit_request(Some(&subset_for(1))).is_none()
+    );
     let second_guard = queue.try_start_permit_request(Some(&second));
     assert!(second_guard.is_some());
     let unrestricted_guard = queue.try_start_permit_request(Some(&unrestricted));

@@ -72,7 +72,8 @@ async fn peer_majority_decides_before_first_local_check() {
     peers.set(a.address, &[Verdict::Down]);
     peers.set(b.address, &[Verdict::Up]);
     let pool = start_with_peers(plan, &peers);
-    wait_until("the votes are applied", || backend_state(&pool, a.address) == BackendState::Down).await;
+    wait_until("the votes are applied", || backend_state(&pool, a.address) == BackendState::Down)
+        .await;
     assert_eq!(backend_state(&pool, b.address), BackendState::Up);
     assert_eq!(dial_counts(&pool, 4).await, HashMap::from([(b.address, 4)]));
 }

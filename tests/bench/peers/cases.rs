@@ -4,13 +4,13 @@ use crate::BoxError;
 use crate::args::Args;
 use crate::peers::{Peer, Proxy};
 use crate::process::CpuSet;
-use crate::report::{Column, CaseResult};
-use crate::servers::{WorkDir, ServerKind, Server};
+use crate::report::{CaseResult, Column};
+use crate::servers::{Server, ServerKind, WorkDir};
 use crate::tls::Certificates;
 
+mod http1;
 mod http2;
 mod tls;
-mod http1;
 mod workload;
 
 use workload::{Workload, run_round};
@@ -57,7 +57,10 @@ impl Case {
             Workload::Bulk(_) => vec![("iperf3", "iperf3")],
             Workload::Wrk(_) => vec![("wrk", "wrk"), ("nginx", "nginx-light")],
             Workload::H2load(_) => vec![("h2load", "nghttp2-client"), ("nginx", "nginx-light")],
-            Workload::GrpcCalls(_) | Workload::SteadyHttp1(..) | Workload::StreamFairness(_) | Workload::SlowStreams(_) => {
+            Workload::GrpcCalls(_)
+            | Workload::SteadyHttp1(..)
+            | Workload::StreamFairness(_)
+            | Workload::SlowStreams(_) => {
                 vec![("nginx", "nginx-light")]
             }
         };
@@ -297,7 +300,11 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
         name: case.name,
         title: case.title,
         baseline: case.baseline.name(),
-        metrics: case.metrics.iter().map(|metric| (metric.name, metric.digits, metric.target)).collect(),
+        metrics: case
+            .metrics
+            .iter()
+            .map(|metric| (metric.name, metric.digits, metric.target))
+            .collect(),
         columns,
     })
 }

@@ -33,8 +33,13 @@ pub(crate) struct IperfResult {
 }
 
 /// Sends to `address` at full speed for `seconds`.
-pub(crate) fn iperf(address: SocketAddr, seconds: u64, cpus: CpuSet) -> Result<IperfResult, BoxError> {
-    let (ip, port, seconds) = (address.ip().to_string(), address.port().to_string(), seconds.to_string());
+pub(crate) fn iperf(
+    address: SocketAddr,
+    seconds: u64,
+    cpus: CpuSet,
+) -> Result<IperfResult, BoxError> {
+    let (ip, port, seconds) =
+        (address.ip().to_string(), address.port().to_string(), seconds.to_string());
     let args = ["-c", &ip, "-p", &port, "-t", &seconds, "-J"];
     let mut attempts = 0;
     loop {
@@ -51,7 +56,9 @@ fn parse_iperf_output(output: &str) -> Result<IperfResult, BoxError> {
     let result: serde_json::Value = serde_json::from_str(output)?;
     let received = &result["end"]["sum_received"];
     match (received["bytes"].as_f64(), received["bits_per_second"].as_f64()) {
-        (Some(bytes), Some(bits_per_second)) if bytes > 0.0 => Ok(IperfResult { bytes, bits_per_second }),
+        (Some(bytes), Some(bits_per_second)) if bytes > 0.0 => {
+            Ok(IperfResult { bytes, bits_per_second })
+        }
         _ => Err(format!("iperf3 transferred no data: {}", result["error"]).into()),
     }
 }

@@ -33,7 +33,11 @@ pub(crate) fn measure(client: &Client, streams: usize) -> Result<Fairness, BoxEr
         // The proxy's stream limit is known once the first response has arrived.
         get(&connection, "/", |_| {}).await?;
         if connection.current_max_send_streams() < streams {
-            return Err(format!("only {} concurrent streams are allowed", connection.current_max_send_streams()).into());
+            return Err(format!(
+                "only {} concurrent streams are allowed",
+                connection.current_max_send_streams()
+            )
+            .into());
         }
         let progress = RefCell::new(Progress::new(streams));
         let (start, mut finish_times) = (Instant::now(), Vec::with_capacity(streams));
@@ -55,7 +59,8 @@ pub(crate) fn measure(client: &Client, streams: usize) -> Result<Fairness, BoxEr
             let received = *received as f64;
             (sum + received, squares + received * received)
         });
-        let (count, min_received) = (streams as f64, at_half.iter().min().copied().unwrap_or(0) as f64);
+        let (count, min_received) =
+            (streams as f64, at_half.iter().min().copied().unwrap_or(0) as f64);
         Ok(Fairness {
             jain_index: sum * sum / (count * squares),
             min_share: min_received / (sum / count),
@@ -75,7 +80,11 @@ struct Progress {
 
 impl Progress {
     fn new(streams: usize) -> Progress {
-        Progress { received: vec![0; streams], bytes_until_half: streams * PATH_AND_LENGTH.1 / 2, at_half: None }
+        Progress {
+            received: vec![0; streams],
+            bytes_until_half: streams * PATH_AND_LENGTH.1 / 2,
+            at_half: None,
+        }
     }
 
     fn add(&mut self, stream: usize, length: usize) {

@@ -6,7 +6,7 @@ use http::Request;
 
 use crate::BoxError;
 use crate::http2::Client;
-use crate::steady::{SteadyLoad, Latencies};
+use crate::steady::{Latencies, SteadyLoad};
 
 /// The request and response message: uncompressed, 5 bytes.
 const MESSAGE: &str = "\0\0\0\0\u{5}hello";
@@ -22,7 +22,8 @@ pub(crate) fn run_calls(client: &Client, load: SteadyLoad) -> Result<Latencies, 
             connections.push(connection);
         }
         let mut round_robin = (0..load.connections).cycle();
-        load.run(async || connections[round_robin.next().unwrap_or_default()].clone(), call_once).await
+        load.run(async || connections[round_robin.next().unwrap_or_default()].clone(), call_once)
+            .await
     })
 }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::BoxError;
-use crate::process::{CpuSet, ChildProcess, run_client};
-use crate::servers::{WorkDir, ServerKind, wait_for_response};
+use crate::process::{ChildProcess, CpuSet, run_client};
+use crate::servers::{ServerKind, WorkDir, wait_for_response};
 
 /// The response body for paths that have no file.
 const SMALL_BODY: &str = "hello from the backend\n";
@@ -94,7 +94,12 @@ pub(crate) fn start(
     let log = dir.path("web.log");
     let args = ["-e", "stderr", "-c", config.to_str().ok_or("the path is not valid UTF-8")?];
     let mut process = ChildProcess::start(Path::new("nginx"), &args, cpus, true, &log)?;
-    wait_for_response(SocketAddr::from(([127, 0, 0, 1], port)), ServerKind::Http, &mut process, &log)?;
+    wait_for_response(
+        SocketAddr::from(([127, 0, 0, 1], port)),
+        ServerKind::Http,
+        &mut process,
+        &log,
+    )?;
     Ok(process)
 }
 
@@ -146,7 +151,8 @@ pub(crate) fn wrk(
     }
     args.push(&url);
     let output = run_client("wrk", &args, cpus)?;
-    parse_wrk_output(&output).ok_or_else(|| format!("wrk reported failures or unexpected output: {output}").into())
+    parse_wrk_output(&output)
+        .ok_or_else(|| format!("wrk reported failures or unexpected output: {output}").into())
 }
 
 /// Parses the output of wrk. Returns `None` if any request failed.

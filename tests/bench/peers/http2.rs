@@ -27,7 +27,11 @@ pub(crate) struct H2loadWorkload {
 }
 
 /// Runs h2load with one thread, and returns the requests per second.
-pub(crate) fn h2load(address: SocketAddr, load: H2loadWorkload, cpus: CpuSet) -> Result<f64, BoxError> {
+pub(crate) fn h2load(
+    address: SocketAddr,
+    load: H2loadWorkload,
+    cpus: CpuSet,
+) -> Result<f64, BoxError> {
     let (url, requests) = (format!("https://{address}{}", load.path), load.requests.to_string());
     let output = run_client("h2load", &["-t1", "-c64", "-m10", "-n", &requests, &url], cpus)?;
     // finished in 690.08ms, 11592.81 req/s, 1.13MB/s
@@ -58,7 +62,10 @@ impl Client {
     }
 
     /// Like `open`, with a stream window of `window` bytes.
-    pub(crate) async fn open_with_window(&self, window: u32) -> Result<SendRequest<Bytes>, BoxError> {
+    pub(crate) async fn open_with_window(
+        &self,
+        window: u32,
+    ) -> Result<SendRequest<Bytes>, BoxError> {
         let socket = TcpStream::connect(self.address).await?;
         socket.set_nodelay(true)?;
         let Some(tls) = &self.tls else { return handshake(socket, window).await };
@@ -75,7 +82,10 @@ async fn handshake(
     window: u32,
 ) -> Result<SendRequest<Bytes>, BoxError> {
     let mut builder = Builder::new();
-    builder.initial_window_size(window).initial_connection_window_size(LARGE_WINDOW).enable_push(false);
+    builder
+        .initial_window_size(window)
+        .initial_connection_window_size(LARGE_WINDOW)
+        .enable_push(false);
     let (sender, connection) = builder.handshake(socket).await?;
     tokio::spawn(async move {
         // A connection error is reported through the requests that it fails.
@@ -100,7 +110,10 @@ pub(crate) async fn get(
 }
 
 /// Requests `path`, and reads only the response headers.
-pub(crate) async fn get_headers(sender: &SendRequest<Bytes>, path: &str) -> Result<RecvStream, BoxError> {
+pub(crate) async fn get_headers(
+    sender: &SendRequest<Bytes>,
+    path: &str,
+) -> Result<RecvStream, BoxError> {
     let request = Request::get(format!("https://bench{path}")).body(())?;
     let (response, _) = sender.clone().ready().await?.send_request(request, true)?;
     let response = response.await?;

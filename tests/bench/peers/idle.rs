@@ -45,7 +45,8 @@ impl IdleConnections {
                 true => runtime.block_on(open_http2(&http2)),
                 false => open_tcp(address, kind, client),
             };
-            let stream = opened.map_err(|error| format!("connection {index} of {count}: {error}"))?;
+            let stream =
+                opened.map_err(|error| format!("connection {index} of {count}: {error}"))?;
             streams.push(stream);
         }
         Ok(IdleConnections { streams, _runtime: runtime })
@@ -63,7 +64,11 @@ async fn open_http2(client: &http2::Client) -> Result<Stream, BoxError> {
     Ok(Stream::Http2(sender))
 }
 
-fn open_tcp(address: SocketAddr, kind: ServerKind, client: Option<&Client>) -> Result<Stream, BoxError> {
+fn open_tcp(
+    address: SocketAddr,
+    kind: ServerKind,
+    client: Option<&Client>,
+) -> Result<Stream, BoxError> {
     if let Some(client) = client {
         return Ok(Stream::Tls(Box::new(client.open(address)?.0)));
     }

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio_rustls::TlsConnector;
 
-use crate::steady::{SteadyLoad, Latencies};
+use crate::steady::{Latencies, SteadyLoad};
 use crate::{BoxError, tls};
 
 /// Requests `path`, over TLS if a TLS client is given.
@@ -72,7 +72,8 @@ async fn request_once(
         let Status::Complete(head_length) = head.parse(&response)? else { continue };
         let mut fields = head.headers.iter();
         let content_length = fields.find(|field| field.name.eq_ignore_ascii_case("content-length"));
-        let body_length: usize = std::str::from_utf8(content_length.ok_or("no Content-Length")?.value)?.parse()?;
+        let body_length: usize =
+            std::str::from_utf8(content_length.ok_or("no Content-Length")?.value)?.parse()?;
         if head.code != Some(200) {
             return Err(format!("unexpected status {:?}", head.code).into());
         }

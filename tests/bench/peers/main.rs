@@ -28,23 +28,23 @@
 )]
 
 mod args;
-mod grpc_client;
 mod cases;
 mod clients;
-mod idle;
+mod fairness;
+mod grpc_client;
 mod grpc_server;
-mod http2;
-mod keepalive;
 mod host;
+mod http1;
+mod http2;
+mod idle;
+mod keepalive;
 mod peers;
 mod process;
 mod report;
 mod servers;
-mod fairness;
 mod slow_streams;
 mod steady;
 mod tls;
-mod http1;
 
 use std::process::ExitCode;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use crate::BoxError;
 use crate::args::Args;
 use crate::host;
-use crate::process::{CpuSet, ChildProcess};
+use crate::process::{ChildProcess, CpuSet};
 use crate::servers::{
-    WorkDir, ServerKind, free_address, wait_for_response, wait_for_listener, wait_for_tls_response,
+    ServerKind, WorkDir, free_address, wait_for_listener, wait_for_response, wait_for_tls_response,
 };
 use crate::tls::Certificates;
 
@@ -81,7 +81,9 @@ impl Peer {
             Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
                 Some(("haproxy", "haproxy"))
             }
-            Peer::Nginx | Peer::NginxNoForwardingHeaders => Some(("nginx", "nginx-light libnginx-mod-stream")),
+            Peer::Nginx | Peer::NginxNoForwardingHeaders => {
+                Some(("nginx", "nginx-light libnginx-mod-stream"))
+            }
             _ => None,
         }
     }
@@ -143,13 +145,20 @@ impl Proxy {
                     Peer::TidegateFull => {
                         let gossip = free_address()?;
                         let peer_node = BackgroundLoad::start(gossip, admin, server, dir, args)?;
-                        let config = tidegate_full_config(listen, server, admin, gossip, peer_node.gossip);
+                        let config =
+                            tidegate_full_config(listen, server, admin, gossip, peer_node.gossip);
                         background = Some(peer_node);
                         config
                     }
-                    Peer::TidegatePaced => tidegate_config(1, listen, server, admin, BANDWIDTH_LIMIT_CONFIG),
-                    Peer::TidegateTwoWorkers => tidegate_config(2, listen, server, admin, &extra_config),
-                    Peer::TidegatePassthrough => tidegate_config(1, listen, server, admin, PASSTHROUGH_CONFIG),
+                    Peer::TidegatePaced => {
+                        tidegate_config(1, listen, server, admin, BANDWIDTH_LIMIT_CONFIG)
+                    }
+                    Peer::TidegateTwoWorkers => {
+                        tidegate_config(2, listen, server, admin, &extra_config)
+                    }
+                    Peer::TidegatePassthrough => {
+                        tidegate_config(1, listen, server, admin, PASSTHROUGH_CONFIG)
+                    }
                     _ => tidegate_config(1, listen, server, admin, &extra_config),
                 };
                 let baseline = args.before.as_ref().filter(|_| peer == Peer::TidegateBaseline);
@@ -169,7 +178,9 @@ impl Proxy {
             ServerKind::Iperf | ServerKind::Https | ServerKind::Http2 | ServerKind::Grpc => {
                 wait_for_listener(listen, &mut process, &log)
             }
-            ServerKind::RedisTlsTermination | ServerKind::RedisTlsPassthrough => wait_for_tls_response(listen, dir, &mut process, &log),
+            ServerKind::RedisTlsTermination | ServerKind::RedisTlsPassthrough => {
+                wait_for_tls_response(listen, dir, &mut process, &log)
+            }
         }
         .map_err(|error| format!("{}: {error}", peer.name()))?;
         Ok(Proxy { address: listen, process: Some(process), _background: background })
@@ -182,7 +193,9 @@ fn haproxy_config(
     server: SocketAddr,
     certificates: Option<&Certificates>,
 ) -> String {
-    let tls = certificates.map(|certificates| format!(" ssl crt {}", certificates.combined_pem())).unwrap_or_default();
+    let tls = certificates
+        .map(|certificates| format!(" ssl crt {}", certificates.combined_pem()))
+        .unwrap_or_default();
     // Two descriptors per connection must fit under the limit, or HAProxy does not start.
     let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
     let splice = match peer {
@@ -227,7 +240,11 @@ fn nginx_tls_config(certificates: &Certificates) -> String {
 }
 
 fn tidegate_tls_config(certificates: &Certificates) -> String {
-    format!("\n    tls: {{ cert: \"{}\", key: \"{}\" }}", certificates.certificate(), certificates.key())
+    format!(
+        "\n    tls: {{ cert: \"{}\", key: \"{}\" }}",
+        certificates.certificate(),
+        certificates.key()
+    )
 }
 
 /// TLS passthrough, where only the ClientHello is parsed.
@@ -286,8 +303,8 @@ impl BackgroundLoad {
         args: &Args,
     ) -> Result<BackgroundLoad, BoxError> {
         let (listen, admin, gossip) = (free_address()?, free_address()?, free_address()?);
-        let config =
-            tidegate_full_config(listen, server, admin, gossip, measured_gossip).replace("measured", "company");
+        let config = tidegate_full_config(listen, server, admin, gossip, measured_gossip)
+            .replace("measured", "company");
         let config = dir.write(&format!("company-{}.conf", listen.port()), &config)?;
         let log = dir.path(&format!("company-{}.log", listen.port()));
         let arguments = ["run", "--config", config.to_str().ok_or("the path is not valid UTF-8")?];

@@ -69,7 +69,8 @@ impl Report {
     pub(crate) fn to_markdown(&self) -> String {
         let mut text = String::new();
         let host = &self.host;
-        let to_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let to_text =
+            |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let _ = writeln!(
             text,
             "machine: {} × {}, {} MiB, Linux {}; {} rounds{}, medians; (×n) is the median of each round's ratio",
@@ -90,8 +91,11 @@ impl Report {
             let _ = writeln!(text, "| | {} | bar |", peers.join(" | "));
             let _ = writeln!(text, "| --- |{} --- |", " ---: |".repeat(peers.len()));
             for (index, (name, digits, target)) in case.metrics.iter().enumerate() {
-                let cells: Vec<String> =
-                    case.columns.iter().map(|column| format_cell(case, column, index, *digits)).collect();
+                let cells: Vec<String> = case
+                    .columns
+                    .iter()
+                    .map(|column| format_cell(case, column, index, *digits))
+                    .collect();
                 let _ = writeln!(text, "| {name} | {} | {target} |", cells.join(" | "));
             }
         }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 use crate::BoxError;
-use crate::process::{CpuSet, ChildProcess};
+use crate::process::{ChildProcess, CpuSet};
 use crate::tls::{Certificates, Client};
 use crate::{grpc_server, http1};
 
@@ -95,7 +95,8 @@ impl ServerKind {
 
     /// Whether the proxies parse HTTP requests.
     pub(crate) fn is_http(self) -> bool {
-        matches!(self, ServerKind::Http | ServerKind::Https | ServerKind::HttpGzip) || self.is_http2()
+        matches!(self, ServerKind::Http | ServerKind::Https | ServerKind::HttpGzip)
+            || self.is_http2()
     }
 
     /// Whether clients speak HTTP/2.
@@ -196,7 +197,9 @@ impl Server {
         let log = dir.path(&format!("{program}-{port}.log"));
         let mut process = ChildProcess::start(Path::new(program), &args, cpus, false, &log)?;
         match kind {
-            ServerKind::RedisTlsPassthrough => wait_for_tls_response(address, dir, &mut process, &log)?,
+            ServerKind::RedisTlsPassthrough => {
+                wait_for_tls_response(address, dir, &mut process, &log)?
+            }
             // iperf3 would treat a probe as a test that never starts, so look for its listening
             // socket instead.
             ServerKind::Iperf => wait_until(&mut process, &log, || is_listening(address.port()))?,
@@ -243,14 +246,22 @@ pub(crate) fn wait_for_listener(
     wait_until(process, log, || is_listening(address.port()))
 }
 
-fn wait_until(process: &mut ChildProcess, log: &Path, mut ready: impl FnMut() -> bool) -> Result<(), BoxError> {
+fn wait_until(
+    process: &mut ChildProcess,
+    log: &Path,
+    mut ready: impl FnMut() -> bool,
+) -> Result<(), BoxError> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !ready() {
         if let Some(status) = process.exit_status() {
             return Err(format!("exited with {status}: {}", fs::read_to_string(log)?).into());
         }
         if Instant::now() > deadline {
-            return Err(format!("not ready after {STARTUP_TIMEOUT:?}: {}", fs::read_to_string(log)?).into());
+            return Err(format!(
+                "not ready after {STARTUP_TIMEOUT:?}: {}",
+                fs::read_to_string(log)?
+            )
+            .into());
         }
         std::thread::sleep(Duration::from_millis(20));
     }

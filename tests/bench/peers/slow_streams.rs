@@ -52,7 +52,9 @@ pub(crate) fn measure(
         }
         tokio::time::sleep(BUFFER_FILL_DELAY).await;
         let memory = memory().zip(memory_before);
-        let memory = memory.map(|(memory_after, memory_before)| (memory_after - memory_before) / streams as f64 / 1000.0);
+        let memory = memory.map(|(memory_after, memory_before)| {
+            (memory_after - memory_before) / streams as f64 / 1000.0
+        });
         Ok(SlowStreamCosts { memory, baseline_p99, loaded_p99: measure_p99().await? })
     })
 }

@@ -115,7 +115,10 @@ impl Client {
         Arc::new(config)
     }
 
-    fn wrap<S: Read + Write>(&self, socket: S) -> Result<StreamOwned<ClientConnection, S>, BoxError> {
+    fn wrap<S: Read + Write>(
+        &self,
+        socket: S,
+    ) -> Result<StreamOwned<ClientConnection, S>, BoxError> {
         let name = ServerName::try_from("localhost")?;
         Ok(StreamOwned::new(ClientConnection::new(Arc::clone(&self.0), name)?, socket))
     }
@@ -187,16 +190,17 @@ impl Client {
         let length = DOWNLOAD_SIZE.to_string();
         write!(stream, "SETRANGE big {} x\r\n", DOWNLOAD_SIZE - 1)?;
         let mut buffer = vec![0; 64 * 1024];
-        let mut discard = |stream: &mut StreamOwned<_, _>, mut remaining: usize| -> io::Result<()> {
-            while remaining > 0 {
-                let max = remaining.min(buffer.len());
-                remaining -= match stream.read(&mut buffer[..max])? {
-                    0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                    read => read,
-                };
-            }
-            Ok(())
-        };
+        let mut discard =
+            |stream: &mut StreamOwned<_, _>, mut remaining: usize| -> io::Result<()> {
+                while remaining > 0 {
+                    let max = remaining.min(buffer.len());
+                    remaining -= match stream.read(&mut buffer[..max])? {
+                        0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                        read => read,
+                    };
+                }
+                Ok(())
+            };
         // Discard the reply to SETRANGE, which is `:67108864` and CRLF.
         discard(&mut stream, 1 + length.len() + 2)?;
         let (start, requests) = (Instant::now(), bytes.div_ceil(DOWNLOAD_SIZE as u64));

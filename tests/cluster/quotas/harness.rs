@@ -102,8 +102,10 @@ impl Harness {
     /// Loads the limits of `node`, optionally with each list reversed.
     pub(super) fn reload(&mut self, node: usize, reversed: bool) {
         let at = self.fabric.now;
-        let origin =
-            ClockOrigin { at, unix_ms: EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64 };
+        let origin = ClockOrigin {
+            at,
+            unix_ms: EPOCH_MS + (at - self.fabric.started_at).as_millis() as u64,
+        };
         let previous = std::mem::take(&mut self.nodes[node].limits);
         let previous = previous.iter().flatten().collect();
         let load = |(route, limits): (usize, &Vec<LimitPlan>)| {
@@ -168,7 +170,8 @@ impl Harness {
 
     /// Whether all running nodes see each other and serve requests.
     pub(super) fn is_fully_serving(&self) -> bool {
-        self.fabric.has_converged() && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
+        self.fabric.has_converged()
+            && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
     }
 
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
@@ -275,14 +278,17 @@ impl Harness {
         }
         let (inexact, violation) = if admitted {
             self.totals.admitted += 1;
-            let exceeds_by = |share: f64| remaining.iter().any(|(remaining, quota)| *remaining < -share * quota);
+            let exceeds_by =
+                |share: f64| remaining.iter().any(|(remaining, quota)| *remaining < -share * quota);
             self.totals.over_admitted += u64::from(exceeds_by(0.0));
             (exceeds_by(0.0), exceeds_by(0.03))
         } else {
             self.totals.rejected += 1;
             let has_remaining = |share: f64| {
                 !was_frozen
-                    && remaining.iter().all(|(remaining, quota)| *remaining >= 0.98 && *remaining > share * quota)
+                    && remaining
+                        .iter()
+                        .all(|(remaining, quota)| *remaining >= 0.98 && *remaining > share * quota)
             };
             self.totals.falsely_rejected += u64::from(has_remaining(0.0));
             (has_remaining(0.0), has_remaining(0.05))

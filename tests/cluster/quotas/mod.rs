@@ -12,7 +12,7 @@ use tidegate::cluster::machine::Input;
 use tidegate::traffic::{Algorithm, LimitPlan, OnPartition};
 
 use self::harness::{Client, Harness, STEP};
-use crate::fabric::{LOSSY, LAN, Links};
+use crate::fabric::{LAN, LOSSY, Links};
 use crate::world::plan;
 
 const SECOND: Duration = Duration::from_secs(1);

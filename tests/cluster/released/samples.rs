@@ -9,16 +9,18 @@ use tidegate::cluster::overrides::{
 use tidegate::cluster::state::{self, SavedState};
 use tidegate::cluster::wire::key_records::{KeyRecordRow, KeyRecords};
 use tidegate::cluster::wire::limits::{
-    WireAlgorithm, LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply, TokenRequest,
+    LevelRow, Levels, LowKeyRow, LowKeys, ReportRow, Reports, TokenReply, TokenRequest,
+    WireAlgorithm,
 };
 use tidegate::cluster::wire::permits::{
     BandwidthReport, BandwidthShares, PermitGrantRow, PermitGrants, PermitPing, PermitRecords,
     PermitReport, PermitReportRow, PullPermitRecords,
 };
 use tidegate::cluster::wire::records::{
-    ResponsePart, Challenge, CircuitRow, CircuitRows, DuplicateId, InactiveMember, InactiveDigest, HealthDigest,
-    HealthPart, HealthRow, Join, Leaving, LoadRows, Meta, ClockSkew, Query, Record, JoinRejection,
-    SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest, ViewPart,
+    Challenge, CircuitRow, CircuitRows, ClockSkew, DuplicateId, HealthDigest, HealthPart,
+    HealthRow, InactiveDigest, InactiveMember, Join, JoinRejection, Leaving, LoadRows, Meta, Query,
+    Record, ResponsePart, SessionChallenge, StateDigest, TicketRow, TicketsDigest, ViewDigest,
+    ViewPart,
 };
 use tidegate::cluster::wire::usage::{
     Body, ClaimRow, FetchedRow, GrantRow, LimitInfo, Relay, Request, Response, UsageMessage,
@@ -63,7 +65,12 @@ fn ban(cut: Option<bool>) -> BanRow {
 
 fn drain(fingerprint: Option<u64>) -> DrainRow {
     let (rule, backend) = ("web".to_owned(), "app.internal:80".to_owned());
-    DrainRow { rule, backend, mark: fingerprint, stamp: stamp(None, fingerprint.is_none().then_some(604_800_000)) }
+    DrainRow {
+        rule,
+        backend,
+        mark: fingerprint,
+        stamp: stamp(None, fingerprint.is_none().then_some(604_800_000)),
+    }
 }
 
 fn backend(change: Change) -> BackendRow {
@@ -98,7 +105,14 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
     };
     let grant = PermitGrantRow { key: 9, life: 3, seq: 300, given: 6, flags: 6 };
     vec![
-        ("join", Record::Join(Join { identity: local_identity(), nonce: 9, meta: meta(vec![2, 1], None) })),
+        (
+            "join",
+            Record::Join(Join {
+                identity: local_identity(),
+                nonce: 9,
+                meta: meta(vec![2, 1], None),
+            }),
+        ),
         (
             "challenge",
             Record::Challenge(Challenge {
@@ -159,7 +173,10 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 row: report(Some(0.5)),
             }),
         ),
-        ("token-answer", Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 })),
+        (
+            "token-answer",
+            Record::TokenReply(TokenReply { request_id: 8, granted: true, level: 0.5 }),
+        ),
         ("hello", Record::SessionChallenge(SessionChallenge { nonce: 9, boot: LOCAL.boot })),
         ("cloned", Record::DuplicateId(DuplicateId { first: LOCAL, second: PEER })),
         ("acts-beat", Record::OverridesDigest(overrides)),
@@ -180,7 +197,12 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
                 seq: 1,
                 interval_ms: 3000,
                 rows: vec![
-                    CircuitRow { backend: 5, in_use: true, failure_age_ms: 70_000, recovery_age_ms: 0 },
+                    CircuitRow {
+                        backend: 5,
+                        in_use: true,
+                        failure_age_ms: 70_000,
+                        recovery_age_ms: 0,
+                    },
                     CircuitRow { backend: 6, in_use: false, failure_age_ms: 0, recovery_age_ms: 1 },
                 ],
             }),
@@ -222,7 +244,10 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         ("question", Record::Query(Query { payload: b"\"status\"".to_vec() })),
         ("answer", Record::ResponsePart(ResponsePart { error_code: 0, payload: b"{}".to_vec() })),
         ("no-answer", Record::ResponsePart(ResponsePart { error_code: 1, payload: Vec::new() })),
-        ("other-time", Record::ClockSkew(ClockSkew { to: LOCAL, unix_ms: 7, sender_name: "n2".to_owned() })),
+        (
+            "other-time",
+            Record::ClockSkew(ClockSkew { to: LOCAL, unix_ms: 7, sender_name: "n2".to_owned() }),
+        ),
         ("gone-beat", Record::InactiveDigest(InactiveDigest { sum: 7, forgotten: None })),
         (
             "gone",
@@ -304,7 +329,8 @@ fn usage_records() -> UsageRecords {
 /// The state of a node: two peers, and overrides of every kind.
 pub(super) fn saved_state() -> SavedState {
     // The time is far in the future, so that nothing has expired when the sample is read.
-    let peers = [peer_identity(), local_identity()].map(|peer| (peer.address, FAR_FUTURE_MS)).into();
+    let peers =
+        [peer_identity(), local_identity()].map(|peer| (peer.address, FAR_FUTURE_MS)).into();
     let bans = [Some(true), None].map(|cut| OverrideRow::Ban(ban(cut)));
     let drains = [Some(7), None].map(|fingerprint| OverrideRow::Drain(drain(fingerprint)));
     let (weight, fingerprint) = (2, 7);

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::replay::{Replay, Timeline};
 use super::{start_node, wait_for_metric};
 use crate::harness::node::Node;
-use crate::harness::server::{temp_dir, free_loopback_addr};
+use crate::harness::server::{free_loopback_addr, temp_dir};
 
 #[path = "../../support/ocsp.rs"]
 mod ocsp;

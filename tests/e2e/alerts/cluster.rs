@@ -10,8 +10,8 @@ use tempfile::TempDir;
 use super::replay::{Replay, Timeline};
 use super::wait_for_metric;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::server::{temp_dir, free_loopback_addr};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::server::{free_loopback_addr, temp_dir};
 use crate::harness::{binary, run, wait_until};
 
 pub(super) fn only_peer_dies() -> Replay {
@@ -76,7 +76,9 @@ pub(super) fn another_cluster_lists_this_node() -> Replay {
     let timeline = Timeline::from_healthy(&[&a.node]);
     let seed = Member::start("x", &[], "label: other");
     let foreign = Member::start("y", &[seed.gossip, a.gossip], "label: other");
-    wait_until("the other cluster forms", DEFAULT_TIMEOUT, || foreign.node.sees_alive(&["x", "y"]).then_some(()));
+    wait_until("the other cluster forms", DEFAULT_TIMEOUT, || {
+        foreign.node.sees_alive(&["x", "y"]).then_some(())
+    });
     timeline.finish_repeating(&[&a.node], || {
         let before = a.node.metric(DROPPED, &[]).unwrap();
         wait_for_metric(&a.node, DROPPED, &[], |dropped| dropped > before);

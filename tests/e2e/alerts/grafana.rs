@@ -12,7 +12,7 @@ use crate::harness::backend::Backend;
 use crate::harness::load::send_request;
 use crate::harness::node::Node;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{repo_root, acquire_permit};
+use crate::harness::{acquire_permit, repo_root};
 
 /// One name is a prefix of another, and one contains characters that are special in a regex.
 const RULES: [&str; 3] = ["web", "web2", "[::1]:80"];
@@ -44,7 +44,8 @@ fn rule_filter_matches_only_series_of_selected_rules() {
     assert!(selectors.len() > 15, "{selectors:?}");
     let mut checks = vec![variable_check];
     for selected in [&RULES[..1], &RULES[2..], &RULES[1..]] {
-        checks.extend(selectors.iter().map(|selector| selector_check(selector, selected, &samples)));
+        checks
+            .extend(selectors.iter().map(|selector| selector_check(selector, selected, &samples)));
     }
     let input = samples.keys().map(|series| json!({ "series": series, "values": "1" }));
     run_promtool(&json!({
@@ -92,12 +93,19 @@ fn rule_selectors(dashboard: &Value) -> BTreeSet<(String, String)> {
 }
 
 /// A promtool test: the selector matches all series of the `selected` rules, and no others.
-fn selector_check((metric, matcher): &(String, String), selected: &[&str], samples: &Scrape) -> Value {
+fn selector_check(
+    (metric, matcher): &(String, String),
+    selected: &[&str],
+    samples: &Scrape,
+) -> Value {
     // Grafana escapes each value for a regex within a string, and joins several as alternatives.
     let escaped: Vec<_> =
         selected.iter().map(|rule| regex::escape(rule).replace('\\', r"\\")).collect();
-    let value =
-        if let [single] = &escaped[..] { single.clone() } else { format!("({})", escaped.join("|")) };
+    let value = if let [single] = &escaped[..] {
+        single.clone()
+    } else {
+        format!("({})", escaped.join("|"))
+    };
     let expected = selected.iter().map(|rule| {
         let instance = format!(r#"instance="{rule}""#);
         let belongs_to_rule = |series: &&String| split_series(series).0 == metric && series.contains(&instance);

@@ -3,9 +3,9 @@
 //! Each scenario starts real nodes, scrapes them while they are healthy, breaks something and scrapes
 //! them again. promtool then evaluates the rules over those scrapes in simulated time.
 
-mod grafana;
 mod certificates;
 mod cluster;
+mod grafana;
 mod node;
 mod replay;
 mod traffic;
@@ -13,7 +13,7 @@ mod traffic;
 use std::collections::BTreeSet;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{Requirement, acquire_permit, wait_until};
 
 const PROMTOOL: Requirement = Requirement::Tool("promtool", "prometheus");
@@ -87,7 +87,8 @@ scenarios! {
 
 #[test]
 fn every_alert_has_a_scenario() {
-    let covered: BTreeSet<&str> = COVERED.iter().map(|alert| replay::split_series(alert).0).collect();
+    let covered: BTreeSet<&str> =
+        COVERED.iter().map(|alert| replay::split_series(alert).0).collect();
     let shipped = replay::shipped_alerts();
     assert_eq!(covered, shipped.keys().map(String::as_str).collect());
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{repo_root, run, wait_until};
 
 /// Evaluations before the failure. No alert may be pending or firing at the last one.
@@ -64,10 +64,11 @@ impl Replay {
         // Evaluating every minute would be slow for alerts that wait for hours.
         let interval = (max_pending / 6).clamp(1, 60);
         let healthy_minutes = HEALTHY_EVALUATIONS * interval;
-        let failing_minutes =
-            (self.0.failing.len() + max_pending).next_multiple_of(interval) + MARGIN_EVALUATIONS * interval;
+        let failing_minutes = (self.0.failing.len() + max_pending).next_multiple_of(interval)
+            + MARGIN_EVALUATIONS * interval;
 
-        let no_alerts_check = json!({ "expr": "ALERTS", "eval_time": format!("{}m", healthy_minutes - interval) });
+        let no_alerts_check =
+            json!({ "expr": "ALERTS", "eval_time": format!("{}m", healthy_minutes - interval) });
         let firing = alerts.iter().map(|alert| {
             let (name, matchers) = split_series(alert);
             json!({

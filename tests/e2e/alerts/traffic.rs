@@ -9,7 +9,7 @@ use super::replay::{Replay, Timeline};
 use super::{start_node, wait_for_metric};
 use crate::harness::backend::Backend;
 use crate::harness::load::send_request;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::run;
 use crate::harness::server::free_loopback_addr;
 use crate::namespace::isolated;
@@ -21,7 +21,8 @@ const REQUESTS_PER_MINUTE: usize = 10;
 
 pub(super) fn all_backends_stop() -> Replay {
     let mut backend = Backend::http("b");
-    let (tcp, http, routed, backend_addr) = (free_loopback_addr(), free_loopback_addr(), free_loopback_addr(), backend.address());
+    let (tcp, http, routed, backend_addr) =
+        (free_loopback_addr(), free_loopback_addr(), free_loopback_addr(), backend.address());
     let config = format!(
         r#"rules:
   - {{ name: tcp, listen: "{tcp}", backends: ["{backend_addr}"], {FAST_CHECK} }}
@@ -91,8 +92,9 @@ pub(super) fn grpc_calls_fail() -> Replay {
 pub(super) fn backend_restarts_in_a_loop() -> Replay {
     let mut backend = Backend::http("b");
     let (tcp, backend_addr) = (free_loopback_addr(), backend.address());
-    let config =
-        format!(r#"rules: [{{ name: tcp, listen: "{tcp}", backends: ["{backend_addr}"], {FAST_CHECK} }}]"#);
+    let config = format!(
+        r#"rules: [{{ name: tcp, listen: "{tcp}", backends: ["{backend_addr}"], {FAST_CHECK} }}]"#
+    );
     let node = start_node("n", &config);
     let mut timeline = Timeline::from_healthy(&[&node]);
     for _ in 0..5 {
@@ -124,7 +126,8 @@ fn run_out_of_ports(protocol: &str) -> Replay {
     let timeline = Timeline::from_healthy(&[&node]);
     // The range applies per destination, so the test can still reach the node.
     fs::write("/proc/sys/net/ipv4/ip_local_port_range", "30000 30031").unwrap();
-    let _all_ports: Vec<TcpStream> = std::iter::from_fn(|| TcpStream::connect(backend_addr).ok()).collect();
+    let _all_ports: Vec<TcpStream> =
+        std::iter::from_fn(|| TcpStream::connect(backend_addr).ok()).collect();
     timeline.finish_repeating(&[&node], || {
         send_request(listen, "/").unwrap_err();
         wait_until_idle(&node);

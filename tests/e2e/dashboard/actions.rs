@@ -6,15 +6,18 @@ use super::browser::{Browser, CHROMIUM};
 use super::cluster::start_cluster;
 use super::legibility::assert_has_tooltips;
 use crate::harness::backend::Backend;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{free_port, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, free_port, wait_until};
 
 /// Clicks the dialog's confirm button and waits until the dialog shows `expected`.
 #[track_caller]
 fn confirm_and_expect(browser: &Browser, expected: &str) {
     browser.click("#ask .act");
     let dialog_output = "document.querySelector('#ask output').textContent";
-    browser.wait_until(&format!("the dialog shows `{expected}`"), &format!("{dialog_output}.includes({expected:?})"));
+    browser.wait_until(
+        &format!("the dialog shows `{expected}`"),
+        &format!("{dialog_output}.includes({expected:?})"),
+    );
 }
 
 /// Waits for the dialog to close, which happens once the node has applied the action.
@@ -84,12 +87,18 @@ fn operator_can_drain_last_backend_ban_and_reload() {
     browser.type_into("#ask input[name=client]", "0.0.0.0/1");
     confirm_and_expect(&browser, "a large part of the address space");
     for field in ["client", "for"] {
-        browser.run_script(&format!("document.querySelector('#ask input[name={field}]').value = ''"));
+        browser
+            .run_script(&format!("document.querySelector('#ask input[name={field}]').value = ''"));
     }
     browser.type_into("#ask input[name=for]", "30m");
     browser.type_into("#ask input[name=client]", "192.0.2.0/24\n");
     wait_for_dialog_close(&browser);
-    wait_for_view(&nodes[1], "bans", "the ban reaches the peer", has_only_ban(Some("192.0.2.0/24")));
+    wait_for_view(
+        &nodes[1],
+        "bans",
+        "the ban reaches the peer",
+        has_only_ban(Some("192.0.2.0/24")),
+    );
     let listed = "document.querySelector('#bans tbody').innerText.includes('192.0.2.0/24')";
     browser.wait_until("the page lists the ban", listed);
     assert_has_tooltips(&browser);
@@ -100,13 +109,18 @@ fn operator_can_drain_last_backend_ban_and_reload() {
 
     // A reload reports the changes, or all errors.
     let original_config = nodes[0].config_text().to_owned();
-    let with_rule = |rule: String| original_config.replacen("rules:\n", &format!("rules:\n{rule}"), 1);
-    let rule = |settings: &str| format!("  - {{ name: more, listen: \"127.0.0.1:{extra_port}\", {settings} }}\n");
+    let with_rule =
+        |rule: String| original_config.replacen("rules:\n", &format!("rules:\n{rule}"), 1);
+    let rule = |settings: &str| {
+        format!("  - {{ name: more, listen: \"127.0.0.1:{extra_port}\", {settings} }}\n")
+    };
     nodes[0].replace_config(&with_rule(rule(&format!("backends: [\"{server}\"]"))));
     browser.click("#reload");
     confirm_and_expect(&browser, "Rule more added");
     browser.click("#ask .cancel");
-    nodes[0].replace_config(&with_rule(rule(&format!("balance: fairly, weihgt: 3, backends: [\"{server}\"]"))));
+    nodes[0].replace_config(&with_rule(rule(&format!(
+        "balance: fairly, weihgt: 3, backends: [\"{server}\"]"
+    ))));
     browser.click("#reload");
     confirm_and_expect(&browser, "Reload rejected");
     let result_text = browser.run_script("return document.querySelector('#ask output').innerText");
@@ -137,8 +151,10 @@ fn drain_dialog_names_all_rules_that_use_the_backend() {
     });
     let browser = Browser::start();
     browser.open(&format!("http://{}/", nodes[0].admin));
-    browser
-        .wait_until("the page has loaded", "document.querySelectorAll('#backends summary').length === 2");
+    browser.wait_until(
+        "the page has loaded",
+        "document.querySelectorAll('#backends summary').length === 2",
+    );
     browser.run_script("[...document.querySelectorAll('#backends summary')].find(one => one.textContent.startsWith('web')).click()");
     browser.click("#backends details[open] button[data-act=drain]");
     let dialog_text = browser.run_script("return document.querySelector('#ask p').innerText");

@@ -8,11 +8,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::harness::node::DEFAULT_TIMEOUT;
-use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
+use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
 use crate::harness::{Requirement, run, wait_until_with_message};
 
-pub(super) const CHROMIUM: [Requirement; 2] =
-    [Requirement::Tool("chromium", "chromium"), Requirement::Tool("chromedriver", "chromium-driver")];
+pub(crate) const CHROMIUM: [Requirement; 2] = [
+    Requirement::Tool("chromium", "chromium"),
+    Requirement::Tool("chromedriver", "chromium-driver"),
+];
 
 /// The key that identifies an element reference (W3C WebDriver, section 12.1).
 const ELEMENT_KEY: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -25,22 +27,23 @@ pub(super) fn external_address() -> IpAddr {
 }
 
 /// A browser with one window per page. Its profile is deleted on drop.
-pub(super) struct Browser {
+pub(crate) struct Browser {
     driver: Server,
     session: String,
 }
 
 /// The WebDriver handle of a browser window.
 #[derive(Clone, Debug)]
-pub(super) struct Page(String);
+pub(crate) struct Page(String);
 
 impl Browser {
-    pub(super) fn start() -> Browser {
+    pub(crate) fn start() -> Browser {
         let (address, directory) = (free_loopback_addr(), temp_dir());
         let profile = format!("--user-data-dir={}", path_string(&directory.path().join("profile")));
         // Restrict the browser to this host.
         let host_ip = external_address();
-        let resolver_rules = format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {host_ip}");
+        let resolver_rules =
+            format!("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.*, EXCLUDE {host_ip}");
         let mut command = Command::new("chromedriver");
         command.arg(format!("--port={}", address.port())).env("TMPDIR", directory.path());
         let driver = Server::launch(command, address, directory);
@@ -73,7 +76,7 @@ impl Browser {
     }
 
     /// Opens `url` in a new window.
-    pub(super) fn open(&self, url: &str) -> Page {
+    pub(crate) fn open(&self, url: &str) -> Page {
         let opened = self.session_command("POST", "/window/new", &json!({ "type": "window" }));
         let page = Page(opened["handle"].as_str().expect("a window").to_owned());
         self.switch_to(&page);
@@ -103,7 +106,7 @@ impl Browser {
     }
 
     /// Like `run_script`, but the body may use `await`.
-    pub(super) fn run_async_script(&self, script: &str) -> Value {
+    pub(crate) fn run_async_script(&self, script: &str) -> Value {
         let script =
             format!("const done = arguments[0]; (async () => {{ {script} }})().then(done)");
         self.session_command("POST", "/execute/async", &json!({ "script": script, "args": [] }))
@@ -120,7 +123,12 @@ impl Browser {
             let verdict = self.run_script("return document.querySelector('#verdict')?.innerText");
             format!("{description}\nthe page shows: {verdict}")
         };
-        wait_until_with_message(DEFAULT_TIMEOUT, || (self.run_script(&script) == true).then_some(()), message).1
+        wait_until_with_message(
+            DEFAULT_TIMEOUT,
+            || (self.run_script(&script) == true).then_some(()),
+            message,
+        )
+        .1
     }
 
     /// Clicks the first element that matches the selector. The element must be visible.
@@ -132,7 +140,11 @@ impl Browser {
     /// Types into the element.
     pub(super) fn type_into(&self, selector: &str, keys: &str) {
         let element = self.find_element(selector);
-        self.session_command("POST", &format!("/element/{element}/value"), &json!({ "text": keys }));
+        self.session_command(
+            "POST",
+            &format!("/element/{element}/value"),
+            &json!({ "text": keys }),
+        );
     }
 
     /// Sends keys to the focused element; `\u{e004}` is Tab.
@@ -158,7 +170,7 @@ impl Browser {
     }
 
     /// Returns new entries of the `browser` or `performance` log since the last call.
-    pub(super) fn log(&self, kind: &str) -> Vec<String> {
+    pub(crate) fn log(&self, kind: &str) -> Vec<String> {
         let entries = self.session_command("POST", "/se/log", &json!({ "type": kind }));
         let entries = entries.as_array().cloned().unwrap_or_default();
         let message = |entry: &Value| entry["message"].as_str().unwrap_or_default().to_owned();

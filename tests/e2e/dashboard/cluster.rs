@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::{free_port, wait_until};
 
 /// Starts nodes `lb-1`, `lb-2`, …. `rules` returns the rule entries for a node's IP address.
@@ -24,7 +24,8 @@ pub(super) fn start_cluster(count: u8, rules: impl Fn(IpAddr) -> String) -> Vec<
     };
     let nodes: Vec<Node> = (1..=count).map(launch).collect();
     wait_until("all see each other", DEFAULT_TIMEOUT * 2, || {
-        let alive_count = |node: &Node| node.members().values().filter(|state| *state == "alive").count();
+        let alive_count =
+            |node: &Node| node.members().values().filter(|state| *state == "alive").count();
         nodes.iter().all(|node| alive_count(node) == usize::from(count)).then_some(())
     });
     for node in &nodes {

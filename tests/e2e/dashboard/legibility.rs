@@ -92,7 +92,8 @@ pub(super) fn set_viewport(browser: &Browser, [width, height]: [u32; 2], scheme:
         json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 600 })
     };
     browser.devtools("Emulation.setDeviceMetricsOverride", &device_metrics(height.max(900)));
-    let page_height = browser.run_script("scrollTo(0, 0); return document.documentElement.scrollHeight");
+    let page_height =
+        browser.run_script("scrollTo(0, 0); return document.documentElement.scrollHeight");
     let page_height = page_height.as_u64().unwrap() as u32;
     if height == 0 {
         browser.devtools("Emulation.setDeviceMetricsOverride", &device_metrics(page_height));

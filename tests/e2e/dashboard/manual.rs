@@ -4,10 +4,10 @@ use serde_json::{Value, json};
 
 use super::browser::{Browser, CHROMIUM};
 use super::legibility::set_viewport;
+use crate::harness::acquire_permit;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::acquire_permit;
 
 const DESKTOP: [u32; 2] = [1440, 900];
 const PHONE: [u32; 2] = [375, 900];

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::browser::{Browser, CHROMIUM};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{free_port, report, acquire_permit};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, free_port, report};
 
 /// Captures the page's stream, and renders updates immediately instead of on the next frame.
 const STREAM_HOOK_SCRIPT: &str = "
@@ -72,7 +72,10 @@ fn open_page_leaks_no_memory_in_browser_or_node() {
     let browser = Browser::start();
     let page = browser.open("about:blank");
     browser.switch_to(&page);
-    browser.devtools("Page.addScriptToEvaluateOnNewDocument", &json!({ "source": STREAM_HOOK_SCRIPT }));
+    browser.devtools(
+        "Page.addScriptToEvaluateOnNewDocument",
+        &json!({ "source": STREAM_HOOK_SCRIPT }),
+    );
     browser.navigate(&format!("http://{}/", node.admin));
     browser.wait_until("the page has loaded", "document.querySelector('#backends summary')");
     let simulate = |batches: std::ops::Range<u32>| {
@@ -114,7 +117,9 @@ fn open_page_leaks_no_memory_in_browser_or_node() {
             })
         };
         let handles: Vec<_> = (0..streams).map(|_| open()).collect();
-        handles.into_iter().for_each(|handle| assert!(handle.join().unwrap(), "a stream without a message"));
+        handles
+            .into_iter()
+            .for_each(|handle| assert!(handle.join().unwrap(), "a stream without a message"));
     };
     (0..3).for_each(|_| open_streams(120));
     let before = resident_memory_kb(&node);

@@ -3,17 +3,20 @@
 use std::fs;
 
 use super::browser::{Browser, CHROMIUM};
+use crate::harness::acquire_permit;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{NGINX, Server, free_loopback_addr};
-use crate::harness::acquire_permit;
 
 #[test]
 #[ignore = "needs chromium and nginx: run with cargo test --test e2e -- --ignored"]
 fn page_is_read_only_unless_the_proxy_origin_is_trusted() {
-    let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], NGINX[0], NGINX[1]]) else { return };
-    let (backend, web, proxy_addr) = (Backend::http("b1"), free_loopback_addr(), free_loopback_addr());
+    let Some(_permit) = acquire_permit(&[CHROMIUM[0], CHROMIUM[1], NGINX[0], NGINX[1]]) else {
+        return;
+    };
+    let (backend, web, proxy_addr) =
+        (Backend::http("b1"), free_loopback_addr(), free_loopback_addr());
     let backend = backend.address();
     let rule = format!("  - {{ name: web, listen: \"{web}\", backends: [\"{backend}\"] }}\n");
     let mut node = Node::start(Host::local(), "n1", &format!("rules:\n{rule}"));
@@ -27,12 +30,14 @@ fn page_is_read_only_unless_the_proxy_origin_is_trusted() {
     let browser = Browser::start();
     let url = format!("http://{proxy_addr}/");
     browser.open(&url);
-    let shows_read_only_notice = "document.querySelector('#read-only').innerText.includes('admin.trusted_origins')";
+    let shows_read_only_notice =
+        "document.querySelector('#read-only').innerText.includes('admin.trusted_origins')";
     browser.wait_until("the page shows the read-only notice", shows_read_only_notice);
 
     // Without a trailing slash, relative asset URLs resolve against the parent path.
     browser.open(&format!("{url}at/lb1"));
-    let shows_slash_hint = "document.querySelector('main').innerText.includes('must end with a slash')";
+    let shows_slash_hint =
+        "document.querySelector('main').innerText.includes('must end with a slash')";
     browser.wait_until("the page explains why it is empty", shows_slash_hint);
 
     let token = node.config_path().with_file_name("token");
@@ -56,7 +61,10 @@ fn page_is_read_only_unless_the_proxy_origin_is_trusted() {
     browser.type_into("input[name=token]", "correct-horse\n");
     browser.wait_until("the page has loaded", "document.querySelector('#backends summary')");
     browser.switch_to(&other_window);
-    browser.wait_until("the other window is signed in too", "document.querySelector('#backends summary')");
+    browser.wait_until(
+        "the other window is signed in too",
+        "document.querySelector('#backends summary')",
+    );
     browser.click("#ban");
     browser.type_into("#ask input[name=client]", "192.0.2.1\n");
     let listed = "document.querySelector('#bans tbody').innerText.includes('192.0.2.1')";

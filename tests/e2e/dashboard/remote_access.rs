@@ -10,8 +10,8 @@ use super::browser::{Browser, CHROMIUM, external_address};
 use super::row_expression;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 
 const TOKEN: &str = "correct-horse";
 const TAB: &str = "\u{e004}";
@@ -28,7 +28,12 @@ fn start_node(backend: &Backend) -> (Node, u16) {
          backends: [\"{backend}\"]\n    \
          rate_limit: {{ type: fixed_window, limit: 1, window: 1m, key: \"header:X-Tenant\" }}\n"
     );
-    let mut node = Node::launch_with_admin(Host::local(), "n1", SocketAddr::new(any_ip, free_port(any_ip)), &config_text);
+    let mut node = Node::launch_with_admin(
+        Host::local(),
+        "n1",
+        SocketAddr::new(any_ip, free_port(any_ip)),
+        &config_text,
+    );
     // A non-loopback admin listener requires a token.
     let token = node.config_path().with_file_name("token");
     fs::write(&token, TOKEN).unwrap();
@@ -51,14 +56,19 @@ fn remote_user_gets_escaped_read_only_page_without_tls() {
     for _ in 0..3 {
         let tenant_header = "X-Tenant: <script>hacked=2</script>";
         let url = format!("http://127.0.0.1:{malicious_port}/");
-        run(Command::new("curl").args(["--silent", "--header", tenant_header, &url]), DEFAULT_TIMEOUT);
+        run(
+            Command::new("curl").args(["--silent", "--header", tenant_header, &url]),
+            DEFAULT_TIMEOUT,
+        );
     }
 
     let browser = Browser::start();
     let port = node.admin.port();
-    let remote_page = browser.open(&format!("http://{}/", SocketAddr::new(external_address(), port)));
+    let remote_page =
+        browser.open(&format!("http://{}/", SocketAddr::new(external_address(), port)));
     browser.type_into("input[name=token]", "wrong\n");
-    let shows_token_hint = "document.querySelector('output').textContent.includes('admin.token_file')";
+    let shows_token_hint =
+        "document.querySelector('output').textContent.includes('admin.token_file')";
     browser.wait_until("a wrong token is rejected", shows_token_hint);
     let console_lines = browser.log("browser");
     assert!(console_lines.iter().all(|line| line.contains("401")), "{console_lines:?}");
@@ -70,7 +80,8 @@ fn remote_user_gets_escaped_read_only_page_without_tls() {
     let buttons =
         "[...document.querySelectorAll('button[data-act]')].filter(b => b.checkVisibility())";
     assert_eq!(browser.run_script(&format!("return {buttons}.length")), 0);
-    let visible_actions = "['reload', 'ban'].filter(id => document.getElementById(id).checkVisibility())";
+    let visible_actions =
+        "['reload', 'ban'].filter(id => document.getElementById(id).checkVisibility())";
     assert_eq!(browser.run_script(&format!("return {visible_actions}")), json!([]));
     assert_eq!(browser.run_script("return document.cookie"), "", "scripts do not see the session");
 
@@ -92,7 +103,8 @@ fn remote_user_gets_escaped_read_only_page_without_tls() {
     );
     let rule = row_expression("rules", "a/<img src=x onerror=\\'hacked=1\\'>\\\\u202eevil");
     browser.wait_until("the rule's name is text", &rule);
-    let injected_markup = "return [typeof hacked, document.querySelectorAll('main img, main script').length]";
+    let injected_markup =
+        "return [typeof hacked, document.querySelectorAll('main img, main script').length]";
     assert_eq!(browser.run_script(injected_markup), json!(["undefined", 0]));
 
     // The same listener accepts overrides from the node's host.
@@ -132,7 +144,8 @@ fn remote_user_gets_escaped_read_only_page_without_tls() {
 fn weights(node: &Node) -> Vec<u64> {
     let url = format!("http://127.0.0.1:{}/api/v1/backends", node.admin.port());
     let token = format!("Authorization: Bearer {TOKEN}");
-    let response = run(Command::new("curl").args(["--silent", "--header", &token, &url]), DEFAULT_TIMEOUT);
+    let response =
+        run(Command::new("curl").args(["--silent", "--header", &token, &url]), DEFAULT_TIMEOUT);
     let response: serde_json::Value = serde_json::from_str(&response).unwrap();
     response["backends"].as_array().unwrap().iter().filter_map(|b| b["weight"].as_u64()).collect()
 }

@@ -6,8 +6,8 @@ use super::browser::{Browser, CHROMIUM};
 use super::legibility::set_viewport;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{free_port, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, free_port, wait_until};
 
 /// Roles that require an accessible name.
 const NAMED_ROLES: [&str; 9] = [
@@ -41,14 +41,18 @@ impl AccessibilityTree {
     }
 
     fn has_node(&self, role: &str, name: &str) -> bool {
-        self.0.iter().any(|node| AccessibilityTree::role(node) == role && AccessibilityTree::name(node) == name)
+        self.0.iter().any(|node| {
+            AccessibilityTree::role(node) == role && AccessibilityTree::name(node) == name
+        })
     }
 
     /// The text that is announced when it changes.
     fn live_region_text(&self) -> String {
         let is_live_region = |node: &&Value| {
             let properties = node["properties"].as_array().into_iter().flatten();
-            let is_polite = |property: &Value| property["name"] == "live" && property["value"]["value"] == "polite";
+            let is_polite = |property: &Value| {
+                property["name"] == "live" && property["value"]["value"] == "polite"
+            };
             AccessibilityTree::role(node) == "status" && properties.into_iter().any(is_polite)
         };
         let status = self.0.iter().find(is_live_region).expect("a live region");
@@ -71,7 +75,10 @@ fn screen_reader_gets_names_tables_and_health_changes() {
     let browser = Browser::start();
     let page = browser.open(&format!("http://{}/", node.admin));
     browser.switch_to(&page);
-    browser.wait_until("the page shows a healthy state", "document.querySelector('#verdict').dataset.level === 'good'");
+    browser.wait_until(
+        "the page shows a healthy state",
+        "document.querySelector('#verdict').dataset.level === 'good'",
+    );
     browser.click("#backends summary");
     browser.wait_until("the list is open", "document.querySelector('#backends tbody tr')");
 
@@ -93,16 +100,23 @@ fn screen_reader_gets_names_tables_and_health_changes() {
         ] {
             assert!(tree.has_node(role, name), "{device} has no {role} `{name}`");
         }
-        let named = tree.0.iter().filter(|node| NAMED_ROLES.contains(&AccessibilityTree::role(node)));
-        let nameless: Vec<_> = named.filter(|node| AccessibilityTree::name(node).is_empty()).collect();
+        let named =
+            tree.0.iter().filter(|node| NAMED_ROLES.contains(&AccessibilityTree::role(node)));
+        let nameless: Vec<_> =
+            named.filter(|node| AccessibilityTree::name(node).is_empty()).collect();
         assert!(nameless.is_empty(), "{device}: {nameless:?}");
         assert_eq!(tree.live_region_text(), "Healthy");
     }
 
     backend.kill();
     wait_until("the failure is announced", DEFAULT_TIMEOUT, || {
-        AccessibilityTree::from_browser(&browser).live_region_text().starts_with("No backend available for web").then_some(())
+        AccessibilityTree::from_browser(&browser)
+            .live_region_text()
+            .starts_with("No backend available for web")
+            .then_some(())
     });
     backend.restart();
-    wait_until("the recovery is announced", DEFAULT_TIMEOUT, || (AccessibilityTree::from_browser(&browser).live_region_text() == "Healthy").then_some(()));
+    wait_until("the recovery is announced", DEFAULT_TIMEOUT, || {
+        (AccessibilityTree::from_browser(&browser).live_region_text() == "Healthy").then_some(())
+    });
 }

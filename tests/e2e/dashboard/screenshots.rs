@@ -22,7 +22,7 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::server::temp_dir;
-use crate::harness::{free_port, report, acquire_permit};
+use crate::harness::{acquire_permit, free_port, report};
 
 /// How long traffic runs before a screenshot for the docs.
 const WARMUP_DURATION: Duration = Duration::from_secs(120);
@@ -43,7 +43,10 @@ fn take_screenshot(browser: &Browser, name: &str, size: [u32; 2], scheme: &str) 
     let target_dir = target_dir.as_deref().unwrap_or(scratch_dir.path());
     fs::create_dir_all(target_dir).unwrap();
     fs::write(target_dir.join(name), &image).unwrap();
-    report(&format!("picture: {name}, {} kB, of a page {page_height} pixels long", image.len() / 1000));
+    report(&format!(
+        "picture: {name}, {} kB, of a page {page_height} pixels long",
+        image.len() / 1000
+    ));
 }
 
 #[test]
@@ -59,8 +62,10 @@ fn screenshot_small_cluster_with_failures() {
         "b",
         &["--http"],
     );
-    let (failing_addr, ports) =
-        (failing_backend.address(), [free_port(any_ip), free_port(any_ip), free_port(any_ip), free_port(any_ip)]);
+    let (failing_addr, ports) = (
+        failing_backend.address(),
+        [free_port(any_ip), free_port(any_ip), free_port(any_ip), free_port(any_ip)],
+    );
     let backend_list = |net: u8, hosts: u8| -> String {
         let addresses = (1..=hosts).map(|host| format!("\"127.0.{net}.{host}:{port}\""));
         addresses.collect::<Vec<_>>().join(", ")
@@ -84,10 +89,14 @@ fn screenshot_small_cluster_with_failures() {
         )
     });
     let targets = |port: u16| -> Vec<_> {
-        (1..=3).map(|host| (Host::local(), SocketAddr::new([127, 0, 0, host].into(), port))).collect()
+        (1..=3)
+            .map(|host| (Host::local(), SocketAddr::new([127, 0, 0, host].into(), port)))
+            .collect()
     };
     let loads: Vec<Load> = [(ports[0], 70), (ports[1], 40), (ports[2], 30), (ports[3], 300)]
-        .map(|(port, interval_ms)| Load::start(&targets(port), 1, Duration::from_millis(interval_ms)))
+        .map(|(port, interval_ms)| {
+            Load::start(&targets(port), 1, Duration::from_millis(interval_ms))
+        })
         .into();
     let browser = Browser::start();
     let page = browser.open(&format!("http://{}/", nodes[0].admin));
@@ -95,7 +104,10 @@ fn screenshot_small_cluster_with_failures() {
     if output_dir().is_some() {
         std::thread::sleep(WARMUP_DURATION);
     }
-    browser.wait_until("the page shows a healthy state", "document.querySelector('#verdict').dataset.level === 'good'");
+    browser.wait_until(
+        "the page shows a healthy state",
+        "document.querySelector('#verdict').dataset.level === 'good'",
+    );
     for line in ["rate", "p50", "p99"] {
         let lines = format!("[...document.querySelectorAll('#rules path.{line}')]");
         let drawn = format!("{lines}.some(line => line.getAttribute('d').includes('L'))");

@@ -14,7 +14,7 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::load::Load;
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
-use crate::harness::{free_port, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, free_port, wait_until};
 
 const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
@@ -24,11 +24,15 @@ const MARKUP: &str = "<img src=x onerror=hacked=1>";
 
 /// An expression for the text of a cell; `undefined` while the row is missing.
 fn cell_expression(section: &str, first_cell: &str, column: &str) -> String {
-    format!("({})?.querySelector('[data-name=\"{column}\"]').textContent", row_expression(section, first_cell))
+    format!(
+        "({})?.querySelector('[data-name=\"{column}\"]').textContent",
+        row_expression(section, first_cell)
+    )
 }
 
 fn inner_text(browser: &Browser, selector: &str) -> String {
-    let found = browser.run_script(&format!("return document.querySelector({selector:?}).innerText"));
+    let found =
+        browser.run_script(&format!("return document.querySelector({selector:?}).innerText"));
     found.as_str().unwrap().to_owned()
 }
 
@@ -43,7 +47,8 @@ fn count_containing(browser: &Browser, selector: &str, needle: &str) -> Value {
 fn shows_traffic_breakdown_and_merges_duplicate_failures() {
     let Some(_permit) = acquire_permit(&CHROMIUM) else { return };
     let (healthy, mut failing) = (Backend::http("good"), Backend::http("failing"));
-    let (healthy_addr, failing_addr) = (healthy.address().to_string(), failing.address().to_string());
+    let (healthy_addr, failing_addr) =
+        (healthy.address().to_string(), failing.address().to_string());
     let ports = [(); 3].map(|()| free_port([0, 0, 0, 0].into()));
     let nodes = start_cluster(2, |ip| {
         let rule = |(name, port): (&str, u16)| {
@@ -63,7 +68,10 @@ fn shows_traffic_breakdown_and_merges_duplicate_failures() {
     browser.click("#expand");
     for column in ["Rate", "p50", "p99"] {
         let value = cell_expression("backends", &healthy_addr, column);
-        browser.wait_until(&format!("the backend has a {column}"), &format!("parseFloat({value}) > 0"));
+        browser.wait_until(
+            &format!("the backend has a {column}"),
+            &format!("parseFloat({value}) > 0"),
+        );
     }
     let requests = |node| cell_expression("nodes", node, "Requests");
     let only_peer =
@@ -125,7 +133,8 @@ fn detail_view_shows_settings_and_charts_with_keyboard_access() {
     let browser = Browser::start();
     browser.open(&format!("http://{}/", nodes[0].admin));
     let expect_detail = |expected: &str| {
-        let condition = format!("document.querySelector('#detail').innerText.includes({expected:?})");
+        let condition =
+            format!("document.querySelector('#detail').innerText.includes({expected:?})");
         browser.wait_until(&format!("the view shows `{expected}`"), &condition);
         let page = inner_text(&browser, "body");
         assert!(!page.contains(SECRET), "{page}");
@@ -170,7 +179,8 @@ fn detail_view_shows_settings_and_charts_with_keyboard_access() {
 fn check_charts(browser: &Browser) {
     for line in ["rate", "status-2xx", "p99"] {
         let data = format!("document.querySelector('#detail path.{line}')?.getAttribute('d')");
-        browser.wait_until(&format!("`{line}` is plotted"), &format!("{data}?.split('L').length > 2"));
+        browser
+            .wait_until(&format!("`{line}` is plotted"), &format!("{data}?.split('L').length > 2"));
     }
     assert!(inner_text(browser, ".value-axis").contains("/s"));
     assert!(inner_text(browser, ".time-axis").matches(':').count() >= 4);

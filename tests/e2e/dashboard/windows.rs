@@ -10,8 +10,8 @@ use std::thread;
 use super::browser::{Browser, CHROMIUM, Page};
 use super::cluster::start_cluster;
 use crate::harness::backend::Backend;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{binary, free_port, run, acquire_permit};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, binary, free_port, run};
 
 /// More than the connections that a browser opens to one host.
 const WINDOW_COUNT: usize = 8;
@@ -79,19 +79,26 @@ impl BlackholeProxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (last_dropped, opened) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let proxy = BlackholeProxy { address, last_dropped: Arc::clone(&last_dropped), opened: Arc::clone(&opened) };
+        let proxy = BlackholeProxy {
+            address,
+            last_dropped: Arc::clone(&last_dropped),
+            opened: Arc::clone(&opened),
+        };
         thread::spawn(move || {
             for client in listener.incoming() {
                 let (Ok(client), Ok(server)) = (client, TcpStream::connect(node)) else { return };
                 let connection_number = opened.fetch_add(1, SeqCst) + 1;
                 let directions = [(&client, &server), (&server, &client)];
                 for (from, to) in directions.map(|(from, to)| (from.try_clone(), to.try_clone())) {
-                    let (mut from, mut to, last_dropped) = (from.unwrap(), to.unwrap(), Arc::clone(&last_dropped));
+                    let (mut from, mut to, last_dropped) =
+                        (from.unwrap(), to.unwrap(), Arc::clone(&last_dropped));
                     thread::spawn(move || {
                         let mut buffer = [0; 16 * 1024];
                         while let Ok(length @ 1..) = from.read(&mut buffer) {
                             // A dead connection discards data without notifying either side.
-                            if connection_number > last_dropped.load(SeqCst) && to.write_all(&buffer[..length]).is_err() {
+                            if connection_number > last_dropped.load(SeqCst)
+                                && to.write_all(&buffer[..length]).is_err()
+                            {
                                 break;
                             }
                         }

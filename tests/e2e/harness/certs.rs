@@ -52,11 +52,14 @@ impl Certs {
             alt_names.join(",")
         );
         let path_of = |name: &str| self.path(name);
-        let (config_file, temp_files) = (path_of("openssl.cnf"), [path_of("new.crt"), path_of("new.key")]);
+        let (config_file, temp_files) =
+            (path_of("openssl.cnf"), [path_of("new.crt"), path_of("new.key")]);
         fs::write(&config_file, config).unwrap();
         let mut command = Command::new("openssl");
         command.args(["req", "-x509", "-nodes", "-days", "365", "-config", &config_file]);
-        command.args(["-CA", &path_of("ca.crt"), "-CAkey", &path_of("ca.key"), "-newkey"]).args(key_args);
+        command
+            .args(["-CA", &path_of("ca.crt"), "-CAkey", &path_of("ca.key"), "-newkey"])
+            .args(key_args);
         command.args(["-out", &temp_files[0], "-keyout", &temp_files[1]]);
         run(&mut command, COMMAND_TIMEOUT);
         for (temp_file, extension) in temp_files.iter().zip(["crt", "key"]) {
@@ -122,8 +125,10 @@ impl Certs {
 
     fn serial(&self, stem: &str) -> String {
         let cert = self.path(&format!("{stem}.crt"));
-        let output =
-            run(Command::new("openssl").args(["x509", "-noout", "-serial", "-in", &cert]), COMMAND_TIMEOUT);
+        let output = run(
+            Command::new("openssl").args(["x509", "-noout", "-serial", "-in", &cert]),
+            COMMAND_TIMEOUT,
+        );
         output.trim().trim_start_matches("serial=").to_owned()
     }
 }

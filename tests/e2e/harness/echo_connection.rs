@@ -17,7 +17,8 @@ impl EchoConnection {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))
             .map_err(|error| format!("connect {address}: {error}"))?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).map_err(|error| error.to_string())?;
-        let mut connection = EchoConnection { stream: BufReader::new(stream), backend: String::new() };
+        let mut connection =
+            EchoConnection { stream: BufReader::new(stream), backend: String::new() };
         let greeting = connection.read_line()?;
         let name = greeting.strip_prefix("Reply from upstream ").ok_or("no greeting")?;
         connection.backend = name.to_owned();

@@ -27,7 +27,8 @@ impl Host {
     /// thread creates afterward belong to this host.
     pub(crate) fn enter(&self) {
         let Some(file) = &self.netns else { return };
-        let namespace = File::open(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
+        let namespace =
+            File::open(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         // SAFETY: the descriptor is open for the length of the call; setns changes this thread only.
         let result = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
         assert_eq!(result, 0, "cannot enter {}", file.display());

@@ -63,7 +63,11 @@ pub(crate) struct Load {
 impl Load {
     /// Starts `clients` clients per target. Each sends a request every `interval`, or back to back
     /// if responses take longer.
-    pub(crate) fn start(targets: &[(Host, SocketAddr)], clients: usize, interval: Duration) -> Load {
+    pub(crate) fn start(
+        targets: &[(Host, SocketAddr)],
+        clients: usize,
+        interval: Duration,
+    ) -> Load {
         let stopped = Arc::new(AtomicBool::new(false));
         let client = |target: usize, offset: Duration| {
             let ((host, address), stopped) = (targets[target].clone(), Arc::clone(&stopped));
@@ -84,7 +88,9 @@ impl Load {
         let client_count = targets.len() * clients;
         let clients = (0..client_count)
             // Stagger the clients over one interval so that they do not arrive in bursts.
-            .map(|index| client(index % targets.len(), interval * index as u32 / client_count as u32))
+            .map(|index| {
+                client(index % targets.len(), interval * index as u32 / client_count as u32)
+            })
             .collect();
         Load { stopped, clients }
     }
@@ -157,7 +163,10 @@ impl Records {
             failures.join("\n")
         );
         for target in 0..target_count {
-            assert!(self.request_count_for(target) > 10, "no load on target {target}: the result is meaningless");
+            assert!(
+                self.request_count_for(target) > 10,
+                "no load on target {target}: the result is meaningless"
+            );
         }
     }
 }

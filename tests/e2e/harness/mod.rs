@@ -3,16 +3,16 @@
 
 pub(crate) mod backend;
 pub(crate) mod certs;
-pub(crate) mod host;
 pub(crate) mod echo_connection;
+pub(crate) mod host;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod openssl;
 mod schedule;
 pub(crate) mod server;
 pub(crate) mod terminal;
-pub(crate) mod tls_client;
 pub(crate) mod test_cluster;
+pub(crate) mod tls_client;
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -121,15 +121,19 @@ fn is_static(file: &Path) -> bool {
     };
     let read_header_types = || {
         let (table_offset, entry_size, count) = (read_le(32, 8)?, read_le(54, 2)?, read_le(56, 2)?);
-        (0..count).map(|index| read_le(table_offset + index * entry_size, 4)).collect::<Option<Vec<_>>>()
+        (0..count)
+            .map(|index| read_le(table_offset + index * entry_size, 4))
+            .collect::<Option<Vec<_>>>()
     };
-    elf.starts_with(b"\x7fELF\x02\x01") && read_header_types().is_some_and(|header_types| !header_types.contains(&3))
+    elf.starts_with(b"\x7fELF\x02\x01")
+        && read_header_types().is_some_and(|header_types| !header_types.contains(&3))
 }
 
 /// Blocks until the test may run. Returns `None` and reports the test as skipped if a requirement is
 /// missing; with `TIDEGATE_E2E_REQUIRE=1`, the test fails instead.
 pub(crate) fn acquire_permit(requirements: &[Requirement]) -> Option<TestPermit> {
-    let missing: Vec<String> = requirements.iter().filter_map(|requirement| requirement.describe_if_missing()).collect();
+    let missing: Vec<String> =
+        requirements.iter().filter_map(|requirement| requirement.describe_if_missing()).collect();
     if missing.is_empty() {
         let lane = requirements.iter().map(|requirement| requirement.lane()).max();
         return Some(TestPermit::acquire(lane.unwrap_or(Lane::Shared)));
@@ -184,7 +188,8 @@ pub(crate) fn wait_until_with_message<T>(
 #[track_caller]
 pub(crate) fn run(command: &mut Command, timeout: Duration) -> String {
     let command_line = format!("{command:?}");
-    let output = try_run(command, timeout).unwrap_or_else(|| panic!("not within {timeout:?}: {command_line}"));
+    let output = try_run(command, timeout)
+        .unwrap_or_else(|| panic!("not within {timeout:?}: {command_line}"));
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success(),
@@ -201,14 +206,19 @@ pub(crate) fn try_run(command: &mut Command, timeout: Duration) -> Option<Output
 }
 
 /// Like `try_run`, with the given standard input.
-pub(crate) fn try_run_with_stdin(command: &mut Command, stdin: Stdio, timeout: Duration) -> Option<Output> {
+pub(crate) fn try_run_with_stdin(
+    command: &mut Command,
+    stdin: Stdio,
+    timeout: Duration,
+) -> Option<Output> {
     let mut child =
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().ok()?;
     let pid = child.id();
     let (cancel_tx, cancel_rx) = std::sync::mpsc::channel::<()>();
     // Kills the child at the deadline, unless `cancel_tx` is dropped first.
     let watchdog = thread::spawn(move || {
-        let timed_out = cancel_rx.recv_timeout(timeout) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
+        let timed_out =
+            cancel_rx.recv_timeout(timeout) == Err(std::sync::mpsc::RecvTimeoutError::Timeout);
         if timed_out {
             signal(pid, libc::SIGKILL);
         }

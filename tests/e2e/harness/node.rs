@@ -45,7 +45,12 @@ impl Node {
     }
 
     /// Like `launch`, with the admin listener at `admin`.
-    pub(crate) fn launch_with_admin(host: Host, name: &str, admin: SocketAddr, config_text: &str) -> Node {
+    pub(crate) fn launch_with_admin(
+        host: Host,
+        name: &str,
+        admin: SocketAddr,
+        config_text: &str,
+    ) -> Node {
         let directory = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
         let config = directory.path().join("lb.yaml");
         fs::write(&config, with_admin(admin, config_text)).unwrap();
@@ -104,7 +109,8 @@ impl Node {
     #[track_caller]
     pub(crate) fn wait_ready(&self) -> Duration {
         let description = format!("{} is ready", self.name);
-        wait_until(&description, DEFAULT_TIMEOUT, || (self.get("/readyz")?.0 == 200).then_some(())).1
+        wait_until(&description, DEFAULT_TIMEOUT, || (self.get("/readyz")?.0 == 200).then_some(()))
+            .1
     }
 
     /// Returns the status and body from the admin listener, or `None` if it does not respond.

@@ -17,7 +17,11 @@ pub(crate) struct HandshakeOutput(pub(crate) String);
 /// Connects with additional `openssl s_client` arguments, requests `/` and reads the full response.
 /// The server certificate must be issued by the CA of `certs`.
 #[track_caller]
-pub(crate) fn run_handshake(certs: &Certs, address: SocketAddr, arguments: &[&str]) -> HandshakeOutput {
+pub(crate) fn run_handshake(
+    certs: &Certs,
+    address: SocketAddr,
+    arguments: &[&str],
+) -> HandshakeOutput {
     let mut request = tempfile::tempfile().unwrap();
     request.write_all(REQUEST).unwrap();
     request.rewind().unwrap();

@@ -11,8 +11,10 @@ use super::node::DEFAULT_TIMEOUT;
 use super::{Requirement, free_port, wait_until};
 
 /// nginx and its module for `stream` blocks.
-pub(crate) const NGINX: [Requirement; 2] =
-    [Requirement::Tool("nginx", "nginx-light"), Requirement::Tool(STREAM_MODULE, "libnginx-mod-stream")];
+pub(crate) const NGINX: [Requirement; 2] = [
+    Requirement::Tool("nginx", "nginx-light"),
+    Requirement::Tool(STREAM_MODULE, "libnginx-mod-stream"),
+];
 pub(crate) const HAPROXY: Requirement = Requirement::Tool("haproxy", "haproxy");
 
 const STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";

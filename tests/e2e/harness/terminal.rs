@@ -27,7 +27,8 @@ impl Terminal {
             unsafe { libc::openpty(&mut master_fd, &mut slave_fd, null_mut(), null_mut(), &size) };
         assert_eq!(result, 0, "{}", io::Error::last_os_error());
         // SAFETY: both descriptors were just opened and have no other owner.
-        let (master, slave) = unsafe { (File::from_raw_fd(master_fd), OwnedFd::from_raw_fd(slave_fd)) };
+        let (master, slave) =
+            unsafe { (File::from_raw_fd(master_fd), OwnedFd::from_raw_fd(slave_fd)) };
         command.env("TERM", "xterm");
         command.stdin(slave.try_clone().unwrap()).stdout(slave.try_clone().unwrap());
         command.stderr(slave);

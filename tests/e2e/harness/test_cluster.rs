@@ -9,7 +9,7 @@ use tidegate::cli::keys;
 use super::backend::Backend;
 use super::host::Host;
 use super::load::Load;
-use super::node::{Node, DEFAULT_TIMEOUT};
+use super::node::{DEFAULT_TIMEOUT, Node};
 use super::{free_port, wait_until};
 
 /// The nodes' names, in order.
@@ -55,7 +55,8 @@ impl TestCluster {
         };
         let servers = yaml_list(&mut backends.iter().map(Backend::address));
         let peers = yaml_list(&mut gossip.iter().copied());
-        let extra_settings: String = extra_settings.iter().map(|line| format!("    {line}\n")).collect();
+        let extra_settings: String =
+            extra_settings.iter().map(|line| format!("    {line}\n")).collect();
         let config_text = |index: usize| {
             format!(
                 "shutdown_timeout: 3s\n\
@@ -73,7 +74,8 @@ impl TestCluster {
                 web[index], gossip[index], NODE_NAMES[index]
             )
         };
-        let nodes = (0..3).map(|i| Node::launch(Host::local(), NODE_NAMES[i], &config_text(i))).collect();
+        let nodes =
+            (0..3).map(|i| Node::launch(Host::local(), NODE_NAMES[i], &config_text(i))).collect();
         let cluster = TestCluster { nodes, backends, web, _keys: keys };
         cluster.wait_converged(DEFAULT_TIMEOUT);
         for node in &cluster.nodes {

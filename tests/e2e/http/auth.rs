@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 use crate::pages::example_with;
 
 const HTPASSWD: Requirement = Requirement::Tool("htpasswd", "apache2-utils");
@@ -107,7 +107,10 @@ fn auth_example_admits_by_password_or_forward_auth() {
         [&["--http1.0"][..], &["--anyauth"], &["--data", "a=b", "--header", "Expect: 100-continue"]]
     {
         let response = site.curl("/", &[&["--user", alice], extra_args].concat());
-        assert!(response.contains("HTTP/1.1 200 ") && response.contains("Reply from upstream b"), "{response}");
+        assert!(
+            response.contains("HTTP/1.1 200 ") && response.contains("Reply from upstream b"),
+            "{response}"
+        );
     }
     let logged = || site.node.log().lines().any(|line| line.contains(" - alice [")).then_some(());
     wait_until("the user is in the log", DEFAULT_TIMEOUT, logged);
@@ -116,9 +119,13 @@ fn auth_example_admits_by_password_or_forward_auth() {
     let response = site.curl("/app/a?b=c", &["--user", alice]);
     assert!(response.starts_with("HTTP/1.1 302 "), "{response}");
     assert!(response.contains("Location: https://login.example/?to=/app/a?b=c\r\n"), "{response}");
-    let response = site.curl("/app/a", &["--cookie", "session=good", "--header", "Remote-User: root"]);
+    let response =
+        site.curl("/app/a", &["--cookie", "session=good", "--header", "Remote-User: root"]);
     assert!(response.contains("Set-Cookie: session=better\r\n"), "{response}");
-    assert!(response.contains("\nremote-user: carol\n") && !response.contains("root"), "{response}");
+    assert!(
+        response.contains("\nremote-user: carol\n") && !response.contains("root"),
+        "{response}"
+    );
     assert!(!site.curl("/public/a", &["--header", "Remote-User: root"]).contains("root"));
 }
 
@@ -138,7 +145,9 @@ fn htpasswd_file_is_reloaded_unless_invalid() {
     }
     let started_at = Instant::now();
     run_htpasswd(&site.users, &["-bp"], "mallory", "plain");
-    wait_until("the error is logged", DEFAULT_TIMEOUT, || site.node.log().contains("htpasswd:6: ").then_some(()));
+    wait_until("the error is logged", DEFAULT_TIMEOUT, || {
+        site.node.log().contains("htpasswd:6: ").then_some(())
+    });
     assert!(started_at.elapsed() < DEFAULT_TIMEOUT);
     assert_eq!((status("mallory:plain"), status("bob:x")), ("401".into(), "200".into()));
 }

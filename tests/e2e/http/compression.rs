@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::CURL;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::{free_port, run, acquire_permit};
+use crate::harness::{acquire_permit, free_port, run};
 use crate::pages::example_with;
 
 /// Serves one long text, with the content type given by the end of the path.
@@ -78,7 +78,8 @@ fn compression_example_serves_each_content_encoding() {
     let accept = |encoding: &str| format!("Accept-Encoding: {encoding}");
     for version in ["--http1.0", "--http1.1", "--http2-prior-knowledge"] {
         for encoding in ["gzip", "br", "zstd"] {
-            let (used_encoding, size) = fetch("/a/text/html", &[version, "--header", &accept(encoding)]);
+            let (used_encoding, size) =
+                fetch("/a/text/html", &[version, "--header", &accept(encoding)]);
             assert_eq!(used_encoding, encoding, "{version}");
             assert!(size < text.len() / 3, "{encoding}: {size} of {} bytes", text.len());
         }

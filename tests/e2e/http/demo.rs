@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use super::CURL;
-use crate::harness::{binary, run, acquire_permit};
+use crate::harness::{acquire_permit, binary, run};
 
 /// The demo, killed on drop.
 struct Demo(Child);

@@ -8,8 +8,8 @@ use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{Requirement, free_port, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{Requirement, acquire_permit, free_port, run, wait_until};
 use crate::pages::example_with;
 
 const NGHTTP: Requirement = Requirement::Tool("nghttp", "nghttp2-client");

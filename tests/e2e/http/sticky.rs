@@ -10,8 +10,8 @@ use tidegate::cli::keys;
 use super::CURL;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::{binary, run, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::{acquire_permit, binary, run, wait_until};
 use crate::pages::example_with;
 use crate::ports::free_port_on_all;
 
@@ -53,7 +53,9 @@ impl Shop {
         let shop = Shop { nodes: nodes.collect(), backends, port, directory };
         for node in &shop.nodes {
             node.wait_ready();
-            wait_until("the nodes are one cluster", DEFAULT_TIMEOUT, || node.sees_alive(&NAMES).then_some(()));
+            wait_until("the nodes are one cluster", DEFAULT_TIMEOUT, || {
+                node.sees_alive(&NAMES).then_some(())
+            });
         }
         shop
     }
@@ -65,10 +67,16 @@ impl Shop {
         let host_port = format!("shop.test:{}", self.port);
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--max-time", "10", "--cookie", &jar]);
-        curl.args(["--cookie-jar", &jar, "--resolve", &format!("{host_port}:127.0.0.{}", node_index + 1)]);
+        curl.args([
+            "--cookie-jar",
+            &jar,
+            "--resolve",
+            &format!("{host_port}:127.0.0.{}", node_index + 1),
+        ]);
         let response = run(curl.arg(format!("http://{host_port}/cart")), DEFAULT_TIMEOUT);
         assert!(!response.contains("tg-"), "the backend sees the cookie: {response}");
-        let name = response.lines().next().and_then(|line| line.strip_prefix("Reply from upstream "));
+        let name =
+            response.lines().next().and_then(|line| line.strip_prefix("Reply from upstream "));
         name.unwrap_or_else(|| panic!("{response}")).to_owned()
     }
 
@@ -109,11 +117,16 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
     for node in &mut shop.nodes {
         let digest = |node: &Node| node.api_view("status")["config"]["digest"].clone();
         let before = digest(node);
-        let config =
-            node.config_text().replace(&first, "FIRST").replace(&last, &first).replace("FIRST", &last);
+        let config = node
+            .config_text()
+            .replace(&first, "FIRST")
+            .replace(&last, &first)
+            .replace("FIRST", &last);
         node.rewrite_config(&config);
         node.signal(libc::SIGHUP);
-        wait_until("the node has reloaded", DEFAULT_TIMEOUT, || (digest(node) != before).then_some(()));
+        wait_until("the node has reloaded", DEFAULT_TIMEOUT, || {
+            (digest(node) != before).then_some(())
+        });
     }
     jars.iter().zip([&ann, &bob, &cat]).for_each(|(jar, name)| shop.assert_sticks_to(jar, name));
 
@@ -135,7 +148,9 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
     let draining = shop.backend(&ann).address().to_string();
     shop.run_admin_command(&["drain", &draining]);
     wait_until("new clients avoid the draining backend", DEFAULT_TIMEOUT, || {
-        let new_client_backends = (0..6).map(|index| shop.backend_for(&format!("new-{index}"), index % 3)).collect::<Vec<_>>();
+        let new_client_backends = (0..6)
+            .map(|index| shop.backend_for(&format!("new-{index}"), index % 3))
+            .collect::<Vec<_>>();
         (0..6).for_each(|index| {
             fs::remove_file(shop.directory.path().join(format!("new-{index}"))).unwrap()
         });
@@ -143,7 +158,9 @@ fn stickiness_survives_reload_key_rotation_drain_and_failure() {
     });
     shop.assert_sticks_to("ann", &ann);
     shop.run_admin_command(&["drain", &draining, "--cut"]);
-    wait_until("sticky clients leave the drained backend", DEFAULT_TIMEOUT, || (shop.backend_for("ann", 2) != ann).then_some(()));
+    wait_until("sticky clients leave the drained backend", DEFAULT_TIMEOUT, || {
+        (shop.backend_for("ann", 2) != ann).then_some(())
+    });
     shop.run_admin_command(&["undrain", &draining]);
 
     shop.backend(&bob).kill();

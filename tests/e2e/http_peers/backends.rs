@@ -12,10 +12,15 @@ use tempfile::TempDir;
 use super::start_node;
 use crate::harness::certs::Certs;
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr, path_string};
-use crate::harness::{Requirement, run, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, run};
 
-const REQUIREMENTS: [Requirement; 5] =
-    [Requirement::Tool("curl", "curl"), Requirement::Tool("openssl", "openssl"), NGINX[0], NGINX[1], HAPROXY];
+const REQUIREMENTS: [Requirement; 5] = [
+    Requirement::Tool("curl", "curl"),
+    Requirement::Tool("openssl", "openssl"),
+    NGINX[0],
+    NGINX[1],
+    HAPROXY,
+];
 
 /// A directory that nginx serves and stores uploads in, on a plaintext and a TLS address.
 struct Site {
@@ -197,7 +202,8 @@ fn close_delimited_response_arrives_complete() {
     });
     let backend_tls =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
-    let (_node, web) = start_node(&[server.address], &[&backend_tls, "health_check: { type: none }"]);
+    let (_node, web) =
+        start_node(&[server.address], &[&backend_tls, "health_check: { type: none }"]);
     let download = tempfile::NamedTempFile::new().unwrap();
     let format = "%{http_code} %header{content-length}";
     assert_eq!(curl(download.path(), format, &[&format!("http://{web}/Cargo.lock")]), "200 ");

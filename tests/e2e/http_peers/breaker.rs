@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use crate::harness::host::Host;
 use crate::harness::load::Load;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{report, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, report, wait_until};
 use crate::pages::example_with;
 
 /// The backend's response time, long enough for two requests to overlap.
@@ -33,7 +33,13 @@ impl CountingBackend {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (healthy, count) = (Arc::new(AtomicBool::new(true)), || Arc::new(AtomicUsize::new(0)));
-        let backend = CountingBackend { address, healthy, requests: count(), in_flight: count(), max_in_flight: count() };
+        let backend = CountingBackend {
+            address,
+            healthy,
+            requests: count(),
+            in_flight: count(),
+            max_in_flight: count(),
+        };
         let shared = backend.clone();
         thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
@@ -94,10 +100,14 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     assert_eq!(open_circuits(), 0.0);
     let targets: Vec<_> = cluster.web.iter().map(|web| (Host::local(), *web)).collect();
     let load = Load::start(&targets, 6, Duration::from_millis(5));
-    wait_until("the backend receives traffic", DEFAULT_TIMEOUT, || (failing.requests.load(Ordering::SeqCst) > 50).then_some(()));
+    wait_until("the backend receives traffic", DEFAULT_TIMEOUT, || {
+        (failing.requests.load(Ordering::SeqCst) > 50).then_some(())
+    });
 
     failing.healthy.store(false, Ordering::SeqCst);
-    let ((), time_to_open) = wait_until("all circuits are open", DEFAULT_TIMEOUT, || (open_circuits() == 3.0).then_some(()));
+    let ((), time_to_open) = wait_until("all circuits are open", DEFAULT_TIMEOUT, || {
+        (open_circuits() == 3.0).then_some(())
+    });
     wait_until("requests in flight have finished", DEFAULT_TIMEOUT, || {
         (failing.in_flight.load(Ordering::SeqCst) == 0).then_some(())
     });
@@ -113,13 +123,18 @@ fn cluster_probes_open_circuit_one_request_at_a_time() {
     assert!((3..=5).contains(&probes), "{probes} probes in 9 s");
     let status = cluster.nodes[0].api_view("backends");
     let backends = status["backends"].as_array().unwrap();
-    let entry = backends.iter().find(|backend| backend["address"] == failing.address.to_string()).unwrap();
+    let entry =
+        backends.iter().find(|backend| backend["address"] == failing.address.to_string()).unwrap();
     assert_eq!(entry["state"], "ejected", "{entry}");
     assert!(entry["circuit"]["reason"].is_string(), "{entry}");
 
     failing.healthy.store(true, Ordering::SeqCst);
-    let ((), time_to_close) = wait_until("all circuits are closed", DEFAULT_TIMEOUT, || (open_circuits() == 0.0).then_some(()));
-    wait_until("the backend receives traffic again", DEFAULT_TIMEOUT, || (failing.requests.load(Ordering::SeqCst) > 50).then_some(()));
+    let ((), time_to_close) = wait_until("all circuits are closed", DEFAULT_TIMEOUT, || {
+        (open_circuits() == 0.0).then_some(())
+    });
+    wait_until("the backend receives traffic again", DEFAULT_TIMEOUT, || {
+        (failing.requests.load(Ordering::SeqCst) > 50).then_some(())
+    });
     let records = load.stop();
     for node in &cluster.nodes {
         let count_in_log = |message: &str| node.log().matches(message).count();

@@ -45,7 +45,11 @@ impl LoadStats {
     pub(super) fn assert_no_failures(&self) {
         let errors = &self.errors;
         assert!(errors.is_empty(), "{} failed:\n{}", errors.len(), errors.join("\n"));
-        assert!(self.responses > 100, "only {} responses: the result is meaningless", self.responses);
+        assert!(
+            self.responses > 100,
+            "only {} responses: the result is meaningless",
+            self.responses
+        );
     }
 }
 
@@ -142,7 +146,8 @@ fn run_client(
             Err(error) => {
                 let head = String::from_utf8_lossy(request);
                 let head = head.lines().next().unwrap_or_default();
-                stats.errors
+                stats
+                    .errors
                     .push(format!("{:.3} s: {head}: {error}", start.elapsed().as_secs_f64()));
                 address_index += 1;
                 // Without a delay, the errors from a dead node would exhaust memory.
@@ -179,8 +184,10 @@ fn send_request(
         }
     }
     let head = head.to_ascii_lowercase();
-    let content_length = head.split_once("content-length: ").and_then(|(_, rest)| rest.lines().next());
-    let content_length: usize = content_length.and_then(|content_length| content_length.parse().ok()).ok_or("no length")?;
+    let content_length =
+        head.split_once("content-length: ").and_then(|(_, rest)| rest.lines().next());
+    let content_length: usize =
+        content_length.and_then(|content_length| content_length.parse().ok()).ok_or("no length")?;
     let mut body = vec![0; content_length];
     connection.read_exact(&mut body).map_err(|error| format!("body: {error}"))?;
     if !head.starts_with("http/1.1 200 ") || length.is_some_and(|length| length != content_length) {

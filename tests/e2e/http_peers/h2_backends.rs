@@ -6,13 +6,14 @@ use crate::harness::certs::Certs;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{HAPROXY, Server, free_loopback_addr};
-use crate::harness::{Requirement, free_port, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, free_port};
 use crate::pages::example_with;
 
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
 fn example_uses_http2_to_backends() {
-    let requirements = [Requirement::Tool("curl", "curl"), Requirement::Tool("openssl", "openssl"), HAPROXY];
+    let requirements =
+        [Requirement::Tool("curl", "curl"), Requirement::Tool("openssl", "openssl"), HAPROXY];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let certs = Certs::generate();
     let (plain, secure) = (free_loopback_addr(), free_loopback_addr());

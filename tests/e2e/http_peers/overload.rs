@@ -10,10 +10,11 @@ use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
-use crate::harness::{Requirement, report, run, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, report, run};
 use crate::pages::example_with;
 
-const REQUIREMENTS: [Requirement; 5] = [Requirement::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1], Requirement::IdleHost];
+const REQUIREMENTS: [Requirement; 5] =
+    [Requirement::Tool("wrk", "wrk"), HAPROXY, NGINX[0], NGINX[1], Requirement::IdleHost];
 /// The number of requests that each backend handles concurrently.
 const BACKEND_CONCURRENCY: u64 = 8;
 
@@ -76,9 +77,14 @@ fn adaptive_limit_tracks_backend_capacity() {
     let output = load.join().unwrap();
     in_flight.sort_unstable();
     let (median, responses) = (in_flight[25], number_near(&output, " requests in"));
-    report(&format!("adaptive limit: {median} of 100 requests at two backends, {responses} responses"));
+    report(&format!(
+        "adaptive limit: {median} of 100 requests at two backends, {responses} responses"
+    ));
     assert!(!output.contains("Non-2xx") && !output.contains("errors"), "{output}");
-    assert!((BACKEND_CONCURRENCY..BACKEND_CONCURRENCY * 2 * 3).contains(&median), "{median} in flight\n{output}");
+    assert!(
+        (BACKEND_CONCURRENCY..BACKEND_CONCURRENCY * 2 * 3).contains(&median),
+        "{median} in flight\n{output}"
+    );
     // The backends can serve 320 requests per second.
     assert!(responses > 3200 * 6 / 10, "{output}");
     // Four requests run concurrently, and the rest are queued.
@@ -96,7 +102,8 @@ fn fast_failing_backend_gets_little_traffic() {
     let _nginx = Server::nginx(failing, &block);
     let (_node, web) = start_example([healthy.address(), failing]);
     let output = run_wrk(web, "/delay/10ms", 32, 3);
-    let (total, failed) = (number_near(&output, " requests in"), number_near(&output, "Non-2xx or 3xx responses:"));
+    let (total, failed) =
+        (number_near(&output, " requests in"), number_near(&output, "Non-2xx or 3xx responses:"));
     report(&format!("a backend that fails fast: {failed} of {total} requests"));
     // A fast-failing backend would otherwise attract nearly all requests.
     assert!(failed > 0 && failed * 5 < total, "{output}");

@@ -7,14 +7,14 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::zero_downtime::load_duration;
 use super::clients::KeepAliveLoad;
 use super::start_node;
+use super::zero_downtime::load_duration;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
-use crate::harness::server::{NGINX, Server, temp_dir, free_loopback_addr, path_string};
-use crate::harness::{Requirement, report, run, acquire_permit};
+use crate::harness::server::{NGINX, Server, free_loopback_addr, path_string, temp_dir};
+use crate::harness::{Requirement, acquire_permit, report, run};
 use crate::pages::example_with;
 use crate::tls::{curl, rule_yaml};
 
@@ -60,7 +60,14 @@ fn retries_hide_repeated_backend_restarts() {
         .collect();
     let node = Node::start(Host::local(), "n", &format!("rules:\n{text}"));
     let start = Instant::now();
-    let loads = [0, 1].map(|index| KeepAliveLoad::start_with_short_responses(rules[index].2, &[listen[index]], 4, Duration::ZERO));
+    let loads = [0, 1].map(|index| {
+        KeepAliveLoad::start_with_short_responses(
+            rules[index].2,
+            &[listen[index]],
+            4,
+            Duration::ZERO,
+        )
+    });
     let mut kills = 0;
     while start.elapsed() < load_duration() {
         let backend = &mut backends[kills % 3];
@@ -72,7 +79,10 @@ fn retries_hide_repeated_backend_restarts() {
     }
     for (stats, (name, ..)) in loads.map(KeepAliveLoad::stop).into_iter().zip(rules) {
         let retries = node.metric("tidegate_retries_total", &[&format!("rule=\"{name}\"")]);
-        report(&format!("{name}: {} responses, {kills} kills, {retries:?} retries", stats.responses));
+        report(&format!(
+            "{name}: {} responses, {kills} kills, {retries:?} retries",
+            stats.responses
+        ));
         stats.assert_no_failures();
         assert_eq!(stats.connections, 4, "every client has kept its connection");
     }
@@ -81,7 +91,8 @@ fn retries_hide_repeated_backend_restarts() {
 #[test]
 #[ignore = "needs nginx and wrk: run with cargo test --test e2e -- --ignored"]
 fn retry_budget_caps_extra_load_when_all_backends_fail() {
-    let requirements = [NGINX[0], NGINX[1], Requirement::Tool("wrk", "wrk"), Requirement::Tool("curl", "curl")];
+    let requirements =
+        [NGINX[0], NGINX[1], Requirement::Tool("wrk", "wrk"), Requirement::Tool("curl", "curl")];
     let Some(_permit) = acquire_permit(&requirements) else { return };
     let backends = [UnavailableBackend::start(), UnavailableBackend::start()];
     let addresses = backends.each_ref().map(|backend| backend.address);
@@ -93,7 +104,8 @@ fn retry_budget_caps_extra_load_when_all_backends_fail() {
     let output = run(&mut wrk, Duration::from_secs(seconds + 20));
     let first_number =
         |line: &str| -> Option<usize> { line.split_whitespace().find_map(|w| w.parse().ok()) };
-    let responses = output.lines().find(|line| line.contains(" requests in ")).and_then(first_number);
+    let responses =
+        output.lines().find(|line| line.contains(" requests in ")).and_then(first_number);
     let responses = responses.unwrap_or_else(|| panic!("{output}"));
     let non_2xx = output.lines().find(|line| line.contains("Non-2xx")).and_then(first_number);
     assert_eq!(non_2xx, Some(responses), "{output}");
@@ -101,7 +113,9 @@ fn retry_budget_caps_extra_load_when_all_backends_fail() {
 
     let attempts: usize = backends.iter().map(UnavailableBackend::request_count).sum();
     let no_budget = node.metric("tidegate_retries_total", &["result=\"no_budget\""]).unwrap();
-    report(&format!("outage: {responses} responses, {attempts} attempts, {no_budget} without a budget"));
+    report(&format!(
+        "outage: {responses} responses, {attempts} attempts, {no_budget} without a budget"
+    ));
     // Allow for requests in flight when the clients disconnected.
     let max_attempts = responses + responses / 5 + 2 * 8;
     assert!(
@@ -135,7 +149,10 @@ fn retry_example_hides_a_backend_that_returns_503() {
         for (path, extra_args) in [("", &[][..]), ("orders", &post_args[..])] {
             let url = format!("http://{web}/{path}");
             let response = curl(&[&[url.as_str()][..], extra_args].concat());
-            assert!(response.starts_with("Reply from upstream good"), "{round}, {path}: {response}");
+            assert!(
+                response.starts_with("Reply from upstream good"),
+                "{round}, {path}: {response}"
+            );
         }
     }
     let requests = unavailable.request_count();

@@ -10,7 +10,7 @@ use std::{fs, thread};
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{Requirement, repo_root, try_run, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, repo_root, try_run};
 
 /// The timeout of one scenario.
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,8 +48,8 @@ impl Scenario {
         let Scenario { name, file, web, backend } = self;
         let mut command = Command::new("varnishtest");
         command.args(["-D", &format!("web={web}"), "-D", &format!("backend={backend}")]).arg(file);
-        let output =
-            try_run(&mut command, SCENARIO_TIMEOUT).ok_or_else(|| format!("{name}: took too long"))?;
+        let output = try_run(&mut command, SCENARIO_TIMEOUT)
+            .ok_or_else(|| format!("{name}: took too long"))?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         // A skipped scenario does not count as passed.
         let passed = output.status.success() && stdout.contains(" passed ");
@@ -60,7 +60,9 @@ impl Scenario {
 #[test]
 #[ignore = "needs varnishtest: run with cargo test --test e2e -- --ignored"]
 fn varnishtest_scenarios_pass() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("varnishtest", "varnish")]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("varnishtest", "varnish")]) else {
+        return;
+    };
     let scenario_dir = Path::new(repo_root()).join("tests/e2e/http_peers/scenarios");
     let mut files: Vec<PathBuf> =
         fs::read_dir(scenario_dir).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -71,7 +73,8 @@ fn varnishtest_scenarios_pass() {
     // One worker, so that all clients share the connections to a backend.
     let _node = Node::start(Host::local(), "n", &format!("workers: 1\nrules:\n{rules}"));
     let failures: Vec<String> = thread::scope(|scope| {
-        let handles: Vec<_> = scenarios.iter().map(|scenario| scope.spawn(move || scenario.run())).collect();
+        let handles: Vec<_> =
+            scenarios.iter().map(|scenario| scope.spawn(move || scenario.run())).collect();
         handles.into_iter().filter_map(|handle| handle.join().unwrap().err()).collect()
     });
     assert!(failures.is_empty(), "{}", failures.join("\n"));

@@ -9,9 +9,9 @@ use serde_json::Value;
 use super::clients::KeepAliveLoad;
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{Requirement, report, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, report, wait_until};
 use crate::tls::rule_yaml;
 
 /// The number of clients of each kind.
@@ -41,7 +41,9 @@ impl Drop for SlowClients {
 #[test]
 #[ignore = "needs slowhttptest: run with cargo test --test e2e -- --ignored"]
 fn slow_clients_time_out_without_affecting_others() {
-    let Some(_permit) = acquire_permit(&[Requirement::Tool("slowhttptest", "slowhttptest")]) else { return };
+    let Some(_permit) = acquire_permit(&[Requirement::Tool("slowhttptest", "slowhttptest")]) else {
+        return;
+    };
     let backend = Backend::http("b");
     let log = tempfile::NamedTempFile::new().unwrap();
     let web = free_loopback_addr();
@@ -59,13 +61,17 @@ fn slow_clients_time_out_without_affecting_others() {
     let _slow_bodies = SlowClients::start(&["-B", "-i", "4"], &url("/"));
     let _slow_readers = SlowClients::start(&["-X", "-n", "4", "-z", "32"], &url("/bytes/20000000"));
     wait_until("all slow clients have connected", DEFAULT_TIMEOUT, || {
-        (node.metric("tidegate_connections_total", &[]) >= Some(3.0 * CLIENTS_PER_KIND as f64)).then_some(())
+        (node.metric("tidegate_connections_total", &[]) >= Some(3.0 * CLIENTS_PER_KIND as f64))
+            .then_some(())
     });
     let (_, took) = wait_until("all slow clients are disconnected", DEFAULT_TIMEOUT, || {
         (node.metric("tidegate_connections_active", &[]) <= Some(4.0)).then_some(())
     });
     let stats = load.stop();
-    report(&format!("slow clients: gone after {took:.2?}, {} responses to others", stats.responses));
+    report(&format!(
+        "slow clients: gone after {took:.2?}, {} responses to others",
+        stats.responses
+    ));
     stats.assert_no_failures();
     assert_eq!(stats.connections, 4, "every other client has kept its connection");
     // Stopping the node flushes its log to the file.

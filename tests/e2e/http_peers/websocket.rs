@@ -10,9 +10,9 @@ use tungstenite::protocol::{CloseFrame, Role};
 use tungstenite::{Error, Message, WebSocket};
 
 use super::start_node;
+use crate::harness::acquire_permit;
 use crate::harness::certs::Certs;
 use crate::harness::tls_client::TlsClient;
-use crate::harness::acquire_permit;
 use crate::tls::termination_setting;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +100,10 @@ fn check_session<S: Read + Write>(stream: S) {
     // Large enough for the relay to use splice.
     let large: Vec<u8> = (0..5_000_000_u32).map(|index| (index % 251) as u8).collect();
     let message = Message::binary(large);
-    assert!(exchange(Some(message.clone())).unwrap() == message, "the 5 MB message is echoed unchanged");
+    assert!(
+        exchange(Some(message.clone())).unwrap() == message,
+        "the 5 MB message is echoed unchanged"
+    );
     // The server's close reason arrives, and the connection closes cleanly.
     let closed = exchange(Some(Message::text("enough"))).unwrap();
     let Message::Close(Some(frame)) = closed else { panic!("{closed:?}") };

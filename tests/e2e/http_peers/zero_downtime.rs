@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use super::clients::KeepAliveLoad;
 use super::start_node;
 use crate::harness::backend::Backend;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::test_cluster::TestCluster;
-use crate::harness::{Requirement, report, run, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, report, run, wait_until};
 
 /// The duration of the load. `LOAD_SECONDS` overrides it.
 pub(super) fn load_duration() -> Duration {
@@ -41,7 +41,11 @@ fn reloads_under_load_drop_no_requests_or_connections() {
         ];
         let servers = format!("backends: [\"{}\", \"{}\"]", address(step), address(step + 1));
         let initial_backends = format!("backends: [\"{}\", \"{}\"]", address(0), address(1));
-        format!("{}    {}\n", initial_config.replace(&initial_backends, &servers), settings[step % settings.len()])
+        format!(
+            "{}    {}\n",
+            initial_config.replace(&initial_backends, &servers),
+            settings[step % settings.len()]
+        )
     };
 
     let seconds = load_duration().as_secs();
@@ -59,7 +63,9 @@ fn reloads_under_load_drop_no_requests_or_connections() {
         reloads += 1;
         node.replace_config(&variant(reloads));
         node.signal(libc::SIGHUP);
-        wait_until("the new configuration is active", DEFAULT_TIMEOUT, || (config_digest(&node) != previous_digest).then_some(()));
+        wait_until("the new configuration is active", DEFAULT_TIMEOUT, || {
+            (config_digest(&node) != previous_digest).then_some(())
+        });
         thread::sleep(next_reload.saturating_duration_since(Instant::now()));
     }
     let stats = load.stop();
@@ -68,7 +74,9 @@ fn reloads_under_load_drop_no_requests_or_connections() {
     stats.assert_no_failures();
     assert_eq!(stats.connections, 8, "every client has kept its connection");
     assert!(
-        wrk_output.contains("requests in") && !wrk_output.contains("errors") && !wrk_output.contains("Non-"),
+        wrk_output.contains("requests in")
+            && !wrk_output.contains("errors")
+            && !wrk_output.contains("Non-"),
         "{wrk_output}"
     );
 }
@@ -85,12 +93,14 @@ fn killing_one_node_fails_no_requests_on_the_others() {
     let limit = "rate_limit: { requests_per_second: 1000000, burst: 1000000 }";
     let mut cluster = TestCluster::start(&["protocol: http", limit]);
     let start = Instant::now();
-    let loads = [0, 1].map(|node| KeepAliveLoad::start(&[cluster.web[node]], 4, Duration::from_millis(1)));
+    let loads =
+        [0, 1].map(|node| KeepAliveLoad::start(&[cluster.web[node]], 4, Duration::from_millis(1)));
     let mut kills = 0;
     while kills == 0 || start.elapsed() < load_duration() {
         kills += 1;
         cluster.nodes[2].kill();
-        let is_detected = || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
+        let is_detected =
+            || cluster.nodes[..2].iter().all(|node| node.member_state("n3") == "failed");
         wait_until("n1 and n2 see n3 failed", DEFAULT_TIMEOUT, || is_detected().then_some(()));
         cluster.nodes[2].relaunch();
         cluster.wait_converged(DEFAULT_TIMEOUT);

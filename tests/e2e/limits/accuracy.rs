@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::generator::{Outcome, Attempt};
+use super::generator::{Attempt, Outcome};
 
 /// The parameters of a token bucket.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,8 @@ pub(crate) struct Limit {
 /// only if it both started and was decided within the window, so a busy host cannot inflate the
 /// result.
 pub(crate) fn worst_overshoot(attempts: &[Attempt], limit: Limit, window: Duration) -> f64 {
-    let admitted: Vec<&Attempt> = attempts.iter().filter(|attempt| attempt.outcome == Outcome::Admitted).collect();
+    let admitted: Vec<&Attempt> =
+        attempts.iter().filter(|attempt| attempt.outcome == Outcome::Admitted).collect();
     let mut starts: Vec<Duration> = admitted.iter().map(|attempt| attempt.start).collect();
     let mut ends: Vec<Duration> = admitted.iter().map(|attempt| attempt.end).collect();
     starts.sort();
@@ -31,7 +32,9 @@ pub(crate) fn worst_overshoot(attempts: &[Attempt], limit: Limit, window: Durati
 
 /// The number of connections admitted between `from` and `until`, by decision time.
 pub(crate) fn admitted_between(attempts: &[Attempt], from: Duration, until: Duration) -> usize {
-    let in_range = |attempt: &&Attempt| attempt.outcome == Outcome::Admitted && attempt.end >= from && attempt.end < until;
+    let in_range = |attempt: &&Attempt| {
+        attempt.outcome == Outcome::Admitted && attempt.end >= from && attempt.end < until
+    };
     attempts.iter().filter(in_range).count()
 }
 
@@ -75,9 +78,16 @@ pub(crate) fn false_rejections(
 
 /// Jain's fairness index (Jain, Chiu, Hawe 1984) over the nodes that received load. Each node's
 /// value is its admissions divided by its max-min fair share of all admissions.
-pub(crate) fn jain_fairness(attempts: &[Attempt], nodes: usize, from: Duration, until: Duration) -> f64 {
+pub(crate) fn jain_fairness(
+    attempts: &[Attempt],
+    nodes: usize,
+    from: Duration,
+    until: Duration,
+) -> f64 {
     let count = |node: usize| {
-        let in_range = |attempt: &&Attempt| attempt.node == node && attempt.start >= from && attempt.start < until;
+        let in_range = |attempt: &&Attempt| {
+            attempt.node == node && attempt.start >= from && attempt.start < until
+        };
         attempts.iter().filter(in_range).fold((0.0, 0.0), |(attempted, admitted), attempt| {
             (attempted + 1.0, admitted + f64::from(u8::from(attempt.outcome == Outcome::Admitted)))
         })
@@ -125,7 +135,9 @@ mod tests {
         let attempts = make_attempts(50, 200, |_| Outcome::Admitted);
         let worst = worst_overshoot(&attempts, LIMIT, Duration::from_secs(1));
         assert!((worst - (20.0 / 15.0 - 1.0)).abs() < 0.01, "{worst}");
-        let slow = attempts.iter().map(|attempt| Attempt { end: attempt.end + Duration::from_millis(500), ..*attempt });
+        let slow = attempts
+            .iter()
+            .map(|attempt| Attempt { end: attempt.end + Duration::from_millis(500), ..*attempt });
         let worst = worst_overshoot(&slow.collect::<Vec<_>>(), LIMIT, Duration::from_secs(1));
         assert!(worst < 0.0, "half of them may have been decided later: {worst}");
     }
@@ -133,7 +145,8 @@ mod tests {
     #[test]
     fn reference_bucket_rejects_arrivals_above_its_rate() {
         let attempts = make_attempts(50, 200, |_| Outcome::Rejected);
-        let admitted = reference_decisions(&attempts, LIMIT).into_iter().filter(|admitted| *admitted).count();
+        let admitted =
+            reference_decisions(&attempts, LIMIT).into_iter().filter(|admitted| *admitted).count();
         assert!((103..=105).contains(&admitted), "{admitted}");
         let (excess, attempted) =
             false_rejections(&attempts, LIMIT, Duration::ZERO, Duration::from_secs(99));
@@ -142,9 +155,21 @@ mod tests {
 
     #[test]
     fn fairness_is_one_when_nodes_admit_equal_shares() {
-        let even = make_attempts(10, 400, |n| if n % 4 < 2 { Outcome::Admitted } else { Outcome::Rejected });
-        let skewed = make_attempts(10, 400, |n| if n % 2 == 0 { Outcome::Admitted } else { Outcome::Rejected });
-        let jain = |attempts: &[Attempt]| jain_fairness(attempts, 2, Duration::ZERO, Duration::from_secs(9));
+        let even =
+            make_attempts(
+                10,
+                400,
+                |n| if n % 4 < 2 { Outcome::Admitted } else { Outcome::Rejected },
+            );
+        let skewed =
+            make_attempts(
+                10,
+                400,
+                |n| if n % 2 == 0 { Outcome::Admitted } else { Outcome::Rejected },
+            );
+        let jain = |attempts: &[Attempt]| {
+            jain_fairness(attempts, 2, Duration::ZERO, Duration::from_secs(9))
+        };
         assert!((jain(&even) - 1.0).abs() < 1e-9);
         assert!((jain(&skewed) - 0.5).abs() < 1e-9);
     }

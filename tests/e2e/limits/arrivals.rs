@@ -33,7 +33,8 @@ pub(crate) fn even(nodes: usize, rate: f64, seconds: f64) -> LoadPhase {
 /// Like `even`, with 90% of arrivals at `hot_node`.
 pub(crate) fn skewed(nodes: usize, hot_node: usize, rate: f64, seconds: f64) -> LoadPhase {
     let other_weight = 0.1 / (nodes - 1) as f64;
-    let weights = (0..nodes).map(|node| if node == hot_node { 0.9 } else { other_weight }).collect();
+    let weights =
+        (0..nodes).map(|node| if node == hot_node { 0.9 } else { other_weight }).collect();
     LoadPhase { seconds, rate, weights }
 }
 

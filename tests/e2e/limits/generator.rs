@@ -70,7 +70,9 @@ impl Targets {
     fn pick(&self, preferred: usize) -> (usize, SocketAddr) {
         let node_count = self.addresses.len();
         let mut candidates = (0..node_count).map(|step| (preferred + step) % node_count);
-        let node = candidates.find(|node| self.enabled[*node].load(Ordering::Relaxed)).unwrap_or(preferred);
+        let node = candidates
+            .find(|node| self.enabled[*node].load(Ordering::Relaxed))
+            .unwrap_or(preferred);
         (node, self.addresses[node])
     }
 }
@@ -88,7 +90,11 @@ pub(crate) fn offer_load(
     })
 }
 
-async fn offer_all(targets: &Arc<Targets>, arrivals: &[Arrival], started_at: Instant) -> Vec<Attempt> {
+async fn offer_all(
+    targets: &Arc<Targets>,
+    arrivals: &[Arrival],
+    started_at: Instant,
+) -> Vec<Attempt> {
     let in_flight = Arc::new(AtomicUsize::new(0));
     let mut tasks = Vec::with_capacity(arrivals.len());
     for arrival in arrivals {
@@ -107,7 +113,8 @@ async fn offer_all(targets: &Arc<Targets>, arrivals: &[Arrival], started_at: Ins
         let in_flight = Arc::clone(&in_flight);
         tasks.push(tokio::task::spawn_local(async move {
             let start = Instant::now();
-            let outcome = timeout(TIMEOUT, attempt_connection(address)).await.unwrap_or(Outcome::Failed);
+            let outcome =
+                timeout(TIMEOUT, attempt_connection(address)).await.unwrap_or(Outcome::Failed);
             let end = started_at.elapsed();
             in_flight.fetch_sub(1, Ordering::Relaxed);
             let lag = start.saturating_duration_since(scheduled_at);

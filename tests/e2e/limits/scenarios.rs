@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::arrivals::{Arrival, LoadPhase, burst, generate_arrivals, even, idle, skewed};
 use super::accuracy::{self, Limit};
-use super::testbed::{ScheduledAction, Testbed, Rule, RunResult};
-use super::generator::{Outcome, Attempt};
+use super::arrivals::{Arrival, LoadPhase, burst, even, generate_arrivals, idle, skewed};
+use super::generator::{Attempt, Outcome};
+use super::testbed::{Rule, RunResult, ScheduledAction, Testbed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -99,14 +99,18 @@ impl Rejections {
 
 fn count_rejections(run: &RunResult, limit: Limit, from: f64, until: f64) -> Rejections {
     let (from, until) = (Duration::from_secs_f64(from), Duration::from_secs_f64(until));
-    let (false_rejections, attempted) = accuracy::false_rejections(&run.attempts, limit, from, until);
+    let (false_rejections, attempted) =
+        accuracy::false_rejections(&run.attempts, limit, from, until);
     Rejections { false_rejections, attempted }
 }
 
 /// The worst overshoot in 1 s and in 10 s.
 fn worst_overshoots(run: &RunResult, limit: Limit) -> (f64, f64) {
     let attempts = &run.attempts;
-    (accuracy::worst_overshoot(attempts, limit, SECOND), accuracy::worst_overshoot(attempts, limit, 10 * SECOND))
+    (
+        accuracy::worst_overshoot(attempts, limit, SECOND),
+        accuracy::worst_overshoot(attempts, limit, 10 * SECOND),
+    )
 }
 
 fn secs(seconds: u64) -> Duration {
@@ -158,14 +162,20 @@ impl Testbed {
     pub(crate) fn run_bursts(&mut self) -> Rejections {
         let nodes = self.nodes.len();
         let burst_size = WEB.limit.burst as usize;
-        let arrivals: Vec<Arrival> =
-            (0..10).flat_map(|second| burst(second as f64, second * 7 % nodes, burst_size)).collect();
+        let arrivals: Vec<Arrival> = (0..10)
+            .flat_map(|second| burst(second as f64, second * 7 % nodes, burst_size))
+            .collect();
         let run = self.run(WEB.name, &arrivals, Vec::new());
         count_rejections(&run, WEB.limit, 0.0, 11.0)
     }
 
     /// Partitions even from odd nodes between seconds 3 and 18 of the run.
-    fn run_partition(&mut self, rule: Rule, load_factor: f64, seconds_after_heal: f64) -> RunResult {
+    fn run_partition(
+        &mut self,
+        rule: Rule,
+        load_factor: f64,
+        seconds_after_heal: f64,
+    ) -> RunResult {
         let arrivals = self.steady_load(load_factor * rule.limit.rate, 18.0 + seconds_after_heal);
         let actions: Vec<ScheduledAction<'_>> = vec![
             (3.0, Box::new(|testbed: &mut Testbed| testbed.partition())),
@@ -177,7 +187,10 @@ impl Testbed {
     /// A partition below the limit. Returns the rejections during the partition and after it heals.
     pub(crate) fn run_partition_below_limit(&mut self) -> (Rejections, Rejections) {
         let run = self.run_partition(WEB, 0.8, 12.0);
-        (count_rejections(&run, WEB.limit, 8.0, 18.0), count_rejections(&run, WEB.limit, 18.0, 30.0))
+        (
+            count_rejections(&run, WEB.limit, 8.0, 18.0),
+            count_rejections(&run, WEB.limit, 18.0, 30.0),
+        )
     }
 
     /// A partition above the limit. Returns the overshoot of both sides over 10 s, relative to one
@@ -190,11 +203,11 @@ impl Testbed {
         let window = Duration::from_millis(500);
         let exceeds_limit = |step: &u64| {
             let from = secs(18) + Duration::from_millis(100 * step);
-            accuracy::admitted_between(attempts, from, from + window) as f64 > 1.1 * WEB.limit.rate / 2.0
+            accuracy::admitted_between(attempts, from, from + window) as f64
+                > 1.1 * WEB.limit.rate / 2.0
         };
         let last = (0..100).rev().find(exceeds_limit);
-        let converged =
-            last.map_or(Duration::ZERO, |step| Duration::from_millis(100 * (step + 1)));
+        let converged = last.map_or(Duration::ZERO, |step| Duration::from_millis(100 * (step + 1)));
         (admitted_in_partition / (20.0 * WEB.limit.rate) - 1.0, converged)
     }
 
@@ -202,17 +215,23 @@ impl Testbed {
     /// 10 s with a single limit.
     pub(crate) fn run_proportional_partition(&mut self) -> f64 {
         let run = self.run_partition(PROPORTIONAL, 3.0, 1.0);
-        let admitted_in_partition = accuracy::admitted_between(&run.attempts, secs(8), secs(18)) as f64;
+        let admitted_in_partition =
+            accuracy::admitted_between(&run.attempts, secs(8), secs(18)) as f64;
         admitted_in_partition / (10.0 * PROPORTIONAL.limit.rate + PROPORTIONAL.limit.burst) - 1.0
     }
 
     /// Offers `load_factor` times the limit, kills the key's owner or backup after 5 s, and
     /// restarts it 5 s later. The limit is exhausted first so that the key has an owner. No other
     /// key may be in use.
-    pub(crate) fn run_owner_killed(&mut self, backup: bool, load_factor: f64) -> ((f64, f64), Rejections) {
+    pub(crate) fn run_owner_killed(
+        &mut self,
+        backup: bool,
+        load_factor: f64,
+    ) -> ((f64, f64), Rejections) {
         let nodes = self.nodes.len();
         let warmup = even(nodes, load_factor.max(1.5) * WEB.limit.rate, 3.0);
-        let arrivals = generate_arrivals(4, &[warmup, even(nodes, load_factor * WEB.limit.rate, 17.0)]);
+        let arrivals =
+            generate_arrivals(4, &[warmup, even(nodes, load_factor * WEB.limit.rate, 17.0)]);
         let victim = std::cell::Cell::new(0);
         let actions: Vec<ScheduledAction<'_>> = vec![
             (
@@ -252,10 +271,14 @@ impl Testbed {
         let run = self.run(FIXED_WINDOW.name, &arrivals, Vec::new());
         let unix_second = |at: Duration| (run.unix_start + at).as_secs();
         let admitted = |attempt: &&Attempt| attempt.outcome == Outcome::Admitted;
-        let within_one_second =
-            run.attempts.iter().filter(admitted).filter(|attempt| unix_second(attempt.start) == unix_second(attempt.end));
+        let within_one_second = run
+            .attempts
+            .iter()
+            .filter(admitted)
+            .filter(|attempt| unix_second(attempt.start) == unix_second(attempt.end));
         let mut windows = std::collections::BTreeMap::<u64, usize>::new();
-        within_one_second.for_each(|attempt| *windows.entry(unix_second(attempt.end)).or_default() += 1);
+        within_one_second
+            .for_each(|attempt| *windows.entry(unix_second(attempt.end)).or_default() += 1);
         let max_admitted = windows.values().max().copied().unwrap_or_default();
         max_admitted as f64 / FIXED_WINDOW.limit.rate - 1.0
     }

@@ -11,9 +11,9 @@
 
 use std::fmt::Write as _;
 
-use super::testbed::{Testbed, REQUIREMENTS, Rule};
 use super::scenarios::{MEDIUM, Pattern, Rejections, SMALL, TINY, WEB, all_rules};
-use crate::harness::{report, repo_root, acquire_permit};
+use super::testbed::{REQUIREMENTS, Rule, Testbed};
+use crate::harness::{acquire_permit, repo_root, report};
 
 /// A table column: the cluster size and the fraction of gossip datagrams that are lost.
 #[derive(Clone, Copy)]
@@ -78,7 +78,8 @@ fn shared_cluster_rows() -> Vec<Row> {
     }
     for (rule, multiplier, target) in [(MEDIUM, 10.0, "≤ 10, ≤ 2 %"), (SMALL, 100.0, "≤ 20, ≤ 2 %")]
     {
-        let name = format!("{multiplier}x from idle (R = {}): worst 1 s, worst 10 s", rule.limit.rate);
+        let name =
+            format!("{multiplier}x from idle (R = {}): worst 1 s, worst 10 s", rule.limit.rate);
         rows.push(row(name, target, move |testbed| {
             let (worst, offered, lag) = testbed.run_spike(rule, multiplier);
             report(&format!(
@@ -90,16 +91,22 @@ fn shared_cluster_rows() -> Vec<Row> {
     }
     for pattern in Pattern::ALL {
         let name = format!("0.9x, {}: falsely refused", pattern.name());
-        rows.push(row(name, "0", move |testbed| format_rejections(testbed.run_below_limit(pattern, 0.9))));
+        rows.push(row(name, "0", move |testbed| {
+            format_rejections(testbed.run_below_limit(pattern, 0.9))
+        }));
     }
     rows.push(row("B at once over one node: falsely refused", "0", |testbed| {
         format_rejections(testbed.run_bursts())
     }));
-    rows.push(row("partition at 0.8x: falsely refused while apart; healed", "≤ 0.1 %", |testbed| {
-        let (partitioned, healed) = testbed.run_partition_below_limit();
-        testbed.wait_converged();
-        format!("{}; {}", format_rejections(partitioned), format_rejections(healed))
-    }));
+    rows.push(row(
+        "partition at 0.8x: falsely refused while apart; healed",
+        "≤ 0.1 %",
+        |testbed| {
+            let (partitioned, healed) = testbed.run_partition_below_limit();
+            testbed.wait_converged();
+            format!("{}; {}", format_rejections(partitioned), format_rejections(healed))
+        },
+    ));
     rows.push(row(
         "partition at 3x: each side against R; one limit again after",
         "≤ 0; ≤ 2.5 s",
@@ -155,7 +162,11 @@ fn format_overshoots((worst_1s, worst_10s): (f64, f64)) -> String {
 }
 
 fn format_rejections(rejections: Rejections) -> String {
-    if rejections.false_rejections == 0 { "0".to_owned() } else { format!("{:.3} %", rejections.false_ratio() * 100.0) }
+    if rejections.false_rejections == 0 {
+        "0".to_owned()
+    } else {
+        format!("{:.3} %", rejections.false_ratio() * 100.0)
+    }
 }
 
 #[test]
@@ -222,5 +233,6 @@ fn write_table(table: &str) {
     let (start_marker, end_marker) = ("<!-- real: begin -->\n", "<!-- real: end -->");
     let (before, rest) = page.split_once(start_marker).expect("where the table begins");
     let (_, after) = rest.split_once(end_marker).expect("where the table ends");
-    std::fs::write(path, format!("{before}{start_marker}\n{table}\n{end_marker}{after}")).expect("written");
+    std::fs::write(path, format!("{before}{start_marker}\n{table}\n{end_marker}{after}"))
+        .expect("written");
 }

@@ -11,17 +11,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tempfile::TempDir;
 use tidegate::cli::keys::generate;
 
-use super::arrivals::Arrival;
 use super::accuracy::Limit;
-use super::generator::{Targets, Attempt, offer_load};
+use super::arrivals::Arrival;
+use super::generator::{Attempt, Targets, offer_load};
 use crate::harness::backend::Backend;
 use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::{Requirement, run, wait_until};
 
 /// The requirements of a `Testbed`.
-pub(crate) const REQUIREMENTS: [Requirement; 4] =
-    [Requirement::Root, Requirement::Tool("ip", "iproute2"), Requirement::Tool("iptables", "iptables"), Requirement::IdleHost];
+pub(crate) const REQUIREMENTS: [Requirement; 4] = [
+    Requirement::Root,
+    Requirement::Tool("ip", "iproute2"),
+    Requirement::Tool("iptables", "iptables"),
+    Requirement::IdleHost,
+];
 
 /// The namespace prefix. The process ID is appended so that concurrent runs do not collide.
 const NAMESPACE_PREFIX: &str = "tglimits-";
@@ -96,11 +100,13 @@ impl Testbed {
     pub(crate) fn start(nodes: usize, rules: &[Rule]) -> Testbed {
         let namespace = Namespace::new();
         let host = Host::from_netns(format!("/run/netns/{}", namespace.0));
-        let backend = Backend::start(host.clone(), node_addr(200, BACKEND_PORT), "b1", &["--greet"]);
+        let backend =
+            Backend::start(host.clone(), node_addr(200, BACKEND_PORT), "b1", &["--greet"]);
         let keys = tempfile::tempdir().unwrap();
         let keys_file = keys.path().join("cluster.keys");
         generate(&keys_file).unwrap();
-        let peers: Vec<String> = (1..=nodes).map(|i| format!("\"{}\"", node_addr(i, GOSSIP_PORT))).collect();
+        let peers: Vec<String> =
+            (1..=nodes).map(|i| format!("\"{}\"", node_addr(i, GOSSIP_PORT))).collect();
         let mut testbed = Testbed {
             nodes: Vec::new(),
             rules: Vec::new(),
@@ -153,7 +159,12 @@ impl Testbed {
     }
 
     /// Sends `arrivals` to a rule and performs `actions` at their scheduled times.
-    pub(crate) fn run(&mut self, rule: &str, arrivals: &[Arrival], actions: Vec<ScheduledAction<'_>>) -> RunResult {
+    pub(crate) fn run(
+        &mut self,
+        rule: &str,
+        arrivals: &[Arrival],
+        actions: Vec<ScheduledAction<'_>>,
+    ) -> RunResult {
         let found = self.rules.iter().find(|(candidate, _)| candidate.name == rule);
         let targets = Arc::clone(&found.expect("a configured rule").1);
         let host = self.host.clone();
@@ -216,8 +227,11 @@ impl Testbed {
         for node in 0..self.nodes.len() {
             for other in (0..self.nodes.len()).filter(|other| (node + other) % 2 == 1) {
                 let (from, to) = (node_addr(node + 1, 0).ip(), node_addr(other + 1, 0).ip());
-                for protocol_match in ["-p udp".to_owned(), format!("-p tcp --dport {GOSSIP_PORT}")] {
-                    self.iptables(&format!("{operation} INPUT {protocol_match} -s {from} -d {to} -j DROP"));
+                for protocol_match in ["-p udp".to_owned(), format!("-p tcp --dport {GOSSIP_PORT}")]
+                {
+                    self.iptables(&format!(
+                        "{operation} INPUT {protocol_match} -s {from} -d {to} -j DROP"
+                    ));
                 }
             }
         }

@@ -10,7 +10,7 @@ use std::{fs, ptr};
 use super::{Process, responder_command};
 use crate::harness::node::{DEFAULT_TIMEOUT, http_get};
 use crate::harness::server::temp_dir;
-use crate::harness::{signal, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, signal, wait_until};
 
 /// The service manager's end of `NOTIFY_SOCKET`.
 struct NotifySocket(UnixDatagram);
@@ -30,7 +30,8 @@ impl NotifySocket {
     fn receive_until(&self, expected: &str) -> Vec<String> {
         let (mut lines, mut buffer, started) = (Vec::new(), [0; 4096], Instant::now());
         while !lines.iter().any(|line| line == expected) {
-            let length = self.0.recv(&mut buffer).ok().filter(|_| started.elapsed() < DEFAULT_TIMEOUT);
+            let length =
+                self.0.recv(&mut buffer).ok().filter(|_| started.elapsed() < DEFAULT_TIMEOUT);
             let length = length.unwrap_or_else(|| panic!("no {expected} after {lines:?}"));
             lines.extend(String::from_utf8_lossy(&buffer[..length]).lines().map(str::to_owned));
         }
@@ -86,7 +87,9 @@ fn watchdog_pings_continue_when_descriptors_are_exhausted() {
     // SAFETY: `limits` outlives the call, and the old limit is not requested.
     assert_eq!(unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limits, ptr::null_mut()) }, 0);
     let _clients: Vec<_> = (0..64).map(|_| TcpStream::connect(listen).unwrap()).collect();
-    wait_until("all descriptors are in use", DEFAULT_TIMEOUT, || (open_descriptors() >= limit).then_some(()));
+    wait_until("all descriptors are in use", DEFAULT_TIMEOUT, || {
+        (open_descriptors() >= limit).then_some(())
+    });
     // Idle clients release their descriptors after the 10 s header timeout.
     manager.0.set_nonblocking(true).unwrap();
     while manager.0.recv(&mut [0]).is_ok() {}

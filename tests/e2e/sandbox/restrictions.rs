@@ -12,9 +12,9 @@ use super::{IP, Process};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{DEFAULT_TIMEOUT, http_get, fetch_api_view};
+use crate::harness::node::{DEFAULT_TIMEOUT, fetch_api_view, http_get};
 use crate::harness::server::temp_dir;
-use crate::harness::{Requirement, binary, run, acquire_permit, wait_until};
+use crate::harness::{Requirement, acquire_permit, binary, run, wait_until};
 use crate::namespace::isolated;
 
 /// The user `user` with the password `secret`.
@@ -27,7 +27,9 @@ const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 fn node_does_nothing_that_the_unit_denies() {
     let tools = [("strace", "strace"), ("systemd-analyze", "systemd"), ("curl", "curl")];
     let tools = tools.map(|(tool, package)| Requirement::Tool(tool, package));
-    let Some(_permit) = acquire_permit(&[&tools[..], &[Requirement::Root, IP]].concat()) else { return };
+    let Some(_permit) = acquire_permit(&[&tools[..], &[Requirement::Root, IP]].concat()) else {
+        return;
+    };
     let (root, certs) = (temp_dir(), Certs::generate());
     let unit = Unit::read(root.path());
     assert_eq!(unit.commands(), ["ExecStart", "ExecReload"], "trace every command of the unit");
@@ -75,8 +77,10 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
 
     let backends = fetch_api_view(&Host::local(), ADMIN.into(), "backends");
     let backends = backends["backends"].as_array().unwrap().iter();
-    let resolved: Vec<_> =
-        backends.filter(|backend| backend["rule"] == "tcp").map(|backend| &backend["address"]).collect();
+    let resolved: Vec<_> = backends
+        .filter(|backend| backend["rule"] == "tcp")
+        .map(|backend| &backend["address"])
+        .collect();
     assert_eq!(resolved, ["10.0.0.1:8081"]);
     for url in ["http://127.0.0.1/bytes/4000000", "https://127.0.0.1/bytes/10000"] {
         let mut curl = Command::new("curl");
@@ -103,7 +107,8 @@ fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
 fn write_config(unit: &Unit, root: &Path, certs: &Certs) -> String {
     let etc = root.join("etc/tidegate");
     fs::create_dir_all(&etc).unwrap();
-    let [state, logs] = unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
+    let [state, logs] =
+        unit.writable_dirs().map(|dir| fs::create_dir_all(&dir).map(|()| dir).unwrap());
     fs::write(etc.join("htpasswd"), HTPASSWD).unwrap();
     tidegate::cli::keys::generate(&etc.join("cluster.keys")).unwrap();
     let certificate = certs.yaml_pair("server");

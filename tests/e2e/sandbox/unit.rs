@@ -31,8 +31,11 @@ impl Unit {
             Unit { text, root: root.display().to_string(), system_calls: BTreeSet::new() };
         let mut allowed = BTreeSet::new();
         for filter in unit.values("SystemCallFilter") {
-            let calls =
-                filter.trim_start_matches('~').split_whitespace().flat_map(expand_syscall_group).collect();
+            let calls = filter
+                .trim_start_matches('~')
+                .split_whitespace()
+                .flat_map(expand_syscall_group)
+                .collect();
             allowed = if filter.starts_with('~') { &allowed - &calls } else { &allowed | &calls };
         }
         assert!(allowed.contains("accept4") && !allowed.contains("chroot"), "{allowed:?}");
@@ -82,7 +85,8 @@ impl Unit {
         let opens = call.starts_with("open");
         let writes = MODIFYING_CALLS.iter().any(|prefix| call.starts_with(prefix))
             || opens && (has("O_WRONLY") || has("O_RDWR") || has("O_CREAT"));
-        let is_writable = |path: &Path| self.writable_dirs().iter().any(|dir| path.starts_with(dir));
+        let is_writable =
+            |path: &Path| self.writable_dirs().iter().any(|dir| path.starts_with(dir));
         let is_home = |path: &Path| {
             !path.starts_with(&self.root) && HOME_DIRS.iter().any(|home| path.starts_with(home))
         };
@@ -129,7 +133,11 @@ fn expand_syscall_group(name: &str) -> Vec<String> {
     if !name.starts_with('@') {
         return vec![name.to_owned()];
     }
-    let listing = run(Command::new("systemd-analyze").args(["syscall-filter", name]), DEFAULT_TIMEOUT);
+    let listing =
+        run(Command::new("systemd-analyze").args(["syscall-filter", name]), DEFAULT_TIMEOUT);
     let members = listing.lines().skip(1).map(str::trim);
-    members.filter(|line| !line.is_empty() && !line.starts_with('#')).flat_map(expand_syscall_group).collect()
+    members
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .flat_map(expand_syscall_group)
+        .collect()
 }

@@ -13,9 +13,9 @@ use super::{PYTHON, assert_valid, validate};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
-use crate::harness::server::{Server, temp_dir, free_loopback_addr, path_string};
-use crate::harness::{binary, load, repo_root, acquire_permit, wait_until};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
+use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
+use crate::harness::{acquire_permit, binary, load, repo_root, wait_until};
 
 const AUTH_HEADER: &str = "Authorization: Bearer secret\r\n";
 
@@ -88,15 +88,20 @@ impl Client {
         let (path, method) = (template(path), method.to_lowercase());
         let operation = format!("/paths/{}/{method}", path.replace('/', "~1"));
         for (name, _) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-            let parameters = (0..20).filter_map(|index| self.resolve(format!("{operation}/parameters/{index}")));
+            let parameters =
+                (0..20).filter_map(|index| self.resolve(format!("{operation}/parameters/{index}")));
             let mut names =
                 parameters.map(|parameter| &self.document.pointer(&parameter).unwrap()["name"]);
             assert!(names.any(|known| known == name), "{request}: `{name}` is not documented");
         }
         let media_type = response.header("content-type").split(';').next().unwrap();
-        let schema = self.resolve(format!("{operation}/responses/{status}")).and_then(|response_pointer| {
-            self.resolve(format!("{response_pointer}/content/{}/schema", media_type.replace('/', "~1")))
-        });
+        let schema =
+            self.resolve(format!("{operation}/responses/{status}")).and_then(|response_pointer| {
+                self.resolve(format!(
+                    "{response_pointer}/content/{}/schema",
+                    media_type.replace('/', "~1")
+                ))
+            });
         let Some(schema) = schema else {
             panic!("{request}: {status} {media_type} is not documented")
         };
@@ -180,7 +185,9 @@ rules:
          rules: [{{ name: tcp, listen: \"127.0.0.1:0\", backends: [\"{a}\"] }}]\n"
     );
     let mut peer = Node::start(Host::local(), "lb2", &peer);
-    wait_until("the nodes form a cluster", DEFAULT_TIMEOUT, || peer.sees_alive(&["lb1", "lb2"]).then_some(()));
+    wait_until("the nodes form a cluster", DEFAULT_TIMEOUT, || {
+        peer.sees_alive(&["lb1", "lb2"]).then_some(())
+    });
     wait_until("lb1 is ready", DEFAULT_TIMEOUT, || {
         (send(admin, "GET /readyz", "", "").status == 200).then_some(())
     });
@@ -230,8 +237,13 @@ rules:
 
     assert_eq!(api.succeeded, operations, "every operation must be called");
     assert_valid(&api.document, &api.cases);
-    let invalid_case = json!({ "pointer": "/components/schemas/Bans", "value": { "bans": [], "new": 1 } });
-    assert_eq!(validate(&api.document, &[invalid_case])[0].len(), 1, "unknown fields must be detected");
+    let invalid_case =
+        json!({ "pointer": "/components/schemas/Bans", "value": { "bans": [], "new": 1 } });
+    assert_eq!(
+        validate(&api.document, &[invalid_case])[0].len(),
+        1,
+        "unknown fields must be detected"
+    );
 }
 
 fn call_read_operations(api: &mut Client) {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{PYTHON, assert_valid, validate};
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::server::temp_dir;
-use crate::harness::{binary, repo_root, run, acquire_permit};
+use crate::harness::{acquire_permit, binary, repo_root, run};
 use crate::pages::{all_pages, examples};
 
 /// A key of an HTTP rule, written correctly and incorrectly.
@@ -55,7 +55,8 @@ const FILE_MISTAKES: &[(&str, &str)] = &[
 ];
 
 fn schema() -> Value {
-    serde_json::from_str(&run(Command::new(binary()).args(["config", "schema"]), DEFAULT_TIMEOUT)).unwrap()
+    serde_json::from_str(&run(Command::new(binary()).args(["config", "schema"]), DEFAULT_TIMEOUT))
+        .unwrap()
 }
 
 #[test]
@@ -75,8 +76,7 @@ fn every_example_and_sample_configuration_is_valid() {
     let samples = fs::read_dir(repo_root().join("cluster-configs")).unwrap();
     let mut files: Vec<_> = samples.map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
-    files
-        .extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repo_root().join(file)));
+    files.extend(["deploy/system/lb.yaml", "deploy/vm/lb.yaml"].map(|file| repo_root().join(file)));
     files.push(generated.path().join("lb.yaml"));
     for file in files {
         add(file.display().to_string(), &fs::read_to_string(&file).unwrap());

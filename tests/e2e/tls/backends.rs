@@ -2,7 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{CURL, OPENSSL, curl, curl_expect_failure, session_count, start_node, termination_setting, wait_for_sessions};
+use super::{
+    CURL, OPENSSL, curl, curl_expect_failure, session_count, start_node, termination_setting,
+    wait_for_sessions,
+};
 use crate::harness::certs::Certs;
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
@@ -92,13 +95,16 @@ fn presents_client_certificate_to_mtls_backend() {
     let with_cert = |stem: &str| format!("{backend_tls}, {} }}", certs.yaml_pair(stem));
     let require_cert = format!("ssl_client_certificate {ca}; ssl_verify_client on;");
     for version in ["TLSv1.2", "TLSv1.3"] {
-        let server = start_nginx(&certs, "server", &format!("{require_cert} ssl_protocols {version};"));
+        let server =
+            start_nginx(&certs, "server", &format!("{require_cert} ssl_protocols {version};"));
         let (_valid, web) = start_node(&[server.address], &[&with_cert("client.a")]);
         assert!(curl(&[&url(web)]).starts_with("nginx localhost CN=client.a"), "{version}");
         // nginx completes the handshake in both cases, then returns 400 with the reason.
-        let (_expired, web) = start_node(&[server.address], &[&with_cert("expired"), NO_HEALTH_CHECK]);
+        let (_expired, web) =
+            start_node(&[server.address], &[&with_cert("expired"), NO_HEALTH_CHECK]);
         assert!(curl_expect_failure(&[&url(web)]).contains("400"), "{version}");
-        let (_without_cert, web) = start_node(&[server.address], &[&format!("{backend_tls} }}"), NO_HEALTH_CHECK]);
+        let (_without_cert, web) =
+            start_node(&[server.address], &[&format!("{backend_tls} }}"), NO_HEALTH_CHECK]);
         assert!(curl_expect_failure(&[&url(web)]).contains("400"), "{version}");
     }
     for version in ["TLSv1.2", "TLSv1.3"] {
@@ -108,7 +114,8 @@ fn presents_client_certificate_to_mtls_backend() {
         let (_valid, web) = start_node(&[server.address], &[&with_cert("client.b")]);
         assert!(curl(&[&url(web)]).starts_with("haproxy localhost /CN=client.b"), "{version}");
         // HAProxy aborts the handshake. With TLS 1.3, the client already considers it complete.
-        let (without_cert, web) = start_node(&[server.address], &[&format!("{backend_tls} }}"), NO_HEALTH_CHECK]);
+        let (without_cert, web) =
+            start_node(&[server.address], &[&format!("{backend_tls} }}"), NO_HEALTH_CHECK]);
         curl_expect_failure(&[&url(web)]);
         let reason = match version {
             "TLSv1.2" => "backend_tls_failed",
@@ -135,21 +142,24 @@ fn unverified_backend_gets_no_requests() {
     for server in &servers {
         for (case, settings) in &mismatches {
             let settings = format!("backend_tls: {{ {settings} }}");
-            let (node, web) = start_node(&[server.address], &[&settings, "connect_attempts: 1", NO_HEALTH_CHECK]);
+            let (node, web) =
+                start_node(&[server.address], &[&settings, "connect_attempts: 1", NO_HEALTH_CHECK]);
             curl_expect_failure(&[&url(web)]);
             wait_for_sessions(&node, "backend_tls_failed", 1);
             assert_eq!(session_count(&node, "ok"), 0, "{case}");
             let failures = node.metric("tidegate_backend_connect_failures_total", &[]);
             assert_eq!(failures, Some(1.0), "{case}: it counts against the backend");
         }
-        let (node, web) = start_node(&[server.address], &["backend_tls: { insecure_skip_verify: true }"]);
+        let (node, web) =
+            start_node(&[server.address], &["backend_tls: { insecure_skip_verify: true }"]);
         curl(&[&url(web)]);
         assert!(node.log().contains("insecure_skip_verify"), "{}", node.log());
     }
     // The TLS handshake with a plaintext backend fails.
     let plain = crate::harness::backend::Backend::http("plain");
     let settings = format!("backend_tls: {{ ca: \"{}\" }}", file("ca.crt"));
-    let (node, web) = start_node(&[plain.address()], &[&settings, "connect_attempts: 1", NO_HEALTH_CHECK]);
+    let (node, web) =
+        start_node(&[plain.address()], &[&settings, "connect_attempts: 1", NO_HEALTH_CHECK]);
     curl_expect_failure(&[&url(web)]);
     wait_for_sessions(&node, "backend_tls_failed", 1);
 }
@@ -170,7 +180,9 @@ fn health_checks_use_backend_tls_settings() {
             );
             let (node, _) = start_node(&[server.address], &[&settings, check]);
             let state = || node.metric("tidegate_backend_up", &[]);
-            wait_until("the health check has a result", DEFAULT_TIMEOUT, || (state() == Some(up)).then_some(()));
+            wait_until("the health check has a result", DEFAULT_TIMEOUT, || {
+                (state() == Some(up)).then_some(())
+            });
         }
     }
 }
@@ -185,7 +197,8 @@ fn handshake_failure_is_retried_on_next_backend() {
     let backend_tls =
         format!("backend_tls: {{ ca: \"{}\", server_name: localhost }}", certs.path("ca.crt"));
     let tls = termination_setting(&certs, "");
-    let (node, web) = start_node(&[wrong_name.address, valid.address], &[&backend_tls, &tls, NO_HEALTH_CHECK]);
+    let (node, web) =
+        start_node(&[wrong_name.address, valid.address], &[&backend_tls, &tls, NO_HEALTH_CHECK]);
     let url = format!("https://localhost:{}/", web.port());
     for _ in 0..10 {
         let response = curl(&["--cacert", &certs.path("ca.crt"), "--ipv4", &url]);
@@ -201,10 +214,14 @@ fn handshake_failure_is_retried_on_next_backend() {
 fn passthrough_routes_by_sni() {
     let Some(_permit) = acquire_permit(&REQUIREMENTS) else { return };
     let certs = Certs::generate();
-    let (nginx_backend, haproxy_backend) = (start_nginx(&certs, "server", ""), start_haproxy(&certs, ""));
+    let (nginx_backend, haproxy_backend) =
+        (start_nginx(&certs, "server", ""), start_haproxy(&certs, ""));
     let ca = certs.path("ca.crt");
-    let mtls_backend =
-        start_nginx(&certs, "server", &format!("ssl_client_certificate {ca}; ssl_verify_client on;"));
+    let mtls_backend = start_nginx(
+        &certs,
+        "server",
+        &format!("ssl_client_certificate {ca}; ssl_verify_client on;"),
+    );
     let routes = [
         ("nginx.example.com", &nginx_backend),
         ("haproxy.example.com", &haproxy_backend),
@@ -228,15 +245,22 @@ fn passthrough_routes_by_sni() {
             "1.2" => &["--tls-max", "1.2"],
             _ => &["--tlsv1.3"],
         };
-        assert!(get(curl_args("nginx.example.com", version_args)).starts_with("nginx nginx.example.com"));
-        assert!(get(curl_args("haproxy.example.com", version_args)).starts_with("haproxy haproxy.example.com"));
+        assert!(
+            get(curl_args("nginx.example.com", version_args))
+                .starts_with("nginx nginx.example.com")
+        );
+        assert!(
+            get(curl_args("haproxy.example.com", version_args))
+                .starts_with("haproxy haproxy.example.com")
+        );
         let [_, cert, _, key] = certs.client_cert_args("client.a");
         let mtls_args = [version_args, &["--cert", &cert, "--key", &key]].concat();
         let response = get(curl_args("mutual.example.com", &mtls_args));
         assert!(response.starts_with("nginx mutual.example.com CN=client.a"), "{response}");
     }
     let unknown_name_args = curl_args("else.example.com", &[]);
-    let error = curl_expect_failure(&unknown_name_args.iter().map(String::as_str).collect::<Vec<_>>());
+    let error =
+        curl_expect_failure(&unknown_name_args.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(error.contains("unrecognized name"), "{error}");
     wait_for_sessions(&node, "no_route", 1);
     curl_expect_failure(&["--insecure", &format!("https://{web}/")]);

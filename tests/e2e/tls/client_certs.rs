@@ -4,17 +4,22 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use super::{OPENSSL, session_count, mtls_setting, start_node, rule_yaml, wait_for_sessions};
+use super::{OPENSSL, mtls_setting, rule_yaml, session_count, start_node, wait_for_sessions};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::openssl::{HandshakeOutput, run_handshake};
 use crate::harness::server::free_loopback_addr;
 use crate::harness::{acquire_permit, wait_until};
 
 /// Runs a handshake with the certificate of `client`, or without one if `client` is `"none"`.
-fn handshake_as(certs: &Certs, address: std::net::SocketAddr, client: &str, version: &str) -> HandshakeOutput {
+fn handshake_as(
+    certs: &Certs,
+    address: std::net::SocketAddr,
+    client: &str,
+    version: &str,
+) -> HandshakeOutput {
     let cert_args = certs.client_cert_args(client);
     let mut arguments = vec![version];
     if client != "none" {
@@ -51,7 +56,9 @@ fn client_certificate_is_accepted_or_rejected_with_matching_alert() {
     }
     let handshake = handshake_as(&certs, web, "client.a", "-tls1_3");
     assert!(handshake.0.contains("Acceptable client certificate CA names"), "{}", handshake.0);
-    wait_until("the successful sessions are counted", DEFAULT_TIMEOUT, || (session_count(&node, "ok") == 5).then_some(()));
+    wait_until("the successful sessions are counted", DEFAULT_TIMEOUT, || {
+        (session_count(&node, "ok") == 5).then_some(())
+    });
 }
 
 #[test]
@@ -67,7 +74,12 @@ fn optional_client_certificate_is_still_verified() {
         }
         for (client, alert) in [("expired", 45), ("revoked", 44), ("wrong/client.a", 48)] {
             let handshake = handshake_as(&certs, web, client, version);
-            assert_eq!((handshake.alert(), handshake.backend()), (Some(alert), None), "{}", handshake.0);
+            assert_eq!(
+                (handshake.alert(), handshake.backend()),
+                (Some(alert), None),
+                "{}",
+                handshake.0
+            );
         }
     }
     wait_for_sessions(&node, "tls_expired_certificate", 2);
@@ -81,8 +93,12 @@ fn session_from_non_mtls_rule_cannot_resume_on_mtls_rule() {
     let Some(_permit) = acquire_permit(&[OPENSSL]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     let (open_addr, mtls_addr) = (free_loopback_addr(), free_loopback_addr());
-    let rules = rule_yaml("open", open_addr, &[backend.address()], &[&super::termination_setting(&certs, "")])
-        + &rule_yaml("closed", mtls_addr, &[backend.address()], &[&mtls_setting(&certs)]);
+    let rules = rule_yaml(
+        "open",
+        open_addr,
+        &[backend.address()],
+        &[&super::termination_setting(&certs, "")],
+    ) + &rule_yaml("closed", mtls_addr, &[backend.address()], &[&mtls_setting(&certs)]);
     let node = Node::start(Host::local(), "n", &format!("rules:\n{rules}"));
     for version in ["-tls1_2", "-tls1_3"] {
         let session = certs.path("session");
@@ -125,8 +141,14 @@ fn session_cannot_resume_after_certificate_revocation() {
         let (file, cert_args) = (session(version), certs.client_cert_args("client.a"));
         let cert_args = cert_args.each_ref().map(|text| &text[..]);
         for (cert_args, alert) in [(&[][..], 116), (&cert_args[..], 44)] {
-            let resumption = run_handshake(&certs, web, &[cert_args, &[version, "-sess_in", &file]].concat());
-            assert_eq!((resumption.alert(), resumption.backend()), (Some(alert), None), "{}", resumption.0);
+            let resumption =
+                run_handshake(&certs, web, &[cert_args, &[version, "-sess_in", &file]].concat());
+            assert_eq!(
+                (resumption.alert(), resumption.backend()),
+                (Some(alert), None),
+                "{}",
+                resumption.0
+            );
         }
     }
     wait_for_sessions(&node, "tls_no_certificate", 2);

@@ -3,14 +3,16 @@
 use std::process::Command;
 use std::time::Duration;
 
-use super::{OPENSSL, session_count, start_node, rule_yaml, termination_setting, wait_for_sessions};
+use super::{
+    OPENSSL, rule_yaml, session_count, start_node, termination_setting, wait_for_sessions,
+};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::openssl::run_handshake;
 use crate::harness::server::free_loopback_addr;
-use crate::harness::{report, run, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, report, run, wait_until};
 
 const VERSIONS: [(&str, &str); 2] = [("-tls1_2", "New, TLSv1.2"), ("-tls1_3", "New, TLSv1.3")];
 const P256: [&str; 3] = ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
@@ -22,8 +24,11 @@ fn selects_certificate_by_sni() {
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     certs.issue("www", &P256, &["www.example.com"]);
     certs.issue("wild", &P256, &["*.example.net"]);
-    let extra =
-        format!(", certificates: [{{ {} }}, {{ {} }}]", certs.yaml_pair("wild"), certs.yaml_pair("www"));
+    let extra = format!(
+        ", certificates: [{{ {} }}, {{ {} }}]",
+        certs.yaml_pair("wild"),
+        certs.yaml_pair("www")
+    );
     let (_node, web) = start_node(&[backend.address()], &[&termination_setting(&certs, &extra)]);
     let cases: [(&[&str], &str); 6] = [
         (&["-servername", "www.example.com", "-verify_hostname", "www.example.com"], "www"),
@@ -70,8 +75,11 @@ fn every_key_type_works_with_tls_1_2_and_1_3() {
     });
     // With two key types for one name, each client gets a certificate that it can verify.
     let dual_cert_addr = free_loopback_addr();
-    let tls =
-        format!("tls: {{ {}, certificates: [{{ {} }}] }}", certs.yaml_pair("p256"), certs.yaml_pair("rsa"));
+    let tls = format!(
+        "tls: {{ {}, certificates: [{{ {} }}] }}",
+        certs.yaml_pair("p256"),
+        certs.yaml_pair("rsa")
+    );
     rules += &rule_yaml("both", dual_cert_addr, &[backend.address()], &[&tls]);
     let _node = Node::start(Host::local(), "n", &rules);
     for ((stem, _, signature), listen) in key_types.into_iter().zip(listen) {
@@ -79,7 +87,10 @@ fn every_key_type_works_with_tls_1_2_and_1_3() {
             let handshake = run_handshake(&certs, listen, &[version, "-servername", "localhost"]);
             handshake.assert_served_by("b");
             let signature_type = handshake.field("Peer signature type:").unwrap_or_default();
-            assert!(signature_type.eq_ignore_ascii_case(signature), "{stem} {version}: {signature_type}");
+            assert!(
+                signature_type.eq_ignore_ascii_case(signature),
+                "{stem} {version}: {signature_type}"
+            );
         }
     }
     for (version, _) in VERSIONS {
@@ -125,13 +136,23 @@ fn rejects_old_versions_with_alert() {
     let Some(_permit) = acquire_permit(&[OPENSSL]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     let (default_addr, tls13_only_addr) = (free_loopback_addr(), free_loopback_addr());
-    let rules = rule_yaml("web", default_addr, &[backend.address()], &[&termination_setting(&certs, "")])
-        + &rule_yaml("new", tls13_only_addr, &[backend.address()], &[&termination_setting(&certs, ", min_version: \"1.3\"")]);
+    let rules =
+        rule_yaml("web", default_addr, &[backend.address()], &[&termination_setting(&certs, "")])
+            + &rule_yaml(
+                "new",
+                tls13_only_addr,
+                &[backend.address()],
+                &[&termination_setting(&certs, ", min_version: \"1.3\"")],
+            );
     let node = Node::start(Host::local(), "n", &format!("rules:\n{rules}"));
     let legacy_ciphers = ["-cipher", "DEFAULT@SECLEVEL=0"];
-    for (address, version) in
-        [(default_addr, "-tls1"), (default_addr, "-tls1_1"), (tls13_only_addr, "-tls1"), (tls13_only_addr, "-tls1_1"), (tls13_only_addr, "-tls1_2")]
-    {
+    for (address, version) in [
+        (default_addr, "-tls1"),
+        (default_addr, "-tls1_1"),
+        (tls13_only_addr, "-tls1"),
+        (tls13_only_addr, "-tls1_1"),
+        (tls13_only_addr, "-tls1_2"),
+    ] {
         let rejected = run_handshake(&certs, address, &[&legacy_ciphers[..], &[version]].concat());
         // protocol_version (70), or handshake_failure (40) if the ClientHello lacks newer
         // extensions.
@@ -150,7 +171,8 @@ fn supports_each_key_exchange_group_and_hello_retry() {
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     // Use RSA, because in TLS 1.2 the client's groups also restrict the signature curves.
     certs.issue("rsa", &["rsa:2048"], &["localhost"]);
-    let (_node, web) = start_node(&[backend.address()], &[&format!("tls: {{ {} }}", certs.yaml_pair("rsa"))]);
+    let (_node, web) =
+        start_node(&[backend.address()], &[&format!("tls: {{ {} }}", certs.yaml_pair("rsa"))]);
     // In the last case, the client's key share is unsupported and triggers a HelloRetryRequest.
     for (groups, expected_key) in [
         ("X25519", "X25519, 253 bits"),
@@ -161,7 +183,11 @@ fn supports_each_key_exchange_group_and_hello_retry() {
         for (version, _) in VERSIONS {
             let handshake = run_handshake(&certs, web, &[version, "-groups", groups]);
             handshake.assert_served_by("b");
-            assert_eq!(handshake.field("Server Temp Key:"), Some(expected_key), "{version} {groups}");
+            assert_eq!(
+                handshake.field("Server Temp Key:"),
+                Some(expected_key),
+                "{version} {groups}"
+            );
         }
     }
     // OpenSSL supports this group from version 3.5.
@@ -214,7 +240,8 @@ fn s_time_opens_and_resumes_sessions_without_errors() {
             command.args(["-time", "1", "-www", "/", "-CAfile", &certs.path("ca.crt")]);
             let output = run(&mut command, Duration::from_secs(20));
             // A letter for each connection: `r` for a resumed one, `*` for a new one.
-            let is_progress_line = |line: &&str| !line.is_empty() && line.chars().all(|c| "r*".contains(c));
+            let is_progress_line =
+                |line: &&str| !line.is_empty() && line.chars().all(|c| "r*".contains(c));
             let progress = output.lines().find(is_progress_line).unwrap_or_default();
             let count = progress.matches(letter).count();
             report(&format!("s_time {version} {mode}: {count} connections in a second"));
@@ -224,7 +251,8 @@ fn s_time_opens_and_resumes_sessions_without_errors() {
     }
     // The client disconnects abruptly as soon as it has its response.
     wait_until("all sessions are counted", DEFAULT_TIMEOUT, || {
-        let completed = ["ok", "client_reset", "client_closed"].map(|reason| session_count(&node, reason));
+        let completed =
+            ["ok", "client_reset", "client_closed"].map(|reason| session_count(&node, reason));
         (completed.iter().sum::<u64>() >= total).then_some(())
     });
     for reason in [

@@ -13,7 +13,7 @@ use crate::harness::host::Host;
 use crate::harness::node::Node;
 use crate::harness::openssl::run_handshake;
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
-use crate::harness::{Requirement, repo_root, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, repo_root};
 use crate::pages::examples;
 
 const REQUIREMENTS: [Requirement; 5] = [CURL, OPENSSL, NGINX[0], NGINX[1], HAPROXY];
@@ -27,7 +27,9 @@ fn tls_examples_work_as_documented() {
     let page_examples = |page: &'static str| {
         examples(&repo_root().join(page)).into_iter().map(move |(line, text)| (page, line, text))
     };
-    for (page, line, text) in ["docs/tls.md", "docs/client-ip.md"].into_iter().flat_map(page_examples) {
+    for (page, line, text) in
+        ["docs/tls.md", "docs/client-ip.md"].into_iter().flat_map(page_examples)
+    {
         let is_relevant = ["tls:", "proxy_protocol:"].iter().any(|key| text.contains(key));
         // Examples with several rules are loaded by another test.
         if !is_relevant || text.matches("listen:").count() != 1 {
@@ -107,11 +109,16 @@ fn check_sni_certificates(text: &str) {
     certs.issue("wild", &P256, &["*.example.com"]);
     let backends = ["one", "other"].map(Backend::http);
     let [one, other] = backends.each_ref().map(Backend::address);
-    let (_node, web) = start_example(&certs, text, &[("127.0.0.1:8081", one), ("127.0.0.1:8082", other)]);
+    let (_node, web) =
+        start_example(&certs, text, &[("127.0.0.1:8081", one), ("127.0.0.1:8082", other)]);
     for (server_name, subject) in
         [("www.example.com", "www"), ("a.example.com", "wild"), ("localhost", "tidegate")]
     {
-        let handshake = run_handshake(&certs, web, &["-servername", server_name, "-verify_hostname", server_name]);
+        let handshake = run_handshake(
+            &certs,
+            web,
+            &["-servername", server_name, "-verify_hostname", server_name],
+        );
         assert_eq!(handshake.field("subject=CN ="), Some(subject), "{}", handshake.0);
         assert!(get(&certs, web, server_name, &[]).starts_with("Reply from upstream "));
     }
@@ -132,7 +139,9 @@ fn check_sni_passthrough(text: &str) {
     let (node, web) = start_example(&certs, text, &backends);
     let subjects = |name: &str| -> BTreeSet<String> {
         let handshake = (0..6).map(|_| run_handshake(&certs, web, &["-servername", name]));
-        handshake.filter_map(|handshake| handshake.field("subject=CN =").map(str::to_owned)).collect()
+        handshake
+            .filter_map(|handshake| handshake.field("subject=CN =").map(str::to_owned))
+            .collect()
     };
     assert_eq!(subjects("db.example.com"), BTreeSet::from(["tidegate".to_owned()]));
     assert_eq!(subjects("a.example.com"), BTreeSet::from(["one".to_owned(), "other".to_owned()]));
@@ -161,7 +170,12 @@ fn check_alpn_passthrough(text: &str) {
         ("www.example.com", "h2,http/1.1", "rest"),
     ] {
         let handshake = run_handshake(&certs, web, &["-servername", name, "-alpn", offered]);
-        assert_eq!(handshake.field("subject=CN ="), Some(subject), "{name} {offered}: {}", handshake.0);
+        assert_eq!(
+            handshake.field("subject=CN ="),
+            Some(subject),
+            "{name} {offered}: {}",
+            handshake.0
+        );
     }
     assert_eq!(
         get(&certs, web, "api.example.com", &["--no-alpn"]).trim(),
@@ -199,7 +213,8 @@ fn check_mtls_authorization(text: &str) {
     certs.issue("client.z", &P256, &["z.example"]);
     let backends = ["first", "second"].map(Backend::http);
     let [first, second] = backends.each_ref().map(Backend::address);
-    let (node, web) = start_example(&certs, text, &[("127.0.0.1:8000", first), ("127.0.0.1:8001", second)]);
+    let (node, web) =
+        start_example(&certs, text, &[("127.0.0.1:8000", first), ("127.0.0.1:8001", second)]);
     let cert_args_for = |client: &str| {
         let [_, cert, _, key] = certs.client_cert_args(client);
         ["--cert".to_owned(), cert, "--key".to_owned(), key]
@@ -218,7 +233,12 @@ fn check_mtls_authorization(text: &str) {
         ("expired", "tls_expired_certificate"),
         ("wrong/client.a", "tls_untrusted_certificate"),
     ] {
-        get_expect_failure(&certs, web, "localhost", &cert_args_for(client).each_ref().map(String::as_str));
+        get_expect_failure(
+            &certs,
+            web,
+            "localhost",
+            &cert_args_for(client).each_ref().map(String::as_str),
+        );
         wait_for_sessions(&node, reason, 1);
     }
     get_expect_failure(&certs, web, "localhost", &[]);
@@ -254,7 +274,11 @@ fn check_proxy_protocol(text: &str) {
     for send_option in ["send-proxy", "send-proxy-v2"] {
         let front = start_haproxy_in_front(web, "", send_option);
         let response = curl(&["--interface", CLIENT, &format!("http://{}/", front.address)]);
-        assert_eq!(response.trim(), format!("nginx {CLIENT} to {}", front.address), "{send_option}");
+        assert_eq!(
+            response.trim(),
+            format!("nginx {CLIENT} to {}", front.address),
+            "{send_option}"
+        );
     }
     curl_expect_failure(&[&format!("http://{web}/")]);
     wait_for_sessions(&node, "proxy_header", 1);

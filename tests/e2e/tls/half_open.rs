@@ -10,7 +10,7 @@ use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::tls_client::TlsClient;
-use crate::harness::{report, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, report, wait_until};
 
 /// The header and first bytes of a 512-byte ClientHello.
 const PARTIAL_CLIENT_HELLO: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03half a hello";
@@ -62,7 +62,10 @@ fn thousand_half_open_handshakes_do_not_block_clients() {
 fn handshake_timeout_closes_silent_partial_and_slow_clients() {
     let Some(_permit) = acquire_permit(&[]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
-    let (node, web) = start_node(&[backend.address()], &[&termination_setting(&certs, ", handshake_timeout: 2s")]);
+    let (node, web) = start_node(
+        &[backend.address()],
+        &[&termination_setting(&certs, ", handshake_timeout: 2s")],
+    );
     let client = TlsClient::new(&certs);
     // One client sends nothing, one sends a partial ClientHello, and one sends a byte per second.
     let mut streams = [0, PARTIAL_CLIENT_HELLO.len(), 1].map(|length| {

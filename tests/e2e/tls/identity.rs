@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{CURL, OPENSSL, curl, curl_expect_failure, mtls_setting, start_node, wait_for_sessions};
+use super::{
+    CURL, OPENSSL, curl, curl_expect_failure, mtls_setting, start_node, wait_for_sessions,
+};
+use crate::harness::acquire_permit;
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
-use crate::harness::acquire_permit;
 
 #[test]
 #[ignore = "needs curl: run with cargo test --test e2e -- --ignored"]
@@ -42,7 +44,10 @@ fn client_reaches_only_backends_its_identity_allows() {
         assert_eq!(restricted, BTreeMap::from([(reply_from("second"), 20)]), "{balance}");
         if !balance.contains("hash") {
             assert!(unrestricted.contains_key(&reply_from("first")), "{balance}: {unrestricted:?}");
-            assert!(unrestricted.contains_key(&reply_from("second")), "{balance}: {unrestricted:?}");
+            assert!(
+                unrestricted.contains_key(&reply_from("second")),
+                "{balance}: {unrestricted:?}"
+            );
         }
         let arguments = curl_args("client.c");
         curl_expect_failure(&arguments.each_ref().map(|text| &text[..]));

@@ -2,10 +2,13 @@
 
 use std::net::SocketAddr;
 
-use super::{CURL, OPENSSL, curl, curl_expect_failure, session_count, mtls_setting, start_node, termination_setting, wait_for_sessions};
+use super::{
+    CURL, OPENSSL, curl, curl_expect_failure, mtls_setting, session_count, start_node,
+    termination_setting, wait_for_sessions,
+};
 use crate::harness::certs::Certs;
 use crate::harness::host::Host;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{HAPROXY, NGINX, Server, free_loopback_addr};
 use crate::harness::{Requirement, acquire_permit, wait_until};
 
@@ -34,7 +37,8 @@ pub(super) fn start_nginx(certs: &Certs, tls: bool) -> Server {
 /// HAProxy that accepts PROXY v1 and v2 headers and reports the client address.
 fn start_haproxy(certs: &Certs, tls: bool) -> Server {
     let address = free_loopback_addr();
-    let tls_options = if tls { format!("ssl crt {}", certs.write_bundle("server")) } else { String::new() };
+    let tls_options =
+        if tls { format!("ssl crt {}", certs.write_bundle("server")) } else { String::new() };
     Server::haproxy(
         address,
         &format!(
@@ -81,7 +85,8 @@ fn sends_client_address_in_v1_and_v2_headers() {
         for tls in [false, true] {
             // The header precedes the TLS handshake.
             let settings: &[&str] = if tls { &[&send, &backend_tls] } else { &[&send] };
-            for (server, name) in [(start_nginx(&certs, tls), "nginx"), (start_haproxy(&certs, tls), "haproxy")]
+            for (server, name) in
+                [(start_nginx(&certs, tls), "nginx"), (start_haproxy(&certs, tls), "haproxy")]
             {
                 let (_node, web) = start_node(&[server.address], settings);
                 let response = curl(&["--interface", CLIENT, &format!("http://{web}/")]);
@@ -89,8 +94,11 @@ fn sends_client_address_in_v1_and_v2_headers() {
             }
         }
         // The header also precedes passed-through TLS.
-        for (server, name) in [(start_nginx(&certs, true), "nginx"), (start_haproxy(&certs, true), "haproxy")] {
-            let (_node, web) = start_node(&[server.address], &[&send, "tls: { mode: passthrough }"]);
+        for (server, name) in
+            [(start_nginx(&certs, true), "nginx"), (start_haproxy(&certs, true), "haproxy")]
+        {
+            let (_node, web) =
+                start_node(&[server.address], &[&send, "tls: { mode: passthrough }"]);
             let url = format!("https://localhost:{}/", web.port());
             let response = curl(&["--interface", CLIENT, "--cacert", &ca, "--ipv4", &url]);
             let expected = format!("{name} {CLIENT} to {web}");
@@ -163,7 +171,11 @@ fn uses_client_address_from_trusted_proxy_header() {
         ("haproxy, version 1", &|web| start_haproxy_in_front(web, "", "send-proxy")),
         ("haproxy, version 2", &|web| start_haproxy_in_front(web, "", "send-proxy-v2")),
         ("haproxy, version 2 with a checksum", &|web| {
-            start_haproxy_in_front(web, "", "send-proxy-v2 proxy-v2-options crc32c,unique-id,authority")
+            start_haproxy_in_front(
+                web,
+                "",
+                "send-proxy-v2 proxy-v2-options crc32c,unique-id,authority",
+            )
         }),
         ("nginx", &start_nginx_in_front),
     ];
@@ -182,7 +194,8 @@ fn uses_client_address_from_trusted_proxy_header() {
         wait_for_sessions(&node, "rate_limited", 2);
         // An untrusted source may not send a PROXY header, and a trusted source must send one.
         let direct = format!("http://{web}/");
-        let before = [session_count(&node, "proxy_untrusted"), session_count(&node, "proxy_header")];
+        let before =
+            [session_count(&node, "proxy_untrusted"), session_count(&node, "proxy_header")];
         curl_expect_failure(&["--interface", CLIENT, &direct]);
         wait_for_sessions(&node, "proxy_untrusted", before[0] + 1);
         curl_expect_failure(&[&direct]);
@@ -204,7 +217,8 @@ fn accepts_v2_header_with_haproxy_ssl_tlvs() {
         "send-proxy-v2-ssl-cn",
         "send-proxy-v2 proxy-v2-options ssl,cert-cn,ssl-cipher,cert-sig,cert-key,authority,crc32c",
     ] {
-        let (_node, web) = start_behind_proxy(server.address, &["proxy_protocol: { accept: true, send: v1 }"]);
+        let (_node, web) =
+            start_behind_proxy(server.address, &["proxy_protocol: { accept: true, send: v1 }"]);
         let front = start_haproxy_in_front(web, &bind, send_option);
         let url = format!("https://localhost:{}/", front.address.port());
         let cert_args = ["--cacert", &ca, "--cert", &cert, "--key", &key];

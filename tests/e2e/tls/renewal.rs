@@ -8,7 +8,7 @@ use crate::harness::certs::Certs;
 use crate::harness::node::DEFAULT_TIMEOUT;
 use crate::harness::openssl::run_handshake;
 use crate::harness::tls_client::TlsClient;
-use crate::harness::{report, acquire_permit, wait_until};
+use crate::harness::{acquire_permit, report, wait_until};
 
 const P256: [&str; 3] = ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
 
@@ -18,7 +18,8 @@ fn renewed_certificate_is_served_without_dropping_connections() {
     let Some(_permit) = acquire_permit(&[OPENSSL]) else { return };
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     certs.issue("site", &P256, &["localhost"]);
-    let (node, web) = start_node(&[backend.address()], &[&format!("tls: {{ {} }}", certs.yaml_pair("site"))]);
+    let (node, web) =
+        start_node(&[backend.address()], &[&format!("tls: {{ {} }}", certs.yaml_pair("site"))]);
     let client = TlsClient::new(&certs);
     let mut connections: Vec<_> = (0..20).map(|_| client.open(web).unwrap().0).collect();
     let served_cert = || run_handshake(&certs, web, &[]).certificate();
@@ -32,7 +33,12 @@ fn renewed_certificate_is_served_without_dropping_connections() {
             certs.issue("site", key_type, &["localhost"]);
             let renewed = on_disk();
             let description = format!("the certificate with {key_type:?} is served");
-            reload_times.push(wait_until(&description, DEFAULT_TIMEOUT, || (served_cert() == renewed).then_some(())).1);
+            reload_times.push(
+                wait_until(&description, DEFAULT_TIMEOUT, || {
+                    (served_cert() == renewed).then_some(())
+                })
+                .1,
+            );
         }
         reload_times
     });

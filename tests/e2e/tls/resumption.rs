@@ -2,7 +2,7 @@
 
 use super::{OPENSSL, mtls_setting, termination_setting};
 use crate::harness::certs::Certs;
-use crate::harness::node::{Node, DEFAULT_TIMEOUT};
+use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::openssl::run_handshake;
 use crate::harness::test_cluster::TestCluster;
 use crate::harness::{acquire_permit, wait_until};
@@ -16,8 +16,11 @@ fn session_resumes_on_any_node_even_after_issuer_dies() {
     let certs = Certs::generate();
     let mut cluster = TestCluster::start(&[&mtls_setting(&certs)]);
     // The nodes agree on a ticket secret only after they have all exchanged gossip.
-    let issues_tickets = |node: &Node| node.metric("tidegate_ticket_sealing_age_seconds", &[]) > Some(0.0);
-    wait_until("all nodes issue tickets", DEFAULT_TIMEOUT, || cluster.nodes.iter().all(issues_tickets).then_some(()));
+    let issues_tickets =
+        |node: &Node| node.metric("tidegate_ticket_sealing_age_seconds", &[]) > Some(0.0);
+    wait_until("all nodes issue tickets", DEFAULT_TIMEOUT, || {
+        cluster.nodes.iter().all(issues_tickets).then_some(())
+    });
     let session = |version: &str| certs.path(&format!("session{version}"));
     let cert_args = certs.client_cert_args("client.a");
     let cert_args = cert_args.each_ref().map(|text| &text[..]);
@@ -29,7 +32,8 @@ fn session_resumes_on_any_node_even_after_issuer_dies() {
     }
     // The client certificate is stored in the ticket and is not presented again.
     let resumes = |node: usize, version: &str| {
-        let resumption = run_handshake(&certs, cluster.web[node], &[version, "-sess_in", &session(version)]);
+        let resumption =
+            run_handshake(&certs, cluster.web[node], &[version, "-sess_in", &session(version)]);
         let resumed = resumption.is_resumed();
         assert!(!resumed || resumption.backend().is_some(), "{}", resumption.0);
         resumed
@@ -53,13 +57,19 @@ fn session_resumes_only_on_issuer_with_plaintext_gossip() {
     let Some(_permit) = acquire_permit(&[OPENSSL]) else { return };
     let certs = Certs::generate();
     let cluster = TestCluster::start_plaintext(&[&termination_setting(&certs, "")]);
-    let issues_tickets = |node: &Node| node.metric("tidegate_ticket_sealing_age_seconds", &[]) > Some(0.0);
-    wait_until("all nodes issue tickets", DEFAULT_TIMEOUT, || cluster.nodes.iter().all(issues_tickets).then_some(()));
+    let issues_tickets =
+        |node: &Node| node.metric("tidegate_ticket_sealing_age_seconds", &[]) > Some(0.0);
+    wait_until("all nodes issue tickets", DEFAULT_TIMEOUT, || {
+        cluster.nodes.iter().all(issues_tickets).then_some(())
+    });
     for version in VERSIONS {
         let session = certs.path("session");
-        run_handshake(&certs, cluster.web[0], &[version, "-sess_out", &session]).backend().expect("a response");
+        run_handshake(&certs, cluster.web[0], &[version, "-sess_out", &session])
+            .backend()
+            .expect("a response");
         let resumed = |node: usize| {
-            let resumption = run_handshake(&certs, cluster.web[node], &[version, "-sess_in", &session]);
+            let resumption =
+                run_handshake(&certs, cluster.web[node], &[version, "-sess_in", &session]);
             assert!(resumption.backend().is_some(), "{}", resumption.0);
             resumption.is_resumed()
         };

@@ -10,7 +10,7 @@ use super::{OPENSSL, start_node};
 use crate::harness::backend::Backend;
 use crate::harness::certs::Certs;
 use crate::harness::server::{HAPROXY, Server, free_loopback_addr};
-use crate::harness::{Requirement, report, run, try_run, acquire_permit};
+use crate::harness::{Requirement, acquire_permit, report, run, try_run};
 
 const TESTSSL: Requirement = Requirement::Tool("testssl", "testssl.sh");
 const SSLSCAN: Requirement = Requirement::Tool("sslscan", "sslscan");
@@ -59,7 +59,11 @@ const REQUIRED_CHECKS: [&str; 22] = [
 fn dual_cert_setting(certs: &Certs) -> String {
     certs.issue("rsa", &["rsa:2048"], &["localhost"]);
     certs.issue("ecdsa", &["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], &["localhost"]);
-    format!("tls: {{ {}, certificates: [{{ {} }}] }}", certs.yaml_pair("ecdsa"), certs.yaml_pair("rsa"))
+    format!(
+        "tls: {{ {}, certificates: [{{ {} }}] }}",
+        certs.yaml_pair("ecdsa"),
+        certs.yaml_pair("rsa")
+    )
 }
 
 #[test]
@@ -88,7 +92,8 @@ fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
     let output = try_run(&mut command, Duration::from_secs(240)).expect("testssl exits in time");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let findings = fs::read_to_string(&json).unwrap_or_default();
-    let findings: Vec<Value> = serde_json::from_str(&findings).unwrap_or_else(|_| panic!("{stdout}"));
+    let findings: Vec<Value> =
+        serde_json::from_str(&findings).unwrap_or_else(|_| panic!("{stdout}"));
     let text = |finding: &Value, field: &str| finding[field].as_str().unwrap_or("").to_owned();
     let serious: Vec<String> = findings
         .iter()
@@ -111,7 +116,10 @@ fn testssl_finds_no_weak_protocols_ciphers_or_vulnerabilities() {
         );
     }
     let low_count = findings.iter().filter(|found| text(found, "severity") == "LOW").count();
-    report(&format!("testssl.sh: {} findings, {low_count} of them low, none above", findings.len()));
+    report(&format!(
+        "testssl.sh: {} findings, {low_count} of them low, none above",
+        findings.len()
+    ));
 }
 
 #[test]

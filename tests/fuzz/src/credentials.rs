@@ -9,7 +9,8 @@ use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
 pub fn take(bytes: &[u8]) {
     if let Some(credentials) = Credentials::parse(bytes) {
         assert!(
-            !credentials.user().contains(':') && !credentials.user().chars().any(|character| character.is_ascii_control())
+            !credentials.user().contains(':')
+                && !credentials.user().chars().any(|character| character.is_ascii_control())
         );
         assert!(credentials.password().len() < bytes.len());
     }

@@ -110,8 +110,11 @@ impl Harness {
     /// Joins the member in the normal way, by responding to a challenge.
     pub fn new() -> Harness {
         let now = time::now();
-        let setup =
-            Setup { unix_ms: EPOCH_MS, rng_seed: 1, ..Setup::new(LOCAL, "own".into(), address(LOCAL)) };
+        let setup = Setup {
+            unix_ms: EPOCH_MS,
+            rng_seed: 1,
+            ..Setup::new(LOCAL, "own".into(), address(LOCAL))
+        };
         let label = setup.label.clone();
         let mut harness = Harness {
             started_at: now,
@@ -199,7 +202,11 @@ impl Harness {
         let (accepted, dropped) = self.datagram_counts();
         self.machine.handle(self.now, Input::Datagram { from: address(from), bytes });
         let (accepted_after, dropped_after) = self.datagram_counts();
-        assert_eq!(accepted_after + dropped_after, accepted + dropped + 1, "each datagram is counted once");
+        assert_eq!(
+            accepted_after + dropped_after,
+            accepted + dropped + 1,
+            "each datagram is counted once"
+        );
         let sent = self.drain().len();
         assert!(sent <= MAX_REPLIES, "{sent} replies to one datagram");
         assert!(self.machine.members().len() <= MAX_MEMBERS);

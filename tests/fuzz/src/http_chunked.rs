@@ -58,7 +58,11 @@ fn filter<'b>(
         let mut buffer = piece.to_vec();
         let progress = body.filter(&mut buffer)?;
         assert!(progress.forward <= progress.consumed && progress.consumed <= piece.len());
-        assert_eq!(buffer[progress.consumed..], piece[progress.consumed..], "bytes after the body are untouched");
+        assert_eq!(
+            buffer[progress.consumed..],
+            piece[progress.consumed..],
+            "bytes after the body are untouched"
+        );
         total.sent.extend_from_slice(&buffer[..progress.forward]);
         total.consumed += progress.consumed;
         total.content += progress.content;

@@ -1,7 +1,7 @@
 //! Response compression. For any request and response, the rewritten headers stay accurate, and a
 //! client never receives an encoding that it did not accept.
 
-use tidegate::http::compression::{ContentEncoding, CompressionPlan};
+use tidegate::http::compression::{CompressionPlan, ContentEncoding};
 use tidegate::http::head::{FieldStorage, HeadLimits};
 use tidegate::http::message::{Field, Framing};
 use tidegate::http::request::parse_request;
@@ -45,6 +45,7 @@ pub fn take(bytes: &[u8]) {
 
 /// All values of the fields called `name`.
 fn values(fields: &[Field<'_>], name: &str) -> String {
-    let matching = fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));
+    let matching =
+        fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));
     matching.map(|field| String::from_utf8_lossy(field.value).into_owned() + ",").collect()
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use tidegate::http::message::{Field, Framing, RequestHead, Version};
 use tidegate::http::overrides;
-use tidegate::http::path::{normalize, interpretations, replace_prefix};
+use tidegate::http::path::{interpretations, normalize, replace_prefix};
 use tidegate::http::route::{MatchPlan, PathPattern, Router};
 
 static ROUTER: LazyLock<Router> = LazyLock::new(|| {
@@ -27,7 +27,11 @@ pub fn take(bytes: &[u8]) {
     check_overrides(raw_path);
     let normalized = normalize(raw_path);
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    assert_eq!(normalize(&percent_encode(raw_path, is_unreserved)), normalized, "unreserved bytes equal their escapes");
+    assert_eq!(
+        normalize(&percent_encode(raw_path, is_unreserved)),
+        normalized,
+        "unreserved bytes equal their escapes"
+    );
     let Ok(normalized) = normalized else {
         assert_eq!(replace_prefix(raw_path, "/", ""), None);
         return;
@@ -43,10 +47,12 @@ pub fn take(bytes: &[u8]) {
     let route = |path: &str| ROUTER.find(&head(raw_path), path);
     // None of these separates segments.
     let is_pchar = |byte: u8| is_unreserved(byte) || b"!$&'()*+,;=:@".contains(&byte);
-    let respelled = normalize(&percent_encode(raw_path, is_pchar)).expect("the same path").into_owned();
+    let respelled =
+        normalize(&percent_encode(raw_path, is_pchar)).expect("the same path").into_owned();
     assert_eq!(route(&respelled), route(&normalized), "{respelled:?} and {normalized:?}");
 
-    for (prefix, replacement) in [("/", ""), ("/", "/v2"), ("/api", ""), ("/api/", "/v2/"), ("/a/b", "/")]
+    for (prefix, replacement) in
+        [("/", ""), ("/", "/v2"), ("/api", ""), ("/api/", "/v2/"), ("/a/b", "/")]
     {
         check_replace_prefix(raw_path, &normalized, prefix, replacement);
     }
@@ -56,11 +62,20 @@ pub fn take(bytes: &[u8]) {
 fn check_interpretations(raw_path: &str, normalized: &str) {
     let all = interpretations(raw_path, None).unwrap_or_default();
     assert!(all.len() <= 48, "{raw_path:?}");
-    assert!(all.is_empty() || all.iter().any(|interpretation| interpretation.path == normalized), "{all:?}");
-    assert!(all.iter().all(|interpretation| interpretation.keeps_dot_segments || is_unambiguous(&interpretation.path)));
+    assert!(
+        all.is_empty() || all.iter().any(|interpretation| interpretation.path == normalized),
+        "{all:?}"
+    );
+    assert!(
+        all.iter().all(|interpretation| interpretation.keeps_dot_segments
+            || is_unambiguous(&interpretation.path))
+    );
     if normalized.starts_with("/api/") {
         let below = interpretations(raw_path, Some(("/api", ""))).unwrap_or_default();
-        assert!(below.iter().all(|interpretation| interpretation.path.starts_with("/api/")), "{below:?}");
+        assert!(
+            below.iter().all(|interpretation| interpretation.path.starts_with("/api/")),
+            "{below:?}"
+        );
     }
 }
 
@@ -77,7 +92,8 @@ fn check_overrides(text: &str) {
 /// Replaces `prefix`, and checks that the rest of the normal form follows the `replacement`.
 fn check_replace_prefix(raw_path: &str, normalized: &str, prefix: &str, replacement: &str) {
     let [start, replacement_start] = [prefix, replacement].map(|text| text.trim_end_matches('/'));
-    let below = normalized.strip_prefix(start).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+    let below =
+        normalized.strip_prefix(start).filter(|rest| rest.is_empty() || rest.starts_with('/'));
     let expected = below.map(|rest| match [replacement_start, rest].concat() {
         all if all.is_empty() => "/".to_owned(),
         all => all,

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use tidegate::http::client::{Connection, Origin, Scheme};
-use tidegate::http::connection_auth::{is_login, has_connection_bound_scheme};
+use tidegate::http::connection_auth::{has_connection_bound_scheme, is_login};
 use tidegate::http::edits::Edits;
 use tidegate::http::error::HeadError;
 use tidegate::http::field_name::Role;
@@ -54,10 +54,15 @@ pub fn take(bytes: &[u8]) {
     };
     assert_eq!(logged_parts(&partial), logged_parts(&head), "the partial parser disagrees");
     match hyper_peer::request(&bytes[..head.length]) {
-        Some(hyper_result) => assert_eq!(hyper_result.framing, head.body, "hyper: {hyper_result:?}"),
-        None => assert!(is_known_hyper_rejection(&bytes[..head.length]), "hyper rejects the request"),
+        Some(hyper_result) => {
+            assert_eq!(hyper_result.framing, head.body, "hyper: {hyper_result:?}")
+        }
+        None => {
+            assert!(is_known_hyper_rejection(&bytes[..head.length]), "hyper rejects the request")
+        }
     }
-    for (trusted, forwarded_headers) in [(false, ForwardedHeaders::default()), (true, ALL_HEADERS)] {
+    for (trusted, forwarded_headers) in [(false, ForwardedHeaders::default()), (true, ALL_HEADERS)]
+    {
         check_forwarded(&head, trusted, forwarded_headers);
     }
 }
@@ -107,7 +112,8 @@ fn check_forwarded(head: &RequestHead<'_>, trusted: bool, forwarded_headers: For
     // A connection is private exactly if the backend parses connection-bound credentials.
     let has_login = reparsed.fields.iter().any(|field| {
         let name = field.name.to_ascii_lowercase();
-        matches!(&*name, "authorization" | "proxy-authorization") && has_connection_bound_scheme(field.value)
+        matches!(&*name, "authorization" | "proxy-authorization")
+            && has_connection_bound_scheme(field.value)
     });
     let mut builder = HeadBuilder::default();
     write_request(&mut builder, head, &hop);

@@ -29,7 +29,9 @@ fn check_response(bytes: &[u8], method: &str) {
         return;
     }
     let mut storage = FieldStorage::new();
-    let Ok(Some(head)) = parse_response(bytes, &mut storage, &LIMITS, method) else { unreachable!() };
+    let Ok(Some(head)) = parse_response(bytes, &mut storage, &LIMITS, method) else {
+        unreachable!()
+    };
     assert!(head.length <= LIMITS.head + PROXY_BYTES && (100..1000).contains(&head.status));
     compare_with_hyper(&bytes[..head.length], &head, method);
     for version in [Version::Http10, Version::Http11] {
@@ -65,7 +67,11 @@ fn check_forwarded(head: &ResponseHead<'_>, method: &str, version: Version, via:
     };
     assert_eq!((reparsed.status, reparsed.reason), (head.status, head.reason), "{text}");
     assert_eq!(reparsed.length, sent.len(), "{text}");
-    assert_eq!((reparsed.body, reparsed.keep_alive), (client_framing.framing, client_framing.keep_alive), "{text}");
+    assert_eq!(
+        (reparsed.body, reparsed.keep_alive),
+        (client_framing.framing, client_framing.keep_alive),
+        "{text}"
+    );
     compare_with_hyper(&sent, &reparsed, method);
 }
 

@@ -61,7 +61,10 @@ fn parse_with_prefixes<T: PartialEq + Debug, E: PartialEq + Debug>(
     let step = 1 + bytes.len() / 512;
     for end in (0..bytes.len()).step_by(step) {
         let prefix_result = parse(&bytes[..end]);
-        assert!(prefix_result == Ok(None) || prefix_result == full_result, "{prefix_result:?} of {end} bytes, then {full_result:?}");
+        assert!(
+            prefix_result == Ok(None) || prefix_result == full_result,
+            "{prefix_result:?} of {end} bytes, then {full_result:?}"
+        );
     }
     full_result
 }

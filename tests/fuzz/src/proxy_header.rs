@@ -10,7 +10,11 @@ use super::parse_with_prefixes;
 /// The input is the first bytes of a connection.
 pub fn take(bytes: &[u8]) {
     let Ok(Some((header, consumed))) = parse_with_prefixes(bytes, read_header) else { return };
-    assert_eq!(read_header(&bytes[..consumed]), Ok(Some((header, consumed))), "the reported length is exact");
+    assert_eq!(
+        read_header(&bytes[..consumed]),
+        Ok(Some((header, consumed))),
+        "the reported length is exact"
+    );
     assert!((0..consumed).rev().take(3).all(|cut| read_header(&bytes[..cut]) == Ok(None)));
     let Header { source: Some(source), destination: Some(destination), local: false } = header
     else {

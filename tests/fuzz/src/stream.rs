@@ -20,7 +20,7 @@ use tidegate::cluster::machine::{Input, Output, StreamEvent};
 use tidegate::cluster::transport::push_pull::{EXCHANGE_TIMEOUT, MAX_STREAM_BYTES, StreamId};
 use tidegate::cluster::wire::stream::{MAX_FRAME_PAYLOAD, StreamHalf, StreamHello, stream_halves};
 
-use super::datagram::{LOCAL, PEER, Harness, address};
+use super::datagram::{Harness, LOCAL, PEER, address};
 
 /// The framing of a piece, selected by its first byte.
 pub mod framing {

@@ -15,8 +15,12 @@ const CONTROL_CHARS: &str = "\u{80}\u{9b}\u{61c}\u{200f}\u{2028}\u{202e}\u{2066}
 #[tokio::test(flavor = "multi_thread")]
 async fn every_format_escapes_controls_and_masks_url_passwords() {
     let requests = [
-        format!("GET / HTTP/1.1\r\nHost: a\r\nUser-Agent: a\t{CONTROL_CHARS}\r\nReferer: {CONTROL_CHARS}"),
-        format!("GET /\u{1b}[2J\u{7f}{CONTROL_CHARS} HTTP/1.1\r\nHost: a\u{7}\u{7f}{CONTROL_CHARS}"),
+        format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nUser-Agent: a\t{CONTROL_CHARS}\r\nReferer: {CONTROL_CHARS}"
+        ),
+        format!(
+            "GET /\u{1b}[2J\u{7f}{CONTROL_CHARS} HTTP/1.1\r\nHost: a\u{7}\u{7f}{CONTROL_CHARS}"
+        ),
         "GET http://a:opensesame@b/ HTTP/1.1\r\nHost: a:opensesame@b".to_owned(),
         "GET / HTTP/1.1\r\nHost: a\r\nReferer: https://a:opensesame@b/@c".to_owned(),
     ];
@@ -32,7 +36,8 @@ async fn every_format_escapes_controls_and_masks_url_passwords() {
             clients.push(client);
         }
         let read = || fs::read_to_string(&file).unwrap();
-        wait_until("all requests are logged", || read().matches('\n').count() == requests.len()).await;
+        wait_until("all requests are logged", || read().matches('\n').count() == requests.len())
+            .await;
         let log = read();
         assert!(!log.lines().any(|line| line.contains(steers)), "{log:?}");
         assert!(!log.contains("sesame") && log.contains("https://***@b/@c"), "{log}");

@@ -51,7 +51,8 @@ impl Client {
         if version == Version::Http2 {
             tls.alpn_protocols = vec![b"h2".to_vec()];
         }
-        let stream = connect_over(&Arc::new(tls), connect(address).await, SERVER_NAME).await.unwrap();
+        let stream =
+            connect_over(&Arc::new(tls), connect(address).await, SERVER_NAME).await.unwrap();
         Client::handshake(version, stream).await
     }
 
@@ -137,7 +138,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RawHttp2Client<S> {
             loop {
                 let mut frame_header = [0; 9];
                 self.stream.read_exact(&mut frame_header).await.ok()?;
-                let mut payload = vec![0; usize::from(u16::from_be_bytes([frame_header[1], frame_header[2]]))];
+                let mut payload =
+                    vec![0; usize::from(u16::from_be_bytes([frame_header[1], frame_header[2]]))];
                 self.stream.read_exact(&mut payload).await.ok()?;
                 if frame_header[5..] == id && [HEADERS, RST_STREAM].contains(&frame_header[3]) {
                     return Some(frame_header[3] == HEADERS && payload[0] == STATUS_200);

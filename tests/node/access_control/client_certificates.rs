@@ -7,7 +7,7 @@ use tidegate::node::ReloadOutcome;
 
 use super::client::{Client, RawHttp2Client, SERVER_NAME, VERSIONS, Version, connect};
 use super::{ALWAYS_200, http_rule};
-use crate::support::tls::{TestCa, TestCert, TLS12, TLS13, connect_over};
+use crate::support::tls::{TLS12, TLS13, TestCa, TestCert, connect_over};
 use crate::world::{TestNode, unique_host};
 
 /// A CA with a server certificate, and the files that a rule refers to.
@@ -49,7 +49,8 @@ async fn new_crl_rejects_next_request_of_revoked_clients_only() {
         let mut config = pki.ca.client_config(TLS13, Some(pair));
         let mut http1 = Client::tls(Version::Http1, node.address(8001), config.clone()).await;
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let stream = connect_over(&Arc::new(config), connect(node.address(8001)).await, SERVER_NAME).await;
+        let stream =
+            connect_over(&Arc::new(config), connect(node.address(8001)).await, SERVER_NAME).await;
         let mut http2 = RawHttp2Client::new(stream.unwrap()).await;
         assert_eq!((http1.get("/", &[]).await, http2.is_served().await), (Some(200), true));
         clients.push((http1, http2, status));

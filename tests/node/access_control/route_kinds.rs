@@ -70,7 +70,8 @@ async fn access_list_covers_tcp_tls_termination_and_passthrough() {
         let node = TestNode::start(host, &web_rule(host, &keys)).await;
         let _client = connect(node.address(8001)).await;
         let denied = "tidegate_sessions_total{rule=\"web\",reason=\"access_denied\"} 1";
-        wait_until("the client is rejected", || async { node.metrics().await.contains(denied) }).await;
+        wait_until("the client is rejected", || async { node.metrics().await.contains(denied) })
+            .await;
     }
     assert_eq!(backend.connections(), 0);
 }

@@ -15,7 +15,7 @@ use tidegate::upstream::{BackendPlan, PoolPlan};
 
 use super::limits::fixed_route;
 use super::*;
-use crate::support::tls::{TestCa, TLS13, originate_plan};
+use crate::support::tls::{TLS13, TestCa, originate_plan};
 
 /// `alice:secret`, hashed with `htpasswd -nbB`.
 const ALICE: &str = "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
@@ -64,7 +64,9 @@ async fn basic_auth_requires_correct_password() {
     let backend = Backend::echo().await;
     let proxy = Proxy::start(protected_plan(&[backend.address], basic_auth())).await;
     let mut client = Client::connect(&proxy).await;
-    for headers in ["", INVALID_AUTH, "Authorization: Bearer x\r\n", &format!("{VALID_AUTH}{VALID_AUTH}")] {
+    for headers in
+        ["", INVALID_AUTH, "Authorization: Bearer x\r\n", &format!("{VALID_AUTH}{VALID_AUTH}")]
+    {
         let response = client.request(&get_request("/", headers)).await;
         assert!(response.starts_with("HTTP/1.1 401 Unauthorized\r\n"), "{response}");
         let challenge =
@@ -92,7 +94,10 @@ async fn rejected_client_gets_no_100_and_can_retry() {
     let response = client.request(&(post(VALID_AUTH) + "hello")).await;
     assert!(response.ends_with("\r\n\r\nhello"), "{response}");
     client.send(&post(&format!("{INVALID_AUTH}Expect: 100-continue\r\n"))).await;
-    assert!(client.read_response().await.starts_with("HTTP/1.1 401 "), "no 100 may precede the 401");
+    assert!(
+        client.read_response().await.starts_with("HTTP/1.1 401 "),
+        "no 100 may precede the 401"
+    );
     let mut client = Client::connect(&proxy).await;
     client.send(&format!("HEAD / HTTP/1.0\r\n{INVALID_AUTH}\r\n")).await;
     let response = client.read_to_close().await;
@@ -109,16 +114,27 @@ async fn auth_protects_fixed_responses_and_redirects() {
     let redirect = RouteAction::Redirect { to: "/{identity}".into(), status: 302 };
     let routes = vec![
         RoutePlan { matches: exact_path("/a"), options: options.clone(), ..fixed_route() },
-        RoutePlan { name: "b".into(), matches: exact_path("/b"), action: redirect, options, ..fixed_route() },
+        RoutePlan {
+            name: "b".into(),
+            matches: exact_path("/b"),
+            action: redirect,
+            options,
+            ..fixed_route()
+        },
     ];
     let http = Some(HttpPlan { routes, ..Default::default() });
     let proxy = Proxy::start(RulePlan { http, ..http_plan(&[]) }).await;
     let mut client = Client::connect(&proxy).await;
     for path in ["/a", "/b"] {
-        assert!(client.request(&get_request(path, INVALID_AUTH)).await.starts_with("HTTP/1.1 401 "), "{path}");
+        assert!(
+            client.request(&get_request(path, INVALID_AUTH)).await.starts_with("HTTP/1.1 401 "),
+            "{path}"
+        );
     }
     assert!(client.request(&get_request("/a", VALID_AUTH)).await.starts_with("HTTP/1.1 200 "));
-    assert!(client.request(&get_request("/b", VALID_AUTH)).await.contains("\r\nLocation: /alice\r\n"));
+    assert!(
+        client.request(&get_request("/b", VALID_AUTH)).await.contains("\r\nLocation: /alice\r\n")
+    );
 }
 
 #[tokio::test]
@@ -133,7 +149,11 @@ async fn forward_auth_passes_headers_to_client_and_backend() {
         ),
     })
     .await;
-    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let proxy = Proxy::start(protected_plan(
+        &[backend.address],
+        forward_auth_plan(forward_plan(auth_service.address)),
+    ))
+    .await;
     let mut client = Client::connect(&proxy).await;
     let body = "x".repeat(1000);
     let length = body.len();
@@ -156,11 +176,16 @@ async fn forward_auth_passes_headers_to_client_and_backend() {
         assert!(!response.contains(&body));
     }
     assert_eq!(backend.connections(), 0);
-    let response =
-        client.request(&get_request("/", "Cookie: good\r\nRemote-User: root\r\nremote_user: root\r\n")).await;
+    let response = client
+        .request(&get_request("/", "Cookie: good\r\nRemote-User: root\r\nremote_user: root\r\n"))
+        .await;
     let private_headers = "\r\nSet-Cookie: n=1\r\nCache-Control: private\r\n";
     assert!(response.contains(private_headers), "for the client alone: {response}");
-    assert_eq!(response.matches("Remote-User: alice\r\n").count(), 1, "for the backend: {response}");
+    assert_eq!(
+        response.matches("Remote-User: alice\r\n").count(),
+        1,
+        "for the backend: {response}"
+    );
     assert!(!response.contains("root") && !response.contains("X-Other"), "{response}");
     assert_eq!(auth_service.connections(), 1, "the connection is reused");
     client.send("HEAD / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
@@ -173,14 +198,16 @@ async fn auth_service_failure_returns_503() {
     let backend = Backend::echo().await;
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let silent = ManualBackend::new().await;
-    let responding_with = |response: &'static str| Backend::with_handler(move |_| response.to_owned());
+    let responding_with =
+        |response: &'static str| Backend::with_handler(move |_| response.to_owned());
     let [closing, garbage, switching] = [
         responding_with("Connection: close").await,
         responding_with("HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n").await,
         responding_with("HTTP/1.1 101 Switching Protocols\r\n\r\n").await,
     ];
     for address in [closed, silent.address, closing.address, garbage.address, switching.address] {
-        let timeout = if address == silent.address { Duration::from_millis(50) } else { TEST_TIMEOUT };
+        let timeout =
+            if address == silent.address { Duration::from_millis(50) } else { TEST_TIMEOUT };
         let auth = forward_auth_plan(ForwardPlan { timeout, ..forward_plan(address) });
         let proxy = Proxy::start(protected_plan(&[backend.address], auth)).await;
         let response = Client::connect(&proxy).await.request(&get_request("/", "")).await;
@@ -197,7 +224,11 @@ async fn denial_body_is_forwarded_complete_or_dropped() {
         format!("HTTP/1.1 403 Forbidden\r\nTransfer-Encoding: chunked\r\n\r\n{chunk}")
     })
     .await;
-    let proxy = Proxy::start(protected_plan(&[auth_service.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let proxy = Proxy::start(protected_plan(
+        &[auth_service.address],
+        forward_auth_plan(forward_plan(auth_service.address)),
+    ))
+    .await;
     let mut client = Client::connect(&proxy).await;
     for (path, length) in [("/short", 1024), ("/long", 0), ("/short", 1024)] {
         let response = client.request(&get_request(path, "")).await;
@@ -212,7 +243,11 @@ async fn denial_body_is_forwarded_complete_or_dropped() {
 async fn reconnects_after_auth_service_closes_connection() {
     let backend = Backend::echo().await;
     let auth_service = ManualBackend::new().await;
-    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let proxy = Proxy::start(protected_plan(
+        &[backend.address],
+        forward_auth_plan(forward_plan(auth_service.address)),
+    ))
+    .await;
     let mut client = Client::connect(&proxy).await;
     for _ in 0..2 {
         client.send(&get_request("/", "")).await;
@@ -237,7 +272,11 @@ async fn preflight_skips_auth_if_allowed() {
             let response = Client::connect(&proxy).await.request(preflight).await;
             assert_eq!(response.starts_with("HTTP/1.1 401 "), is_challenged, "{response}");
         }
-        let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(backend.address)))).await;
+        let proxy = Proxy::start(protected_plan(
+            &[backend.address],
+            forward_auth_plan(forward_plan(backend.address)),
+        ))
+        .await;
         assert!(!Client::connect(&proxy).await.request(preflight).await.contains("root"));
     }
 }
@@ -287,12 +326,16 @@ async fn uploads_and_upgrades_proceed_after_auth() {
         let mut client = Client::connect(&proxy).await;
         let body = "x".repeat(3_000_000);
         let length = body.len();
-        let head = format!("PUT / HTTP/1.1\r\nHost: a\r\n{VALID_AUTH}Content-Length: {length}\r\n\r\n");
+        let head =
+            format!("PUT / HTTP/1.1\r\nHost: a\r\n{VALID_AUTH}Content-Length: {length}\r\n\r\n");
         let response = client.request(&(head + &body)).await;
         let received_len: usize = response.split_once("\r\n\r\n").unwrap().1.parse().unwrap();
         assert!(received_len > length, "{response}");
         client
-            .send(&get_request("/", &format!("{VALID_AUTH}Connection: Upgrade\r\nUpgrade: websocket\r\n")))
+            .send(&get_request(
+                "/",
+                &format!("{VALID_AUTH}Connection: Upgrade\r\nUpgrade: websocket\r\n"),
+            ))
             .await;
         assert!(client.read_head().await.starts_with("HTTP/1.1 101 "));
         client.read_until("hello").await;
@@ -337,7 +380,10 @@ async fn response_header_edits_keep_login_headers() {
     let challenge = "WWW-Authenticate: Basic realm=";
     for (auth, expected) in [
         (basic_auth(), &[challenge][..]),
-        (forward_auth_plan(forward_plan(auth_service.address)), &["Location: /login\r\n", "Set-Cookie: back=1\r\n"]),
+        (
+            forward_auth_plan(forward_plan(auth_service.address)),
+            &["Location: /login\r\n", "Set-Cookie: back=1\r\n"],
+        ),
     ] {
         let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
         let route = RoutePlan {
@@ -371,15 +417,21 @@ async fn sticky_cookie_is_hidden_from_auth_service() {
         format!("HTTP/1.1 {status} x\r\nContent-Length: {}\r\n\r\n{request}", request.len())
     })
     .await;
-    let mut plan = protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
+    let mut plan =
+        protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
     let options = &mut plan.http.as_mut().unwrap().options;
     options.sticky = Some(StickyPlan::Cookie(cookie));
     let proxy = Proxy::start(plan).await;
     let mut client = Client::connect(&proxy).await;
     let first = client.request(&get_request("/", "Cookie: a=b; c=d\r\n")).await;
-    let set_cookie = first.split("Set-Cookie: ").nth(1).and_then(|set_cookie| set_cookie.split(';').next());
+    let set_cookie =
+        first.split("Set-Cookie: ").nth(1).and_then(|set_cookie| set_cookie.split(';').next());
     let sticky_cookie = set_cookie.unwrap_or_else(|| panic!("no cookie in {first}"));
-    let response = client.request(&get_request("/", &format!("Cookie: a=b; {sticky_cookie}; c=d\r\n"))).await;
-    assert!(response.starts_with("HTTP/1.1 200 ") && !response.contains(sticky_cookie), "{response}");
+    let response =
+        client.request(&get_request("/", &format!("Cookie: a=b; {sticky_cookie}; c=d\r\n"))).await;
+    assert!(
+        response.starts_with("HTTP/1.1 200 ") && !response.contains(sticky_cookie),
+        "{response}"
+    );
     assert!(!response.contains("Set-Cookie"), "the client keeps it: {response}");
 }

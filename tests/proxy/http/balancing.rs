@@ -99,7 +99,10 @@ async fn start_proxy(backends: &[&BoundedBackend], policy: Policy) -> Proxy {
 async fn load_aware_policies_avoid_fast_failing_backend() {
     for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {
         let failing = BoundedBackend::start(500, Duration::ZERO, 1).await;
-        let healthy = [BoundedBackend::start(200, 10 * MS, 100).await, BoundedBackend::start(200, 10 * MS, 100).await];
+        let healthy = [
+            BoundedBackend::start(200, 10 * MS, 100).await,
+            BoundedBackend::start(200, 10 * MS, 100).await,
+        ];
         let proxy = start_proxy(&[&failing, &healthy[0], &healthy[1]], policy).await;
         let failed = run_load(&proxy, 16, 1000 * MS).await;
         let served = healthy.iter().map(BoundedBackend::served).sum::<usize>();
@@ -111,7 +114,10 @@ async fn load_aware_policies_avoid_fast_failing_backend() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "timing-sensitive: run it by name on an idle host"]
 async fn peak_ewma_prefers_faster_backend_until_it_saturates() {
-    let (fast, slow) = (BoundedBackend::start(200, 5 * MS, 4).await, BoundedBackend::start(200, 100 * MS, 100).await);
+    let (fast, slow) = (
+        BoundedBackend::start(200, 5 * MS, 4).await,
+        BoundedBackend::start(200, 100 * MS, 100).await,
+    );
     let proxy = start_proxy(&[&fast, &slow], Policy::PeakEwma).await;
     run_load(&proxy, 2, 1000 * MS).await;
     let light_load = (fast.served(), slow.served());

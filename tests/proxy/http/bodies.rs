@@ -41,9 +41,10 @@ async fn forwards_content_length_and_chunked_bodies() {
 
 #[tokio::test]
 async fn forwards_close_delimited_response() {
-    let backend =
-        Backend::with_handler(|_| "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end".to_owned())
-            .await;
+    let backend = Backend::with_handler(|_| {
+        "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\nto the end".to_owned()
+    })
+    .await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = Client::connect(&proxy).await;
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
@@ -154,7 +155,11 @@ pub(super) async fn serve_streaming_echo(stream: impl AsyncRead + AsyncWrite) {
 }
 
 /// Sends `body` while reading the response, and asserts that the two match.
-pub(super) async fn assert_streaming_echo(stream: impl AsyncRead + AsyncWrite, framing: &str, body: &[u8]) {
+pub(super) async fn assert_streaming_echo(
+    stream: impl AsyncRead + AsyncWrite,
+    framing: &str,
+    body: &[u8],
+) {
     let (read, mut write) = split(stream);
     let length = body.len();
     let head = format!("POST / HTTP/1.1\r\nHost: a\r\nX-Length: {length}\r\n{framing}\r\n\r\n");
@@ -175,7 +180,9 @@ pub(super) async fn assert_streaming_echo(stream: impl AsyncRead + AsyncWrite, f
         received
     };
     let both = async { tokio::join!(sending, reading).1 };
-    let received = timeout(TEST_TIMEOUT, both).await.unwrap_or_else(|_| panic!("{framing}: the transfer stalled"));
+    let received = timeout(TEST_TIMEOUT, both)
+        .await
+        .unwrap_or_else(|_| panic!("{framing}: the transfer stalled"));
     assert!(received == body, "{framing}: the echoed body differs");
 }
 
@@ -201,7 +208,8 @@ async fn streams_full_duplex_body() {
 
     let ca = TestCa::new();
     let cert = ca.issue(&["a"]);
-    let backend = tls::backend(ca.server_config(rustls::ALL_VERSIONS, &cert), serve_streaming_echo).await;
+    let backend =
+        tls::backend(ca.server_config(rustls::ALL_VERSIONS, &cert), serve_streaming_echo).await;
     let mut plan = http_plan(&[backend.address]);
     plan.tls = Some(tls::terminating_tls(tls::terminate_plan(&[&cert])));
     let originate = tls::originate_plan(Trust::Roots(ca.roots()), "a");
@@ -229,7 +237,8 @@ async fn time_small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Dur
             client = Client::connect(&proxy).await;
         }
         let (path, body_len) = if upload { ("up", BODY_LEN) } else { ("down", 0) };
-        let head = format!("POST /{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {body_len}\r\n\r\n");
+        let head =
+            format!("POST /{path} HTTP/1.1\r\nHost: a\r\nContent-Length: {body_len}\r\n\r\n");
         let response = client.request(&(head + &"x".repeat(body_len))).await;
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     }
@@ -256,7 +265,8 @@ async fn bandwidth_limit_applies_to_many_small_bodies() {
         let mut backend_limited = unlimited.clone();
         backend_limited.pool.bandwidth = rates;
         let mut route_limited = unlimited;
-        let action = RouteAction::Forward(vec![Group { weight: 1, pool: route_limited.pool.clone() }]);
+        let action =
+            RouteAction::Forward(vec![Group { weight: 1, pool: route_limited.pool.clone() }]);
         let route =
             RoutePlan { action, matches: RouteMatch::default(), bandwidth, ..fixed_route() };
         route_limited.http.as_mut().unwrap().routes.push(route);

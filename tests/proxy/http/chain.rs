@@ -48,5 +48,8 @@ async fn response_at_header_limit_passes_both_proxies() {
     let inner = Proxy::start(http_plan(&[backend.address])).await;
     let front = Proxy::start(http_plan(&[inner.address])).await;
     let response = Client::connect(&front).await.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nok"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nok"),
+        "{response}"
+    );
 }

@@ -126,9 +126,15 @@ async fn client_disconnects_do_not_count_as_failures() {
     client.send(GET).await;
     upstream.read_head().await;
     upstream.send("HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n").await;
-    assert!(client.read_response().await.starts_with("HTTP/1.1 500 "), "the backend's response is forwarded");
+    assert!(
+        client.read_response().await.starts_with("HTTP/1.1 500 "),
+        "the backend's response is forwarded"
+    );
     let response = client.request(GET).await;
-    assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("circuit_open"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 503 ") && response.contains("circuit_open"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
@@ -145,7 +151,10 @@ async fn max_requests_rejects_immediately_without_opening_circuit() {
     let mut second = Client::connect(&proxy).await;
     for _ in 0..3 {
         let response = second.request(GET).await;
-        assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("max_requests"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 503 ") && response.contains("max_requests"),
+            "{response}"
+        );
     }
     upstream.send("HTTP/1.1 200 OK\r\nContent-Length: 5\r\nConnection: close\r\n\r\nfirst").await;
     assert!(first.read_response().await.ends_with("first"));

@@ -10,8 +10,8 @@ use tidegate::proxy::AccessLogFormat;
 use tidegate::proxy::http_plan::{Group, HeaderEdits, RouteAction, RouteMatch, RoutePlan};
 use tidegate::traffic::{BandwidthPlan, Rates};
 
-use super::metrics::start_with_access_log;
 use super::limits::fixed_route;
+use super::metrics::start_with_access_log;
 use super::*;
 use crate::support::tls::{self, TestCa};
 
@@ -57,7 +57,9 @@ struct StreamedResponse {
 }
 
 impl StreamedResponse {
-    async fn read_head<S: AsyncRead + AsyncWrite + Unpin>(client: &mut Client<S>) -> StreamedResponse {
+    async fn read_head<S: AsyncRead + AsyncWrite + Unpin>(
+        client: &mut Client<S>,
+    ) -> StreamedResponse {
         let head = client.read_head().await;
         let chunked = head.contains("Transfer-Encoding: chunked\r\n");
         let chunks = chunked.then(|| ChunkedBody::new(Output::Content));
@@ -66,7 +68,9 @@ impl StreamedResponse {
 
     fn header(&self, name: &str) -> &str {
         let mut lines = self.head.lines().filter_map(|line| line.split_once(": "));
-        lines.find(|(header_name, _)| header_name.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
+        lines
+            .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name))
+            .map_or("", |(_, value)| value)
     }
 
     fn decoded_body(&self) -> String {
@@ -101,7 +105,9 @@ impl StreamedResponse {
         assert!(read.is_ok(), "only {:?} in time", self.decoded_body());
     }
 
-    async fn read_complete<S: AsyncRead + AsyncWrite + Unpin>(client: &mut Client<S>) -> StreamedResponse {
+    async fn read_complete<S: AsyncRead + AsyncWrite + Unpin>(
+        client: &mut Client<S>,
+    ) -> StreamedResponse {
         let mut response = StreamedResponse::read_head(client).await;
         response.read_until(client, |_| false).await;
         response
@@ -219,9 +225,12 @@ async fn truncated_compressed_response_is_detectable() {
             let proxy = Proxy::start(compression_plan(&[backend.address])).await;
             for version in ["1.1", "1.0"] {
                 let mut client = Client::connect(&proxy).await;
-                client.send(&get_request(encoding).replace("HTTP/1.1", &format!("HTTP/{version}"))).await;
+                client
+                    .send(&get_request(encoding).replace("HTTP/1.1", &format!("HTTP/{version}")))
+                    .await;
                 let mut response = Vec::new();
-                let read = timeout(TEST_TIMEOUT, client.0.read_to_end(&mut response)).await.unwrap();
+                let read =
+                    timeout(TEST_TIMEOUT, client.0.read_to_end(&mut response)).await.unwrap();
                 let is_unterminated = version == "1.1" && !response.ends_with(b"0\r\n\r\n");
                 assert!(read.is_err() || is_unterminated, "{encoding}, {framing}, {version}");
             }
@@ -238,7 +247,8 @@ async fn http10_client_gets_close_delimited_response() {
     let mut client = Client::connect(&proxy).await;
     client.send("GET / HTTP/1.0\r\nConnection: keep-alive\r\nAccept-Encoding: gzip\r\n\r\n").await;
     let response = StreamedResponse::read_complete(&mut client).await;
-    let framing_headers = ["transfer-encoding", "content-length", "connection"].map(|name| response.header(name));
+    let framing_headers =
+        ["transfer-encoding", "content-length", "connection"].map(|name| response.header(name));
     assert_eq!(framing_headers, ["", "", "close"], "{}", response.head);
     assert!(response.decoded_body() == body);
 }
@@ -274,11 +284,17 @@ async fn bodyless_responses_get_matching_headers() {
     };
     assert_eq!(key_headers(&complete), ["W/\"v1\"", "Accept-Encoding", "gzip", "", ""]);
     client.send(&get_request("gzip").replace("GET", "HEAD")).await;
-    assert_eq!(key_headers(&StreamedResponse::read_head(&mut client).await), key_headers(&complete));
+    assert_eq!(
+        key_headers(&StreamedResponse::read_head(&mut client).await),
+        key_headers(&complete)
+    );
     client.send(&get_request("gzip\r\nIf-None-Match: W/\"v1\"")).await;
     let not_modified = StreamedResponse::read_head(&mut client).await;
     assert!(not_modified.head.starts_with("HTTP/1.1 304 "), "{}", not_modified.head);
-    assert_eq!([not_modified.header("etag"), not_modified.header("vary")], ["W/\"v1\"", "Accept-Encoding"]);
+    assert_eq!(
+        [not_modified.header("etag"), not_modified.header("vary")],
+        ["W/\"v1\"", "Accept-Encoding"]
+    );
     assert_eq!(backend.connections(), 1);
 }
 
@@ -384,7 +400,8 @@ async fn logs_encoding_and_compressed_size() {
         (AccessLogFormat::Text, " encoding=gzip"),
     ] {
         let dir = tempfile::tempdir().unwrap();
-        let proxy = start_with_access_log(compression_plan(&[backend.address]), dir.path(), format).await;
+        let proxy =
+            start_with_access_log(compression_plan(&[backend.address]), dir.path(), format).await;
         let mut client = Client::connect(&proxy).await;
         client.send(&get_request("gzip")).await;
         let encoded_len = StreamedResponse::read_complete(&mut client).await.encoded.len();
@@ -403,6 +420,9 @@ async fn logs_encoding_and_compressed_size() {
                 after.is_some_and(|rest| rest.starts_with(&bytes.to_string()))
             })
         };
-        assert!(logs_size(first, encoded_len) && logs_size(second, 3000), "{encoded_len} bytes: {text}");
+        assert!(
+            logs_size(first, encoded_len) && logs_size(second, 3000),
+            "{encoded_len} bytes: {text}"
+        );
     }
 }

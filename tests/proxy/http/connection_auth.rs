@@ -11,7 +11,7 @@ use tidegate::net::tls::Trust;
 use tidegate::upstream::BackendProtocol;
 
 use super::*;
-use crate::support::tls::{TestCa, TLS13, originate_plan};
+use crate::support::tls::{TLS13, TestCa, originate_plan};
 use crate::support::wait_until;
 
 /// The authentication state of one backend connection.
@@ -56,7 +56,8 @@ impl NtlmBackend {
         serve: impl Fn(TcpStream) -> F + Send + 'static,
     ) -> NtlmBackend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let backend = NtlmBackend { address: listener.local_addr().unwrap(), open_count: Arc::default() };
+        let backend =
+            NtlmBackend { address: listener.local_addr().unwrap(), open_count: Arc::default() };
         let open_count = Arc::clone(&backend.open_count);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -72,7 +73,8 @@ impl NtlmBackend {
     }
 
     async fn wait_for_open_connections(&self, count: usize) {
-        wait_until("the number of connections", || self.open_count.load(Ordering::SeqCst) == count).await;
+        wait_until("the number of connections", || self.open_count.load(Ordering::SeqCst) == count)
+            .await;
     }
 }
 
@@ -154,7 +156,8 @@ async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
 
 #[tokio::test]
 async fn logins_are_private_with_every_balancing_policy() {
-    let backends = [NtlmBackend::start().await, NtlmBackend::start().await, NtlmBackend::start().await];
+    let backends =
+        [NtlmBackend::start().await, NtlmBackend::start().await, NtlmBackend::start().await];
     for (policy, scheme) in [
         (Policy::WeightedRoundRobin, "NTLM"),
         (Policy::LeastConnections, "ntlm"),
@@ -220,7 +223,10 @@ async fn unchallenged_credentials_make_connection_private() {
 
 #[tokio::test]
 async fn logins_are_private_on_http2_backends() {
-    let backends = [NtlmBackend::with_handler(serve_http2).await, NtlmBackend::with_handler(serve_http2).await];
+    let backends = [
+        NtlmBackend::with_handler(serve_http2).await,
+        NtlmBackend::with_handler(serve_http2).await,
+    ];
     let mut plan = http_plan(&backends.each_ref().map(|backend| backend.address));
     plan.pool.protocol = BackendProtocol::Http2;
     assert_logins_are_private(plan, "NTLM").await;
@@ -326,7 +332,9 @@ async fn retries_neither_share_nor_lose_a_login() {
     assert_eq!(get(&mut alice, "").await, "mailbox of alice");
     // Each attempt authenticates a connection, and the responses of all but the last are discarded.
     let mut client = Client::connect(&proxy).await;
-    client.request("GET /busy HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    client
+        .request("GET /busy HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n")
+        .await;
     assert_new_clients_are_anonymous(&proxy).await;
 }
 
@@ -366,7 +374,9 @@ async fn auth_service_login_admits_only_its_client() {
     let backend = Backend::with_handler(|_| ok("mailbox of alice")).await;
     let mut forward = auth::forward_plan(a.address);
     forward.pool.backends.push(b.address.into());
-    let proxy = Proxy::start(auth::protected_plan(&[backend.address], auth::forward_auth_plan(forward))).await;
+    let proxy =
+        Proxy::start(auth::protected_plan(&[backend.address], auth::forward_auth_plan(forward)))
+            .await;
     let mut alice = log_in(&proxy, "NTLM", "alice").await;
     assert_new_clients_are_anonymous(&proxy).await;
     for _ in 0..4 {
@@ -438,7 +448,9 @@ async fn expired_connection_closes_while_client_uses_other_backend() {
     let a = NtlmBackend::start().await;
     let proxy = Proxy::start(http_plan(&[a.address])).await;
     let mut client = Client::connect(&proxy).await;
-    client.request("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n").await;
+    client
+        .request("GET /brief HTTP/1.1\r\nHost: a\r\nAuthorization: Negotiate ticket\r\n\r\n")
+        .await;
     a.wait_for_open_connections(1).await;
     // Without a challenge from the second backend, the later requests are not private.
     let other = Backend::with_handler(|_| ok("public")).await;

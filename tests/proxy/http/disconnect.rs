@@ -44,7 +44,8 @@ async fn pipelined_request_is_dropped_after_client_reset() {
         }
         proxy.wait_for_outcome("client_gone", 1).await;
         let mut rest = Vec::new();
-        let _ = timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut rest)).await.expect("no end in time");
+        let _ =
+            timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut rest)).await.expect("no end in time");
         assert_eq!(String::from_utf8_lossy(&rest), "", "{same_write} {backend_responds}");
     }
 }

@@ -193,7 +193,8 @@ async fn bodyless_responses_keep_connection_usable() {
     let tls_proxy = Proxy::start(RulePlan { tls, ..plan.clone() }).await;
     let plain = Proxy::start(plan).await;
     assert_bodyless_responses(Client::connect(&plain).await).await;
-    assert_bodyless_responses(Client(tls::connect(&config, tls_proxy.address, "a").await.unwrap())).await;
+    assert_bodyless_responses(Client(tls::connect(&config, tls_proxy.address, "a").await.unwrap()))
+        .await;
     assert_eq!(backend.connections(), 2);
 }
 

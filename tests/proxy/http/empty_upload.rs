@@ -9,7 +9,8 @@ const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
 #[tokio::test]
 async fn client_gets_one_100_and_backend_gets_expect_header() {
     for interim in ["", CONTINUE] {
-        let backend = Backend::with_handler(move |request| format!("{interim}{}", ok(request))).await;
+        let backend =
+            Backend::with_handler(move |request| format!("{interim}{}", ok(request))).await;
         let proxy = Proxy::start(http_plan(&[backend.address])).await;
         let mut client = Client::connect(&proxy).await;
         for _ in 0..2 {

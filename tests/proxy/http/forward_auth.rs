@@ -14,7 +14,8 @@ use super::*;
 async fn capture_subrequest(request: &str, is_trusted: bool) -> String {
     let auth_service = ManualBackend::new().await;
     let backend_headers = vec!["Remote-User".to_owned(), "X-Tenant".to_owned()];
-    let auth = forward_auth_plan(ForwardPlan { backend_headers, ..forward_plan(auth_service.address) });
+    let auth =
+        forward_auth_plan(ForwardPlan { backend_headers, ..forward_plan(auth_service.address) });
     let mut plan = protected_plan(&[auth_service.address], auth);
     let http = plan.http.as_mut().unwrap();
     http.options.reserved_headers = Arc::new(vec!["Remote-User".into(), "X-Tenant".into()]);
@@ -29,7 +30,9 @@ async fn capture_subrequest(request: &str, is_trusted: bool) -> String {
 async fn auth_service_receives_credentials_and_signed_headers() {
     let forwarded = "Proxy-Authorization: Basic YTpi\r\nDate: Tue, 01 Jan 2030 00:00:00 GMT\r\n\
                   Via: 1.1 front\r\nRange: bytes=0-1\r\nIf-Match: \"a\"\r\nX-Tenant: b\r\n";
-    let received = capture_subrequest(&get_request("/", &format!("{forwarded}Remote-User: root\r\n")), false).await;
+    let received =
+        capture_subrequest(&get_request("/", &format!("{forwarded}Remote-User: root\r\n")), false)
+            .await;
     assert!(received.contains(forwarded) && !received.contains("root"), "{received}");
 }
 
@@ -63,10 +66,15 @@ async fn conditional_headers_do_not_cause_auth_denial() {
         format!("HTTP/1.1 {status} x\r\nContent-Length: 0\r\n\r\n")
     })
     .await;
-    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let proxy = Proxy::start(protected_plan(
+        &[backend.address],
+        forward_auth_plan(forward_plan(auth_service.address)),
+    ))
+    .await;
     let mut client = Client::connect(&proxy).await;
     for condition in ["If-None-Match: *\r\n", "Range: bytes=9-\r\n"] {
-        let response = client.request(&get_request("/", &format!("Cookie: good\r\n{condition}"))).await;
+        let response =
+            client.request(&get_request("/", &format!("Cookie: good\r\n{condition}"))).await;
         assert!(
             response.starts_with("HTTP/1.1 200 ") && response.contains(condition),
             "{response}"
@@ -78,7 +86,11 @@ async fn conditional_headers_do_not_cause_auth_denial() {
 #[tokio::test]
 async fn backend_receives_path_that_auth_service_allowed() {
     let (backend, auth_service) = (Backend::echo().await, Backend::echo().await);
-    let proxy = Proxy::start(protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)))).await;
+    let proxy = Proxy::start(protected_plan(
+        &[backend.address],
+        forward_auth_plan(forward_plan(auth_service.address)),
+    ))
+    .await;
     let mut client = Client::connect(&proxy).await;
     for (path, received) in [("/admin/%2e./public", "/public"), ("/a//%62;c", "/a//%62;c")] {
         let response = client.request(&get_request(path, "")).await;
@@ -100,7 +112,8 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
     let options = HttpOptions { auth, ..Default::default() };
     let route = |path: &str| RoutePlan { options: options.clone(), ..open_route(path, &broken) };
     let (body, content_type) = ("fixed".to_owned(), "text/plain".to_owned());
-    let short_timeout = HttpOptions { first_byte_timeout: Duration::from_millis(20), ..options.clone() };
+    let short_timeout =
+        HttpOptions { first_byte_timeout: Duration::from_millis(20), ..options.clone() };
     let routes = vec![
         RoutePlan {
             action: RouteAction::Redirect { to: "/".into(), status: 302 },
@@ -126,7 +139,8 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
         assert_eq!(response.head.headers().get_all("set-cookie").iter().count(), 2, "{status}");
     }
     for path in ["/503", "/denied"] {
-        let response = http1.request(&get_request(path, "Content-Type: application/grpc\r\n")).await;
+        let response =
+            http1.request(&get_request(path, "Content-Type: application/grpc\r\n")).await;
         assert!(response.contains("grpc-status: ") && response.contains(COOKIES), "{response}");
     }
 }
@@ -134,7 +148,8 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
 #[tokio::test]
 async fn backend_receives_no_unevaluated_host_or_path() {
     let (backend, auth_service) = (Backend::echo().await, Backend::echo().await);
-    let mut plan = protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
+    let mut plan =
+        protected_plan(&[backend.address], forward_auth_plan(forward_plan(auth_service.address)));
     let http = plan.http.as_mut().unwrap();
     http.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
     http.routes = vec![open_route("/open", &backend)];

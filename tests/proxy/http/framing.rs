@@ -4,7 +4,9 @@ use rustls::ClientConfig;
 use tidegate::net::tls::Trust;
 
 use super::*;
-use crate::support::tls::{TestCa, TLS13, originate_plan, connect_over, terminate_plan, terminating_tls};
+use crate::support::tls::{
+    TLS13, TestCa, connect_over, originate_plan, terminate_plan, terminating_tls,
+};
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n";
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\n";
@@ -196,7 +198,8 @@ async fn assert_rejected(backend: &Backend, requests: &[(u16, String)]) {
             // request.
             if !responses.starts_with(&expected) || responses.matches("HTTP/1.1 ").count() != 1 {
                 let abbreviate = |text: &str| text.chars().take(120).collect::<String>();
-                let (kind, request, responses) = (frontend.label(), abbreviate(request), abbreviate(&responses));
+                let (kind, request, responses) =
+                    (frontend.label(), abbreviate(request), abbreviate(&responses));
                 failures.push(format!("{status} {kind} for {request:?}: {responses:?}"));
             }
         }
@@ -309,8 +312,7 @@ const INVALID_RESPONSES: &[&str] = &[
 ];
 
 #[tokio::test]
-async fn ambiguous_response_returns_502_and_closes_backend_connection()
-{
+async fn ambiguous_response_returns_502_and_closes_backend_connection() {
     let handler = |request: &str| {
         let index = request.split(['/', ' ']).nth(2).unwrap();
         match index.parse::<usize>() {
@@ -336,7 +338,8 @@ async fn ambiguous_response_returns_502_and_closes_backend_connection()
         for index in 0..=INVALID_RESPONSES.len() {
             let invalid = INVALID_RESPONSES.get(index);
             let before = backend.connections();
-            let response = client.request(&format!("GET /{index} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+            let response =
+                client.request(&format!("GET /{index} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
             assert!(response.starts_with("HTTP/1.1 502 "), "{invalid:?} {uses_tls}: {response}");
             let response = client.request("GET /fine HTTP/1.1\r\nHost: a\r\n\r\n").await;
             assert!(response.ends_with("fine"), "{invalid:?} {uses_tls}: {response}");

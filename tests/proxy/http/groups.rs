@@ -37,7 +37,8 @@ pub(super) fn split_route(groups: &[(u32, SocketAddr)]) -> RoutePlan {
 #[tokio::test]
 async fn unhealthy_group_share_goes_to_other_groups() {
     let closed = ManualBackend::new().await.address;
-    let (a, b) = (Backend::with_handler(|_| ok("a")).await, Backend::with_handler(|_| ok("b")).await);
+    let (a, b) =
+        (Backend::with_handler(|_| ok("a")).await, Backend::with_handler(|_| ok("b")).await);
     let mut plan = http_plan(&[]);
     let groups = [(80, closed), (10, a.address), (10, b.address)];
     plan.http.as_mut().unwrap().routes = vec![split_route(&groups)];

@@ -132,7 +132,10 @@ fn respond_with(respond: &mut SendResponse<Bytes>, body: &'static str) {
 }
 
 /// Sends `data` as the window of its receiver allows.
-async fn send_with_flow_control(stream: &mut SendStream<Bytes>, mut data: Bytes) -> Result<(), h2::Error> {
+async fn send_with_flow_control(
+    stream: &mut SendStream<Bytes>,
+    mut data: Bytes,
+) -> Result<(), h2::Error> {
     while !data.is_empty() {
         stream.reserve_capacity(data.len());
         while stream.capacity() == 0 {

@@ -6,7 +6,7 @@ use tidegate::proxy::http_plan::{HeaderEdits, HttpOptions, RoutePlan};
 
 use super::auth::{VALID_AUTH, basic_auth, forward_auth_plan, forward_plan, get_request};
 use super::http2::H2Client;
-use super::route_bypass::{restricted_route, limit_first_route, open_route};
+use super::route_bypass::{limit_first_route, open_route, restricted_route};
 use super::*;
 
 async fn start_proxy(routes: Vec<RoutePlan>, default: SocketAddr, is_trusted: bool) -> Proxy {
@@ -30,7 +30,8 @@ fn staff_route(backend: &Backend) -> RoutePlan {
 #[tokio::test]
 async fn forwarded_header_variants_are_ignored_and_dropped() {
     let backend = Backend::echo().await;
-    let proxy = start_proxy(vec![restricted_route("/office", &backend)], backend.address, true).await;
+    let proxy =
+        start_proxy(vec![restricted_route("/office", &backend)], backend.address, true).await;
     let mut client = Client::connect(&proxy).await;
     for separator in ["_", ".", "~"] {
         let forged = "X-Forwarded-For: 10.1.1.1\r\nX-Forwarded-Proto: https\r\n\
@@ -39,7 +40,8 @@ async fn forwarded_header_variants_are_ignored_and_dropped() {
         let headers = format!("X-Forwarded-For: 203.0.113.9\r\n{}", forged.replace('-', separator));
         let response = client.request(&get_request("/office", &headers)).await;
         assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
-        let response = client.request(&get_request("/", &format!("{headers}My{separator}Own: 1\r\n"))).await;
+        let response =
+            client.request(&get_request("/", &format!("{headers}My{separator}Own: 1\r\n"))).await;
         assert!(response.contains("X-Forwarded-For: 203.0.113.9, 127.0.0.1\r\n"), "{response}");
         assert!(response.contains(&format!("My{separator}Own: 1\r\n")), "{response}");
         for forged in ["10.1.1.1", "https", "forged"] {
@@ -65,8 +67,10 @@ async fn only_trusted_proxy_may_send_client_cert_header() {
 async fn identity_header_is_reserved_on_all_routes() {
     let backend = Backend::echo().await;
     let auth_service = Backend::echo().await;
-    let plan = ForwardPlan { user_header: Some("X-Who".into()), ..forward_plan(auth_service.address) };
-    let options = HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
+    let plan =
+        ForwardPlan { user_header: Some("X-Who".into()), ..forward_plan(auth_service.address) };
+    let options =
+        HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
     let sso = RoutePlan { options, ..open_route("/sso", &backend) };
     let routes = vec![staff_route(&backend), sso, open_route("/open", &backend)];
     let proxy = start_proxy(routes, backend.address, false).await;
@@ -89,7 +93,9 @@ async fn connection_header_removes_no_trusted_header() {
          Connection: X-Login, X-Forwarded-For, Client-Cert, Authorization\r\n"
     );
     let response = Client::connect(&proxy).await.request(&get_request("/staff", &headers)).await;
-    for expected in ["X-Login: alice", "X-Forwarded-For: 203.0.113.9, ", "Client-Cert: :AA==:", VALID_AUTH] {
+    for expected in
+        ["X-Login: alice", "X-Forwarded-For: 203.0.113.9, ", "Client-Cert: :AA==:", VALID_AUTH]
+    {
         assert!(response.contains(expected), "no {expected} in {response}");
     }
 }
@@ -110,7 +116,8 @@ async fn trailers_carry_no_identity() {
     assert_eq!(first.read_head().await, "1\r\na\r\n0\r\nx-sum: 1\r\n\r\n");
 
     let mut http2 = H2Client::connect(&proxy).await;
-    let (_response, mut body) = http2.start_request(Request::post("http://a/").body(()).unwrap()).await;
+    let (_response, mut body) =
+        http2.start_request(Request::post("http://a/").body(()).unwrap()).await;
     body.send_data("a".into(), false).unwrap();
     let mut second = backend.accept().await;
     second.read_head().await;
@@ -121,12 +128,15 @@ async fn trailers_carry_no_identity() {
 
 #[tokio::test]
 async fn route_does_not_match_client_supplied_identity_header() {
-    let (backend, special) = (Backend::echo().await, Backend::with_handler(|_| ok("special")).await);
+    let (backend, special) =
+        (Backend::echo().await, Backend::with_handler(|_| ok("special")).await);
     for is_trusted in [false, true] {
         let mut route = open_route("/", &special);
         route.matches.headers = vec![("x-login".into(), vec!["root".into()])];
-        let proxy = start_proxy(vec![route, staff_route(&backend)], backend.address, is_trusted).await;
-        let response = Client::connect(&proxy).await.request(&get_request("/", "X-Login: root\r\n")).await;
+        let proxy =
+            start_proxy(vec![route, staff_route(&backend)], backend.address, is_trusted).await;
+        let response =
+            Client::connect(&proxy).await.request(&get_request("/", "X-Login: root\r\n")).await;
         assert_eq!(response.ends_with("special"), is_trusted, "{response}");
     }
 }
@@ -140,11 +150,20 @@ async fn client_cannot_choose_rate_limit_bucket() {
         ("x-api-key", "X-Api-Key: a", "X_Api_Key: a", "429"),
         ("x-api-key", "X-Api-Key: a", "X-Api-Key: b", "200"),
     ] {
-        let proxy = start_proxy(vec![open_route("/", &backend), staff_route(&backend)], backend.address, false).await;
+        let proxy = start_proxy(
+            vec![open_route("/", &backend), staff_route(&backend)],
+            backend.address,
+            false,
+        )
+        .await;
         limit_first_route(&proxy, Some(key));
         let mut client = Client::connect(&proxy).await;
         assert_eq!(&client.request(&get_request("/", &format!("{first}\r\n"))).await[9..12], "200");
-        assert_eq!(&client.request(&get_request("/", &format!("{second}\r\n"))).await[9..12], status, "{key}");
+        assert_eq!(
+            &client.request(&get_request("/", &format!("{second}\r\n"))).await[9..12],
+            status,
+            "{key}"
+        );
     }
 }
 
@@ -189,14 +208,17 @@ async fn route_does_not_reserve_headers_that_other_routes_need() {
 
 #[tokio::test]
 async fn route_does_not_match_client_supplied_privilege_header() {
-    let (backend, special) = (Backend::echo().await, Backend::with_handler(|_| ok("special")).await);
+    let (backend, special) =
+        (Backend::echo().await, Backend::with_handler(|_| ok("special")).await);
     let backend_headers = vec!["X-Is-Admin".to_owned()];
     let plan = ForwardPlan { backend_headers, ..forward_plan(backend.address) };
-    let options = HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
+    let options =
+        HttpOptions { auth: Some(Arc::new(forward_auth_plan(plan))), ..Default::default() };
     let mut route = open_route("/", &special);
     route.matches.headers = vec![("x-is-admin".into(), vec!["1".into()])];
     let routes = vec![route, RoutePlan { options, ..open_route("/sso", &backend) }];
     let proxy = start_proxy(routes, backend.address, false).await;
-    let response = Client::connect(&proxy).await.request(&get_request("/", "X-Is-Admin: 1\r\n")).await;
+    let response =
+        Client::connect(&proxy).await.request(&get_request("/", "X-Is-Admin: 1\r\n")).await;
     assert!(response.starts_with("HTTP/1.1 200 ") && !response.ends_with("special"), "{response}");
 }

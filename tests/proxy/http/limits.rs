@@ -49,7 +49,13 @@ async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: boo
     let mut with_limit = http_plan(&[]);
     set_rate_limit(&mut with_limit, 0.1, 2.0, action);
     let limit = with_limit.rate_limit.unwrap();
-    let limit = RequestLimitPlan { name: "all".into(), limit, header: None, per_user: false, advertise_quota: advertise };
+    let limit = RequestLimitPlan {
+        name: "all".into(),
+        limit,
+        header: None,
+        per_user: false,
+        advertise_quota: advertise,
+    };
     let limit = Arc::new(RequestLimit::new(limit, (1, 2), Instant::now(), |_| {}));
     let snapshot = proxy.snapshot.current();
     let rule = &snapshot.rules[0];

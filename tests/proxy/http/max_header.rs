@@ -49,7 +49,11 @@ async fn response_header_limit_is_raised_but_never_lowered() {
         let backend = Backend::with_handler(move |_| padded_response(size)).await;
         for protocol in PROTOCOLS {
             let proxies = start_chain(backend.address, protocol, max_header).await;
-            assert_eq!(response_status(&proxies[0], GET).await, expected, "{max_header} KiB, {protocol:?}");
+            assert_eq!(
+                response_status(&proxies[0], GET).await,
+                expected,
+                "{max_header} KiB, {protocol:?}"
+            );
         }
     }
 }
@@ -114,7 +118,10 @@ async fn auth_response_limit_is_raised_but_never_lowered() {
     let backend = Backend::with_handler(|_| ok("")).await;
     for (max_header, size, expected) in [(44, 40, 200), (32, 40, 503), (2, 30, 200)] {
         let service = Backend::with_handler(move |_| padded_response(size)).await;
-        let plan = auth::protected_plan(&[backend.address], auth::forward_auth_plan(auth::forward_plan(service.address)));
+        let plan = auth::protected_plan(
+            &[backend.address],
+            auth::forward_auth_plan(auth::forward_plan(service.address)),
+        );
         let proxy = Proxy::start(with_max_header(plan, max_header)).await;
         assert_eq!(response_status(&proxy, GET).await, expected, "{max_header} KiB");
     }

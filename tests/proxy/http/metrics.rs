@@ -8,7 +8,11 @@ use tidegate::proxy::{AccessLog, AccessLogFormat, AccessLogOutput, AccessLogPlan
 use super::*;
 use crate::support::wait_until;
 
-pub(super) async fn start_with_access_log(plan: RulePlan, dir: &Path, format: AccessLogFormat) -> Proxy {
+pub(super) async fn start_with_access_log(
+    plan: RulePlan,
+    dir: &Path,
+    format: AccessLogFormat,
+) -> Proxy {
     let output = AccessLogOutput::File(dir.join("access.log"));
     let log = AccessLog::open(&AccessLogPlan { output, format }).unwrap();
     Proxy::with_options(plan, TcpOptions::default(), Some(log)).await
@@ -29,11 +33,15 @@ async fn logs_and_counts_each_request_once() {
         false => ok("hello"),
     })
     .await;
-    let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json).await;
+    let proxy =
+        start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json)
+            .await;
     let mut client = Client::connect(&proxy).await;
     let headers = "Host: a.example\r\nUser-Agent: curl\r\nReferer: /from\r\n";
     client.request(&format!("GET /a?b=c HTTP/1.1\r\n{headers}\r\n")).await;
-    client.request(&format!("POST /missing HTTP/1.1\r\n{headers}Content-Length: 3\r\n\r\nabc")).await;
+    client
+        .request(&format!("POST /missing HTTP/1.1\r\n{headers}Content-Length: 3\r\n\r\nabc"))
+        .await;
     client.request("GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n").await;
     assert!(client.closes_cleanly().await);
     assert_eq!(default_route_counts(&proxy).by_class, [0, 1, 0, 1, 0]);
@@ -60,7 +68,10 @@ async fn logs_and_counts_each_request_once() {
         log_fields(1, &names),
         json(r#"["POST", "a.example", "/missing", 404, "ok", "curl", "/from"]"#)
     );
-    assert_eq!(log_fields(2, &names), json(r#"["GET", "a", "/", 400, "host_repeated", null, null]"#));
+    assert_eq!(
+        log_fields(2, &names),
+        json(r#"["GET", "a", "/", 400, "host_repeated", null, null]"#)
+    );
     assert_eq!(log_fields(0, &["bytes_up", "bytes_down"]), json("[0, 5]"));
     assert_eq!(log_fields(1, &["bytes_up", "bytes_down"]), json("[3, 0]"));
     assert_eq!(lines[0]["backend"], backend.address.to_string());
@@ -100,7 +111,9 @@ async fn rejected_request_is_logged_as_far_as_parsed() {
 async fn abandoned_request_is_logged_as_499() {
     let dir = tempfile::tempdir().unwrap();
     let backend = ManualBackend::new().await;
-    let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json).await;
+    let proxy =
+        start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json)
+            .await;
     let mut client = Client::connect(&proxy).await;
     client.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let mut upstream = backend.accept().await;
@@ -120,7 +133,9 @@ async fn abandoned_request_is_logged_as_499() {
 async fn combined_format_escapes_quotes_and_backslashes() {
     let dir = tempfile::tempdir().unwrap();
     let backend = Backend::with_handler(|_| ok("hello")).await;
-    let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Combined).await;
+    let proxy =
+        start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Combined)
+            .await;
     let mut client = Client::connect(&proxy).await;
     client.request("GET /\"a HTTP/1.1\r\nHost: a\r\nUser-Agent: x\" \"y\\\r\n\r\n").await;
     client.request("GET /old HTTP/1.0\r\n\r\n").await;
@@ -159,7 +174,10 @@ async fn special_characters_in_target_are_escaped_in_log() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), format).await;
-        Client::connect(&proxy).await.request(&format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+        Client::connect(&proxy)
+            .await
+            .request(&format!("GET {target} HTTP/1.1\r\nHost: a\r\n\r\n"))
+            .await;
         drop(proxy);
         let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();
         assert!(text.contains(expected), "{text}");
@@ -190,7 +208,9 @@ async fn every_log_format_includes_http_version() {
 async fn aborted_request_logs_bytes_transferred() {
     let dir = tempfile::tempdir().unwrap();
     let backend = ManualBackend::new().await;
-    let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json).await;
+    let proxy =
+        start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json)
+            .await;
     let mut client = Client::connect(&proxy).await;
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nabc").await;
     let mut upstream = backend.accept().await;
@@ -242,7 +262,9 @@ async fn truncated_response_has_same_reason_in_log_and_metrics() {
         "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 9\r\n\r\nhalf".to_owned()
     })
     .await;
-    let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json).await;
+    let proxy =
+        start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json)
+            .await;
     let mut client = Client::connect(&proxy).await;
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(client.read_to_close().await.ends_with("half"));
@@ -261,7 +283,9 @@ async fn byte_counts_exclude_framing() {
     for framed in [chunked, "Content-Length: 5\r\n\r\nhello", "Connection: close\r\n\r\nhello"] {
         let backend = Backend::with_handler(move |_| format!("HTTP/1.1 200 OK\r\n{framed}")).await;
         let dir = tempfile::tempdir().unwrap();
-        let proxy = start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json).await;
+        let proxy =
+            start_with_access_log(http_plan(&[backend.address]), dir.path(), AccessLogFormat::Json)
+                .await;
         http2::H2Client::connect(&proxy).await.get("http://a/").await;
         for version in ["1.0", "1.1"] {
             let mut client = Client::connect(&proxy).await;

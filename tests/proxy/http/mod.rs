@@ -17,14 +17,14 @@ use crate::support::proxy::{Proxy, plan};
 mod auth;
 mod balancing;
 mod bodies;
-mod circuit_breaker;
 mod chain;
-mod reload;
+mod circuit_breaker;
 mod compression;
 mod connection_auth;
-mod metrics;
+mod disconnect;
 mod early_responses;
 mod empty_upload;
+mod error_pages;
 mod forward_auth;
 mod framing;
 mod groups;
@@ -33,17 +33,17 @@ mod h2_backends;
 mod headers;
 mod http2;
 mod identity;
-mod disconnect;
 mod limits;
 mod max_header;
-mod error_pages;
+mod metrics;
+mod queuing;
+mod reload;
 mod requests;
 mod retries;
 mod reuse;
 mod route_bypass;
 mod sticky;
 mod timeouts;
-mod queuing;
 
 /// A backend that reads complete requests and responds with the result of a handler.
 pub(crate) struct Backend {
@@ -120,7 +120,8 @@ impl ManualBackend {
     /// Accepts the next connection from the proxy. It is wrapped in `Client` to reuse its read
     /// methods.
     pub(crate) async fn accept(&self) -> Client {
-        let accepted = timeout(TEST_TIMEOUT, self.listener.accept()).await.expect("no connection in time");
+        let accepted =
+            timeout(TEST_TIMEOUT, self.listener.accept()).await.expect("no connection in time");
         Client(accepted.unwrap().0)
     }
 }
@@ -201,7 +202,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Reads until the connection closes, which must happen cleanly.
     pub(crate) async fn read_to_close(&mut self) -> String {
         let mut rest = Vec::new();
-        let read = timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest)).await.expect("the connection did not close");
+        let read = timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest))
+            .await
+            .expect("the connection did not close");
         let rest = String::from_utf8_lossy(&rest).into_owned();
         assert!(read.is_ok(), "{read:?} after{rest:?}");
         rest
@@ -209,7 +212,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
 
     /// Reads the next response, including its body.
     pub(crate) async fn read_response(&mut self) -> String {
-        let read = timeout(TEST_TIMEOUT, read_message(&mut self.0)).await.expect("no response in time");
+        let read =
+            timeout(TEST_TIMEOUT, read_message(&mut self.0)).await.expect("no response in time");
         read.expect("closed without a response")
     }
 
@@ -222,7 +226,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     /// Returns whether the connection closes cleanly with no further data.
     pub(crate) async fn closes_cleanly(&mut self) -> bool {
         let mut rest = Vec::new();
-        timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest)).await.expect("the connection did not close").is_ok()
+        timeout(TEST_TIMEOUT, self.0.read_to_end(&mut rest))
+            .await
+            .expect("the connection did not close")
+            .is_ok()
             && rest.is_empty()
     }
 }

@@ -68,7 +68,8 @@ async fn queue_is_fifo_and_overflow_gets_retry_after() {
         let mut first = Client::connect(&proxy).await;
         first.send(GET).await;
         let mut upstream = accept_request(&backend).await;
-        let (mut second, mut third) = (enqueue_request(&proxy).await, enqueue_request(&proxy).await);
+        let (mut second, mut third) =
+            (enqueue_request(&proxy).await, enqueue_request(&proxy).await);
         let rejected = Client::connect(&proxy).await.request(GET).await;
         assert!(rejected.starts_with("HTTP/1.1 503 "), "{rejected}");
         assert!(rejected.contains("\r\nRetry-After: 1\r\n"), "{rejected}");
@@ -93,7 +94,8 @@ async fn disconnected_client_leaves_queue() {
         let mut first = Client::connect(&proxy).await;
         first.send(GET).await;
         let mut upstream = accept_request(&backend).await;
-        let (leaving_client, mut staying_client) = (enqueue_request(&proxy).await, enqueue_request(&proxy).await);
+        let (leaving_client, mut staying_client) =
+            (enqueue_request(&proxy).await, enqueue_request(&proxy).await);
         // A half-close right after the request would mean that the client still wants the response.
         tokio::time::sleep(Duration::from_millis(200)).await;
         drop(leaving_client);
@@ -102,7 +104,10 @@ async fn disconnected_client_leaves_queue() {
         upstream.send(&ok("a")).await;
         first.read_response().await;
         accept_request(&backend).await.send(&ok("b")).await;
-        assert!(staying_client.read_response().await.ends_with('b'), "the slot went to a disconnected client");
+        assert!(
+            staying_client.read_response().await.ends_with('b'),
+            "the slot went to a disconnected client"
+        );
     }
 }
 

@@ -33,7 +33,10 @@ async fn replacing_rule_closes_its_client_connections() {
     proxy.replace_rule(http_plan(&[two.address])).await;
     busy.send(GET).await;
     let last_response = busy.read_to_close().await;
-    assert!(last_response.contains("\r\nConnection: close\r\n") && last_response.ends_with("two"), "{last_response}");
+    assert!(
+        last_response.contains("\r\nConnection: close\r\n") && last_response.ends_with("two"),
+        "{last_response}"
+    );
     assert!(idle.closes_cleanly().await);
     assert!(Client::connect(&proxy).await.request(GET).await.ends_with("two"));
 }

@@ -1,7 +1,7 @@
 //! Request handling: keep-alive, pipelining, forwarding headers and local responses.
 use tidegate::proxy::http_plan::{Group, HttpOptions, RouteAction, RouteMatch, RoutePlan};
 
-use crate::support::tls::{TestCa, TLS12, TLS13, connect_over, terminate_plan, terminating_tls};
+use crate::support::tls::{TLS12, TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 
 use super::limits::fixed_route;
 use super::*;
@@ -12,7 +12,8 @@ async fn sequential_requests_reuse_backend_connection() {
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = Client::connect(&proxy).await;
     for path in ["/one", "/two?a=b", "/three"] {
-        let response = client.request(&format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n\r\n")).await;
+        let response =
+            client.request(&format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n\r\n")).await;
         assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
         assert!(
             response.contains(&format!("GET {path} HTTP/1.1\r\nHost: a.example\r\n")),
@@ -189,7 +190,10 @@ async fn ignores_requests_after_connection_close() {
     let last = "GET /last HTTP/1.1\r\nHost: a\r\nConnection: x, CLOSE\r\n\r\n";
     client.send(&[last, "GET /more HTTP/1.1\r\nHost: a\r\n\r\n"].concat()).await;
     let responses = client.read_to_close().await;
-    assert!(responses.contains("GET /last ") && responses.contains("Connection: close"), "{responses}");
+    assert!(
+        responses.contains("GET /last ") && responses.contains("Connection: close"),
+        "{responses}"
+    );
     assert!(!responses.contains("/more"), "{responses}");
 }
 
@@ -295,7 +299,10 @@ async fn max_forwards_zero_gets_local_response() {
     let mut client = Client::connect(&proxy).await;
     client.send("OPTIONS * HTTP/1.1\r\nHost: a\r\nMax-Forwards: 0\r\n\r\n").await;
     let local_response = client.read_head().await;
-    assert!(local_response.starts_with("HTTP/1.1 204 ") && local_response.contains("\r\nAllow: GET, "), "{local_response}");
+    assert!(
+        local_response.starts_with("HTTP/1.1 204 ") && local_response.contains("\r\nAllow: GET, "),
+        "{local_response}"
+    );
     assert_eq!(backend.connections(), 0);
     let response = client.request("OPTIONS * HTTP/1.1\r\nHost: a\r\nMax-Forwards: 1\r\n\r\n").await;
     assert!(response.contains("\r\nMax-Forwards: 0\r\n"), "{response}");
@@ -320,7 +327,9 @@ async fn plaintext_request_to_tls_port_returns_400() {
     let mut client = Client::connect(&proxy).await;
     let response = client.request("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{response}");
-    assert!(response.ends_with("\r\n\r\nThis port speaks HTTPS: begin the address with https://\n"));
+    assert!(
+        response.ends_with("\r\n\r\nThis port speaks HTTPS: begin the address with https://\n")
+    );
     assert!(client.closes_cleanly().await);
     proxy.wait_for_outcome("not_tls", 1).await;
     let mut other = Client::connect(&proxy).await;

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use tidegate::health::BreakerPlan;
-use tidegate::http::retry::{RetryableMethods, RetryPlan};
+use tidegate::http::retry::{RetryPlan, RetryableMethods};
 use tidegate::proxy::AccessLogFormat;
 use tidegate::upstream::BackendState;
 use tokio::net::TcpSocket;
 
-use super::bodies::{serve_streaming_echo, assert_streaming_echo};
+use super::bodies::{assert_streaming_echo, serve_streaming_echo};
 use super::metrics::start_with_access_log;
 use super::*;
 use crate::support::backend::{self, closed_address};
@@ -61,7 +61,8 @@ async fn retries_502_503_504_but_not_500_or_404() {
         assert!(response.starts_with(&format!("HTTP/1.1 {expected} ")), "{status}: {response}");
         assert_eq!(second.connections(), usize::from(retried), "{status}");
         // The retry is counted once its response has started.
-        wait_until("the retry is counted", || proxy.stats.retries()[0].1 == u64::from(retried)).await;
+        wait_until("the retry is counted", || proxy.stats.retries()[0].1 == u64::from(retried))
+            .await;
     }
 }
 
@@ -119,11 +120,17 @@ async fn retries_post_only_if_all_methods_are_enabled() {
     let backends = [first.address, second.address];
     let proxy = Proxy::start(retry_rule(&backends, with_defaults)).await;
     let response = Client::connect(&proxy).await.request(&post_request("body")).await;
-    assert!(response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("first"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("first"),
+        "{response}"
+    );
     assert_eq!(second.connections(), 0);
     let proxy = Proxy::start(retry_rule(&backends, with_all_methods)).await;
     let response = Client::connect(&proxy).await.request(&post_request("body")).await;
-    assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nbody"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n\r\nbody"),
+        "{response}"
+    );
 }
 
 /// The proxy knows that the backend did not read the request only if the close arrived first, which
@@ -145,7 +152,12 @@ async fn retries_post_sent_to_closed_connection() {
     let second = Backend::echo().await;
     let proxy = Proxy::start(retry_rule(&[address, second.address], with_defaults)).await;
     let retried = timeout(TEST_TIMEOUT, async {
-        while !Client::connect(&proxy).await.request(&post_request("body")).await.starts_with("HTTP/1.1 200 ") {}
+        while !Client::connect(&proxy)
+            .await
+            .request(&post_request("body"))
+            .await
+            .starts_with("HTTP/1.1 200 ")
+        {}
     });
     let retried = retried.await;
     stop.store(true, Ordering::Relaxed);
@@ -234,7 +246,8 @@ async fn large_body_is_not_retried_after_streaming_starts() {
 async fn per_try_timeout_retries_on_another_backend() {
     let (first, second) = (ManualBackend::new().await, Backend::echo().await);
     let with_short_timeout = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT_TIMEOUT;
-    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
+    let proxy =
+        Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
     let mut client = Client::connect(&proxy).await;
     client.send(GET).await;
     let mut upstream = first.accept().await;
@@ -277,7 +290,8 @@ async fn retries_single_backend_with_backoff_during_restart() {
         client.send(request).await;
         tokio::time::sleep(3 * SHORT_TIMEOUT).await;
         let listener = socket.listen(16).unwrap();
-        let mut upstream = Client(timeout(TEST_TIMEOUT, listener.accept()).await.unwrap().unwrap().0);
+        let mut upstream =
+            Client(timeout(TEST_TIMEOUT, listener.accept()).await.unwrap().unwrap().0);
         upstream.read_head().await;
         upstream.send(&ok("back")).await;
         assert!(client.read_response().await.ends_with("back"));
@@ -321,12 +335,18 @@ async fn retry_budget_limits_load_during_outage() {
     let started_at = Instant::now();
     for _ in 0..REQUESTS {
         let response = client.request(GET).await;
-        assert!(response.starts_with("HTTP/1.1 503 Failed") && response.ends_with("own"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 503 Failed") && response.ends_with("own"),
+            "{response}"
+        );
     }
     let retries = count.load(Ordering::SeqCst) - REQUESTS;
     println!("{retries} retries of {REQUESTS} requests in {:?}", started_at.elapsed());
     let max_retries = (REQUESTS / 5).max(30);
-    assert!((REQUESTS / 10..=max_retries).contains(&retries), "{retries} retries, {max_retries} are allowed");
+    assert!(
+        (REQUESTS / 10..=max_retries).contains(&retries),
+        "{retries} retries, {max_retries} are allowed"
+    );
     assert!(proxy.stats.retries()[2].1 > 0, "{:?}", proxy.stats.retries());
 }
 
@@ -357,7 +377,8 @@ async fn retries_upgrade_request() {
     })
     .await;
     let with_short_timeout = |plan: &mut RetryPlan| plan.per_try_timeout = SHORT_TIMEOUT;
-    let proxy = Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
+    let proxy =
+        Proxy::start(retry_rule(&[first.address, second.address], with_short_timeout)).await;
     let mut client = Client::connect(&proxy).await;
     client
         .send("GET /chat HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
@@ -385,7 +406,10 @@ async fn connection_with_incomplete_request_is_not_reused() {
     upstream.read_until(&half).await;
     drop(upstream);
     let response = client.read_to_close().await;
-    assert!(response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("busy"), "{response}");
+    assert!(
+        response.starts_with("HTTP/1.1 503 Failed\r\n") && response.ends_with("busy"),
+        "{response}"
+    );
     assert_eq!(busy.read_to_close().await, "", "the connection must close with no more data");
 }
 
@@ -419,7 +443,8 @@ async fn retry_skips_backends_that_refused_connection() {
     let healthy = Backend::echo().await;
     for attempts in [1, 3] {
         let dead = [closed_address().await, closed_address().await, closed_address().await];
-        let mut plan = retry_rule(&[&dead[..], &[healthy.address]].concat(), |plan| plan.attempts = 4);
+        let mut plan =
+            retry_rule(&[&dead[..], &[healthy.address]].concat(), |plan| plan.attempts = 4);
         plan.pool.connect_attempts = attempts;
         plan.pool.policy = tidegate::balance::Policy::LeastConnections;
         plan.pool.backends.iter_mut().for_each(|backend| backend.backup = false);

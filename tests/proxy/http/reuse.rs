@@ -112,9 +112,10 @@ async fn connection_with_unsolicited_data_is_not_reused() {
 
 #[tokio::test]
 async fn backend_connection_close_forces_new_connection() {
-    let backend =
-        Backend::with_handler(|request| ok(request).replacen("\r\n", "\r\nConnection: close\r\n", 1))
-            .await;
+    let backend = Backend::with_handler(|request| {
+        ok(request).replacen("\r\n", "\r\nConnection: close\r\n", 1)
+    })
+    .await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = Client::connect(&proxy).await;
     for request in [GET, "POST /again HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx", GET] {

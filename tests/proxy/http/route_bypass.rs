@@ -46,8 +46,13 @@ pub(super) fn limit_first_route(proxy: &Proxy, header: Option<&str>) {
     let mut with_limit = http_plan(&[]);
     set_rate_limit(&mut with_limit, 0.001, 1.0, Action::Reject);
     let (limit, header) = (with_limit.rate_limit.unwrap(), header.map(Into::into));
-    let limit =
-        RequestLimitPlan { name: "first".into(), limit, header, per_user: false, advertise_quota: false };
+    let limit = RequestLimitPlan {
+        name: "first".into(),
+        limit,
+        header,
+        per_user: false,
+        advertise_quota: false,
+    };
     let snapshot = proxy.snapshot.current();
     let rule = &snapshot.rules[0];
     let mut plan = rule.plan.http.clone().unwrap();
@@ -96,7 +101,11 @@ async fn assert_status(proxy: &Proxy, status: u16, requests: &[&str]) {
         }
         for target in [path.to_owned(), format!("http://{host}{path}")] {
             http1.send(&format!("{method} {target} HTTP/1.1\r\n{headers}\r\n")).await;
-            let response = if method == "HEAD" { http1.read_head().await } else { http1.read_response().await };
+            let response = if method == "HEAD" {
+                http1.read_head().await
+            } else {
+                http1.read_response().await
+            };
             assert_eq!(response[9..12], status.to_string(), "{text}: {response}");
         }
         let response = http2.request(request.body(()).unwrap()).await.unwrap();
@@ -144,7 +153,11 @@ async fn rejects_alternate_forms_of_protected_path() {
 #[tokio::test]
 async fn ordinary_paths_reach_the_backend_unchanged() {
     let backend = Backend::echo().await;
-    let routes = vec![restricted_route("/admin", &backend), open_route("/api", &backend), open_route("=/b", &backend)];
+    let routes = vec![
+        restricted_route("/admin", &backend),
+        open_route("/api", &backend),
+        open_route("=/b", &backend),
+    ];
     let proxy = start_proxy(routes, &[backend.address]).await;
     let mut client = Client::connect(&proxy).await;
     for path in [
@@ -211,7 +224,8 @@ async fn rejects_ambiguity_only_if_other_route_is_stricter() {
     let proxy = start_proxy(routes, &[backend.address]).await;
     assert_status(&proxy, 400, &["/staff;x", "/metrics;x"]).await;
     assert_status(&proxy, 200, &["/docs/", "/local;x", "/login;x"]).await;
-    let response = Client::connect(&proxy).await.request(&get_request("/staff/pay;x", VALID_AUTH)).await;
+    let response =
+        Client::connect(&proxy).await.request(&get_request("/staff/pay;x", VALID_AUTH)).await;
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     limit_first_route(&proxy, None);
     assert_status(&proxy, 400, &["/login;x", "/LOGIN"]).await;
@@ -296,14 +310,19 @@ async fn harmless_override_headers_are_not_ambiguous() {
         vec!["X-HTTP-Method-Override".into(), "X-Original-URL".into()];
     let mut delete = restricted_route("/items/all", &backend);
     delete.matches.methods = vec!["DELETE".into()];
-    let proxy = start_proxy(vec![removing, delete, restricted_route("/admin", &backend)], &[backend.address]).await;
+    let proxy = start_proxy(
+        vec![removing, delete, restricted_route("/admin", &backend)],
+        &[backend.address],
+    )
+    .await;
     let harmless = [
         "/items x-original-url:/admin",
         "POST /items/all x-http-method-override:DELETE",
         "/ x-original-url:/100%",
     ];
     assert_status(&proxy, 200, &harmless).await;
-    assert_status(&proxy, 400, &["/items x-rewrite-url:/admin", "/ x-original-url:/admin/100%"]).await;
+    assert_status(&proxy, 400, &["/items x-rewrite-url:/admin", "/ x-original-url:/admin/100%"])
+        .await;
 }
 
 #[tokio::test]
@@ -321,8 +340,11 @@ async fn other_realm_with_same_users_is_not_stricter() {
     if let AuthMethod::Basic { file, .. } = &mut other_users.by {
         Arc::make_mut(file).path = "board".into();
     }
-    let routes =
-        vec![with_auth("/a", basic_auth()), with_auth("/a/pay", same_users), with_auth("/a/board", other_users)];
+    let routes = vec![
+        with_auth("/a", basic_auth()),
+        with_auth("/a/pay", same_users),
+        with_auth("/a/board", other_users),
+    ];
     let proxy = start_proxy(routes, &[backend.address]).await;
     for (path, status) in [("/a/pay;x", "200"), ("/a/board;x", "400")] {
         let response = Client::connect(&proxy).await.request(&get_request(path, VALID_AUTH)).await;

@@ -36,8 +36,11 @@ impl Browser {
         let mut client = Client::connect(proxy).await;
         client.send(&format!("{head}{cookies}\r\n")).await;
         // A response to HEAD has no body, regardless of its headers.
-        let response =
-            if head.starts_with("HEAD") { client.read_head().await } else { client.read_response().await };
+        let response = if head.starts_with("HEAD") {
+            client.read_head().await
+        } else {
+            client.read_response().await
+        };
         for set in response.lines().filter_map(|line| line.strip_prefix("Set-Cookie: ")) {
             let (name, value) = set.split(';').next().unwrap().split_once('=').unwrap();
             self.0.insert(name.to_owned(), value.to_owned());
@@ -155,7 +158,11 @@ async fn cookie_is_set_on_backend_responses_except_503() {
         ("GET /%00 HTTP/1.1\r\nHost: a\r\n", false, false),
     ] {
         let response = Browser::default().request(&proxy, head).await;
-        assert_eq!(response.matches("\r\nSet-Cookie: tg-").count(), usize::from(sets_cookie), "{response}");
+        assert_eq!(
+            response.matches("\r\nSet-Cookie: tg-").count(),
+            usize::from(sets_cookie),
+            "{response}"
+        );
         assert_eq!(response.contains("\r\nCache-Control: private\r\n"), private, "{response}");
     }
 }
@@ -175,7 +182,12 @@ async fn cookie_is_secure_for_https_clients() {
 
 #[tokio::test]
 async fn routes_share_cookie_only_if_they_share_backends() {
-    let (a, b, c, d) = (named_backend("a").await, named_backend("b").await, named_backend("c").await, named_backend("d").await);
+    let (a, b, c, d) = (
+        named_backend("a").await,
+        named_backend("b").await,
+        named_backend("c").await,
+        named_backend("d").await,
+    );
     let (one, other) = ([a.address, b.address], [c.address, d.address]);
     let mut plan = sticky_plan(&one);
     let http = plan.http.as_mut().unwrap();
@@ -189,7 +201,11 @@ async fn routes_share_cookie_only_if_they_share_backends() {
         for _ in 0..3 {
             assert_eq!(backend_name(&browser.get(&proxy, "/other").await), second);
             assert_eq!(backend_name(&browser.get(&proxy, "/one").await), first);
-            assert_eq!(backend_name(&browser.get(&proxy, "/").await), first, "the default route has the same backends");
+            assert_eq!(
+                backend_name(&browser.get(&proxy, "/").await),
+                first,
+                "the default route has the same backends"
+            );
         }
         assert_eq!(browser.0.len(), 2, "{:?}", browser.0);
     }
@@ -257,8 +273,12 @@ async fn reordering_backends_keeps_clients_pinned() {
 
 #[tokio::test]
 async fn client_stays_on_canary_until_weight_is_zero() {
-    let (a, b, new, newer) =
-        (named_backend("a").await, named_backend("b").await, named_backend("new").await, named_backend("newer").await);
+    let (a, b, new, newer) = (
+        named_backend("a").await,
+        named_backend("b").await,
+        named_backend("new").await,
+        named_backend("newer").await,
+    );
     let old = [a.address, b.address];
     let plan_with = |groups: &[(u32, &[SocketAddr])]| {
         let mut plan = http_plan(&[]);
@@ -335,7 +355,12 @@ async fn response_with_cookie_is_private_despite_header_edits() {
 
 #[tokio::test]
 async fn pins_clients_by_address_or_header() {
-    let servers = [named_backend("a").await, named_backend("b").await, named_backend("c").await, named_backend("d").await];
+    let servers = [
+        named_backend("a").await,
+        named_backend("b").await,
+        named_backend("c").await,
+        named_backend("d").await,
+    ];
     let [a, b, c, d] = servers.each_ref().map(|server| server.address);
     let mut route = sticky_route("app", &[(1, &[a, b]), (1, &[c, d])]);
     let RouteAction::Forward(groups) = &mut route.action else { unreachable!() };
@@ -350,7 +375,10 @@ async fn pins_clients_by_address_or_header() {
     let first = Browser::default().get(&proxy, "/app").await;
     assert!(!first.contains("Set-Cookie"), "{first}");
     for _ in 0..10 {
-        assert_eq!(backend_name(&Browser::default().get(&proxy, "/app").await), backend_name(&first));
+        assert_eq!(
+            backend_name(&Browser::default().get(&proxy, "/app").await),
+            backend_name(&first)
+        );
     }
 
     let proxy = Proxy::start(plan_with(StickyPlan::Header("x-user".to_owned()))).await;
@@ -386,7 +414,10 @@ async fn cookie_names_responding_backend_after_failed_retry() {
     for _ in 0..4 {
         let mut browser = Browser::default();
         let response = browser.get(&proxy, "/fail").await;
-        assert!(response.starts_with("HTTP/1.1 500 ") && response.contains("Set-Cookie"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 500 ") && response.contains("Set-Cookie"),
+            "{response}"
+        );
         assert_eq!(backend_name(&browser.get(&proxy, "/").await), "answers");
     }
 }

@@ -215,7 +215,8 @@ async fn request_timeouts_do_not_apply_to_websocket() {
     let backend = ManualBackend::new().await;
     let proxy = proxy_with(backend.address, |plan| {
         let options = &mut plan.http.as_mut().unwrap().options;
-        (options.request_timeout, options.first_byte_timeout) = (2 * SHORT_TIMEOUT, 2 * SHORT_TIMEOUT);
+        (options.request_timeout, options.first_byte_timeout) =
+            (2 * SHORT_TIMEOUT, 2 * SHORT_TIMEOUT);
         (options.header_timeout, options.keep_alive) = (2 * SHORT_TIMEOUT, 2 * SHORT_TIMEOUT);
     })
     .await;
@@ -280,7 +281,8 @@ async fn idle_timeout_aborts_client_that_stops_reading() {
     client.read_head().await;
     proxy.wait_for_outcome("idle_timeout", 1).await;
     let mut rest = Vec::new();
-    let read = timeout(TEST_TIMEOUT, client.0.read_to_end(&mut rest)).await.expect("no end in time");
+    let read =
+        timeout(TEST_TIMEOUT, client.0.read_to_end(&mut rest)).await.expect("no end in time");
     assert!(read.is_err(), "a truncated response must not look complete");
     let line = only_log_line(proxy, dir.path());
     assert_eq!((&line["status"], &line["reason"]), (&200.into(), &"idle_timeout".into()), "{line}");

@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use super::{SERVER_NAME, enable_backend_tls, start_with_tls_backends};
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{self, TestCa, TestCert, TLS12, TLS13, originate_plan};
+use crate::support::tls::{self, TLS12, TLS13, TestCa, TestCert, originate_plan};
 use crate::support::{TEST_TIMEOUT, wait_until};
 
 /// Starts a TLS backend that presents `cert`, sends `!` and then echoes.
@@ -61,8 +61,10 @@ async fn backend_handshakes_over_limit_wait() {
         TcpStream::connect(address).await.unwrap().read_u8().await.unwrap();
     };
     let clients: JoinSet<_> = (0..12).map(read_greeting).collect();
-    let is_handshake_pause = |(cause, count): &(&str, u64)| *cause == "max_handshakes" && *count > 0;
-    wait_until("accepting pauses", || proxy.workers.accept_pauses().iter().any(is_handshake_pause)).await;
+    let is_handshake_pause =
+        |(cause, count): &(&str, u64)| *cause == "max_handshakes" && *count > 0;
+    wait_until("accepting pauses", || proxy.workers.accept_pauses().iter().any(is_handshake_pause))
+        .await;
     gate_tx.send(true).unwrap();
     clients.join_all().await;
 }
@@ -103,7 +105,10 @@ async fn verifies_backend_ip_without_server_name() {
         let backend = greeting_backend(&ca, &cert).await;
         let mut plan = plan(&[backend.address]);
         let trust = Trust::Roots(ca.roots());
-        enable_backend_tls(OriginatePlan { server_name: None, ..originate_plan(trust, SERVER_NAME) }, &mut plan);
+        enable_backend_tls(
+            OriginatePlan { server_name: None, ..originate_plan(trust, SERVER_NAME) },
+            &mut plan,
+        );
         let proxy = Proxy::start(plan).await;
         assert_eq!(first_byte(&proxy).await, is_accepted.then_some(b'!'));
     }
@@ -149,7 +154,10 @@ async fn presents_client_certificate_to_backend() {
     for (certificate, is_accepted) in [(Some(proxy_cert.certificate()), true), (None, false)] {
         let mut plan = plan(&[backend.address]);
         let trust = Trust::Roots(ca.roots());
-        enable_backend_tls(OriginatePlan { certificate, ..originate_plan(trust, SERVER_NAME) }, &mut plan);
+        enable_backend_tls(
+            OriginatePlan { certificate, ..originate_plan(trust, SERVER_NAME) },
+            &mut plan,
+        );
         let proxy = Proxy::start(plan).await;
         let mut client = proxy.connect().await;
         client.write_all(b"x").await.unwrap();

@@ -8,11 +8,14 @@ use tidegate::proxy::RulePlan;
 use tidegate::traffic::{BandwidthPlan, Rates};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{SERVER_NAME, start_terminating_proxy, client_configs, connect_tls, termination_rule, start_with_tls_backends};
+use super::{
+    SERVER_NAME, client_configs, connect_tls, start_terminating_proxy, start_with_tls_backends,
+    termination_rule,
+};
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{self, TestCa, TLS12, TLS13, terminate_plan};
-use crate::support::{TEST_TIMEOUT, random_bytes, read_slowly, assert_round_trip};
+use crate::support::tls::{self, TLS12, TLS13, TestCa, terminate_plan};
+use crate::support::{TEST_TIMEOUT, assert_round_trip, random_bytes, read_slowly};
 
 const SIZE: usize = 24 * 1024 * 1024;
 
@@ -75,7 +78,11 @@ async fn slow_reader_applies_backpressure_and_receives_all_data() {
     }
     assert!(written < SIZE, "the proxy buffered the whole transfer");
     let received = read_slowly(&mut client, Duration::from_micros(200)).await;
-    assert!(received == random_bytes(SIZE, 9), "{} bytes of {SIZE} arrived, or their content differs", received.len());
+    assert!(
+        received == random_bytes(SIZE, 9),
+        "{} bytes of {SIZE} arrived, or their content differs",
+        received.len()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,7 +118,8 @@ async fn bandwidth_limit_applies_to_tls() {
 async fn idle_timeout_resets_tls_connection() {
     let (ca, backend) = (TestCa::new(), Backend::echo().await);
     let tls = terminate_plan(&[&ca.issue(&[SERVER_NAME])]);
-    let plan = RulePlan { idle_timeout: Duration::from_millis(300), ..termination_rule(tls, &[&backend]) };
+    let plan =
+        RulePlan { idle_timeout: Duration::from_millis(300), ..termination_rule(tls, &[&backend]) };
     let proxy = Proxy::start(plan).await;
     let mut client = connect_tls(&client_configs(&ca)[1], &proxy).await;
     client.write_all(b"x").await.unwrap();

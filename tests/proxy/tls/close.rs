@@ -6,10 +6,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::{SERVER_NAME, start_terminating_proxy, client_configs, connect_tls, termination_rule, start_with_tls_backends};
+use super::{
+    SERVER_NAME, client_configs, connect_tls, start_terminating_proxy, start_with_tls_backends,
+    termination_rule,
+};
 use crate::support::backend::Backend;
 use crate::support::random_bytes;
-use crate::support::tls::{self, TestCa, TLS12, TLS13, terminate_plan};
+use crate::support::tls::{self, TLS12, TLS13, TestCa, terminate_plan};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_receives_response_after_close_notify() {

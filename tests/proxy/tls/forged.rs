@@ -14,7 +14,7 @@ use super::{SERVER_NAME, start_terminating_proxy};
 use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
-use crate::support::tls::{TestCa, TLS13, connect};
+use crate::support::tls::{TLS13, TestCa, connect};
 
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
@@ -127,7 +127,9 @@ async fn record_padding_is_not_counted_as_data() {
     let (proxy, _) = start_terminating_proxy(&backend, &ca).await;
     let mut forger = Forger::connect(&proxy, &ca).await;
     for _ in 0..100 {
-        let record = [forger.encrypt_record(DATA, b"", 500), forger.encrypt_record(DATA, b"x", 16_000)].concat();
+        let record =
+            [forger.encrypt_record(DATA, b"", 500), forger.encrypt_record(DATA, b"x", 16_000)]
+                .concat();
         forger.stream.write_all(&record).await.unwrap();
     }
     let close_notify = forger.encrypt_record(ALERT, &[1, 0], 0);

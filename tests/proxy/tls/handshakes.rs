@@ -8,7 +8,7 @@ use tidegate::proxy::RulePlan;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::{SERVER_NAME, start_terminating_proxy, client_configs, connect_tls, termination_rule};
+use super::{SERVER_NAME, client_configs, connect_tls, start_terminating_proxy, termination_rule};
 use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
 use crate::support::tls::{TestCa, connect, terminate_plan};
@@ -80,7 +80,8 @@ async fn stalled_handshakes_do_not_block_other_clients() {
     }
     wait_until("all connections are accepted", || proxy.counts().active >= 200).await;
     for config in &configs {
-        let greeting = timeout(TEST_TIMEOUT, async { connect_tls(config, &proxy).await.read_u8().await });
+        let greeting =
+            timeout(TEST_TIMEOUT, async { connect_tls(config, &proxy).await.read_u8().await });
         assert_eq!(greeting.await.unwrap().unwrap(), b'!');
     }
     drop(half_open);
@@ -131,7 +132,8 @@ async fn silent_connection_is_evicted_for_active_client() {
         silent.push(client);
     }
     for config in &client_configs(&ca) {
-        let greeting = timeout(TEST_TIMEOUT, async { connect_tls(config, &proxy).await.read_u8().await });
+        let greeting =
+            timeout(TEST_TIMEOUT, async { connect_tls(config, &proxy).await.read_u8().await });
         assert_eq!(greeting.await.expect("blocked by silent connections").unwrap(), b'!');
     }
     assert!(proxy.outcome_count("crowded_out") > 0);

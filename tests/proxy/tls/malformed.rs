@@ -7,11 +7,11 @@ use rustls::AlertDescription as Alert;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::{SERVER_NAME, start_terminating_proxy, connect_tls, start_with_tls_backends};
+use super::{SERVER_NAME, connect_tls, start_terminating_proxy, start_with_tls_backends};
 use crate::support::backend::Backend;
-use crate::support::random_bytes;
 use crate::support::proxy::plan;
-use crate::support::tls::{TestCa, received_alert, backend};
+use crate::support::random_bytes;
+use crate::support::tls::{TestCa, backend, received_alert};
 
 /// The code of a fatal alert in plaintext.
 fn fatal_alert(response: &[u8]) -> Option<u8> {

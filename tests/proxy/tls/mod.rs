@@ -5,10 +5,10 @@ mod bulk;
 mod close;
 mod forged;
 mod handshakes;
-mod proxy_protocol;
 mod malformed;
 mod mutual;
 mod passthrough;
+mod proxy_protocol;
 mod resumption;
 mod termination;
 
@@ -24,7 +24,9 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{TestCa, TLS12, TLS13, connect, originate_plan, terminate_plan, terminating_tls};
+use crate::support::tls::{
+    TLS12, TLS13, TestCa, connect, originate_plan, terminate_plan, terminating_tls,
+};
 
 /// The server name used by these tests.
 const SERVER_NAME: &str = "web.example";
@@ -51,8 +53,13 @@ async fn start_with_tls_backends(mut plan: RulePlan, ca: &TestCa) -> Proxy {
 
 /// Starts a proxy that terminates TLS as [`SERVER_NAME`] for `backend`. Also returns a client
 /// configuration for each TLS version.
-async fn start_terminating_proxy(backend: &Backend, ca: &TestCa) -> (Proxy, [Arc<ClientConfig>; 2]) {
-    let proxy = Proxy::start(termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[backend])).await;
+async fn start_terminating_proxy(
+    backend: &Backend,
+    ca: &TestCa,
+) -> (Proxy, [Arc<ClientConfig>; 2]) {
+    let proxy =
+        Proxy::start(termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[backend]))
+            .await;
     (proxy, client_configs(ca))
 }
 

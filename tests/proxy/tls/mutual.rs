@@ -16,7 +16,8 @@ use crate::limits::set_rate_limit;
 use crate::support::backend::{Backend, closed_address};
 use crate::support::proxy::{Proxy, plan};
 use crate::support::tls::{
-    TestCa, TestCert, TLS12, TLS13, received_alert, connect, connect_over, terminate_plan, terminating_tls,
+    TLS12, TLS13, TestCa, TestCert, connect, connect_over, received_alert, terminate_plan,
+    terminating_tls,
 };
 
 /// TLS termination that accepts client certificates issued by `ca`.
@@ -34,7 +35,9 @@ async fn first_byte(
 ) -> Result<u8, Option<Alert>> {
     let config = Arc::new(ca.client_config(versions, cert));
     // A TLS 1.3 client learns only after its handshake whether its certificate was accepted.
-    let mut client = connect(&config, proxy.address, SERVER_NAME).await.map_err(|error| received_alert(&error))?;
+    let mut client = connect(&config, proxy.address, SERVER_NAME)
+        .await
+        .map_err(|error| received_alert(&error))?;
     client.read_u8().await.map_err(|error| received_alert(&error))
 }
 
@@ -78,7 +81,10 @@ async fn rejects_invalid_certificates_with_alert_and_reason() {
                 } else {
                     assert!(matches!(result, Err(Some(_))), "{result:?}");
                 }
-                crate::support::wait_until(reason, || proxy.outcome_count(reason) > (round - 1) * per_round).await;
+                crate::support::wait_until(reason, || {
+                    proxy.outcome_count(reason) > (round - 1) * per_round
+                })
+                .await;
             }
             match required {
                 false => assert_eq!(connect_with(None).await, Ok(b'!')),
@@ -200,7 +206,11 @@ async fn crls_are_matched_by_key_when_ca_names_are_equal() {
     assert_eq!(connect_with(&clients[1][0]).await, Err(Some(Alert::UnknownCA)));
 }
 
-fn authorization_rule(identity: &str, action: Permission, backend: Option<&Backend>) -> AuthorizationRule {
+fn authorization_rule(
+    identity: &str,
+    action: Permission,
+    backend: Option<&Backend>,
+) -> AuthorizationRule {
     AuthorizationRule {
         text: String::new(),
         identity: identity.to_owned(),
@@ -339,7 +349,8 @@ async fn identity_rate_limit_is_shared_across_addresses() {
         let proxy = Proxy::start(plan).await;
         let try_echo = async |cert: &TestCert, ip: &str| {
             let config = Arc::new(ca.client_config(TLS13, Some(cert)));
-            let mut client = connect_over(&config, connect_from(ip, &proxy).await, SERVER_NAME).await?;
+            let mut client =
+                connect_over(&config, connect_from(ip, &proxy).await, SERVER_NAME).await?;
             client.write_all(b"x").await?;
             client.read_u8().await
         };

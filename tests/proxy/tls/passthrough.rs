@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::client_hello;
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{self, TestCa, TLS13, connect};
+use crate::support::tls::{self, TLS13, TestCa, connect};
 use crate::support::{TEST_TIMEOUT, random_bytes};
 
 /// Returns a passthrough rule that routes by SNI and falls back to `defaults`.
@@ -22,7 +22,10 @@ fn passthrough_plan(defaults: &[&Backend], routes: &[(&str, &Backend)]) -> RuleP
 }
 
 /// Like [`passthrough_plan`], but routes by SNI and ALPN.
-fn passthrough_plan_with_alpn(defaults: &[&Backend], routes: &[(Option<&str>, &[&str], &Backend)]) -> RulePlan {
+fn passthrough_plan_with_alpn(
+    defaults: &[&Backend],
+    routes: &[(Option<&str>, &[&str], &Backend)],
+) -> RulePlan {
     let backends = defaults.iter().chain(routes.iter().map(|(.., backend)| backend));
     let mut plan = plan(&backends.map(|backend| backend.address).collect::<Vec<_>>());
     for backend in &mut plan.pool.backends[defaults.len()..] {
@@ -133,7 +136,9 @@ async fn routes_by_alpn_with_or_without_sni() {
 async fn unknown_alpn_gets_alert() {
     let ca = TestCa::new();
     let exact = tagged_backend(&ca, b'e').await;
-    let proxy = Proxy::start(passthrough_plan_with_alpn(&[], &[(Some("exact.example"), &["h2"], &exact)])).await;
+    let proxy =
+        Proxy::start(passthrough_plan_with_alpn(&[], &[(Some("exact.example"), &["h2"], &exact)]))
+            .await;
     let mut config = ca.client_config(TLS13, None);
     config.alpn_protocols = protocols(&["http/1.1"]);
     let config = Arc::new(config);
@@ -175,7 +180,8 @@ async fn forwards_fragmented_client_hello_unchanged() {
         let writer_task = tokio::spawn({
             let (sent, hello_len) = (sent.clone(), hello.len());
             async move {
-                let (first, rest) = sent.split_at(if chunk_size == 1 { hello_len } else { sent.len() });
+                let (first, rest) =
+                    sent.split_at(if chunk_size == 1 { hello_len } else { sent.len() });
                 for part in first.chunks(chunk_size) {
                     write.write_all(part).await.unwrap();
                     if chunk_size < 10 {
@@ -189,7 +195,12 @@ async fn forwards_fragmented_client_hello_unchanged() {
         let mut received = Vec::with_capacity(sent.len());
         read.read_to_end(&mut received).await.unwrap();
         writer_task.await.unwrap();
-        assert!(received == sent, "{} of {} bytes, in pieces of {chunk_size}", received.len(), sent.len());
+        assert!(
+            received == sent,
+            "{} of {} bytes, in pieces of {chunk_size}",
+            received.len(),
+            sent.len()
+        );
     }
     proxy.wait_for_outcome("ok", 4).await;
     let counts = proxy.counts();

@@ -11,10 +11,12 @@ use tidegate::traffic::{AccessPlan, Action, CapsPlan};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 
-use super::{SERVER_NAME, termination_rule, client_hello, read_proxy_header, feed_tls, enable_backend_tls};
+use super::{
+    SERVER_NAME, client_hello, enable_backend_tls, feed_tls, read_proxy_header, termination_rule,
+};
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
-use crate::support::tls::{self, TestCa, TLS13, originate_plan, connect_over, terminate_plan};
+use crate::support::tls::{self, TLS13, TestCa, connect_over, originate_plan, terminate_plan};
 use crate::support::wait_until;
 use crate::upstream::reset_connection;
 
@@ -143,7 +145,8 @@ async fn rejects_and_counts_invalid_or_untrusted_headers() {
 async fn incomplete_header_times_out() {
     let ca = TestCa::new();
     let backend = Backend::echo().await;
-    let mut plan = trust_loopback(termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[&backend]));
+    let mut plan =
+        trust_loopback(termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[&backend]));
     plan.tls.as_mut().unwrap().handshake_timeout = Duration::from_millis(300);
     let proxy = Proxy::start(plan).await;
     let mut client = proxy.connect().await;
@@ -157,8 +160,7 @@ async fn access_and_limits_apply_to_client_in_header() {
     let backend = Backend::greeting("!").await;
     let mut rule = trust_loopback(plan(&[backend.address]));
     rule.caps = CapsPlan { per_client: NonZeroU32::new(1), ..CapsPlan::default() };
-    rule.access =
-        AccessPlan { allow: Vec::new(), deny: vec!["198.51.100.0/24".parse().unwrap()] };
+    rule.access = AccessPlan { allow: Vec::new(), deny: vec!["198.51.100.0/24".parse().unwrap()] };
     let proxy = Proxy::start(rule).await;
     let connect_as = async |ip: &str| {
         let mut client = proxy.connect().await;
@@ -198,7 +200,9 @@ async fn load_balancer_health_checks_bypass_limits() {
     crate::limits::set_rate_limit(&mut rule, 0.001, 1.0, Action::Reject);
     let proxy = Proxy::start(rule).await;
     let mut open_checks = Vec::new();
-    for header in HEALTH_CHECK_HEADERS.iter().chain(&HEALTH_CHECK_HEADERS).map(Some).chain([None, None]) {
+    for header in
+        HEALTH_CHECK_HEADERS.iter().chain(&HEALTH_CHECK_HEADERS).map(Some).chain([None, None])
+    {
         let mut check = proxy.connect().await;
         let (from, to) = (check.local_addr().unwrap().port(), proxy.address.port());
         // HAProxy sends this for health checks with version 1.
@@ -237,7 +241,8 @@ async fn health_check_closing_after_header_is_not_a_failure() {
         let all_ended = || proxy.counts().outcomes.iter().map(|(_, count)| count).sum::<u64>() == 6;
         wait_until("all have ended", all_ended).await;
         // The reason depends on how far the session got.
-        let benign = ["ok", "client_reset", "client_closed"].map(|reason| proxy.outcome_count(reason));
+        let benign =
+            ["ok", "client_reset", "client_closed"].map(|reason| proxy.outcome_count(reason));
         assert_eq!(benign.iter().sum::<u64>(), 6, "{:?}", proxy.counts().outcomes);
     }
 }
@@ -253,7 +258,8 @@ async fn allow_list_applies_to_client_and_deny_list_to_both() {
         (AccessPlan { allow: net("192.0.2.0/24"), deny: Vec::new() }, "203.0.113.9", 0),
         (AccessPlan { allow: Vec::new(), deny: net("127.0.0.1/32") }, "192.0.2.7", 0),
     ] {
-        let proxy = Proxy::start(RulePlan { access, ..trust_loopback(plan(&[backend.address])) }).await;
+        let proxy =
+            Proxy::start(RulePlan { access, ..trust_loopback(plan(&[backend.address])) }).await;
         let mut stream = proxy.connect().await;
         let header = format!("PROXY TCP4 {client} 192.0.2.9 1000 443\r\n");
         let _ = stream.write_all(header.as_bytes()).await;
@@ -290,7 +296,8 @@ async fn sends_address_sni_alpn_and_identity_to_backend() {
     let (backend, mut receiver) = recording_backend().await;
     for version in [HeaderVersion::V1, HeaderVersion::V2] {
         let clients = Some(ca.client_auth_plan(false));
-        let mut terminated = TerminatePlan { clients, ..terminate_plan(&[&ca.issue(&[SERVER_NAME])]) };
+        let mut terminated =
+            TerminatePlan { clients, ..terminate_plan(&[&ca.issue(&[SERVER_NAME])]) };
         terminated.alpn = vec![b"h2".to_vec()];
         let mut plan = termination_rule(terminated, &[&backend]);
         plan.pool.send_proxy = Some(version);
@@ -314,7 +321,9 @@ async fn sends_address_sni_alpn_and_identity_to_backend() {
                 HeaderVersion::V2 => {
                     assert_eq!(header[12..14], [0x21, 0x11]);
                     assert_eq!(header[24..26], source.port().to_be_bytes());
-                    assert!(has_tlv(&header, 1, b"h2") && has_tlv(&header, 2, SERVER_NAME.as_bytes()));
+                    assert!(
+                        has_tlv(&header, 1, b"h2") && has_tlv(&header, 2, SERVER_NAME.as_bytes())
+                    );
                     assert!(has_tlv(&header, 0x21, b"TLSv1.3"));
                     assert_eq!(has_tlv(&header, 0x22, b"client.a"), client_cert.is_some());
                 }
@@ -338,10 +347,15 @@ async fn sends_header_before_reencryption_and_passthrough() {
     })
     .await;
     for version in [HeaderVersion::V1, HeaderVersion::V2] {
-        let mut reencrypting = termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[&backend]);
-        enable_backend_tls(originate_plan(Trust::Roots(ca.roots()), SERVER_NAME), &mut reencrypting);
+        let mut reencrypting =
+            termination_rule(terminate_plan(&[&ca.issue(&[SERVER_NAME])]), &[&backend]);
+        enable_backend_tls(
+            originate_plan(Trust::Roots(ca.roots()), SERVER_NAME),
+            &mut reencrypting,
+        );
         let passthrough = plan(&[backend.address]);
-        let passthrough = RulePlan { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..passthrough };
+        let passthrough =
+            RulePlan { tls: Some(tls::tls_plan(TlsMode::Passthrough)), ..passthrough };
         for mut plan in [reencrypting, passthrough] {
             plan.pool.send_proxy = Some(version);
             let proxy = Proxy::start(trust_loopback(plan)).await;

@@ -20,12 +20,14 @@ use tokio::net::TcpListener;
 use super::{SERVER_NAME, termination_rule};
 use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
-use crate::support::tls::{TestCa, TestCert, TLS12, TLS13, connect, terminate_plan};
+use crate::support::tls::{TLS12, TLS13, TestCa, TestCert, connect, terminate_plan};
 
 /// Connects once and returns the handshake kind and whether the backend responded. The kind is
 /// `None` if the handshake was rejected.
 async fn connect_once(config: &Arc<ClientConfig>, proxy: &Proxy) -> (Option<HandshakeKind>, bool) {
-    let Ok(mut client) = connect(config, proxy.address, SERVER_NAME).await else { return (None, false) };
+    let Ok(mut client) = connect(config, proxy.address, SERVER_NAME).await else {
+        return (None, false);
+    };
     let sent = client.write_all(b"x").await;
     // A TLS 1.3 client finishes its handshake before the server validates its certificate. A client
     // that is rejected after the handshake gets a clean close.
@@ -46,7 +48,8 @@ async fn resumes_tls12_and_tls13_sessions_on_any_worker() {
     let (ca, backend) = (TestCa::new(), Backend::echo().await);
     let server_cert = ca.issue(&[SERVER_NAME]);
     let cert = ca.issue(&["client.a"]);
-    for (tls, client_cert) in [(terminate_plan(&[&server_cert]), None), (mtls_plan(&ca, &server_cert), Some(&cert))]
+    for (tls, client_cert) in
+        [(terminate_plan(&[&server_cert]), None), (mtls_plan(&ca, &server_cert), Some(&cert))]
     {
         let proxy = Proxy::start(termination_rule(tls, &[&backend])).await;
         for versions in [TLS12, TLS13] {
@@ -54,7 +57,10 @@ async fn resumes_tls12_and_tls13_sessions_on_any_worker() {
             let (kind, responded) = connect_once(&config, &proxy).await;
             assert!(kind != Some(HandshakeKind::Resumed) && responded);
             for _ in 0..8 {
-                assert_eq!(connect_once(&config, &proxy).await, (Some(HandshakeKind::Resumed), true));
+                assert_eq!(
+                    connect_once(&config, &proxy).await,
+                    (Some(HandshakeKind::Resumed), true)
+                );
             }
         }
     }
@@ -77,7 +83,8 @@ async fn rejects_resumption_after_revocation_or_denial() {
         (denied, "not_authorized", Some(HandshakeKind::Resumed)),
     ] {
         for versions in [TLS12, TLS13] {
-            let proxy = Proxy::start(termination_rule(mtls_plan(&ca, &server_cert), &[&backend])).await;
+            let proxy =
+                Proxy::start(termination_rule(mtls_plan(&ca, &server_cert), &[&backend])).await;
             let config = Arc::new(ca.client_config(versions, Some(&cert)));
             assert!(connect_once(&config, &proxy).await.1);
             assert_eq!(connect_once(&config, &proxy).await, (Some(HandshakeKind::Resumed), true));
@@ -189,7 +196,11 @@ async fn renewed_certificate_replaces_revoked_one_in_session() {
         assert_eq!(connect_once(&config, &proxy).await, (Some(HandshakeKind::Resumed), true));
         *resolver.0.lock().unwrap() = new;
         proxy.reload(reloaded.clone()).await;
-        assert_eq!(connect_once(&config, &proxy).await, (Some(full_handshake), true), "{versions:?}");
+        assert_eq!(
+            connect_once(&config, &proxy).await,
+            (Some(full_handshake), true),
+            "{versions:?}"
+        );
         assert_eq!(connect_once(&config, &proxy).await, (Some(HandshakeKind::Resumed), true));
     }
 }
@@ -202,8 +213,7 @@ async fn client_with_large_certificate_can_reconnect() {
     let server_cert = ca.issue(&[SERVER_NAME]);
     let proxy = Proxy::start(termination_rule(mtls_plan(&ca, &server_cert), &[&backend])).await;
     for (kib, second_handshake) in [(8, HandshakeKind::Resumed), (15, HandshakeKind::Full)] {
-        let names: Vec<_> =
-            (0..kib * 16).map(|i| format!("{i:03}.{}", "x".repeat(58))).collect();
+        let names: Vec<_> = (0..kib * 16).map(|i| format!("{i:03}.{}", "x".repeat(58))).collect();
         let names: Vec<_> = names.iter().map(String::as_str).collect();
         let cert = ca.issue(&names);
         let length = cert.chain[0].len();
@@ -211,7 +221,11 @@ async fn client_with_large_certificate_can_reconnect() {
         for versions in [TLS13, TLS12] {
             let config = Arc::new(ca.client_config(versions, Some(&cert)));
             assert_eq!(connect_once(&config, &proxy).await, (Some(HandshakeKind::Full), true));
-            assert_eq!(connect_once(&config, &proxy).await, (Some(second_handshake), true), "{versions:?}");
+            assert_eq!(
+                connect_once(&config, &proxy).await,
+                (Some(second_handshake), true),
+                "{versions:?}"
+            );
         }
     }
 }
@@ -226,7 +240,12 @@ async fn stream_api_requests_renewed_certificate() {
     let keys = TicketKeys::new();
     let secret = TicketSecret::new(0, [7; 32]);
     let primary_id = Some(secret.id);
-    keys.publish(TicketSet { secrets: vec![secret], sealing: primary_id, since_ms: 0, shared: false });
+    keys.publish(TicketSet {
+        secrets: vec![secret],
+        sealing: primary_id,
+        since_ms: 0,
+        shared: false,
+    });
     let initial = mtls_plan(&ca, &server_cert);
     let mut reloaded = initial.clone();
     reloaded.clients.as_mut().unwrap().crl = Some(ca.crl(&[&old]));
@@ -257,7 +276,11 @@ async fn stream_api_requests_renewed_certificate() {
                 client.read_to_end(&mut Vec::new()).await
             };
             let (server_result, client_result) = tokio::join!(server_side, client_side);
-            assert_eq!(server_result.as_deref().ok(), Some(name), "{versions:?}: {server_result:?}, {client_result:?}");
+            assert_eq!(
+                server_result.as_deref().ok(),
+                Some(name),
+                "{versions:?}: {server_result:?}, {client_result:?}"
+            );
             *resolver.0.lock().unwrap() = Arc::clone(&new_key);
         }
     }

@@ -9,10 +9,12 @@ use tidegate::net::tls::{ServedPlan, TlsVersion};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{SERVER_NAME, start_terminating_proxy, client_configs, connect_tls, termination_rule, feed_tls};
+use super::{
+    SERVER_NAME, client_configs, connect_tls, feed_tls, start_terminating_proxy, termination_rule,
+};
 use crate::support::backend::Backend;
 use crate::support::proxy::Proxy;
-use crate::support::tls::{TestCa, TLS12, TLS13, received_alert, connect, terminate_plan};
+use crate::support::tls::{TLS12, TLS13, TestCa, connect, received_alert, terminate_plan};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn supports_every_key_type_with_tls12_and_tls13() {

@@ -7,7 +7,8 @@ use crate::admin::overview::{BackendRow, MetricsCoverage, NodeReport, NodeRow};
 
 /// Fills in the traffic fields of `rows`. They stay `None` if no node reports backend traffic.
 pub(super) fn fill_backend_rates(rows: &mut [BackendRow], node_reports: &[(String, &NodeReport)]) {
-    let reports: Vec<_> = node_reports.iter().filter_map(|(_, node_report)| node_report.backends.as_ref()).collect();
+    let reports: Vec<_> =
+        node_reports.iter().filter_map(|(_, node_report)| node_report.backends.as_ref()).collect();
     if reports.is_empty() {
         return;
     }
@@ -21,8 +22,12 @@ pub(super) fn fill_backend_rates(rows: &mut [BackendRow], node_reports: &[(Strin
         let quantile_ms = |quantile| {
             Some(round_significant(sum.times.quantile(quantile)?.as_secs_f64() * 1000.0))
         };
-        let (rate, errors, p50, p99) =
-            (round_significant(sum.rate), round_significant(sum.errors), quantile_ms(0.5), quantile_ms(0.99));
+        let (rate, errors, p50, p99) = (
+            round_significant(sum.rate),
+            round_significant(sum.errors),
+            quantile_ms(0.5),
+            quantile_ms(0.99),
+        );
         let statuses = status_rates(sum);
         (row.rate, row.errors, row.p50, row.p99) = (Some(rate), Some(errors), p50, p99);
         row.statuses = statuses;

@@ -4,7 +4,7 @@ use crate::admin::fake::FakeNode;
 use crate::admin::overview::history::TrafficCounters;
 use crate::admin::overview::history::backends::BackendReport;
 use crate::admin::overview::summary::Severity;
-use crate::admin::overview::{DownBackend, NodeProblem, MetricsCoverage};
+use crate::admin::overview::{DownBackend, MetricsCoverage, NodeProblem};
 
 /// 23 December 2026.
 const NOW: u64 = 1_798_000_000_000;
@@ -46,7 +46,11 @@ fn problem_texts(overview: &Overview) -> Vec<&str> {
 
 #[test]
 fn node_reports_are_summed() {
-    let overview = build_overview(&healthy_views(), &[response("n1", report_with_rate(10.0)), response("n2", report_with_rate(30.0))], NOW);
+    let overview = build_overview(
+        &healthy_views(),
+        &[response("n1", report_with_rate(10.0)), response("n2", report_with_rate(30.0))],
+        NOW,
+    );
     let (rule, limit) = (&overview.rules[0], &overview.limits[0]);
     assert_eq!(
         (rule.rate, rule.active, limit.admitted, limit.refused),
@@ -61,7 +65,8 @@ fn node_reports_are_summed() {
 fn http_report(count: u64, bucket: usize) -> NodeReport {
     let statuses = [0, count / 4 * 3, 0, 0, count / 4];
     let times = vec![(bucket, count)].into();
-    let totals = TrafficCounters { count, errors: count / 4, statuses, times, ..TrafficCounters::default() };
+    let totals =
+        TrafficCounters { count, errors: count / 4, statuses, times, ..TrafficCounters::default() };
     let pools = [("web".to_owned(), vec![("10.0.0.7:8081".to_owned(), totals)])].into();
     let report = BackendReport { steps: 1, pools, truncated: false };
     let (_, _, traffic) = report.rates().next().unwrap();
@@ -93,7 +98,8 @@ fn an_older_peer_contributes_rates_but_no_backend_metrics() {
         [{"rule": "db", "route": null, "limit": null},
          {"rate": 2.0, "errors": 0.5, "up": 0.0, "down": 0.0, "times": []}]]}"#;
     let older = response("n2", serde_json::from_str(older_json).unwrap());
-    let overview = build_overview(&healthy_views(), &[response("n1", http_report(8, 16)), older], NOW);
+    let overview =
+        build_overview(&healthy_views(), &[response("n1", http_report(8, 16)), older], NOW);
     let [new, old] = &overview.nodes[..] else { panic!("{:?}", overview.nodes) };
     assert_eq!(new.metrics, Some(MetricsCoverage::Full));
     assert_eq!(old.metrics, Some(MetricsCoverage::Basic));
@@ -108,7 +114,10 @@ fn long_queue_waits_are_reported_and_per_node_limits_are_summed() {
         NodeReport { fullness: vec![(web_key(None), occupancy)], ..report_with_rate(0.0) }
     };
     let two_node_overview = |shared, longest| {
-        let responses = [response("n1", queued_report(shared, 2, 0.2)), response("n2", queued_report(shared, 3, longest))];
+        let responses = [
+            response("n1", queued_report(shared, 2, 0.2)),
+            response("n2", queued_report(shared, 3, longest)),
+        ];
         build_overview(&healthy_views(), &responses, NOW)
     };
     let overview = two_node_overview(false, 0.5);
@@ -124,11 +133,17 @@ fn long_queue_waits_are_reported_and_per_node_limits_are_summed() {
 
 #[test]
 fn problems_are_ordered_by_severity() {
-    let overview = build_overview(&degraded_views(), &[response("n1", report_with_rate(1.0)), response("n2", report_with_rate(1.0))], NOW);
+    let overview = build_overview(
+        &degraded_views(),
+        &[response("n1", report_with_rate(1.0)), response("n2", report_with_rate(1.0))],
+        NOW,
+    );
     assert_eq!(problem_texts(&overview)[0], "Node n3 has failed");
     assert!(problem_texts(&overview).contains(&"Node n2 has a different configuration"));
     assert!(
-        problem_texts(&overview).iter().any(|text| text.starts_with("Backend 10.0.0.8:8081 is down"))
+        problem_texts(&overview)
+            .iter()
+            .any(|text| text.starts_with("Backend 10.0.0.8:8081 is down"))
     );
     assert_eq!(overview.verdict.level, Severity::Bad);
     assert!(overview.verdict.text.starts_with("3 problems. Node n3"), "{:?}", overview.verdict);
@@ -167,8 +182,13 @@ fn failed_group_is_no_outage_if_another_group_serves() {
 
 #[test]
 fn unresponsive_and_unready_nodes_show_a_reason() {
-    let unresponsive = ReportResponse { node: "n2".into(), report: Err("runs an older version".into()) };
-    let overview = build_overview(&healthy_views(), &[response("n1", report_with_rate(1.0)), unresponsive], NOW);
+    let unresponsive =
+        ReportResponse { node: "n2".into(), report: Err("runs an older version".into()) };
+    let overview = build_overview(
+        &healthy_views(),
+        &[response("n1", report_with_rate(1.0)), unresponsive],
+        NOW,
+    );
     assert_eq!(overview.nodes[1].why.as_deref(), Some("runs an older version"));
     assert!(overview.nodes[1].ready && overview.verdict.level == Severity::Warn);
     assert_eq!(problem_texts(&overview), ["No metrics from node n2: runs an older version"]);
@@ -177,7 +197,11 @@ fn unresponsive_and_unready_nodes_show_a_reason() {
     let (text, help) = ("the file is refused".into(), "TidegateConfigRefused".into());
     let node_problems = vec![NodeProblem { text, help, since: Some(NOW as f64 / 1000.0 - 60.0) }];
     let misconfigured = NodeReport { faults: node_problems, ..report_with_rate(0.0) };
-    let overview = build_overview(&healthy_views(), &[response("n1", misconfigured), response("n2", draining)], NOW);
+    let overview = build_overview(
+        &healthy_views(),
+        &[response("n1", misconfigured), response("n2", draining)],
+        NOW,
+    );
     let expected = ["Node n1: the file is refused", "Node n2 is not ready: draining"];
     assert_eq!(problem_texts(&overview), expected);
     assert_eq!(overview.verdict.problems[0].since_s, Some(60.0));
@@ -200,11 +224,15 @@ fn down_reason_is_independent_of_response_order() {
     backend.last_check = "by n1, n2".into();
     let (rule, address) = (backend.rule.clone(), backend.address.clone());
     let down_report = |failure: &str| {
-        let down = DownBackend { rule: rule.clone(), address: address.clone(), why: failure.into() };
+        let down =
+            DownBackend { rule: rule.clone(), address: address.clone(), why: failure.into() };
         NodeReport { down: vec![down], ..report_with_rate(0.0) }
     };
-    let mut responses = [response("n10", down_report("refused")), response("n2", down_report("no answer"))];
-    let reason = |responses: &[ReportResponse]| build_overview(&views, responses, NOW).backends[1].why.clone();
+    let mut responses =
+        [response("n10", down_report("refused")), response("n2", down_report("no answer"))];
+    let reason = |responses: &[ReportResponse]| {
+        build_overview(&views, responses, NOW).backends[1].why.clone()
+    };
     assert_eq!(reason(&responses).as_deref(), Some("no answer"));
     responses.reverse();
     assert_eq!(reason(&responses).as_deref(), Some("no answer"));
@@ -216,8 +244,11 @@ fn drift_starts_with_the_later_configuration() {
     views.members.members.truncate(2);
     let loaded_at = |since| NodeReport { config_since: Some(since), ..report_with_rate(0.0) };
     let drift_times = |first, second| {
-        let overview =
-            build_overview(&views, &[response("n1", loaded_at(first)), response("n2", loaded_at(second))], NOW);
+        let overview = build_overview(
+            &views,
+            &[response("n1", loaded_at(first)), response("n2", loaded_at(second))],
+            NOW,
+        );
         overview.nodes.iter().map(|node| node.drift_since).collect::<Vec<_>>()
     };
     assert_eq!(drift_times(5.0, 9.0), [None, Some(9.0)]);
@@ -228,7 +259,11 @@ fn drift_starts_with_the_later_configuration() {
 fn shared_certificate_is_listed_once() {
     let certificates = degraded_views().status.certificates;
     let report = NodeReport { certificates, ..NodeReport::default() };
-    let overview = build_overview(&healthy_views(), &[response("n1", report.clone()), response("n2", report)], NOW);
+    let overview = build_overview(
+        &healthy_views(),
+        &[response("n1", report.clone()), response("n2", report)],
+        NOW,
+    );
     let [row] = &overview.certificates[..] else { panic!("{:?}", overview.certificates) };
     assert_eq!((row.nodes.len(), row.left_s), (2, 761_600.0));
     assert!(problem_texts(&overview)[0].starts_with("TLS certificate example.com: expires"));

@@ -64,7 +64,11 @@ impl BackendHistory {
             let mut previous_windows = previous_pools.remove(&pool).unwrap_or_default();
             let windows = backends.into_iter().map(|(address, totals)| {
                 let mut window = previous_windows.remove(&address).unwrap_or_else(|| Window {
-                    previous: if is_first_step { TrafficCounters::default() } else { totals.clone() },
+                    previous: if is_first_step {
+                        TrafficCounters::default()
+                    } else {
+                        totals.clone()
+                    },
                     increases: VecDeque::new(),
                 });
                 if window.increases.len() == RECENT_STEPS {
@@ -86,7 +90,8 @@ impl BackendHistory {
         for (pool, windows) in &self.pools {
             let sums = windows.iter().map(|(address, window)| (address, window.sum()));
             let active = sums.filter(|(_, sum)| sum.count > 0 || sum.errors > 0);
-            let active: PoolCounters = active.map(|(address, sum)| (address.clone(), sum)).collect();
+            let active: PoolCounters =
+                active.map(|(address, sum)| (address.clone(), sum)).collect();
             if active.is_empty() {
                 continue;
             }
@@ -122,14 +127,18 @@ mod tests {
 
     fn pool(name: &str, count: u64) -> (String, PoolCounters) {
         let statuses = [0, count - count / 10, 0, 0, count / 10];
-        let mut totals = TrafficCounters { count, errors: count / 10, statuses, ..TrafficCounters::default() };
+        let mut totals =
+            TrafficCounters { count, errors: count / 10, statuses, ..TrafficCounters::default() };
         totals.times.add([0, 0, count].into_iter());
         (name.to_owned(), vec![("10.0.0.1:80".to_owned(), totals)])
     }
 
     fn rates(history: &BackendHistory) -> Vec<(f64, f64, [f64; 5])> {
         let report = history.report(usize::MAX);
-        report.rates().map(|(_, _, traffic)| (traffic.rate, traffic.errors, traffic.statuses)).collect()
+        report
+            .rates()
+            .map(|(_, _, traffic)| (traffic.rate, traffic.errors, traffic.statuses))
+            .collect()
     }
 
     #[test]

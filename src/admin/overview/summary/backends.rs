@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::{Severity, Problem};
+use super::{Problem, Severity};
 use crate::admin::overview::BackendRow;
 use crate::http::groups::any_group_available;
 
@@ -26,18 +26,23 @@ pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>
     let has_outage = |pool: &str| {
         let serves_route = |route: &&BTreeMap<String, u32>| {
             route.contains_key(pool)
-                && any_group_available(route.iter().map(|(name, weight)| (*weight, usable_count(name))))
+                && any_group_available(
+                    route.iter().map(|(name, weight)| (*weight, usable_count(name))),
+                )
         };
         usable_count(pool) == 0 && !groups.iter().any(serves_route)
     };
-    let mut problems: Vec<Problem> =
-        group_incidents(&pools).iter().map(|failed| incident_problem(failed, &pools, &has_outage)).collect();
+    let mut problems: Vec<Problem> = group_incidents(&pools)
+        .iter()
+        .map(|failed| incident_problem(failed, &pools, &has_outage))
+        .collect();
 
     let none_failed = |pool: &str| !pools[pool].iter().any(|backend| has_failed(backend));
     let drained = pools.keys().copied().filter(|pool| has_outage(pool) && none_failed(pool));
     let drained: Vec<&str> = drained.collect();
     if !drained.is_empty() {
-        let text = format!("{}: all backends are drained or have weight 0", no_backend_text(&drained));
+        let text =
+            format!("{}: all backends are drained or have weight 0", no_backend_text(&drained));
         problems.push(outage_problem(text, &drained, &pools));
     }
     problems
@@ -62,7 +67,8 @@ fn group_incidents<'a>(pools: &Pools<'a>) -> Vec<Vec<&'a BackendRow>> {
                 continue;
             }
             for backend in failed(pool) {
-                pending.extend(pools_by_address.remove(backend.address.as_str()).unwrap_or_default());
+                pending
+                    .extend(pools_by_address.remove(backend.address.as_str()).unwrap_or_default());
                 rows.push(backend);
             }
         }
@@ -74,7 +80,11 @@ fn group_incidents<'a>(pools: &Pools<'a>) -> Vec<Vec<&'a BackendRow>> {
 }
 
 /// The problem for one incident; `failed` is not empty.
-fn incident_problem(failed: &[&BackendRow], pools: &Pools, has_outage: &dyn Fn(&str) -> bool) -> Problem {
+fn incident_problem(
+    failed: &[&BackendRow],
+    pools: &Pools,
+    has_outage: &dyn Fn(&str) -> bool,
+) -> Problem {
     let affected: BTreeSet<&str> = failed.iter().map(|backend| backend.rule.as_str()).collect();
     let addresses: BTreeSet<&str> = failed.iter().map(|backend| backend.address.as_str()).collect();
     let (down, degraded): (Vec<&str>, Vec<&str>) =
@@ -120,7 +130,9 @@ fn outage_problem(text: String, down: &[&str], pools: &Pools) -> Problem {
 fn join_names(pools: &[&str]) -> String {
     match pools {
         [] | [_] => pools.concat(),
-        [first @ .., last] if pools.len() <= MAX_NAMES => format!("{} and {last}", first.join(", ")),
+        [first @ .., last] if pools.len() <= MAX_NAMES => {
+            format!("{} and {last}", first.join(", "))
+        }
         _ => format!("{} and {} more", pools[..MAX_NAMES].join(", "), pools.len() - MAX_NAMES),
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{ExchangeOutcome, Exchange};
+use super::{Exchange, ExchangeOutcome};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
@@ -51,7 +51,10 @@ impl Exchange for Upload {
         self.0.open().await
     }
 
-    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<ExchangeOutcome, Failure> {
+    async fn exchange(
+        &self,
+        slot: &mut Option<BulkConnection>,
+    ) -> Result<ExchangeOutcome, Failure> {
         let (mut stream, bytes) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
@@ -76,7 +79,10 @@ impl Exchange for Download {
         self.0.open().await
     }
 
-    async fn exchange(&self, slot: &mut Option<BulkConnection>) -> Result<ExchangeOutcome, Failure> {
+    async fn exchange(
+        &self,
+        slot: &mut Option<BulkConnection>,
+    ) -> Result<ExchangeOutcome, Failure> {
         let (mut stream, mut buffer) = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,

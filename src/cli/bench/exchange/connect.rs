@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ExchangeOutcome, Exchange};
+use super::{Exchange, ExchangeOutcome};
 use crate::cli::bench::connector::Connector;
 use crate::cli::bench::failure::Failure;
 

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
-use super::{ExchangeOutcome, Exchange};
+use super::{Exchange, ExchangeOutcome};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::Failure;
 
@@ -44,7 +44,10 @@ impl Exchange for Echo {
         })
     }
 
-    async fn exchange(&self, slot: &mut Option<EchoConnection>) -> Result<ExchangeOutcome, Failure> {
+    async fn exchange(
+        &self,
+        slot: &mut Option<EchoConnection>,
+    ) -> Result<ExchangeOutcome, Failure> {
         let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
@@ -90,7 +93,8 @@ impl EchoProgress {
             match read.filled().len() {
                 0 => return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
                 length if length > self.unread => {
-                    let message = "received more data than was sent; the peer is not an echo server";
+                    let message =
+                        "received more data than was sent; the peer is not an echo server";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, message)));
                 }
                 length => self.unread -= length,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{ExchangeOutcome, Exchange};
+use super::{Exchange, ExchangeOutcome};
 use crate::cli::bench::connector::{Connector, Stream};
 use crate::cli::bench::failure::{Failure, FailureKind};
 use crate::http::chunked::{ChunkedBody, Output};
 use crate::http::head::{FieldStorage, HeadLimits};
 use crate::http::message::Framing;
-use crate::http::response::{repair_head, parse_response};
+use crate::http::response::{parse_response, repair_head};
 
 /// Initial size of the read buffer.
 const INITIAL_BUFFER_SIZE: usize = 8 * 1024;
@@ -61,7 +61,10 @@ impl Exchange for Http1 {
         Ok(Http1Connection { stream, buffer: vec![0; INITIAL_BUFFER_SIZE] })
     }
 
-    async fn exchange(&self, slot: &mut Option<Http1Connection>) -> Result<ExchangeOutcome, Failure> {
+    async fn exchange(
+        &self,
+        slot: &mut Option<Http1Connection>,
+    ) -> Result<ExchangeOutcome, Failure> {
         let mut connection = match slot.take() {
             Some(connection) => connection,
             None => self.open().await?,
@@ -114,7 +117,8 @@ impl Http1Connection {
                 let (mut start, mut end) = (head.length, filled);
                 loop {
                     let decoded = body.filter(&mut self.buffer[start..end]);
-                    let decoded = decoded.map_err(|error| Failure::new(FailureKind::BadAnswer, error))?;
+                    let decoded =
+                        decoded.map_err(|error| Failure::new(FailureKind::BadAnswer, error))?;
                     if decoded.ended {
                         break decoded.consumed == end - start;
                     }
@@ -142,7 +146,8 @@ impl Http1Connection {
         }
         let mut remaining = length;
         while remaining > 0 {
-            remaining -= self.read(0, usize::try_from(remaining).unwrap_or(usize::MAX)).await? as u64;
+            remaining -=
+                self.read(0, usize::try_from(remaining).unwrap_or(usize::MAX)).await? as u64;
         }
         Ok(())
     }
@@ -179,7 +184,11 @@ mod tests {
     use super::*;
 
     /// Parses `response`, delivered `chunk_size` bytes at a time.
-    async fn parse_in_chunks(response: &str, method: &str, chunk_size: usize) -> Result<Response, Failure> {
+    async fn parse_in_chunks(
+        response: &str,
+        method: &str,
+        chunk_size: usize,
+    ) -> Result<Response, Failure> {
         let (mut server, client) = tokio::io::duplex(chunk_size);
         let response = response.to_owned();
         tokio::spawn(async move { server.write_all(response.as_bytes()).await });
@@ -220,7 +229,12 @@ mod tests {
             for chunk_size in [1, 7, 1 << 20] {
                 let parsed = parse_in_chunks(&response, method, chunk_size).await.unwrap();
                 let expected = Response { status, received: response.len() as u64, reusable };
-                assert_eq!(parsed, expected, "{} by {chunk_size}", &response[..response.len().min(80)]);
+                assert_eq!(
+                    parsed,
+                    expected,
+                    "{} by {chunk_size}",
+                    &response[..response.len().min(80)]
+                );
             }
         }
     }
@@ -236,7 +250,11 @@ mod tests {
             ),
             ("220 mail.example.com\r\n\r\n", FailureKind::BadAnswer),
         ] {
-            assert_eq!(parse_in_chunks(response, "GET", 100).await.unwrap_err().kind, kind, "{response}");
+            assert_eq!(
+                parse_in_chunks(response, "GET", 100).await.unwrap_err().kind,
+                kind,
+                "{response}"
+            );
         }
     }
 }

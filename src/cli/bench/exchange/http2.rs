@@ -7,7 +7,7 @@ use h2::client::{self, SendRequest};
 use tokio::sync::Mutex;
 
 use super::counted::{ByteCounts, CountingStream};
-use super::{ExchangeOutcome, Exchange};
+use super::{Exchange, ExchangeOutcome};
 use crate::cli::bench::connector::Connector;
 use crate::cli::bench::failure::{Failure, FailureKind};
 
@@ -89,7 +89,10 @@ impl Exchange for Http2 {
         self.ready_connection().await
     }
 
-    async fn exchange(&self, slot: &mut Option<Http2Connection>) -> Result<ExchangeOutcome, Failure> {
+    async fn exchange(
+        &self,
+        slot: &mut Option<Http2Connection>,
+    ) -> Result<ExchangeOutcome, Failure> {
         let ready = match slot.take() {
             Some(connection) => connection.ready().await,
             None => None,

@@ -1,5 +1,5 @@
 use crate::admin::api_types::Event;
-use crate::admin::overview::summary::{Problem, HealthSummary};
+use crate::admin::overview::summary::{HealthSummary, Problem};
 use crate::admin::overview::{BackendRow, Overview};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -107,7 +107,8 @@ fn selected_row_is_always_visible() {
 #[test]
 fn unreachable_node_is_not_shown_as_healthy() {
     let mut state = sample_state(3);
-    state.overview.verdict = HealthSummary { text: "All is well".into(), ..HealthSummary::default() };
+    state.overview.verdict =
+        HealthSummary { text: "All is well".into(), ..HealthSummary::default() };
     state.update(Err("no node answers".into()));
     let lines = render(&mut state, 80, 24);
     assert!(lines[0].starts_with("!! lb1: showing stale data: no node answers"), "{lines:?}");

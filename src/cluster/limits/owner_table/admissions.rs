@@ -38,7 +38,8 @@ impl OwnerTable {
         };
         self.add_share(index, reporter, new_tokens);
         let entry = &mut self.entries[index];
-        entry.used = meter.debit(entry.used, granted_at.ticks, f64::from(new_tokens)).max(entry.used);
+        entry.used =
+            meter.debit(entry.used, granted_at.ticks, f64::from(new_tokens)).max(entry.used);
         (new_tokens > 0).then_some(KeySlot(entry.key))
     }
 
@@ -66,8 +67,10 @@ impl OwnerTable {
     /// The reporter that has been silent longest is refilled first, so a row has no share left by
     /// the time it expires.
     pub(super) fn subtract_refill(&mut self, now: TableTime, meter: &Meter, index: usize) -> f64 {
-        let (first_row, used) = (self.entries[index].first_row, self.tokens_used(now, meter, index));
-        let mut share_sum: f64 = self.rows.iter_list(first_row).map(|row| f64::from(row.share)).sum();
+        let (first_row, used) =
+            (self.entries[index].first_row, self.tokens_used(now, meter, index));
+        let mut share_sum: f64 =
+            self.rows.iter_list(first_row).map(|row| f64::from(row.share)).sum();
         while share_sum - used > MIN_REFILL {
             let with_share = self.rows.iter_list(first_row).filter(|row| row.share > 0.0);
             let oldest = with_share.max_by_key(|row| elapsed_since(row.reported_at, now.stamp()));

@@ -79,13 +79,16 @@ impl OwnerTable {
         };
         let attributed = self.subtract_refill(now, meter, index);
         let local_used = self.tokens_used(now, meter, index);
-        let mut local = MergeSide { used: local_used, attributed, exclusive: attributed, ahead: 0.0 };
+        let mut local =
+            MergeSide { used: local_used, attributed, exclusive: attributed, ahead: 0.0 };
         let share_sum: f64 = copy.totals.iter().map(|(.., share)| f64::from(*share)).sum();
-        let mut remote = MergeSide { used, attributed: share_sum.min(used), ..MergeSide::default() };
+        let mut remote =
+            MergeSide { used, attributed: share_sum.min(used), ..MergeSide::default() };
         let scale = if share_sum > used { used / share_sum } else { 1.0 };
         for &(reporter, total, share) in &copy.totals {
             let share = f64::from(share) * scale;
-            let (counter, _) = Counter::from_first_report(CounterReport { total, tenure: 0, recent: 0 });
+            let (counter, _) =
+                Counter::from_first_report(CounterReport { total, tenure: 0, recent: 0 });
             let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) else {
                 remote.exclusive += share;
                 let mut row = Row::new(reporter, counter, now.stamp());

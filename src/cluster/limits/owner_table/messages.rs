@@ -60,7 +60,12 @@ impl OwnerTable {
         let key = KeyHash(slot.0);
         let row = self.rows.find_mut(self.entries[index].first_row, reporter)?;
         (row.sent_level, row.sent_at) = (level, now.ms as u16);
-        Some(LevelMessage { key, level, acked: row.counter.total(), remote_rate: remote_rate as f32 })
+        Some(LevelMessage {
+            key,
+            level,
+            acked: row.counter.total(),
+            remote_rate: remote_rate as f32,
+        })
     }
 
     /// Returns the reporters whose view of the key is off by at least 5% of the burst. With
@@ -77,14 +82,18 @@ impl OwnerTable {
     ) -> (Vec<Reporter>, bool) {
         let Some(index) = self.find(slot) else { return (Vec::new(), false) };
         let level = self.level(now, meter, index);
-        let tolerance = if strict { 0.5_f64.max(meter.burst() / 200.0) } else { meter.burst() / 20.0 };
+        let tolerance =
+            if strict { 0.5_f64.max(meter.burst() / 200.0) } else { meter.burst() / 20.0 };
         let (mut outdated, mut retry_soon) = (Vec::new(), false);
         for row in self.rows.iter_list(self.entries[index].first_row) {
-            if !row.is_subscribed() || elapsed_since(row.reported_at, now.stamp()) > 2 * self.silence_timeout {
+            if !row.is_subscribed()
+                || elapsed_since(row.reported_at, now.stamp()) > 2 * self.silence_timeout
+            {
                 continue;
             }
             let age_ms = (now.ms as u16).wrapping_sub(row.sent_at);
-            let reporter_view = f64::from(row.sent_level) + meter.rate() * f64::from(age_ms) / 1000.0;
+            let reporter_view =
+                f64::from(row.sent_level) + meter.rate() * f64::from(age_ms) / 1000.0;
             if (reporter_view.min(meter.burst()) - level).abs() < tolerance {
                 continue;
             }
@@ -98,7 +107,12 @@ impl OwnerTable {
     }
 
     /// Checks whether a key runs low. Requests a warning to all members at most once per second.
-    pub fn check_low_level(&mut self, now: TableTime, meter: &Meter, slot: KeySlot) -> LowLevelCheck {
+    pub fn check_low_level(
+        &mut self,
+        now: TableTime,
+        meter: &Meter,
+        slot: KeySlot,
+    ) -> LowLevelCheck {
         let Some(index) = self.find(slot) else { return LowLevelCheck::NotLow };
         let level = self.level(now, meter, index);
         if level >= meter.burst() / 2.0 {
@@ -109,8 +123,10 @@ impl OwnerTable {
             return LowLevelCheck::AlreadyWarned;
         }
         self.entries[index].low_warned_at = now.nonzero_stamp();
-        let is_recent = |row: &&Row| elapsed_since(row.reported_at, now.stamp()) <= self.silence_timeout;
-        let reporters = self.rows.iter_list(first_row).filter(is_recent).map(Row::reporter).collect();
+        let is_recent =
+            |row: &&Row| elapsed_since(row.reported_at, now.stamp()) <= self.silence_timeout;
+        let reporters =
+            self.rows.iter_list(first_row).filter(is_recent).map(Row::reporter).collect();
         LowLevelCheck::Warn { key: KeyHash(slot.0), level: level as f32, reporters }
     }
 
@@ -126,7 +142,12 @@ impl OwnerTable {
     }
 
     fn rate_of_others(&self, now: TableTime, index: usize, reporter: Reporter) -> f64 {
-        let others = self.rows.iter_list(self.entries[index].first_row).filter(|row| row.reporter() != reporter);
-        others.map(|row| row.rate.get() * decay_factor(elapsed_since(row.reported_at, now.stamp()))).sum()
+        let others = self
+            .rows
+            .iter_list(self.entries[index].first_row)
+            .filter(|row| row.reporter() != reporter);
+        others
+            .map(|row| row.rate.get() * decay_factor(elapsed_since(row.reported_at, now.stamp())))
+            .sum()
     }
 }

@@ -32,7 +32,16 @@ impl Row {
     pub(super) fn new(reporter: Reporter, counter: Counter, reported_at: u32) -> Row {
         let (reporter_bits, rate) = (reporter.0, Bf16::default());
         let (share, sent_level) = (0.0, f32::INFINITY);
-        Row { counter, share, next: END_OF_LIST, sent_level, reported_at, reporter_bits, rate, sent_at: 0 }
+        Row {
+            counter,
+            share,
+            next: END_OF_LIST,
+            sent_level,
+            reported_at,
+            reporter_bits,
+            rate,
+            sent_at: 0,
+        }
     }
 
     pub(super) fn reporter(&self) -> Reporter {

@@ -63,8 +63,12 @@ impl OwnerTable {
             let entry = &mut self.entries[index];
             let is_full = entry.used <= meter.full(now.ticks);
             let retention = if is_full { MIN_ROW_RETENTION } else { max_retention };
-            self.rows.remove(&mut entry.first_row, |row| elapsed_since(row.reported_at, now.stamp()) > retention);
-            if entry.low_warned_at != 0 && elapsed_since(entry.low_warned_at, now.stamp()) >= LOW_WARNING_INTERVAL {
+            self.rows.remove(&mut entry.first_row, |row| {
+                elapsed_since(row.reported_at, now.stamp()) > retention
+            });
+            if entry.low_warned_at != 0
+                && elapsed_since(entry.low_warned_at, now.stamp()) >= LOW_WARNING_INTERVAL
+            {
                 entry.low_warned_at = 0;
             }
             if entry.first_row == END_OF_LIST && is_full {
@@ -91,9 +95,11 @@ impl OwnerTable {
             return Some(index);
         }
         if self.index.len() >= self.max_keys {
-            let start = stable_hash(self.hash_seed, &key.to_le_bytes()) as usize % self.entries.len();
+            let start =
+                stable_hash(self.hash_seed, &key.to_le_bytes()) as usize % self.entries.len();
             let positions = (start..self.entries.len()).chain(0..start);
-            let sample = positions.filter(|index| self.entries[*index].key != 0).take(EVICTION_SAMPLE);
+            let sample =
+                positions.filter(|index| self.entries[*index].key != 0).take(EVICTION_SAMPLE);
             let fullest = sample.min_by_key(|index| self.entries[*index].used)?;
             if self.entries[fullest].used > meter.debit(meter.full(now.ticks), now.ticks, spent) {
                 return None;
@@ -105,7 +111,8 @@ impl OwnerTable {
             self.entries.push(KeyEntry::default());
             self.entries.len() as u32 - 1
         });
-        self.entries[index as usize] = KeyEntry { key, adopting_since: now.nonzero_stamp(), ..KeyEntry::default() };
+        self.entries[index as usize] =
+            KeyEntry { key, adopting_since: now.nonzero_stamp(), ..KeyEntry::default() };
         self.index.insert(key, index);
         Some(index as usize)
     }
@@ -130,10 +137,14 @@ impl OwnerTable {
     /// Evicts the rows of silent reporters from the key at `index`, or else from another key.
     fn evict_row(&mut self, now: TableTime, index: usize) {
         let entry_count = self.entries.len();
-        for index in std::iter::once(index).chain((0..ROW_EVICTION_SAMPLE).map(|n| (self.sweep_cursor + n) % entry_count)) {
+        for index in std::iter::once(index)
+            .chain((0..ROW_EVICTION_SAMPLE).map(|n| (self.sweep_cursor + n) % entry_count))
+        {
             let rows_before = self.rows.count();
             let first_row = &mut self.entries[index].first_row;
-            self.rows.remove(first_row, |row| elapsed_since(row.reported_at, now.stamp()) > MIN_ROW_RETENTION);
+            self.rows.remove(first_row, |row| {
+                elapsed_since(row.reported_at, now.stamp()) > MIN_ROW_RETENTION
+            });
             if self.rows.count() < rows_before {
                 return;
             }

@@ -1,7 +1,7 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-use super::storage::{SWEEPS_PER_PASS, ROWS_PER_KEY};
+use super::storage::{ROWS_PER_KEY, SWEEPS_PER_PASS};
 use super::*;
 use crate::traffic::limiter::ticks::Ticks;
 use crate::traffic::{Algorithm, Quota};
@@ -144,7 +144,9 @@ fn new_table_adopts_lowest_reported_level_without_double_counting() {
     // The level on both reporters already includes 30 tokens from each.
     let mut report_and_get_level = |ms, reporter, total, recent, reporter_level| {
         let report = CounterReport { total, tenure: total, recent };
-        table.apply_report(at_ms(ms), &meter, (KEY, reporter, true), report, reporter_level).unwrap();
+        table
+            .apply_report(at_ms(ms), &meter, (KEY, reporter, true), report, reporter_level)
+            .unwrap();
         level(&table, &meter, ms).round()
     };
     assert_eq!(report_and_get_level(0, A, 1000, 30, Some(90.0)), 90.0);
@@ -162,7 +164,9 @@ fn adoption_does_not_double_count_for_slow_limit() {
     let reports = [(B, 1, 8.0), (A, 1, 9.0), (B, 2, 6.0), (A, 2, 7.0)];
     for (reporter, total, reporter_level) in reports {
         let report = CounterReport { total, tenure: total, recent: total };
-        table.apply_report(at_ms(0), &meter, (KEY, reporter, true), report, Some(reporter_level)).unwrap();
+        table
+            .apply_report(at_ms(0), &meter, (KEY, reporter, true), report, Some(reporter_level))
+            .unwrap();
     }
     assert_eq!(level(&table, &meter, 0).round(), 6.0);
     (0..SWEEPS_PER_PASS).for_each(|_| table.sweep(at_ms(1000), &meter, 2));
@@ -174,7 +178,9 @@ fn new_table_sums_reports_that_carry_no_level() {
     let (mut table, meter) = (table(), meter(0.001, 200.0));
     for node in 0..10 {
         let report = CounterReport { total: 15, tenure: 15, recent: 15 };
-        table.apply_report(at_ms(node), &meter, (KEY, Reporter(node as u16), true), report, None).unwrap();
+        table
+            .apply_report(at_ms(node), &meter, (KEY, Reporter(node as u16), true), report, None)
+            .unwrap();
     }
     assert_eq!(level(&table, &meter, 10).round(), 50.0);
 }
@@ -230,7 +236,8 @@ fn granted_token_is_not_counted_again_when_reported() {
     assert!(table.grant(at_ms(7), &meter, (KEY, B), report(0), None, 0).unwrap().0);
     for reporter in [A, B, A] {
         let spent = report(if reporter == A { 4 } else { 0 });
-        let (granted, level) = table.grant(at_ms(8), &meter, (KEY, reporter), spent, None, 0).unwrap();
+        let (granted, level) =
+            table.grant(at_ms(8), &meter, (KEY, reporter), spent, None, 0).unwrap();
         assert!(!granted && level.abs() < 0.01, "{level}");
     }
 }
@@ -260,7 +267,9 @@ fn low_level_warning_is_sent_once_per_second() {
     let slot = a.spend(&mut table, &meter, 0, 90);
     assert_eq!(table.check_low_level(at_ms(0), &meter, slot), LowLevelCheck::NotLow);
     a.spend(&mut table, &meter, 5, 20);
-    let LowLevelCheck::Warn { key, level, reporters: reporting } = table.check_low_level(at_ms(5), &meter, slot) else {
+    let LowLevelCheck::Warn { key, level, reporters: reporting } =
+        table.check_low_level(at_ms(5), &meter, slot)
+    else {
         panic!("expected a low-level warning")
     };
     assert_eq!((key, level.round(), reporting), (KEY, 90.0, vec![A]));
@@ -274,7 +283,13 @@ fn idle_full_keys_are_removed_and_rows_are_reused() {
     let report = CounterReport { total: 5, tenure: 5, recent: 5 };
     for round in 0..100u64 {
         for key in 1..=40 {
-            table.apply_report(at_ms(round * 20_000), &meter, (KeyHash(key), A, true), report, None);
+            table.apply_report(
+                at_ms(round * 20_000),
+                &meter,
+                (KeyHash(key), A, true),
+                report,
+                None,
+            );
         }
         assert!(table.counts().0 <= 40);
         (0..SWEEPS_PER_PASS).for_each(|_| table.sweep(at_ms(round * 20_000 + 15_000), &meter, 2));
@@ -325,7 +340,8 @@ fn reporter_that_forgot_key_gets_no_refund() {
     let (mut a, _) = reporters();
     a.spend(&mut table, &meter, 0, 6);
     let empty_report = CounterReport { total: 0, tenure: 0, recent: 0 };
-    let (granted, remaining) = table.grant(at_ms(5000), &meter, (KEY, A), empty_report, None, 0).unwrap();
+    let (granted, remaining) =
+        table.grant(at_ms(5000), &meter, (KEY, A), empty_report, None, 0).unwrap();
     assert_eq!((granted, remaining.round()), (true, 3.0));
 }
 
@@ -368,7 +384,10 @@ fn key_flood_keeps_exhausted_keys_and_bounded_memory() {
         assert!(table.level_of(at_ms(200), &meter, KeyHash(key)).unwrap() < 2.0);
     }
     assert!(table.counts().0 <= 1024);
-    assert!(table.memory_usage() <= 1024 * (size_of::<KeyEntry>() + ROWS_PER_KEY * size_of::<Row>() + 64));
+    assert!(
+        table.memory_usage()
+            <= 1024 * (size_of::<KeyEntry>() + ROWS_PER_KEY * size_of::<Row>() + 64)
+    );
 }
 
 #[test]
@@ -419,7 +438,10 @@ fn new_owner_continues_from_merged_copy() {
     assert_eq!(level(&new, &meter, 5).round(), 44.0);
     let (mut fast_table, meter) = (table(), self::meter(1000.0, 100.0));
     TestReporter { reporter: A, total: 0 }.spend(&mut fast_table, &meter, 0, 90);
-    assert_eq!(fast_table.keys_in_use(at_ms(0), &meter, 0..1000, Duration::from_secs(1)).count(), 0);
+    assert_eq!(
+        fast_table.keys_in_use(at_ms(0), &meter, 0..1000, Duration::from_secs(1)).count(),
+        0
+    );
 }
 
 #[test]

@@ -45,14 +45,17 @@ impl LimitSync {
 
     /// Places keys by positional IDs while a legacy peer is running, and by stable IDs otherwise.
     pub(super) fn update_placement(&mut self, now: Instant) {
-        let has_legacy = self.peers.peers().any(|peer| self.peers.support(peer) == ProtocolSupport::Legacy);
+        let has_legacy =
+            self.peers.peers().any(|peer| self.peers.support(peer) == ProtocolSupport::Legacy);
         if self.placed_for_legacy.replace(has_legacy) == Some(has_legacy) {
             return;
         }
         let positional =
             self.catalog.iter().filter(|_| has_legacy).flat_map(|catalog| &catalog.positional);
-        let placement: BTreeMap<_, _> =
-            positional.filter(|(id, positional_id)| id != positional_id).map(|(id, positional_id)| (*id, *positional_id)).collect();
+        let placement: BTreeMap<_, _> = positional
+            .filter(|(id, positional_id)| id != positional_id)
+            .map(|(id, positional_id)| (*id, *positional_id))
+            .collect();
         let owners = self.owners.with_placement(placement);
         if owners != self.owners {
             self.change_owners(now, owners);

@@ -103,7 +103,9 @@ impl CatchUp {
 
     pub(super) fn record_status(&mut self, now: Instant, from: Actor, seq: u32, in_sync: bool) {
         let Some(status) = self.peers.get_mut(&from) else { return };
-        let Some((_, outdated)) = status.request.take_if(|(sent_seq, _)| *sent_seq == seq) else { return };
+        let Some((_, outdated)) = status.request.take_if(|(sent_seq, _)| *sent_seq == seq) else {
+            return;
+        };
         status.may_have_newer_usage &= outdated || !in_sync;
         status.next_request_at = status.may_have_newer_usage.then_some(now + STATUS_INTERVAL);
     }
@@ -193,9 +195,9 @@ impl LimitSync {
             Some(fetch) if now < fetch.updated_at + ttl => return Some(fetch.result),
             _ => {}
         }
-        let sources = peers
-            .iter()
-            .filter(|(peer, status)| status.may_have_newer_usage && self.peers.is_responsive(**peer));
+        let sources = peers.iter().filter(|(peer, status)| {
+            status.may_have_newer_usage && self.peers.is_responsive(**peer)
+        });
         let sources: BTreeSet<Actor> = sources.map(|(peer, _)| *peer).collect();
         if sources.is_empty() {
             return Some(FetchResult::default());
@@ -232,12 +234,19 @@ impl LimitSync {
                 continue;
             }
             let is_legacy = self.peers.support(*peer) == ProtocolSupport::Legacy;
-            if !is_legacy && status.next_request_at.is_some_and(|request_at| request_at > now + STATUS_INTERVAL) {
+            if !is_legacy
+                && status
+                    .next_request_at
+                    .is_some_and(|request_at| request_at > now + STATUS_INTERVAL)
+            {
                 status.next_request_at = Some(now);
             }
-            if status.request.is_none() && status.next_request_at.is_some_and(|request_at| now >= request_at) {
+            if status.request.is_none()
+                && status.next_request_at.is_some_and(|request_at| now >= request_at)
+            {
                 status.request = Some((self.peers.send(now, *peer, Request::Status), false));
-                status.next_request_at = Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
+                status.next_request_at =
+                    Some(if is_legacy { now + LEGACY_RECHECK_INTERVAL } else { now });
             }
         }
     }

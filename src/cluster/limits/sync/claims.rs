@@ -250,7 +250,8 @@ impl LimitSync {
     fn token_grantor(&self, now: Instant, (limit, key): LimitedKey) -> Option<Actor> {
         let is_usable = |member| match self.peers.support(member) {
             ProtocolSupport::Legacy => {
-                let owners = self.owners.for_key(limit, key).filter(|owners| owners.primary == member);
+                let owners =
+                    self.owners.for_key(limit, key).filter(|owners| owners.primary == member);
                 let backup = owners.and_then(|owners| owners.backup);
                 !self.is_failed_over(now, member)
                     && backup.is_none_or(|backup| !self.backup_stands_in(now, member, backup))

@@ -41,7 +41,9 @@ impl LimitSync {
         self.catch_up.set_peers(now, peers.keys().copied());
         if peers.is_empty() {
             // The local tables decide from now on.
-            self.tables.keys().for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
+            self.tables
+                .keys()
+                .for_each(|limit| self.copy_levels_to_local_table(now, *limit, levels));
         }
         levels.set_has_peers(!peers.is_empty());
     }
@@ -176,9 +178,10 @@ impl LimitSync {
             (Request::Status, Response::Status { in_sync }) => {
                 self.catch_up.record_status(now, to, seq, in_sync);
             }
-            (Request::Claims(limit, claims), Response::Grants { window_left_ms: window_left, rows })
-                if rows.len() == claims.len() =>
-            {
+            (
+                Request::Claims(limit, claims),
+                Response::Grants { window_left_ms: window_left, rows },
+            ) if rows.len() == claims.len() => {
                 self.apply_grants(
                     now,
                     (to, seq),
@@ -217,7 +220,8 @@ impl LimitSync {
             }
             by_hop.entry(hop).or_default().push(Record::Usage(message).to_bytes());
         }
-        let pack_for_hop = |(hop, records)| pack(records).into_iter().map(move |payload| (hop, payload));
+        let pack_for_hop =
+            |(hop, records)| pack(records).into_iter().map(move |payload| (hop, payload));
         by_hop.into_iter().flat_map(pack_for_hop).collect()
     }
 }

@@ -102,7 +102,8 @@ impl LimitSync {
         (total, fresh): (u32, u32),
         levels: &dyn LevelSink,
     ) -> bool {
-        let granted_at = self.reservations.get(key, node).map_or(now, |reservation| reservation.renewed_at);
+        let granted_at =
+            self.reservations.get(key, node).map_or(now, |reservation| reservation.renewed_at);
         let times = (self.table_time(now), self.table_time(granted_at));
         let Some(reporter) = self.reporters.get_or_assign(now, node) else { return false };
         let Some(table) = self.tables.get_mut(&key.0) else { return false };
@@ -131,15 +132,19 @@ impl LimitSync {
     ) -> GrantRow {
         let duplicate = self.reservations.granted_if_duplicate(key, node, seq);
         let needs_decision = claim.wanted > 0 && duplicate.is_none();
-        let reserved_elsewhere =
-            needs_decision.then(|| self.prepare_to_grant(now, key, claim.force, same_view)).flatten();
+        let reserved_elsewhere = needs_decision
+            .then(|| self.prepare_to_grant(now, key, claim.force, same_view))
+            .flatten();
         if reserved_elsewhere.is_some() {
             self.adopt_cached_usage(now, meter, key, claim.cached);
         }
         let level = self.level(now, key.0, key.1, meter).unwrap_or(meter.burst())
             + f64::from(self.prepaid_tokens(now, key, node, claim.total));
-        let reserved =
-            [self.reservations.reserved(key, Some(node)), reserved_elsewhere.unwrap_or(0), claim.held];
+        let reserved = [
+            self.reservations.reserved(key, Some(node)),
+            reserved_elsewhere.unwrap_or(0),
+            claim.held,
+        ];
         let free = level - reserved.into_iter().map(f64::from).sum::<f64>();
         let granted = match (duplicate, reserved_elsewhere) {
             (Some(granted), _) => granted,
@@ -157,7 +162,8 @@ impl LimitSync {
             );
         }
         // Only used tokens justify a denial. Reserved tokens may still be released.
-        let level = if meter.rate() >= FAST_RATE_THRESHOLD { free - f64::from(granted) } else { level };
+        let level =
+            if meter.rate() >= FAST_RATE_THRESHOLD { free - f64::from(granted) } else { level };
         let denied = reserved_elsewhere.is_some() && level + ROUNDING_TOLERANCE < 1.0;
         let used = meter.burst() - if granted > 0 { free } else { level };
         GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }

@@ -83,7 +83,11 @@ impl HandoverQueue {
 
 impl Handover {
     /// Starts a scan of `limits`, because the owners are no longer `former_owners`.
-    pub(super) fn start_scan(&mut self, former_owners: Owners, limits: impl Iterator<Item = LimitId>) {
+    pub(super) fn start_scan(
+        &mut self,
+        former_owners: Owners,
+        limits: impl Iterator<Item = LimitId>,
+    ) {
         if self.former_owners.len() == MAX_FORMER_OWNERS {
             // Without any members, this entry makes every current owner count as new.
             self.former_owners = vec![Owners::default()];
@@ -124,7 +128,9 @@ impl Handover {
     fn queue_if_moved(&mut self, local: Actor, owners: &Owners, (limit, key): LimitedKey) {
         let Some(current) = owners.for_key(limit, key) else { return };
         let mut is_new = [false; 2];
-        for previous in self.former_owners.iter().map(|former_owners| former_owners.for_key(limit, key)) {
+        for previous in
+            self.former_owners.iter().map(|former_owners| former_owners.for_key(limit, key))
+        {
             for (owner, is_new) in current.iter().zip(&mut is_new) {
                 *is_new |= previous.is_none_or(|previous| !previous.contains(owner));
             }
@@ -173,7 +179,9 @@ impl LimitSync {
         while let Some(peer) = peers.pop_front().filter(|_| datagrams > 0) {
             let sent = match self.peers.support(peer) {
                 ProtocolSupport::Legacy => self.send_legacy_batch(now, peer, levels),
-                ProtocolSupport::Unknown if !self.is_active() => self.send_legacy_batch(now, peer, levels),
+                ProtocolSupport::Unknown if !self.is_active() => {
+                    self.send_legacy_batch(now, peer, levels)
+                }
                 _ => self.peers.is_responsive(peer) && self.send_batch(now, peer, levels),
             };
             if sent {
@@ -276,13 +284,17 @@ impl LimitSync {
             let keys: Vec<_> =
                 std::iter::from_fn(|| queue.keys.pop(limit)).take(LEGACY_BATCH_SIZE).collect();
             keys.iter().for_each(|key| queue.resend.insert((limit, *key)));
-            queue.resend_at =
-                Some(now + if is_leaving { LEGACY_RESEND_DELAY_LEAVING } else { LEGACY_RESEND_DELAY });
+            queue.resend_at = Some(
+                now + if is_leaving { LEGACY_RESEND_DELAY_LEAVING } else { LEGACY_RESEND_DELAY },
+            );
             (limit, keys)
         } else if let Some(limit) =
             queue.resend.first_limit().filter(|_| queue.resend_at <= Some(now))
         {
-            (limit, std::iter::from_fn(|| queue.resend.pop(limit)).take(LEGACY_BATCH_SIZE).collect())
+            (
+                limit,
+                std::iter::from_fn(|| queue.resend.pop(limit)).take(LEGACY_BATCH_SIZE).collect(),
+            )
         } else {
             return false;
         };

@@ -12,7 +12,7 @@ use crate::cluster::limits::links::ProtocolSupport;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::limits::requests::RequestId;
 use crate::cluster::wire::key_records::{KeyRecordRow, KeyRecords, MAX_ACTORS, MAX_ROWS_BYTES};
-use crate::cluster::wire::limits::{WireAlgorithm, TokenReply, TokenRequest};
+use crate::cluster::wire::limits::{TokenReply, TokenRequest, WireAlgorithm};
 use crate::cluster::wire::records::Record;
 use crate::crdt::CounterReport;
 use crate::traffic::{LevelSink, OwnerReply, UsageReport};
@@ -53,7 +53,11 @@ impl LimitSync {
             table.keys.grant(table_time, &meter, (key, reporter), counter, row.level, reserved)
         {
             self.change_count += 1;
-            self.enqueue(now, from, Record::TokenReply(TokenReply { request_id: ticket, granted, level }));
+            self.enqueue(
+                now,
+                from,
+                Record::TokenReply(TokenReply { request_id: ticket, granted, level }),
+            );
         }
     }
 
@@ -86,7 +90,8 @@ impl LimitSync {
             return;
         };
         let actors = records.actors.iter().take(MAX_ACTORS);
-        let reporters: Vec<_> = actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
+        let reporters: Vec<_> =
+            actors.map(|actor| self.reporters.get_or_assign(now, *actor)).collect();
         for row in records.rows.iter().filter(|row| row.level.is_finite()) {
             let totals = row.totals.iter().filter_map(|&(index, total)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
@@ -135,8 +140,11 @@ impl LimitSync {
         grantor: Option<Actor>,
         levels: &dyn LevelSink,
     ) {
-        for owner in
-            self.owners.for_key(report.limit, report.key).into_iter().flat_map(|owners| owners.iter())
+        for owner in self
+            .owners
+            .for_key(report.limit, report.key)
+            .into_iter()
+            .flat_map(|owners| owners.iter())
         {
             if self.peers.support(owner) == ProtocolSupport::Legacy {
                 self.deliver_report(now, owner, report, Some(owner) == grantor, levels);
@@ -146,7 +154,12 @@ impl LimitSync {
     }
 
     /// Packs copies into records that each fit a datagram.
-    pub(super) fn pack_legacy_records(&self, to: Actor, limit: LimitId, copies: &[KeyCopy]) -> Vec<Record> {
+    pub(super) fn pack_legacy_records(
+        &self,
+        to: Actor,
+        limit: LimitId,
+        copies: &[KeyCopy],
+    ) -> Vec<Record> {
         let Some(table) = self.tables.get(&limit) else { return Vec::new() };
         let (limit, algorithm) = (self.limit_id_for_peer(to, limit).0, table.algorithm);
         let new_record = || KeyRecords { limit, algorithm, actors: Vec::new(), rows: Vec::new() };
@@ -157,7 +170,8 @@ impl LimitSync {
             for chunk in totals.chunks(MAX_ACTORS).chain(totals.is_empty().then_some(&[][..])) {
                 let new_actors = chunk.iter().filter(|(actor, ..)| !indexes.contains_key(actor));
                 let size = KeyRecordRow::max_encoded_size(chunk.len());
-                if indexes.len() + new_actors.count() > MAX_ACTORS || bytes + size > MAX_ROWS_BYTES {
+                if indexes.len() + new_actors.count() > MAX_ACTORS || bytes + size > MAX_ROWS_BYTES
+                {
                     records.push(Record::KeyRecords(std::mem::replace(&mut record, new_record())));
                     indexes.clear();
                     bytes = 0;

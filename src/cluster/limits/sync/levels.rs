@@ -32,9 +32,13 @@ impl LimitSync {
         let table_time = self.table_time(now);
         let Some(reporter) = self.reporters.get_or_assign(now, source.actor) else { return };
         let Some(table) = self.tables.get_mut(&limit) else { return };
-        let Some(slot) =
-            table.keys.apply_report(table_time, meter, (key, reporter, source.wants_response), counter, reporter_level)
-        else {
+        let Some(slot) = table.keys.apply_report(
+            table_time,
+            meter,
+            (key, reporter, source.wants_response),
+            counter,
+            reporter_level,
+        ) else {
             return;
         };
         self.change_count += 1;
@@ -42,7 +46,8 @@ impl LimitSync {
             if let Some(message) = table.keys.level_message_for(table_time, meter, slot, reporter) {
                 self.send_level(now, limit, source.actor, source.seq, message, levels);
             }
-        } else if self.owners.for_key(limit, key).is_none_or(|owners| owners.primary != self.local) {
+        } else if self.owners.for_key(limit, key).is_none_or(|owners| owners.primary != self.local)
+        {
             // A backup only records the report. The primary still updates the other reporters.
             return;
         }

@@ -117,12 +117,18 @@ impl LimitSync {
             table.set_algorithm(table_time, algorithm, meter);
             return Some(meter);
         }
-        let available = |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
-        let max_keys = available(MAX_FOREIGN_KEYS).max(available(MAX_DECLARED_FOREIGN_KEYS).min(table.declared_max_keys));
+        let available =
+            |bound: usize| table.keys.capacity() + bound.saturating_sub(self.foreign.keys);
+        let max_keys = available(MAX_FOREIGN_KEYS)
+            .max(available(MAX_DECLARED_FOREIGN_KEYS).min(table.declared_max_keys));
         table.keys.set_capacity(max_keys);
-        let reported = table.reported.get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
+        let reported = table
+            .reported
+            .get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
         reported.last_report = now;
-        if table.algorithm == algorithm || now.saturating_duration_since(reported.last_matching_report) > FOREIGN_SPEC_TIMEOUT {
+        if table.algorithm == algorithm
+            || now.saturating_duration_since(reported.last_matching_report) > FOREIGN_SPEC_TIMEOUT
+        {
             reported.last_matching_report = now;
             table.set_algorithm(table_time, algorithm, meter);
         }
@@ -187,10 +193,12 @@ impl LimitSync {
                 }
                 // The limit is not configured here, but other nodes may still have it.
                 None => {
-                    let reported = table
-                        .reported
-                        .get_or_insert(ReportedSpec { last_report: now, last_matching_report: now });
-                    let silent = now.saturating_duration_since(reported.last_report) > FOREIGN_TABLE_RETENTION;
+                    let reported = table.reported.get_or_insert(ReportedSpec {
+                        last_report: now,
+                        last_matching_report: now,
+                    });
+                    let silent = now.saturating_duration_since(reported.last_report)
+                        > FOREIGN_TABLE_RETENTION;
                     if silent && table.keys.counts().0 == 0 {
                         return false;
                     }
@@ -205,6 +213,8 @@ impl LimitSync {
         self.reporters.release_idle(now, |number| {
             tables.values().any(|table| table.keys.has_rows_of(number))
         });
-        newly_configured.into_iter().for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
+        newly_configured
+            .into_iter()
+            .for_each(|limit| self.copy_levels_to_local_table(now, limit, levels));
     }
 }

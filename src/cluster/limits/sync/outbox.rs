@@ -9,8 +9,8 @@ use crate::base::{Actor, KeyHash, LimitId};
 use crate::cluster::limits::owner_link::OwnerLink;
 use crate::cluster::limits::owner_table::KeyCopy;
 use crate::cluster::wire::limits::{
-    WireAlgorithm, LevelRow, Levels, LowKeyRow, LowKeys, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS,
-    ReportRow, Reports,
+    LevelRow, Levels, LowKeyRow, LowKeys, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS,
+    ReportRow, Reports, WireAlgorithm,
 };
 use crate::cluster::wire::pack;
 use crate::cluster::wire::records::Record;
@@ -57,22 +57,28 @@ impl LimitSync {
             for rows in rows.chunks(MAX_REPORT_ROWS) {
                 let seq = if wants_response { self.record_sent(now, to, limit, rows) } else { 0 };
                 self.totals.reported += rows.len() as u64;
-                let reports =
-                    Reports { seq, limit: self.limit_id_for_peer(to, limit).0, algorithm, rows: rows.to_vec() };
+                let reports = Reports {
+                    seq,
+                    limit: self.limit_id_for_peer(to, limit).0,
+                    algorithm,
+                    rows: rows.to_vec(),
+                };
                 records.entry(to).or_default().push(Record::Reports(reports));
             }
         }
         for ((to, limit, seq), rows) in outbox.levels {
             self.totals.levels += rows.len() as u64;
             for rows in rows.chunks(MAX_LEVEL_ROWS) {
-                let message = Levels { seq, limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
+                let message =
+                    Levels { seq, limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::Levels(message));
             }
         }
         for ((to, limit), rows) in outbox.low_keys {
             self.totals.low_keys += rows.len() as u64;
             for rows in rows.chunks(MAX_LOW_KEY_ROWS) {
-                let low_keys = LowKeys { limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
+                let low_keys =
+                    LowKeys { limit: self.limit_id_for_peer(to, limit).0, rows: rows.to_vec() };
                 records.entry(to).or_default().push(Record::LowKeys(low_keys));
             }
         }

@@ -43,7 +43,8 @@ impl LimitSync {
         let start = if limit.0 == first_limit { position } else { 0 };
         let end = start + SCAN_STEP;
         let meter = self.meter(limit, levels).unwrap_or(table.meter);
-        let mut keys = table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL_TIME);
+        let mut keys =
+            table.keys.keys_in_use(self.table_time(now), &meter, start..end, MIN_REFILL_TIME);
         let mut left_over = None;
         loop {
             let (records, next) =
@@ -98,7 +99,9 @@ impl LimitSync {
         forward_from: Option<Actor>,
         levels: &dyn LevelSink,
     ) {
-        let Some((limit, meter)) = self.ensure_table_from_info(now, &records.limit, levels) else { return };
+        let Some((limit, meter)) = self.ensure_table_from_info(now, &records.limit, levels) else {
+            return;
+        };
         let window_left = Duration::from_millis(records.limit.window_left_ms);
         if !meter.same_window(self.table_time(now).ticks, window_left) {
             return;
@@ -169,7 +172,12 @@ impl LimitSync {
     }
 
     /// Copies the levels of an owner table to the local table, which is about to decide on its own.
-    pub(super) fn copy_levels_to_local_table(&self, now: Instant, limit: LimitId, levels: &dyn LevelSink) {
+    pub(super) fn copy_levels_to_local_table(
+        &self,
+        now: Instant,
+        limit: LimitId,
+        levels: &dyn LevelSink,
+    ) {
         let Some((table, meter)) = self.tables.get(&limit).zip(self.meter(limit, levels)) else {
             return;
         };

@@ -3,7 +3,7 @@ use parking_lot::Mutex;
 use super::limit_tables::{FOREIGN_SPEC_TIMEOUT, FOREIGN_TABLE_RETENTION, MAX_FOREIGN_LIMITS};
 use super::*;
 use crate::base::{BootId, NodeId, time};
-use crate::cluster::wire::limits::{WireAlgorithm, LevelRow, TokenReply};
+use crate::cluster::wire::limits::{LevelRow, TokenReply, WireAlgorithm};
 use crate::cluster::wire::records::{Record, decode_records};
 use crate::traffic::{Algorithm, ClusterSize, LimitSpec, Quota};
 
@@ -116,7 +116,9 @@ fn key_owned_by(primary: u64, backup: u64) -> u64 {
 }
 
 fn payload_to(sent: &[(Actor, Vec<u8>)], node: u64) -> Option<&[u8]> {
-    sent.iter().find(|(recipient, _)| *recipient == actor(node)).map(|(_, payload)| payload.as_slice())
+    sent.iter()
+        .find(|(recipient, _)| *recipient == actor(node))
+        .map(|(_, payload)| payload.as_slice())
 }
 
 #[test]
@@ -210,8 +212,16 @@ fn silent_owner_causes_resend_then_failover_to_backup() {
     }
     let elapsed = now - start;
     assert!((100 * MS..=110 * MS).contains(&elapsed), "{elapsed:?}");
-    assert!(node1.limiter.owner_silences.lock().iter().all(|(silent_key, _)| *silent_key == KeyHash(key)));
-    let total_silence: Duration = node1.limiter.owner_silences.lock().iter().map(|(_, elapsed)| *elapsed).sum();
+    assert!(
+        node1
+            .limiter
+            .owner_silences
+            .lock()
+            .iter()
+            .all(|(silent_key, _)| *silent_key == KeyHash(key))
+    );
+    let total_silence: Duration =
+        node1.limiter.owner_silences.lock().iter().map(|(_, elapsed)| *elapsed).sum();
     assert!(total_silence >= 90 * MS, "{total_silence:?}");
     node1.receive(now, 3, payload_to(&responses, 1).unwrap());
     assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 130.0);
@@ -297,7 +307,11 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
         assert_eq!(report(now, 3, 10.0, total), 5.0 - f64::from(total));
     }
     assert_eq!(report(now + FOREIGN_SPEC_TIMEOUT, 1, 20.0, 15), 2.0);
-    assert_eq!(report(now + 3 * FOREIGN_SPEC_TIMEOUT, 3, 10.0, 3), 0.0, "18 tokens are used, and the new burst is 10");
+    assert_eq!(
+        report(now + 3 * FOREIGN_SPEC_TIMEOUT, 3, 10.0, 3),
+        0.0,
+        "18 tokens are used, and the new burst is 10"
+    );
 }
 
 #[test]

@@ -102,10 +102,16 @@ fn transmission_limit_grows_with_cluster_size() {
 fn poor_local_health_extends_suspicion_timeout() {
     let (mut driver, suspected_at) = driver_with_suspect(now());
     driver.health.record_stall(Duration::from_secs(2));
-    run_until(&mut driver, suspected_at + Profile::Lan.suspicion_timeout() + Duration::from_secs(1));
+    run_until(
+        &mut driver,
+        suspected_at + Profile::Lan.suspicion_timeout() + Duration::from_secs(1),
+    );
     assert_eq!(member_state(&driver, 2), State::Suspect);
     assert!(driver.take_suspects().contains(&member(2, 0, State::Suspect)));
-    run_until(&mut driver, suspected_at + Profile::Lan.max_suspicion_timeout() + SUSPECT_WARNING_INTERVAL);
+    run_until(
+        &mut driver,
+        suspected_at + Profile::Lan.max_suspicion_timeout() + SUSPECT_WARNING_INTERVAL,
+    );
     assert_eq!(member_state(&driver, 2), State::Down);
 }
 
@@ -122,7 +128,9 @@ fn merged_suspect_is_warned_after_suspicion_timeout() {
         driver.take_suspects()
     };
     assert!(warnings_until(Profile::Lan.suspicion_timeout() - SUSPECT_SCAN_INTERVAL).is_empty());
-    assert!(warnings_until(Profile::Lan.suspicion_timeout() + SUSPECT_SCAN_INTERVAL).contains(&suspect));
+    assert!(
+        warnings_until(Profile::Lan.suspicion_timeout() + SUSPECT_SCAN_INTERVAL).contains(&suspect)
+    );
 }
 
 /// foca discards its timers when its identity changes, and sets none until it gets an update.
@@ -159,7 +167,10 @@ fn rejects_message_with_mismatched_sender() {
     let outgoing = sender.take_outgoing();
     let (_, bytes) = outgoing.first().expect("a message is queued");
     let actor = identity(2).actor;
-    assert_eq!(receiver.receive(start, UNIX_MS, identity(3).actor, bytes), Err(Reason::Undecodable));
+    assert_eq!(
+        receiver.receive(start, UNIX_MS, identity(3).actor, bytes),
+        Err(Reason::Undecodable)
+    );
     assert_eq!(receiver.active_count(), 0);
     assert_eq!(receiver.receive(start, UNIX_MS, actor, bytes), Ok(()));
     assert_eq!(receiver.active_count(), 1);

@@ -13,15 +13,16 @@ impl Roster {
     /// only with `include_unconfirmed`.
     pub fn inactive_members(&self, now: Instant, include_unconfirmed: bool) -> Vec<InactiveMember> {
         let inactive = self.rows.values().filter(|row| !row.state.is_active());
-        let members = inactive.filter(|row| include_unconfirmed || !row.from_disk).filter_map(|row| {
-            Some(InactiveMember {
-                identity: row.identity,
-                left: row.state == MemberState::Left,
-                ago_ms: now.saturating_duration_since(row.since).as_millis() as u64,
-                meta: row.meta.clone()?,
-                forgotten: false,
-            })
-        });
+        let members =
+            inactive.filter(|row| include_unconfirmed || !row.from_disk).filter_map(|row| {
+                Some(InactiveMember {
+                    identity: row.identity,
+                    left: row.state == MemberState::Left,
+                    ago_ms: now.saturating_duration_since(row.since).as_millis() as u64,
+                    meta: row.meta.clone()?,
+                    forgotten: false,
+                })
+            });
         members.collect()
     }
 
@@ -35,7 +36,12 @@ impl Roster {
 
     /// Merges a member that failed or left, either from a peer or from disk. Returns whether the
     /// member list changed.
-    pub fn merge_inactive(&mut self, now: Instant, member: InactiveMember, from_disk: bool) -> bool {
+    pub fn merge_inactive(
+        &mut self,
+        now: Instant,
+        member: InactiveMember,
+        from_disk: bool,
+    ) -> bool {
         let since = now.checked_sub(Duration::from_millis(member.ago_ms)).unwrap_or(now);
         let state = if member.left { MemberState::Left } else { MemberState::Failed };
         let identity = member.identity;
@@ -53,7 +59,8 @@ impl Roster {
             same_node && row.state.is_active()
         };
         let expired = now.saturating_duration_since(since) > state.retention();
-        let full = self.rows.values().filter(|row| !row.state.is_active()).count() >= MAX_INACTIVE_MEMBERS;
+        let full =
+            self.rows.values().filter(|row| !row.state.is_active()).count() >= MAX_INACTIVE_MEMBERS;
         if expired || full || self.rows.values().any(has_rejoined) {
             return false;
         }

@@ -38,7 +38,12 @@ impl Fixture {
                 self.roster.receive_meta(meta);
             }
         }
-        self.roster.check_duplicate_names(now, ("own", self.started_at), identity(99), DETECTION_TIME);
+        self.roster.check_duplicate_names(
+            now,
+            ("own", self.started_at),
+            identity(99),
+            DETECTION_TIME,
+        );
         let local = MemberView {
             name: NodeName::from("own"),
             address: identity(99).gossip_addr(),
@@ -62,14 +67,27 @@ fn failed_node_is_listed_for_3_days_and_counted_for_10_minutes() {
     fixture.apply_view(Duration::ZERO, &[(1, State::Alive)]);
     let failed = [(1, MemberState::Failed)];
     assert_eq!(fixture.apply_view(HOUR, &[(1, State::Down)]), failed);
-    let failed_recently = |fixture: &Fixture, at| fixture.roster.rows().any(|row| row.failed_recently(fixture.started_at + at));
-    assert!(failed_recently(&fixture, HOUR + RECENT_FAILURE_WINDOW) && !failed_recently(&fixture, HOUR + RECENT_FAILURE_WINDOW + DETECTION_TIME));
+    let failed_recently = |fixture: &Fixture, at| {
+        fixture.roster.rows().any(|row| row.failed_recently(fixture.started_at + at))
+    };
+    assert!(
+        failed_recently(&fixture, HOUR + RECENT_FAILURE_WINDOW)
+            && !failed_recently(&fixture, HOUR + RECENT_FAILURE_WINDOW + DETECTION_TIME)
+    );
     // foca has long forgotten it.
     assert_eq!(fixture.apply_view(70 * HOUR, &[]), failed);
     let (later, local) = (fixture.started_at + 74 * HOUR, ("own", fixture.started_at));
-    assert!(!fixture.roster.check_duplicate_names(later - 4 * HOUR, local, identity(99), DETECTION_TIME));
+    assert!(!fixture.roster.check_duplicate_names(
+        later - 4 * HOUR,
+        local,
+        identity(99),
+        DETECTION_TIME
+    ));
     assert!(fixture.roster.refresh(later, local, DETECTION_TIME, [].iter()).is_empty());
-    assert!(fixture.roster.check_duplicate_names(later, local, identity(99), DETECTION_TIME), "its removal goes unnoticed");
+    assert!(
+        fixture.roster.check_duplicate_names(later, local, identity(99), DETECTION_TIME),
+        "its removal goes unnoticed"
+    );
     assert!(fixture.apply_view(74 * HOUR, &[]).is_empty());
 }
 
@@ -93,7 +111,15 @@ fn restart_with_lower_generation_replaces_old_row() {
     let at_same_address = |node| Identity { address: identity(1).address, ..identity(node) };
     let mut refresh = |node, state| {
         let member = Member::new(at_same_address(node), 0, state);
-        fixture.roster.refresh(fixture.started_at, ("own", fixture.started_at), DETECTION_TIME, [member].iter()).len()
+        fixture
+            .roster
+            .refresh(
+                fixture.started_at,
+                ("own", fixture.started_at),
+                DETECTION_TIME,
+                [member].iter(),
+            )
+            .len()
     };
     assert_eq!((refresh(9, State::Alive), refresh(9, State::Down)), (1, 1));
     assert_eq!((refresh(5, State::Alive), refresh(5, State::Alive)), (1, 0));
@@ -104,9 +130,15 @@ fn restart_with_lower_generation_replaces_old_row() {
 fn moved_node_is_listed_at_its_live_address() {
     let mut fixture = Fixture::new("peer");
     let new_identity = Identity { address: identity(2).address, ..identity(1) };
-    let moved = [Member::new(new_identity, 0, State::Alive), Member::new(identity(1), 0, State::Down)];
+    let moved =
+        [Member::new(new_identity, 0, State::Alive), Member::new(identity(1), 0, State::Down)];
     for members in [moved.clone(), [moved[1].clone(), moved[0].clone()]] {
-        fixture.roster.refresh(fixture.started_at, ("own", fixture.started_at), DETECTION_TIME, members.iter());
+        fixture.roster.refresh(
+            fixture.started_at,
+            ("own", fixture.started_at),
+            DETECTION_TIME,
+            members.iter(),
+        );
         let row = fixture.roster.row(new_identity.actor).unwrap();
         assert_eq!((row.identity, row.state), (new_identity, MemberState::Alive));
     }
@@ -120,7 +152,12 @@ fn inactive_member_count_is_bounded() {
         let member =
             |node| Member::new(Identity { address: address(node), ..identity(node) }, 0, state);
         let members: Vec<_> = (1..2000).map(member).collect();
-        fixture.roster.refresh(fixture.started_at, ("own", fixture.started_at), DETECTION_TIME, members.iter());
+        fixture.roster.refresh(
+            fixture.started_at,
+            ("own", fixture.started_at),
+            DETECTION_TIME,
+            members.iter(),
+        );
     }
     assert_eq!(fixture.roster.rows().count(), MAX_INACTIVE_MEMBERS);
 }

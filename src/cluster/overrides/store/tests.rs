@@ -129,7 +129,13 @@ fn full_table_evicts_inactive_entries_then_rejects() {
     store.issue(later, UNIX_MS, &nth(next_index + 1), BAN, None).unwrap();
     let drain = OverrideKey::Drain(target(1));
     store
-        .issue(start, UNIX_MS, &drain, OverrideValue::Drain { fingerprint: 1, close_connections: false }, None)
+        .issue(
+            start,
+            UNIX_MS,
+            &drain,
+            OverrideValue::Drain { fingerprint: 1, close_connections: false },
+            None,
+        )
         .unwrap();
     // The sums do not depend on the order of insertion.
     let mut other = self::store(2);
@@ -254,7 +260,8 @@ fn value(key: &OverrideKey, index: u8) -> OverrideValue {
         OverrideValue::Weight { weight: index.into(), fingerprint: 5 },
         OverrideValue::Remove { fingerprint: 5 },
     ];
-    let valid: Vec<OverrideValue> = values.into_iter().filter(|value| key.accepts(*value)).collect();
+    let valid: Vec<OverrideValue> =
+        values.into_iter().filter(|value| key.accepts(*value)).collect();
     valid[usize::from(index) % valid.len()]
 }
 

@@ -31,7 +31,8 @@ fn grant(report: &HolderReport, granted: u32) -> Grant {
 fn permit_goes_to_first_waiter_and_duplicate_grant_adds_nothing() {
     let (mut borrower, now) = (Borrower::default(), time::now());
     assert!(
-        borrower.enqueue_request(now, key(1), 9, RequestId(1)) && borrower.enqueue_request(now, key(1), 9, RequestId(2))
+        borrower.enqueue_request(now, key(1), 9, RequestId(1))
+            && borrower.enqueue_request(now, key(1), 9, RequestId(2))
     );
     let report = report_to_owner(&mut borrower, now, key(1), usage(0, 0)).unwrap();
     assert_eq!((report.needed, report.held), (2, 0));
@@ -52,7 +53,8 @@ fn owner_change_starts_new_epoch_and_ignores_old_grants() {
     let new_primary = Actor { node: NodeId(2), boot: BootId::new(1) };
     let owners = [Some(new_primary), Some(OWNER)];
     let permit_usage = usage(0, 0);
-    let report = borrower.build_reports(now, key(1), &permit_usage, owners, Duration::ZERO, |_| false);
+    let report =
+        borrower.build_reports(now, key(1), &permit_usage, owners, Duration::ZERO, |_| false);
     assert!(report[0].unwrap().1.epoch > old.epoch);
     let result = borrower.receive(now, key(1), OWNER, &grant(&old, 5), &permit_usage).unwrap();
     assert_eq!(result.permits, 0);
@@ -125,13 +127,17 @@ fn full_grant_rejects_only_reported_requests() {
     let full = Grant { full: true, ..grant(&report, 0) };
     let result = borrower.receive(now, key(1), OWNER, &full, &usage(0, 0)).unwrap();
     assert_eq!(result.rejected, [RequestId(1)]);
-    assert_eq!(report_to_owner(&mut borrower, now + MIN_RETRY_INTERVAL, key(1), usage(0, 0)).unwrap().needed, 1);
+    assert_eq!(
+        report_to_owner(&mut borrower, now + MIN_RETRY_INTERVAL, key(1), usage(0, 0))
+            .unwrap()
+            .needed,
+        1
+    );
     assert_eq!(borrower.take_waiters(key(1)), [RequestId(2)]);
 }
 
 #[test]
-fn waiter_times_out_only_while_key_is_contended()
- {
+fn waiter_times_out_only_while_key_is_contended() {
     let (mut borrower, start) = (Borrower::default(), time::now());
     borrower.enqueue_request(start, key(1), 9, RequestId(1));
     let report = report_to_owner(&mut borrower, start, key(1), usage(0, 0)).unwrap();
@@ -141,7 +147,10 @@ fn waiter_times_out_only_while_key_is_contended()
     };
     assert_eq!(rejected_after(&mut borrower, MIN_RETRY_INTERVAL, true), []);
     assert_eq!(rejected_after(&mut borrower, IDLE_RETURN_DELAY, false), []);
-    assert_eq!(rejected_after(&mut borrower, MIN_RETRY_INTERVAL * CONTENTION_ROUND_TRIPS, true), [RequestId(1)]);
+    assert_eq!(
+        rejected_after(&mut borrower, MIN_RETRY_INTERVAL * CONTENTION_ROUND_TRIPS, true),
+        [RequestId(1)]
+    );
 }
 
 #[test]
@@ -153,7 +162,8 @@ fn long_wait_backs_off_reports_and_fails_over_to_backup() {
         .filter_map(|ms| {
             let (now, owners) = (start + Duration::from_millis(ms), [Some(OWNER), Some(backup)]);
             let report =
-                borrower.build_reports(now, key(1), &usage(0, 0), owners, Duration::ZERO, |_| false);
+                borrower
+                    .build_reports(now, key(1), &usage(0, 0), owners, Duration::ZERO, |_| false);
             report[1].map(|(_, report)| report)
         })
         .collect();
@@ -168,10 +178,18 @@ fn reserve_is_kept_while_connections_arrive() {
     borrower.mark_changed(key(1), Some(usage_with_arrival(true)));
     for round in 0..5 {
         let now = start + IDLE_RETURN_DELAY / 2 * round;
-        assert_eq!(borrower.permits_to_keep(now, key(1), &usage_with_arrival(true), |_| true), None);
+        assert_eq!(
+            borrower.permits_to_keep(now, key(1), &usage_with_arrival(true), |_| true),
+            None
+        );
     }
     assert_eq!(
-        borrower.permits_to_keep(start + IDLE_RETURN_DELAY * 3, key(1), &usage_with_arrival(false), |_| true),
+        borrower.permits_to_keep(
+            start + IDLE_RETURN_DELAY * 3,
+            key(1),
+            &usage_with_arrival(false),
+            |_| true
+        ),
         Some(0)
     );
 }

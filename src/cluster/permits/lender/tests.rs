@@ -11,11 +11,27 @@ fn node(id: u64) -> Actor {
 
 fn report(seq: u64, used: u32, held: u32, needed: u32, cap: u32) -> HolderReport {
     let (epoch, wanted, taken) = (1, needed, held);
-    HolderReport { epoch, seq, used, held, needed, wanted, cap, taken, eager: true, failover: false }
+    HolderReport {
+        epoch,
+        seq,
+        used,
+        held,
+        needed,
+        wanted,
+        cap,
+        taken,
+        eager: true,
+        failover: false,
+    }
 }
 
 /// Returns the grants to all holders that result from a report by `id`.
-fn report_and_lend(lender: &mut Lender, now: Instant, id: u64, report: HolderReport) -> Vec<(u64, Grant)> {
+fn report_and_lend(
+    lender: &mut Lender,
+    now: Instant,
+    id: u64,
+    report: HolderReport,
+) -> Vec<(u64, Grant)> {
     lender.receive(now, KEY, node(id), &report).unwrap();
     let grants = lender.lend(now, KEY, 3, LendableFraction::ALL, Some(node(id)));
     grants.into_iter().map(|(to, grant)| (to.node.0, grant)).collect()
@@ -70,7 +86,8 @@ fn permits_are_recalled_before_replying_full() {
     let now = now + Duration::from_millis(1);
     let grants = report_and_lend(&mut lender, now, 1, report(3, 1, 1, 1, 1));
     assert!(grants.iter().all(|(_, grant)| !grant.full));
-    let grants = report_and_lend(&mut lender, now + Duration::from_millis(5), 2, report(2, 0, 0, 1, 1));
+    let grants =
+        report_and_lend(&mut lender, now + Duration::from_millis(5), 2, report(2, 0, 0, 1, 1));
     assert!(grants.iter().any(|(to, grant)| *to == 2 && grant.full), "{grants:?}");
     // The holder returns the permit, and the next holder that reports receives it.
     let now = now + Duration::from_millis(6);
@@ -84,9 +101,13 @@ fn recall_times_out_if_holder_is_silent() {
     let (mut lender, start) = (Lender::new(time::now()), time::now());
     report_and_lend(&mut lender, start, 1, report(1, 0, 0, 1, 1));
     let at = |ms| start + Duration::from_millis(ms);
-    let has_full_reply = |grants: &[(u64, Grant)]| grants.iter().any(|(to, grant)| *to == 2 && grant.full);
+    let has_full_reply =
+        |grants: &[(u64, Grant)]| grants.iter().any(|(to, grant)| *to == 2 && grant.full);
     for ms in (10..60).step_by(5) {
-        assert!(!has_full_reply(&report_and_lend(&mut lender, at(ms), 2, report(ms, 0, 0, 1, 1))), "{ms}");
+        assert!(
+            !has_full_reply(&report_and_lend(&mut lender, at(ms), 2, report(ms, 0, 0, 1, 1))),
+            "{ms}"
+        );
     }
     assert!(has_full_reply(&report_and_lend(&mut lender, at(65), 2, report(65, 0, 0, 1, 1))));
 }

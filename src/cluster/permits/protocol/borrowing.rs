@@ -16,7 +16,9 @@ impl PermitProtocol {
         key: CapKey,
         cap: u32,
     ) {
-        if all_unresponsive(cx, owners_of(cx, key)) || !self.borrower.enqueue_request(cx.now, key, cap, id) {
+        if all_unresponsive(cx, owners_of(cx, key))
+            || !self.borrower.enqueue_request(cx.now, key, cap, id)
+        {
             cx.reply(id, OwnerReply::Nobody);
         }
     }
@@ -46,7 +48,8 @@ impl PermitProtocol {
         }
         let round_trip = cx.requests.round_trip();
         let is_unresponsive = |owner| cx.ownership.unresponsive.is_presumed_dead(cx.now, owner);
-        let reports = self.borrower.build_reports(cx.now, key, &usage, owners, round_trip, is_unresponsive);
+        let reports =
+            self.borrower.build_reports(cx.now, key, &usage, owners, round_trip, is_unresponsive);
         for (to, report) in reports.into_iter().flatten() {
             if to == cx.local.actor {
                 self.loopback.push_back(LoopbackMessage::Report(key, report));
@@ -105,5 +108,8 @@ fn owners_of(cx: &Context<'_>, key: CapKey) -> [Option<Actor>; 2] {
 }
 
 fn all_unresponsive(cx: &Context<'_>, owners: [Option<Actor>; 2]) -> bool {
-    owners.into_iter().flatten().all(|owner| cx.ownership.unresponsive.is_presumed_dead(cx.now, owner))
+    owners
+        .into_iter()
+        .flatten()
+        .all(|owner| cx.ownership.unresponsive.is_presumed_dead(cx.now, owner))
 }

@@ -7,9 +7,9 @@ use crate::base::Actor;
 use crate::cluster::limits::owners::Owners;
 use crate::cluster::membership::roster::MemberState;
 use crate::cluster::permits::lender::LendableFraction;
-use crate::cluster::permits::{Grant, FAILED_HOLDER_TIMEOUT, HolderReport, OWNER_CHANGE_WINDOW};
+use crate::cluster::permits::{FAILED_HOLDER_TIMEOUT, Grant, HolderReport, OWNER_CHANGE_WINDOW};
 use crate::cluster::protocol::Context;
-use crate::cluster::wire::permits::{PermitRecords, PullPermitRecords, MAX_ROWS_PER_PART, cap_key};
+use crate::cluster::wire::permits::{MAX_ROWS_PER_PART, PermitRecords, PullPermitRecords, cap_key};
 use crate::cluster::wire::records::Record;
 use crate::traffic::CapKey;
 
@@ -50,9 +50,10 @@ impl PermitProtocol {
         let local = cx.local.actor;
         let fraction = match cx.ownership.owners_of(key).filter(|_| accepted) {
             Some(owners) if owners.primary == local => self.lendable_fraction(cx, key),
-            Some(owners) if owners.backup == Some(local) && report.failover => {
-                cx.ownership.should_take_over(cx.now, owners.primary).then_some(LendableFraction::ALL)
-            }
+            Some(owners) if owners.backup == Some(local) && report.failover => cx
+                .ownership
+                .should_take_over(cx.now, owners.primary)
+                .then_some(LendableFraction::ALL),
             _ => None,
         };
         // A rejected report is acknowledged too. The holder can then tell whether its report was
@@ -142,11 +143,18 @@ impl PermitProtocol {
 
     pub(super) fn count_recently_failed(&mut self, cx: &Context<'_>) {
         let failed = cx.members.rows().filter(|row| row.state == MemberState::Failed);
-        self.recently_failed = failed.filter(|row| cx.now < row.since + FAILED_HOLDER_TIMEOUT).count();
+        self.recently_failed =
+            failed.filter(|row| cx.now < row.since + FAILED_HOLDER_TIMEOUT).count();
     }
 
     /// Lends up to `fraction` of the key's limit. `requester` always gets a reply.
-    fn lend(&mut self, cx: &mut Context<'_>, key: CapKey, fraction: LendableFraction, requester: Option<Actor>) {
+    fn lend(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: CapKey,
+        fraction: LendableFraction,
+        requester: Option<Actor>,
+    ) {
         // Lend without a request only if this node is certain to own the key.
         if requester.is_none() && !self.lender.is_complete(key) {
             return;
@@ -177,9 +185,13 @@ impl PermitProtocol {
         let loans = match self.former_owners.for_key(key.limit, key.key) {
             _ if settled && failed == 0 => LoanKnowledge::Known,
             Some(former) if former.primary == local => LoanKnowledge::Known,
-            Some(former) if !is_present(former.primary) && former.backup == Some(local) => LoanKnowledge::Known,
+            Some(former) if !is_present(former.primary) && former.backup == Some(local) => {
+                LoanKnowledge::Known
+            }
             Some(former)
-                if failed > 0 && !is_present(former.primary) && !former.backup.is_some_and(is_present) =>
+                if failed > 0
+                    && !is_present(former.primary)
+                    && !former.backup.is_some_and(is_present) =>
             {
                 LoanKnowledge::Lost
             }
@@ -207,7 +219,11 @@ impl PermitProtocol {
         let now = cx.now;
         let others = cx.ownership.nodes().iter().copied().filter(|node| *node != cx.local.actor);
         let Some(fallback_owners) = Owners::new(others).for_key(key.limit, key.key) else {
-            return if self.recently_failed > 0 { LoanKnowledge::Lost } else { LoanKnowledge::Known };
+            return if self.recently_failed > 0 {
+                LoanKnowledge::Lost
+            } else {
+                LoanKnowledge::Known
+            };
         };
         if self.pulls.len() >= MAX_PULLS && !self.pulls.contains_key(&key) {
             return LoanKnowledge::Pulling;

@@ -77,8 +77,11 @@ fn unknown_fields_are_ignored() {
     let temp_dir = tempfile::tempdir().unwrap();
     let dir = StateDir::open(temp_dir.path()).unwrap();
     let text = String::from_utf8(encode(&sample_state()).unwrap()).unwrap();
-    fs::write(temp_dir.path().join(STATE_FILE), text.replace("\"peers\"", "\"later\": [1], \"peers\""))
-        .unwrap();
+    fs::write(
+        temp_dir.path().join(STATE_FILE),
+        text.replace("\"peers\"", "\"later\": [1], \"peers\""),
+    )
+    .unwrap();
     assert_eq!(dir.read(), Some(sample_state()));
 }
 

@@ -37,7 +37,8 @@ fn standalone_node_always_has_active_secret() {
     for minute in 0..3 * 360 {
         let set = local.advance(START_MS + minute * 60 * SECOND);
         let id = set.sealing.expect("a secret is active");
-        let active = set.secrets.iter().find(|secret| secret.id == id).expect("the secret is known");
+        let active =
+            set.secrets.iter().find(|secret| secret.id == id).expect("the secret is known");
         assert_eq!(active.epoch, FIRST_EPOCH + minute / 360, "minute {minute}");
         assert!(set.secrets.len() <= 3 && !set.shared);
         if ids.last() != Some(&id) {
@@ -76,7 +77,9 @@ fn node_without_secret_waits_according_to_rank() {
 
 #[test]
 fn next_secret_is_generated_half_an_epoch_ahead_by_rank() {
-    for (rank, rank_delay) in [(0, 0), (1, EPOCH_MS / 72), (2, EPOCH_MS / 36), (1000, EPOCH_MS / 72 * 20)] {
+    for (rank, rank_delay) in
+        [(0, 0), (1, EPOCH_MS / 72), (2, EPOCH_MS / 36), (1000, EPOCH_MS / 72 * 20)]
+    {
         let mut rotation = empty_rotation();
         rotation.merge(START_MS, secret(FIRST_EPOCH, 1));
         let rank_fn = |_| GeneratorRank::Behind(rank);
@@ -101,7 +104,10 @@ fn newly_joined_node_waits_before_generating_next_secret() {
     // The nodes of a newly started cluster do not each generate a secret either.
     let second_rank = |_| GeneratorRank::Behind(1);
     assert_eq!(rotation.advance(joined_at + 10 * SECOND, second_rank), None);
-    assert_eq!(rotation.advance(joined_at + 10 * SECOND + EPOCH_MS / 72, second_rank), Some(FIRST_EPOCH + 1));
+    assert_eq!(
+        rotation.advance(joined_at + 10 * SECOND + EPOCH_MS / 72, second_rank),
+        Some(FIRST_EPOCH + 1)
+    );
 }
 
 #[test]
@@ -162,12 +168,18 @@ fn keeps_three_epochs_and_smallest_ids_of_each() {
     assert_eq!(rotation.merge(START_MS, secret(u64::MAX, 1)), MergeResult::TooEarly);
     assert_eq!(rotation.merge(START_MS, secret(FIRST_EPOCH - 2, 1)), MergeResult::Ignored);
     assert_eq!(rotation.merge(START_MS, secret(FIRST_EPOCH - 1, 1)), MergeResult::New);
-    assert_eq!(rotation.merge(START_MS, secret(FIRST_EPOCH - 1, 1)), MergeResult::Ignored, "duplicate");
+    assert_eq!(
+        rotation.merge(START_MS, secret(FIRST_EPOCH - 1, 1)),
+        MergeResult::Ignored,
+        "duplicate"
+    );
     let mut other = empty_rotation();
-    (0..100).for_each(|n| assert_ne!(rotation.merge(START_MS, secret(FIRST_EPOCH, n)), MergeResult::TooEarly));
-    (0..100)
-        .rev()
-        .for_each(|n| assert_ne!(other.merge(START_MS, secret(FIRST_EPOCH, n)), MergeResult::TooEarly));
+    (0..100).for_each(|n| {
+        assert_ne!(rotation.merge(START_MS, secret(FIRST_EPOCH, n)), MergeResult::TooEarly)
+    });
+    (0..100).rev().for_each(|n| {
+        assert_ne!(other.merge(START_MS, secret(FIRST_EPOCH, n)), MergeResult::TooEarly)
+    });
     assert_eq!(rotation.secrets_of(FIRST_EPOCH).count(), MAX_SECRETS_PER_EPOCH);
     // All nodes keep the same secrets, regardless of arrival order.
     assert_eq!(rotation.digest(FIRST_EPOCH), other.digest(FIRST_EPOCH));
@@ -180,7 +192,10 @@ fn clock_jump_discards_secrets_and_restarts_rotation() {
     rotation.merge(START_MS, secret(FIRST_EPOCH, 1));
     rotation.advance(START_MS, first_rank);
     for jumped_to in [START_MS + 10 * EPOCH_MS, START_MS] {
-        assert_eq!(rotation.advance(jumped_to, |_| GeneratorRank::Alone), Some(jumped_to / EPOCH_MS));
+        assert_eq!(
+            rotation.advance(jumped_to, |_| GeneratorRank::Alone),
+            Some(jumped_to / EPOCH_MS)
+        );
         assert_eq!(rotation.ticket_set(true).sealing, None);
         rotation.merge(jumped_to, secret(jumped_to / EPOCH_MS, 1));
         assert_eq!(rotation.advance(jumped_to, first_rank), None);
@@ -196,7 +211,8 @@ fn restart_keeps_active_secret() {
     rotation.merge(START_MS, large.clone());
     rotation.advance(START_MS, first_rank);
     rotation.merge(START_MS, small);
-    let mut restarted = Rotation::new(START_MS + SECOND, TICKET_LIFETIME, &rotation.ticket_set(true));
+    let mut restarted =
+        Rotation::new(START_MS + SECOND, TICKET_LIFETIME, &rotation.ticket_set(true));
     assert_eq!(restarted.advance(START_MS + SECOND, first_rank), None);
     let set = restarted.ticket_set(true);
     assert_eq!((set.sealing, set.since_ms, set.secrets.len()), (Some(large.id), START_MS, 2));
@@ -213,5 +229,8 @@ fn ranks_are_distinct_and_first_rank_rotates_evenly() {
         ranks.sort_unstable();
         assert_eq!(ranks, [0, 1, 2, 3, 4]);
     }
-    assert!(first_rank_counts.iter().all(|count| (150..250).contains(count)), "{first_rank_counts:?}");
+    assert!(
+        first_rank_counts.iter().all(|count| (150..250).contains(count)),
+        "{first_rank_counts:?}"
+    );
 }

@@ -147,7 +147,11 @@ fn decryption_requires_matching_recipient_key_and_label() {
     };
     let b = actor(2, 1);
     assert_eq!(receive_as(b, "default", &[1]), Ok(SenderStatus::Unknown));
-    assert_eq!(receive_as(actor(3, 1), "default", &[1]), Err(Reason::AuthFailed), "addressed to another node");
+    assert_eq!(
+        receive_as(actor(3, 1), "default", &[1]),
+        Err(Reason::AuthFailed),
+        "addressed to another node"
+    );
     assert_eq!(receive_as(b, "other", &[1]), Err(Reason::AuthFailed));
     assert_eq!(receive_as(b, "default", &[2]), Err(Reason::UnknownKey));
     let same_key_id = Arc::new(Keyring::new([7; 16], Key::new(id(1), [9; 32])));

@@ -37,7 +37,11 @@ fn overrides_round_trip_and_truncation_is_rejected() {
     for record in sample_records() {
         let bytes = record.to_bytes();
         for length in 1..bytes.len() {
-            assert_eq!(decode_records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
+            assert_eq!(
+                decode_records(&bytes[..length]),
+                Err(Undecodable),
+                "{record:?} cut at {length}"
+            );
         }
     }
 }

@@ -143,7 +143,9 @@ impl Join {
 
 impl Meta {
     pub(super) fn checked(self) -> Result<Meta, Undecodable> {
-        let valid = [&self.name, &self.digest, &self.version].into_iter().all(|text| is_safe_to_display(text))
+        let valid = [&self.name, &self.digest, &self.version]
+            .into_iter()
+            .all(|text| is_safe_to_display(text))
             && self.keys.len() <= MAX_KEYS;
         if valid { Ok(self) } else { Err(Undecodable) }
     }

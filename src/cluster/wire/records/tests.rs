@@ -5,7 +5,8 @@ use crate::base::{Actor, BootId, NodeId};
 use crate::cluster::membership::identity::Identity;
 use crate::cluster::wire::MAX_PAYLOAD;
 use crate::cluster::wire::limits::{
-    WireAlgorithm, LevelRow, LowKeyRow, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS, ReportRow,
+    LevelRow, LowKeyRow, MAX_LEVEL_ROWS, MAX_LOW_KEY_ROWS, MAX_REPORT_ROWS, ReportRow,
+    WireAlgorithm,
 };
 
 fn actor() -> Actor {
@@ -113,7 +114,11 @@ fn rejects_truncated_records() {
     for record in sample_records() {
         let bytes = record.to_bytes();
         for length in 1..bytes.len() {
-            assert_eq!(decode_records(&bytes[..length]), Err(Undecodable), "{record:?} cut at {length}");
+            assert_eq!(
+                decode_records(&bytes[..length]),
+                Err(Undecodable),
+                "{record:?} cut at {length}"
+            );
         }
     }
 }
@@ -122,7 +127,8 @@ fn rejects_truncated_records() {
 fn full_datagrams_fit_decode_limit() {
     let (key, max) = ([255; 8], u32::MAX);
     let row = ReportRow { key, total: max, tenure: max, recent: max, level: Some(1.0) };
-    let (seq, limit, counts) = (max, u64::MAX, WireAlgorithm::Window { limit: max, window_ms: u64::MAX });
+    let (seq, limit, counts) =
+        (max, u64::MAX, WireAlgorithm::Window { limit: max, window_ms: u64::MAX });
     let rows = vec![row; MAX_REPORT_ROWS];
     let reports = Record::Reports(Reports { seq, limit, algorithm: counts, rows });
     let level = LevelRow { key, level: 1.0, acked: max, remote: 1.0 };

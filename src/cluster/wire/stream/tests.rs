@@ -88,7 +88,8 @@ fn rejects_reordered_replayed_and_foreign_frames() {
     let decode_error = |half: &mut StreamHalf, bytes: &[u8]| half.decode_frame(bytes).unwrap_err();
     for (halves, reason) in ALL_MODES.into_iter().zip([Reason::AuthFailed, Reason::BadChecksum]) {
         let [mut sending, _] = halves();
-        let (first, second) = (frame(&mut sending, true, b"one"), frame(&mut sending, true, b"two"));
+        let (first, second) =
+            (frame(&mut sending, true, b"one"), frame(&mut sending, true, b"two"));
         let [mut receiving, mut reverse] = halves();
         assert_eq!(decode_error(&mut receiving, &second), reason, "out of order");
         assert_eq!(decode_error(&mut reverse, &first), reason, "reflected");
@@ -109,7 +110,10 @@ fn rejects_reordered_replayed_and_foreign_frames() {
         assert_eq!(decode_error(half, &first), Reason::AuthFailed);
     }
     let [mut other_label, _] = stream_halves(None, "other", &hello(1, 0), &hello(2, 0));
-    assert_eq!(decode_error(&mut other_label, &frame(&mut plaintext_halves()[0], true, b"")), Reason::BadLabel);
+    assert_eq!(
+        decode_error(&mut other_label, &frame(&mut plaintext_halves()[0], true, b"")),
+        Reason::BadLabel
+    );
 }
 
 #[test]
@@ -117,7 +121,10 @@ fn rejects_invalid_length_without_waiting_for_body() {
     for halves in ALL_MODES {
         let [mut receiving, _] = halves();
         assert_eq!(receiving.decode_frame(&[0, 16]), Err(Reason::TooShort));
-        assert_eq!(receiving.decode_frame(&(MAX_FRAME_LEN as u16 + 1).to_be_bytes()), Err(Reason::TooLong));
+        assert_eq!(
+            receiving.decode_frame(&(MAX_FRAME_LEN as u16 + 1).to_be_bytes()),
+            Err(Reason::TooLong)
+        );
         let full = frame(&mut halves()[0], true, &[7; MAX_FRAME_PAYLOAD]);
         assert!(receiving.decode_frame(&full).unwrap().is_some());
     }

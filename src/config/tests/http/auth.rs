@@ -6,17 +6,17 @@ use super::*;
 use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 
 /// Creates a valid, a weak, a malformed and an empty user file.
-fn dir() -> tempfile::TempDir {
+fn user_files_dir() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();
-    write("users", USERS.to_owned());
-    write("weak", format!("{USERS}\r\nbob:$apr1$TPJZfxPy$raeEsv2c1I3enWVb36w9S0\r\n"));
+    write("users", BASIC_EXAMPLE.to_owned());
+    write("weak", format!("{BASIC_EXAMPLE}\r\nbob:$apr1$TPJZfxPy$raeEsv2c1I3enWVb36w9S0\r\n"));
     write("broken", "alice:secret\n\nbob\n".into());
     write("nobody", "# soon\n".into());
     dir
 }
 
-fn realm(options: &HttpOptions) -> Option<&str> {
+fn realm_or_target(options: &HttpOptions) -> Option<&str> {
     match &options.auth.as_deref()?.by {
         AuthMethod::Basic { realm, .. } => Some(realm),
         AuthMethod::Forward(plan) => Some(&plan.target),
@@ -24,8 +24,8 @@ fn realm(options: &HttpOptions) -> Option<&str> {
 }
 
 #[test]
-fn what_a_route_says_stands_in_the_place_of_what_its_rule_says() {
-    let dir = dir();
+fn route_auth_overrides_rule_auth() {
+    let dir = user_files_dir();
     let text = http_rule(
         "backends: [\"b:1\"]
 auth: { basic: ./users }
@@ -35,34 +35,34 @@ routes:
   - { name: open, match: { path: /c }, respond: 200, auth: { enabled: false } }
   - { name: other, match: { path: /d }, respond: 200, auth: { forward: \"http://127.0.0.1:9091/verify?a\", backend_headers: [Remote-User, Authorization] } }",
     );
-    let loaded = read_http(&text, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
+    let loaded = parse_http(&text, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(loaded.warnings, []);
     let http = loaded.plan.rules[0].http.as_ref().unwrap();
-    assert_eq!(realm(&http.options), Some("web"));
-    let realms: Vec<_> = http.routes.iter().map(|route| realm(&route.options)).collect();
+    assert_eq!(realm_or_target(&http.options), Some("web"));
+    let realms: Vec<_> = http.routes.iter().map(|route| realm_or_target(&route.options)).collect();
     assert_eq!(realms, [Some("web"), Some("staff"), None, Some("/verify?a")]);
     // Backends trust `Remote-User`, so it must be reserved on every route.
     for options in http.routes.iter().map(|route| &route.options).chain([&http.options]) {
         assert_eq!(**options.reserved_headers, ["Remote-User".to_owned()]);
     }
     let AuthMethod::Forward(forward) = &http.routes[3].options.auth.as_ref().unwrap().by else {
-        panic!("another server judges");
+        panic!("expected forward auth");
     };
     assert_eq!((&*forward.pool.rule.0, &*forward.host), ("web/#auth", "127.0.0.1:9091"));
 
-    let digest = |text: &str| read_http(text, dir.path()).unwrap().plan.digest;
-    let without = text.replace("auth: { enabled: false }", "auth: { enabled: no, realm: x }");
-    assert_eq!(digest(&without), loaded.plan.digest);
-    let elsewhere = text.replace("./users", "./weak");
-    assert_eq!(digest(&elsewhere), loaded.plan.digest, "each node may have its files elsewhere");
+    let digest = |text: &str| parse_http(text, dir.path()).unwrap().plan.digest;
+    let respelled = text.replace("auth: { enabled: false }", "auth: { enabled: no, realm: x }");
+    assert_eq!(digest(&respelled), loaded.plan.digest);
+    let other_path = text.replace("./users", "./weak");
+    assert_eq!(digest(&other_path), loaded.plan.digest, "file paths may differ between nodes");
     assert_ne!(digest(&text.replace("verify", "check")), loaded.plan.digest);
-    let off = http_rule("backends: [\"b:1\"]\nauth: { enabled: false, basic: nowhere }");
-    assert_eq!(digest(&off), digest(&http_rule("backends: [\"b:1\"]")));
+    let disabled = http_rule("backends: [\"b:1\"]\nauth: { enabled: false, basic: nowhere }");
+    assert_eq!(digest(&disabled), digest(&http_rule("backends: [\"b:1\"]")));
 }
 
 #[test]
-fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
-    let dir = dir();
+fn rejects_invalid_auth_settings() {
+    let dir = user_files_dir();
     for (key, message, text) in [
         ("auth", "not authenticated", "auth:"),
         ("auth", "not authenticated", "auth: {}"),
@@ -98,7 +98,7 @@ fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
         ),
     ] {
         let text = http_rule(&format!("backends: [\"b:1\"]\n{text}"));
-        let errors = read_http(&text, dir.path()).expect_err(&text);
+        let errors = parse_http(&text, dir.path()).expect_err(&text);
         let first = errors.iter().next().unwrap();
         assert_eq!(first.field, format!("rules[0].{key}"), "{errors}");
         assert!(first.message.contains(message), "{errors}");
@@ -106,43 +106,43 @@ fn nothing_that_is_wrong_with_it_leaves_a_door_open() {
     }
     fs::write(dir.path().join("latin"), b"\xe4lice:x\n").unwrap();
     let latin = http_rule("backends: [\"b:1\"]\nauth: { basic: latin }");
-    let errors = read_http(&latin, dir.path()).unwrap_err();
+    let errors = parse_http(&latin, dir.path()).unwrap_err();
     assert_eq!(errors.iter().next().unwrap().hint, "save it as UTF-8", "{errors}");
     let tcp = rule("auth: { basic: users }");
-    let errors = read_http(&tcp, dir.path()).unwrap_err();
+    let errors = parse_http(&tcp, dir.path()).unwrap_err();
     assert_eq!(errors.iter().next().unwrap().field, "rules[0].auth", "{errors}");
 }
 
 #[test]
-fn users_are_read_again_and_weak_hashes_are_pointed_out() {
-    let dir = dir();
+fn reloads_user_file_and_warns_about_weak_hashes() {
+    let dir = user_files_dir();
     let text = http_rule(
         "backends: [\"b:1\"]\nauth: { basic: weak }\nroutes: [{ match: { path: /a }, respond: 200 }]",
     );
-    let loaded = read_http(&text, dir.path()).unwrap();
+    let loaded = parse_http(&text, dir.path()).unwrap();
     assert_eq!(loaded.warnings.len(), 1);
     assert!(loaded.warnings[0].message.contains("1 of the 2 passwords"), "{:?}", loaded.warnings);
     let plan = loaded.plan;
     assert_eq!(plan.material_files(), [dir.path().join("weak")]);
     assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
-    fs::write(dir.path().join("weak"), USERS.replace("alice", "carol")).unwrap();
+    fs::write(dir.path().join("weak"), BASIC_EXAMPLE.replace("alice", "carol")).unwrap();
     let (new, _) = plan.reload_material();
     assert_ne!(new, plan);
     let http = new.rules[0].http.as_ref().unwrap();
-    let users = |auth: &AuthPlan| match &auth.by {
+    let has_carol = |auth: &AuthPlan| match &auth.by {
         AuthMethod::Basic { file, .. } => file.users.get("carol").is_some(),
         AuthMethod::Forward(_) => false,
     };
-    let [own, inherited] =
+    let [rule_auth, inherited] =
         [&http.options, &http.routes[0].options].map(|o| o.auth.clone().unwrap());
-    assert!(users(&own) && Arc::ptr_eq(&own, &inherited), "one for all, as before");
+    assert!(has_carol(&rule_auth) && Arc::ptr_eq(&rule_auth, &inherited), "the plan stays shared");
     fs::write(dir.path().join("weak"), "carol\n").unwrap();
     assert!(plan.reload_material().1[0].what.contains("weak:1: "));
 }
 
 #[test]
-fn a_file_without_users_is_valid_with_a_warning() {
+fn warns_about_empty_user_file() {
     let text = http_rule("backends: [\"b:1\"]\nauth: { basic: nobody }");
-    let warnings = read_http(&text, dir().path()).unwrap().warnings;
+    let warnings = parse_http(&text, user_files_dir().path()).unwrap().warnings;
     assert!(warnings[0].message.contains("every login is rejected"), "{warnings:?}");
 }

@@ -1,4 +1,4 @@
-//! `compression`, of a rule and of its routes.
+//! `compression` on a rule and on its routes.
 
 use super::errors::errors;
 use super::*;
@@ -11,28 +11,30 @@ routes:
   - { name: c, match: { path: /c }, backends: [\"b:1\"], compression: off }";
 
 #[test]
-fn a_route_compresses_as_its_rule_does_unless_it_says_otherwise() {
+fn route_inherits_or_overrides_compression() {
     let http =
         plan(&format!("compression: {{ min_size: 5KiB, algorithms: [gzip, zstd] }}\n{ROUTES}"));
     let codings = vec![ContentEncoding::Gzip, ContentEncoding::Zstd];
-    let of_rule = CompressionPlan { encodings: codings, min_size: 5120, types: MediaTypes::default() };
-    assert_eq!(http.options.compression.as_deref(), Some(&of_rule));
+    let rule_plan =
+        CompressionPlan { encodings: codings, min_size: 5120, types: MediaTypes::default() };
+    assert_eq!(http.options.compression.as_deref(), Some(&rule_plan));
     let [a, b, c] = &http.routes[..] else { panic!("{:?}", http.routes) };
-    assert_eq!(a.options.compression.as_deref(), Some(&of_rule));
+    assert_eq!(a.options.compression.as_deref(), Some(&rule_plan));
     let types = MediaTypes::from_patterns(vec!["*".to_owned()]);
-    let own = CompressionPlan { encodings: vec![ContentEncoding::Brotli], min_size: 1024, types };
-    assert_eq!(b.options.compression.as_deref(), Some(&own));
+    let route_plan =
+        CompressionPlan { encodings: vec![ContentEncoding::Brotli], min_size: 1024, types };
+    assert_eq!(b.options.compression.as_deref(), Some(&route_plan));
     assert_eq!(c.options.compression, None);
 }
 
 #[test]
-fn it_is_off_unless_it_is_written_and_what_is_off_leaves_the_digest_as_it_was() {
-    let of = |keys: &str| loaded(&format!("{keys}\nbackends: [\"b:1\"]")).plan;
+fn disabled_compression_is_default_and_keeps_digest() {
+    let plan_for = |keys: &str| load_rule(&format!("{keys}\nbackends: [\"b:1\"]")).plan;
     let compression = |keys: &str| {
-        let http = of(keys).rules[0].http.clone().unwrap();
+        let http = plan_for(keys).rules[0].http.clone().unwrap();
         http.options.compression.map(|plan| (*plan).clone())
     };
-    for (keys, there) in [
+    for (keys, enabled) in [
         ("", false),
         ("compression:", false),
         ("compression: no", false),
@@ -40,18 +42,18 @@ fn it_is_off_unless_it_is_written_and_what_is_off_leaves_the_digest_as_it_was() 
         ("compression: true", true),
         ("compression: {}", true),
     ] {
-        assert_eq!(compression(keys), there.then(CompressionPlan::default), "{keys}");
-        assert_eq!(of(keys).digest == of("").digest, !there, "{keys}");
+        assert_eq!(compression(keys), enabled.then(CompressionPlan::default), "{keys}");
+        assert_eq!(plan_for(keys).digest == plan_for("").digest, !enabled, "{keys}");
     }
     let route = |key: &str| {
-        of(&format!("routes: [{{ match: {{ path: /a }}, backends: [\"b:1\"]{key} }}]")).digest
+        plan_for(&format!("routes: [{{ match: {{ path: /a }}, backends: [\"b:1\"]{key} }}]")).digest
     };
     assert_eq!(route(""), route(", compression: no"));
     assert_ne!(route(""), route(", compression: yes"));
 }
 
 #[test]
-fn every_fault_says_what_to_write() {
+fn compression_errors_include_hints() {
     for (text, expected) in [
         (
             "{ algorithms: [deflate] }",
@@ -68,9 +70,9 @@ fn every_fault_says_what_to_write() {
         ("{ min_size: 10M }", "min_size: `10M` may be a decimal or a binary size"),
     ] {
         let reported = errors(&format!("backends: [\"b:1\"]\ncompression: {text}"));
-        let wanted = format!("compression.{expected}");
-        assert!(reported.len() == 1 && reported[0].starts_with(&wanted), "{text}: {reported:?}");
+        let prefix = format!("compression.{expected}");
+        assert!(reported.len() == 1 && reported[0].starts_with(&prefix), "{text}: {reported:?}");
     }
-    let tcp = reported(&rule("compression: true"));
+    let tcp = error_lines(&rule("compression: true"));
     assert!(tcp.len() == 1 && tcp[0].contains("not supported on a TCP rule"), "{tcp:?}");
 }

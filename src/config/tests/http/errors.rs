@@ -2,21 +2,21 @@
 
 use super::*;
 
-/// Every error as `field: message; hint`, for a rule with `more`.
+/// Every error as `field: message; hint`, for an HTTP rule with the lines in `extra`.
 #[track_caller]
-pub(super) fn errors(more: &str) -> Vec<String> {
-    let text = http_rule(more);
-    let Err(errors) = read_http(&text, Path::new("/nowhere")) else { panic!("accepted:\n{text}") };
-    let shown = |error: &Fault| {
+pub(super) fn errors(extra: &str) -> Vec<String> {
+    let text = http_rule(extra);
+    let Err(errors) = parse_http(&text, Path::new("/nowhere")) else { panic!("accepted:\n{text}") };
+    let format_error = |error: &ConfigError| {
         assert!(error.line.is_some(), "{error:?}");
         let field = error.field.strip_prefix("rules[0].").unwrap_or(&error.field);
         format!("{field}: {}; {}", error.message, error.hint)
     };
-    errors.iter().map(shown).collect()
+    errors.iter().map(format_error).collect()
 }
 
 #[test]
-fn every_fault_of_a_route_says_what_to_write() {
+fn route_errors_include_hints() {
     for (text, expected) in [
         ("path: /x, backends: [\"b:1\"]", "path: unknown key `path`; move it into `match:`"),
         ("method: GET, backends: [\"b:1\"]", "method: unknown key `method`; move it into `match:`"),
@@ -132,7 +132,7 @@ fn every_fault_of_a_route_says_what_to_write() {
 }
 
 #[test]
-fn every_fault_of_a_rule_says_what_to_write() {
+fn rule_errors_include_hints() {
     for (text, expected) in [
         ("", "backends: is missing; write `backends:`"),
         ("backends: []", "backends: the list is empty"),
@@ -222,7 +222,7 @@ fn every_fault_of_a_rule_says_what_to_write() {
 }
 
 #[test]
-fn what_only_one_protocol_can_do_is_refused_in_the_other_with_the_remedy() {
+fn rejects_keys_of_the_other_protocol() {
     for (field, text) in [
         ("routes", "routes: [{ respond: 404 }]"),
         ("http", "http: { keep_alive: 5s }"),
@@ -230,10 +230,14 @@ fn what_only_one_protocol_can_do_is_refused_in_the_other_with_the_remedy() {
         ("rate_limit", "rate_limit: [{ requests_per_second: 5 }, { limit: 9, window: 1h }]"),
         ("rate_limit", "rate_limit: { requests_per_second: 5, key: \"header:X-Api-Key\" }"),
     ] {
-        let all = bad(&rule(text));
-        let error = all.iter().next().unwrap();
-        assert_eq!((all.len(), &*error.field), (1, &*format!("rules[0].{field}")), "{all}");
-        assert!(error.hint.contains("`protocol: http`"), "{all}");
+        let diagnostics = load_invalid(&rule(text));
+        let error = diagnostics.iter().next().unwrap();
+        assert_eq!(
+            (diagnostics.len(), &*error.field),
+            (1, &*format!("rules[0].{field}")),
+            "{diagnostics}"
+        );
+        assert!(error.hint.contains("`protocol: http`"), "{diagnostics}");
     }
     let routes = "backends: [\"b:1\"]\ntls: { cert: a, key: b, routes: [{ server_name: a.b, backends: [\"b:2\"] }] }";
     let found = errors(routes).join("\n");
@@ -241,41 +245,44 @@ fn what_only_one_protocol_can_do_is_refused_in_the_other_with_the_remedy() {
 }
 
 #[test]
-fn routes_whose_match_was_refused_are_not_called_alike() {
+fn invalid_matches_are_not_reported_as_duplicates() {
     for (matches, expected) in [
         (["{ path: a }", "{ path: b }"], "is not a request path"),
         (["{ path_prefx: /a }", "{ prefix: /b }"], "did you mean `path_prefix`?"),
         (["/a", "/b"], "write a mapping"),
     ] {
-        let [one, other] = matches;
+        let [first, second] = matches;
         let found = errors(&format!(
-            "routes: [{{ match: {one}, respond: 404 }}, {{ match: {other}, respond: 404 }}]"
+            "routes: [{{ match: {first}, respond: 404 }}, {{ match: {second}, respond: 404 }}]"
         ));
-        let alike = found.iter().all(|error| error.contains(expected));
-        assert!(found.len() == 2 && alike, "{found:?}");
+        let all_expected = found.iter().all(|error| error.contains(expected));
+        assert!(found.len() == 2 && all_expected, "{found:?}");
     }
 }
 
 #[test]
-fn a_refused_word_is_the_only_fault_of_what_depends_on_it() {
+fn invalid_value_causes_no_follow_up_errors() {
     let text = http_rule("routes: [{ respond: 404 }]").replace("protocol: http", "protocol: htpp");
-    let all = bad(&text);
-    assert_eq!(all.len(), 1, "{all}");
-    assert!(all.iter().all(|error| error.hint.contains("did you mean `http`?")), "{all}");
+    let diagnostics = load_invalid(&text);
+    assert_eq!(diagnostics.len(), 1, "{diagnostics}");
+    assert!(
+        diagnostics.iter().all(|error| error.hint.contains("did you mean `http`?")),
+        "{diagnostics}"
+    );
     for (limit, field) in [("limit: 5, window: 60", "window"), ("limit: x, window: 1s", "limit")] {
-        let all = bad(&rule(&format!("rate_limit: {{ {limit} }}")));
-        let fields: Vec<_> = all.iter().map(|error| &*error.field).collect();
-        assert_eq!(fields, [format!("rules[0].rate_limit.{field}")], "{all}");
+        let diagnostics = load_invalid(&rule(&format!("rate_limit: {{ {limit} }}")));
+        let fields: Vec<_> = diagnostics.iter().map(|error| &*error.field).collect();
+        assert_eq!(fields, [format!("rules[0].rate_limit.{field}")], "{diagnostics}");
     }
 }
 
 #[test]
-fn a_rule_cannot_have_the_name_of_a_route() {
+fn rejects_rule_name_that_collides_with_a_route() {
     let text = "rules:
   - { name: a, listen: \"0.0.0.0:80\", protocol: http, routes: [{ name: b, respond: 404 }] }
   - { name: a/b, listen: \"0.0.0.0:81\", backends: [\"b:1\"] }
 ";
-    let errors = read_http(text, Path::new("")).unwrap_err().to_string();
+    let errors = parse_http(text, Path::new("")).unwrap_err().to_string();
     let expected = "lb.yaml:3:13: rules[1].name: `a/b` is also the route `b` of rule `a`; give";
     assert!(errors.starts_with(expected), "{errors}");
 
@@ -286,7 +293,7 @@ fn a_rule_cannot_have_the_name_of_a_route() {
     routes: [{ name: b, groups: [{ weight: 1, backends: [\"b:1\"] }, { weight: 1, backends: [\"b:2\"] }] }]
   - { name: a/b#2, listen: \"0.0.0.0:81\", backends: [\"b:1\"] }
 ";
-    let errors = read_http(text, Path::new("")).unwrap_err().to_string();
+    let errors = parse_http(text, Path::new("")).unwrap_err().to_string();
     assert!(
         errors.contains("rules[1].name: `a/b#2` is also the route `b` of rule `a`"),
         "{errors}"
@@ -294,7 +301,7 @@ fn a_rule_cannot_have_the_name_of_a_route() {
 }
 
 #[test]
-fn every_fault_of_retries_says_what_to_write() {
+fn retry_errors_include_hints() {
     for (text, expected) in [
         ("on: 200", "on: `200` is not a retry condition; write `connect`"),
         ("on: reset", "on: `reset` is not a retry condition"),
@@ -311,34 +318,38 @@ fn every_fault_of_retries_says_what_to_write() {
         ("budget: 0.2", "budget: `0.2` may be a fraction or a percentage"),
     ] {
         let errors = errors(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
-        let whole = errors.len() == 1 && errors[0].starts_with(&format!("retries.{expected}"));
-        assert!(whole, "{text}: {errors:?}");
+        let is_expected =
+            errors.len() == 1 && errors[0].starts_with(&format!("retries.{expected}"));
+        assert!(is_expected, "{text}: {errors:?}");
     }
-    for (text, warned) in [
+    for (text, expects_warning) in [
         ("per_try_timeout: 5s", false),
         ("per_try_timeout: 60s", true),
         ("per_try_timeout: 9s }\nhttp: { request_timeout: 8s", true),
     ] {
-        let loaded = loaded(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
-        assert_eq!(!loaded.warnings.is_empty(), warned, "{text}: {:?}", loaded.warnings);
+        let loaded = load_rule(&format!("backends: [\"b:1\"]\nretries: {{ {text} }}"));
+        assert_eq!(!loaded.warnings.is_empty(), expects_warning, "{text}: {:?}", loaded.warnings);
     }
 }
 
 #[test]
-fn a_check_by_grpc_wants_backends_that_speak_http_2() {
-    let (check, own) = ("rules[0].health_check.type", "rules[0].http.backend_protocol");
-    for (protocol, expected) in [("h1", Some(check)), ("h2", None), ("auto", Some(own))] {
+fn grpc_check_warns_without_http2_backends() {
+    let (check_field, protocol_field) =
+        ("rules[0].health_check.type", "rules[0].http.backend_protocol");
+    for (protocol, expected) in
+        [("h1", Some(check_field)), ("h2", None), ("auto", Some(protocol_field))]
+    {
         let rule = format!(
             "backends: [\"b:1\"]\nhealth_check: {{ type: grpc }}\nhttp: {{ backend_protocol: {protocol} }}"
         );
-        let warnings = loaded(&rule).warnings;
+        let warnings = load_rule(&rule).warnings;
         let fields: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
         assert_eq!(fields, Vec::from_iter(expected), "{protocol}");
     }
 }
 
 #[test]
-fn limits_that_nobody_could_keep_are_refused_with_what_to_write() {
+fn rejects_unenforceable_limits() {
     let route = |keys: &str| format!("routes: [{{ backends: [\"b:1\"], {keys} }}]");
     for (text, expected) in [
         (
@@ -361,14 +372,14 @@ fn limits_that_nobody_could_keep_are_refused_with_what_to_write() {
 }
 
 #[test]
-fn a_tcp_rule_knows_no_latency() {
+fn tcp_rule_rejects_latency_based_settings() {
     for key in ["balance: peak_ewma", "backend_connection_limit: { limit: 5, adaptive: true }"] {
         let text = format!("rules: [{{ listen: \":1\", backends: [\"b:1\"], {key} }}]");
-        let errors = read_http(&text, Path::new("/nowhere")).unwrap_err();
-        let shown = errors.to_string();
+        let errors = parse_http(&text, Path::new("/nowhere")).unwrap_err();
+        let output = errors.to_string();
         assert!(
-            shown.contains("requires response latency") && shown.contains("protocol: http"),
-            "{shown}"
+            output.contains("requires response latency") && output.contains("protocol: http"),
+            "{output}"
         );
     }
 }

@@ -5,27 +5,27 @@ use super::*;
 use crate::config::schema::{Key, Kind, Presence};
 
 /// The keys of an item in the list `name`.
-fn items_of(keys: &'static [Key], name: &str) -> &'static [Key] {
+fn item_keys(keys: &'static [Key], name: &str) -> &'static [Key] {
     let key = keys.iter().find(|key| key.name == name).unwrap();
     match &key.presence {
         Presence::Optional(Kind::List(Kind::Section(keys)))
         | Presence::Required(Kind::List(Kind::Section(keys))) => keys,
-        _ => panic!("{name} is no list of sections"),
+        _ => panic!("{name} is not a list of sections"),
     }
 }
 
 #[test]
-fn every_policy_of_a_route_may_stand_on_its_rule() {
-    const OF_A_ROUTE: [&str; 4] = ["match", "groups", "redirect", "respond"];
-    let rule = items_of(schema::FILE, "rules");
-    let missing = items_of(rule, "routes").iter().map(|key| key.name);
+fn rule_accepts_every_route_policy_key() {
+    const ROUTE_ONLY_KEYS: [&str; 4] = ["match", "groups", "redirect", "respond"];
+    let rule = item_keys(File::KEYS, "rules");
+    let missing = item_keys(rule, "routes").iter().map(|key| key.name);
     let missing: Vec<_> =
         missing.filter(|name| !rule.iter().any(|key| key.name == *name)).collect();
-    assert_eq!(missing, OF_A_ROUTE);
+    assert_eq!(missing, ROUTE_ONLY_KEYS);
 }
 
 #[test]
-fn headers_of_a_rule_hold_for_all_its_requests_and_those_of_a_route_come_after() {
+fn route_header_edits_apply_after_rule_edits() {
     let http = plan(
         "request_headers: { set: { X-Site: a, X-Stage: live }, remove: [X-Debug] }
 response_headers: { set: { Strict-Transport-Security: max-age=63072000 }, add: { Vary: Origin } }
@@ -38,7 +38,7 @@ routes:
     let pairs = |all: &[(&str, &str)]| -> Vec<(String, String)> {
         all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     };
-    let [plain, own, fixed] = &http.routes[..] else { panic!("{:?}", http.routes) };
+    let [plain, overriding, fixed] = &http.routes[..] else { panic!("{:?}", http.routes) };
     for edits in [&http.request_headers, &plain.request_headers, &fixed.request_headers] {
         assert_eq!(edits.set, pairs(&[("X-Site", "a"), ("X-Stage", "live")]));
         assert_eq!(edits.remove, ["x-debug"]);
@@ -47,21 +47,21 @@ routes:
     for edits in [&http.response_headers, &plain.response_headers, &fixed.response_headers] {
         assert_eq!((&edits.set, &edits.add), (&pairs(&[hsts]), &pairs(&[("Vary", "Origin")])));
     }
-    let joined = HeaderEdits {
+    let merged = HeaderEdits {
         set: pairs(&[("X-Site", "a"), ("X-Debug", "1"), ("x-stage", "test")]),
         ..HeaderEdits::default()
     };
-    assert_eq!(own.request_headers, joined);
-    let joined = HeaderEdits {
+    assert_eq!(overriding.request_headers, merged);
+    let merged = HeaderEdits {
         set: pairs(&[hsts]),
         add: pairs(&[("X-Own", "1")]),
         remove: vec!["vary".into()],
     };
-    assert_eq!(own.response_headers, joined);
+    assert_eq!(overriding.response_headers, merged);
 }
 
 #[test]
-fn a_prefix_that_a_rule_strips_goes_on_all_routes_that_strip_none() {
+fn routes_inherit_prefix_rewrite() {
     let http = plan(
         "strip_prefix: /site
 rewrite_prefix: /v2
@@ -71,17 +71,20 @@ routes:
   - { match: { path_prefix: /b }, strip_prefix: /b, backends: [\"b:1\"] }
   - { match: { path_prefix: /c }, rewrite_prefix: /d, backends: [\"b:1\"] }",
     );
-    let of = |strip: &Option<String>, with: &Option<String>| (strip.clone(), with.clone());
-    let mut found = vec![of(&http.strip_prefix, &http.rewrite_prefix)];
-    found.extend(http.routes.iter().map(|route| of(&route.strip_prefix, &route.rewrite_prefix)));
+    let prefixes =
+        |strip: &Option<String>, rewrite: &Option<String>| (strip.clone(), rewrite.clone());
+    let mut found = vec![prefixes(&http.strip_prefix, &http.rewrite_prefix)];
+    found.extend(
+        http.routes.iter().map(|route| prefixes(&route.strip_prefix, &route.rewrite_prefix)),
+    );
     let some = |text: &str| Some(text.to_owned());
-    let of_rule = (some("/site"), some("/v2"));
-    let expected = [of_rule.clone(), of_rule, (some("/b"), None), (some("/c"), some("/d"))];
+    let inherited = (some("/site"), some("/v2"));
+    let expected = [inherited.clone(), inherited, (some("/b"), None), (some("/c"), some("/d"))];
     assert_eq!(found, expected);
 }
 
 #[test]
-fn every_fault_of_what_all_routes_have_is_told_once() {
+fn errors_in_inherited_settings_are_reported_once() {
     let routes = "\nroutes: [{ match: { path: /a }, backends: [\"b:1\"] }, { respond: 404 }]";
     for (text, expected) in [
         (
@@ -106,17 +109,17 @@ fn every_fault_of_what_all_routes_have_is_told_once() {
         assert!(found.len() == 1 && found[0].starts_with(expected), "{text}: {found:#?}");
     }
     for text in ["response_headers: { remove: Server }", "strip_prefix: /a"] {
-        let all = bad(&rule(text));
-        let error = all.iter().next().unwrap();
-        assert!(all.len() == 1 && error.hint.contains("`protocol: http`"), "{all}");
+        let diagnostics = load_invalid(&rule(text));
+        let error = diagnostics.iter().next().unwrap();
+        assert!(diagnostics.len() == 1 && error.hint.contains("`protocol: http`"), "{diagnostics}");
     }
 }
 
 #[test]
-fn headers_of_a_rule_that_change_nothing_make_no_other_digest() {
-    let digest = |more: &str| loaded(&format!("backends: [\"b:1\"]\n{more}")).plan.digest;
-    for same in ["request_headers: {}", "response_headers: { set: {}, remove: [] }"] {
-        assert_eq!(digest(same), digest(""), "{same}");
+fn empty_header_edits_keep_digest() {
+    let digest = |extra: &str| load_rule(&format!("backends: [\"b:1\"]\n{extra}")).plan.digest;
+    for equivalent in ["request_headers: {}", "response_headers: { set: {}, remove: [] }"] {
+        assert_eq!(digest(equivalent), digest(""), "{equivalent}");
     }
     assert_ne!(digest("response_headers: { remove: Server }"), digest(""));
 }

@@ -6,9 +6,9 @@ use super::errors::errors;
 use super::*;
 
 #[test]
-fn every_key_of_a_match_takes_one_or_a_list() {
+fn match_keys_accept_a_value_or_a_list() {
     let matches = |text: &str| route(&format!("match: {{ {text} }}, respond: 404")).matches;
-    for (key, one, other) in [
+    for (key, first, second) in [
         ("host", "a.example", "\"*.b.example\""),
         ("path", "/a", "/b"),
         ("path_prefix", "/a", "/b"),
@@ -16,16 +16,16 @@ fn every_key_of_a_match_takes_one_or_a_list() {
         ("method", "GET", "PUT"),
         ("headers", "x-canary", "x-tenant"),
     ] {
-        let written = |value: &str| match key {
+        let parse_match = |value: &str| match key {
             "headers" => matches(&format!("headers: {{ x-canary: {value} }}")),
             _ => matches(&format!("{key}: {value}")),
         };
-        assert_eq!(written(&format!("[{one}]")), written(one), "{key}");
-        let both = written(&format!("[{one}, {other}]"));
+        assert_eq!(parse_match(&format!("[{first}]")), parse_match(first), "{key}");
+        let both = parse_match(&format!("[{first}, {second}]"));
         let sizes = [both.hosts.len(), both.paths.len(), both.methods.len()];
         let values = both.headers.iter().map(|(_, values)| values.len()).sum::<usize>();
         assert_eq!((sizes.iter().sum::<usize>() + values, values == 2), (2, key == "headers"));
-        assert_ne!(both, written(one), "{key}");
+        assert_ne!(both, parse_match(first), "{key}");
     }
     let both = matches("host: [A.example, b.example], path_prefix: [/a, /b]");
     assert_eq!(both.hosts, ["a.example", "b.example"]);
@@ -34,7 +34,7 @@ fn every_key_of_a_match_takes_one_or_a_list() {
 }
 
 #[test]
-fn every_fault_of_a_list_says_which_value_and_what_to_write() {
+fn match_list_errors_name_the_item_and_the_fix() {
     for (text, expected) in [
         ("match: { host: [] }, respond: 404", "match.host: is empty, and without it the route"),
         (
@@ -71,7 +71,9 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
         let expected = format!("routes[0].{expected}");
         assert!(found.len() == 1 && found[0].starts_with(&expected), "{text}: {found:#?}");
     }
-    let list = |of: &dyn Fn(usize) -> String| (0..101).map(of).collect::<Vec<_>>().join(", ");
+    let list = |make_item: &dyn Fn(usize) -> String| {
+        (0..101).map(make_item).collect::<Vec<_>>().join(", ")
+    };
     let (hosts, paths) = (list(&|n| format!("h{n}")), list(&|n| format!("/p{n}")));
     let many = errors(&format!(
         "routes: [{{ match: {{ host: [{hosts}], path: [{paths}] }}, respond: 404 }}]"
@@ -82,30 +84,34 @@ fn every_fault_of_a_list_says_which_value_and_what_to_write() {
 }
 
 #[test]
-fn a_value_that_another_route_takes_already_is_pointed_out() {
+fn reports_overlapping_matches() {
     let routes = |second: &str| {
         format!(
             "routes:\n  - {{ match: {{ host: [a.b, c.d] }}, respond: 404 }}\n  \
              - {{ name: x, match: {{ host: {second} }}, respond: 404 }}"
         )
     };
-    assert_eq!(loaded(&routes("e.f")).warnings, []);
-    let warnings = loaded(&routes("[e.f, C.d]")).warnings;
+    assert_eq!(load_rule(&routes("e.f")).warnings, []);
+    let warnings = load_rule(&routes("[e.f, C.d]")).warnings;
     let [warning] = &warnings[..] else { panic!("{warnings:?}") };
     assert_eq!(warning.field, "rules[0].routes[1].match");
     assert!(warning.message.starts_with("routes[0] already matches `c.d/`"), "{warning:?}");
-    let all = errors(&routes("[C.d, a.b]"));
-    assert!(all.len() == 1 && all[0].contains("routes[0] matches the same requests"), "{all:?}");
+    let found = errors(&routes("[C.d, a.b]"));
+    assert!(
+        found.len() == 1 && found[0].contains("routes[0] matches the same requests"),
+        "{found:?}"
+    );
 }
 
 #[test]
-fn connect_is_refused_by_name_where_it_would_never_be_served() {
+fn reports_connect_method_as_unsupported() {
     let found = errors("backends: [\"b:1\"]\nhttp: { allow_methods: [TRACE, CONNECT] }");
     let expected =
         "http.allow_methods[1]: `CONNECT` is not supported, because it would open a tunnel";
     assert!(found.len() == 1 && found[0].starts_with(expected), "{found:?}");
     let found = errors("backends: [\"b:1\"]\nhttp: { allow_methods: GET }");
     assert!(!found[0].contains("CONNECT"), "{found:?}");
-    let warnings = loaded("routes: [{ match: { method: [GET, CONNECT] }, respond: 404 }]").warnings;
+    let warnings =
+        load_rule("routes: [{ match: { method: [GET, CONNECT] }, respond: 404 }]").warnings;
     assert_eq!(warnings[0].field, "rules[0].routes[0].match.method");
 }

@@ -10,7 +10,7 @@ fn write(dir: &Path, name: &str, text: impl AsRef<[u8]>) {
 }
 
 /// The format and rendered body of the page for `status`.
-fn shown(options: &HttpOptions, status: u16) -> Option<(Format, String)> {
+fn render(options: &HttpOptions, status: u16) -> Option<(Format, String)> {
     let page = options.error_pages.choose(status, Accept::ANY)?;
     let mut text = Vec::new();
     page.write(&mut text, status, "no_route", "7");
@@ -24,40 +24,41 @@ routes:
   - { match: { path: /b }, respond: 404, error_pages: { 5xx: [5xx.json, 4xx.html] } }";
 
 #[test]
-fn a_status_goes_before_its_class_and_a_route_before_its_rule() {
+fn status_overrides_class_and_route_overrides_rule() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), "4xx.html", "<b>{status}</b>");
     write(dir.path(), "404.txt", "none: {reason}");
     write(dir.path(), "5xx.json", "{\"id\":\"{request_id}\"}");
-    let loaded = read_http(&http_rule(PAGES), dir.path()).unwrap_or_else(|f| panic!("{f}"));
+    let loaded =
+        parse_http(&http_rule(PAGES), dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
     let http = loaded.plan.rules[0].http.as_ref().unwrap();
     let page = |format, text: &str| Some((format, text.to_owned()));
-    let own = &http.routes[1].options;
-    for options in [&http.options, &http.routes[0].options, own] {
-        assert_eq!(shown(options, 400), page(Format::Html, "<b>400</b>"));
-        assert_eq!(shown(options, 404), page(Format::Text, "none: no_route"));
+    let route_options = &http.routes[1].options;
+    for options in [&http.options, &http.routes[0].options, route_options] {
+        assert_eq!(render(options, 400), page(Format::Html, "<b>400</b>"));
+        assert_eq!(render(options, 404), page(Format::Text, "none: no_route"));
     }
-    assert_eq!(shown(&http.options, 502), page(Format::Text, "none: no_route"));
-    assert_eq!((shown(&http.options, 503), shown(&http.options, 500)), (None, None));
-    assert_eq!(shown(own, 502), page(Format::Json, "{\"id\":\"7\"}"));
+    assert_eq!(render(&http.options, 502), page(Format::Text, "none: no_route"));
+    assert_eq!((render(&http.options, 503), render(&http.options, 500)), (None, None));
+    assert_eq!(render(route_options, 502), page(Format::Json, "{\"id\":\"7\"}"));
 
     write(dir.path(), "404.txt", "changed");
-    let again = read_http(&http_rule(PAGES), dir.path()).unwrap();
-    assert_ne!(again.plan, loaded.plan, "a reload would take it for the same");
-    let http = again.plan.rules[0].http.as_ref().unwrap();
-    assert_eq!(shown(&http.options, 404), page(Format::Text, "changed"));
+    let reloaded = parse_http(&http_rule(PAGES), dir.path()).unwrap();
+    assert_ne!(reloaded.plan, loaded.plan, "a reload must detect the changed page");
+    let http = reloaded.plan.rules[0].http.as_ref().unwrap();
+    assert_eq!(render(&http.options, 404), page(Format::Text, "changed"));
     // File paths may differ between nodes.
-    assert_eq!(again.plan.digest, loaded.plan.digest);
+    assert_eq!(reloaded.plan.digest, loaded.plan.digest);
     write(dir.path(), "other.txt", "");
-    let elsewhere = PAGES.replace("404: 404.txt", "404: other.txt");
-    let elsewhere = read_http(&http_rule(&elsewhere), dir.path()).unwrap();
-    assert_eq!(elsewhere.plan.digest, loaded.plan.digest);
-    let fewer = read_http(&http_rule(&PAGES.replace("404: 404.txt, ", "")), dir.path()).unwrap();
+    let other_path = PAGES.replace("404: 404.txt", "404: other.txt");
+    let other_path = parse_http(&http_rule(&other_path), dir.path()).unwrap();
+    assert_eq!(other_path.plan.digest, loaded.plan.digest);
+    let fewer = parse_http(&http_rule(&PAGES.replace("404: 404.txt, ", "")), dir.path()).unwrap();
     assert_ne!(fewer.plan.digest, loaded.plan.digest);
 }
 
 #[test]
-fn every_fault_names_the_place_and_the_file() {
+fn errors_name_the_field_and_the_file() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), "a.html", "");
     write(dir.path(), "page", "");
@@ -77,12 +78,12 @@ fn every_fault_names_the_place_and_the_file() {
         ("a.html", "error_pages: found `a.html`; write `{ name: value }`"),
     ] {
         let rule = http_rule(&format!("backends: [\"b:1\"]\nerror_pages: {pages}"));
-        let Err(errors) = read_http(&rule, dir.path()) else { panic!("accepted: {pages}") };
+        let Err(errors) = parse_http(&rule, dir.path()) else { panic!("accepted: {pages}") };
         let text = errors.to_string().replace(&*dir.path().to_string_lossy(), "DIR");
         assert!(text.starts_with("lb.yaml:6:"), "{text}");
         assert!(text.contains(&format!(" rules[0].{expected}")), "{pages}: {text}");
         assert_eq!(errors.len(), 1, "{text}");
-        let read = !pages.contains("none") || !errors.fingerprints().is_empty();
-        assert!(read, "nobody would see that the file is there by now");
+        let is_watched = !pages.contains("none") || !errors.fingerprints().is_empty();
+        assert!(is_watched, "a missing file must be watched for creation");
     }
 }

@@ -1,4 +1,4 @@
-//! `sticky`, of a rule and of its routes.
+//! `sticky` on a rule and on its routes.
 
 use super::*;
 use crate::http::cookie::SameSite;
@@ -16,8 +16,8 @@ fn default_cookie() -> CookiePlan {
 }
 
 #[test]
-fn a_route_keeps_clients_as_its_rule_does_unless_it_says_otherwise() {
-    let rule = &loaded(
+fn route_inherits_or_overrides_sticky_sessions() {
+    let rule = &load_rule(
         "balance: random
 sticky: { ttl: 5m, path: /app, domain: .Example.com, secure: yes, same_site: None, name: lb }
 backends: [\"b:1\"]
@@ -51,29 +51,31 @@ routes:
     assert_eq!((policies(b), policies(c)), (vec![Policy::ConsistentHash], vec![Policy::Random]));
     assert_eq!(policies(d), [Policy::ConsistentHash; 2]);
 
-    let by_address = &loaded("sticky: { by: client }\nbackends: [\"b:1\"]").plan.rules[0];
+    let by_address = &load_rule("sticky: { by: client }\nbackends: [\"b:1\"]").plan.rules[0];
     assert_eq!(by_address.pool.policy, Policy::ConsistentHash);
 }
 
 #[test]
-fn what_is_left_out_is_filled_in_and_shows_in_the_digest_as_if_written() {
-    let of = |sticky: &str| loaded(&format!("backends: [\"b:1\"]\n{sticky}")).plan;
-    let options = |sticky: &str| of(sticky).rules[0].http.as_ref().unwrap().options.sticky.clone();
-    let whole = "sticky: { by: cookie, name: tg, ttl: 60m, path: /, same_site: lax }";
-    for same in ["sticky: {}", "sticky: cookie", "sticky: { by: Cookie }"] {
-        assert_eq!(options(same), Some(StickyPlan::Cookie(default_cookie())), "{same}");
-        assert_eq!(of(same).digest, of(whole).digest, "{same}");
+fn implicit_and_explicit_defaults_have_same_digest() {
+    let plan_for = |sticky: &str| load_rule(&format!("backends: [\"b:1\"]\n{sticky}")).plan;
+    let options =
+        |sticky: &str| plan_for(sticky).rules[0].http.as_ref().unwrap().options.sticky.clone();
+    let explicit = "sticky: { by: cookie, name: tg, ttl: 60m, path: /, same_site: lax }";
+    for equivalent in ["sticky: {}", "sticky: cookie", "sticky: { by: Cookie }"] {
+        assert_eq!(options(equivalent), Some(StickyPlan::Cookie(default_cookie())), "{equivalent}");
+        assert_eq!(plan_for(equivalent).digest, plan_for(explicit).digest, "{equivalent}");
     }
     assert_eq!((options("sticky:"), options("sticky: none")), (None, None));
-    let by_name = CookiePlan { name: "__Host-lb".into(), secure: Some(true), ..default_cookie() };
-    assert_eq!(options("sticky: { name: __Host-lb }"), Some(StickyPlan::Cookie(by_name)));
-    assert_eq!(of("sticky:").digest, of("").digest);
-    assert_ne!(of("sticky: cookie").digest, of("").digest);
-    assert_ne!(of("sticky: cookie").digest, of("sticky: client").digest);
+    let host_cookie =
+        CookiePlan { name: "__Host-lb".into(), secure: Some(true), ..default_cookie() };
+    assert_eq!(options("sticky: { name: __Host-lb }"), Some(StickyPlan::Cookie(host_cookie)));
+    assert_eq!(plan_for("sticky:").digest, plan_for("").digest);
+    assert_ne!(plan_for("sticky: cookie").digest, plan_for("").digest);
+    assert_ne!(plan_for("sticky: cookie").digest, plan_for("sticky: client").digest);
 }
 
 #[test]
-fn what_a_browser_would_refuse_is_a_fault_and_what_has_no_use_a_warning() {
+fn rejects_invalid_cookies_and_warns_about_unused_keys() {
     for (text, expected) in [
         ("by: source", "sticky.by: `source` is not a valid value; write cookie or client or"),
         ("name: \"a b\"", "sticky.name: `a b` is not a valid cookie name; write"),
@@ -107,12 +109,12 @@ fn what_a_browser_would_refuse_is_a_fault_and_what_has_no_use_a_warning() {
         ("sticky: \"header:X-User\"\nbalance: random", "balance"),
         ("routes: [{ match: { path: /a }, respond: 404, sticky: client }]", "routes[0].sticky"),
     ] {
-        let warnings = loaded(&format!("backends: [\"b:1\"]\n{text}")).warnings;
+        let warnings = load_rule(&format!("backends: [\"b:1\"]\n{text}")).warnings;
         let fields: Vec<_> = warnings.iter().map(|warning| &*warning.field).collect();
         assert_eq!(fields, [format!("rules[0].{field}")], "{text}");
     }
     let hashed = "backends: [\"b:1\"]\nsticky: client\nbalance: ip_hash";
-    assert_eq!(loaded(hashed).warnings, []);
-    let text = summary(&loaded(hashed), "lb.yaml");
+    assert_eq!(load_rule(hashed).warnings, []);
+    let text = summary(&load_rule(hashed), "lb.yaml");
     assert!(text.contains("; HTTP; sticky sessions by client address\n"), "{text}");
 }

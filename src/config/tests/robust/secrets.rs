@@ -19,7 +19,7 @@ const VALUES: &[&str] = &[
     "-----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----\n",
 ];
 
-/// Each place where `V` is written.
+/// Configuration fragments in which `V` is replaced with each value.
 const TOP_LEVEL: &[&str] = &[
     "admin: { listen: V }",
     "admin: { token_file: V, trusted_origins: [V] }",
@@ -49,7 +49,7 @@ const IN_RULE: &[&str] = &[
 /// Everything that `check` would print about `text`.
 fn messages(text: &str, variable: (&str, &str)) -> String {
     let environment = |name: &str| (name == variable.0).then(|| variable.1.into());
-    match parse_in(text, "lb.yaml", Path::new("/nowhere"), &environment) {
+    match parse_with_env(text, "lb.yaml", Path::new("/nowhere"), &environment) {
         Ok(loaded) => summary(&loaded, "lb.yaml"),
         Err(errors) => errors.to_string(),
     }
@@ -64,8 +64,8 @@ fn no_message_contains_a_secret() {
     let top_level = TOP_LEVEL.iter().map(|top| config(top, ""));
     for template in top_level.chain(IN_RULE.iter().map(|keys| config("", keys))) {
         for value in VALUES {
-            for written in [&*serde_json::to_string(value).unwrap(), "\"${URL}\""] {
-                let printed = messages(&template.replace('V', written), ("URL", value));
+            for yaml_value in [&*serde_json::to_string(value).unwrap(), "\"${URL}\""] {
+                let printed = messages(&template.replace('V', yaml_value), ("URL", value));
                 assert!(!printed.to_lowercase().contains("sesame"), "{template}\n{printed}");
             }
         }
@@ -73,13 +73,13 @@ fn no_message_contains_a_secret() {
 }
 
 #[test]
-fn the_rest_of_the_value_is_still_shown() {
+fn only_secret_parts_are_masked() {
     let printed = messages(&rule("connect_timeout: \"pg://app:pw@db/a?password=pw\""), ("", ""));
     assert!(printed.contains("`pg://***@db/a?password=***`"), "{printed}");
 }
 
 #[test]
-fn a_variable_with_a_secret_name_is_shown_by_its_name() {
+fn secret_variable_is_shown_by_name() {
     let text = |name: &str| format!("admin: {{ token_file: \"${{{name}}}\" }}\n{}", rule(""));
     let printed = messages(&text("TOKEN"), ("TOKEN", "opensesame"));
     assert!(printed.contains("/${TOKEN} cannot be read"), "{printed}");
@@ -88,7 +88,7 @@ fn a_variable_with_a_secret_name_is_shown_by_its_name() {
 }
 
 #[test]
-fn a_variable_whose_value_is_a_word_is_masked_only_where_it_is_used() {
+fn variable_value_is_masked_only_where_substituted() {
     let text = "rules: [{ listen: 8080, protocol: http, backends: [\"b:1\"], \
                 auth: { forward: \"${AUTH_SERVICE}\" }, connect_timeout: auth }]";
     let printed = messages(text, ("AUTH_SERVICE", "auth"));

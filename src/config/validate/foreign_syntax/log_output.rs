@@ -28,17 +28,19 @@ pub(super) fn check(output: &str) -> Option<Problem> {
     let is_socket = ["/dev/log", "/var/run/log", "/var/run/syslog"].contains(&first)
         || first.starts_with("/run/systemd/journal/");
     // The rest of a URL or a command may contain credentials.
-    let shown = quote(first);
+    let quoted = quote(first);
     let is_remote = lower.contains("://") || lower.starts_with('|');
     if DESTINATIONS.contains(&first) || is_remote || is_address || is_socket {
         return Some(Problem::new(
-            format!("{shown} is not a supported log destination; the value is used as a file name"),
+            format!(
+                "{quoted} is not a supported log destination; the value is used as a file name"
+            ),
             "write `stdout` and let the service manager forward the log, or write a file path",
         ));
     }
     if ["discard", "nil", "disabled"].contains(&&*lower) {
         return Some(Problem::new(
-            format!("{shown} is used as a file name"),
+            format!("{quoted} is used as a file name"),
             "write `off` to disable the access log",
         ));
     }

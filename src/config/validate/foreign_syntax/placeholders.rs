@@ -56,7 +56,7 @@ impl Syntax {
 pub(super) struct Placeholder {
     pub(super) range: Range<usize>,
     pub(super) syntax: Syntax,
-    /// The same in tidegate's template syntax.
+    /// The equivalent in tidegate's template syntax.
     pub(super) equivalent: Option<&'static str>,
 }
 
@@ -108,10 +108,10 @@ pub(super) fn find(text: &str, context: Context) -> Vec<Placeholder> {
         // Placeholders are ASCII, so this ends at a character boundary.
         let rest = &rest[..rest.bytes().take(MAX_LENGTH).take_while(u8::is_ascii).count()];
         let matched = match sigil {
-            "$" => capture(rest, context).or_else(|| variable(before, rest, context)),
-            "\\" => capture(rest, context),
-            "%" => haproxy(rest).or_else(|| envoy(rest)),
-            _ => go_template(rest).or_else(|| braces(before, rest, context)),
+            "$" => match_capture(rest, context).or_else(|| match_variable(before, rest, context)),
+            "\\" => match_capture(rest, context),
+            "%" => match_haproxy(rest).or_else(|| match_envoy(rest)),
+            _ => match_go_template(rest).or_else(|| match_braces(before, rest, context)),
         };
         found.extend(matched.map(|(length, syntax)| Placeholder {
             range: start..start + length,
@@ -142,7 +142,7 @@ pub(super) fn is_bare_query(token: &str) -> bool {
 /// The length and syntax of a placeholder at the start of a text.
 type Match = Option<(usize, Syntax)>;
 
-fn capture(text: &str, context: Context) -> Match {
+fn match_capture(text: &str, context: Context) -> Match {
     if !matches!(context, Context::Redirect | Context::Header | Context::Rewrite) {
         return None;
     }
@@ -158,16 +158,16 @@ fn capture(text: &str, context: Context) -> Match {
     Some((length, Syntax::Capture))
 }
 
-fn variable(before: &str, text: &str, context: Context) -> Match {
-    let name = word(&text[1..]);
+fn match_variable(before: &str, text: &str, context: Context) -> Match {
+    let name = leading_word(&text[1..]);
     if name.is_empty() || name.starts_with(|first: char| first.is_ascii_digit()) {
         return None;
     }
     let length = 1 + name.len();
     if let ("is_args", Some(next)) = (name, text[length..].strip_prefix('$'))
-        && matches!(word(next), "args" | "query_string")
+        && matches!(leading_word(next), "args" | "query_string")
     {
-        return Some((length + 1 + word(next).len(), Syntax::Nginx));
+        return Some((length + 1 + leading_word(next).len(), Syntax::Nginx));
     }
     if nginx_equivalent(name).is_some() || is_listed(name, NGINX_NAMES, NGINX_PREFIXES) {
         return Some((length, Syntax::Nginx));
@@ -186,20 +186,20 @@ fn is_query_option(before: &str) -> bool {
     before.ends_with(['?', '&'])
 }
 
-fn haproxy(text: &str) -> Match {
+fn match_haproxy(text: &str) -> Match {
     let length = match text.as_bytes().get(1)? {
         b'[' => text.find(']')? + 1,
         b'{' => text.find('}')? + 1,
         _ => {
-            let name = word(&text[1..]);
+            let name = leading_word(&text[1..]);
             is_listed(name, HAPROXY_NAMES, "").then_some(1 + name.len())?
         }
     };
     Some((length, Syntax::Haproxy))
 }
 
-fn envoy(text: &str) -> Match {
-    let name = word(&text[1..]);
+fn match_envoy(text: &str) -> Match {
+    let name = leading_word(&text[1..]);
     let rest = &text[1 + name.len()..];
     let is_name = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     let is_encoding = name.bytes().take(2).all(|byte| byte.is_ascii_hexdigit());
@@ -212,7 +212,7 @@ fn envoy(text: &str) -> Match {
     is_name.then_some((name.len() + end + 2, Syntax::Envoy))
 }
 
-fn go_template(text: &str) -> Match {
+fn match_go_template(text: &str) -> Match {
     let (action, _) = text.strip_prefix("{{")?.split_once("}}")?;
     let is_action = [".", "env ", "$"]
         .iter()
@@ -220,7 +220,7 @@ fn go_template(text: &str) -> Match {
     is_action.then_some((action.len() + 4, Syntax::GoTemplate))
 }
 
-fn braces(before: &str, text: &str, context: Context) -> Match {
+fn match_braces(before: &str, text: &str, context: Context) -> Match {
     // The template parser rejects unknown placeholders, and `${` was escaped on purpose.
     if matches!(context, Context::Redirect | Context::Header) || before.ends_with('$') {
         return None;
@@ -232,8 +232,9 @@ fn braces(before: &str, text: &str, context: Context) -> Match {
 }
 
 fn equivalent(token: &str) -> Option<&'static str> {
-    let matches = |theirs: &str| theirs.split(' ').any(|one| one.eq_ignore_ascii_case(token));
-    EQUIVALENTS.iter().find(|(_, theirs)| matches(theirs)).map(|(ours, _)| *ours)
+    let matches =
+        |spellings: &str| spellings.split(' ').any(|spelling| spelling.eq_ignore_ascii_case(token));
+    EQUIVALENTS.iter().find(|(_, spellings)| matches(spellings)).map(|(native, _)| *native)
 }
 
 fn is_listed(name: &str, names: &str, prefixes: &str) -> bool {
@@ -246,7 +247,7 @@ fn is_lowercase(name: &str) -> bool {
 }
 
 /// The leading letters, digits and underscores of `text`.
-fn word(text: &str) -> &str {
+fn leading_word(text: &str) -> &str {
     let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     &text[..text.bytes().take_while(is_word).count()]
 }

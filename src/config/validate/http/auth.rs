@@ -13,58 +13,65 @@ use crate::proxy::auth_plan::{AuthMethod, AuthPlan, ForwardPlan, UserFile};
 use crate::proxy::http_plan::HttpOptions;
 use crate::upstream::{BackendPlan, PoolPlan};
 
-/// Builds the auth plan from `written`, or inherits `base` if the section is absent.
+/// Builds the auth plan from `config`, or inherits `base` if the section is absent.
 pub(super) fn plan(
-    written: Option<&file::Auth>,
+    config: Option<&file::Auth>,
     base: Option<&Arc<AuthPlan>>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<AuthPlan>> {
-    let Some(written) = written else { return base.cloned() };
-    if !written.enabled {
+    let Some(config) = config else { return base.cloned() };
+    if !config.enabled {
         return None;
     }
-    let at = context.field("auth");
+    let field_path = context.field("auth");
     for (method, keys) in [
         ("basic", &["tls", "timeout", "backend_headers", "client_headers", "user_header"][..]),
         ("forward", &["realm"]),
     ] {
-        let has = |key: &str| diagnostics.positions.has(&format!("{at}.{key}"));
-        let idle: Vec<_> = keys.iter().filter(|key| has(method) && has(key)).collect();
-        for key in idle {
+        let has = |key: &str| diagnostics.positions.has(&format!("{field_path}.{key}"));
+        let conflicting: Vec<_> = keys.iter().filter(|key| has(method) && has(key)).collect();
+        for key in conflicting {
             let message = format!("cannot be combined with `{method}`");
-            diagnostics.error(&format!("{at}.{key}"), message, "remove it");
+            diagnostics.error(&format!("{field_path}.{key}"), message, "remove it");
         }
     }
-    let by = match (&written.basic, &written.forward) {
+    let by = match (&config.basic, &config.forward) {
         (Some(_), Some(_)) => {
             let message = "cannot be combined with `basic`";
             let hint = "keep one of `basic` and `forward`, or write two routes";
-            diagnostics.error(&format!("{at}.forward"), message, hint);
+            diagnostics.error(&format!("{field_path}.forward"), message, hint);
             return None;
         }
         (Some(file), None) => {
-            let realm = written.realm.clone().unwrap_or_else(|| context.name.to_string());
-            AuthMethod::Basic { realm, file: diagnostics.users(&format!("{at}.basic"), file)? }
+            let realm = config.realm.clone().unwrap_or_else(|| context.name.to_string());
+            AuthMethod::Basic {
+                realm,
+                file: diagnostics.load_users(&format!("{field_path}.basic"), file)?,
+            }
         }
-        (None, Some(url)) => {
-            AuthMethod::Forward(Box::new(forward(written, &url.0, &at, context, diagnostics)?))
-        }
+        (None, Some(url)) => AuthMethod::Forward(Box::new(forward_plan(
+            config,
+            &url.0,
+            &field_path,
+            context,
+            diagnostics,
+        )?)),
         // The error has already been reported.
         (None, None) => return None,
     };
-    let (allow_preflight, hide_credentials) = (written.allow_preflight, written.hide_credentials);
+    let (allow_preflight, hide_credentials) = (config.allow_preflight, config.hide_credentials);
     Some(Arc::new(AuthPlan { by, allow_preflight, hide_credentials }))
 }
 
-fn forward(
-    written: &file::Auth,
+fn forward_plan(
+    config: &file::Auth,
     url: &Url,
-    at: &str,
+    field_path: &str,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<ForwardPlan> {
-    let field = format!("{at}.forward");
+    let field = format!("{field_path}.forward");
     let endpoint = url.endpoint.clone();
     if let Some(address) = endpoint.literal() {
         let listen = file::values(&context.rule.listen);
@@ -75,15 +82,15 @@ fn forward(
             diagnostics.error(&field, message, "write the address of the auth service");
         }
     }
-    let tls = match (&written.tls, url.tls) {
+    let tls = match (&config.tls, url.tls) {
         (Some(tls), true) if tls.enabled => {
-            Some(originate::plan(tls, &format!("{at}.tls"), diagnostics)?)
+            Some(originate::plan(tls, &format!("{field_path}.tls"), diagnostics)?)
         }
         (None, true) => Some(originate::plan(&BackendTls::default(), &field, diagnostics)?),
         (Some(tls), _) if tls.enabled || url.tls => {
             let message = "conflicts with the scheme of the `forward` URL";
             diagnostics.error(
-                &format!("{at}.tls"),
+                &format!("{field_path}.tls"),
                 message,
                 "use `https://` with TLS enabled, or `http://` without `tls`",
             );
@@ -94,21 +101,21 @@ fn forward(
     if let Some(tls) = &tls {
         originate::check_setup(tls, &endpoint, &field, diagnostics);
     }
-    let mut names = |key: &str, names: &file::Items<String>| -> Vec<String> {
-        for (i, name) in names.iter().enumerate() {
+    let mut validate_headers = |key: &str, validate_headers: &file::Items<String>| -> Vec<String> {
+        for (i, name) in validate_headers.iter().enumerate() {
             let Some(name) = name else { continue };
             let role = Role::of(name);
             if role.is_connection_specific() || matches!(role, Role::Host | Role::RequestId) {
                 let message = format!(
                     "{name} is generated for each connection or request, so it cannot be copied"
                 );
-                diagnostics.error(&format!("{at}.{key}[{i}]"), message, "remove it");
+                diagnostics.error(&format!("{field_path}.{key}[{i}]"), message, "remove it");
             }
         }
-        names.iter().flatten().cloned().collect()
+        validate_headers.iter().flatten().cloned().collect()
     };
-    let backend_headers = names("backend_headers", &written.backend_headers);
-    let client_headers = names("client_headers", &written.client_headers);
+    let backend_headers = validate_headers("backend_headers", &config.backend_headers);
+    let client_headers = validate_headers("client_headers", &config.client_headers);
     // Nodes share the auth service's health under this name, which no route can have.
     let rule = RuleName::from(format!("{}/#auth", rule_name(context)).as_str());
     let backend = BackendPlan { tls, ..BackendPlan::new(endpoint) };
@@ -117,17 +124,17 @@ fn forward(
         pool,
         host: url.host.clone(),
         target: url.target.clone(),
-        timeout: written.timeout.0,
+        timeout: config.timeout.0,
         backend_headers,
         client_headers,
-        user_header: written.user_header.clone(),
+        user_header: config.user_header.clone(),
     })
 }
 
 /// The rule's name, even if `context` describes one of its routes.
 fn rule_name(context: RuleContext<'_>) -> &str {
     let name = &*context.name.0;
-    match context.at == context.rule_at {
+    match context.path == context.rule_path {
         true => name,
         false => name.rsplit_once('/').map_or(name, |(rule, _)| rule),
     }
@@ -141,8 +148,9 @@ pub(super) fn reserve_headers<'a>(options: impl Iterator<Item = &'a mut HttpOpti
     for auth in options.iter().filter_map(|options| options.auth.as_ref()) {
         for name in auth.backend_headers() {
             // On other routes, these headers legitimately come from the client.
-            let own = ["authorization", "cookie"].iter().any(|known| names_equal(known, name));
-            if !own && !reserved.iter().any(|known| names_equal(known, name)) {
+            let is_credential =
+                ["authorization", "cookie"].iter().any(|known| names_equal(known, name));
+            if !is_credential && !reserved.iter().any(|known| names_equal(known, name)) {
                 reserved.push(name.clone());
             }
         }
@@ -174,30 +182,31 @@ pub(super) fn check_headers<'a>(
 
 impl Diagnostics<'_> {
     /// Reads the user file that `field` references.
-    fn users(&mut self, field: &str, file: &Path) -> Option<Arc<UserFile>> {
-        let read = {
-            let file = self.file(file);
+    fn load_users(&mut self, field: &str, file: &Path) -> Option<Arc<UserFile>> {
+        let result = {
+            let file = self.resolve_path(file);
             self.cache.users(file)
         };
-        match read {
-            Ok(read) => {
-                if read.users.count() == 0 && self.warned.insert(read.path.clone()) {
-                    let path = read.path.display();
+        match result {
+            Ok(user_file) => {
+                if user_file.users.count() == 0 && self.warned_files.insert(user_file.path.clone())
+                {
+                    let path = user_file.path.display();
                     let message = format!("{path} has no active user, so every login is rejected");
                     self.warn(field, message, "add a user with `htpasswd -B FILE NAME`");
                 }
-                if let Some((line, count)) = read.users.weak_hashes()
-                    && self.warned.insert(read.path.clone())
+                if let Some((line, count)) = user_file.users.weak_hashes()
+                    && self.warned_files.insert(user_file.path.clone())
                 {
-                    let path = read.path.display();
+                    let path = user_file.path.display();
                     let message = format!(
                         "{count} of the {} passwords in {path} (first on line {line}) use MD5 \
                          or SHA-1, which is easy to crack",
-                        read.users.count()
+                        user_file.users.count()
                     );
                     self.warn(field, message, "regenerate them with `htpasswd -B`");
                 }
-                Some(read)
+                Some(user_file)
             }
             Err(problems) => {
                 for problem in problems {

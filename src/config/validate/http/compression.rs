@@ -5,26 +5,26 @@ use std::sync::Arc;
 use crate::config::file;
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::compression::{ContentEncoding, CompressionPlan, MediaTypes};
+use crate::http::compression::{CompressionPlan, ContentEncoding, MediaTypes};
 use crate::proxy::http_plan::HttpOptions;
 
 /// Builds the compression plan of a rule or route, inheriting from `base` if the section is absent.
 /// Returns `None` if compression is off.
 pub(super) fn plan(
-    written: Option<&file::Compression>,
+    config: Option<&file::Compression>,
     base: &HttpOptions,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<CompressionPlan>> {
-    let Some(written) = written else { return base.compression.clone() };
-    if !written.enabled {
+    let Some(config) = config else { return base.compression.clone() };
+    if !config.enabled {
         return None;
     }
-    if written.algorithms.is_empty() {
+    if config.algorithms.is_empty() {
         let hint = "write `zstd`, `br` or `gzip`, or disable compression with `enabled: false`";
         diagnostics.error(&context.field("compression.algorithms"), "the list is empty", hint);
     }
-    let types = match &written.types {
+    let types = match &config.types {
         None => MediaTypes::default(),
         Some(types) => {
             if types.is_empty() {
@@ -34,10 +34,10 @@ pub(super) fn plan(
             MediaTypes::from_patterns(types.iter().flatten().cloned().collect())
         }
     };
-    let codings = written.algorithms.iter().flatten().map(|coding| ContentEncoding::from(*coding));
+    let codings = config.algorithms.iter().flatten().map(|coding| ContentEncoding::from(*coding));
     Some(Arc::new(CompressionPlan {
         encodings: codings.collect(),
-        min_size: written.min_size.0.0,
+        min_size: config.min_size.0.0,
         types,
     }))
 }

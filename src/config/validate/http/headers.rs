@@ -9,15 +9,15 @@ use crate::proxy::http_plan::HeaderEdits;
 
 /// Builds the edits under `key`, without inherited edits.
 pub(super) fn plan(
-    written: &file::Headers,
+    config: &file::Headers,
     key: &str,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> HeaderEdits {
     let edits = HeaderEdits {
-        set: written.set.clone().into_iter().collect(),
-        add: written.add.clone().into_iter().collect(),
-        remove: written.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
+        set: config.set.clone().into_iter().collect(),
+        add: config.add.clone().into_iter().collect(),
+        remove: config.remove.iter().flatten().map(|name| name.to_ascii_lowercase()).collect(),
     };
     if let Err(error) = HttpRule::validate_edits(&edits) {
         let hint = "see docs/routing.md for the syntax";
@@ -28,17 +28,17 @@ pub(super) fn plan(
 }
 
 /// Combines two sets of edits into one that applies the rule's first and then the route's.
-pub(super) fn joined(rule: &HeaderEdits, route: &HeaderEdits) -> HeaderEdits {
-    let names = || route.set.iter().map(|(name, _)| name).chain(&route.remove);
-    let stays = |name: &str| !names().any(|own| names_equal(own, name));
-    let with = |of_rule: &[(String, String)], own: &[(String, String)]| {
-        let of_rule = of_rule.iter().filter(|(name, _)| stays(name));
-        of_rule.chain(own).cloned().collect()
+pub(super) fn merge(rule: &HeaderEdits, route: &HeaderEdits) -> HeaderEdits {
+    let overridden_names = || route.set.iter().map(|(name, _)| name).chain(&route.remove);
+    let is_kept = |name: &str| !overridden_names().any(|other| names_equal(other, name));
+    let combine = |rule_edits: &[(String, String)], route_edits: &[(String, String)]| {
+        let rule_edits = rule_edits.iter().filter(|(name, _)| is_kept(name));
+        rule_edits.chain(route_edits).cloned().collect()
     };
-    let removed = rule.remove.iter().filter(|name| stays(name));
+    let removed = rule.remove.iter().filter(|name| is_kept(name));
     HeaderEdits {
-        set: with(&rule.set, &route.set),
-        add: with(&rule.add, &route.add),
+        set: combine(&rule.set, &route.set),
+        add: combine(&rule.add, &route.add),
         remove: removed.chain(&route.remove).cloned().collect(),
     }
 }
@@ -50,15 +50,15 @@ mod tests {
     use super::*;
 
     /// Applies `edits` to `fields` and sorts the result by name.
-    fn applied(edits: &HeaderEdits, mut fields: Vec<(String, String)>) -> Vec<(String, String)> {
-        let gone = |name: &str| {
+    fn apply(edits: &HeaderEdits, mut fields: Vec<(String, String)>) -> Vec<(String, String)> {
+        let is_removed = |name: &str| {
             edits
                 .remove
                 .iter()
                 .chain(edits.set.iter().map(|(set, _)| set))
-                .any(|own| names_equal(own, name))
+                .any(|other| names_equal(other, name))
         };
-        fields.retain(|(name, _)| !gone(name));
+        fields.retain(|(name, _)| !is_removed(name));
         fields.extend(edits.set.iter().chain(&edits.add).cloned());
         fields.sort_by_key(|(name, _)| name.to_lowercase());
         fields
@@ -83,16 +83,16 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..Default::default() })]
 
         #[test]
-        fn joined_changes_do_what_both_do_one_after_the_other(
+        fn merged_edits_equal_sequential_edits(
             rule in any_edits(),
             route in any_edits(),
             names in prop::collection::vec(prop::sample::select(vec!["A", "b", "c", "c-d", "F"]), 0..6),
         ) {
-            let came: Vec<_> = names.iter().map(|name| ((*name).to_owned(), "x".to_owned())).collect();
-            let joined = joined(&rule, &route);
-            prop_assert!(HttpRule::validate_edits(&joined).is_ok(), "{:?}", joined);
-            let one_by_one = applied(&route, applied(&rule, came.clone()));
-            prop_assert_eq!(applied(&joined, came), one_by_one);
+            let original: Vec<_> = names.iter().map(|name| ((*name).to_owned(), "x".to_owned())).collect();
+            let merged = merge(&rule, &route);
+            prop_assert!(HttpRule::validate_edits(&merged).is_ok(), "{:?}", merged);
+            let sequential = apply(&route, apply(&rule, original.clone()));
+            prop_assert_eq!(apply(&merged, original), sequential);
         }
     }
 }

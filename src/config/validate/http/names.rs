@@ -2,41 +2,41 @@
 
 use std::collections::HashMap;
 
-use super::is_whole;
+use super::has_valid_match;
 use crate::config::error::quote;
 use crate::config::file::{Items, Match, Route};
 use crate::config::validate::Diagnostics;
 
-/// The name of each route, unique within the rule `at`. A rejected route has no name.
+/// The name of each route, unique within the rule at `rule_path`. A rejected route has no name.
 pub(super) fn name_routes(
     routes: &Items<Route>,
-    at: &str,
+    rule_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<Option<String>> {
-    let mut named: HashMap<String, usize> = HashMap::new();
+    let mut index_by_name: HashMap<String, usize> = HashMap::new();
     let mut names = Vec::with_capacity(routes.len());
     for (i, route) in routes.iter().enumerate() {
         let name = route
             .as_ref()
-            .map(|route| route.name.clone().unwrap_or_else(|| name_from(&route.matches)));
+            .map(|route| route.name.clone().unwrap_or_else(|| derive_name(&route.matches)));
         if let Some((name, route)) = name.as_ref().zip(route.as_ref()) {
-            match named.get(name) {
+            match index_by_name.get(name) {
                 Some(first) if route.name.is_some() => {
                     let message = format!("{} is already the name of routes[{first}]", quote(name));
-                    let field = format!("{at}.routes[{i}].name");
+                    let field = format!("{rule_path}.routes[{i}].name");
                     diagnostics.error(&field, message, "give each route a unique name");
                 }
-                Some(_) if !is_whole(&format!("{at}.routes[{i}]"), diagnostics) => {}
+                Some(_) if !has_valid_match(&format!("{rule_path}.routes[{i}]"), diagnostics) => {}
                 Some(first) => {
                     let message = format!(
                         "the name {} generated from its `match` is already used by \
                                  routes[{first}]",
                         quote(name)
                     );
-                    diagnostics.error(&format!("{at}.routes[{i}]"), message, "add `name:`");
+                    diagnostics.error(&format!("{rule_path}.routes[{i}]"), message, "add `name:`");
                 }
                 None => {
-                    named.insert(name.clone(), i);
+                    index_by_name.insert(name.clone(), i);
                 }
             }
         }
@@ -47,7 +47,7 @@ pub(super) fn name_routes(
 
 /// Derives a name such as `GET-www.example.com-v1-users` from the method, host and path. Only the
 /// first host and path are used, so that adding more preserves the route's name and counters.
-fn name_from(matches: &Match) -> String {
+fn derive_name(matches: &Match) -> String {
     let paths = [&matches.path, &matches.path_prefix, &matches.path_regex];
     let path = paths.into_iter().filter_map(|paths| paths.iter().flatten().next());
     let host = matches.host.iter().flatten().next().map(|host| &host.0);
@@ -74,25 +74,32 @@ mod tests {
     use crate::config::file::HeaderValues;
 
     #[test]
-    fn a_name_made_from_a_match_reads_like_it_and_has_no_slash() {
+    fn derives_name_from_match() {
         let text = |text: &str| vec![Some(text.to_owned())];
-        let of = |matches| name_from(&matches);
-        assert_eq!(of(Match::default()), "all");
-        assert_eq!(of(Match { path: text("/"), ..Match::default() }), "all");
-        assert_eq!(of(Match { path_prefix: text("/v1/users/"), ..Match::default() }), "v1-users");
-        assert_eq!(of(Match { path_regex: text("^/v[0-9]+/"), ..Match::default() }), "v-0-9");
+        let name_of = |matches| derive_name(&matches);
+        assert_eq!(name_of(Match::default()), "all");
+        assert_eq!(name_of(Match { path: text("/"), ..Match::default() }), "all");
+        assert_eq!(
+            name_of(Match { path_prefix: text("/v1/users/"), ..Match::default() }),
+            "v1-users"
+        );
+        assert_eq!(name_of(Match { path_regex: text("^/v[0-9]+/"), ..Match::default() }), "v-0-9");
         let long = Match { path: text(&format!("/{}", "é/a".repeat(500))), ..Match::default() };
-        assert_eq!(of(long).len(), 128);
-        let mut whole = Match {
+        assert_eq!(name_of(long).len(), 128);
+        let mut full = Match {
             host: vec![Some(String::from("*.Example.com").into())],
             path_prefix: text("/apiA"),
             method: text("GET"),
             headers: [("x-canary".to_owned(), HeaderValues::One("1".to_owned()))].into(),
             ..Match::default()
         };
-        assert_eq!(of(whole.clone()), "GET-*.example.com-apiA-x-canary");
-        whole.host.push(Some(String::from("example.org").into()));
-        whole.path_prefix.extend(text("/apiB"));
-        assert_eq!(of(whole), "GET-*.example.com-apiA-x-canary", "others may join");
+        assert_eq!(name_of(full.clone()), "GET-*.example.com-apiA-x-canary");
+        full.host.push(Some(String::from("example.org").into()));
+        full.path_prefix.extend(text("/apiB"));
+        assert_eq!(
+            name_of(full),
+            "GET-*.example.com-apiA-x-canary",
+            "added hosts and paths keep the name"
+        );
     }
 }

@@ -17,26 +17,26 @@ use crate::http::status::LOCAL_ERROR_STATUSES;
 /// Maximum page size. Each error response in flight holds a copy in memory.
 const MAX_BYTES: u64 = 64 << 10;
 
-/// Applies the `written` pages on top of `base`.
-pub(super) fn pages(
-    written: &BTreeMap<String, Items<PathBuf>>,
+/// Applies the pages in `config` on top of `base`.
+pub(super) fn plan(
+    config: &BTreeMap<String, Items<PathBuf>>,
     base: &Arc<ErrorPages>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Arc<ErrorPages> {
-    if written.is_empty() {
+    if config.is_empty() {
         return Arc::clone(base);
     }
     let mut pages = ErrorPages::clone(base);
     // Apply `5xx` before `502`, so that the specific status wins.
-    for (status, files) in written.iter().rev() {
-        let at = context.field(&format!("error_pages.{status}"));
-        let mut read: Vec<Arc<ErrorPage>> = Vec::with_capacity(files.len());
+    for (status, files) in config.iter().rev() {
+        let status_field = context.field(&format!("error_pages.{status}"));
+        let mut loaded: Vec<Arc<ErrorPage>> = Vec::with_capacity(files.len());
         for (i, file) in files.iter().enumerate() {
             let Some(file) = file else { continue };
-            let field = format!("{at}[{i}]");
-            match diagnostics.error_page(&diagnostics.file(file)) {
-                Ok(page) if read.iter().any(|other| other.format() == page.format()) => {
+            let field = format!("{status_field}[{i}]");
+            match diagnostics.load_error_page(&diagnostics.resolve_path(file)) {
+                Ok(page) if loaded.iter().any(|other| other.format() == page.format()) => {
                     let message = "there is already a page in this format";
                     diagnostics.error(
                         &field,
@@ -44,39 +44,42 @@ pub(super) fn pages(
                         "keep one `.html`, one `.json` and one `.txt`",
                     );
                 }
-                Ok(page) => read.push(page),
+                Ok(page) => loaded.push(page),
                 Err(problem) => diagnostics.error(&field, problem.message, problem.hint),
             }
         }
         if files.is_empty() {
-            diagnostics.error(&at, "the list is empty", "write the path of a file");
+            diagnostics.error(&status_field, "the list is empty", "write the path of a file");
         }
         let class = status.strip_suffix("xx");
-        let means = |one: &u16| match class {
-            Some(class) => one.to_string().starts_with(class),
-            None => one.to_string() == *status,
+        let matches_status = |code: &u16| match class {
+            Some(class) => code.to_string().starts_with(class),
+            None => code.to_string() == *status,
         };
-        LOCAL_ERROR_STATUSES.into_iter().filter(means).for_each(|one| pages.set(one, read.clone()));
+        LOCAL_ERROR_STATUSES
+            .into_iter()
+            .filter(matches_status)
+            .for_each(|code| pages.set(code, loaded.clone()));
     }
     Arc::new(pages)
 }
 
 impl Diagnostics<'_> {
     /// Reads a page, or returns it from the cache.
-    fn error_page(&mut self, path: &Path) -> Result<Arc<ErrorPage>, Problem> {
-        if let Some(read) = self.pages.get(path) {
-            return read.clone();
+    fn load_error_page(&mut self, path: &Path) -> Result<Arc<ErrorPage>, Problem> {
+        if let Some(cached) = self.error_pages.get(path) {
+            return cached.clone();
         }
         self.cache.fingerprints.record(path);
-        let page = read(path).map(Arc::new);
-        self.pages.insert(path.to_owned(), page.clone());
+        let page = read_page(path).map(Arc::new);
+        self.error_pages.insert(path.to_owned(), page.clone());
         page
     }
 }
 
-fn read(path: &Path) -> Result<ErrorPage, Problem> {
-    let ending = path.extension().and_then(|ending| ending.to_str()).unwrap_or_default();
-    let format = match &*ending.to_ascii_lowercase() {
+fn read_page(path: &Path) -> Result<ErrorPage, Problem> {
+    let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+    let format = match &*extension.to_ascii_lowercase() {
         "html" | "htm" => Format::Html,
         "json" => Format::Json,
         "txt" => Format::Text,
@@ -86,8 +89,8 @@ fn read(path: &Path) -> Result<ErrorPage, Problem> {
         }
     };
     let mut bytes = Vec::new();
-    let read = open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
-    read.map_err(|error| {
+    let result = open(path).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    result.map_err(|error| {
         let message = format!("{} cannot be read: {error}", path.display());
         Problem::new(message, "write the path of a readable file, relative to this file")
     })?;

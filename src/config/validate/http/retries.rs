@@ -7,20 +7,20 @@ use crate::config::file;
 use crate::config::scalars::{RetryCause, RetryMethod};
 use crate::config::validate::Diagnostics;
 use crate::config::validate::context::RuleContext;
-use crate::http::retry::{RetryableMethods, RetryPlan};
+use crate::http::retry::{RetryPlan, RetryableMethods};
 use crate::proxy::http_plan::HttpOptions;
 
 /// Builds the retry plan of a rule or route, inheriting from `options` if the section is absent.
 /// Returns `None` if retries are off.
 pub(super) fn plan(
-    written: Option<&file::Retries>,
+    config: Option<&file::Retries>,
     options: &HttpOptions,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Option<Arc<RetryPlan>> {
-    let Some(written) = written else { return options.retries.clone() };
-    let causes = file::values(&written.on);
-    if written.on.is_empty() {
+    let Some(config) = config else { return options.retries.clone() };
+    let causes = file::values(&config.on);
+    if config.on.is_empty() {
         let hint = "write `connect`, `refused` or a status; to disable retries, replace the key with `attempts: 1`";
         diagnostics.error(&context.field("retries.on"), "the list is empty", hint);
     }
@@ -41,29 +41,30 @@ pub(super) fn plan(
                 _ => None,
             })
             .collect(),
-        attempts: written.attempts,
-        per_try_timeout: written.per_try_timeout.0,
-        budget: written.budget.0,
-        methods: methods(written, context, diagnostics),
+        attempts: config.attempts,
+        per_try_timeout: config.per_try_timeout.0,
+        budget: config.budget.0,
+        methods: methods(config, context, diagnostics),
     };
     check_timeouts(&plan, options, context, diagnostics);
     (plan.attempts > 1).then(|| Arc::new(plan))
 }
 
 fn methods(
-    written: &file::Retries,
+    config: &file::Retries,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RetryableMethods {
-    let written = file::values(&written.methods);
-    let words = written.iter().filter(|one| !matches!(one, RetryMethod::One(_))).count();
-    if words > 0 && written.len() > 1 {
+    let values = file::values(&config.methods);
+    let keyword_count =
+        values.iter().filter(|method| !matches!(method, RetryMethod::One(_))).count();
+    if keyword_count > 0 && values.len() > 1 {
         let message = "`idempotent` and `all` cannot be combined with other values";
         let hint = "write `idempotent`, `all`, or a list of methods";
         diagnostics.error(&context.field("retries.methods"), message, hint);
     }
     let mut listed = Vec::new();
-    for method in written {
+    for method in values {
         match method {
             RetryMethod::Idempotent => return RetryableMethods::Idempotent,
             RetryMethod::All => return RetryableMethods::All,
@@ -80,13 +81,14 @@ fn check_timeouts(
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let one = plan.per_try_timeout;
-    let sooner = |all: Duration| !one.is_zero() && !all.is_zero() && all <= one;
-    for (key, all) in [
+    let per_try = plan.per_try_timeout;
+    let expires_first =
+        |timeout: Duration| !per_try.is_zero() && !timeout.is_zero() && timeout <= per_try;
+    for (key, timeout) in [
         ("first_byte_timeout", options.first_byte_timeout),
         ("request_timeout", options.request_timeout),
     ] {
-        if sooner(all) {
+        if expires_first(timeout) {
             let message = format!("has no effect, because `http.{key}` expires first");
             let hint = "write a shorter timeout, or remove it";
             diagnostics.warn(&context.field("retries.per_try_timeout"), message, hint);

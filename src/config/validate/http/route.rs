@@ -1,7 +1,6 @@
 //! Validation of a route's match and action.
 
-use super::pages::pages;
-use super::{Base, auth, compression, headers, retries, sticky};
+use super::{RuleDefaults, auth, compression, headers, pages, retries, sticky};
 use crate::base::{LimitId, RuleName};
 use crate::config::file::{self, Items};
 use crate::config::validate::backends;
@@ -15,24 +14,26 @@ use crate::upstream::PoolPlan;
 pub(super) fn plan(
     route: &file::Route,
     name: String,
-    base: &Base<'_>,
+    base: &RuleDefaults<'_>,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RoutePlan {
     let bandwidth = limits::bandwidth(route.bandwidth_limit.as_ref(), context, diagnostics);
-    let mut action = action(route, base, bandwidth, context, diagnostics);
-    let matches = matches(&route.matches, context, diagnostics);
+    let mut action = route_action(route, base, bandwidth, context, diagnostics);
+    let matches = route_match(&route.matches, context, diagnostics);
     let sticky = match &route.sticky {
-        Some(own) => sticky::plan(own, route.balance, &matches.hosts, context, diagnostics),
+        Some(config) => sticky::plan(config, route.balance, &matches.hosts, context, diagnostics),
         None => base.rule.options.sticky.clone(),
     };
     if let RouteAction::Forward(groups) = &mut action {
-        groups.iter_mut().for_each(|group| sticky::settle(sticky.as_ref(), &mut group.pool));
+        groups
+            .iter_mut()
+            .for_each(|group| sticky::apply_sticky_policy(sticky.as_ref(), &mut group.pool));
     }
     let (mut strip_prefix, mut rewrite_prefix) = prefixes(route, context, diagnostics);
-    let both = !route.matches.path.is_empty() && !route.matches.path_prefix.is_empty();
-    if let Some(prefix) = strip_prefix.as_ref().filter(|_| !both)
-        && !may_begin_with(&matches.paths, prefix)
+    let has_path_conflict = !route.matches.path.is_empty() && !route.matches.path_prefix.is_empty();
+    if let Some(prefix) = strip_prefix.as_ref().filter(|_| !has_path_conflict)
+        && !can_start_with(&matches.paths, prefix)
     {
         let message = "none of the route's paths start with this prefix";
         diagnostics.error(
@@ -45,12 +46,12 @@ pub(super) fn plan(
         strip_prefix.clone_from(&base.rule.strip_prefix);
         rewrite_prefix.clone_from(&base.rule.rewrite_prefix);
     }
-    let authorization = route.authorization.as_ref().map(|written| {
+    let authorization = route.authorization.as_ref().map(|config| {
         authorization::require_identity(context, "authorization", diagnostics);
-        authorization::check_default(written, context, diagnostics);
+        authorization::check_default(config, context, diagnostics);
         let groups = action.groups().iter();
         let backends: Vec<_> = groups.flat_map(|group| group.pool.backends.clone()).collect();
-        authorization::plan(written, &backends, &[], &context.field("authorization"), diagnostics)
+        authorization::plan(config, &backends, &[], &context.field("authorization"), diagnostics)
     });
     let auth =
         auth::plan(route.auth.as_ref(), base.rule.options.auth.as_ref(), context, diagnostics);
@@ -60,7 +61,7 @@ pub(super) fn plan(
     let response_headers =
         headers::plan(&route.response_headers, "response_headers", context, diagnostics);
     let mut options = HttpOptions {
-        error_pages: pages(
+        error_pages: pages::plan(
             &route.error_pages,
             &base.rule.options.error_pages,
             context,
@@ -68,7 +69,7 @@ pub(super) fn plan(
         ),
         sticky,
         auth,
-        ..super::options(&route.http, &base.rule.options)
+        ..super::merge_options(&route.http, &base.rule.options)
     };
     options.retries = retries::plan(route.retries.as_ref(), &options, context, diagnostics);
     options.compression =
@@ -79,10 +80,10 @@ pub(super) fn plan(
         action,
         strip_prefix,
         rewrite_prefix,
-        request_headers: headers::joined(&base.rule.request_headers, &request_headers),
-        response_headers: headers::joined(&base.rule.response_headers, &response_headers),
-        rate_limits: limits::rates(&route.rate_limit, context, diagnostics),
-        caps: limits::caps(&route.connection_limit, context, diagnostics),
+        request_headers: headers::merge(&base.rule.request_headers, &request_headers),
+        response_headers: headers::merge(&base.rule.response_headers, &response_headers),
+        rate_limits: limits::rate_limits(&route.rate_limit, context, diagnostics),
+        caps: limits::connection_limits(&route.connection_limit, context, diagnostics),
         queue: limits::queue(&route.connection_limit, context, diagnostics),
         bandwidth,
         access: AccessPlan {
@@ -94,32 +95,33 @@ pub(super) fn plan(
     }
 }
 
-fn may_begin_with(paths: &[PathMatch], prefix: &str) -> bool {
-    let may = |path: &PathMatch| match path {
+/// Whether a request that matches `paths` can have a path that starts with `prefix`.
+fn can_start_with(paths: &[PathMatch], prefix: &str) -> bool {
+    let can_match = |path: &PathMatch| match path {
         PathMatch::Regex(_) => true,
         PathMatch::Exact(path) => replace_prefix(path, prefix, "").is_some(),
         PathMatch::Prefix(path) => {
             replace_prefix(path, prefix, "").is_some() || replace_prefix(prefix, path, "").is_some()
         }
     };
-    paths.is_empty() || paths.iter().any(may)
+    paths.is_empty() || paths.iter().any(can_match)
 }
 
 /// Maximum number of host and path combinations per route. The router stores each combination.
 const MAX_MATCHES: usize = 10_000;
 
-fn matches(
-    written: &file::Match,
+fn route_match(
+    config: &file::Match,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RouteMatch {
-    let all = |paths: &Items<String>, kind: fn(String) -> PathMatch| -> Vec<_> {
+    let to_matches = |paths: &Items<String>, kind: fn(String) -> PathMatch| -> Vec<_> {
         paths.iter().flatten().cloned().map(kind).collect()
     };
     let paths = [
-        ("path", all(&written.path, PathMatch::Exact)),
-        ("path_prefix", all(&written.path_prefix, PathMatch::Prefix)),
-        ("path_regex", all(&written.path_regex, PathMatch::Regex)),
+        ("path", to_matches(&config.path, PathMatch::Exact)),
+        ("path_prefix", to_matches(&config.path_prefix, PathMatch::Prefix)),
+        ("path_regex", to_matches(&config.path_regex, PathMatch::Regex)),
     ];
     let mut found = paths.into_iter().filter(|(_, paths)| !paths.is_empty());
     let first = found.next();
@@ -128,14 +130,14 @@ fn matches(
         let hint = "keep one of `path`, `path_prefix` and `path_regex`, or write two routes";
         diagnostics.error(&context.field(&format!("match.{other}")), message, hint);
     }
-    let mut methods: Vec<String> = written.method.iter().flatten().cloned().collect();
+    let mut methods: Vec<String> = config.method.iter().flatten().cloned().collect();
     methods.sort();
     methods.dedup();
     if methods.iter().any(|method| method == "CONNECT") {
         let message = "CONNECT never matches, because such requests are rejected before routing";
         diagnostics.warn(&context.field("match.method"), message, "remove it");
     }
-    let mut hosts: Vec<_> = written.host.iter().flatten().map(|host| host.0.clone()).collect();
+    let mut hosts: Vec<_> = config.host.iter().flatten().map(|host| host.0.clone()).collect();
     let mut paths = first.map_or(Vec::new(), |(_, paths)| paths);
     if hosts.len().saturating_mul(paths.len()) > MAX_MATCHES {
         let message = format!("{} hosts with {} paths each are too many", hosts.len(), paths.len());
@@ -144,25 +146,25 @@ fn matches(
         hosts.truncate(1);
         paths.truncate(1);
     }
-    let headers = written.headers.iter();
-    let headers = headers.map(|(name, values)| (name.to_ascii_lowercase(), values.all()));
+    let headers = config.headers.iter();
+    let headers = headers.map(|(name, values)| (name.to_ascii_lowercase(), values.to_vec()));
     RouteMatch { hosts, paths, methods, headers: headers.collect() }
 }
 
-fn action(
+fn route_action(
     route: &file::Route,
-    base: &Base<'_>,
+    base: &RuleDefaults<'_>,
     bandwidth: BandwidthPlan,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> RouteAction {
-    const ALL: &[&str] = &["backends", "groups", "redirect", "respond"];
-    let written: Vec<_> =
-        ALL.iter().filter(|key| diagnostics.positions.has(&context.field(key))).collect();
-    match &*written {
+    const ACTION_KEYS: &[&str] = &["backends", "groups", "redirect", "respond"];
+    let present: Vec<_> =
+        ACTION_KEYS.iter().filter(|key| diagnostics.positions.has(&context.field(key))).collect();
+    match &*present {
         [] => {
             let hint = "add `backends:`, `groups:`, `redirect:` or `respond:`";
-            diagnostics.error(context.at, "has no action", hint);
+            diagnostics.error(context.path, "has no action", hint);
         }
         [_] => {}
         [first, .., other] => {
@@ -172,16 +174,16 @@ fn action(
         }
     }
     if let Some(redirect) = &route.redirect {
-        check_unforwarded(context, diagnostics);
+        warn_unused_backend_keys(context, diagnostics);
         if matches!(redirect.status, 304..=306) {
             let message = format!("{} is not a redirect status", redirect.status);
-            diagnostics.error(&context.field("redirect.status"), message, REDIRECTS);
+            diagnostics.error(&context.field("redirect.status"), message, REDIRECT_STATUS_HINT);
         }
         let to = redirect.to.clone().unwrap_or_default();
         return RouteAction::Redirect { to, status: redirect.status };
     }
     if let Some(respond) = &route.respond {
-        check_unforwarded(context, diagnostics);
+        warn_unused_backend_keys(context, diagnostics);
         if matches!(respond.status, 204 | 205 | 304) && respond.body.is_some() {
             let message = format!("a {} response cannot have a body", respond.status);
             diagnostics.error(&context.field("respond.body"), message, "remove it");
@@ -192,15 +194,15 @@ fn action(
             content_type: respond.content_type.clone(),
         };
     }
-    RouteAction::Forward(groups(route, base, bandwidth, context, diagnostics))
+    RouteAction::Forward(backend_groups(route, base, bandwidth, context, diagnostics))
 }
 
-const REDIRECTS: &str = "write 301, 302, 303, 307 or 308";
+const REDIRECT_STATUS_HINT: &str = "write 301, 302, 303, 307 or 308";
 
 /// Warns about backend settings on a route that does not forward requests.
-fn check_unforwarded(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    let of_requests = ["strip_prefix", "rewrite_prefix", "request_headers", "bandwidth_limit"];
-    for key in of_requests.iter().chain(file::INHERITED) {
+fn warn_unused_backend_keys(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
+    let forwarding_keys = ["strip_prefix", "rewrite_prefix", "request_headers", "bandwidth_limit"];
+    for key in forwarding_keys.iter().chain(file::INHERITED) {
         let field = context.field(key);
         if diagnostics.positions.has(&field) {
             let message = "has no effect, because this route has no backends";
@@ -209,56 +211,57 @@ fn check_unforwarded(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>
     }
 }
 
-fn groups(
+fn backend_groups(
     route: &file::Route,
-    base: &Base<'_>,
+    base: &RuleDefaults<'_>,
     bandwidth: BandwidthPlan,
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) -> Vec<Group> {
     let tls = match &route.backend_tls {
-        Some(own) => backends::default_tls(own, &context.field("backend_tls"), diagnostics),
+        Some(config) => backends::default_tls(config, &context.field("backend_tls"), diagnostics),
         None => base.tls.clone(),
     };
     let mut pool = PoolPlan { backends: Vec::new(), tls: tls.plan.clone(), ..base.pool.clone() };
     if bandwidth.backend != Rates::default() {
         (pool.bandwidth, pool.shared_bandwidth) = (bandwidth.backend, bandwidth.shared);
     }
-    pool::Settings::from(route).apply(&mut pool, context, diagnostics);
+    pool::apply(route.into(), &mut pool, context, diagnostics);
     if let Some(protocol) = route.http.backend_protocol {
         pool.protocol = protocol.into();
     }
     let mut groups = Vec::new();
-    let mut add = |weight, backends: &Items<_>, at: &str, diagnostics: &mut Diagnostics<'_>| {
-        let list = format!("{at}.backends");
-        if backends.is_empty() {
-            diagnostics.error(&list, "the list is empty", "add at least one item");
-        }
-        check_loops(context.rule, backends, &list, diagnostics);
-        let backends = backends::plans(backends, &tls, &list, diagnostics);
-        let name = match groups.len() {
-            0 => context.name.clone(),
-            others => RuleName::from(format!("{}#{}", context.name, others + 1).as_str()),
+    let mut add_group =
+        |weight, backends: &Items<_>, path: &str, diagnostics: &mut Diagnostics<'_>| {
+            let list_path = format!("{path}.backends");
+            if backends.is_empty() {
+                diagnostics.error(&list_path, "the list is empty", "add at least one item");
+            }
+            check_loops(context.rule, backends, &list_path, diagnostics);
+            let backends = backends::plans(backends, &tls, &list_path, diagnostics);
+            let name = match groups.len() {
+                0 => context.name.clone(),
+                count => RuleName::from(format!("{}#{}", context.name, count + 1).as_str()),
+            };
+            // Nodes share each group's state under the group's name.
+            let id = LimitId::of_rule(&name);
+            groups.push(Group {
+                weight,
+                pool: PoolPlan {
+                    rule: name,
+                    backends,
+                    shared_caps: pool.shared_caps.map(|_| id),
+                    shared_bandwidth: pool.shared_bandwidth.map(|_| id),
+                    ..pool.clone()
+                },
+            });
         };
-        // Nodes share each group's state under the group's name.
-        let id = LimitId::of_rule(&name);
-        groups.push(Group {
-            weight,
-            pool: PoolPlan {
-                rule: name,
-                backends,
-                shared_caps: pool.shared_caps.map(|_| id),
-                shared_bandwidth: pool.shared_bandwidth.map(|_| id),
-                ..pool.clone()
-            },
-        });
-    };
     if let Some(backends) = &route.backends {
-        add(1, backends, context.at, diagnostics);
+        add_group(1, backends, context.path, diagnostics);
     }
     for (i, group) in route.groups.iter().flatten().enumerate() {
         if let Some(file::Group { weight, backends: Some(backends) }) = group {
-            add(*weight, backends, &context.field(&format!("groups[{i}]")), diagnostics);
+            add_group(*weight, backends, &context.field(&format!("groups[{i}]")), diagnostics);
         }
     }
     if route.groups.as_ref().is_some_and(Vec::is_empty) {
@@ -273,7 +276,7 @@ fn groups(
         groups.iter().for_each(|group| pool::check_breaker(&group.pool, context, diagnostics));
     }
     if let (Some(_), Some(group)) = (&route.health_check, groups.first()) {
-        pool::check_calls(&group.pool, context, diagnostics);
+        pool::check_grpc_protocol(&group.pool, context, diagnostics);
     }
     if let (Some(_), Some(group)) = (&route.backend_queue, groups.first()) {
         pool::check_queue(&group.pool, context, diagnostics);
@@ -285,7 +288,7 @@ fn groups(
 fn check_loops(
     rule: &file::Rule,
     backends: &Items<file::Backend>,
-    list: &str,
+    list_path: &str,
     diagnostics: &mut Diagnostics<'_>,
 ) {
     for (i, backend) in backends.iter().enumerate() {
@@ -297,7 +300,7 @@ fn check_loops(
                 let message = format!(
                     "{address} is the rule's own listener {listen}, which would cause a loop"
                 );
-                let field = format!("{list}[{i}].address");
+                let field = format!("{list_path}[{i}].address");
                 diagnostics.error(&field, message, "write the address of the backend server");
                 break;
             }
@@ -313,7 +316,7 @@ fn prefixes(
     diagnostics: &mut Diagnostics<'_>,
 ) -> (Option<String>, Option<String>) {
     let matched = match &*route.matches.path_prefix {
-        [one] if route.rewrite_prefix.is_some() => one.as_ref(),
+        [prefix] if route.rewrite_prefix.is_some() => prefix.as_ref(),
         _ => None,
     };
     let strip = route.strip_prefix.as_ref().or(matched).cloned();

@@ -7,58 +7,68 @@ use crate::http::field_name::names_equal;
 
 /// A destination of requests: a route, or the rule's own backends.
 struct Destination<'a> {
-    /// How messages refer to it.
+    /// The name used in messages.
     name: String,
-    /// Its path in the configuration.
-    at: String,
+    /// The field path in the configuration.
+    path: String,
     auth: Option<&'a Auth>,
 }
 
 /// Checks each limit against the authentication of every route that it applies to.
 pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let rule = context.rule;
-    let mut all = Vec::new();
+    let mut destinations = Vec::new();
     if rule.backends.as_ref().is_some_and(|backends| !backends.is_empty()) {
-        let (name, at) = ("the rule".to_owned(), context.at.to_owned());
-        all.push(Destination { name, at, auth: rule.auth.as_ref().filter(|auth| auth.enabled) });
+        let (name, path) = ("the rule".to_owned(), context.path.to_owned());
+        destinations.push(Destination {
+            name,
+            path,
+            auth: rule.auth.as_ref().filter(|auth| auth.enabled),
+        });
     }
     for (index, route) in rule.routes.iter().enumerate() {
         let Some(route) = route else { continue };
         let name = format!("routes[{index}]");
         let auth = route.auth.as_ref().or(rule.auth.as_ref()).filter(|auth| auth.enabled);
-        let route_only = [Destination { at: context.field(&name), name, auth }];
-        check_limits(&route.rate_limit, &route_only[0].at, &route_only, context, diagnostics);
-        all.extend(route_only);
+        let route_only = [Destination { path: context.field(&name), name, auth }];
+        check_limits(&route.rate_limit, &route_only[0].path, &route_only, context, diagnostics);
+        destinations.extend(route_only);
     }
-    check_limits(&rule.rate_limit, context.at, &all, context, diagnostics);
+    check_limits(&rule.rate_limit, context.path, &destinations, context, diagnostics);
 }
 
-/// Checks the `limits` of the rule or route `at`.
+/// Checks the `limits` of the rule or route at `path`.
 fn check_limits(
     limits: &Items<RateLimit>,
-    at: &str,
+    path: &str,
     destinations: &[Destination<'_>],
     context: RuleContext<'_>,
     diagnostics: &mut Diagnostics<'_>,
 ) {
-    let is_list = diagnostics.positions.has(&format!("{at}.rate_limit[0]"));
+    let is_list = diagnostics.positions.has(&format!("{path}.rate_limit[0]"));
     for (index, limit) in limits.iter().enumerate() {
         let Some(limit) = limit else { continue };
         let index = if is_list { format!("[{index}]") } else { String::new() };
-        let field = format!("{at}.rate_limit{index}.key");
+        let field = format!("{path}.rate_limit{index}.key");
         match &limit.key {
             LimitKey::User => {
                 // An invalid `auth` section has its own error.
                 let is_invalid =
-                    |at: &str| diagnostics.positions.is_rejected(&format!("{at}.auth"));
-                let mut valid =
-                    destinations.iter().filter(|to| !is_invalid(&to.at) && !is_invalid(context.at));
-                if let Some((problem, hint)) = valid.find_map(|to| missing_user(to, to.at != at)) {
+                    |path: &str| diagnostics.positions.is_rejected(&format!("{path}.auth"));
+                let mut valid = destinations.iter().filter(|destination| {
+                    !is_invalid(&destination.path) && !is_invalid(context.path)
+                });
+                if let Some((problem, hint)) = valid
+                    .find_map(|destination| missing_user(destination, destination.path != path))
+                {
                     diagnostics.error(&field, problem, hint);
                 }
             }
             LimitKey::Header(name)
-                if destinations.iter().filter_map(|to| to.auth).any(|auth| sets(auth, name)) =>
+                if destinations
+                    .iter()
+                    .filter_map(|destination| destination.auth)
+                    .any(|auth| sets_header(auth, name)) =>
             {
                 let problem = format!(
                     "the limit reads `{name}` before the auth service sets it, so it counts the \
@@ -96,7 +106,7 @@ fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(Strin
 
 /// Whether the auth service sets `header`. The client's own `Authorization` and `Cookie` are what the
 /// service verifies, so counting them is intended even if it replaces them.
-fn sets(auth: &Auth, header: &str) -> bool {
+fn sets_header(auth: &Auth, header: &str) -> bool {
     let mut names = auth.backend_headers.iter().flatten().chain(&auth.user_header);
     !matches!(header, "authorization" | "cookie") && names.any(|name| names_equal(name, header))
 }
@@ -105,13 +115,13 @@ fn sets(auth: &Auth, header: &str) -> bool {
 mod tests {
     use std::path::Path;
 
-    use crate::config::{Faults, Loaded, parse};
+    use crate::config::{ConfigErrors, Loaded, parse};
 
     const AUTH: &str = "auth: { forward: \"http://127.0.0.1:9091/\", user_header: Remote-User, \
                         backend_headers: [X-Tenant, Authorization] }";
     const LIMIT: &str = "rate_limit: { limit: 5, window: 1d, key: user }";
 
-    fn load(keys: &str) -> Result<Loaded, Faults> {
+    fn load(keys: &str) -> Result<Loaded, ConfigErrors> {
         let rule = "name: web, listen: \"127.0.0.1:8080\", backends: [\"b:1\"]";
         parse(&format!("rules: [{{ {rule}, {keys} }}]"), "lb.yaml", Path::new("/nowhere"))
     }
@@ -121,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_limit_accepts_own_or_inherited_authentication() {
+    fn user_limit_accepts_direct_or_inherited_auth() {
         for keys in [
             format!("{AUTH}, {LIMIT}"),
             format!("{AUTH}, {}", route(LIMIT)),
@@ -133,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_limit_without_a_user_is_an_error() {
+    fn user_limit_requires_an_authenticated_user() {
         for (keys, expected) in [
             (LIMIT.to_owned(), "the rule has none"),
             (route(LIMIT), "routes[0] has none"),
@@ -147,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_on_a_header_of_the_auth_service_gets_a_warning() {
+    fn warns_about_limit_keyed_by_auth_service_header() {
         for (header, warnings) in
             [("remote-user", 1), ("X-Tenant", 1), ("Authorization", 0), ("X-Api-Key", 0)]
         {

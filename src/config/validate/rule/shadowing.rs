@@ -12,53 +12,55 @@ use crate::traffic::AccessPlan;
 /// Warns at most once per route. Warnings are shown only for a valid file, where the routes of the
 /// plan have the same indexes as in the file.
 pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
-    let (mut route_of, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
+    let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
         plans.extend(match_plans(&route.matches).unwrap_or_default());
-        route_of.resize(plans.len(), index);
+        route_indexes.resize(plans.len(), index);
     }
     let mut warned = HashSet::new();
-    let mut warn = |shadowed: usize, winner: usize, why: String, hint: String| {
-        let (route, winner) = (route_of[shadowed], route_of[winner]);
+    let mut warn = |shadowed: usize, winner: usize, reason: String, hint: String| {
+        let (route, winner) = (route_indexes[shadowed], route_indexes[winner]);
         if route != winner && warned.insert(route) {
             let label = quote(&plans[shadowed].label());
-            let message = format!("{label} is shadowed by routes[{winner}] {why}");
+            let message = format!("{label} is shadowed by routes[{winner}] {reason}");
             diagnostics.warn(&context.field(&format!("routes[{route}].match")), message, hint);
         }
     };
     for (shadowed, winner) in MatchPlan::shadowed_by_host(&plans) {
         let Some(host) = &plans[winner].host else { continue };
-        let why = format!("for the host `{host}`, because hosts are compared before paths");
+        let reason = format!("for the host `{host}`, because hosts are compared before paths");
         let path = match (&plans[shadowed].path, &plans[winner].path) {
             (PathPattern::Any, PathPattern::Prefix(longer)) if !longer.is_empty() => Some(longer),
-            (PathPattern::Prefix(own), PathPattern::Prefix(longer)) if longer.len() > own.len() => {
+            (PathPattern::Prefix(prefix), PathPattern::Prefix(longer))
+                if longer.len() > prefix.len() =>
+            {
                 Some(longer)
             }
             _ => None,
         };
         let path = path.map(|path| format!(" and `path_prefix: {path:?}`")).unwrap_or_default();
         let hint = format!("add a copy of this route with `host: \"{host}\"`{path}");
-        warn(shadowed, winner, why, hint);
+        warn(shadowed, winner, reason, hint);
     }
-    let route = |plan: usize| &http.routes[route_of[plan]];
-    let is_weaker = |prefix, regex| bypasses(route(regex), route(prefix), http);
+    let route = |plan: usize| &http.routes[route_indexes[plan]];
+    let is_weaker = |prefix, regex| bypasses_access_control(route(regex), route(prefix), http);
     for (shadowed, winner) in MatchPlan::shadowed_by_regex(&plans, is_weaker) {
-        let why =
+        let reason =
             "for paths that match its `path_regex`, which bypasses this route's access control";
         let hint = "give that route the same access settings, or anchor its expression with `^/…`";
-        warn(shadowed, winner, why.to_owned(), hint.to_owned());
+        warn(shadowed, winner, reason.to_owned(), hint.to_owned());
     }
 }
 
 /// Whether `winner` lacks an access control that `protected` adds to those of the rule.
-fn bypasses(winner: &RoutePlan, protected: &RoutePlan, rule: &HttpPlan) -> bool {
+fn bypasses_access_control(winner: &RoutePlan, protected: &RoutePlan, rule: &HttpPlan) -> bool {
     let blocks =
         |route: &RoutePlan| matches!(route.action, RouteAction::Respond { status: 400.., .. });
-    let has_list = |route: &RoutePlan| route.access != AccessPlan::default();
+    let has_access_list = |route: &RoutePlan| route.access != AccessPlan::default();
     let has_own_auth = protected.options.auth != rule.options.auth;
     !blocks(winner)
         && (blocks(protected)
-            || has_list(protected) && !has_list(winner)
+            || has_access_list(protected) && !has_access_list(winner)
             || protected.authorization.is_some() && winner.authorization.is_none()
             || has_own_auth
                 && protected.options.auth.is_some()

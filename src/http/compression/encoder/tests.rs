@@ -9,7 +9,9 @@ fn decompress(encoding: ContentEncoding, compressed: &[u8]) -> (Vec<u8>, bool) {
     let mut content = Vec::new();
     let result = match encoding {
         ContentEncoding::Gzip => flate2::read::GzDecoder::new(compressed).read_to_end(&mut content),
-        ContentEncoding::Brotli => brotli::Decompressor::new(compressed, 4096).read_to_end(&mut content),
+        ContentEncoding::Brotli => {
+            brotli::Decompressor::new(compressed, 4096).read_to_end(&mut content)
+        }
         ContentEncoding::Zstd => zstd::Decoder::new(compressed).unwrap().read_to_end(&mut content),
     };
     (content, result.is_ok())
@@ -50,7 +52,11 @@ fn compresses_text_and_handles_empty_input() {
             let mut encoder = Encoder::new(encoding, Some(length as u64)).unwrap();
             encoder.finish(&content, &mut compressed).unwrap();
             assert!(decompress(encoding, &compressed) == (content, true), "{encoding}, {length}");
-            assert!(length < 1000 || compressed.len() < length / 2, "{encoding}: {} bytes", compressed.len());
+            assert!(
+                length < 1000 || compressed.len() < length / 2,
+                "{encoding}: {} bytes",
+                compressed.len()
+            );
         }
     }
 }
@@ -59,8 +65,15 @@ fn compresses_text_and_handles_empty_input() {
 fn zstd_window_is_within_rfc_9659_limit() {
     // RFC 9659 allows at most 8 MB. The window descriptor is the sixth byte of the frame.
     let mut compressed = Vec::new();
-    Encoder::new(ContentEncoding::Zstd, None).unwrap().finish(&sample_text(100), &mut compressed).unwrap();
-    assert_eq!((&compressed[..4], compressed[4] & 0x20), (&[0x28, 0xb5, 0x2f, 0xfd][..], 0), "{compressed:x?}");
+    Encoder::new(ContentEncoding::Zstd, None)
+        .unwrap()
+        .finish(&sample_text(100), &mut compressed)
+        .unwrap();
+    assert_eq!(
+        (&compressed[..4], compressed[4] & 0x20),
+        (&[0x28, 0xb5, 0x2f, 0xfd][..], 0),
+        "{compressed:x?}"
+    );
     assert!(10 + (compressed[5] >> 3) <= 23, "{:x}", compressed[5]);
 }
 

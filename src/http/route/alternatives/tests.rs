@@ -32,7 +32,8 @@ fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
     let peer = "10.0.0.1".parse().unwrap();
     let connection = Connection { peer, scheme: Scheme::Http, port: 8443 };
     let origin = Origin::new(connection, &head, &["10.0.0.0/8".parse().unwrap()]);
-    let (normalized_path, interpretations) = (normalize(head.path).unwrap(), interpretations(head.path, None).unwrap());
+    let (normalized_path, interpretations) =
+        (normalize(head.path).unwrap(), interpretations(head.path, None).unwrap());
     let request = RoutedRequest {
         head: &head,
         origin: &origin,

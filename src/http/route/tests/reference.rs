@@ -21,7 +21,8 @@ fn search(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usi
         };
         let by_path = path_rank(&plan.path, &path.replace("%40", "@"))?;
         let has_header = |(name, values): &(String, Vec<String>)| {
-            let value_matches = |f: &Field<'_>| values.iter().any(|value| f.value == value.as_bytes());
+            let value_matches =
+                |f: &Field<'_>| values.iter().any(|value| f.value == value.as_bytes());
             head.fields.iter().any(|f| f.name.to_lowercase() == *name && value_matches(f))
         };
         let method = plan.methods.is_empty() || plan.methods.contains(&head.method.to_owned());
@@ -40,7 +41,8 @@ fn host_rank(pattern: &str, host: &str) -> Option<(u8, Reverse<usize>, bool)> {
     };
     let ((pattern, port), (host, request_port)) = (parts(pattern), parts(&host));
     let host = host.trim_end_matches('.');
-    let same_port = port.is_empty() || port == request_port || request_port.is_empty() && port == "80";
+    let same_port =
+        port.is_empty() || port == request_port || request_port.is_empty() && port == "80";
     let rank = match pattern.strip_prefix('*') {
         None => (host == pattern).then_some((0, Reverse(0))),
         Some(suffix) => (host.ends_with(suffix)).then_some((1, Reverse(suffix.len()))),

@@ -31,16 +31,19 @@ impl MatchPlan {
         }
         let declared: HashSet<_> = plans.iter().map(|plan| match_key(&plan.host, plan)).collect();
         let find = |(index, plan): (usize, &MatchPlan)| {
-            let lists =
-                covering_keys(&plan.path).filter_map(|key| by_host_and_path.get(&(plan.host.clone(), key)));
+            let lists = covering_keys(&plan.path)
+                .filter_map(|key| by_host_and_path.get(&(plan.host.clone(), key)));
             let winner = lists.flatten().take(MAX_CANDIDATES).find(|competitor| {
                 let competitor = &plans[**competitor];
-                is_broader(competitor, plan) && !declared.contains(&match_key(&competitor.host, plan))
+                is_broader(competitor, plan)
+                    && !declared.contains(&match_key(&competitor.host, plan))
             });
             let winner = winner.or_else(|| {
                 let mut candidates = prefixes.get(&plan.host)?.iter().take(MAX_CANDIDATES);
                 let scope = scope_at_any_depth(plan)?;
-                candidates.find(|competitor| shadows_subtree(&plans[**competitor], plan, scope, &declared))
+                candidates.find(|competitor| {
+                    shadows_subtree(&plans[**competitor], plan, scope, &declared)
+                })
             });
             Some((index, *winner?))
         };
@@ -150,7 +153,8 @@ fn shadows_subtree<'p>(
     scope: &str,
     declared: &HashSet<MatchKey<'p>>,
 ) -> bool {
-    let Some(below) = index_key(&competitor.path).and_then(|prefix| prefix.strip_prefix(scope)) else {
+    let Some(below) = index_key(&competitor.path).and_then(|prefix| prefix.strip_prefix(scope))
+    else {
         return false;
     };
     if !overlaps(competitor, plan) {
@@ -160,7 +164,12 @@ fn shadows_subtree<'p>(
         return !declared.contains(&match_key(&competitor.host, plan));
     }
     // A longer prefix has precedence over conditions, so a copy must repeat the prefix too.
-    let copy = (&competitor.host, competitor.path.modifier_and_text(), &plan.methods[..], &plan.headers[..]);
+    let copy = (
+        &competitor.host,
+        competitor.path.modifier_and_text(),
+        &plan.methods[..],
+        &plan.headers[..],
+    );
     below.starts_with('/') && has_fewer_conditions(competitor, plan) && !declared.contains(&copy)
 }
 
@@ -173,7 +182,10 @@ fn has_fewer_conditions(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
 fn overlaps(one: &MatchPlan, other: &MatchPlan) -> bool {
     let share = |a: &[String], b: &[String]| a.iter().any(|value| b.contains(value));
     let conflicts = |(name, values): &(String, Vec<String>)| {
-        other.headers.iter().any(|(other_name, others)| other_name == name && !share(values, others))
+        other
+            .headers
+            .iter()
+            .any(|(other_name, others)| other_name == name && !share(values, others))
     };
     (one.methods.is_empty() || other.methods.is_empty() || share(&one.methods, &other.methods))
         && !one.headers.iter().any(conflicts)

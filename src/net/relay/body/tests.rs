@@ -42,7 +42,9 @@ impl Fixture {
 
     async fn run_transfer(&mut self, body: &mut Transfer<'_>) -> Result<(), TransferError> {
         let (from, to) = (&mut self.from, &mut self.to);
-        timeout(TIMEOUT, poll_fn(|cx| body.poll(cx, from, to))).await.expect("the transfer timed out")
+        timeout(TIMEOUT, poll_fn(|cx| body.poll(cx, from, to)))
+            .await
+            .expect("the transfer timed out")
     }
 
     /// Shuts down the output stream and returns everything that the receiver reads.
@@ -66,7 +68,11 @@ async fn fixed_length_body_leaves_the_next_message_unread() {
         fixture.run_transfer(&mut body).await.expect("polling after completion failed");
         fixture.run_transfer(&mut Transfer::with_length(4)).await.unwrap();
         fixture.run_transfer(&mut Transfer::with_length(0)).await.unwrap();
-        assert_eq!(fixture.finish_and_read_all().await, b"0123456789next", "from {from:?} to {to:?}");
+        assert_eq!(
+            fixture.finish_and_read_all().await,
+            b"0123456789next",
+            "from {from:?} to {to:?}"
+        );
     }
 }
 
@@ -93,7 +99,10 @@ async fn only_large_bodies_are_spliced() {
         let (open, spare) = splice::open_and_spare_counts();
         assert_eq!((open > 0, open), (spliced, spare), "{length} bytes");
         fixture.run_transfer(&mut Transfer::with_length(100)).await.unwrap();
-        assert!(fixture.finish_and_read_all().await == sent[length..], "data after the body was lost");
+        assert!(
+            fixture.finish_and_read_all().await == sent[length..],
+            "data after the body was lost"
+        );
     }
 }
 
@@ -138,7 +147,11 @@ async fn eof_within_a_fixed_length_body_is_truncation() {
         fixture.sender.shutdown().await.unwrap();
         let result = fixture.run_transfer(&mut body).await;
         assert!(matches!(result, Err(TransferError::Truncated)), "{transport:?}: {result:?}");
-        assert_eq!(fixture.finish_and_read_all().await, b"01234", "data before EOF must be delivered");
+        assert_eq!(
+            fixture.finish_and_read_all().await,
+            b"01234",
+            "data before EOF must be delivered"
+        );
     }
 }
 
@@ -158,7 +171,8 @@ async fn close_delimited_body_requires_a_clean_close() {
         socket.shutdown().await.unwrap();
         socket
     };
-    let result = poll_fn(|cx| Transfer::until_close().poll(cx, &mut fixture.from, &mut fixture.to)).await;
+    let result =
+        poll_fn(|cx| Transfer::until_close().poll(cx, &mut fixture.from, &mut fixture.to)).await;
     assert!(matches!(result, Err(TransferError::Truncated)), "{result:?}");
 }
 
@@ -169,7 +183,8 @@ async fn reset_seen_by_a_write_truncates_a_close_delimited_body() {
     fixture.sender.write_all(b"half").await.unwrap();
     let mut response = Transfer::until_close();
     while response.bytes_transferred() < 4 {
-        let single_poll = poll_fn(|cx| Poll::Ready(response.poll(cx, &mut fixture.from, &mut fixture.to)));
+        let single_poll =
+            poll_fn(|cx| Poll::Ready(response.poll(cx, &mut fixture.from, &mut fixture.to)));
         assert!(single_poll.await.is_pending());
         tokio::task::yield_now().await;
     }
@@ -217,11 +232,13 @@ async fn one_task_transfers_bodies_in_both_directions() {
         let mut fixture = Fixture::new(transport, transport).await;
         let (up, down) = (random_bytes(3 * MIB, 3), random_bytes(2 * MIB, 5));
         let (mut received_up, mut received_down) = (vec![0; up.len()], vec![0; down.len()]);
-        let Fixture { sender: client, from: downstream, to: upstream, receiver: server } = &mut fixture;
+        let Fixture { sender: client, from: downstream, to: upstream, receiver: server } =
+            &mut fixture;
         let (mut request, mut response) =
             (Transfer::with_length(up.len() as u64), Transfer::with_length(down.len() as u64));
         let transfers = poll_fn(|cx| {
-            let (up, down) = (request.poll(cx, downstream, upstream), response.poll(cx, upstream, downstream));
+            let (up, down) =
+                (request.poll(cx, downstream, upstream), response.poll(cx, upstream, downstream));
             ready!(up).unwrap();
             down
         });
@@ -251,7 +268,8 @@ async fn one_task_transfers_bodies_in_both_directions() {
 async fn early_response_is_readable_after_a_write_error() {
     for transport in TRANSPORTS {
         for length in [MIB as u64 / 2, 1 << 40] {
-            let Fixture { mut sender, mut from, mut to, mut receiver } = Fixture::new(transport, transport).await;
+            let Fixture { mut sender, mut from, mut to, mut receiver } =
+                Fixture::new(transport, transport).await;
             receiver.write_all(b"too large").await.unwrap();
             receiver.flush().await.unwrap();
             to.socket().unwrap().readable().await.unwrap();

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
 
-use crate::net::client_watch::{ClientWatch, CancellableStream, ReceivedData};
+use crate::net::client_watch::{CancellableStream, ClientWatch, ReceivedData};
 use crate::net::relay::transport::{MaybeTlsStream, RelayIo};
 use crate::net::tcp_info::unacknowledged_bytes;
 
@@ -57,7 +57,8 @@ impl MessageTransport {
     pub(super) fn closed_before_receiving(&self, length: usize, reset: bool) -> bool {
         match self {
             MessageTransport::Dedicated(stream) => {
-                !reset && unacknowledged_bytes(stream.socket()).is_ok_and(|unacked| unacked >= length)
+                !reset
+                    && unacknowledged_bytes(stream.socket()).is_ok_and(|unacked| unacked >= length)
             }
             MessageTransport::Multiplexed(stream) => stream.was_unprocessed(),
         }
@@ -79,7 +80,9 @@ impl MessageTransport {
     /// Returns a disconnect watcher for a client that has sent its request.
     pub(super) fn watch(&self) -> ClientWatch<'_> {
         match self {
-            MessageTransport::Dedicated(stream) => ClientWatch::new(stream.socket(), ReceivedData::Request),
+            MessageTransport::Dedicated(stream) => {
+                ClientWatch::new(stream.socket(), ReceivedData::Request)
+            }
             MessageTransport::Multiplexed(stream) => ClientWatch::multiplexed(&**stream),
         }
     }

@@ -168,7 +168,8 @@ async fn relay_forwards_read_ahead_bytes_first() {
             server.shutdown().await.unwrap();
             received
         };
-        let (end, received) = timeout(TIMEOUT, async { tokio::join!(relaying, script) }).await.unwrap();
+        let (end, received) =
+            timeout(TIMEOUT, async { tokio::join!(relaying, script) }).await.unwrap();
         assert!(matches!(end, RelayEnd::Done { .. }), "{end:?}");
         assert_eq!(received, b"first second");
     }
@@ -192,7 +193,11 @@ async fn detects_request_sent_after_the_peer_closed() {
                 poll_fn(|cx| Poll::Ready(stream.send(cx, request))).await.unwrap();
             }
             assert_eq!(read_head(&mut stream).await.unwrap(), None);
-            assert_eq!(stream.closed_before_receiving(request.len()), !server_reads, "over {transport:?}, server reads: {server_reads}");
+            assert_eq!(
+                stream.closed_before_receiving(request.len()),
+                !server_reads,
+                "over {transport:?}, server reads: {server_reads}"
+            );
         }
     }
 }

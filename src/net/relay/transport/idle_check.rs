@@ -56,7 +56,9 @@ enum PendingRecords {
 
 impl TlsStream {
     fn is_reusable(&mut self, query_kernel: bool) -> bool {
-        if !has_no_input(&self.stream, query_kernel) && self.read_records() != PendingRecords::NoData {
+        if !has_no_input(&self.stream, query_kernel)
+            && self.read_records() != PendingRecords::NoData
+        {
             return false;
         }
         // A partial record could be application data. The second check catches data that the

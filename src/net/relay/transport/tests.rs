@@ -9,7 +9,8 @@ use super::*;
 use crate::net::relay::test_streams::{TestTransport, random_bytes, stream_pair};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-const TRANSPORTS: [TestTransport; 3] = [TestTransport::Tcp, TestTransport::Tls, TestTransport::TlsWithTickets];
+const TRANSPORTS: [TestTransport; 3] =
+    [TestTransport::Tcp, TestTransport::Tls, TestTransport::TlsWithTickets];
 
 #[tokio::test]
 async fn async_read_and_write_work_with_any_buffer_size() {
@@ -76,12 +77,21 @@ async fn connection_is_reusable_until_data_or_eof_arrives() {
             assert!(client.is_reusable(query_kernel), "{transport:?}");
             server.write_all(b"unasked").await.unwrap();
             client.socket().readable().await.unwrap();
-            assert!(!client.is_reusable(query_kernel), "{transport:?}: unsolicited data not detected");
-            assert!(!client.is_reusable(query_kernel), "{transport:?}: not detected by the second check");
+            assert!(
+                !client.is_reusable(query_kernel),
+                "{transport:?}: unsolicited data not detected"
+            );
+            assert!(
+                !client.is_reusable(query_kernel),
+                "{transport:?}: not detected by the second check"
+            );
             let mut received = [0; 7];
             timeout(TIMEOUT, client.read_exact(&mut received)).await.unwrap().unwrap();
             assert_eq!(&received, b"unasked", "{transport:?}: the check consumed data");
-            assert!(client.is_reusable(query_kernel), "{transport:?}: not reusable after reading all data");
+            assert!(
+                client.is_reusable(query_kernel),
+                "{transport:?}: not reusable after reading all data"
+            );
             server.shutdown().await.unwrap();
             client.socket().readable().await.unwrap();
             assert!(!client.is_reusable(query_kernel), "{transport:?}: EOF not detected");

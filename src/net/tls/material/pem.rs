@@ -154,7 +154,8 @@ mod tests {
     }
 
     const FIRST_PEM: &str = "-----BEGIN CERTIFICATE-----\nMAMC\nAQE=\n-----END CERTIFICATE-----";
-    const SECOND_PEM: &str = "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
+    const SECOND_PEM: &str =
+        "-----BEGIN CERTIFICATE-----\r\nMAMCAQI=\r\n-----END CERTIFICATE-----\r\n";
 
     fn parse_certificates(text: &[u8]) -> Vec<Vec<u8>> {
         parse(text, FileRole::Ca).unwrap_or_else(|error| panic!("{error:?}"))
@@ -172,7 +173,11 @@ mod tests {
         let encode_utf16 = |bytes: fn(u16) -> [u8; 2]| {
             format!("\u{feff}{joined}").encode_utf16().flat_map(bytes).collect::<Vec<u8>>()
         };
-        assert_eq!(parse_certificates(&encode_utf16(u16::to_le_bytes)), expected, "saved by PowerShell");
+        assert_eq!(
+            parse_certificates(&encode_utf16(u16::to_le_bytes)),
+            expected,
+            "saved by PowerShell"
+        );
         assert_eq!(parse_certificates(&encode_utf16(u16::to_be_bytes)), expected);
         assert_eq!(parse_certificates(&fake_der(1)), [fake_der(1)], "DER");
         let x509 = FIRST_PEM.replace(" CERTIFICATE", " X509 CERTIFICATE");
@@ -199,10 +204,16 @@ mod tests {
         let crl = FIRST_PEM.replace("CERTIFICATE", "X509 CRL");
         for (file, reason) in [
             (FIRST_PEM.replace("-----END", "----END"), "no END"),
-            (format!("{}{SECOND_PEM}", FIRST_PEM.replace("-----END CERTIFICATE-----", "")), "no END"),
+            (
+                format!("{}{SECOND_PEM}", FIRST_PEM.replace("-----END CERTIFICATE-----", "")),
+                "no END",
+            ),
             (FIRST_PEM.replace("-----BEGIN", "----BEGIN"), "no BEGIN"),
             (format!("{SECOND_PEM}{}", FIRST_PEM.replace("-----BEGIN", "BEGIN")), "no BEGIN"),
-            (FIRST_PEM.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"), "BEGIN line is malformed"),
+            (
+                FIRST_PEM.replace("CERTIFICATE-----\nM", "CERTIFICATE--\nM"),
+                "BEGIN line is malformed",
+            ),
             (FIRST_PEM.replace("MAMC", "M*MC"), "base64"),
             (FIRST_PEM.replace("CERTIFICATE", "PKCS7"), "`PKCS7`"),
             (format!("{FIRST_PEM}\n{crl}"), "revocation list"),
@@ -210,7 +221,10 @@ mod tests {
             let error = parse(file.as_bytes(), FileRole::Ca).expect_err(&file);
             assert!(error.message.contains(reason), "{reason}: {error:?}");
         }
-        assert_eq!(parse(format!("{FIRST_PEM}\n{crl}").as_bytes(), FileRole::Crl), Ok(vec![fake_der(1)]));
+        assert_eq!(
+            parse(format!("{FIRST_PEM}\n{crl}").as_bytes(), FileRole::Crl),
+            Ok(vec![fake_der(1)])
+        );
         assert_eq!(parse(b"0 s:CN=nothing", FileRole::Ca), Ok(vec![]));
     }
 }

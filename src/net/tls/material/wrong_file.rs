@@ -6,7 +6,11 @@ use super::{FileRole, MaterialError};
 use crate::base::file_kind::FileKind;
 
 /// Returns the error for the file at `path`, or `None` if `found` is what `role` needs.
-pub(super) fn wrong_kind_error(role: FileRole, path: &Path, found: FileKind) -> Option<MaterialError> {
+pub(super) fn wrong_kind_error(
+    role: FileRole,
+    path: &Path,
+    found: FileKind,
+) -> Option<MaterialError> {
     let (expected, name) = match role {
         FileRole::Cert | FileRole::Ca => (FileKind::Certificate, "certificate"),
         FileRole::Key => (FileKind::PrivateKey, "key"),
@@ -88,7 +92,8 @@ mod tests {
     fn error_describes_the_actual_file_content() {
         let key_pair = KeyPair::generate().unwrap();
         let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        let (signed, csr) = (params.self_signed(&key_pair).unwrap(), params.serialize_request(&key_pair));
+        let (signed, csr) =
+            (params.self_signed(&key_pair).unwrap(), params.serialize_request(&key_pair));
         let (cert, key, csr) = (signed.pem(), key_pair.serialize_pem(), csr.unwrap());
         let base64 = |bytes: &[u8]| Base64::encode_string(bytes).into_bytes();
         for (content, cause) in [
@@ -106,7 +111,10 @@ mod tests {
             ([&*cert, &key].concat().replace('\n', "\\n").into_bytes(), "line breaks"),
             (Vec::new(), "empty"),
         ] {
-            for error in [load_certificate(&content, key.as_bytes()), load_certificate(cert.as_bytes(), &content)] {
+            for error in [
+                load_certificate(&content, key.as_bytes()),
+                load_certificate(cert.as_bytes(), &content),
+            ] {
                 let error = error.unwrap_err();
                 assert!(error.contains(cause), "{cause}: {error}");
             }

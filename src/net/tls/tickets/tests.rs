@@ -75,7 +75,10 @@ fn keys_are_derived_once_per_set() {
     let ticketer = Ticketer { keys: Arc::clone(&keys), context: b"web".as_slice().into(), derived };
     let before = ticketer.current_keys();
     keys.publish(ticket_set(&[1]));
-    assert!(Arc::ptr_eq(&before, &ticketer.current_keys()), "an unchanged set keeps the derived keys");
+    assert!(
+        Arc::ptr_eq(&before, &ticketer.current_keys()),
+        "an unchanged set keeps the derived keys"
+    );
     keys.publish(ticket_set(&[1, 2]));
     let after = ticketer.current_keys();
     assert!(!Arc::ptr_eq(&before, &after));
@@ -245,7 +248,11 @@ fn session_without_client_auth_does_not_resume_on_an_mtls_rule() {
         let no_auth = ca.server_config(tls_version, false, keys.ticketer(b"open"));
         let mtls = ca.server_config(tls_version, true, keys.ticketer(b"demanding"));
         assert_eq!(handshake(&client, &no_auth), Ok(HandshakeKind::Full));
-        assert_eq!(handshake(&client, &no_auth), Ok(HandshakeKind::Resumed), "the ticket is valid for its own rule");
+        assert_eq!(
+            handshake(&client, &no_auth),
+            Ok(HandshakeKind::Resumed),
+            "the ticket is valid for its own rule"
+        );
         assert_eq!(
             handshake(&client, &mtls),
             Err(Error::NoCertificatesPresented),

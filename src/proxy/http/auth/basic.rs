@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::auth::{Credentials, CredentialsTag, CredentialsCache, PasswordHash, TagKey};
+use crate::auth::{Credentials, CredentialsCache, CredentialsTag, PasswordHash, TagKey};
 use crate::base::time;
 use crate::proxy::auth_plan::UserFile;
 
@@ -108,7 +108,9 @@ impl BasicAuth {
             Entry::Vacant(entry) => {
                 let (this, credentials) = (Arc::clone(self), credentials.clone());
                 // The job needs the lock, so it cannot run before the entry is inserted.
-                let is_queued = self.threads.try_submit(client, move || this.verify_blocking(tag, &credentials));
+                let is_queued = self
+                    .threads
+                    .try_submit(client, move || this.verify_blocking(tag, &credentials));
                 if !is_queued {
                     return None;
                 }
@@ -124,7 +126,9 @@ impl BasicAuth {
         let users = &self.file.users;
         match users.get(credentials.user()) {
             Some(hash) => Some((hash, true)),
-            None => Some((users.decoy_hash(self.shared.key.decoy_seed(credentials.user()))?, false)),
+            None => {
+                Some((users.decoy_hash(self.shared.key.decoy_seed(credentials.user()))?, false))
+            }
         }
     }
 
@@ -226,7 +230,8 @@ mod tests {
         let basic = basic_auth(ALICE);
         let correct = credentials("alice:secret");
         // More requests than the per-client queue holds.
-        let receivers: Vec<_> = (0..500).map(|_| basic.enqueue(&correct, CLIENT).unwrap()).collect();
+        let receivers: Vec<_> =
+            (0..500).map(|_| basic.enqueue(&correct, CLIENT).unwrap()).collect();
         assert!(basic.shared.cache.lock().pending.len() <= 1);
         for receiver in receivers {
             assert_eq!(receiver.await, Ok(Verdict::Valid));
@@ -240,7 +245,8 @@ mod tests {
         assert_eq!(old.verify(&correct, CLIENT).await, Verdict::Valid);
         let reload_with = |text: &str| BasicAuth::new(user_file(text), Arc::default(), Some(&old));
         assert!(
-            reload_with(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}")).is_cached(&correct)
+            reload_with(&format!("bob:{{SHA}}5en6G6MezRroT3XKqkdPOmY/BfQ=\n{ALICE}"))
+                .is_cached(&correct)
         );
         let changed = "alice:{SHA}6en6G6MezRroT3XKqkdPOmY/BfQ=";
         for text in [changed, &ALICE.replace("alice", "bob")] {

@@ -17,7 +17,8 @@ use crate::net::body::BodyTransfer;
 use crate::proxy::auth_plan::ForwardPlan;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::{
-    Attempt, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchRequest, ReceivedResponse, RetryPolicy, fetch,
+    Attempt, BodyEnd, Caller, CallerIo, ConnectionPolicy, FetchRequest, ReceivedResponse,
+    RetryPolicy, fetch,
 };
 use crate::proxy::http::reply::BufferedResponse;
 use crate::proxy::http::request::Request;
@@ -28,7 +29,7 @@ use crate::proxy::http::timeouts::Timeouts;
 use crate::proxy::http::timer::Timer;
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
-use crate::upstream::{SelectionParams, ConnectionOwner, Pool, PrivateConnections, PrivateScope};
+use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, PrivateScope, SelectionParams};
 
 /// Maximum size of a response body. A denial with a larger one reaches the client without it.
 const MAX_BODY_SIZE: u64 = 64 * 1024;
@@ -66,10 +67,18 @@ impl<'a> AuthRequest<'a> {
         timer: &'a mut Timer,
         deadline: Instant,
     ) -> Result<Decision, ProxyError> {
-        let has_connection_auth = self.request.sends_connection_auth(self.route, |out| self.write_head(out, false));
-        let private_scope = self.private_connections.scope_for(self.owner(), has_connection_auth, || std::iter::once(pool));
-        let mut subrequest =
-            Subrequest { auth: self, timer, private_scope, is_unconditional: false, decision: None };
+        let has_connection_auth =
+            self.request.sends_connection_auth(self.route, |out| self.write_head(out, false));
+        let private_scope =
+            self.private_connections
+                .scope_for(self.owner(), has_connection_auth, || std::iter::once(pool));
+        let mut subrequest = Subrequest {
+            auth: self,
+            timer,
+            private_scope,
+            is_unconditional: false,
+            decision: None,
+        };
         let result = timeout_at(deadline.into(), subrequest.decide(pool)).await;
         let result = result.unwrap_or(Err(RequestReason::AuthTimeout));
         result.map_err(|reason| ProxyError::upstream(503, reason))
@@ -244,7 +253,8 @@ impl Caller for Subrequest<'_> {
                 return Poll::Ready(Ok(BodyEnd::Abandoned));
             };
             while !reader.has_ended() {
-                let append_denial_body = |_: &mut Context<'_>, frame: Frame<'_>| self.append_denial_body(frame);
+                let append_denial_body =
+                    |_: &mut Context<'_>, frame: Frame<'_>| self.append_denial_body(frame);
                 match ready!(reader.poll_frame(
                     cx,
                     &mut transfer,

@@ -36,7 +36,8 @@ impl Authenticator {
     ) -> Arc<Authenticator> {
         let method = match &plan.by {
             AuthMethod::Basic { file, .. } => {
-                let mut candidates = previous_authenticators.into_iter().filter_map(|auth| auth.basic());
+                let mut candidates =
+                    previous_authenticators.into_iter().filter_map(|auth| auth.basic());
                 let previous = candidates.find(|previous| previous.path() == file.path);
                 Method::Basic(BasicAuth::new(Arc::clone(file), Arc::clone(threads), previous))
             }

@@ -40,7 +40,8 @@ struct State {
 
 impl State {
     fn next_job(&mut self) -> Option<Job> {
-        let other_client_index = self.queue.iter().position(|(client, _)| Some(*client) != self.last_client);
+        let other_client_index =
+            self.queue.iter().position(|(client, _)| Some(*client) != self.last_client);
         let (client, job) = self.queue.remove(other_client_index.unwrap_or(0))?;
         self.last_client = Some(client);
         Some(job)
@@ -150,7 +151,11 @@ mod tests {
         let (done_tx, done_rx) = mpsc::channel();
         for n in 0..MAX_QUEUED {
             let done_tx = done_tx.clone();
-            assert!(threads.try_submit(client(n / MAX_QUEUED_PER_CLIENT), move || done_tx.send(n).unwrap()));
+            assert!(
+                threads.try_submit(client(n / MAX_QUEUED_PER_CLIENT), move || done_tx
+                    .send(n)
+                    .unwrap())
+            );
             assert!(
                 n + 1 < MAX_QUEUED_PER_CLIENT || !threads.try_submit(client(0), || {}),
                 "the per-client queue limit must apply"

@@ -19,7 +19,7 @@ use crate::proxy::outcome::Reason;
 
 use super::caller::{Attempt, BodyEnd, Caller, CallerIo, FetchEvent, ReceivedResponse};
 use super::report::ResponseTiming;
-use super::state::{AttemptError, CompletedAttempt, BackendConnection, Fetch, ReuseInfo};
+use super::state::{AttemptError, BackendConnection, CompletedAttempt, Fetch, ReuseInfo};
 use super::upload::{Upload, UploadError};
 
 /// A final head that the caller has accepted.
@@ -57,11 +57,13 @@ impl<C: Caller> Fetch<'_, C> {
             let (lease, bandwidth) = (&*lease, bandwidth.as_deref());
             let [rule_pacer, route_pacer] = bandwidth.map_or([None; 2], ClientBandwidth::upload);
             let body = self.caller.io().body.filter(|_| !(is_resumed && self.is_body_lost));
-            let upload = Upload::new(upload, body.as_deref(), [rule_pacer, route_pacer, lease.upload()]);
+            let upload =
+                Upload::new(upload, body.as_deref(), [rule_pacer, route_pacer, lease.upload()]);
             Attempt { backend, lease, started_at: *started_at, upload, bandwidth }
         };
         // The time that a client takes to send its body is not backend latency.
-        connection.measures_latency = attempt.upload.is_complete() && !is_resumed && !self.is_internal();
+        connection.measures_latency =
+            attempt.upload.is_complete() && !is_resumed && !self.is_internal();
         if connection.measures_latency {
             attempt.lease.report_request_sent();
         }
@@ -115,9 +117,11 @@ impl<C: Caller> Fetch<'_, C> {
         let request = self.caller.request();
         let (framing, timeouts) = (request.framing, request.timeouts);
         // No other connection shares a private connection's login, so a retry would only get a 401.
-        let has_connection_auth = connection.is_reused && request.connections.private_scope.is_some();
+        let has_connection_auth =
+            connection.is_reused && request.connections.private_scope.is_some();
         let plan = self.plan_with_attempts_left();
-        let plan = plan.filter(|plan| !has_connection_auth && plan.methods.contains(self.caller.method()));
+        let plan =
+            plan.filter(|plan| !has_connection_auth && plan.methods.contains(self.caller.method()));
         let first_byte_timeout = timeouts.first_byte();
         let attempt_timeout = plan.map(|plan| plan.per_try_timeout).filter(|timeout| {
             !timeout.is_zero() && (first_byte_timeout.is_zero() || *timeout < first_byte_timeout)
@@ -129,7 +133,10 @@ impl<C: Caller> Fetch<'_, C> {
             let reader = body.map(|body| &mut body.reader);
             connection.upload.writer = BodyWriter::new(&connection.backend, framing, reader, None);
         }
-        timer.set(timeouts.deadline_after(connection.connected_at, attempt_timeout.unwrap_or(first_byte_timeout)));
+        timer.set(timeouts.deadline_after(
+            connection.connected_at,
+            attempt_timeout.unwrap_or(first_byte_timeout),
+        ));
         HeadWait {
             last_activity: connection.connected_at,
             may_retry: plan.is_some(),
@@ -269,11 +276,13 @@ impl<C: Caller> Fetch<'_, C> {
             self.set_timer(wait.last_activity, timeouts.first_byte());
             ready!(self.caller.io().timer.poll(cx));
         }
-        let timeout_reason = |default_reason: RequestReason| timeouts.timeout_reason(time::now(), default_reason);
+        let timeout_reason =
+            |default_reason: RequestReason| timeouts.timeout_reason(time::now(), default_reason);
         Poll::Ready(match is_client_late {
-            true => {
-                AttemptError::Rejected(ProxyError::client(408, timeout_reason(RequestReason::BodyTimeout)))
-            }
+            true => AttemptError::Rejected(ProxyError::client(
+                408,
+                timeout_reason(RequestReason::BodyTimeout),
+            )),
             false => {
                 let reason = timeout_reason(RequestReason::FirstByteTimeout);
                 AttemptError::Backend(ProxyError::upstream(504, reason))
@@ -302,9 +311,18 @@ impl<C: Caller> Fetch<'_, C> {
         let AttemptProgress { is_paced, is_request_sent, .. } = progress;
         let (reuse, received_at) = (self.reuse_from_response(head), time::now());
         let finishes_upload = !is_request_sent && self.finishes_upload(reuse);
-        let received = ReceivedResponse { head, body, received_at, is_paced, is_request_sent, finishes_upload };
+        let received = ReceivedResponse {
+            head,
+            body,
+            received_at,
+            is_paced,
+            is_request_sent,
+            finishes_upload,
+        };
         HandledHead::Consumed(Some(match self.caller.on_response(cx, received) {
-            Ok(body) => Ok(AcceptedHead { status: head.status, received_at, reuse, finishes_upload, body }),
+            Ok(body) => {
+                Ok(AcceptedHead { status: head.status, received_at, reuse, finishes_upload, body })
+            }
             Err(reason) => Err(AttemptError::bad_gateway(reason)),
         }))
     }

@@ -20,7 +20,8 @@ use crate::proxy::retry_counts::RetryResult;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::{Authorization, Destination, Pacer, Permission};
 use crate::upstream::{
-    SelectionParams, DialError, Lease, ConnectionOwner, Pool, PrivateConnections, PrivateScope, AcquiredConnection,
+    AcquiredConnection, ConnectionOwner, DialError, Lease, Pool, PrivateConnections, PrivateScope,
+    SelectionParams,
 };
 
 use super::upload::Upload;

@@ -43,7 +43,9 @@ impl<C: Caller> Fetch<'_, C> {
         };
         if uses_budget {
             let request = self.caller.request();
-            self.pool.retry_budget().count_request(request.worker.index, request.timeouts.started_at);
+            self.pool
+                .retry_budget()
+                .count_request(request.worker.index, request.timeouts.started_at);
         }
     }
 
@@ -69,7 +71,11 @@ impl<C: Caller> Fetch<'_, C> {
             return HeadReport::Deferred;
         }
         if !was_parked {
-            attempt.lease.report_response(self.health_status(timing), timing.received_at, timing.timed_since);
+            attempt.lease.report_response(
+                self.health_status(timing),
+                timing.received_at,
+                timing.timed_since,
+            );
         }
         self.report_response(attempt, timing)
     }
@@ -120,7 +126,10 @@ impl<C: Caller> Fetch<'_, C> {
                 lease.report_response(*status, time::now(), timed_since);
             }
             (_, Some(timed_since)) => {
-                lease.report_no_response(timed_since, was_abandoned || matches!(error, AttemptError::PerTryTimeout));
+                lease.report_no_response(
+                    timed_since,
+                    was_abandoned || matches!(error, AttemptError::PerTryTimeout),
+                );
             }
             (_, None) => {}
         }
@@ -163,8 +172,9 @@ impl<C: Caller> Fetch<'_, C> {
 
     fn report_response(&mut self, attempt: &Attempt<'_>, timing: &ResponseTiming) -> HeadReport {
         let (status, stamp) = (self.health_status(timing), self.request_stamp(attempt.started_at));
-        let latency =
-            timing.sent_at.map_or(Duration::ZERO, |sent_at| timing.received_at.saturating_duration_since(sent_at));
+        let latency = timing.sent_at.map_or(Duration::ZERO, |sent_at| {
+            timing.received_at.saturating_duration_since(sent_at)
+        });
         let is_retryable = self.plan().is_some_and(|plan| {
             let grpc = self.caller.request().grpc.and_then(|call| call.status());
             plan.is_failure(status) || grpc.is_some_and(|status| plan.grpc.contains(&status))

@@ -20,9 +20,19 @@ impl<C: Caller> Fetch<'_, C> {
         if self.awaits_slow_backend()
             && let Some(slow_attempt) = self.parked.pop()
         {
-            slow_attempt.lease.report_request(self.request_stamp(slow_attempt.started_at), Err(&"response timed out"));
+            slow_attempt.lease.report_request(
+                self.request_stamp(slow_attempt.started_at),
+                Err(&"response timed out"),
+            );
         }
-        let AcquiredConnection { stream, lease, reused, acquired_at: connected_at, connect_time: connect, .. } = acquired;
+        let AcquiredConnection {
+            stream,
+            lease,
+            reused,
+            acquired_at: connected_at,
+            connect_time: connect,
+            ..
+        } = acquired;
         BackendConnection {
             backend: stream,
             lease,

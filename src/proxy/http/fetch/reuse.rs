@@ -11,7 +11,7 @@ use crate::http::message::{Framing, ResponseHead};
 use crate::proxy::http::stream::{BodyReader, BodyRules, HandledHead, PolledHead, poll_response};
 
 use super::caller::Caller;
-use super::state::{CompletedAttempt, BackendConnection, Fetch, FetchOutcome, ReuseInfo};
+use super::state::{BackendConnection, CompletedAttempt, Fetch, FetchOutcome, ReuseInfo};
 
 impl<C: Caller> Fetch<'_, C> {
     /// Determines from the response headers how the connection can be reused.
@@ -38,7 +38,11 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Ends a successful fetch.
-    pub(super) fn complete(&mut self, connection: BackendConnection, completed: CompletedAttempt) -> FetchOutcome {
+    pub(super) fn complete(
+        &mut self,
+        connection: BackendConnection,
+        completed: CompletedAttempt,
+    ) -> FetchOutcome {
         let is_request_sent = connection.upload.is_complete;
         if let Some(reuse) = completed.reuse {
             self.release_connection(connection, reuse, completed.completed_at);
@@ -83,7 +87,8 @@ impl<C: Caller> Fetch<'_, C> {
         let request = self.caller.request();
         let BackendConnection { mut backend, lease, upload, .. } = connection;
         let connections = request.connections;
-        let may_keep = upload.is_complete && (connections.private_scope.is_some() || connections.may_reuse);
+        let may_keep =
+            upload.is_complete && (connections.private_scope.is_some() || connections.may_reuse);
         if !may_keep || reuse.idle_seconds == 0 || !backend.is_reusable(false) {
             return;
         }

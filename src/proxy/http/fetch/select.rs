@@ -13,8 +13,8 @@ use crate::net::MessageStream;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::upstream::{
-    BackendFilter, SelectionParams, DialError, ConnectionLookup, Lease, Pool, AcquiredConnection, WaitContext, WaitingDialError,
-    ConnectionRequirements,
+    AcquiredConnection, BackendFilter, ConnectionLookup, ConnectionRequirements, DialError, Lease,
+    Pool, SelectionParams, WaitContext, WaitingDialError,
 };
 
 use super::caller::{BackendPolicy, Caller, FetchEvent};
@@ -23,7 +23,10 @@ use super::state::{AttemptError, Fetch};
 impl<C: Caller> Fetch<'_, C> {
     /// Gets a connection to a backend, after a delay if `with_backoff` is set. Usually an idle
     /// connection is available, and nothing has to be awaited.
-    pub(super) async fn select(&mut self, with_backoff: bool) -> Result<AcquiredConnection, AttemptError> {
+    pub(super) async fn select(
+        &mut self,
+        with_backoff: bool,
+    ) -> Result<AcquiredConnection, AttemptError> {
         // Both waits are boxed, because they are rare and larger than the rest of a request.
         if with_backoff {
             Box::pin(self.back_off()).await?;
@@ -38,9 +41,11 @@ impl<C: Caller> Fetch<'_, C> {
     async fn back_off(&mut self) -> Result<(), AttemptError> {
         const JITTER_STEPS: u32 = 1000;
         let request = self.caller.request();
-        let jitter = f64::from(request.worker.http.lock().random_below(JITTER_STEPS)) / f64::from(JITTER_STEPS);
+        let jitter = f64::from(request.worker.http.lock().random_below(JITTER_STEPS))
+            / f64::from(JITTER_STEPS);
         let now = time::now();
-        let delay = request.timeouts.deadline_after(now, backoff_delay(self.backoffs.into(), jitter));
+        let delay =
+            request.timeouts.deadline_after(now, backoff_delay(self.backoffs.into(), jitter));
         let delay = sleep(delay.saturating_duration_since(now));
         self.backoffs = self.backoffs.saturating_add(1);
         let waited = match self.caller.client() {
@@ -116,10 +121,22 @@ impl<C: Caller> Fetch<'_, C> {
                 let client = self.caller.client().map(MessageStream::watch);
                 let waiting = WaitContext { client, entry: queue_entry };
                 let policy = self.caller.backend_policy();
-                let is_allowed = |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
-                let choice = SelectionParams { resume_seed: seed.take(), ..self.build_choice(pool, &policy, &is_allowed) };
+                let is_allowed =
+                    |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
+                let choice = SelectionParams {
+                    resume_seed: seed.take(),
+                    ..self.build_choice(pool, &policy, &is_allowed)
+                };
                 let find = self.connection_finder(pool);
-                pool.acquire_connection(choice, &header, waiting, time::now(), find, &mut failed_backends).await
+                pool.acquire_connection(
+                    choice,
+                    &header,
+                    waiting,
+                    time::now(),
+                    find,
+                    &mut failed_backends,
+                )
+                .await
             };
             match result {
                 Err(WaitingDialError::PoolReplaced(position)) => queue_entry = Some(position),
@@ -143,7 +160,11 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Reports the new connection, and rejects it if it cannot carry a requested WebSocket.
-    fn check_connection(&mut self, pool: &Pool, acquired: AcquiredConnection) -> Result<AcquiredConnection, AttemptError> {
+    fn check_connection(
+        &mut self,
+        pool: &Pool,
+        acquired: AcquiredConnection,
+    ) -> Result<AcquiredConnection, AttemptError> {
         self.caller.observe(FetchEvent::Connected { pool, reached: &acquired });
         let upgrade = self.caller.request().upgrade;
         if upgrade.is_some_and(|offer| offer.includes_websocket())
@@ -163,7 +184,8 @@ impl<C: Caller> Fetch<'_, C> {
     ) -> SelectionParams<'c> {
         let (choice, request) = (self.caller.choice(pool), self.caller.request());
         // The backend that has the client's login takes precedence over sticky sessions.
-        let login_backend = request.connections.private_scope.and_then(|scope| scope.backend.as_ref());
+        let login_backend =
+            request.connections.private_scope.and_then(|scope| scope.backend.as_ref());
         SelectionParams {
             filter: policy.is_restrictive().then_some(is_allowed),
             tried: &self.tried,
@@ -179,7 +201,10 @@ impl<C: Caller> Fetch<'_, C> {
         let request = self.caller.request();
         let (worker, scope, is_grpc) =
             (request.worker, request.connections.private_scope, request.grpc.is_some());
-        let wanted = ConnectionRequirements { non_retryable: !request.is_repeatable, websocket: request.upgrade.is_some() };
+        let wanted = ConnectionRequirements {
+            non_retryable: !request.is_repeatable,
+            websocket: request.upgrade.is_some(),
+        };
         let may_reuse = self.may_reuse;
         move |lease, now| match scope {
             Some(scope) => scope.find(pool, lease, now, is_grpc),

@@ -58,7 +58,13 @@ fn is_ambiguous(cx: &HeadersContext<'_>) -> bool {
     let prefix = route.prefix.as_ref().map(|prefix| (&*prefix.strip, &*prefix.replacement));
     let Some(interpretations) = interpretations(cx.forwarded_path, prefix) else { return true };
     let (head, normal_path, edits) = (cx.routed_head, cx.normal_path, &*route.request_edits.edits);
-    let request = RoutedRequest { head, origin, normalized_path: normal_path, interpretations: &interpretations, edits };
+    let request = RoutedRequest {
+        head,
+        origin,
+        normalized_path: normal_path,
+        interpretations: &interpretations,
+        edits,
+    };
     let Some(alternatives) = rule.alternatives.find(&rule.router, &request) else { return true };
     let is_stricter = |other: &Route| other.is_stricter_than(route, origin.client);
     alternatives.into_iter().any(|alternative| match (alternative, &rule.fallback) {

@@ -44,7 +44,8 @@ impl AuthFilter {
         Some(AuthFilter {
             plan: options.auth.clone()?,
             authenticator: parts.auth.clone(),
-            user_limits: RateLimitFilter::new(options, parts).filter(|limits| limits.is_enforced_by_auth),
+            user_limits: RateLimitFilter::new(options, parts)
+                .filter(|limits| limits.is_enforced_by_auth),
         })
     }
 
@@ -91,7 +92,9 @@ impl AuthFilter {
         match (&authenticator.method, &authenticator.plan().by) {
             _ if state.is_exempt => Ok(None),
             (Method::Basic(basic), _) => verify_password(basic, cx).await.map(|()| None),
-            (Method::Forward(pool), AuthMethod::Forward(plan)) => query_auth_service(plan, pool, cx).await,
+            (Method::Forward(pool), AuthMethod::Forward(plan)) => {
+                query_auth_service(plan, pool, cx).await
+            }
             (Method::Forward(_), AuthMethod::Basic { .. }) => Err(unavailable_reply()),
         }
     }
@@ -120,7 +123,8 @@ async fn query_auth_service(
     pool: &Arc<Pool>,
     cx: &mut RequestContext<'_>,
 ) -> Result<Option<String>, Reply> {
-    let deadline = Timeouts { grpc: None, ..cx.timeouts() }.deadline_after(time::now(), plan.timeout);
+    let deadline =
+        Timeouts { grpc: None, ..cx.timeouts() }.deadline_after(time::now(), plan.timeout);
     let subrequest = AuthRequest {
         plan,
         request: cx.request,
@@ -149,7 +153,9 @@ fn denial_reply(mut denial: Box<BufferedResponse>, request: &mut Request) -> Rep
     if request.grpc.is_none() {
         return Reply::Relayed(denial);
     }
-    denial.fields.retain(|name| names_equal(name, "set-cookie") || names_equal(name, "www-authenticate"));
+    denial
+        .fields
+        .retain(|name| names_equal(name, "set-cookie") || names_equal(name, "www-authenticate"));
     request.auth.get_or_insert_default().client_headers = denial.fields;
     denial.cause.into()
 }
@@ -161,7 +167,8 @@ fn unavailable_reply() -> Reply {
 /// The credentials of a request that has exactly one `Authorization` header. With two, the backend
 /// might trust the one that was not verified.
 fn parse_credentials(fields: &[Field<'_>]) -> Option<Credentials> {
-    let mut authorizations = fields.iter().filter(|field| field.name.eq_ignore_ascii_case("authorization"));
+    let mut authorizations =
+        fields.iter().filter(|field| field.name.eq_ignore_ascii_case("authorization"));
     let first = authorizations.next()?;
     authorizations.next().is_none().then(|| Credentials::parse(first.value)).flatten()
 }
@@ -169,7 +176,8 @@ fn parse_credentials(fields: &[Field<'_>]) -> Option<Credentials> {
 /// Whether the request is a CORS preflight, which has neither a body nor credentials (Fetch,
 /// section 4.8).
 fn is_preflight(head: &RequestHead<'_>) -> bool {
-    let has_header = |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
+    let has_header =
+        |name: &str| head.fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
     head.method == "OPTIONS"
         && head.body == Framing::None
         && has_header("origin")
@@ -211,7 +219,8 @@ mod tests {
     #[test]
     fn duplicate_authorization_headers_are_ignored() {
         let single_header = "GET / HTTP/1.1\r\nAuthorization: Basic YTpi";
-        let has_credentials = |lines: &str| with_head(lines, |head| parse_credentials(head.fields).is_some());
+        let has_credentials =
+            |lines: &str| with_head(lines, |head| parse_credentials(head.fields).is_some());
         assert!(has_credentials(single_header));
         assert!(!has_credentials(&format!("{single_header}\r\nauthorization: Basic YTpi")));
     }

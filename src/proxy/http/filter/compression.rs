@@ -18,14 +18,17 @@ pub(in crate::proxy::http) struct CompressionFilter(pub(super) Arc<CompressionPl
 
 impl CompressionFilter {
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
-        request.coding = self.0.select_encoding(cx.head.fields, cx.origin.host.unwrap_or(cx.head.host));
+        request.coding =
+            self.0.select_encoding(cx.head.fields, cx.origin.host.unwrap_or(cx.head.host));
     }
 
     pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
         // A route that sets `Content-Encoding` declares how its backends encode their responses.
         let head = response.backend_head().filter(|_| !response.edits.writes("Content-Encoding"));
         let Some(head) = head else { return };
-        let Some(change) = self.0.header_changes(head, request.coding, || if_none_match_tags(request)) else {
+        let Some(change) =
+            self.0.header_changes(head, request.coding, || if_none_match_tags(request))
+        else {
             return;
         };
         if let Some(coding) = change.encoding {
@@ -53,9 +56,12 @@ fn if_none_match_tags(request: &Request) -> Vec<u8> {
 /// The body size for which to size the encoder's window, if it is known.
 fn size_hint(head: &ResponseHead<'_>) -> Option<u64> {
     let is_event_stream = |value: &[u8]| {
-        value.get(..17).is_some_and(|media_type| media_type.eq_ignore_ascii_case(b"text/event-stream"))
+        value
+            .get(..17)
+            .is_some_and(|media_type| media_type.eq_ignore_ascii_case(b"text/event-stream"))
     };
-    let mut content_types = head.fields.iter().filter(|field| names_equal(field.name, "content-type"));
+    let mut content_types =
+        head.fields.iter().filter(|field| names_equal(field.name, "content-type"));
     match head.body {
         Framing::Length(length) => Some(length),
         // Thousands of event streams may be idle, and each event resembles the one before.

@@ -80,7 +80,8 @@ async fn wait_in_queue(
     let mut entry = caps.enter_queue(time::now()).ok_or_else(queue_full)?;
     let mut disconnected = pin!(cx.client.watch().wait_for_disconnect());
     let wait_deadline = time::now() + caps.queue().timeout;
-    let wait_deadline = cx.timeouts().deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline));
+    let wait_deadline =
+        cx.timeouts().deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline));
     let mut timeout = pin!(sleep_until(wait_deadline.into()));
     loop {
         tokio::select! {

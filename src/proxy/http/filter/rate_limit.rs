@@ -42,7 +42,8 @@ impl RateLimitFilter {
 
     /// Admits or rejects the request. Redirects and fixed responses count toward the limits too.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
-        let Some(keys) = cx.request.limit_keys.as_ref().filter(|_| !self.is_enforced_by_auth) else {
+        let Some(keys) = cx.request.limit_keys.as_ref().filter(|_| !self.is_enforced_by_auth)
+        else {
             return Ok(());
         };
         match admission::admit_request(&self.limits, keys, Some(cx.client.watch())).await {
@@ -62,7 +63,8 @@ impl RateLimitFilter {
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
         let rejection = response.error().filter(|error| error.has_reason(Reason::RateLimited));
         let keys = request.limit_keys.as_ref();
-        let Some(keys) = keys.filter(|_| rejection.is_some() || self.limits.any_advertised()) else {
+        let Some(keys) = keys.filter(|_| rejection.is_some() || self.limits.any_advertised())
+        else {
             return;
         };
         let quotas = self.limits.quotas(keys, time::now()).filter_map(|quota| {
@@ -106,7 +108,8 @@ impl RateLimitFilter {
         };
         let origin = request.origin();
         let header = |name: &str| {
-            limit_key_header(cx.http, &origin, request.head.fields(), name).filter(|_| is_visible(name))
+            limit_key_header(cx.http, &origin, request.head.fields(), name)
+                .filter(|_| is_visible(name))
         };
         self.limits.record_rejection(index, keys, client, header, time::now());
     }

@@ -7,7 +7,7 @@ use crate::http::client::Scheme;
 use crate::proxy::http::request::Request;
 use crate::proxy::http::route::{Action, Groups, Route};
 use crate::proxy::http::sticky::Binding;
-use crate::upstream::{SelectionParams, Pool};
+use crate::upstream::{Pool, SelectionParams};
 
 use super::context::HeadersContext;
 use super::response::Response;
@@ -16,9 +16,11 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     let (Some(sticky), Action::Forward(groups)) = (&cx.route.sticky, &cx.route.action) else {
         return;
     };
-    let (choice, now) = (SelectionParams::for_client(request.client), (time::unix_ms() / 1000) as u32);
-    let binding = sticky
-        .read_binding(cx.head.fields, &choice, now, |backend| groups.pools().any(|pool| pool.contains(backend)));
+    let (choice, now) =
+        (SelectionParams::for_client(request.client), (time::unix_ms() / 1000) as u32);
+    let binding = sticky.read_binding(cx.head.fields, &choice, now, |backend| {
+        groups.pools().any(|pool| pool.contains(backend))
+    });
     request.binding = Some(binding);
 }
 

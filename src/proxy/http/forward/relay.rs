@@ -47,7 +47,8 @@ pub(super) async fn stream_bodies(
             }
         }
         let (source, destination) = (&mut *attempt.backend, &mut *cx.client);
-        let polled = pump.poll(task, (source, &mut download.reader), (destination, &mut download.writer));
+        let polled =
+            pump.poll(task, (source, &mut download.reader), (destination, &mut download.writer));
         download.record(&cx.record, cx.request);
         if polled.is_ready() {
             return polled.map_err(|error| match error {
@@ -72,7 +73,10 @@ pub(super) async fn stream_bodies(
             }
         }
         ready!(cx.timer.poll(task));
-        Poll::Ready(Err(ProxyError::proxy(504, timeouts.timeout_reason(time::now(), Reason::IdleTimeout))))
+        Poll::Ready(Err(ProxyError::proxy(
+            504,
+            timeouts.timeout_reason(time::now(), Reason::IdleTimeout),
+        )))
     })
     .await
 }

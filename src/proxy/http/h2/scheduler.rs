@@ -125,7 +125,11 @@ impl<F: Future> Scheduler<F> {
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             let slot = self.slots.len();
             let slot_waker = SlotWaker::new(slot, &self.queue);
-            self.slots.push(Slot { request: None, waker: Arc::clone(&slot_waker).into(), slot_waker });
+            self.slots.push(Slot {
+                request: None,
+                waker: Arc::clone(&slot_waker).into(),
+                slot_waker,
+            });
             slot
         });
         let entry = &mut self.slots[slot];
@@ -154,7 +158,9 @@ impl<F: Future> Scheduler<F> {
                 continue;
             }
             // Wakers may outlive their requests.
-            let Some(Slot { request, slot_waker, waker }) = self.slots.get_mut(slot) else { continue };
+            let Some(Slot { request, slot_waker, waker }) = self.slots.get_mut(slot) else {
+                continue;
+            };
             slot_waker.is_queued.store(false, Ordering::Release);
             let Some(future) = request else { continue };
             let polled = future.as_mut().poll(&mut Context::from_waker(waker));
@@ -254,7 +260,9 @@ mod tests {
             requests.reset_budget();
             requests.poll_next(cx)
         });
-        assert!(tokio::time::timeout(std::time::Duration::from_millis(20), next_request).await.is_err());
+        assert!(
+            tokio::time::timeout(std::time::Duration::from_millis(20), next_request).await.is_err()
+        );
         // The second poll is for the timeout.
         assert_eq!(polls, 2);
     }

@@ -98,7 +98,8 @@ pub(super) fn accept<'c>(
     let (rule, http) = (Arc::clone(&client.rule), Arc::clone(&client.http));
     Box::pin(async move {
         let header_deadline = request.started_at + http.options.header_timeout;
-        let mut timer = timer.map_or_else(|| Timer::new(header_deadline), |timer| timer.reuse(header_deadline));
+        let mut timer =
+            timer.map_or_else(|| Timer::new(header_deadline), |timer| timer.reuse(header_deadline));
         let started = request.started_at;
         // A stream that is already reset is not forwarded to a backend.
         let is_reset =
@@ -148,12 +149,18 @@ async fn finish(
     let elapsed = || time::now().saturating_duration_since(request.started_at);
     let is_complete = match (disposition, &request.grpc) {
         (Disposition::Ended(outcome), _) if outcome.reason == Reason::ClientGone => {
-            return if elapsed() < RAPID_RESET_THRESHOLD { StreamEnd::RapidReset } else { StreamEnd::Served };
+            return if elapsed() < RAPID_RESET_THRESHOLD {
+                StreamEnd::RapidReset
+            } else {
+                StreamEnd::Served
+            };
         }
         // A status is more informative to a gRPC client than a reset.
-        (Disposition::Reset(outcome), Some(call)) if stream.unsent_len() == 0 => stream
-            .downcast_mut::<ServerStream>()
-            .is_some_and(|stream| stream.abort_with_trailers(call.abort_trailers(elapsed(), outcome))),
+        (Disposition::Reset(outcome), Some(call)) if stream.unsent_len() == 0 => {
+            stream.downcast_mut::<ServerStream>().is_some_and(|stream| {
+                stream.abort_with_trailers(call.abort_trailers(elapsed(), outcome))
+            })
+        }
         (disposition, _) => !matches!(disposition, Disposition::Reset(_)),
     };
     poll_with_timeout(timer, timeout, |task| stream.poll_end(task, is_complete).map(drop)).await;

@@ -31,7 +31,9 @@ impl Request {
                 route.has_forward_auth().then(|| RoutedHost::new(head, &origin, disclosure));
             let routed_host = routed_host.flatten();
             let (fields, origin, disclosure) = match &routed_host {
-                Some(routed_host) => (&routed_host.fields[..], &routed_host.origin, routed_host.forwarded_headers),
+                Some(routed_host) => {
+                    (&routed_host.fields[..], &routed_host.origin, routed_host.forwarded_headers)
+                }
                 None => (head.fields, &origin, disclosure),
             };
             let hop = RequestHop {
@@ -42,7 +44,10 @@ impl Request {
                 request_id: self.head.request_id(),
                 keep_alive,
                 forwarded_headers: disclosure,
-                hidden_cookies: self.binding.is_some().then_some(&is_hidden_cookie as CookieFilter<'_>),
+                hidden_cookies: self
+                    .binding
+                    .is_some()
+                    .then_some(&is_hidden_cookie as CookieFilter<'_>),
                 edits: if origin.trusted {
                     &route.trusted_edits
                 } else {
@@ -77,7 +82,10 @@ impl Request {
                 path: &normal_path,
                 request_id: self.head.request_id(),
                 reserved,
-                hidden_cookies: self.binding.is_some().then_some(&is_hidden_cookie as CookieFilter<'_>),
+                hidden_cookies: self
+                    .binding
+                    .is_some()
+                    .then_some(&is_hidden_cookie as CookieFilter<'_>),
                 is_unconditional,
             };
             write_subrequest(out, head, &subrequest);

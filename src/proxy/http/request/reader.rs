@@ -8,14 +8,16 @@ use crate::base::ClientAddr;
 use crate::http::client::{Connection, Origin};
 use crate::http::error::HeadError;
 use crate::http::h2::PREFACE;
-use crate::http::head::{FieldStorage, HeadLimits, PROXY_BYTES, downgrade_minor_version, should_reparse};
+use crate::http::head::{
+    FieldStorage, HeadLimits, PROXY_BYTES, downgrade_minor_version, should_reparse,
+};
 use crate::http::message::{Field, Framing, RequestHead};
 use crate::http::partial::read_partial;
 use crate::http::request::parse_request;
 use crate::http::{path, request_id};
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::UploadError;
-use crate::proxy::http::filter::HeadersContext;
+use crate::proxy::http::filter::{HeadersContext, RoutingContext};
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::stream::{BodyReader, BodyRules, BodyStart, RequestBody};
 use crate::proxy::outcome::Reason;
@@ -69,14 +71,18 @@ impl RequestReader<'_> {
             Ok(None) => return (0, ReadOutcome::Partial),
             Ok(Some(head)) => {
                 let mut body_bytes_used = 0;
-                let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut body_bytes_used };
+                let start =
+                    BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut body_bytes_used };
                 let request = self.read(cx, &head, start);
                 return (head.length + body_bytes_used, ReadOutcome::Request(request));
             }
             Err(error) => error,
         };
         if self.accepts_http2 && bytes.starts_with(&PREFACE[..bytes.len().min(PREFACE.len())]) {
-            return (0, if bytes.len() < PREFACE.len() { ReadOutcome::Partial } else { ReadOutcome::Http2 });
+            return (
+                0,
+                if bytes.len() < PREFACE.len() { ReadOutcome::Partial } else { ReadOutcome::Http2 },
+            );
         }
         if error == HeadError::VersionNotSupported && downgrade_minor_version(bytes) {
             return self.read_http1(cx, bytes, &mut 0);
@@ -93,13 +99,14 @@ impl RequestReader<'_> {
     ) -> Box<Request> {
         let origin = Origin::new(self.connection, head, &self.http.trusted_proxies);
         let generated_id;
-        let id = match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::from_header) {
-            Some(provided_id) => provided_id,
-            None => {
-                generated_id = self.worker.http.lock().new_request_id();
-                generated_id.as_str()
-            }
-        };
+        let id =
+            match Some(head.fields).filter(|_| origin.trusted).and_then(request_id::from_header) {
+                Some(provided_id) => provided_id,
+                None => {
+                    generated_id = self.worker.http.lock().new_request_id();
+                    generated_id.as_str()
+                }
+            };
         let client = match origin.client == self.connection.peer.to_canonical() {
             true => self.client,
             false => ClientAddr((origin.client, 0).into()),
@@ -122,7 +129,10 @@ impl RequestReader<'_> {
 
     /// The rule's limits on a request head.
     pub(in crate::proxy::http) fn limits(&self) -> HeadLimits {
-        HeadLimits { head: self.http.options.max_header.min(MAX_HEAD_BYTES), ..HeadLimits::default() }
+        HeadLimits {
+            head: self.http.options.max_header.min(MAX_HEAD_BYTES),
+            ..HeadLimits::default()
+        }
     }
 
     /// Finds the route and runs [`Filter::on_headers`](crate::proxy::http::filter::Filter::on_headers).
@@ -147,6 +157,15 @@ impl RequestReader<'_> {
             routed_head.fields = &trusted_fields;
         }
         let index = self.http.router.find(&routed_head, &normal_path);
+        let routing = RoutingContext {
+            head: &routed_head,
+            origin,
+            normal_path: &normal_path,
+            matched: index,
+            rule: self.rule,
+            http: self.http,
+        };
+        self.http.filters.on_route(&routing, request)?;
         let route = index.map(|index| &self.http.routes[index]).or(self.http.fallback.as_ref());
         let route = route.ok_or_else(|| ProxyError::client(404, Reason::NoRoute))?;
         request.route = Some(Arc::clone(route));
@@ -184,7 +203,8 @@ impl RequestReader<'_> {
         };
         let Some(reader) = BodyReader::new(request.head.body, &start, rules) else { return };
         let mut body = RequestBody::new(reader);
-        let forwarding_route = route.filter(|route| route.is_forwarding() && request.rejection.is_none());
+        let forwarding_route =
+            route.filter(|route| route.is_forwarding() && request.rejection.is_none());
         // Under a bandwidth limit, the bytes that have already arrived are paced like the rest.
         let is_paced = forwarding_route.is_some_and(|route| {
             route.paces_uploads || self.rule.plan.bandwidth.client.upload.is_some()

@@ -42,8 +42,10 @@ impl Groups {
         random_below: impl FnMut(u32) -> u32,
     ) -> Option<&Arc<Pool>> {
         // Collected, because health can change between two passes.
-        let usable =
-            self.weighted.iter().filter(|(_, pool)| !contains(tried, pool) && pool.has_available_backend());
+        let usable = self
+            .weighted
+            .iter()
+            .filter(|(_, pool)| !contains(tried, pool) && pool.has_available_backend());
         pick_by_weight(Vec::from_iter(usable).into_iter(), random_below)
     }
 

@@ -54,7 +54,11 @@ fn cookie_is_valid_until_ttl_and_renewed_after_half() {
         [(0, true, false), (HOUR / 2 - 1, true, false), (HOUR / 2, true, true), (HOUR, true, true)]
     {
         let found = read_cookie(&sticky, &[make_cookie("web", 1, age)]);
-        assert_eq!(found.map(|found| found.needs_renewal), is_valid.then_some(needs_renewal), "{age}");
+        assert_eq!(
+            found.map(|found| found.needs_renewal),
+            is_valid.then_some(needs_renewal),
+            "{age}"
+        );
     }
     assert_eq!(address(read_cookie(&sticky, &[make_cookie("web", 1, HOUR + 1)])), None);
     // A cookie without a TTL never expires and is never renewed.
@@ -66,7 +70,10 @@ fn cookie_is_valid_until_ttl_and_renewed_after_half() {
 #[test]
 fn cookie_is_shared_only_by_routes_with_same_backends() {
     for pool_name in ["web", "web/a", "other"] {
-        assert_eq!(address(read_cookie(&sticky(pool_name, HOUR), &[make_cookie("web/a", 2, 0)])), Some(2));
+        assert_eq!(
+            address(read_cookie(&sticky(pool_name, HOUR), &[make_cookie("web/a", 2, 0)])),
+            Some(2)
+        );
     }
     let foreign = make_cookie("web/a", 9, 0);
     assert_eq!(address(read_cookie(&sticky("web/b", HOUR), std::slice::from_ref(&foreign))), None);
@@ -75,7 +82,11 @@ fn cookie_is_shared_only_by_routes_with_same_backends() {
     assert!(!own_cookie.is_route_backend && own_cookie.placement.group == 1);
     let both = [foreign, make_cookie("web/b", 1, 5)];
     assert_eq!(address(read_cookie(&sticky("web/b", HOUR), &both)), Some(1));
-    assert_eq!(address(read_cookie(&sticky("web/a", HOUR), &both)), Some(1), "an existing backend wins");
+    assert_eq!(
+        address(read_cookie(&sticky("web/a", HOUR), &both)),
+        Some(1),
+        "an existing backend wins"
+    );
 }
 
 #[test]
@@ -112,14 +123,16 @@ fn ignores_malformed_and_unrelated_cookies() {
             "{text}"
         );
     }
-    let with_other_cookies = ["a=b; ".repeat(1600), valid.replace('=', "=\"") + "\"", "c=d".to_owned()];
+    let with_other_cookies =
+        ["a=b; ".repeat(1600), valid.replace('=', "=\"") + "\"", "c=d".to_owned()];
     assert_eq!(address(read_cookie(&sticky("web", HOUR), &with_other_cookies)), Some(1));
 }
 
 #[test]
 fn header_binding_hashes_value_or_falls_back_to_address() {
     let hash_for = |value: Option<&str>| {
-        let sticky = StickySessions::new(&StickyPlan::Header("x-user".into()), "web", &Arc::default());
+        let sticky =
+            StickySessions::new(&StickyPlan::Header("x-user".into()), "web", &Arc::default());
         let field = value.map(|value| Field { name: "X-User", value: value.as_bytes() });
         let fields: Vec<_> = field.into_iter().collect();
         match sticky.read_binding(&fields, &choice(), NOW, |_| false) {

@@ -115,7 +115,10 @@ impl<'a> Pump<'a> {
         }
         let previous_total = self.transfer.bytes_transferred();
         let polled = self.transfer.poll(cx, source, destination);
-        reader.skip(self.transfer.bytes_transferred() - previous_total, matches!(polled, Poll::Ready(Ok(()))));
+        reader.skip(
+            self.transfer.bytes_transferred() - previous_total,
+            matches!(polled, Poll::Ready(Ok(()))),
+        );
         polled.map_err(|error| match error {
             TransferError::Write(_) => BodyError::Write,
             _ => BodyError::Read,

@@ -91,7 +91,8 @@ impl BodyReader {
             (BodyStart::None, _) | (_, Framing::None) => return None,
             (_, Framing::Length(_) | Framing::UntilClose) => Source::Plain,
             (_, Framing::Chunked) => {
-                let output = if rules.keeps_chunks { Output::Chunks } else { Output::ContentAndTrailers };
+                let output =
+                    if rules.keeps_chunks { Output::Chunks } else { Output::ContentAndTrailers };
                 let body = ChunkedBody::new(output).with_max_header(rules.max_header);
                 Source::Chunked(if rules.has_metadata { body.with_grpc_metadata() } else { body })
             }
@@ -184,7 +185,9 @@ impl BodyReader {
         consume: impl FnOnce(&mut Context<'_>, Frame<'_>) -> T,
     ) -> Poll<Result<T, BodyError>> {
         let max = match self.remaining.filter(|_| self.is_plain()) {
-            Some(remaining) => usize::try_from(remaining).map_or(max, |remaining_len| remaining_len.min(max)),
+            Some(remaining) => {
+                usize::try_from(remaining).map_or(max, |remaining_len| remaining_len.min(max))
+            }
             None => max,
         };
         let polled = transfer.poll_read(cx, stream, max, |cx, stream, bytes| {
@@ -290,7 +293,8 @@ impl BodyReader {
         let Some(remaining) = &mut self.remaining else {
             return self.add_content_length(available).map(|()| available);
         };
-        let length = usize::try_from(*remaining).map_or(available, |remaining_len| remaining_len.min(available));
+        let length = usize::try_from(*remaining)
+            .map_or(available, |remaining_len| remaining_len.min(available));
         *remaining -= length as u64;
         self.length += length as u64;
         self.has_ended =

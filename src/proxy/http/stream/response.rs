@@ -7,7 +7,7 @@ use crate::http::error::HeadError;
 use crate::http::h2::response::{self as h2_response, StreamState, may_have_body};
 use crate::http::head::{FieldStorage, HeadLimits};
 use crate::http::message::{Framing, ResponseHead};
-use crate::http::response::{repair_head, parse_response};
+use crate::http::response::{parse_response, repair_head};
 use crate::net::MessageStream;
 use crate::net::h2::ClientStream;
 
@@ -60,7 +60,9 @@ pub(in crate::proxy::http) fn poll_response<T>(
                     let mut used = 0;
                     let start = BodyStart::Http1 { bytes: &bytes[head.length..], used: &mut used };
                     return match handle(cx, &head, start) {
-                        HandledHead::Consumed(result) => (head.length + used, PolledHead::Head(result)),
+                        HandledHead::Consumed(result) => {
+                            (head.length + used, PolledHead::Head(result))
+                        }
                         HandledHead::Unread(result) => {
                             is_unread = true;
                             (0, PolledHead::Head(result))

@@ -107,7 +107,11 @@ async fn compression_keeps_trailers_except_digests() {
     assert_eq!(gunzip(&compressed).unwrap(), b"hello");
     assert_eq!(trailers, "Server-Timing: a\r\nx-b: d\r\n\r\n");
     let outcome = transfer((Framing::Chunked, Framing::UntilClose), true, WITH_TRAILERS, &[]).await;
-    assert_eq!(gunzip(&outcome.output).unwrap(), b"hello", "HTTP/1.0 has neither chunks nor trailers");
+    assert_eq!(
+        gunzip(&outcome.output).unwrap(),
+        b"hello",
+        "HTTP/1.0 has neither chunks nor trailers"
+    );
 }
 
 #[tokio::test]
@@ -121,7 +125,8 @@ async fn truncated_body_does_not_look_complete() {
             assert!(!outcome.output.ends_with(b"0\r\n\r\n"), "{:?}", outcome.output);
         }
         assert!(
-            gunzip(&transfer((input_framing, Framing::UntilClose), true, input, &[]).await.output).is_err()
+            gunzip(&transfer((input_framing, Framing::UntilClose), true, input, &[]).await.output)
+                .is_err()
         );
     }
 }

@@ -81,7 +81,9 @@ impl BodyWriter {
         self.has_ended = first_frame.is_none();
         match (head, first_frame) {
             (OutgoingHead::Http1(text), None) => self.write_bytes(cx, stream, &text),
-            (OutgoingHead::Http1(text), Some(frame)) => self.filter_and_encode(cx, stream, Some(text), frame),
+            (OutgoingHead::Http1(text), Some(frame)) => {
+                self.filter_and_encode(cx, stream, Some(text), frame)
+            }
             (OutgoingHead::Http2(head), _) => {
                 send_http2(head, stream, first_frame.is_some()).map_err(|_| BodyError::Write)?;
                 first_frame.map_or(Ok(()), |frame| self.send(cx, stream, frame))
@@ -137,7 +139,9 @@ impl BodyWriter {
         head: Option<ScratchBuffer>,
         frame: Frame<'_>,
     ) -> Result<(), BodyError> {
-        let Some(filter_state) = &mut self.filter else { return self.encode(cx, stream, head, frame) };
+        let Some(filter_state) = &mut self.filter else {
+            return self.encode(cx, stream, head, frame);
+        };
         let mut data = ScratchBuffer::take();
         filter_state
             .filter

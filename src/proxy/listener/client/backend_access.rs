@@ -8,8 +8,8 @@ use crate::net::tls::{TlsRoute, route};
 use crate::net::{HeaderVersion, ProxyInfo, ProxyTlsInfo, write_header};
 use crate::proxy::listener::handshake;
 use crate::proxy::outcome::{Outcome, Reason, Side};
-use crate::proxy::plan::RulePlan;
 use crate::proxy::pending_close::PendingClose;
+use crate::proxy::plan::RulePlan;
 use crate::proxy::session_record::SessionRecord;
 use crate::traffic::{Destination, Permission};
 
@@ -82,7 +82,10 @@ impl Authenticated {
 
     /// Rejects a client that may use no backend, because either no route matches or its identity is
     /// not authorized.
-    pub(in crate::proxy) fn reject_without_backend(self, record: &mut SessionRecord) -> PendingClose {
+    pub(in crate::proxy) fn reject_without_backend(
+        self,
+        record: &mut SessionRecord,
+    ) -> PendingClose {
         let route = self.route(record);
         let is_routed = |name: &Endpoint| routes_to_backend(route, &record.rule.plan, name);
         let members = record.rule.pool.members();
@@ -91,8 +94,12 @@ impl Authenticated {
             let passthrough =
                 self.client_tls.as_ref().is_some_and(|client_tls| client_tls.session.is_none());
             if let Some(tls) = record.rule.tls.as_ref().filter(|_| passthrough) {
-                let server_name_matched = tls.routes.iter().any(|route| route.matches_name(self.server_name()));
-                handshake::send_no_route_alert(&self.admitted.client.peer.0.stream, server_name_matched);
+                let server_name_matched =
+                    tls.routes.iter().any(|route| route.matches_name(self.server_name()));
+                handshake::send_no_route_alert(
+                    &self.admitted.client.peer.0.stream,
+                    server_name_matched,
+                );
             }
             return self.reject(Outcome::new(Reason::NoRoute, Side::Client));
         }

@@ -126,7 +126,8 @@ impl Simulation {
                 Some(work) if work > 0.0 => self.now + work / speed,
                 _ => r.ends_at,
             };
-            let earliest_event = self.in_flight.iter().map(next_event_of).fold(f64::INFINITY, f64::min);
+            let earliest_event =
+                self.in_flight.iter().map(next_event_of).fold(f64::INFINITY, f64::min);
             let event_time = earliest_event.min(self.next_arrival).min(end).max(self.now);
             let elapsed = event_time - self.now;
             self.now = event_time;
@@ -141,18 +142,20 @@ impl Simulation {
                     }
                 }
             }
-            while let Some(index) = self
-                .in_flight
-                .iter()
-                .position(|r| r.ends_at <= event_time + 1e-9 && r.work.is_none_or(|work| work == 0.0))
-            {
+            while let Some(index) = self.in_flight.iter().position(|r| {
+                r.ends_at <= event_time + 1e-9 && r.work.is_none_or(|work| work == 0.0)
+            }) {
                 let Request { node, arrived_at, work, .. } = self.in_flight[index];
                 let (count, latency_ms) = (self.in_flight_on(node), event_time - arrived_at);
                 let now = self.instant_at(event_time);
                 let latency = Duration::from_secs_f64(latency_ms / 1000.0);
                 let ending = Ending { took: latency, tells: Tells::Latency };
                 let remote_in_flight = self.gossiped.iter().sum::<u32>() - self.gossiped[node];
-                let load = RequestCounts { started: self.started[node], in_flight: count, remote_in_flight };
+                let load = RequestCounts {
+                    started: self.started[node],
+                    in_flight: count,
+                    remote_in_flight,
+                };
                 self.nodes[node].record_completion(now, ending, load);
                 self.in_flight.swap_remove(index);
                 if work.is_some() {

@@ -224,7 +224,8 @@ impl PermitStore {
         let mut shard = self.shard(key).lock();
         let Some(client) = shard.get_mut(&key) else { return };
         client.count = client.count.release();
-        let should_mark = client.count.needs_agent(self.agent.reserve(client.cap)) && !client.count.marked;
+        let should_mark =
+            client.count.needs_agent(self.agent.reserve(client.cap)) && !client.count.marked;
         client.count.marked |= should_mark;
         drop(shard);
         if should_mark {
@@ -352,7 +353,8 @@ impl PermitControl for PermitStore {
     fn add(&self, key: CapKey, cap: u32, permits: u32) {
         let Some(shared_cap) = self.find_shared(key) else {
             let mut shard = self.shard(key).lock();
-            let client = shard.entry(key).or_insert(ClientPermits { count: PermitCount::default(), cap });
+            let client =
+                shard.entry(key).or_insert(ClientPermits { count: PermitCount::default(), cap });
             client.count = client.count.add(permits);
             return;
         };

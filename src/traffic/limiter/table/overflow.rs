@@ -27,8 +27,13 @@ impl Overflow {
     }
 
     /// Removes the key that follows `location`, unless it has used more than `max_used`.
-    pub(super) fn evict_near(&mut self, location: Location, max_used: BucketState) -> Option<KeyState> {
-        let (index, state) = self.0.range((location.offset, 0)..).next().or(self.0.first_key_value())?;
+    pub(super) fn evict_near(
+        &mut self,
+        location: Location,
+        max_used: BucketState,
+    ) -> Option<KeyState> {
+        let (index, state) =
+            self.0.range((location.offset, 0)..).next().or(self.0.first_key_value())?;
         let index = (state.slot.used <= max_used).then_some(*index)?;
         self.0.remove(&index)
     }

@@ -187,8 +187,11 @@ impl Entry<'_> {
     #[cold]
     fn clamp_differences(&mut self) {
         let total = self.slot.total as u32;
-        for earlier_total in [&mut self.slot.reported, &mut self.reports.initial_total, &mut self.reports.acked] {
-            *earlier_total = total.wrapping_sub(total.wrapping_sub(*earlier_total).min(CLAMP_INTERVAL as u32 - 1));
+        for earlier_total in
+            [&mut self.slot.reported, &mut self.reports.initial_total, &mut self.reports.acked]
+        {
+            *earlier_total = total
+                .wrapping_sub(total.wrapping_sub(*earlier_total).min(CLAMP_INTERVAL as u32 - 1));
         }
     }
 }
@@ -207,7 +210,12 @@ mod tests {
             entry.record_admission();
             let (slot, reports) = (&*entry.slot, &*entry.reports);
             let differences = [slot.unreported(), reports.tenure(slot), reports.unacked(slot)];
-            assert!(differences.iter().all(|differences| *differences == CLAMP_INTERVAL as u32 - 1 || round == 1), "{differences:?}");
+            assert!(
+                differences
+                    .iter()
+                    .all(|differences| *differences == CLAMP_INTERVAL as u32 - 1 || round == 1),
+                "{differences:?}"
+            );
             // Advance to the highest total before the next clamp.
             entry.slot.total += CLAMP_INTERVAL - 1;
             assert!(entry.reports.tenure(entry.slot) > CLAMP_INTERVAL as u32, "span {round}");
@@ -226,7 +234,10 @@ mod tests {
         assert_eq!(cache_line((&raw const set.keys[WAYS - 1]).cast()), first);
         for slot in &set.slots {
             let pointer: *const u8 = (&raw const *slot).cast();
-            assert_eq!(cache_line(pointer), cache_line(pointer.wrapping_add(size_of::<Slot>() - 1)));
+            assert_eq!(
+                cache_line(pointer),
+                cache_line(pointer.wrapping_add(size_of::<Slot>() - 1))
+            );
         }
     }
 }

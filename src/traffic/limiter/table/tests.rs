@@ -152,7 +152,8 @@ fn dirty_bit_covers_its_key_at_any_shard_size() {
 fn fullest_bucket_is_evicted_first() {
     let table = full_set([9, 5, 7, 2, 4, 8, 3, 6]);
     for expected_key in [4, 7] {
-        let evicted = insert(&table, 100 + expected_key, 50, full()).flatten().expect("no key was evicted");
+        let evicted =
+            insert(&table, 100 + expected_key, 50, full()).flatten().expect("no key was evicted");
         assert_eq!(evicted.key, TableKey::new(expected_key));
     }
 }
@@ -204,7 +205,11 @@ fn shrinking_keeps_emptiest_buckets_and_monotonic_totals() {
         find(&table, key, |entry| entry.slot.total = 1000 + key).unwrap();
     }
     table.set_spec(&spec(512), 1);
-    assert!(table.key_count() <= 512 && table.bytes() <= 57 * 512 + 5 * 1024, "{} keys", table.key_count());
+    assert!(
+        table.key_count() <= 512 && table.bytes() <= 57 * 512 + 5 * 1024,
+        "{} keys",
+        table.key_count()
+    );
     let retained = (1..=2000).filter(|key| find(&table, *key, |_| ()).is_some());
     let sum: u64 = retained.map(|key| 1 + key % 90).sum();
     assert!(sum / table.key_count() > 70, "{} tokens on average", sum / table.key_count());
@@ -232,7 +237,8 @@ fn evenly_spaced_keys_spread_evenly_over_sets() {
 #[test]
 fn key_location_differs_between_nodes() {
     let (first, second) = (table(10_000), Table::new(&spec(10_000), 2));
-    let same =
-        (1..1000).map(TableKey::new).filter(|key| first.locate(*key).dirty_bit() == second.locate(*key).dirty_bit());
+    let same = (1..1000)
+        .map(TableKey::new)
+        .filter(|key| first.locate(*key).dirty_bit() == second.locate(*key).dirty_bit());
     assert!(same.count() < 20);
 }

@@ -12,7 +12,10 @@ fn strict_plan(id: u64, key: LimitKey, burst: f64) -> RequestLimitPlan {
 }
 
 /// Loads `plans` on one node of a 10-node cluster.
-fn clustered_limits(plans: &[RequestLimitPlan], start: Instant) -> (RequestLimits, LimiterRegistry) {
+fn clustered_limits(
+    plans: &[RequestLimitPlan],
+    start: Instant,
+) -> (RequestLimits, LimiterRegistry) {
     let limits = limits(plans.iter().cloned(), start);
     let registry = LimiterRegistry::new();
     registry.replace(limits.limits.iter().map(|limit| Arc::clone(limit.limiter())).collect());
@@ -98,7 +101,9 @@ fn canceled_request_releases_its_tokens() {
     let start = time::now();
     let (limits, registry) = clustered_limits(&daily_and_per_second(), start);
     let keys = keys(&limits, 1, None);
-    let RequestDecision::QueryOwner { limit, request } = limits.admit(&keys, start) else { panic!() };
+    let RequestDecision::QueryOwner { limit, request } = limits.admit(&keys, start) else {
+        panic!()
+    };
     let mut pending = limits.wait_for_owners(&keys, start);
     let next = pending.apply_reply(limit, request, OwnerReply::Granted { level: 1.0 }, start);
     assert!(matches!(next, RequestDecision::QueryOwner { .. }));

@@ -1,15 +1,21 @@
 //! HTTP cases. nginx and HAProxy use typical HTTP settings, with keep-alive to the backend.
 
 use super::{Case, Metric, Workload, metric};
+use crate::http1::WrkLoad;
 use crate::peers::Peer;
 use crate::process::CpuSet;
 use crate::servers::ServerKind;
 use crate::steady::SteadyLoad;
-use crate::http1::WrkLoad;
 
 /// Small responses on 64 keep-alive connections.
-const KEEPALIVE_LOAD: WrkLoad =
-    WrkLoad { path: "/", connections: 64, close_connections: false, routes: None, gzip: false, seconds: 5 };
+const KEEPALIVE_LOAD: WrkLoad = WrkLoad {
+    path: "/",
+    connections: 64,
+    close_connections: false,
+    routes: None,
+    gzip: false,
+    seconds: 5,
+};
 
 /// A case that compares tidegate with the other proxies, one worker each.
 fn http_case(name: &'static str, title: &'static str, target: &'static str, load: WrkLoad) -> Case {
@@ -30,7 +36,10 @@ fn http_case(name: &'static str, title: &'static str, target: &'static str, load
 fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate: u64) -> Case {
     Case {
         metrics: super::steady_rate_metrics("≤ 1.0 × nginx"),
-        workload: Workload::SteadyHttp1(path, SteadyLoad { rate, connections: KEEPALIVE_LOAD.connections, seconds: 5 }),
+        workload: Workload::SteadyHttp1(
+            path,
+            SteadyLoad { rate, connections: KEEPALIVE_LOAD.connections, seconds: 5 },
+        ),
         ..http_case(name, title, "", KEEPALIVE_LOAD)
     }
 }
@@ -101,7 +110,12 @@ pub(super) fn cases() -> Vec<Case> {
         Case {
             metrics: super::idle_metrics("≤ 2 KB"),
             workload: Workload::Idle,
-            ..http_case("http-idle", "HTTP connections at rest (each was answered once)", "", KEEPALIVE_LOAD)
+            ..http_case(
+                "http-idle",
+                "HTTP connections at rest (each was answered once)",
+                "",
+                KEEPALIVE_LOAD,
+            )
         },
         Case {
             peers: vec![Peer::Tidegate, Peer::TidegateTwoWorkers],
@@ -119,7 +133,12 @@ pub(super) fn cases() -> Vec<Case> {
             peers: vec![Peer::TidegateRoutes, Peer::TidegateManyRoutes],
             baseline: Peer::TidegateRoutes,
             metrics: metrics("≤ 1.10 × 20 routes", ""),
-            ..http_case("http-routes", "HTTP, 2000 routes against 20, asked in turn", "", KEEPALIVE_LOAD)
+            ..http_case(
+                "http-routes",
+                "HTTP, 2000 routes against 20, asked in turn",
+                "",
+                KEEPALIVE_LOAD,
+            )
         },
     ]
 }

@@ -9,7 +9,12 @@ use crate::servers::ServerKind;
 use crate::steady::SteadyLoad;
 
 /// A case that compares tidegate with the other proxies, one worker each.
-fn http2_case(name: &'static str, title: &'static str, metrics: Vec<Metric>, workload: Workload) -> Case {
+fn http2_case(
+    name: &'static str,
+    title: &'static str,
+    metrics: Vec<Metric>,
+    workload: Workload,
+) -> Case {
     Case {
         name,
         title,
@@ -26,7 +31,8 @@ fn http2_case(name: &'static str, title: &'static str, metrics: Vec<Metric>, wor
 const GRPC_LOAD: SteadyLoad = SteadyLoad { rate: 4000, connections: 16, seconds: 5 };
 
 pub(super) fn cases() -> Vec<Case> {
-    let cpu_metrics = |target| vec![metric("µs CPU per request", 2, target), metric("requests/s", 0, "")];
+    let cpu_metrics =
+        |target| vec![metric("µs CPU per request", 2, target), metric("requests/s", 0, "")];
     vec![
         http2_case(
             "http2",

@@ -9,7 +9,12 @@ use crate::process::CpuSet;
 use crate::servers::ServerKind;
 
 /// A case that compares tidegate with the other proxies, one worker each.
-fn termination_case(name: &'static str, title: &'static str, metrics: Vec<Metric>, workload: Workload) -> Case {
+fn termination_case(
+    name: &'static str,
+    title: &'static str,
+    metrics: Vec<Metric>,
+    workload: Workload,
+) -> Case {
     Case {
         name,
         title,
@@ -23,7 +28,12 @@ fn termination_case(name: &'static str, title: &'static str, metrics: Vec<Metric
 }
 
 /// A case that compares passthrough with a plain tidegate rule, which treats TLS as opaque bytes.
-fn passthrough_case(name: &'static str, title: &'static str, metrics: Vec<Metric>, workload: Workload) -> Case {
+fn passthrough_case(
+    name: &'static str,
+    title: &'static str,
+    metrics: Vec<Metric>,
+    workload: Workload,
+) -> Case {
     Case {
         peers: vec![Peer::Tidegate, Peer::TidegatePassthrough],
         baseline: Peer::Tidegate,

@@ -7,17 +7,17 @@ use rustls::{HandshakeKind, SupportedProtocolVersion, version};
 use super::Case;
 use crate::BoxError;
 use crate::args::Args;
-use crate::grpc_client::run_calls;
 use crate::clients::{iperf, redis_benchmark};
-use crate::idle::IdleConnections;
-use crate::http2::{self, H2loadWorkload, h2load};
-use crate::host::{soft_descriptor_limit, kernel_memory};
-use crate::peers::Proxy;
-use crate::servers::{WorkDir, ServerKind};
-use crate::steady::{SteadyLoad, Latencies};
-use crate::tls::{Certificates, Client};
+use crate::grpc_client::run_calls;
+use crate::host::{kernel_memory, soft_descriptor_limit};
 use crate::http1::{WrkLoad, wrk};
-use crate::{keepalive, fairness, slow_streams};
+use crate::http2::{self, H2loadWorkload, h2load};
+use crate::idle::IdleConnections;
+use crate::peers::Proxy;
+use crate::servers::{ServerKind, WorkDir};
+use crate::steady::{Latencies, SteadyLoad};
+use crate::tls::{Certificates, Client};
+use crate::{fairness, keepalive, slow_streams};
 
 /// The workload sent through the proxy in one round.
 #[derive(Clone, Copy)]
@@ -83,7 +83,8 @@ pub(super) fn run_round(
             Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e6 / ops as f64), Some(rate)])
         }
         Workload::Bulk(seconds) => {
-            let bulk = iperf(proxy.address, seconds.min(args.scale_work(seconds) + 1), case.cpus.1)?;
+            let bulk =
+                iperf(proxy.address, seconds.min(args.scale_work(seconds) + 1), case.cpus.1)?;
             let per_gb = cpu_seconds_used().map(|cpu| cpu * 1e3 / (bulk.bytes / 1e9));
             Ok(vec![per_gb, Some(bulk.bits_per_second / 1e9)])
         }
@@ -100,7 +101,10 @@ pub(super) fn run_round(
         Workload::Download(bytes) => {
             let client = client(&version::TLS13, false)?;
             let (transferred, rate) = client.download(proxy.address, args.scale_work(bytes))?;
-            Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e3 / (transferred / 1e9)), Some(rate * 8.0 / 1e9)])
+            Ok(vec![
+                cpu_seconds_used().map(|cpu| cpu * 1e3 / (transferred / 1e9)),
+                Some(rate * 8.0 / 1e9),
+            ])
         }
         Workload::Wrk(load) => {
             let load = WrkLoad { seconds: args.scale_work(load.seconds), ..load };
@@ -128,7 +132,12 @@ pub(super) fn run_round(
             let client = client(&version::TLS13, false)?;
             let client = http2::Client::new(proxy.address, Some(&client));
             let fairness = fairness::measure(&client, streams)?;
-            Ok(vec![Some(fairness.jain_index), Some(fairness.min_share), Some(fairness.first_finished_s), Some(fairness.last_finished_s)])
+            Ok(vec![
+                Some(fairness.jain_index),
+                Some(fairness.min_share),
+                Some(fairness.first_finished_s),
+                Some(fairness.last_finished_s),
+            ])
         }
         Workload::SlowStreams(streams) => {
             let client = client(&version::TLS13, false)?;
@@ -163,7 +172,8 @@ fn measure_idle(
     let connections = IdleConnections::open(proxy.address, kind, client, count)?;
     std::thread::sleep(IDLE_DELAY);
     let per_connection = |after: f64, before: f64| (after - before) / connections.len() as f64;
-    let user = private_memory().zip(user).map(|(after, before)| per_connection(after, before) / 1000.0);
+    let user =
+        private_memory().zip(user).map(|(after, before)| per_connection(after, before) / 1000.0);
     let files = open_descriptors().zip(files).map(|(after, before)| per_connection(after, before));
     let kernel = per_connection(kernel_memory() as f64, kernel) / 1000.0;
     // Wait until the proxy has finished setting up new connections. tidegate enables TCP keepalive
@@ -172,7 +182,8 @@ fn measure_idle(
     let idle_cpu = proxy.process.as_ref().map(|process| {
         let (start, cpu) = (Instant::now(), process.cpu_time());
         std::thread::sleep(2 * IDLE_DELAY);
-        process.cpu_time().saturating_sub(cpu).as_secs_f64() * 1000.0 / start.elapsed().as_secs_f64()
+        process.cpu_time().saturating_sub(cpu).as_secs_f64() * 1000.0
+            / start.elapsed().as_secs_f64()
     });
     Ok(vec![user, Some(kernel), files, idle_cpu, Some(connections.len() as f64)])
 }

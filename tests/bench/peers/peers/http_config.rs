@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use crate::host;
-use crate::servers::{WorkDir, ServerKind};
-use crate::tls::Certificates;
 use crate::http1::temporary_paths;
+use crate::servers::{ServerKind, WorkDir};
+use crate::tls::Certificates;
 
 use super::{Peer, nginx_tls_config};
 
@@ -62,7 +62,9 @@ pub(super) fn nginx(
     let http2 = if kind.is_http2() { " http2" } else { "" };
     // Use the same compression level as tidegate.
     let gzip = match kind {
-        ServerKind::HttpGzip => "gzip on; gzip_comp_level 2; gzip_proxied any; gzip_types text/plain;",
+        ServerKind::HttpGzip => {
+            "gzip on; gzip_comp_level 2; gzip_proxied any; gzip_types text/plain;"
+        }
         _ => "",
     };
     // Both modules have the same directives, prefixed with the module name.
@@ -96,7 +98,9 @@ pub(super) fn haproxy(
     server: SocketAddr,
     certificates: Option<&Certificates>,
 ) -> String {
-    let tls = certificates.map(|certificates| format!(" ssl crt {}", certificates.combined_pem())).unwrap_or_default();
+    let tls = certificates
+        .map(|certificates| format!(" ssl crt {}", certificates.combined_pem()))
+        .unwrap_or_default();
     let (bind_options, server_options) = match kind {
         ServerKind::Http2 => (" alpn h2", ""),
         ServerKind::Grpc => (" proto h2", " proto h2"),

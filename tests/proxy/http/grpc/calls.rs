@@ -55,7 +55,8 @@ async fn forwards_stream_messages_without_buffering() {
     let mut responses = response.unwrap().into_inner();
     for number in 0..50_u8 {
         sender.send(vec![number].into()).unwrap();
-        let response = timeout(TEST_TIMEOUT, responses.next()).await.expect("the message was buffered");
+        let response =
+            timeout(TEST_TIMEOUT, responses.next()).await.expect("the message was buffered");
         assert_eq!(response.unwrap().unwrap(), vec![number]);
     }
     drop(sender);
@@ -78,7 +79,11 @@ async fn forwards_error_status_details_and_metadata() {
         assert_eq!((status.code(), status.message()), (Code::NotFound, "100 % ☃\n"), "{method}");
         assert_eq!(status.details(), error_status().details(), "{method}");
         for name in ["retry-after", "location"] {
-            assert_eq!(status.metadata().get(name), error_status().metadata().get(name), "{method}");
+            assert_eq!(
+                status.metadata().get(name),
+                error_status().metadata().get(name),
+                "{method}"
+            );
         }
         let trace = status.metadata().get_bin("x-trace-bin").unwrap().to_bytes().unwrap();
         assert_eq!(&trace[..], [0, 1, 254, 255], "{method}");
@@ -144,7 +149,8 @@ async fn logs_and_counts_grpc_status_from_headers_or_trailers() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start().await;
     let plan = grpc_plan(&[server.address]);
-    let proxy = start_with_access_log(plan, dir.path(), tidegate::proxy::AccessLogFormat::Json).await;
+    let proxy =
+        start_with_access_log(plan, dir.path(), tidegate::proxy::AccessLogFormat::Json).await;
     let mut client = GrpcClient::connect(proxy.address).await;
     client.unary("Echo", Bytes::new()).await.unwrap();
     for method in ["Fail", "FailLate", "Nothing"] {

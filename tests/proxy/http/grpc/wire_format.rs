@@ -76,7 +76,8 @@ async fn is_retried(response: String, plan: RetryPlan) -> bool {
 
 #[tokio::test]
 async fn retries_call_only_on_configured_statuses() {
-    let retry_unavailable = || RetryPlan { grpc: vec![GrpcStatus::Unavailable], ..RetryPlan::default() };
+    let retry_unavailable =
+        || RetryPlan { grpc: vec![GrpcStatus::Unavailable], ..RetryPlan::default() };
     let unavailable = |headers| trailers_only(GrpcStatus::Unavailable, headers);
     assert!(is_retried(unavailable(""), retry_unavailable()).await);
     assert!(!is_retried(unavailable(""), RetryPlan::default()).await, "a call is a POST");
@@ -92,7 +93,8 @@ async fn retries_call_only_on_configured_statuses() {
 async fn circuit_breaker_counts_grpc_statuses() {
     let breaker =
         BreakerPlan { failures: 3, open_for: Duration::from_secs(3600), ..BreakerPlan::default() };
-    let with_trailer_status = |number| OK_RESPONSE.replace("grpc-status: 0", &format!("grpc-status: {number}"));
+    let with_trailer_status =
+        |number| OK_RESPONSE.replace("grpc-status: 0", &format!("grpc-status: {number}"));
     for (response, expected_requests) in [
         (trailers_only(GrpcStatus::Unavailable, ""), 3),
         (with_trailer_status(13), 3),

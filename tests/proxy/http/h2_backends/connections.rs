@@ -65,7 +65,12 @@ async fn http1_only_backend_is_logged_as_http2_failure() {
     let backend = Backend::echo().await;
     let dir = tempfile::tempdir().unwrap();
     let format = tidegate::proxy::AccessLogFormat::Json;
-    let proxy = super::super::metrics::start_with_access_log(h2_plan(&[backend.address]), dir.path(), format).await;
+    let proxy = super::super::metrics::start_with_access_log(
+        h2_plan(&[backend.address]),
+        dir.path(),
+        format,
+    )
+    .await;
     let response = Client::connect(&proxy).await.request(GET).await;
     assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
     drop(proxy);

@@ -14,12 +14,13 @@ async fn respond_hello(_: Request<RecvStream>, mut respond: SendResponse<Bytes>)
 /// includes non-idempotent requests, because the backend has not processed them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn goaway_under_load_loses_no_request() {
-    let backend = H2Backend::with_close_hook(Builder::new(), respond_hello, |connection, accepted| {
-        if accepted == 20 {
-            connection.graceful_shutdown();
-        }
-    })
-    .await;
+    let backend =
+        H2Backend::with_close_hook(Builder::new(), respond_hello, |connection, accepted| {
+            if accepted == 20 {
+                connection.graceful_shutdown();
+            }
+        })
+        .await;
     let proxy = Proxy::start(h2_plan(&[backend.address])).await;
     let mut clients = JoinSet::new();
     for _ in 0..20 {
@@ -210,7 +211,10 @@ async fn forwards_response_sent_before_request_ends() {
         let mut client = Client::connect(&proxy).await;
         client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 900000\r\n\r\nbegin").await;
         let response = client.read_response().await;
-        assert!(response.starts_with("HTTP/1.1 200 ") && response.ends_with("enough"), "{response}");
+        assert!(
+            response.starts_with("HTTP/1.1 200 ") && response.ends_with("enough"),
+            "{response}"
+        );
     }
 }
 

@@ -6,7 +6,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::*;
 use crate::support::backend;
-use crate::support::tls::{self, TestCa, TLS13, originate_plan};
+use crate::support::tls::{self, TLS13, TestCa, originate_plan};
 
 const SERVER_NAME: &str = "backend.example";
 

@@ -61,7 +61,8 @@ async fn rule_without_h2_rejects_http2() {
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
     let response = Client(stream).request(PREFACE).await;
     assert!(response.starts_with("HTTP/1.1 505 "), "{response}");
-    let rejected = connect_over(&alpn_client_config(&ca, &[b"h2"]), proxy.connect().await, "localhost").await;
+    let rejected =
+        connect_over(&alpn_client_config(&ca, &[b"h2"]), proxy.connect().await, "localhost").await;
     assert!(rejected.is_err());
 }
 

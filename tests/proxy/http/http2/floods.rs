@@ -52,7 +52,8 @@ async fn floods_close_connection_and_are_counted() {
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut flood_count = 0;
     // The first round opens the stream that later frames refer to.
-    let open_stream = |number: u32| if number == 0 { headers_frame(0, END_HEADERS) } else { Vec::new() };
+    let open_stream =
+        |number: u32| if number == 0 { headers_frame(0, END_HEADERS) } else { Vec::new() };
     type Round = Box<dyn FnMut(u32) -> Vec<u8> + Send>;
     let rounds: [(&str, Round); 11] = [
         ("PING", Box::new(|_| frame(PING, 0, 0, &[0; 8]))),

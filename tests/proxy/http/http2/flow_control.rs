@@ -29,17 +29,23 @@ async fn stalled_uploads_do_not_block_other_streams() {
     let mut client = H2Client::connect(&proxy).await;
     let mut uploads = Vec::new();
     for _ in 0..8 {
-        let (response, mut body) = client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+        let (response, mut body) =
+            client.start_request(Request::post("http://a/").body(()).unwrap()).await;
         let upstream = stalled.accept().await;
         assert!(fill_window(&mut body).await > 500_000);
         uploads.push((response, body, upstream));
     }
     proxy.reload(http_plan(&[echo.address])).await;
-    let (response, mut body) = client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+    let (response, mut body) =
+        client.start_request(Request::post("http://a/").body(()).unwrap()).await;
     body.reserve_capacity(300_000);
     while body.capacity() < 300_000 {
         let capacity = std::future::poll_fn(|cx| body.poll_capacity(cx));
-        timeout(TEST_TIMEOUT, capacity).await.expect("no window capacity in time").unwrap().unwrap();
+        timeout(TEST_TIMEOUT, capacity)
+            .await
+            .expect("no window capacity in time")
+            .unwrap()
+            .unwrap();
     }
     body.send_data(vec![b'y'; 300_000].into(), true).unwrap();
     assert!(read_response(response).await.unwrap().body.matches('y').count() >= 300_000);

@@ -113,8 +113,10 @@ impl RawH2Client {
     /// Returns the next frame whose type is in `kinds`.
     pub(super) async fn wait_for_frame(&mut self, kinds: &[u8]) -> Frame {
         loop {
-            let next =
-                self.read_frame().await.unwrap_or_else(|| panic!("connection closed before any of {kinds:?}"));
+            let next = self
+                .read_frame()
+                .await
+                .unwrap_or_else(|| panic!("connection closed before any of {kinds:?}"));
             if kinds.contains(&next.kind) {
                 return next;
             }

@@ -2,13 +2,17 @@
 
 use tidegate::proxy::AccessLogFormat;
 
-use super::alpn::{with_tls, alpn_client_config};
+use super::alpn::{alpn_client_config, with_tls};
 use super::frames::*;
 use super::*;
 use crate::support::wait_until;
 
 /// Sends a request and returns the response status, or the error code if the stream is reset.
-async fn request_outcome(proxy: &Proxy, fields: &[(&str, &str)], body: Option<&str>) -> Result<u16, u32> {
+async fn request_outcome(
+    proxy: &Proxy,
+    fields: &[(&str, &str)],
+    body: Option<&str>,
+) -> Result<u16, u32> {
     let mut client = RawH2Client::connect(proxy).await;
     let flags = if body.is_none() { END_STREAM } else { 0 };
     let mut request = frame(HEADERS, flags | END_HEADERS, 1, &header_block(fields));
@@ -132,7 +136,8 @@ async fn short_body_is_logged_as_bad_content_length() {
         }
         client.send(&frame(DATA, END_STREAM, 1, b"hello")).await;
         assert_eq!(client.wait_for_frame(&[RST_STREAM]).await.error_code(), PROTOCOL_ERROR);
-        let _ = timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut Vec::new())).await.expect("no end");
+        let _ =
+            timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut Vec::new())).await.expect("no end");
         drop(proxy);
         let text = std::fs::read_to_string(dir.path().join("access.log")).unwrap();
         let status = if backend_responds { 200 } else { 400 };
@@ -187,7 +192,8 @@ async fn forwards_trailers_after_last_chunk() {
     let backend = ManualBackend::new().await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = H2Client::connect(&proxy).await;
-    let (response, mut body) = client.start_request(Request::post("http://a/").body(()).unwrap()).await;
+    let (response, mut body) =
+        client.start_request(Request::post("http://a/").body(()).unwrap()).await;
     body.send_data("hel".into(), false).unwrap();
     body.send_data("lo".into(), false).unwrap();
     let trailers =
@@ -227,7 +233,9 @@ async fn preserves_response_framing_and_truncation() {
     let tls_proxy = Proxy::start(with_tls(plan.clone(), &ca, &DEFAULT_ALPN)).await;
     let proxy = Proxy::start(plan).await;
     let plain = H2Client::connect(&proxy).await;
-    let stream = connect_over(&alpn_client_config(&ca, &[b"h2"]), tls_proxy.connect().await, "localhost").await;
+    let stream =
+        connect_over(&alpn_client_config(&ca, &[b"h2"]), tls_proxy.connect().await, "localhost")
+            .await;
     let tls_client = H2Client::handshake(stream.unwrap()).await;
     for (method, backend_response, status, length, body) in [
         ("GET", "200 OK\r\nContent-Length: 5\r\n\r\nhello", 200, Some("5"), Ok("hello")),
@@ -272,7 +280,11 @@ async fn preserves_response_framing_and_truncation() {
             let response = response.unwrap();
             assert_eq!(response.status(), status, "{backend_response}");
             let content_length = response.headers().get("content-length");
-            assert_eq!(content_length.map(|length| length.to_str().unwrap()), length, "{backend_response}");
+            assert_eq!(
+                content_length.map(|length| length.to_str().unwrap()),
+                length,
+                "{backend_response}"
+            );
             assert!(!response.headers().contains_key("transfer-encoding"), "{backend_response}");
             let read = timeout(TEST_TIMEOUT, read_body(&mut response.into_body())).await;
             let read = read.expect("no end in time").map(|(text, _)| text).map_err(|_| ());
@@ -335,7 +347,9 @@ async fn response_may_precede_end_of_request() {
 async fn empty_data_frame_is_not_a_body() {
     let backend = Backend::echo().await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
-    for (fields, forwarded) in [(&[][..], ""), (&[("content-length", "0")], "Content-Length: 0\r\n")] {
+    for (fields, forwarded) in
+        [(&[][..], ""), (&[("content-length", "0")], "Content-Length: 0\r\n")]
+    {
         let mut client = RawH2Client::connect(&proxy).await;
         let head = header_block(&[&GET, fields].concat());
         let end = frame(DATA, END_STREAM, 1, &[]);

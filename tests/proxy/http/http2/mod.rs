@@ -8,14 +8,14 @@ use rustls::ClientConfig;
 use tidegate::net::tls::TerminatePlan;
 
 use super::*;
-use crate::support::tls::{TestCa, TLS13, connect_over, terminate_plan, terminating_tls};
+use crate::support::tls::{TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 
 mod alpn;
-mod shutdown;
 mod floods;
 mod flow_control;
 mod frames;
 mod messages;
+mod shutdown;
 mod websocket;
 
 /// The default ALPN protocols of a rule.
@@ -49,12 +49,16 @@ impl H2Client {
         &mut self,
         request: Request<()>,
     ) -> (ResponseFuture, SendStream<Bytes>) {
-        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready()).await.expect("no stream available in time");
+        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready())
+            .await
+            .expect("no stream available in time");
         sender.unwrap().send_request(request, false).unwrap()
     }
 
     pub(super) async fn request(&mut self, request: Request<()>) -> Result<H2Response, h2::Error> {
-        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready()).await.expect("no stream available in time");
+        let sender = timeout(TEST_TIMEOUT, self.sender.clone().ready())
+            .await
+            .expect("no stream available in time");
         let (response, _) = sender?.send_request(request, true)?;
         read_response(response).await
     }
@@ -68,7 +72,8 @@ impl H2Client {
 async fn read_response(response: ResponseFuture) -> Result<H2Response, h2::Error> {
     let response = timeout(TEST_TIMEOUT, response).await.expect("no response in time")?;
     let (head, mut body) = response.into_parts();
-    let (text, trailers) = timeout(TEST_TIMEOUT, read_body(&mut body)).await.expect("the body did not end")?;
+    let (text, trailers) =
+        timeout(TEST_TIMEOUT, read_body(&mut body)).await.expect("the body did not end")?;
     Ok(H2Response { head: Response::from_parts(head, ()), body: text, trailers })
 }
 

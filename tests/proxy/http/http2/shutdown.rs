@@ -19,7 +19,11 @@ async fn expect_graceful_goaway(client: &mut RawH2Client) -> u32 {
         assert_eq!(goaway.error_code(), NO_ERROR);
         u32::from_be_bytes(goaway.payload[..4].try_into().unwrap())
     };
-    assert_eq!(last_stream_id(client.wait_for_frame(&[GOAWAY]).await), u32::MAX >> 1, "the first GOAWAY is a warning");
+    assert_eq!(
+        last_stream_id(client.wait_for_frame(&[GOAWAY]).await),
+        u32::MAX >> 1,
+        "the first GOAWAY is a warning"
+    );
     let ping = client.wait_for_frame(&[PING]).await;
     client.send(&frame(PING, ACK, 0, &ping.payload)).await;
     last_stream_id(client.wait_for_frame(&[GOAWAY]).await)
@@ -123,5 +127,8 @@ async fn cutting_drained_backend_resets_stream() {
     let rule = proxy.snapshot.current().rules[0].clone();
     rule.pool.cut_drained(&backend.address.into());
     proxy.workers.check_cuts();
-    assert!(timeout(TEST_TIMEOUT, request_task).await.expect("the request is still pending").is_err(), "expected a reset");
+    assert!(
+        timeout(TEST_TIMEOUT, request_task).await.expect("the request is still pending").is_err(),
+        "expected a reset"
+    );
 }

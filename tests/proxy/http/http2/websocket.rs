@@ -84,8 +84,9 @@ async fn reset_propagates_in_both_directions() {
         if client_resets {
             send_stream.send_reset(h2::Reason::CANCEL);
             let mut rest = Vec::new();
-            let read =
-                timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut rest)).await.expect("no end in time");
+            let read = timeout(TEST_TIMEOUT, upstream.0.read_to_end(&mut rest))
+                .await
+                .expect("no end in time");
             assert!(read.is_err() && rest.is_empty(), "{read:?} {rest:?}");
         } else {
             upstream.0.set_zero_linger().unwrap();
@@ -107,7 +108,8 @@ async fn failed_backend_upgrade_is_not_tunneled() {
     ] {
         let backend = Backend::with_handler(move |_| response.clone()).await;
         let proxy = Proxy::start(http_plan(&[backend.address])).await;
-        let (response, _send_stream) = websocket_client(&proxy).await.start_request(connect_request("websocket")).await;
+        let (response, _send_stream) =
+            websocket_client(&proxy).await.start_request(connect_request("websocket")).await;
         assert_eq!(read_response(response).await.unwrap().head.status(), status);
     }
 }

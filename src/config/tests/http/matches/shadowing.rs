@@ -3,17 +3,17 @@
 use super::*;
 
 /// The warnings for two routes: the first blocks requests and the second serves them.
-fn warnings(blocked: &str, served: &str, more: &str) -> Vec<String> {
+fn warnings(blocked: &str, served: &str, extra_routes: &str) -> Vec<String> {
     let routes = format!(
         "routes: [{{ match: {{ {blocked} }}, respond: 403 }}, \
-         {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {more}]"
+         {{ match: {{ {served} }}, backends: [\"b:1\"] }}, {extra_routes}]"
     );
-    let warnings = good(&http_rule(&routes)).warnings;
+    let warnings = load_valid(&http_rule(&routes)).warnings;
     warnings.iter().map(|warning| format!("{}: {}", warning.field, warning.message)).collect()
 }
 
 #[test]
-fn a_broader_route_with_a_higher_precedence_is_reported() {
+fn reports_route_shadowed_by_broader_route() {
     for (blocked, served) in [
         ("path_prefix: /admin", "host: a.example"),
         ("path_prefix: /admin", "host: \"*.example\", path_prefix: /"),
@@ -56,7 +56,7 @@ fn disjoint_routes_and_deliberate_overrides_are_not_reported() {
 }
 
 #[test]
-fn the_suggested_copy_removes_the_warning() {
+fn suggested_route_copy_removes_warning() {
     let copy = "{ match: { host: \"a.example\", path_prefix: /admin }, respond: 403 }";
     assert_eq!(warnings("path_prefix: /admin", "host: a.example", copy), [""; 0]);
 }
@@ -69,7 +69,7 @@ fn route_authorization_that_denies_nobody_is_reported() {
         "tls: { cert: a.crt, key: a.key, client_ca: a.crt }\n\
          routes: [{ respond: 200, authorization: { rules: [{ identity: alice, action: allow }] } }]",
     );
-    let warnings = read_http(&text, dir.path()).unwrap().warnings;
+    let warnings = parse_http(&text, dir.path()).unwrap().warnings;
     let found = warnings.iter().find(|warning| warning.field == "rules[0].routes[0].authorization");
     assert!(
         found.is_some_and(|warning| warning.message.contains("denies no client")),
@@ -78,7 +78,7 @@ fn route_authorization_that_denies_nobody_is_reported() {
 }
 
 #[test]
-fn a_host_prefix_shadows_a_route_that_matches_at_any_depth() {
+fn host_prefix_shadows_route_that_matches_at_any_depth() {
     let served = "host: a.example, path_prefix: /app/v1";
     for (blocked, copy) in [
         ("path_regex: '/\\.git'", "path_regex: '/\\.git'"),

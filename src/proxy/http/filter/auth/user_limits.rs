@@ -36,7 +36,8 @@ impl AuthFilter {
                 check_login_limits(filter, cx, failed_login_keys)?;
                 let user = forward_auth_user.or_else(|| cx.request.user().map(str::to_owned));
                 let user = user.as_deref().filter(|user| !user.is_empty());
-                let keys = user.map_or(anonymous_keys, |user| limits.keys_for_user(&anonymous_keys, user));
+                let keys =
+                    user.map_or(anonymous_keys, |user| limits.keys_for_user(&anonymous_keys, user));
                 charge_limits(filter, cx, keys, user).await
             }
             Err(denial) => {
@@ -80,10 +81,11 @@ async fn charge_limits(
     // Without a user the request may be a failed login, which a disconnect must not erase.
     let client = user.map(|_| cx.client.watch());
     let admitted = admission::admit_request(&filter.limits, &keys, client).await;
-    let record_rejection = |limit: usize| match user.filter(|_| filter.limits.get(limit).plan().per_user) {
-        Some(user) => filter.limits.record_user_rejection(limit, user, time::now()),
-        None => filter.record_rejection(cx, limit),
-    };
+    let record_rejection =
+        |limit: usize| match user.filter(|_| filter.limits.get(limit).plan().per_user) {
+            Some(user) => filter.limits.record_user_rejection(limit, user, time::now()),
+            None => filter.record_rejection(cx, limit),
+        };
     match admitted {
         Ok(shadow_rejections) => {
             shadow_rejections.limits().for_each(record_rejection);

@@ -64,9 +64,12 @@ impl ClosedLoopSimulation {
     /// Admits waiting clients to the least loaded backend that is below its limit.
     fn admit(&mut self) {
         while self.idle > 0 {
-            let available = (0..BACKENDS)
-                .filter(|index| self.backends[*index].in_flight < self.backends[*index].gradient.limit());
-            let Some(index) = available.min_by_key(|index| self.backends[*index].in_flight) else { break };
+            let available = (0..BACKENDS).filter(|index| {
+                self.backends[*index].in_flight < self.backends[*index].gradient.limit()
+            });
+            let Some(index) = available.min_by_key(|index| self.backends[*index].in_flight) else {
+                break;
+            };
             (self.idle, self.backends[index].in_flight) =
                 (self.idle - 1, self.backends[index].in_flight + 1);
             let sent_at = self.after_jitter();
@@ -78,9 +81,11 @@ impl ClosedLoopSimulation {
         let end = self.now + seconds * 1000.0;
         loop {
             self.admit();
-            let earliest =
-                (0..self.events.len()).min_by(|a, b| self.events[*a].0.total_cmp(&self.events[*b].0));
-            let Some(earliest) = earliest.filter(|earliest| self.events[*earliest].0 < end) else { break };
+            let earliest = (0..self.events.len())
+                .min_by(|a, b| self.events[*a].0.total_cmp(&self.events[*b].0));
+            let Some(earliest) = earliest.filter(|earliest| self.events[*earliest].0 < end) else {
+                break;
+            };
             let (now, event, index, sent_at) = self.events.swap_remove(earliest);
             self.now = now;
             self.handle_event(event, index, sent_at);
@@ -109,7 +114,11 @@ impl ClosedLoopSimulation {
                 let took = Duration::from_secs_f64((self.now - sent_at) / 1000.0);
                 let now = self.origin + Duration::from_secs_f64(self.now / 1000.0);
                 let ending = Ending { took, tells: Tells::Latency };
-                backend.gradient.record_completion(now, ending, RequestCounts { started, in_flight, remote_in_flight: 0 });
+                backend.gradient.record_completion(
+                    now,
+                    ending,
+                    RequestCounts { started, in_flight, remote_in_flight: 0 },
+                );
                 self.events.push((completed, Event::Completed, index, sent_at));
             }
             Event::Completed => {
@@ -146,6 +155,9 @@ fn measure_concurrency(initial_clients: u32) -> (u32, u32) {
 fn closed_loop_clients_are_limited() {
     for initial_clients in [4, 24] {
         let (median, max) = measure_concurrency(initial_clients);
-        assert!(median < 36 && max < 72, "{initial_clients} initial clients: {median}, at most {max}");
+        assert!(
+            median < 36 && max < 72,
+            "{initial_clients} initial clients: {median}, at most {max}"
+        );
     }
 }
