@@ -3,7 +3,7 @@
 //! ```text
 //!   content-type: application/grpc ─▶ is_grpc ─▶ Call { timeout }
 //!   response headers or trailers   ─▶ GrpcStatus ─▶ log, metrics, retries, backend health
-//!   a local error                  ─▶ GrpcStatus::of_refusal ─▶ "trailers only"
+//!   a local error                  ─▶ GrpcStatus::from_local_error ─▶ "trailers only"
 //! ```
 //!
 //! The protocol: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.

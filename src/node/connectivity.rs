@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!   this node ╌╌ ping ╌╌╌╌╌▶ peer        UDP to the peer, which replies
-//!   this node ── query ────▶ peer        TCP to the peer (`Query::Hearing`)
+//!   this node ── query ────▶ peer        TCP to the peer (`PeerQuery::Hearing`)
 //!   this node ◀╌╌╌╌╌ ping ╌╌ peer        UDP from the peer, even if the first ping was lost
-//!   this node ◀── query ──── peer        TCP from the peer, to compare clocks (`Query::Time`)
+//!   this node ◀── query ──── peer        TCP from the peer, to compare clocks (`PeerQuery::Time`)
 //!   this node ◀── report ─── peer        when the peer last received a datagram
 //! ```
 

@@ -41,7 +41,7 @@ pub(super) fn notify_ready(node: &Node) {
     send(format!("READY=1\nSTATUS={}\n", status_line(node)));
 }
 
-/// Reports that a reload has started. [`ready`] must follow, even if the reload fails.
+/// Reports that a reload has started. [`notify_ready`] must follow, even if the reload fails.
 pub(super) fn notify_reloading() {
     // systemd 253 and later require the timestamp.
     send(format!("RELOADING=1\nMONOTONIC_USEC={}\n", monotonic_clock().as_micros()));

@@ -3,8 +3,8 @@
 //! compare buckets without knowing the algorithm.
 //!
 //! For a token bucket, the number is the time at which the bucket is full again (the theoretical
-//! arrival time in the ATM Forum's generic cell rate algorithm). `token` is the refill time of one
-//! token.
+//! arrival time in the ATM Forum's generic cell rate algorithm). `ticks_per_token` ("token" below) is
+//! the refill time of one token.
 //!
 //! ```text
 //!      now                         used            now + capacity
