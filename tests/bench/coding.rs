@@ -20,7 +20,7 @@ fn main() {
         for (kind, content) in &samples {
             let (seconds, size) = measure_compression(encoding, content);
             println!(
-                "{encoding:4} {kind} of {:7} bytes: to {:4.1} %, {:6.0} us, {:3.0} MB/s",
+                "{encoding:4} {kind} of {:7} bytes: compressed to {:4.1}%, {:6.0} us, {:3.0} MB/s",
                 content.len(),
                 100.0 * size as f64 / content.len() as f64,
                 seconds * 1e6,
@@ -29,7 +29,9 @@ fn main() {
         }
         let [stream_kb, response_kb] = [Some(0), None]
             .map(|expected_length| encoder_memory_kb(encoding, expected_length, &large_text));
-        println!("{encoding:4} under way: {response_kb} KB, a stream of events {stream_kb} KB");
+        println!(
+            "{encoding:4} encoder memory: {response_kb} KB per response, {stream_kb} KB per event stream"
+        );
     }
 }
 

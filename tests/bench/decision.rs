@@ -80,7 +80,7 @@ fn main() -> ExitCode {
     if meets_target {
         return ExitCode::SUCCESS;
     }
-    println!("above the bar: {TARGET_NS} ns median, no allocation");
+    println!("target missed: expected a median of at most {TARGET_NS} ns and no allocations");
     ExitCode::FAILURE
 }
 
@@ -128,8 +128,8 @@ fn bench_decisions(name: &str, max_keys: u32) -> bool {
         limiter.bytes() as f64 / f64::from(max_keys),
     );
     println!(
-        "  one fetch from as much memory: {cache_miss:.0} ns ({:.0} ns when many are under way); a \
-         decision is {:.2} of it",
+        "  random read from a buffer of the same size: {cache_miss:.0} ns ({:.0} ns when reads \
+         overlap); a decision takes {:.2} times as long",
         median_and_p99(independent_loads).0,
         median / cache_miss,
     );
@@ -181,7 +181,7 @@ fn bench_ban_lookups() -> bool {
         let allocations = ALLOCATIONS.load(Ordering::Relaxed) - allocations;
         let (median, p99) = median_and_p99(times);
         println!(
-            "{ban_count} bans: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations ({rejected} refused)"
+            "{ban_count} bans: {median:.0} ns median, {p99:.0} ns p99, {allocations} allocations ({rejected} rejected)"
         );
         meets_target &= median <= TARGET_NS && allocations == 0;
     }
@@ -191,7 +191,9 @@ fn bench_ban_lookups() -> bool {
 /// Measures recording a rejection. Returns whether it meets the target.
 fn bench_rejection_recording() -> bool {
     let mut meets_target = true;
-    for (name, clients) in [("100 clients, refused often", 100), ("each refused once", u32::MAX)] {
+    for (name, clients) in
+        [("100 clients, rejected repeatedly", 100), ("each client rejected once", u32::MAX)]
+    {
         let start = Instant::now();
         let limiter = Limiter::new(limit_plan(1024), 1, 2, start);
         let mut times = Vec::with_capacity(BATCHES);
@@ -204,7 +206,7 @@ fn bench_rejection_recording() -> bool {
             times.push(ns_per_item(started));
         }
         let (median, p99) = median_and_p99(times);
-        println!("record of refusals, {name}: {median:.0} ns median, {p99:.0} ns p99");
+        println!("recording a rejection, {name}: {median:.0} ns median, {p99:.0} ns p99");
         meets_target &= median <= TARGET_NS;
     }
     meets_target

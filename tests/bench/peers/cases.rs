@@ -81,8 +81,8 @@ const fn metric(name: &'static str, digits: usize, target: &'static str) -> Metr
 /// The metrics for requests at a steady rate.
 fn steady_rate_metrics(target: &'static str) -> Vec<Metric> {
     vec![
-        metric("ms, 99 of 100 answers", 3, target),
-        metric("ms, half of them", 3, ""),
+        metric("ms p99 latency", 3, target),
+        metric("ms p50 latency", 3, ""),
         metric("µs CPU per request", 2, ""),
         metric("requests/s", 0, ""),
     ]
@@ -92,9 +92,9 @@ fn steady_rate_metrics(target: &'static str) -> Vec<Metric> {
 fn idle_metrics(target: &'static str) -> Vec<Metric> {
     vec![
         metric("KB user memory per connection", 2, target),
-        metric("KB kernel memory per connection, of the whole machine", 1, ""),
-        metric("proxy's descriptors per connection", 2, ""),
-        metric("ms CPU per second at rest", 1, ""),
+        metric("KB kernel memory per connection (host-wide)", 1, ""),
+        metric("proxy file descriptors per connection", 2, ""),
+        metric("ms CPU per second while idle", 1, ""),
         metric("connections", 0, ""),
     ]
 }
@@ -115,11 +115,15 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "pipeline",
-            title: "pipelined 100 deep: redis-benchmark -c 50 -P 100 -t get",
+            title: "pipeline depth 100: redis-benchmark -c 50 -P 100 -t get",
             peers: all_proxies(),
             baseline: Peer::Haproxy,
             metrics: vec![
-                metric("op/s", 0, "≥ 1.0 × haproxy, ≥ 500,000 where none has 1,000,000"),
+                metric(
+                    "op/s",
+                    0,
+                    "≥ 1.0 × haproxy, ≥ 500,000 if a direct connection reaches 1,000,000",
+                ),
                 metric("µs CPU per op", 3, ""),
             ],
             workload: Workload::Redis(&["-c", "50", "-P", "100", "-t", "get"], 4_000_000),
@@ -168,7 +172,7 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "idle",
-            title: "connections at rest (each was answered once)",
+            title: "idle connections (after one request each)",
             peers: all_proxies(),
             baseline: Peer::Haproxy,
             metrics: idle_metrics("≤ 3 KB, ≤ 0.8 × haproxy"),
@@ -178,7 +182,7 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "crowd",
-            title: "request/response over many connections, all at once busy: redis-benchmark -c N -t get",
+            title: "request/response over many busy connections: redis-benchmark -c N -t get",
             peers: all_proxies(),
             baseline: Peer::Haproxy,
             metrics: vec![metric("µs CPU per op", 2, ""), metric("op/s", 0, "")],
@@ -188,7 +192,7 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "features",
-            title: "limits, checks, gossip, metrics read every second, against none of them: redis-benchmark -c 50 -t get",
+            title: "with and without limits, health checks, gossip and one scrape per second: redis-benchmark -c 50 -t get",
             peers: vec![Peer::Tidegate, Peer::TidegateFull, Peer::TidegatePaced],
             baseline: Peer::Tidegate,
             metrics: vec![
@@ -201,7 +205,7 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "features-connect",
-            title: "the same, new connection per request: redis-benchmark -c 50 -k 0 -t get",
+            title: "with and without features, new connection per request: redis-benchmark -c 50 -k 0 -t get",
             peers: vec![Peer::Tidegate, Peer::TidegateFull, Peer::TidegatePaced],
             baseline: Peer::Tidegate,
             metrics: vec![
@@ -214,7 +218,7 @@ fn tcp_cases() -> Vec<Case> {
         },
         Case {
             name: "workers",
-            title: "two workers against one, nothing pinned: redis-benchmark -c 400 -t get",
+            title: "two workers vs. one, no CPU pinning: redis-benchmark -c 400 -t get",
             peers: vec![Peer::Tidegate, Peer::TidegateTwoWorkers],
             baseline: Peer::Tidegate,
             metrics: vec![metric("µs CPU per op", 2, "≤ 1.05 × one worker"), metric("op/s", 0, "")],
@@ -233,7 +237,7 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
     cases.extend(http2::cases());
     let names: Vec<&str> = cases.iter().map(|case| case.name).collect();
     if let Some(unknown) = args.cases.iter().find(|name| !names.contains(&name.as_str())) {
-        return Err(format!("no case {unknown}; there are: {}", names.join(", ")).into());
+        return Err(format!("unknown case {unknown}; available cases: {}", names.join(", ")).into());
     }
     if !args.cases.is_empty() {
         cases.retain(|case| args.cases.iter().any(|name| name == case.name));
@@ -251,7 +255,7 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
         }
         cases.retain(|case| !case.peers.is_empty());
     }
-    if cases.is_empty() { Err("no case has these peers".into()) } else { Ok(cases) }
+    if cases.is_empty() { Err("no selected case uses these peers".into()) } else { Ok(cases) }
 }
 
 /// Runs a case. Each round measures every peer in order, and round 0 is a discarded warm-up.
@@ -279,9 +283,9 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
     for round in 0..=args.rounds() {
         for (index, column) in columns.iter_mut().enumerate() {
             let values = if restart_each_round {
-                run_round(case, &start(index)?, &dir, args)
+                run_round(case, case.peers[index], &start(index)?, &dir, args)
             } else {
-                run_round(case, &proxies[index], &dir, args)
+                run_round(case, case.peers[index], &proxies[index], &dir, args)
             }
             .map_err(|error| format!("{}, {}: {error}", case.name, case.peers[index].name()))?;
             let warm_up = round == 0;

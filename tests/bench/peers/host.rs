@@ -37,7 +37,7 @@ pub(crate) fn missing_prerequisites(cases: &[Case]) -> Vec<String> {
         missing.push(format!("{NGINX_STREAM_MODULE}: `apt-get install libnginx-mod-stream`"));
     }
     if cpu_count() < 2 {
-        missing.push("a second CPU: the proxy has one for itself".to_owned());
+        missing.push("a second CPU: the proxy needs a dedicated CPU".to_owned());
     }
     missing.dedup();
     missing
@@ -113,7 +113,7 @@ pub(crate) fn describe(args: &Args) -> Value {
 /// The first line that a program prints about its version (nginx prints it on stderr).
 fn version(program: &Path, flag: &str) -> String {
     let Ok(output) = Command::new(program).arg(flag).output() else {
-        return "not there".to_owned();
+        return "not installed".to_owned();
     };
     let text = [output.stdout, output.stderr].concat();
     String::from_utf8_lossy(&text).lines().next().unwrap_or_default().trim().to_owned()

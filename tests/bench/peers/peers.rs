@@ -75,6 +75,15 @@ impl Peer {
         }
     }
 
+    /// The number of HTTP routes in the peer's configuration, if it has any.
+    pub(crate) fn route_count(self) -> Option<usize> {
+        match self {
+            Peer::TidegateRoutes => Some(20),
+            Peer::TidegateManyRoutes => Some(2000),
+            _ => None,
+        }
+    }
+
     /// The required program and its package. cargo builds tidegate.
     pub(crate) fn required_program(self) -> Option<(&'static str, &'static str)> {
         match self {

@@ -73,13 +73,13 @@ impl Report {
             |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let _ = writeln!(
             text,
-            "machine: {} × {}, {} MiB, Linux {}; {} rounds{}, medians; (×n) is the median of each round's ratio",
+            "host: {} × {}, {} MiB, Linux {}; {} rounds{}, medians; (×n) is the median of each round's ratio",
             to_text(&host["cpus"]),
             to_text(&host["cpu"]),
             to_text(&host["memory_mib"]),
             to_text(&host["kernel"]),
             to_text(&host["rounds"]),
-            if host["quick"] == true { " (quick: not to be cited)" } else { "" },
+            if host["quick"] == true { " (quick run; do not cite)" } else { "" },
         );
         if let Some(versions) = host["versions"].as_object() {
             let versions: Vec<String> = versions.values().map(to_text).collect();
@@ -88,7 +88,7 @@ impl Report {
         for case in &self.cases {
             let _ = writeln!(text, "\n**{}** — {}\n", case.name, case.title);
             let peers: Vec<&str> = case.columns.iter().map(|column| column.peer).collect();
-            let _ = writeln!(text, "| | {} | bar |", peers.join(" | "));
+            let _ = writeln!(text, "| | {} | target |", peers.join(" | "));
             let _ = writeln!(text, "| --- |{} --- |", " ---: |".repeat(peers.len()));
             for (index, (name, digits, target)) in case.metrics.iter().enumerate() {
                 let cells: Vec<String> = case

@@ -47,49 +47,59 @@ fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate
 fn metrics(cpu_target: &'static str, p99_target: &'static str) -> Vec<Metric> {
     vec![
         metric("µs CPU per request", 2, cpu_target),
-        metric("ms, 99 of 100 answers", 2, p99_target),
+        metric("ms p99 latency", 2, p99_target),
         metric("requests/s", 0, ""),
     ]
 }
 
 pub(super) fn cases() -> Vec<Case> {
     vec![
-        http_case("http", "HTTP, small answers: wrk -t1 -c64", "≤ 0.85 × nginx", KEEPALIVE_LOAD),
+        http_case("http", "HTTP, small responses: wrk -t1 -c64", "≤ 0.85 × nginx", KEEPALIVE_LOAD),
         Case {
             kind: ServerKind::Https,
-            ..http_case("http-tls", "the same over TLS 1.3", "≤ 0.85 × nginx", KEEPALIVE_LOAD)
+            ..http_case(
+                "http-tls",
+                "HTTP over TLS 1.3, small responses: wrk -t1 -c64",
+                "≤ 0.85 × nginx",
+                KEEPALIVE_LOAD,
+            )
         },
         http_case(
             "http-16k",
-            "HTTP, answers of 16 KiB: wrk -t1 -c64",
+            "HTTP, 16 KiB responses: wrk -t1 -c64",
             "≤ 0.85 × nginx",
             WrkLoad { path: "/16k", ..KEEPALIVE_LOAD },
         ),
         http_case(
             "http-1m",
-            "HTTP, answers of 1 MiB: wrk -t1 -c64",
+            "HTTP, 1 MiB responses: wrk -t1 -c64",
             "≤ 0.60 × nginx",
             WrkLoad { path: "/1m", ..KEEPALIVE_LOAD },
         ),
         http_case(
             "http-connect",
-            "HTTP, a connection for each request: wrk -t1 -c64 -H 'Connection: close'",
+            "HTTP, new connection per request: wrk -t1 -c64 -H 'Connection: close'",
             "≤ 1.0 × nginx",
             WrkLoad { close_connections: true, ..KEEPALIVE_LOAD },
         ),
         steady_case(
             "http-steady",
-            "HTTP, small answers, 8000 requests a second at random moments",
+            "HTTP, small responses, 8000 requests/s at random times",
             "/",
             8000,
         ),
         Case {
             kind: ServerKind::Https,
-            ..steady_case("http-tls-steady", "the same over TLS 1.3", "/", 8000)
+            ..steady_case(
+                "http-tls-steady",
+                "HTTP over TLS 1.3, small responses, 8000 requests/s at random times",
+                "/",
+                8000,
+            )
         },
         steady_case(
             "http-16k-steady",
-            "HTTP, answers of 16 KiB, 5000 requests a second at random moments",
+            "HTTP, 16 KiB responses, 5000 requests/s at random times",
             "/16k",
             5000,
         ),
@@ -97,12 +107,12 @@ pub(super) fn cases() -> Vec<Case> {
             peers: vec![Peer::Tidegate, Peer::Nginx],
             metrics: metrics("≤ 1.0 × nginx", "")
                 .into_iter()
-                .chain([metric("KB of an answer", 1, "≤ 1.05 × nginx")])
+                .chain([metric("KB per response", 1, "≤ 1.05 × nginx")])
                 .collect(),
             kind: ServerKind::HttpGzip,
             ..http_case(
                 "http-gzip",
-                "HTTP, 64 KiB of JSON by gzip at level 2: wrk -t1 -c64 -H 'Accept-Encoding: gzip'",
+                "HTTP, 64 KiB of JSON, gzip level 2: wrk -t1 -c64 -H 'Accept-Encoding: gzip'",
                 "",
                 WrkLoad { path: "/records", gzip: true, ..KEEPALIVE_LOAD },
             )
@@ -112,7 +122,7 @@ pub(super) fn cases() -> Vec<Case> {
             workload: Workload::Idle,
             ..http_case(
                 "http-idle",
-                "HTTP connections at rest (each was answered once)",
+                "idle HTTP connections (after one request each)",
                 "",
                 KEEPALIVE_LOAD,
             )
@@ -124,7 +134,7 @@ pub(super) fn cases() -> Vec<Case> {
             cpus: (CpuSet::Both, CpuSet::Both),
             ..http_case(
                 "http-workers",
-                "HTTP, two workers against one, nothing pinned: wrk -t1 -c400",
+                "HTTP, two workers vs. one, no CPU pinning: wrk -t1 -c400",
                 "",
                 WrkLoad { connections: 400, ..KEEPALIVE_LOAD },
             )
@@ -135,7 +145,7 @@ pub(super) fn cases() -> Vec<Case> {
             metrics: metrics("≤ 1.10 × 20 routes", ""),
             ..http_case(
                 "http-routes",
-                "HTTP, 2000 routes against 20, asked in turn",
+                "HTTP, 2000 routes vs. 20, requested in turn",
                 "",
                 KEEPALIVE_LOAD,
             )

@@ -36,13 +36,13 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         http2_case(
             "http2",
-            "HTTP/2 over TLS 1.3, small answers: h2load -c64 -m10",
+            "HTTP/2 over TLS 1.3, small responses: h2load -c64 -m10",
             cpu_metrics("≤ 0.80 × nginx"),
             Workload::H2load(H2loadWorkload { path: "/", requests: 150_000 }),
         ),
         http2_case(
             "http2-16k",
-            "the same, answers of 16 KiB",
+            "HTTP/2 over TLS 1.3, 16 KiB responses: h2load -c64 -m10",
             cpu_metrics("≤ 0.65 × nginx"),
             Workload::H2load(H2loadWorkload { path: "/16k", requests: 75_000 }),
         ),
@@ -50,7 +50,7 @@ pub(super) fn cases() -> Vec<Case> {
             peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
             ..http2_case(
                 "http2-idle",
-                "HTTP/2 connections over TLS 1.3 at rest (each was answered once)",
+                "idle HTTP/2 connections over TLS 1.3 (after one request each)",
                 super::idle_metrics("≤ 45 KB"),
                 Workload::Idle,
             )
@@ -59,12 +59,12 @@ pub(super) fn cases() -> Vec<Case> {
             peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
             ..http2_case(
                 "http2-fair",
-                "1000 streams of one connection download 256 KiB each",
+                "1000 streams on one connection download 256 KiB each",
                 vec![
-                    metric("Jain's index at half of all bytes", 3, "≥ nginx"),
-                    metric("of the mean, had the least served then", 3, "≥ nginx"),
-                    metric("s until the first was done", 2, ""),
-                    metric("s until all were", 2, ""),
+                    metric("Jain's fairness index at 50% of all bytes", 3, "≥ nginx"),
+                    metric("smallest share / mean share at 50% of all bytes", 3, "≥ nginx"),
+                    metric("s until the first stream finishes", 2, ""),
+                    metric("s until all streams finish", 2, ""),
                 ],
                 Workload::StreamFairness(1000),
             )
@@ -73,11 +73,11 @@ pub(super) fn cases() -> Vec<Case> {
             peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
             ..http2_case(
                 "http2-slow",
-                "100 streams of 1 MiB that nobody reads, and small requests beside them on the same connection",
+                "100 stalled streams of 1 MiB, and small requests on the same connection",
                 vec![
-                    metric("KB user memory per slow stream", 1, "≤ nginx"),
-                    metric("ms, 99 of 100 small answers", 3, "≤ nginx"),
-                    metric("ms, the same before there were slow ones", 3, ""),
+                    metric("KB user memory per stalled stream", 1, "≤ nginx"),
+                    metric("ms p99 latency with stalled streams", 3, "≤ nginx"),
+                    metric("ms p99 latency without stalled streams", 3, ""),
                 ],
                 Workload::SlowStreams(100),
             )
@@ -87,7 +87,7 @@ pub(super) fn cases() -> Vec<Case> {
             kind: ServerKind::Grpc,
             ..http2_case(
                 "grpc",
-                "4000 unary calls of gRPC a second at random moments, on 16 connections",
+                "gRPC, 4000 unary calls/s at random times, 16 connections",
                 super::steady_rate_metrics("≤ 1.1 × nginx"),
                 Workload::GrpcCalls(GRPC_LOAD),
             )

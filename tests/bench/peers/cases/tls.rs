@@ -47,7 +47,7 @@ pub(super) fn cases() -> Vec<Case> {
     vec![
         termination_case(
             "tls-handshake",
-            "full TLS 1.3 handshake, one request, end; ECDSA P-256, X25519",
+            "full TLS 1.3 handshake, one request, clean close; ECDSA P-256, X25519",
             vec![
                 metric("µs CPU per handshake", 0, "≤ 0.50 × haproxy"),
                 metric("handshakes/s", 0, ""),
@@ -56,7 +56,7 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         termination_case(
             "tls-resume",
-            "resumed TLS 1.2 handshake, one request, end",
+            "resumed TLS 1.2 handshake, one request, clean close",
             vec![
                 metric("µs CPU per handshake", 0, "≤ 0.65 × haproxy"),
                 metric("handshakes/s", 0, ""),
@@ -77,19 +77,19 @@ pub(super) fn cases() -> Vec<Case> {
         ),
         termination_case(
             "tls-idle",
-            "TLS 1.3 connections at rest (each was answered once)",
+            "idle TLS 1.3 connections (after one request each)",
             super::idle_metrics("≤ 8 KB"),
             Workload::Idle,
         ),
         passthrough_case(
             "tls-passthrough",
-            "TLS passed through, against a plain rule: redis-benchmark --tls -c 50 -t get",
+            "TLS passthrough vs. a plain TCP rule: redis-benchmark --tls -c 50 -t get",
             vec![metric("µs CPU per op", 2, "1.00 ± 0.03 × plain"), metric("op/s", 0, "")],
             Workload::Redis(redis_args, 100_000),
         ),
         passthrough_case(
             "tls-passthrough-bulk",
-            "TLS passed through, against a plain rule: one download",
+            "TLS passthrough vs. a plain TCP rule: one download",
             vec![metric("ms CPU per GB", 1, "1.00 ± 0.03 × plain"), metric("Gbit/s", 2, "")],
             Workload::Download(2_000_000_000),
         ),

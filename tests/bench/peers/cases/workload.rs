@@ -13,7 +13,7 @@ use crate::host::{kernel_memory, soft_descriptor_limit};
 use crate::http1::{WrkLoad, wrk};
 use crate::http2::{self, H2loadWorkload, h2load};
 use crate::idle::IdleConnections;
-use crate::peers::Proxy;
+use crate::peers::{Peer, Proxy};
 use crate::servers::{ServerKind, WorkDir};
 use crate::steady::{Latencies, SteadyLoad};
 use crate::tls::{Certificates, Client};
@@ -51,6 +51,7 @@ pub(super) enum Workload {
 /// Runs one round for one peer. Returns a value per metric, or `None` where it does not apply.
 pub(super) fn run_round(
     case: &Case,
+    peer: Peer,
     proxy: &Proxy,
     dir: &WorkDir,
     args: &Args,
@@ -107,7 +108,8 @@ pub(super) fn run_round(
             ])
         }
         Workload::Wrk(load) => {
-            let load = WrkLoad { seconds: args.scale_work(load.seconds), ..load };
+            let seconds = args.scale_work(load.seconds);
+            let load = WrkLoad { seconds, routes: peer.route_count(), ..load };
             let result = wrk(proxy.address, case.kind.has_tls(), load, dir, case.cpus.1)?;
             let cpu_us_per_op = cpu_seconds_used().map(|cpu| cpu * 1e6 / result.count);
             Ok(vec![cpu_us_per_op, Some(result.p99), Some(result.rate), Some(result.size)])

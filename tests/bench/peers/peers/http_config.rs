@@ -17,10 +17,8 @@ pub(super) fn tidegate_rule(peer: Peer, kind: ServerKind, server: SocketAddr) ->
         ServerKind::HttpGzip => "compression: { algorithms: [gzip] }".to_owned(),
         _ => String::new(),
     };
-    let routes = match peer {
-        Peer::TidegateRoutes => 20,
-        Peer::TidegateManyRoutes => 2000,
-        _ => return format!("\n    protocol: http\n    {extra_config}"),
+    let Some(routes) = peer.route_count() else {
+        return format!("\n    protocol: http\n    {extra_config}");
     };
     let mut rule = "\n    protocol: http\n    routes:".to_owned();
     for route in 0..routes {
