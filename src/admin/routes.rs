@@ -28,7 +28,7 @@ use super::event_query::EventQuery;
 use super::event_stream;
 use super::guard::{Guard, Rejection};
 use super::limited_clients::ClientFilter;
-use super::node_api::NodeApi;
+use super::node_api::{NODE_STOPPED, NodeApi};
 use super::overview::{self, Overview};
 use super::query::Query;
 use super::running_config::ConfigQuery;
@@ -153,7 +153,7 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
                 let read_only = read_only.map(|rejection| rejection.message().to_owned());
                 json(StatusCode::OK, &Overview { read_only, ..Overview::clone(&overview) })
             }
-            None => error(StatusCode::SERVICE_UNAVAILABLE, "this node has stopped"),
+            None => error(StatusCode::SERVICE_UNAVAILABLE, NODE_STOPPED),
         },
         Route::Live => json(StatusCode::OK, &json!({ "alive": true })),
         Route::Ready => readyz_response(api),

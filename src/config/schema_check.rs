@@ -14,6 +14,7 @@ use super::file::{Mapping, Yaml};
 use super::guard::{empty_guard_error, is_disabled};
 use super::positions::Positions;
 use super::scalars::matches_keyword;
+use super::schema::walk::join;
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 pub use unknown::nearest;
@@ -415,10 +416,6 @@ fn has_section_key(kind: &Kind, pairs: &[(SpannedNode, SpannedNode)]) -> bool {
         _ => String::new(),
     };
     pairs.iter().any(|(name, _)| keys.iter().any(|key| matches_keyword(&text(name), key.name)))
-}
-
-fn join(field: &str, key: &str) -> String {
-    if field.is_empty() { key.to_owned() } else { format!("{field}.{key}") }
 }
 
 /// Escapes and truncates an unknown key for display.
