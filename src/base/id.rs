@@ -105,6 +105,13 @@ impl LimitId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash(pub u64);
 
+impl KeyHash {
+    /// Decodes the big-endian form that cluster messages use.
+    pub(crate) fn from_be_bytes(bytes: [u8; 8]) -> Self {
+        KeyHash(u64::from_be_bytes(bytes))
+    }
+}
+
 /// Computes SipHash-1-3 of `bytes` with `salt`. Unlike the standard library's hasher, the result is
 /// stable across nodes and versions.
 pub fn stable_hash(salt: u64, bytes: &[u8]) -> u64 {

@@ -329,7 +329,7 @@ impl LimitSync {
         for row in reports.rows.iter().take(MAX_REPORT_ROWS) {
             let counter =
                 CounterReport { total: row.total, tenure: row.tenure, recent: row.recent };
-            let key = KeyHash(u64::from_be_bytes(row.key));
+            let key = KeyHash::from_be_bytes(row.key);
             self.apply_report(now, limit, &meter, &source, (key, counter, row.level), levels);
         }
         self.poll_soon(now);
@@ -345,7 +345,7 @@ impl LimitSync {
     ) {
         let limit = self.resolve_limit_id(message.limit);
         let keys: Vec<KeyHash> =
-            message.rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();
+            message.rows.iter().map(|row| KeyHash::from_be_bytes(row.key)).collect();
         if message.seq != 0
             && let Some(link) = self.owner_links.get_mut(&from)
         {
@@ -372,7 +372,7 @@ impl LimitSync {
     ) {
         let limit = self.resolve_limit_id(low_keys.limit);
         for LowKeyRow { key, level } in low_keys.rows.iter().take(MAX_LOW_KEY_ROWS).copied() {
-            let key = KeyHash(u64::from_be_bytes(key));
+            let key = KeyHash::from_be_bytes(key);
             if self.responder(now, limit, key) == Some(from) {
                 levels.apply_low_level(now, limit, key, level);
                 self.last_traffic = Some(now);

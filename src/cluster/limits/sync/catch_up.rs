@@ -125,7 +125,7 @@ impl CatchUp {
         rows: &[FetchedRow],
     ) {
         for (index, key) in keys.iter().enumerate() {
-            let id = (LimitId(limit), KeyHash(u64::from_be_bytes(*key)));
+            let id = (LimitId(limit), KeyHash::from_be_bytes(*key));
             let Some(fetch) = self.fetches.get_mut(&id) else { continue };
             if fetch.pending.get(&from) != Some(&Some(seq)) {
                 continue;
@@ -145,7 +145,7 @@ impl CatchUp {
     /// Abandons fetches whose request failed. The next claim starts them again.
     pub(super) fn cancel_fetches(&mut self, limit: u64, keys: &[[u8; 8]]) {
         for key in keys {
-            self.fetches.remove(&(LimitId(limit), KeyHash(u64::from_be_bytes(*key))));
+            self.fetches.remove(&(LimitId(limit), KeyHash::from_be_bytes(*key)));
         }
     }
 
@@ -215,7 +215,7 @@ impl LimitSync {
             for keys in keys.chunks(MAX_FETCH_KEYS) {
                 let seq = self.peers.send(now, peer, Request::Fetch(limit.0, keys.to_vec()));
                 for key in keys {
-                    let id = (limit, KeyHash(u64::from_be_bytes(*key)));
+                    let id = (limit, KeyHash::from_be_bytes(*key));
                     if let Some(fetch) = self.catch_up.fetches.get_mut(&id) {
                         fetch.pending.insert(peer, Some(seq));
                     }

@@ -274,5 +274,5 @@ impl LimitSync {
 }
 
 fn key_of(limit: &LimitInfo, row: &ClaimRow) -> LimitedKey {
-    (LimitId(limit.id), KeyHash(u64::from_be_bytes(row.key)))
+    (LimitId(limit.id), KeyHash::from_be_bytes(row.key))
 }

@@ -42,7 +42,7 @@ impl LimitSync {
         let serve = |claim: &ClaimRow| {
             let cached = if same_window { claim.cached } else { 0.0 };
             let claim = ClaimRow { cached, force: claim.force || renamed, ..*claim };
-            let key = (limit, KeyHash(u64::from_be_bytes(claim.key)));
+            let key = (limit, KeyHash::from_be_bytes(claim.key));
             let added = claim.unacked > 0
                 && self.count_admissions(
                     now,
@@ -161,7 +161,8 @@ impl LimitSync {
                 Reservation { seq, total: claim.total, tokens, granted, renewed_at: now },
             );
         }
-        // Only used tokens justify a denial. Reserved tokens may still be released.
+        // Below `FAST_RATE_THRESHOLD`, only used tokens justify a denial, because reserved tokens
+        // may still be released. At that rate and above, reserved tokens count as used.
         let level =
             if meter.rate() >= FAST_RATE_THRESHOLD { free - f64::from(granted) } else { level };
         let denied = reserved_elsewhere.is_some() && level + ROUNDING_TOLERANCE < 1.0;

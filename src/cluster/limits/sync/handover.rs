@@ -120,7 +120,7 @@ impl Handover {
         let Some(queue) = self.queues.get_mut(&peer) else { return };
         queue.in_flight = queue.in_flight.saturating_sub(1);
         for row in &records.rows {
-            queue.keys.insert((LimitId(records.limit.id), KeyHash(u64::from_be_bytes(row.key))));
+            queue.keys.insert((LimitId(records.limit.id), KeyHash::from_be_bytes(row.key)));
         }
     }
 

@@ -39,7 +39,7 @@ impl LimitSync {
         levels: &dyn LevelSink,
     ) {
         let TokenRequest { request_id: ticket, limit, algorithm, row } = request;
-        let (limit, key) = (self.resolve_limit_id(limit), KeyHash(u64::from_be_bytes(row.key)));
+        let (limit, key) = (self.resolve_limit_id(limit), KeyHash::from_be_bytes(row.key));
         let Some(meter) = self.ensure_table(now, limit, Some(algorithm), levels) else { return };
         let (table_time, reserved) =
             (self.table_time(now), self.reservations.reserved((limit, key), None));
@@ -96,8 +96,7 @@ impl LimitSync {
             let totals = row.totals.iter().filter_map(|&(index, total)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, 0.0))
             });
-            let (key, used) =
-                (KeyHash(u64::from_be_bytes(row.key)), meter.burst() as f32 - row.level);
+            let (key, used) = (KeyHash::from_be_bytes(row.key), meter.burst() as f32 - row.level);
             self.merge_copy(
                 now,
                 (limit, &meter),

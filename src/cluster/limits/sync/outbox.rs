@@ -94,7 +94,7 @@ impl LimitSync {
     /// Records outgoing reports that require a response, and returns their sequence number.
     fn record_sent(&mut self, now: Instant, to: Actor, limit: LimitId, rows: &[ReportRow]) -> u32 {
         self.seq = self.seq.wrapping_add(1).max(1);
-        let keys = rows.iter().map(|row| KeyHash(u64::from_be_bytes(row.key))).collect();
+        let keys = rows.iter().map(|row| KeyHash::from_be_bytes(row.key)).collect();
         let link = self.owner_links.entry(to).or_insert_with(|| OwnerLink::new(now));
         link.record_sent(now, self.seq, limit, keys);
         self.seq

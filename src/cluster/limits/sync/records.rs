@@ -82,7 +82,7 @@ impl LimitSync {
                     used: records
                         .rows
                         .iter()
-                        .map(|row| (KeyHash(u64::from_be_bytes(row.key)), row.used))
+                        .map(|row| (KeyHash::from_be_bytes(row.key), row.used))
                         .collect(),
                 }),
                 (Table::Local, None) => {}
@@ -113,7 +113,7 @@ impl LimitSync {
             let totals = totals.filter_map(|&(index, total, share)| {
                 Some(((*reporters.get(usize::from(index))?)?, total, share))
             });
-            let key = KeyHash(u64::from_be_bytes(row.key));
+            let key = KeyHash::from_be_bytes(row.key);
             let copy = KeyCopy { key, used: row.used, totals: totals.collect() };
             if self.merge_copy(now, (limit, &meter), &copy, levels) && forward_from.is_some() {
                 self.forward_to_owners((limit, key), forward_from);
@@ -155,7 +155,7 @@ impl LimitSync {
         let mut builder =
             self.limit_info(now, limit, levels).map(|info| RecordsBuilder::new(info, size));
         let mut rows = Vec::new();
-        for key in keys.iter().take(MAX_FETCH_KEYS).map(|key| KeyHash(u64::from_be_bytes(*key))) {
+        for key in keys.iter().take(MAX_FETCH_KEYS).map(|key| KeyHash::from_be_bytes(*key)) {
             let copy = table.and_then(|(table, meter)| table.keys.copy_of(table_time, &meter, key));
             if let Some((copy, builder)) = copy.zip(builder.as_mut()) {
                 let mut totals = self.totals_by_actor(&copy);
