@@ -22,7 +22,9 @@ pub(crate) fn unique_host() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let index = NEXT.fetch_add(1, Relaxed);
     let process = std::process::id();
-    Ipv4Addr::new(127, 1 + (process % 250) as u8, (process / 250 % 250) as u8, 1 + index as u8)
+    // The last octet runs from 1 to 254, then carries into the third.
+    let third_octet = (process / 250 + index / 254) % 250;
+    Ipv4Addr::new(127, 1 + (process % 250) as u8, third_octet as u8, 1 + (index % 254) as u8)
 }
 
 /// The YAML for one rule, `web`, on port 8001 of `host`. `keys` contains the rule's other keys.
