@@ -229,8 +229,12 @@ fn node_restarted_at_new_address_replaces_its_old_entry() {
 
 #[test]
 fn public_addresses_require_insecure_setting() {
+    // A plan that passes validation fails to bind this port, so no node ever starts and sends to
+    // a public address.
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let start_error = |configure: fn(&mut ClusterPlan)| {
         let mut plan = plan("n1", "127.0.0.1:0", &[]);
+        plan.sync_bind = occupied.local_addr().unwrap();
         configure(&mut plan);
         let deps = ClusterDeps::empty(publish_and_view(String::new()).1, no_dns());
         Cluster::start(plan, deps).err()
@@ -251,13 +255,11 @@ fn public_addresses_require_insecure_setting() {
         field(start_error(|plan| plan.peers = vec!["203.0.113.1:9090".parse().unwrap()])),
         "peers"
     );
-    assert!(
-        start_error(|plan| {
-            plan.insecure = true;
-            plan.peers = vec!["203.0.113.1:9090".parse().unwrap()];
-        })
-        .is_none()
-    );
+    let error = start_error(|plan| {
+        plan.insecure = true;
+        plan.peers = vec!["203.0.113.1:9090".parse().unwrap()];
+    });
+    assert!(matches!(error, Some(ClusterError::BindSync { .. })), "{error:?}");
 }
 
 #[test]
