@@ -1,6 +1,7 @@
 //! Protocol health checks against real database servers: the results are correct, and the servers
 //! see no errors from the checks.
 
+use std::cell::RefCell;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +15,9 @@ use tempfile::TempDir;
 use crate::harness::host::Host;
 use crate::harness::node::{DEFAULT_TIMEOUT, Node};
 use crate::harness::server::{Server, free_loopback_addr, path_string, temp_dir};
-use crate::harness::{Requirement, acquire_permit, run, signal, wait_until};
+use crate::harness::{
+    Requirement, acquire_permit, run, signal, wait_until, wait_until_with_message,
+};
 use crate::tls::rule_yaml;
 
 const MARIADB: [Requirement; 2] = [
@@ -46,27 +49,16 @@ fn check_result(node: &Node, rule: &str) -> (String, String) {
 
 #[track_caller]
 fn wait_for_check_result(node: &Node, rule: &str, state: &str, expected_text: &str) {
-    let mut last = None;
+    let last = RefCell::new(None);
     let reached = || {
         let result = check_result(node, rule);
         let reached = result.0 == state && result.1.contains(expected_text);
-        last = Some(result);
+        *last.borrow_mut() = Some(result);
         reached.then_some(())
     };
-    let description = format!("{rule} is {state}: {expected_text}");
-    let _guard = PrintOnPanic(&description);
-    wait_until(&description, DEFAULT_TIMEOUT, reached);
-}
-
-/// Prints the awaited condition if the wait fails.
-struct PrintOnPanic<'a>(&'a str);
-
-impl Drop for PrintOnPanic<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            println!("waited for: {}", self.0);
-        }
-    }
+    let message =
+        || format!("{rule} is {state}: {expected_text}; last result: {:?}", last.borrow());
+    wait_until_with_message(DEFAULT_TIMEOUT, reached, message);
 }
 
 #[test]
