@@ -31,7 +31,7 @@ pub(super) struct AdminArgs {
 #[derive(Args, Clone, Debug)]
 pub(super) struct NodeArgs {
     #[command(flatten)]
-    at: AdminArgs,
+    admin: AdminArgs,
     /// Read the admin token from this file [env: TIDEGATE_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -127,13 +127,13 @@ pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
 }
 
 pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
-    let target = admin_target(&args.at)?;
+    let target = admin_target(&args.admin)?;
     let file = args
         .token_file
         .clone()
         .or_else(|| non_empty_env_var("TIDEGATE_TOKEN_FILE").map(Into::into));
     let token = file.map(|file| read_token(&file)).transpose()?;
-    Ok(Client::new(target, token).with_trust(load_trust_roots(&args.at)?))
+    Ok(Client::new(target, token).with_trust(load_trust_roots(&args.admin)?))
 }
 
 /// The trust roots for the admin API's certificate.

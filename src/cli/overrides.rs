@@ -17,7 +17,7 @@ pub(super) struct BanArgs {
     client: String,
     /// Remove the ban automatically after this time, for example 10m [default: never]
     #[arg(long = "for", value_name = "TIME", allow_hyphen_values = true)]
-    length: Option<String>,
+    duration: Option<String>,
     /// Also close the client's open connections
     #[arg(long)]
     cut: bool,
@@ -51,7 +51,7 @@ struct DrainArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    what: BackendSelectorArgs,
+    selector: BackendSelectorArgs,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -133,7 +133,7 @@ fn parse_weight(text: &str) -> Result<u32, &'static str> {
 }
 
 pub(super) fn ban(args: &BanArgs) -> Result<(), CliError> {
-    let BanArgs { client, length: duration, cut, wide, node } = args;
+    let BanArgs { client, duration, cut, wide, node } = args;
     let body = json!({ "client": client, "for": duration, "cut": cut, "wide": wide });
     run_command(node, CommandKind::Ban, &body)
 }
@@ -143,7 +143,7 @@ pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
 }
 
 pub(super) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
-    let DrainCommandArgs { cut, drain: DrainArgs { what: selector, force } } = args;
+    let DrainCommandArgs { cut, drain: DrainArgs { selector, force } } = args;
     let BackendSelectorArgs { backend, rule, route, node } = selector;
     let mut body = selector_body(backend, rule, route);
     // Nodes of version 0.1.0 reject this field.

@@ -24,7 +24,7 @@ pub(super) struct CertsArgs {
     /// Issue a certificate for this client identity, signed by the existing CA in DIRECTORY if
     /// there is one. Other files are left unchanged. May be repeated
     #[arg(long = "client", value_name = "ID", conflicts_with = "wrong_ca")]
-    named: Vec<String>,
+    client_names: Vec<String>,
     /// Include these DNS names and IP addresses in the server certificate
     #[arg(long = "server-name", value_name = "NAME", num_args = 1..,
         default_values = ["localhost", "tidegate", "*.example.com", "127.0.0.1", "::1"])]
@@ -132,7 +132,7 @@ fn parse_millis_range(text: &str) -> Result<MillisRange, String> {
 }
 
 pub(super) fn run_certs(args: CertsArgs) -> Result<(), CliError> {
-    let CertsArgs { dir, clients, named: client_names, server_names, days, wrong_ca, force } = args;
+    let CertsArgs { dir, clients, client_names, server_names, days, wrong_ca, force } = args;
     let options = CertsOptions { dir, clients, server_names, days, wrong_ca, force };
     print(&match client_names.is_empty() {
         true => certs::generate(&options).map_err(failed)?,

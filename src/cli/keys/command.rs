@@ -18,7 +18,7 @@ pub(in crate::cli) enum KeysCommand {
     /// Add a key for decryption only (step 1 of a rotation)
     Install {
         #[command(flatten)]
-        at: KeysFileArgs,
+        keys_file: KeysFileArgs,
         /// Import the keys from this file instead of generating a new key
         #[arg(long, value_name = "FILE")]
         from: Option<PathBuf>,
@@ -41,16 +41,16 @@ pub(in crate::cli) struct KeyChangeArgs {
     /// Select the key by its ID, from 1 to 255
     key: KeyId,
     #[command(flatten)]
-    at: KeysFileArgs,
+    keys_file: KeysFileArgs,
 }
 
 pub(in crate::cli) fn run(command: KeysCommand) -> Result<(), CliError> {
     let result = match command {
         KeysCommand::Generate(args) => keys::generate(&args.file),
         KeysCommand::List(args) => keys::list(&args.file),
-        KeysCommand::Install { at: args, from } => keys::install(&args.file, from.as_deref()),
-        KeysCommand::Use(change) => keys::make_primary(&change.at.file, change.key),
-        KeysCommand::Remove(change) => keys::remove(&change.at.file, change.key),
+        KeysCommand::Install { keys_file, from } => keys::install(&keys_file.file, from.as_deref()),
+        KeysCommand::Use(change) => keys::make_primary(&change.keys_file.file, change.key),
+        KeysCommand::Remove(change) => keys::remove(&change.keys_file.file, change.key),
     };
     print(&result.map_err(failed)?)
 }
