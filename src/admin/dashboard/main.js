@@ -62,7 +62,9 @@ function render() {
       what.setAttribute("href", `#${problem.section}`);
       set(since, problem.since === null ? "" : `for ${ago(problem.since)}`, "Duration of the problem");
       set(help, problem.help ? "runbook" : "");
-      if (problem.help) help.setAttribute("href", `docs/runbook#${problem.help.toLowerCase()}`);
+      // Scripts match on `help`, so the API keeps this value although its section has moved.
+      if (problem.help === "first-whatever-it-is") help.setAttribute("href", "docs/troubleshooting#first-steps");
+      else if (problem.help) help.setAttribute("href", `docs/runbook#${problem.help.toLowerCase()}`);
     });
   document.title = `${level === "good" ? "" : `${level === "bad" ? "✖" : "!"} `}${state.node} – tidegate`;
   set(byId("about"), `${state.node}, ${state.version}`, "The node that serves this page, and its version");
