@@ -74,7 +74,20 @@ impl Role {
     }
 
     /// The role of the field `name`.
+    #[inline]
     pub fn of(name: &str) -> Self {
+        // Almost every message has these headers, so they skip the search for aliases.
+        match name.len() {
+            4 if equals_lowercase(name, b"host") => Self::Host,
+            4 if equals_lowercase(name, b"date") => Self::Date,
+            10 if equals_lowercase(name, b"connection") => Self::Connection,
+            14 if equals_lowercase(name, b"content-length") => Self::ContentLength,
+            _ => Self::search(name),
+        }
+    }
+
+    /// Looks `name` up among all known headers and their aliases.
+    fn search(name: &str) -> Self {
         let role = Self::of_any_alias(name);
         if role == Self::EndToEnd {
             return role;
@@ -212,6 +225,15 @@ pub(super) fn fold_alias(byte: u8) -> u8 {
     TABLE[usize::from(byte)]
 }
 
+/// Whether `name` is the lowercase literal `known`, ignoring case. For a literal, this compiles to
+/// a few instructions without a loop.
+#[inline(always)]
+pub(super) fn equals_lowercase<const N: usize>(name: &str, known: &[u8; N]) -> bool {
+    let Ok(name) = <&[u8; N]>::try_from(name.as_bytes()) else { return false };
+    let case_bits = known.map(|byte| if byte.is_ascii_lowercase() { 0x20 } else { 0 });
+    std::array::from_fn(|index| name[index] | case_bits[index]) == *known
+}
+
 /// Whether `name` matches `known`, which must already be folded.
 pub(super) fn equals_folded(name: &str, known: &str) -> bool {
     name.len() == known.len() && starts_with_folded(name, known)
@@ -251,6 +273,20 @@ pub(super) fn starts_with_folded(name: &str, prefix: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn common_headers_have_the_same_role_on_the_fast_path() {
+        for known in ["host", "date", "connection", "content-length"] {
+            for index in 0..known.len() {
+                for byte in 0..=127 {
+                    let mut name = known.as_bytes().to_vec();
+                    name[index] = byte;
+                    let name = String::from_utf8(name).unwrap();
+                    assert_eq!(Role::of(&name), Role::search(&name), "{name:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn classifies_known_names_and_aliases() {

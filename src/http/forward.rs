@@ -9,7 +9,7 @@ use super::connection_auth::is_proxy_login;
 use super::cookie::{self, CookieFilter};
 use super::edits::{Edits, ValueWriter};
 use super::encode;
-use super::field_name::{Role, equals_folded, is_always_end_to_end, names_equal};
+use super::field_name::{Role, equals_lowercase, is_always_end_to_end, names_equal};
 use super::forwarded::can_append_to;
 use super::header_list::HeaderList;
 use super::hops::{PSEUDONYM, parse_max_forwards};
@@ -329,7 +329,7 @@ impl ConnectionListed {
 /// Finds the fields that `Connection` lists. Usually there are none.
 fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
     let mut hop_by_hop = ConnectionListed::default();
-    let connections = fields.iter().filter(|field| equals_folded(field.name, "connection"));
+    let connections = fields.iter().filter(|field| equals_lowercase(field.name, b"connection"));
     let lists = connections.map(|field| field.value).filter(|value| !is_control_option(value));
     // A head cannot have more fields than this, so a longer list would only waste time.
     for option in lists.flat_map(list_tokens).take(MAX_FIELDS) {
@@ -348,9 +348,11 @@ fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
 
 /// Whether a `Connection` option controls the connection instead of naming a header to remove.
 fn is_control_option(option: &[u8]) -> bool {
-    [&b"keep-alive"[..], b"close", b"upgrade"]
-        .iter()
-        .any(|known| option.eq_ignore_ascii_case(known))
+    // The exact comparison is cheaper, and matches what most servers send.
+    option == b"keep-alive"
+        || [&b"keep-alive"[..], b"close", b"upgrade"]
+            .iter()
+            .any(|known| option.eq_ignore_ascii_case(known))
 }
 
 /// The elements of a list, without whitespace and parameters.

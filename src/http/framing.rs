@@ -2,6 +2,7 @@
 //! interpret differently is rejected, even where the RFC allows repairing it.
 
 use super::error::HeadError;
+use super::field_name::equals_lowercase;
 use super::head::elements;
 use super::message::{Field, Framing, Version};
 
@@ -51,10 +52,10 @@ pub(super) fn declared_framing(
     for field in fields {
         // Comparing the length rules out most names cheaply.
         match field.name.len() {
-            14 if field.name.eq_ignore_ascii_case("content-length") => {
+            14 if equals_lowercase(field.name, b"content-length") => {
                 (length, length_count) = (Some(field.value), length_count + 1);
             }
-            17 if field.name.eq_ignore_ascii_case("transfer-encoding") => {
+            17 if equals_lowercase(field.name, b"transfer-encoding") => {
                 (coding, coding_count) = (Some(field.value), coding_count + 1);
             }
             _ => {}
@@ -96,7 +97,7 @@ fn parse_content_length(value: &[u8]) -> Option<u64> {
     u64::try_from(length).ok()
 }
 
-/// The error for unsupported transfer codings. If `chunked_count` is last, the framing is clear and the
+/// The error for unsupported transfer codings. If `chunked` is last, the framing is clear and the
 /// result is 501. Otherwise the framing is unknown, and the RFC requires 400.
 fn transfer_encoding_error(fields: &[Field<'_>]) -> HeadError {
     let codings = fields

@@ -27,6 +27,7 @@ impl Default for HeadLimits {
 impl HeadLimits {
     /// The limits for responses on a rule with this `max_header`. A small value is meant to restrict
     /// clients, so it does not lower them.
+    #[inline]
     pub fn for_responses(max_header: usize) -> Self {
         let default = Self::default();
         Self { head: max_header.max(default.head), ..default }
@@ -163,7 +164,7 @@ impl ConnectionOptions {
     /// Adds the options of one header.
     pub(super) fn add(&mut self, value: &[u8]) {
         // Fast path for the most common value.
-        if value.eq_ignore_ascii_case(b"keep-alive") {
+        if value == b"keep-alive" || value == b"Keep-Alive" {
             self.keep_alive = true;
             return;
         }

@@ -5,6 +5,7 @@ use httparse::Status;
 
 use super::authority::Authority;
 use super::error::HeadError;
+use super::field_name::equals_lowercase;
 use super::framing::request_framing;
 use super::grpc::is_grpc;
 use super::head::{ConnectionOptions, FieldStorage, HeadLimits, elements, lines_end_with_crlf};
@@ -192,22 +193,22 @@ impl<'b> ControlFields<'b> {
         for Field { name, value } in fields {
             // Comparing the length rules out most names cheaply.
             match name.len() {
-                4 if name.eq_ignore_ascii_case("host") => {
+                4 if equals_lowercase(name, b"host") => {
                     is_host_repeated |= control.host.replace(value).is_some();
                 }
-                6 if name.eq_ignore_ascii_case("expect") => {
+                6 if equals_lowercase(name, b"expect") => {
                     for expectation in elements(value).filter(|element| !element.is_empty()) {
                         let is_continue = expectation.eq_ignore_ascii_case(b"100-continue");
                         control.expects_continue |= is_continue;
                         control.expects_unknown |= !is_continue;
                     }
                 }
-                7 if name.eq_ignore_ascii_case("upgrade") => {
+                7 if equals_lowercase(name, b"upgrade") => {
                     control.upgrade =
                         control.upgrade.or_else(|| elements(value).find(may_be_offered));
                 }
-                10 if name.eq_ignore_ascii_case("connection") => control.connection.add(value),
-                12 if name.eq_ignore_ascii_case("content-type") => control.is_grpc = is_grpc(value),
+                10 if equals_lowercase(name, b"connection") => control.connection.add(value),
+                12 if equals_lowercase(name, b"content-type") => control.is_grpc = is_grpc(value),
                 _ => {}
             }
         }

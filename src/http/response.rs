@@ -4,6 +4,7 @@
 use httparse::{ParserConfig, Status};
 
 use super::error::HeadError;
+use super::field_name::equals_lowercase;
 use super::framing::response_framing;
 use super::head::{
     ConnectionOptions, FieldStorage, HeadLimits, downgrade_minor_version, elements,
@@ -61,10 +62,9 @@ pub fn parse_response<'b>(
     let version = if version == 0 { Version::Http10 } else { Version::Http11 };
     let (mut connection, mut max_idle_secs) = (ConnectionOptions::default(), u8::MAX);
     for Field { name, value } in fields {
-        // Comparing the length rules out most names cheaply.
-        if name.len() == 10 && name.eq_ignore_ascii_case("connection") {
+        if equals_lowercase(name, b"connection") {
             connection.add(value);
-        } else if name.len() == 10 && name.eq_ignore_ascii_case("keep-alive") {
+        } else if equals_lowercase(name, b"keep-alive") {
             // A request sent in the last second could race with the backend's close.
             max_idle_secs = elements(value)
                 .find_map(parse_keep_alive_timeout)

@@ -2,7 +2,7 @@
 
 use super::super::connection_auth::is_proxy_login;
 use super::super::edits::{Edits, ValueWriter};
-use super::super::field_name::Role;
+use super::super::field_name::{Role, equals_lowercase};
 use super::super::header_list::HeaderList;
 use super::super::message::{Framing, ResponseHead, Version};
 use super::super::sink::{FieldSink, HeadSink};
@@ -63,7 +63,7 @@ pub fn write_response(
             }
             Role::ContentLength => {
                 // `Content_Length` does not describe the body.
-                if field.name.eq_ignore_ascii_case("content-length") {
+                if equals_lowercase(field.name, b"content-length") {
                     length = Some(field.value);
                 }
                 false

@@ -192,7 +192,8 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
 impl Caller for ProxiedRequest<'_, '_> {
     type Body = ResponseRemainder;
 
-    #[inline]
+    // Most calls read one field, and inlining removes the work for the others.
+    #[inline(always)]
     fn request(&self) -> FetchRequest<'_> {
         let (cx, request) = (&*self.cx, &*self.cx.request);
         FetchRequest {
@@ -392,6 +393,7 @@ impl Caller for ProxiedRequest<'_, '_> {
     }
 }
 
+#[inline]
 fn connection_owner(cx: &RequestContext<'_>) -> ConnectionOwner {
     ConnectionOwner { client: cx.request.client.ip(), is_auth_service: false }
 }

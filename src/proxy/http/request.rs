@@ -161,6 +161,7 @@ impl Request {
     }
 
     /// Whether the request can be sent to a backend twice.
+    #[inline]
     pub(super) fn is_repeatable(&self) -> bool {
         self.is_idempotent && self.body.as_ref().is_none_or(RequestBody::is_received)
     }

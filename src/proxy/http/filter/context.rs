@@ -54,6 +54,7 @@ pub(in crate::proxy::http) struct RequestContext<'c> {
 
 impl RequestContext<'_> {
     /// The settings of the request's route, or the rule's if it has none.
+    #[inline]
     pub(in crate::proxy::http) fn options(&self) -> &HttpOptions {
         self.request.route.as_ref().map_or(&self.http.options, |route| &route.options)
     }

@@ -32,6 +32,7 @@ impl RequestBody {
     }
 
     /// Whether the client has sent all of the data. HTTP/2 trailers can still follow.
+    #[inline]
     pub(in crate::proxy::http) fn is_received(&self) -> bool {
         self.reader.remaining() == Some(0)
     }
