@@ -1,8 +1,8 @@
 //! Reason phrases for status codes.
 
 /// The statuses of local error responses.
-pub const LOCAL_ERROR_STATUSES: [u16; 16] =
-    [400, 401, 403, 404, 405, 408, 413, 414, 417, 429, 431, 501, 502, 503, 504, 505];
+pub const LOCAL_ERROR_STATUSES: [u16; 17] =
+    [400, 401, 403, 404, 405, 408, 413, 414, 417, 429, 431, 501, 502, 503, 504, 505, 508];
 
 /// The registered reason phrase for `status` (RFC 9110), or an empty string if it is unknown.
 pub fn reason_phrase(status: u16) -> &'static str {

@@ -24,6 +24,18 @@ routes:
   - { match: { path: /b }, respond: 404, error_pages: { 5xx: [5xx.json, 4xx.html] } }";
 
 #[test]
+fn forwarding_loop_uses_the_page_for_its_status_or_class() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "page.txt", "error {status}");
+    for key in ["5xx", "508"] {
+        let rule = http_rule(&format!("backends: [\"b:1\"]\nerror_pages: {{ {key}: page.txt }}"));
+        let loaded = parse_http(&rule, dir.path()).unwrap_or_else(|errors| panic!("{errors}"));
+        let options = &loaded.plan.rules[0].http.as_ref().unwrap().options;
+        assert_eq!(render(options, 508), Some((Format::Text, "error 508".to_owned())), "{key}");
+    }
+}
+
+#[test]
 fn status_overrides_class_and_route_overrides_rule() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), "4xx.html", "<b>{status}</b>");
