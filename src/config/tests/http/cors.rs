@@ -83,6 +83,15 @@ fn tcp_rule_rejects_cors() {
 }
 
 #[test]
+fn tcp_rule_accepts_disabled_cors() {
+    let digest = load_valid(&rule("")).plan.digest;
+    for section in ["cors: false", "cors: { enabled: false, origins: \"*\" }"] {
+        let loaded = load_valid(&rule(section));
+        assert_eq!((&loaded.plan.digest, &loaded.warnings), (&digest, &Vec::new()), "{section}");
+    }
+}
+
+#[test]
 fn risky_and_ineffective_settings_cause_warnings() {
     for (keys, field) in [
         ("cors: { origins: [\"null\"], credentials: true }", "rules[0].cors.origins"),
