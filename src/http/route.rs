@@ -101,25 +101,50 @@ impl Router {
         self.select(head, &to_comparable(path)).map(|found| found.index)
     }
 
+    /// Like [`Router::find`], but skips the routes whose index `is_eligible` rejects.
+    pub fn find_where(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        is_eligible: impl Fn(usize) -> bool + Copy,
+    ) -> Option<usize> {
+        self.select_where(head, &to_comparable(path), is_eligible).map(|found| found.index)
+    }
+
     /// As [`Router::find`], for a path that is already comparable.
     fn select(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
-        let found = self.search(head, path);
+        self.select_where(head, path, |_| true)
+    }
+
+    fn select_where(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        is_eligible: impl Fn(usize) -> bool + Copy,
+    ) -> Option<&Conditions> {
+        let found = self.search(head, path, is_eligible);
         match head.method {
             "HEAD" if !found.is_some_and(|found| found.lists_method("HEAD")) => {
-                self.search(&RequestHead { method: "GET", ..*head }, path)
+                self.search(&RequestHead { method: "GET", ..*head }, path, is_eligible)
             }
             _ => found,
         }
     }
 
     /// Finds a route without the fallback from HEAD to GET.
-    fn search(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
+    fn search(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        is_eligible: impl Fn(usize) -> bool + Copy,
+    ) -> Option<&Conditions> {
+        let accepts = |route: &Conditions| route.matches(head) && is_eligible(route.index);
         if self.exact.is_empty() && self.wildcards.is_empty() {
-            return self.any_host.find(head, path);
+            return self.any_host.find(path, accepts);
         }
         let mut buffer = [0; MAX_HOST_LEN];
         self.tables(RequestHost::parse(head.host, &mut buffer))
-            .find_map(|table| table.find(head, path))
+            .find_map(|table| table.find(path, accepts))
     }
 
     /// The ports that routes name for a host, each with the rank of its host pattern.

@@ -120,12 +120,9 @@ async fn the_documented_example_handles_preflights_without_the_backend() {
     let origin = "Origin: https://pr-7.preview.example.com";
     let granted = ["allow-origin: https://pr-7.preview.example.com", "allow-credentials: true"];
 
-    let response = preflight(&world, "PUT /", &[origin]).await;
-    let lists = [
-        "allow-methods: GET, POST, PUT, DELETE",
-        "allow-headers: Authorization, Content-Type",
-        "max-age: 600",
-    ];
+    let names = "Access-Control-Request-Headers: content-type";
+    let response = preflight(&world, "PUT /", &[origin, names]).await;
+    let lists = ["allow-methods: PUT", "allow-headers: content-type", "max-age: 600"];
     assert_eq!(response.status, 204);
     assert_eq!(response.cors(), [&granted[..], &lists].concat());
     let vary = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers";
@@ -235,6 +232,130 @@ async fn a_route_without_a_policy_leaves_cors_to_its_backend() {
     // As an OPTIONS request, this preflight would reach the rule's backends and their policy.
     let response = preflight(&world, "PUT /put", &[FROM_APP]).await;
     assert_eq!((response.status, response.all(ALLOW_METHODS)), (404, vec![]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preflight_does_not_approve_the_methods_of_other_routes() {
+    let world = start(
+        "cors: { origins: \"*\", methods: [PUT, DELETE], headers: [X-A, X-B] }, routes: [\
+         { respond: 200 }, { match: { method: DELETE }, cors: false, respond: 200 }]",
+    )
+    .await;
+    let headers = [FROM_APP, "Access-Control-Request-Headers: x-a,x-c"];
+    assert_eq!(
+        preflight(&world, "PUT /", &headers).await.cors(),
+        ["allow-origin: *", "allow-methods: PUT", "allow-headers: x-a"]
+    );
+    assert_eq!(preflight(&world, "DELETE /", &headers).await.status, 404);
+    assert_eq!(preflight(&world, "PATCH /", &headers).await.cors(), NONE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_announced_header_selects_a_route_without_a_policy() {
+    let world = start(&format!(
+        "{CORS}, routes: [{{ respond: 200 }}, \
+         {{ match: {{ headers: {{ X-Admin: \"1\" }} }}, cors: false, respond: 200 }}, \
+         {{ match: {{ headers: {{ X-Forwarded-Proto: https }} }}, cors: false, respond: 200 }}]"
+    ))
+    .await;
+    // Routing ignores `X-Forwarded-Proto` from an untrusted peer.
+    for (name, status) in [("x-admin", 404), ("x-other", 204), ("x-forwarded-proto", 204)] {
+        let names = format!("Access-Control-Request-Headers: {name}");
+        assert_eq!(preflight(&world, "PUT /", &[FROM_APP, &names]).await.status, status, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_that_matches_by_header_name_and_denies_the_client_is_skipped() {
+    let internal = "access: { allow: [192.0.2.0/24] }, respond: 200";
+    let world = start(&format!(
+        "{CORS}, routes: [\
+         {{ name: beta, match: {{ path: /a, headers: {{ X-Version: beta }} }}, {internal} }}, \
+         {{ match: {{ path: /a, headers: {{ X-Version: \"2\" }} }}, respond: 200, \
+            response_headers: {{ set: {{ X-Route: stable }} }} }}, \
+         {{ match: {{ path: /b, headers: {{ X-Version: beta }} }}, {internal} }}, \
+         {{ match: {{ path: /b }}, {internal} }}, \
+         {{ respond: 200 }}]"
+    ))
+    .await;
+    let headers = [FROM_APP, "Access-Control-Request-Headers: x-version"];
+    let response = preflight(&world, "PUT /a", &headers).await;
+    assert_eq!((response.status, response.all("X-Route")), (204, vec!["stable"]));
+    assert_eq!(preflight(&world, "PUT /b", &headers).await.status, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn safelisted_headers_are_assumed_only_if_nothing_else_serves_the_request() {
+    let routes = format!(
+        "routes: [\
+         {{ match: {{ path: /a, headers: {{ Accept: text/csv }} }}, {CORS}, respond: 200 }}, \
+         {{ match: {{ path: /b, headers: {{ Accept: text/csv }} }}, {CORS}, respond: 200 }}, \
+         {{ match: {{ path: /b }}, respond: 200 }}]"
+    );
+    let headers = [FROM_APP, "Accept: */*"];
+    let world = start(&routes).await;
+    assert_eq!(preflight(&world, "PUT /a", &headers).await.all(ALLOW_METHODS), ["PUT"]);
+    assert_eq!(preflight(&world, "PUT /b", &headers).await.cors(), NONE);
+
+    let backend = backend(200).await;
+    let world = start(&format!("{routes}, {}", backends_yaml(&[&backend]))).await;
+    let response = preflight(&world, "PUT /a", &headers).await;
+    assert_eq!((response.status, response.cors().len()), (200, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_preflight_with_an_invalid_method_gets_400_on_routes_with_a_policy() {
+    let users = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&users, "alice:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n").unwrap();
+    let backend = backend(200).await;
+    let backends = backends_yaml(&[&backend]);
+    let world = start(&format!(
+        "{CORS}, auth: {{ basic: {:?}, allow_preflight: true }}, {backends}, \
+         routes: [{{ match: {{ path: /own }}, cors: false, {backends} }}]",
+        users.path()
+    ))
+    .await;
+    for methods in [&[""][..], &["PUT", "PUT"], &["PUT, DELETE"]] {
+        let lines = methods.iter().map(|method| format!("Access-Control-Request-Method: {method}"));
+        let lines = Vec::from_iter(lines);
+        let headers = Vec::from_iter(lines.iter().map(String::as_str).chain([FROM_APP]));
+        let response = send(&world, "OPTIONS /", &headers).await;
+        assert_eq!((response.status, response.all(ALLOW_METHODS)), (400, vec![]), "{methods:?}");
+        assert_eq!(send(&world, "OPTIONS /own", &headers).await.status, 200, "{methods:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wildcard_origin_varies_if_a_route_matches_on_origin() {
+    for (header, vary) in [("origin", &["Origin"][..]), ("X-Origin", &[])] {
+        let world = start(&format!(
+            "cors: {{ origins: \"*\" }}, routes: [{{ match: {{ path: /a }}, respond: 200 }}, \
+             {{ match: {{ headers: {{ {header}: \"{APP}\" }} }}, {CORS}, respond: 200 }}]"
+        ))
+        .await;
+        for request in ["GET /a", "GET /unrouted"] {
+            assert_eq!(send(&world, request, &[]).await.all("Vary"), vary, "{header} {request}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn vary_from_response_headers_is_a_separate_line() {
+    let backend = backend(200).await;
+    let edits = "response_headers: { add: { Vary: X-Tenant } }";
+    let world = start(&format!("{CORS}, {edits}, {}", backends_yaml(&[&backend]))).await;
+    let response = send(&world, "GET /", &["X-Respond: Vary: Cookie"]).await;
+    let mut lines = response.all("Vary");
+    lines.sort_unstable();
+    assert_eq!(lines, ["Cookie, Origin", "X-Tenant"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_before_routing_use_the_policy_of_the_rule() {
+    let world = start(&format!("{CORS}, routes: [{{ cors: false, respond: 200 }}]")).await;
+    assert_eq!(send(&world, "GET /a", &[FROM_APP]).await.cors(), NONE);
+    let response = send(&world, "GET /a%00", &[FROM_APP]).await;
+    assert_eq!((response.status, response.all(ALLOW_ORIGIN)), (400, vec![APP]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -362,7 +483,7 @@ async fn a_reload_that_changes_only_the_policy_reaches_open_connections() {
     ] {
         let keys = format!("protocol: http, {of_rule}, routes: [{{ respond: 200, {of_route} }}]");
         assert_eq!(world.reload(&web_rule(world.host, &keys)).await, ReloadOutcome::Applied);
-        let headers = [FROM_APP, "Access-Control-Request-Method: PUT"];
+        let headers = [FROM_APP, "Access-Control-Request-Method: POST"];
         assert_eq!(exchange(&mut stream, "OPTIONS /", &headers).await.all(ALLOW_ORIGIN), expected);
     }
 }

@@ -178,7 +178,8 @@ impl Alternatives {
         let rank = strict.map(|route| route.rank);
         let mut look_up = |router: &Router, path: &str, is_relevant: fn(Rank) -> bool| {
             let get = RequestHead { method: "GET", ..*head };
-            let as_get = (head.method == "HEAD").then(|| router.search(&get, path)).flatten();
+            let as_get =
+                (head.method == "HEAD").then(|| router.search(&get, path, |_| true)).flatten();
             for route in router.select(head, path).into_iter().chain(as_get) {
                 if Some(route.rank) > rank && is_relevant(route.rank) {
                     report(Some(route));

@@ -46,22 +46,31 @@ impl PathTable {
         self.regexes.len() <= MAX_REGEXES
     }
 
-    pub(super) fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
+    /// Finds the most specific route for `path` whose conditions `accepts` approves.
+    pub(super) fn find(
+        &self,
+        path: &str,
+        accepts: impl Fn(&Conditions) -> bool + Copy,
+    ) -> Option<&Conditions> {
         let exact = || match self.exact.is_empty() {
             true => None,
-            false => first_match(self.exact.get(path)?, head),
+            false => first_match(self.exact.get(path)?, accepts),
         };
         let regex = || {
             let mut found = self.regexes.iter().filter(|(regex, conditions)| {
-                conditions.matches(head) && regex.is_match(path.as_bytes())
+                accepts(conditions) && regex.is_match(path.as_bytes())
             });
             found.next().map(|(_, conditions)| conditions)
         };
-        exact().or_else(regex).or_else(|| self.find_prefix(head, path))
+        exact().or_else(regex).or_else(|| self.find_prefix(path, accepts))
     }
 
     /// Looks up each segment prefix of `path`, longest first.
-    fn find_prefix(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
+    fn find_prefix(
+        &self,
+        path: &str,
+        accepts: impl Fn(&Conditions) -> bool + Copy,
+    ) -> Option<&Conditions> {
         if self.prefixes.is_empty() {
             return None;
         }
@@ -69,7 +78,7 @@ impl PathTable {
         let mut end = last_slash.map_or(path.len(), |(slash, _)| slash);
         loop {
             let found =
-                self.prefixes.get(&path[..end]).and_then(|routes| first_match(routes, head));
+                self.prefixes.get(&path[..end]).and_then(|routes| first_match(routes, accepts));
             if found.is_some() || end == 0 {
                 return found;
             }
@@ -84,7 +93,7 @@ impl Conditions {
         self.methods.iter().any(|listed| listed == method)
     }
 
-    fn matches(&self, head: &RequestHead<'_>) -> bool {
+    pub(super) fn matches(&self, head: &RequestHead<'_>) -> bool {
         let has_header = |(name, values): &(String, Vec<String>)| {
             head.fields.iter().any(|field| {
                 field.name.eq_ignore_ascii_case(name)
@@ -96,6 +105,9 @@ impl Conditions {
     }
 }
 
-fn first_match<'r>(routes: &'r [Conditions], head: &RequestHead<'_>) -> Option<&'r Conditions> {
-    routes.iter().find(|conditions| conditions.matches(head))
+fn first_match(
+    routes: &[Conditions],
+    accepts: impl Fn(&Conditions) -> bool,
+) -> Option<&Conditions> {
+    routes.iter().find(|conditions| accepts(conditions))
 }

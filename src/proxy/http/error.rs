@@ -134,6 +134,8 @@ request_reasons! {
     BadPath = "bad_path",
     /// A backend could interpret the path as belonging to a route with stricter protection.
     AmbiguousPath = "ambiguous_path",
+    /// The `Access-Control-Request-Method` of a CORS preflight is not a single method.
+    BadPreflight = "bad_preflight",
     MethodNotAllowed = "method_not_allowed",
     MaxForwards = "max_forwards",
     Loop = "loop",

@@ -80,7 +80,7 @@ pub(super) struct RuleFilters {
 
 impl RuleFilters {
     pub(super) fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Self {
-        let cors = settings.rule.cors.clone().map(CorsFilter).map(Filter::Cors);
+        let cors = CorsFilter::new(&settings.rule, cors::matches_origin(plan)).map(Filter::Cors);
         RuleFilters {
             unrouted: cors.into_iter().chain([Filter::Grpc]).collect(),
             preflights: Preflights::new(plan, settings),
@@ -108,6 +108,7 @@ impl Filter {
         plan: &RoutePlan,
         parts: &RouteParts,
         settings: &FilterSettings,
+        rule_matches_origin: bool,
     ) -> Box<[Filter]> {
         let options = &plan.options;
         let filters = [
@@ -118,7 +119,7 @@ impl Filter {
             options.sticky.is_some().then_some(Filter::Sticky),
             Some(Filter::Headers),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
-            settings.cors.clone().map(CorsFilter).map(Filter::Cors),
+            CorsFilter::new(settings, rule_matches_origin).map(Filter::Cors),
             Some(Filter::Grpc),
         ];
         filters.into_iter().flatten().collect()

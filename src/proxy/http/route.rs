@@ -69,6 +69,7 @@ impl Route {
         plan: &RoutePlan,
         parts: RouteParts,
         settings: &FilterSettings,
+        rule_matches_origin: bool,
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
         let (options, pools) = (&plan.options, &parts.pools);
@@ -98,7 +99,7 @@ impl Route {
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
-            filters: Filter::for_route(plan, &parts, settings),
+            filters: Filter::for_route(plan, &parts, settings, rule_matches_origin),
             prefix: PrefixRewrite::new(
                 plan.strip_prefix.as_deref(),
                 plan.rewrite_prefix.as_deref(),

@@ -16,16 +16,27 @@ use crate::http::message::Field;
 use crate::http::sink::FieldSink as _;
 use crate::proxy::http::reply::Reply;
 use crate::proxy::http::request::Request;
+use crate::proxy::http_plan::HttpPlan;
 
+use super::FilterSettings;
 use super::response::{Response, ResponseSource};
 pub use origin::{AllowedOrigins, OriginError, OriginPattern};
 use policy::has_cors_prefix;
 pub use policy::{AllowedNames, CorsPolicy, is_managed_header};
 pub(super) use preflight::Preflights;
 
-pub(in crate::proxy::http) struct CorsFilter(pub(super) Arc<CorsPolicy>);
+pub(in crate::proxy::http) struct CorsFilter {
+    policy: Arc<CorsPolicy>,
+    /// See [`matches_origin`].
+    rule_matches_origin: bool,
+}
 
 impl CorsFilter {
+    /// Returns `None` if `settings` has no policy.
+    pub(super) fn new(settings: &FilterSettings, rule_matches_origin: bool) -> Option<Self> {
+        Some(CorsFilter { policy: settings.cors.clone()?, rule_matches_origin })
+    }
+
     /// Must run after the filters that add to `Vary` or pass on an auth service's headers.
     pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
         // Browsers reject a response with two values for `Access-Control-Allow-Origin`.
@@ -38,16 +49,24 @@ impl CorsFilter {
         if is_preflight {
             // The default list of methods would contradict the policy.
             response.edits.to_mut().also_remove(["Allow"]);
-            self.0.write_preflight(request.head.fields(), &mut response.added_headers);
+            self.policy.write_preflight(request.head.fields(), &mut response.added_headers);
         } else {
-            self.0.write_response(request.head.fields(), &mut response.added_headers);
+            self.policy.write_response(request.head.fields(), &mut response.added_headers);
         }
-        add_vary(response, self.0.vary(is_preflight));
+        add_vary(response, self.policy.vary(is_preflight, self.rule_matches_origin));
     }
 }
 
-/// Combines `names` and the response's other `Vary` values in one header, because some caches read
-/// only one.
+/// Whether any route of the rule matches on `Origin`. That header then selects the policy, so even
+/// the responses of a policy that allows every origin depend on it.
+pub(in crate::proxy::http) fn matches_origin(plan: &HttpPlan) -> bool {
+    let mut conditions = plan.routes.iter().flat_map(|route| &route.matches.headers);
+    conditions.any(|(name, _)| name.eq_ignore_ascii_case("Origin"))
+}
+
+/// Combines `names` with the `Vary` values of the response's source and of other filters in one
+/// header, because some caches read only one. A `Vary` from `response_headers` is written later, as
+/// a second header line (RFC 9110, section 5.3).
 fn add_vary(response: &mut Response<'_>, names: &str) {
     if names.is_empty() {
         return;

@@ -16,6 +16,9 @@ const MAX_AGE: &str = "Access-Control-Max-Age";
 const REQUEST_METHOD: &str = "Access-Control-Request-Method";
 const REQUEST_HEADERS: &str = "Access-Control-Request-Headers";
 
+/// The methods that browsers allow whatever the preflight response lists.
+const SAFELISTED_METHODS: [&str; 3] = ["GET", "HEAD", "POST"];
+
 /// The `cors:` settings of a rule or route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorsPolicy {
@@ -36,8 +39,7 @@ pub struct CorsPolicy {
 /// The methods or the header names that a preflight response allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AllowedNames {
-    /// All names. The response repeats the requested ones, because a literal `*` covers neither
-    /// `Authorization` nor requests with credentials.
+    /// All names.
     Any,
     /// These names, separated by commas.
     Listed(String),
@@ -55,18 +57,25 @@ impl CorsPolicy {
         }
     }
 
-    /// Writes the headers of a response to a preflight. The browser compares the lists with its
-    /// request, so that its console can name the method or header that is missing.
+    /// Writes the headers of a response to a preflight. They name only the requested method and
+    /// headers, because browsers cache each name for the URL, and a request with another name may
+    /// belong to a route with another policy.
     pub(super) fn write_preflight<'f>(
         &self,
         request: impl Iterator<Item = Field<'f>> + Clone,
         out: &mut impl FieldSink,
     ) {
+        // Omitting only `Access-Control-Allow-Methods` would not reject a method. Browsers take that
+        // as approval if the preflight was forced, for example by an upload listener.
+        let method = requested_method(request.clone()).filter(|method| self.allows_method(method));
+        let Some(method) = method else { return };
         if !self.write_origin(request.clone(), out) {
             return;
         }
-        self.methods.write(out, ALLOW_METHODS, requested_method(request.clone()).into_iter());
-        self.headers.write(out, ALLOW_HEADERS, requested_headers(request));
+        out.add(ALLOW_METHODS, method.as_bytes());
+        let headers = requested_headers(request)
+            .filter(|name| self.headers.allows(name, str::eq_ignore_ascii_case));
+        add_unless_empty(out, ALLOW_HEADERS, &Vec::from_iter(headers).join(", "));
         if let Some(seconds) = self.max_age {
             out.add_number(MAX_AGE, seconds);
         }
@@ -74,12 +83,16 @@ impl CorsPolicy {
 
     /// The request headers that a response depends on, even if this request has none of them.
     /// Otherwise a cache could serve a response without CORS headers to an allowed origin.
-    pub(super) fn vary(&self, is_preflight: bool) -> &'static str {
-        match (is_preflight, self.origins.is_any()) {
+    pub(super) fn vary(&self, is_preflight: bool, rule_matches_origin: bool) -> &'static str {
+        match (is_preflight, self.origins.is_any() && !rule_matches_origin) {
             (true, _) => "Origin, Access-Control-Request-Method, Access-Control-Request-Headers",
             (false, false) => "Origin",
             (false, true) => "",
         }
+    }
+
+    fn allows_method(&self, method: &str) -> bool {
+        SAFELISTED_METHODS.contains(&method) || self.methods.allows(method, |a, b| a == b)
     }
 
     /// Returns whether the request's origin is allowed. `*` is also sent to requests without
@@ -104,17 +117,14 @@ impl CorsPolicy {
 }
 
 impl AllowedNames {
-    fn write<'n>(
-        &self,
-        out: &mut impl FieldSink,
-        header: &str,
-        requested: impl Iterator<Item = &'n str>,
-    ) {
+    /// The name `*` is never allowed, because browsers would cache it as a wildcard.
+    fn allows(&self, name: &str, is_equal: impl Fn(&str, &str) -> bool) -> bool {
         match self {
-            AllowedNames::Any => {
-                add_unless_empty(out, header, &Vec::from_iter(requested).join(", "))
+            _ if name == "*" => false,
+            AllowedNames::Any => true,
+            AllowedNames::Listed(names) => {
+                names.split(',').any(|listed| is_equal(listed.trim_ascii(), name))
             }
-            AllowedNames::Listed(names) => add_unless_empty(out, header, names),
         }
     }
 }
@@ -130,13 +140,10 @@ pub(super) fn has_cors_prefix(name: &str) -> bool {
     name.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
 }
 
-/// The method that a preflight announces, or `None` if the request is not a preflight.
-pub(super) fn preflight_method<'f>(method: &str, fields: &[Field<'f>]) -> Option<&'f str> {
-    if method != "OPTIONS" || !fields.iter().any(|field| field.name.eq_ignore_ascii_case("Origin"))
-    {
-        return None;
-    }
-    requested_method(fields.iter().copied())
+/// Whether the request is a preflight, valid or not.
+pub(super) fn is_preflight(method: &str, fields: &[Field<'_>]) -> bool {
+    let has_header = |name: &str| fields.iter().any(|field| field.name.eq_ignore_ascii_case(name));
+    method == "OPTIONS" && has_header("Origin") && has_header(REQUEST_METHOD)
 }
 
 /// The header names that a preflight announces. Invalid names are skipped.
@@ -147,7 +154,8 @@ pub(super) fn requested_headers<'f>(
     lists.flat_map(|field| field.value.split(|byte| *byte == b',')).filter_map(token)
 }
 
-fn requested_method<'f>(request: impl Iterator<Item = Field<'f>>) -> Option<&'f str> {
+/// The method that a preflight announces, or `None` if it is empty, repeated or not a token.
+pub(super) fn requested_method<'f>(request: impl Iterator<Item = Field<'f>>) -> Option<&'f str> {
     single_value(request, REQUEST_METHOD).and_then(token)
 }
 
@@ -179,7 +187,7 @@ mod tests {
     fn policy(origins: &[&str]) -> CorsPolicy {
         CorsPolicy {
             origins: origins.iter().map(|text| OriginPattern::parse(text).unwrap()).collect(),
-            methods: AllowedNames::Listed("GET, DELETE".to_owned()),
+            methods: AllowedNames::Listed("PUT, DELETE".to_owned()),
             headers: AllowedNames::Listed(String::new()),
             expose_headers: "ETag".to_owned(),
             credentials: false,
@@ -222,7 +230,7 @@ mod tests {
             assert!(response(&policy, request).is_empty(), "{request:?}");
             assert!(preflight(&policy, request).is_empty(), "{request:?}");
         }
-        assert_eq!(policy.vary(false), "Origin");
+        assert_eq!(policy.vary(false, false), "Origin");
     }
 
     #[test]
@@ -231,15 +239,37 @@ mod tests {
         for request in [&[APP][..], &[]] {
             assert_eq!(response(&policy, request), ["Allow-Origin: *", "Expose-Headers: ETag"]);
         }
-        assert_eq!(policy.vary(false), "");
+        assert_eq!(policy.vary(false, false), "");
+        assert_eq!(policy.vary(false, true), "Origin");
     }
 
     #[test]
-    fn a_preflight_gets_the_configured_lists_whatever_it_requests() {
-        let policy = CorsPolicy { max_age: Some(0), ..policy(&[APP.1]) };
+    fn a_preflight_gets_only_the_requested_names_that_are_allowed() {
+        let headers = AllowedNames::Listed("X-A, X-B".to_owned());
+        let policy = CorsPolicy { headers, max_age: Some(0), ..policy(&["*"]) };
         assert_eq!(
-            preflight(&policy, &[APP, PUT, (REQUEST_HEADERS, "x-a")]),
-            ["Allow-Origin: https://app.test", "Allow-Methods: GET, DELETE", "Max-Age: 0"]
+            preflight(&policy, &[APP, PUT, (REQUEST_HEADERS, "x-b,x-c,x")]),
+            ["Allow-Origin: *", "Allow-Methods: PUT", "Allow-Headers: x-b", "Max-Age: 0"]
+        );
+    }
+
+    #[test]
+    fn an_unlisted_method_gets_no_headers_unless_it_is_safelisted() {
+        let request = |method| preflight(&policy(&["*"]), &[APP, (REQUEST_METHOD, method)]);
+        for method in ["PATCH", "put", "PU"] {
+            assert!(request(method).is_empty(), "{method}");
+        }
+        assert_eq!(request("POST"), ["Allow-Origin: *", "Allow-Methods: POST"]);
+    }
+
+    #[test]
+    fn a_requested_asterisk_is_not_repeated() {
+        let (methods, headers) = (AllowedNames::Any, AllowedNames::Any);
+        let policy = CorsPolicy { methods, headers, ..policy(&["*"]) };
+        assert!(preflight(&policy, &[APP, (REQUEST_METHOD, "*")]).is_empty());
+        assert_eq!(
+            preflight(&policy, &[APP, PUT, (REQUEST_HEADERS, "*")]),
+            ["Allow-Origin: *", "Allow-Methods: PUT"]
         );
     }
 
@@ -257,10 +287,11 @@ mod tests {
 
     #[test]
     fn a_preflight_is_an_options_request_with_an_origin_and_a_method() {
-        assert_eq!(preflight_method("OPTIONS", &fields(&[APP, PUT])), Some("PUT"));
-        assert_eq!(preflight_method("GET", &fields(&[APP, PUT])), None);
-        for request in [&[APP][..], &[PUT], &[APP, (REQUEST_METHOD, "")], &[APP, PUT, PUT]] {
-            assert_eq!(preflight_method("OPTIONS", &fields(request)), None, "{request:?}");
+        assert!(is_preflight("OPTIONS", &fields(&[APP, PUT])));
+        assert!(is_preflight("OPTIONS", &fields(&[APP, (REQUEST_METHOD, "")])));
+        assert!(!is_preflight("GET", &fields(&[APP, PUT])));
+        for request in [[APP], [PUT]] {
+            assert!(!is_preflight("OPTIONS", &fields(&request)), "{request:?}");
         }
     }
 }

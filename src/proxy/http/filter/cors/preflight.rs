@@ -8,18 +8,23 @@ use std::collections::HashSet;
 
 use crate::http::message::{Field, RequestHead};
 use crate::http::route::Router;
-use crate::proxy::http::error::ProxyError;
+use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::filter::{RoutingContext, RuleFilterSettings};
 use crate::proxy::http::matches::match_plans;
 use crate::proxy::http::request::Request;
 use crate::proxy::http_plan::HttpPlan;
 use crate::proxy::outcome::Reason;
-use crate::traffic::{Access, AccessPlan};
+use crate::traffic::Access;
 
-use super::policy::{preflight_method, requested_headers};
+use super::policy::{is_preflight, requested_headers, requested_method};
 
 /// Stands for the unknown value of an announced header. No request can contain it.
 const ANNOUNCED: &str = "\0";
+
+/// The headers that a browser may send without announcing them (Fetch, "CORS-safelisted
+/// request-header").
+const SAFELISTED_HEADERS: [&str; 5] =
+    ["accept", "accept-language", "content-language", "content-type", "range"];
 
 /// The response to a preflight, which the route's filter completes. The 204 takes the path of an
 /// error because that path skips rate limits, authentication and the route's action.
@@ -29,12 +34,16 @@ pub(super) fn no_content() -> ProxyError {
 
 /// Handles the preflights of one rule.
 pub(in crate::proxy::http::filter) struct Preflights {
-    /// The access list of each route, or `None` if the route has no CORS policy.
-    routes: Vec<Option<Access>>,
-    /// The same for requests that match no route.
-    unmatched: Option<Access>,
-    /// `None` if no route with a policy matches on headers.
+    routes: Vec<RouteSettings>,
+    /// Whether requests that match no route have a CORS policy.
+    rule_has_policy: bool,
+    /// `None` if no route matches on headers.
     by_header_name: Option<HeaderNameRouter>,
+}
+
+struct RouteSettings {
+    access: Access,
+    has_policy: bool,
 }
 
 impl Preflights {
@@ -43,16 +52,19 @@ impl Preflights {
         plan: &HttpPlan,
         settings: &RuleFilterSettings,
     ) -> Option<Self> {
-        let routes = plan.routes.iter().enumerate().map(|(index, route)| {
-            settings.route(index).cors.as_ref().map(|_| Access::new(&route.access))
+        let has_policy = |index| settings.route(index).cors.is_some();
+        let rule_has_policy = settings.rule.cors.is_some();
+        if !rule_has_policy && !(0..plan.routes.len()).any(has_policy) {
+            return None;
+        }
+        let routes = plan.routes.iter().enumerate().map(|(index, route)| RouteSettings {
+            access: Access::new(&route.access),
+            has_policy: has_policy(index),
         });
-        let routes: Vec<_> = routes.collect();
-        let unmatched = settings.rule.cors.as_ref().map(|_| Access::new(&AccessPlan::default()));
-        let has_policy = unmatched.is_some() || routes.iter().any(Option::is_some);
-        has_policy.then(|| Preflights {
-            by_header_name: HeaderNameRouter::new(plan, settings),
-            routes,
-            unmatched,
+        Some(Preflights {
+            routes: routes.collect(),
+            rule_has_policy,
+            by_header_name: HeaderNameRouter::new(plan),
         })
     }
 
@@ -63,35 +75,62 @@ impl Preflights {
         cx: &RoutingContext<'_>,
         request: &mut Request,
     ) -> Result<(), ProxyError> {
-        let Some(method) = preflight_method(cx.head.method, cx.head.fields) else { return Ok(()) };
-        let announced = RequestHead { method, ..*cx.head };
-        let target = match &self.by_header_name {
-            Some(router) => router.find(&announced, cx.normal_path),
-            None => cx.http.router.find(&announced, cx.normal_path),
+        if !is_preflight(cx.head.method, cx.head.fields) {
+            return Ok(());
+        }
+        let (target, response) = match requested_method(cx.head.fields.iter().copied()) {
+            Some(method) => (self.find_target(cx, method), no_content()),
+            // Without a valid method, the only known route is that of the OPTIONS request.
+            None => (cx.matched, ProxyError::client(400, RequestReason::BadPreflight)),
         };
-        let Some(access) = self.access(target) else {
+        if !self.has_policy(target) {
             // One route's policy must not approve a request to a route without a policy.
-            return match self.access(cx.matched) {
-                Some(_) => Err(ProxyError::client(404, Reason::NoRoute)),
-                None => Ok(()),
+            return match self.has_policy(cx.matched) {
+                true => Err(ProxyError::client(404, Reason::NoRoute)),
+                false => Ok(()),
             };
-        };
+        }
         // Without a route the preflight still succeeds, so that the script can see the 404.
         request.route =
             target.map(|index| &cx.http.routes[index]).or(cx.http.fallback.as_ref()).cloned();
         let client = cx.origin.client;
-        if !access.allows(client) || !cx.rule.access.allows(client) {
+        let is_denied = target.is_some_and(|index| !self.routes[index].access.allows(client));
+        if is_denied || !cx.rule.access.allows(client) {
             return Err(ProxyError::client(403, Reason::AccessDenied));
         }
-        Err(no_content())
+        Err(response)
     }
 
-    fn access(&self, route: Option<usize>) -> Option<&Access> {
-        route.map_or(&self.unmatched, |index| &self.routes[index]).as_ref()
+    /// Finds the route of the request that the preflight announces.
+    fn find_target(&self, cx: &RoutingContext<'_>, method: &str) -> Option<usize> {
+        let head = RequestHead { method, ..*cx.head };
+        let without_names = cx.http.router.find(&head, cx.normal_path);
+        let Some(router) = &self.by_header_name else { return without_names };
+        // A match by header name is a guess. If that route denies the client, the request can
+        // succeed only on another route.
+        let is_eligible = |index: usize| {
+            Some(index) == without_names || self.routes[index].access.allows(cx.origin.client)
+        };
+        // The router will not see these headers in the announced request either.
+        let announced = requested_headers(head.fields.iter().copied()).filter(|name| {
+            cx.origin.trusted || !cx.http.identity_headers.requires_trusted_proxy(name)
+        });
+        let mut names = router.known_names(announced);
+        let target = router.find(&head, cx.normal_path, &names, is_eligible);
+        if target.is_some() || cx.http.fallback.is_some() {
+            return target;
+        }
+        // Safelisted headers are assumed only as a last resort, because any request may have them.
+        names.extend(router.known_names(SAFELISTED_HEADERS.into_iter()));
+        router.find(&head, cx.normal_path, &names, is_eligible)
+    }
+
+    fn has_policy(&self, route: Option<usize>) -> bool {
+        route.map_or(self.rule_has_policy, |index| self.routes[index].has_policy)
     }
 }
 
-/// A router in which an announced header satisfies the conditions of routes that have a policy.
+/// A router in which the name of a header satisfies the conditions on its value.
 struct HeaderNameRouter {
     router: Router,
     /// The lowercase names in those conditions.
@@ -99,16 +138,14 @@ struct HeaderNameRouter {
 }
 
 impl HeaderNameRouter {
-    fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Option<Self> {
+    fn new(plan: &HttpPlan) -> Option<Self> {
         let (mut matches, mut names) = (Vec::new(), HashSet::new());
         for (index, route) in plan.routes.iter().enumerate() {
             // The rule's own router has already reported any error in the matches.
             for mut plan in match_plans(&route.matches).ok()? {
-                if settings.route(index).cors.is_some() {
-                    for (name, values) in &mut plan.headers {
-                        names.insert(name.clone());
-                        values.push(ANNOUNCED.to_owned());
-                    }
+                for (name, values) in &mut plan.headers {
+                    names.insert(name.clone());
+                    values.push(ANNOUNCED.to_owned());
                 }
                 matches.push((index, plan));
             }
@@ -119,13 +156,23 @@ impl HeaderNameRouter {
         Some(HeaderNameRouter { router: Router::from_indexed(matches).ok()?, names })
     }
 
-    fn find(&self, head: &RequestHead<'_>, path: &str) -> Option<usize> {
-        // A set, so that a long list in the request cannot make the lookup expensive.
-        let announced: HashSet<_> = requested_headers(head.fields.iter().copied())
-            .filter_map(|name| self.names.get(&name.to_ascii_lowercase()))
-            .collect();
-        let announced = announced.iter().map(|name| Field { name, value: ANNOUNCED.as_bytes() });
+    /// The `names` that some route matches on. They form a set, so that a long list in the request
+    /// cannot make the lookup expensive.
+    fn known_names<'n>(&self, names: impl Iterator<Item = &'n str>) -> HashSet<&str> {
+        let known = names.filter_map(|name| self.names.get(&name.to_ascii_lowercase()));
+        known.map(String::as_str).collect()
+    }
+
+    /// Finds the route for `head` with the additional headers `names`.
+    fn find(
+        &self,
+        head: &RequestHead<'_>,
+        path: &str,
+        names: &HashSet<&str>,
+        is_eligible: impl Fn(usize) -> bool + Copy,
+    ) -> Option<usize> {
+        let announced = names.iter().map(|name| Field { name, value: ANNOUNCED.as_bytes() });
         let fields: Vec<_> = head.fields.iter().copied().chain(announced).collect();
-        self.router.find(&RequestHead { fields: &fields, ..*head }, path)
+        self.router.find_where(&RequestHead { fields: &fields, ..*head }, path, is_eligible)
     }
 }
