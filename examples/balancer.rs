@@ -74,6 +74,7 @@ async fn main() -> Result<(), BoxError> {
 }
 
 impl Server {
+    /// Identifies the client, proxies it to a backend that it may use, and returns a log line.
     async fn serve(&self, mut stream: TcpStream, peer: SocketAddr) -> Result<String, BoxError> {
         let (client, identity): (MaybeTlsStream, _) = match &self.terminator {
             None => {

@@ -240,6 +240,7 @@ pub fn main() -> ExitCode {
     }
 }
 
+/// Prints `message` to standard error and returns `code` as the exit code.
 fn fail(message: &str, code: u8) -> ExitCode {
     console::print_note(format_args!("{message}"));
     ExitCode::from(code)
@@ -252,6 +253,7 @@ mod tests {
 
     use super::*;
 
+    /// Splits a command line into arguments, and translates nginx and HAProxy flags as `main` does.
     fn argv(line: &str) -> Vec<OsString> {
         hints::translate_args(line.split_whitespace().map(OsString::from).collect())
     }

@@ -14,17 +14,20 @@ const MEMBERS: &str = r#"{"self":"n1","members":[{"name":"n1","address":"10.0.0.
 
 /// Starts a mock admin API that responds with `status` and `body`, and reports each request on the
 /// returned channel.
-fn node(status: &'static str, body: String) -> (SocketAddr, std::sync::mpsc::Receiver<String>) {
+fn mock_admin_api(
+    status: &'static str,
+    body: String,
+) -> (SocketAddr, std::sync::mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let (sender, requests) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map_while(Result::ok) {
             let mut request = Vec::new();
-            let mut some = [0; 1024];
+            let mut buffer = [0; 1024];
             while !request.windows(4).any(|end| end == b"\r\n\r\n") {
-                match stream.read(&mut some) {
-                    Ok(read) if read > 0 => request.extend_from_slice(&some[..read]),
+                match stream.read(&mut buffer) {
+                    Ok(read) if read > 0 => request.extend_from_slice(&buffer[..read]),
                     _ => break,
                 }
             }
@@ -33,10 +36,10 @@ fn node(status: &'static str, body: String) -> (SocketAddr, std::sync::mpsc::Rec
             let content_length = text.split("content-length: ").nth(1);
             let content_length =
                 content_length.and_then(|rest| rest.split("\r\n").next()?.parse().ok());
-            let head = text.find("\r\n\r\n").map_or(0, |end| end + 4);
-            while request.len() < head + content_length.unwrap_or(0usize) {
-                match stream.read(&mut some) {
-                    Ok(read) if read > 0 => request.extend_from_slice(&some[..read]),
+            let head_length = text.find("\r\n\r\n").map_or(0, |end| end + 4);
+            while request.len() < head_length + content_length.unwrap_or(0usize) {
+                match stream.read(&mut buffer) {
+                    Ok(read) if read > 0 => request.extend_from_slice(&buffer[..read]),
                     _ => break,
                 }
             }
@@ -49,15 +52,17 @@ fn node(status: &'static str, body: String) -> (SocketAddr, std::sync::mpsc::Rec
     (address, requests)
 }
 
-fn tidegate(words: &str, address: SocketAddr) -> Command {
+/// Builds a `tidegate` command with whitespace-separated `args` and the admin API at `address`.
+fn tidegate(args: &str, address: SocketAddr) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-    command.args(words.split_whitespace());
+    command.args(args.split_whitespace());
     command.env("TIDEGATE_ADMIN", format!("http://{address}")).env_remove("TIDEGATE_TOKEN_FILE");
     command
 }
 
-fn run(words: &str, address: SocketAddr) -> Output {
-    tidegate(words, address).output().unwrap()
+/// Runs `tidegate` to completion against the admin API at `address`.
+fn run(args: &str, address: SocketAddr) -> Output {
+    tidegate(args, address).output().unwrap()
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -65,16 +70,16 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
-fn view_prints_a_table_or_the_raw_json() {
-    let (address, _requests) = node("200 OK", MEMBERS.to_owned());
+fn members_prints_a_table_or_the_raw_json() {
+    let (address, _requests) = mock_admin_api("200 OK", MEMBERS.to_owned());
     let table = run("members", address);
     assert!(table.status.success());
-    let want = [
+    let expected = [
         "   NAME  ADDRESS        STATE   FOR  RTT ms  VERSION  CONFIG",
         "*  n1    10.0.0.1:9090  alive  1m1s       -  0.1.0    ab12cd34",
         "",
     ];
-    assert_eq!(text(&table.stdout), want.join("\n"));
+    assert_eq!(text(&table.stdout), expected.join("\n"));
     for json in ["members --format json", "members --json"] {
         let json = run(json, address);
         assert!(json.status.success(), "{}", text(&json.stderr));
@@ -82,9 +87,10 @@ fn view_prints_a_table_or_the_raw_json() {
     }
 }
 
+/// The mock responds like an old version, which reports only its local state.
 #[test]
-fn a_node_of_the_first_release_is_labeled_and_cannot_show_all_nodes() {
-    let (address, _requests) = node("200 OK", r#"{"rules":[]}"#.to_owned());
+fn old_node_output_is_labeled_local_and_all_nodes_fails() {
+    let (address, _requests) = mock_admin_api("200 OK", r#"{"rules":[]}"#.to_owned());
     assert!(text(&run("rules", address).stdout).starts_with("this node only; use --all-nodes"));
     let all = run("rules --all-nodes", address);
     assert_eq!(all.status.code(), Some(1));
@@ -94,7 +100,7 @@ fn a_node_of_the_first_release_is_labeled_and_cannot_show_all_nodes() {
 #[test]
 fn limits_options_become_query_parameters() {
     let clients = r#"{"clients":[{"limit":"web","counts":"requests","by":"address","client":"203.0.113.7","refused_10s":3,"refused_5m":9,"allowed":5.0,"nodes":{"n2":9}}]}"#;
-    let (address, requests) = node("200 OK", clients.to_owned());
+    let (address, requests) = mock_admin_api("200 OK", clients.to_owned());
     let table = run("limits --clients --rule web/api --client 203.0.113.0/24", address);
     assert!(table.status.success(), "{}", text(&table.stderr));
     assert!(text(&table.stdout).contains("203.0.113.7  address"), "{}", text(&table.stdout));
@@ -108,9 +114,9 @@ fn limits_options_become_query_parameters() {
 
 #[test]
 fn config_show_reads_a_node_or_a_file() {
-    let (address, requests) = node("200 OK", "workers: 2\n".to_owned());
-    let shown = run("config show --changed --rule web", address);
-    assert_eq!(text(&shown.stdout), "workers: 2\n", "{}", text(&shown.stderr));
+    let (address, requests) = mock_admin_api("200 OK", "workers: 2\n".to_owned());
+    let output = run("config show --changed --rule web", address);
+    assert_eq!(text(&output.stdout), "workers: 2\n", "{}", text(&output.stderr));
     let request = requests.recv().unwrap();
     let path = "/api/v1/config?changed=true&rule=web&format=yaml";
     assert!(request.starts_with(&format!("GET {path} ")), "{request}");
@@ -119,9 +125,9 @@ fn config_show_reads_a_node_or_a_file() {
     let file = dir.path().join("lb.yaml");
     let rule = "{ name: web, listen: \"127.0.0.1:1\", backends: [\"127.0.0.1:2\"] }";
     std::fs::write(&file, format!("rules: [{rule}]\n")).unwrap();
-    let shown = run(&format!("config show --file {}", file.display()), address);
-    let yaml = text(&shown.stdout);
-    assert!(yaml.contains("balance: weighted_round_robin"), "{yaml}{}", text(&shown.stderr));
+    let output = run(&format!("config show --file {}", file.display()), address);
+    let yaml = text(&output.stdout);
+    assert!(yaml.contains("balance: weighted_round_robin"), "{yaml}{}", text(&output.stderr));
     std::fs::write(&file, yaml).unwrap();
     assert!(run(&format!("check {}", file.display()), address).status.success());
 }
@@ -130,7 +136,7 @@ fn config_show_reads_a_node_or_a_file() {
 fn closed_stdout_is_not_an_error() {
     // Exceed the pipe buffer, so that the write hits the closed end.
     let body = MEMBERS.trim_end().to_owned() + &" ".repeat(1 << 20) + "\n";
-    let (address, _requests) = node("200 OK", body);
+    let (address, _requests) = mock_admin_api("200 OK", body);
     let mut child = tidegate("members --format json", address)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -144,8 +150,8 @@ fn closed_stdout_is_not_an_error() {
 }
 
 #[test]
-fn the_token_is_read_from_its_file_and_sent() {
-    let (address, requests) = node("202 Accepted", "{\"leaving\":true}\n".to_owned());
+fn token_file_is_sent_as_bearer_token() {
+    let (address, requests) = mock_admin_api("202 Accepted", "{\"leaving\":true}\n".to_owned());
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
     std::fs::write(&file, "s3cret\n").unwrap();
@@ -159,7 +165,7 @@ fn the_token_is_read_from_its_file_and_sent() {
 
 #[test]
 fn override_commands_send_the_expected_request_and_print_the_result() {
-    for (words, path, body) in [
+    for (args, path, body) in [
         (
             "ban 203.0.113.7 --for 10m --cut",
             "/api/v1/bans",
@@ -212,20 +218,21 @@ fn override_commands_send_the_expected_request_and_print_the_result() {
             r#"{"backend":"10.0.0.9:80","rule":"web","weight":3}"#,
         ),
     ] {
-        let (address, requests) = node("200 OK", "{\"done\":\"it is done\"}\n".to_owned());
-        let output = run(words, address);
-        assert!(output.status.success(), "{words}: {}", text(&output.stderr));
-        assert_eq!(text(&output.stdout), "it is done\n", "{words}");
+        let (address, requests) =
+            mock_admin_api("200 OK", "{\"done\":\"it is done\"}\n".to_owned());
+        let output = run(args, address);
+        assert!(output.status.success(), "{args}: {}", text(&output.stderr));
+        assert_eq!(text(&output.stdout), "it is done\n", "{args}");
         let request = requests.recv().unwrap();
-        assert!(request.starts_with(&format!("POST {path} HTTP/1.1\r\n")), "{words}: {request}");
-        assert!(request.ends_with(body), "{words}: {request}");
+        assert!(request.starts_with(&format!("POST {path} HTTP/1.1\r\n")), "{args}: {request}");
+        assert!(request.ends_with(body), "{args}: {request}");
     }
 }
 
 #[test]
 fn rejected_command_exits_1_with_the_nodes_error() {
-    let denied = r#"{"error":"no backend 10.0.0.7:80 here; there are: 10.0.0.8:80 (web)"}"#;
-    let (address, _requests) = node("404 Not Found", denied.to_owned());
+    let error_body = r#"{"error":"no backend 10.0.0.7:80 here; there are: 10.0.0.8:80 (web)"}"#;
+    let (address, _requests) = mock_admin_api("404 Not Found", error_body.to_owned());
     let output = run("drain 10.0.0.7:80", address);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("there are: 10.0.0.8:80 (web)"));
@@ -234,21 +241,22 @@ fn rejected_command_exits_1_with_the_nodes_error() {
 
 #[test]
 fn removing_the_last_backend_requires_force_without_a_terminal() {
-    let denied = r#"{"error":"it is the last","last_of":["web","site/api"]}"#;
-    for words in ["drain 10.0.0.7:80", "backend weight 10.0.0.7:80 0"] {
-        let (address, _requests) = node("409 Conflict", denied.to_owned());
-        let output = run(words, address);
+    let error_body = r#"{"error":"it is the last","last_of":["web","site/api"]}"#;
+    for args in ["drain 10.0.0.7:80", "backend weight 10.0.0.7:80 0"] {
+        let (address, _requests) = mock_admin_api("409 Conflict", error_body.to_owned());
+        let output = run(args, address);
         assert_eq!(output.status.code(), Some(1));
         let expected = "tidegate: 10.0.0.7:80 is the last available backend of web, site/api: without \
              it, clients will be rejected; add `--force` to proceed\n";
-        assert_eq!(text(&output.stderr), expected, "{words}");
+        assert_eq!(text(&output.stderr), expected, "{args}");
     }
 }
 
+/// Older nodes reject the `keep_last` field, so the CLI repeats the request without it.
 #[test]
 fn keep_last_is_omitted_for_nodes_that_reject_it() {
-    let unknown = r#"{"error":"unknown field `keep_last`, expected one of `backend`, `rule`"}"#;
-    let (address, requests) = node("400 Bad Request", unknown.to_owned());
+    let error_body = r#"{"error":"unknown field `keep_last`, expected one of `backend`, `rule`"}"#;
+    let (address, requests) = mock_admin_api("400 Bad Request", error_body.to_owned());
     run("drain 10.0.0.7:80", address);
     assert!(requests.recv().unwrap().contains("keep_last"));
     assert!(requests.recv().unwrap().ends_with(r#"{"backend":"10.0.0.7:80","rule":null}"#));
@@ -256,13 +264,13 @@ fn keep_last_is_omitted_for_nodes_that_reject_it() {
 
 #[test]
 fn health_exit_code_reflects_readiness() {
-    let (ready, _requests) = node("200 OK", r#"{"ready":true,"reasons":[]}"#.to_owned());
+    let (ready, _requests) = mock_admin_api("200 OK", r#"{"ready":true,"reasons":[]}"#.to_owned());
     // An unreadable token file does not matter, because probes need no token.
     let health = tidegate("health", ready).env("TIDEGATE_TOKEN_FILE", "/nowhere").output().unwrap();
     assert!(health.status.success(), "{}", text(&health.stderr));
     assert_eq!(text(&health.stdout), "ready\n");
     let body = r#"{"ready":false,"reasons":["draining"]}"#.to_owned();
-    let (draining, _requests) = node("503 Service Unavailable", body);
+    let (draining, _requests) = mock_admin_api("503 Service Unavailable", body);
     let health = run("health", draining);
     assert_eq!(health.status.code(), Some(1));
     assert!(text(&health.stderr).contains("is not ready: draining"));
@@ -270,8 +278,8 @@ fn health_exit_code_reflects_readiness() {
 
 #[test]
 fn failures_print_a_message_and_set_the_exit_code() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    for (words, code, message) in [
+    let unused_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    for (args, code, message) in [
         ("members", 1, "start one with `tidegate run`"),
         ("health", 1, "start one with `tidegate run`"),
         ("status --token-file /nowhere", 1, "cannot read the token file /nowhere"),
@@ -282,11 +290,11 @@ fn failures_print_a_message_and_set_the_exit_code() {
         ("backend-server --listen 8081", 2, "for example `127.0.0.1:8081`"),
         ("keys list --file /nowhere", 1, "`tidegate keys generate`"),
     ] {
-        let output = run(words, free);
-        assert_eq!(output.status.code(), Some(code), "{words}");
+        let output = run(args, unused_address);
+        assert_eq!(output.status.code(), Some(code), "{args}");
         let printed = text(&output.stderr);
-        assert!(printed.contains(message), "{words}: {printed}");
-        assert!(output.stdout.is_empty(), "{words}");
+        assert!(printed.contains(message), "{args}: {printed}");
+        assert!(output.stdout.is_empty(), "{args}");
     }
 }
 
@@ -295,10 +303,10 @@ fn keys_can_be_rotated_and_are_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.keys");
     let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
-    let keys = |words: &str| {
-        let line = format!("keys {words} --file {}", file.display());
-        let done = run(&line, no_node);
-        (done.status.code(), text(&done.stdout).to_owned() + text(&done.stderr))
+    let keys = |args: &str| {
+        let line = format!("keys {args} --file {}", file.display());
+        let result = run(&line, no_node);
+        (result.status.code(), text(&result.stdout).to_owned() + text(&result.stderr))
     };
     let (code, printed) = keys("list");
     assert!(code == Some(1) && printed.contains("cannot be read"), "{printed}");
@@ -332,11 +340,11 @@ fn keys_can_be_rotated_and_are_never_printed() {
     assert_eq!(salt(&after), salt(&before));
 
     // Another host imports the new key from a copy of the file.
-    let other = dir.path().join("other.keys");
-    std::fs::write(&other, &before).unwrap();
-    let line = format!("keys install --file {} --from {}", other.display(), file.display());
-    let done = run(&line, no_node);
-    assert!(done.status.success() && text(&done.stdout).contains("key 2 ("));
+    let other_file = dir.path().join("other.keys");
+    std::fs::write(&other_file, &before).unwrap();
+    let line = format!("keys install --file {} --from {}", other_file.display(), file.display());
+    let result = run(&line, no_node);
+    assert!(result.status.success() && text(&result.stdout).contains("key 2 ("));
 }
 
 #[test]
@@ -347,10 +355,10 @@ fn check_warns_if_backend_tls_needs_a_missing_trust_store() {
     std::fs::write(&file, rule).unwrap();
     let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
     let check = || tidegate(&format!("check --config {}", file.display()), no_node);
-    let done =
+    let result =
         check().env("SSL_CERT_FILE", "/nowhere").env_remove("SSL_CERT_DIR").output().unwrap();
-    let printed = text(&done.stdout);
-    assert!(done.status.success(), "{printed}");
+    let printed = text(&result.stdout);
+    assert!(result.status.success(), "{printed}");
     assert!(printed.contains("rules[0].backend_tls: this host has no system CA"), "{printed}");
     assert!(printed.contains("set `ca:`"), "{printed}");
     assert!(printed.contains("1 backend; TLS to the backends\n"), "{printed}");
@@ -358,17 +366,17 @@ fn check_warns_if_backend_tls_needs_a_missing_trust_store() {
 
 /// Runs `tidegate check` on `file` with `input` on stdin, and returns its success and output.
 /// Panics if it hangs.
-fn checked(file: &str, input: &str) -> (bool, String) {
+fn run_check(file: &str, input: &str) -> (bool, String) {
     let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
     let mut check = tidegate("check --config", no_node);
     let mut child = check.arg(file).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     // Dropping stdin closes the pipe.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(20);
     while child.try_wait().unwrap().is_none() {
-        if std::time::Instant::now() > until {
+        if std::time::Instant::now() > deadline {
             child.kill().unwrap();
-            panic!("the check of {file} does not end");
+            panic!("checking {file} timed out");
         }
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
@@ -381,17 +389,17 @@ fn special_files_are_rejected_without_blocking() {
     let dir = tempfile::tempdir().unwrap();
     let fifo = dir.path().join("fifo");
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-    let (valid, printed) = checked(fifo.to_str().unwrap(), "");
+    let (valid, printed) = run_check(fifo.to_str().unwrap(), "");
     assert!(
         !valid && printed.contains("cannot be read: it is a FIFO, not a regular file"),
         "{printed}"
     );
 
-    let good = "rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
-    let (valid, printed) = checked("/dev/stdin", good);
-    assert!(valid, "a pipe of the shell is read: {printed}");
+    let valid_config = "rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
+    let (valid, printed) = run_check("/dev/stdin", valid_config);
+    assert!(valid, "a pipe on stdin is accepted: {printed}");
 
-    let bad = "admin: { token_file: fifo }
+    let invalid_config = "admin: { token_file: fifo }
 cluster: { keys_file: fifo }
 rules:
   - { listen: \"127.0.0.1:80\", backends: [\"app:80\"], backend_tls: { ca: fifo },
@@ -399,10 +407,10 @@ rules:
   - { listen: \"127.0.0.1:81\", backends: [\"app:80\"], backend_tls: { pinned_cert: fifo } }
 ";
     let file = dir.path().join("lb.yaml");
-    std::fs::write(&file, bad).unwrap();
-    let (valid, printed) = checked(file.to_str().unwrap(), "");
+    std::fs::write(&file, invalid_config).unwrap();
+    let (valid, printed) = run_check(file.to_str().unwrap(), "");
     assert!(!valid);
-    for (place, kind) in [
+    for (key_path, kind) in [
         ("admin.token_file", "FIFO"),
         ("cluster.keys_file", "FIFO"),
         ("rules[0].backend_tls.ca", "FIFO"),
@@ -411,23 +419,24 @@ rules:
         ("rules[0].tls.client_crl", "FIFO"),
         ("rules[1].backend_tls.pinned_cert", "FIFO"),
     ] {
-        let fault = printed.lines().find(|line| line.contains(&format!(" {place}: ")));
-        let words = format!("it is a {kind}, not a regular file; ");
-        let hint = fault.and_then(|line| Some(line.split_once(&words)?.1));
-        let fix = match place {
+        let error_line = printed.lines().find(|line| line.contains(&format!(" {key_path}: ")));
+        let error_text = format!("it is a {kind}, not a regular file; ");
+        let hint = error_line.and_then(|line| Some(line.split_once(&error_text)?.1));
+        let expected_hint = match key_path {
             "cluster.keys_file" => "a file created by `tidegate keys generate`",
             _ => "the path of a readable file",
         };
-        assert!(hint.is_some_and(|hint| hint.contains(fix)), "{place}: {printed}");
+        assert!(hint.is_some_and(|hint| hint.contains(expected_hint)), "{key_path}: {printed}");
     }
 }
 
+/// An empty value could silently disable a protection, so one `check` reports each as an error.
 #[test]
 fn all_empty_security_settings_are_reported_together() {
     let dir = tempfile::tempdir().unwrap();
-    let made =
+    let generated =
         Command::new(env!("CARGO_BIN_EXE_tidegate")).arg("certs").current_dir(dir.path()).output();
-    assert!(made.unwrap().status.success());
+    assert!(generated.unwrap().status.success());
     let text = "admin: { token_file: }
 cluster: { bind_addr: \"127.0.0.1:9090\", keys_file: }
 rules:
@@ -446,10 +455,10 @@ rules:
 ";
     let file = dir.path().join("lb.yaml");
     std::fs::write(&file, text).unwrap();
-    let (valid, printed) = checked(file.to_str().unwrap(), "");
+    let (valid, printed) = run_check(file.to_str().unwrap(), "");
     assert!(!valid);
-    let places: Vec<_> = printed.lines().filter_map(|line| line.split(": ").nth(1)).collect();
-    let open = [
+    let key_paths: Vec<_> = printed.lines().filter_map(|line| line.split(": ").nth(1)).collect();
+    let expected_paths = [
         "admin.token_file",
         "cluster.keys_file",
         "rules[0].access.allow",
@@ -459,17 +468,17 @@ rules:
         "rules[1].backend_tls.pinned_cert",
         "rules[2].authorization.rules[0].identity",
     ];
-    assert_eq!(places, open, "{printed}");
+    assert_eq!(key_paths, expected_paths, "{printed}");
 }
 
 #[test]
 fn generated_certificates_are_usable_and_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
-    let certs = |words: &str| {
+    let certs = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        command.arg("certs").args(words.split_whitespace()).current_dir(dir.path());
-        let done = command.output().unwrap();
-        (done.status.code(), text(&done.stdout).to_owned() + text(&done.stderr))
+        command.arg("certs").args(args.split_whitespace()).current_dir(dir.path());
+        let result = command.output().unwrap();
+        (result.status.code(), text(&result.stdout).to_owned() + text(&result.stderr))
     };
     let (code, printed) = certs("--clients 2 --server-name localhost db.example.com --days 30");
     assert_eq!(code, Some(0), "{printed}");
@@ -510,14 +519,14 @@ fn generated_certificates_are_usable_and_never_overwritten() {
     assert_eq!(code, Some(0), "{printed}");
     assert!(
         printed.contains("tidegate client --certs bare --connect "),
-        "who is there to come as? {printed}"
+        "missing client command hint: {printed}"
     );
 }
 
 /// A running `tidegate backend-server` and its output.
 struct Backend {
     child: Child,
-    printed: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
     address: String,
 }
 
@@ -529,11 +538,11 @@ impl Backend {
             .spawn()
             .unwrap();
         let mut printed = BufReader::new(child.stdout.take().unwrap());
-        let mut first = String::new();
-        printed.read_line(&mut first).unwrap();
-        let address = first.trim_start_matches("backend b listening on ");
+        let mut first_line = String::new();
+        printed.read_line(&mut first_line).unwrap();
+        let address = first_line.trim_start_matches("backend b listening on ");
         let address = address.split(' ').next().unwrap().to_owned();
-        Backend { child, printed, address }
+        Backend { child, stdout: printed, address }
     }
 }
 
@@ -547,10 +556,10 @@ impl Drop for Backend {
 #[test]
 fn client_and_backend_print_their_traffic_and_a_summary() {
     let mut backend = Backend::start();
-    let words =
+    let args =
         format!("client --plain --id me --connect {} --count 3 --interval 1ms", backend.address);
     let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
-        .args(words.split_whitespace())
+        .args(args.split_whitespace())
         .output()
         .unwrap();
     let printed = text(&output.stdout);
@@ -563,17 +572,17 @@ fn client_and_backend_print_their_traffic_and_a_summary() {
     assert!(printed.contains("  rejected    0\n"), "{printed}");
     let mut message = String::new();
     while !message.contains("closed after 3 lines") {
-        assert!(backend.printed.read_line(&mut message).unwrap() > 0, "{message}");
+        assert!(backend.stdout.read_line(&mut message).unwrap() > 0, "{message}");
     }
     assert!(message.contains(" sent: hello 2 from me\n"), "{message}");
 }
 
 #[test]
 fn client_and_backend_report_startup_errors() {
-    let taken = Backend::start();
+    let running_backend = Backend::start();
     let dir = tempfile::tempdir().unwrap();
-    let listening = format!("backend-server --listen {}", taken.address);
-    let refused: [(&str, i32, &str); 9] = [
+    let same_port_args = format!("backend-server --listen {}", running_backend.address);
+    let cases: [(&str, i32, &str); 9] = [
         ("client --plain --count 1 --connect 127.0.0.1:1", 1, "no reply received"),
         (
             "client --certs nope --connect localhost:1",
@@ -583,27 +592,28 @@ fn client_and_backend_report_startup_errors() {
         ("client --connect localhost", 2, "`localhost` has no port"),
         ("client --connect localhost:1 --interval 3s..1s", 2, "the range ends before it starts"),
         ("client --connect localhost:1 --cert a.crt", 2, "--key <FILE>"),
-        (&listening, 1, "cannot listen on 127.0.0.1:"),
+        (&same_port_args, 1, "cannot listen on 127.0.0.1:"),
         ("backend-server --cert nope.crt --key nope.key", 1, "nope.crt cannot be read: "),
         ("backend-server --cert nope.crt", 2, "--key <FILE>"),
         ("backend-server --http --echo", 2, "cannot be used with"),
     ];
-    for (words, code, what) in refused {
+    for (args, code, expected) in cases {
         let output = Command::new(env!("CARGO_BIN_EXE_tidegate"))
-            .args(words.split_whitespace())
+            .args(args.split_whitespace())
             .current_dir(dir.path())
             .output()
             .unwrap();
         let printed = text(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{words}: {printed}");
-        assert!(printed.contains(what), "{words}: {printed}");
+        assert_eq!(output.status.code(), Some(code), "{args}: {printed}");
+        assert!(printed.contains(expected), "{args}: {printed}");
     }
 }
 
 /// Runs the command in `dir` with `input` on stdin, and with no node at the admin address.
-fn run_in(words: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, String, String) {
+/// Returns the exit code, stdout and stderr.
+fn run_in(args: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, String, String) {
     let no_node = SocketAddr::from(([127, 0, 0, 1], 1));
-    let mut command = tidegate(words, no_node);
+    let mut command = tidegate(args, no_node);
     command.current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     // Dropping stdin closes the pipe.
@@ -615,12 +625,13 @@ fn run_in(words: &str, dir: &std::path::Path, input: &str) -> (Option<i32>, Stri
 #[test]
 fn missing_configuration_suggests_init_which_writes_a_valid_one() {
     let dir = tempfile::tempdir().unwrap();
-    for words in ["", "run", "-t"] {
-        let (code, printed, error) = run_in(words, dir.path(), "");
+    for args in ["", "run", "-t"] {
+        let (code, printed, error) = run_in(args, dir.path(), "");
         assert_eq!(code, Some(1));
         let printed = printed + &error;
-        let both = printed.contains("`tidegate init`") && printed.contains("`tidegate demo`");
-        assert!(both && printed.lines().count() == 1, "{words}: {printed}");
+        let suggests_both =
+            printed.contains("`tidegate init`") && printed.contains("`tidegate demo`");
+        assert!(suggests_both && printed.lines().count() == 1, "{args}: {printed}");
     }
     let (code, printed, _) = run_in("init --backend 127.0.0.1:1 --http", dir.path(), "");
     assert!(
@@ -636,7 +647,7 @@ fn missing_configuration_suggests_init_which_writes_a_valid_one() {
 }
 
 #[test]
-fn a_syslog_url_is_explained_although_its_directory_is_missing() {
+fn check_rejects_syslog_url_as_unsupported_log_destination() {
     let dir = tempfile::tempdir().unwrap();
     let file = "access_log: udp://logs:514\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
     let (code, printed, _) = run_in("check -", dir.path(), file);
@@ -644,7 +655,7 @@ fn a_syslog_url_is_explained_although_its_directory_is_missing() {
 }
 
 #[test]
-fn a_password_in_an_access_log_url_is_not_printed() {
+fn password_in_access_log_url_is_redacted() {
     let dir = tempfile::tempdir().unwrap();
     let file =
         "access_log: https://app:sesame@logs/v1/push\nrules: [{ listen: 1, backends: [\"a:1\"] }]";
@@ -662,14 +673,14 @@ fn init_can_print_to_stdout_and_explains_url_arguments() {
     let dir = tempfile::tempdir().unwrap();
     let (code, file, error) = run_in("init - --backend 127.0.0.1:1", dir.path(), "");
     assert!(code == Some(0) && error.is_empty(), "{error}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "it has written a file");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "`init -` must not write a file");
     let (code, printed, _) = run_in("check -", dir.path(), &file);
     assert!(code == Some(0), "{printed}\n{file}");
-    for (words, hint) in [
+    for (args, hint) in [
         ("init --backend http://10.0.0.1:8080/", "is a URL; write `10.0.0.1:8080`"),
         ("init --join http://lb1:9900", "not a URL; use `lb1`"),
     ] {
-        let (code, _, error) = run_in(words, dir.path(), "");
+        let (code, _, error) = run_in(args, dir.path(), "");
         assert!(code == Some(2) && error.contains(hint), "{error}");
     }
 }
@@ -677,18 +688,21 @@ fn init_can_print_to_stdout_and_explains_url_arguments() {
 #[test]
 fn init_warns_about_unreachable_members_and_still_writes_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let there = TcpListener::bind("127.0.0.1:0").unwrap();
-    let there = there.local_addr().unwrap();
+    let reachable = TcpListener::bind("127.0.0.1:0").unwrap();
+    let reachable = reachable.local_addr().unwrap();
     // The port is reserved but has no listener.
-    let held = ports::free_port([127, 0, 0, 1].into());
-    let words = format!("init --join {there} --join 127.0.0.1:{held}");
-    let (code, printed, error) = run_in(&words, dir.path(), "");
+    let closed_port = ports::free_port([127, 0, 0, 1].into());
+    let args = format!("init --join {reachable} --join 127.0.0.1:{closed_port}");
+    let (code, printed, error) = run_in(&args, dir.path(), "");
     assert!(code == Some(0) && printed.contains("wrote lb.yaml"), "{printed}{error}");
-    let want = format!("warning: cluster member 127.0.0.1:{held} is unreachable: cannot connect");
-    assert!(error.contains(&want) && error.lines().count() == 1, "{error}");
+    let expected =
+        format!("warning: cluster member 127.0.0.1:{closed_port} is unreachable: cannot connect");
+    assert!(error.contains(&expected) && error.lines().count() == 1, "{error}");
     assert!(dir.path().join("lb.yaml").exists());
 }
 
+/// A rule's filter includes its routes (`web/api`), but not other rules with the same prefix. The
+/// JSON output keeps fields that the CLI does not know (`later`).
 #[test]
 fn backends_can_be_filtered_by_rule() {
     let backend = |rule: &str, port| {
@@ -699,12 +713,13 @@ fn backends_can_be_filtered_by_rule() {
     };
     let all = [backend("web", 1), backend("web/api", 2), backend("webs", 3)].join(",");
     let rules = r#""rules":[]"#;
-    let (address, _requests) = node("200 OK", format!("{{\"backends\":[{all}],{rules}}}"));
+    let (address, _requests) =
+        mock_admin_api("200 OK", format!("{{\"backends\":[{all}],{rules}}}"));
     for (rule, ports) in [("web", vec![1, 2]), ("web/api", vec![2]), ("webs", vec![3])] {
         let table = run(&format!("backends --rule {rule}"), address);
         assert!(table.status.success(), "{}", text(&table.stderr));
-        let shown = |port: &u16| text(&table.stdout).contains(&format!("10.0.0.1:{port} "));
-        assert_eq!([1, 2, 3].into_iter().filter(shown).collect::<Vec<u16>>(), ports, "{rule}");
+        let is_listed = |port: &u16| text(&table.stdout).contains(&format!("10.0.0.1:{port} "));
+        assert_eq!([1, 2, 3].into_iter().filter(is_listed).collect::<Vec<u16>>(), ports, "{rule}");
     }
     let json = run("backends --rule webs --format json", address);
     let json: serde_json::Value = serde_json::from_slice(&json.stdout).unwrap();
@@ -712,24 +727,28 @@ fn backends_can_be_filtered_by_rule() {
         (&json["backends"][0]["later"], json["backends"].as_array().unwrap().len()),
         (&1.into(), 1)
     );
-    let (other, _requests) = node("200 OK", "[1]".to_owned());
-    let refused = run("backends --rule web", other);
-    assert_eq!(refused.status.code(), Some(1), "{}", text(&refused.stderr));
-    assert!(!text(&refused.stderr).contains("panicked"), "{}", text(&refused.stderr));
+    let (malformed_api, _requests) = mock_admin_api("200 OK", "[1]".to_owned());
+    let malformed_result = run("backends --rule web", malformed_api);
+    assert_eq!(malformed_result.status.code(), Some(1), "{}", text(&malformed_result.stderr));
+    assert!(
+        !text(&malformed_result.stderr).contains("panicked"),
+        "{}",
+        text(&malformed_result.stderr)
+    );
 }
 
 #[test]
 fn configuration_from_stdin_resolves_paths_against_the_working_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("token"), "secret").unwrap();
-    let good = "admin: { token_file: ./token }
+    let valid_config = "admin: { token_file: ./token }
 rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
-    for words in ["check -", "check -c -", "-t -c -", "-t -f -"] {
-        let (code, printed, error) = run_in(words, dir.path(), good);
+    for args in ["check -", "check -c -", "-t -c -", "-t -f -"] {
+        let (code, printed, error) = run_in(args, dir.path(), valid_config);
         assert!(code == Some(0) && printed.contains("standard input is valid"), "{printed}{error}");
     }
     // Like process substitution (`<(…)`) in bash.
-    let (code, printed, error) = run_in("check /dev/stdin", dir.path(), good);
+    let (code, printed, error) = run_in("check /dev/stdin", dir.path(), valid_config);
     assert!(code == Some(0) && printed.contains("/dev/stdin is valid"), "{printed}{error}");
     let (code, printed, _) = run_in("check -", dir.path(), "rules: 1\n");
     assert!(code == Some(1) && printed.starts_with("standard input:1:8: rules"), "{printed}");
@@ -738,14 +757,14 @@ rules: [{ listen: \"127.0.0.1:80\", backends: [\"app:80\"] }]\n";
 #[test]
 fn commands_of_other_proxies_get_a_one_line_hint() {
     let dir = tempfile::tempdir().unwrap();
-    for (words, hint) in [
+    for (args, hint) in [
         ("restart", "systemctl restart tidegate"),
         ("validate --config a.yaml", "tidegate check FILE"),
         ("config check a.yaml", "tidegate check FILE"),
         ("backend list", "tidegate backends"),
         ("-s reload", "tidegate reload"),
     ] {
-        let (code, printed, error) = run_in(words, dir.path(), "");
+        let (code, printed, error) = run_in(args, dir.path(), "");
         assert_eq!((code, &*printed, error.lines().count()), (Some(2), "", 1), "{error}");
         assert!(error.contains(hint), "{error}");
     }
@@ -762,11 +781,11 @@ fn doctor_works_without_a_node_and_exits_1_on_findings() {
     assert_eq!(finding["check"], "configuration");
     assert_eq!(finding["command"], "tidegate check a.yaml");
     let skipped = report["skipped"].as_array().unwrap();
-    let no_node = |one: &serde_json::Value| {
-        one["check"] == "ready"
-            && one["why"].as_str().unwrap().starts_with("no node is listening at")
+    let is_no_node_entry = |entry: &serde_json::Value| {
+        entry["check"] == "ready"
+            && entry["why"].as_str().unwrap().starts_with("no node is listening at")
     };
-    assert!(skipped.iter().any(no_node), "{printed}");
+    assert!(skipped.iter().any(is_no_node_entry), "{printed}");
 
     let (code, printed, _) = run_in("doctor -c a.yaml", dir.path(), "");
     assert_eq!(code, Some(1));

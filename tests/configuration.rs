@@ -28,16 +28,16 @@ fn root() -> &'static Path {
 }
 
 /// Creates under `dir` every TLS file and error page that `text` refers to.
-fn write_certificates(text: &str, dir: &Path) {
+fn write_referenced_files(text: &str, dir: &Path) {
     let words = text.split(|c: char| c.is_whitespace() || "{}[],\"".contains(c));
     for file in words.map(|word| dir.join(word.trim_start_matches("./"))) {
-        let ending = file.extension().and_then(|ending| ending.to_str()).unwrap_or("");
-        if !["crt", "crl", "der", "html", "json"].contains(&ending) || file.exists() {
+        let extension = file.extension().and_then(|extension| extension.to_str()).unwrap_or("");
+        if !["crt", "crl", "der", "html", "json"].contains(&extension) || file.exists() {
             continue;
         }
         assert!(file.starts_with(dir), "{} must be a relative path", file.display());
         fs::create_dir_all(file.parent().unwrap()).unwrap();
-        match ending {
+        match extension {
             "crt" => {
                 let names = ["localhost", "www.example.com", "*.example.com"].map(String::from);
                 let mut params = rcgen::CertificateParams::new(names).unwrap();
@@ -55,6 +55,7 @@ fn write_certificates(text: &str, dir: &Path) {
     }
 }
 
+/// An empty CRL in PEM format, signed by a throwaway CA.
 fn revocation_list() -> String {
     let mut params = rcgen::CertificateParams::new([]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -71,9 +72,10 @@ fn revocation_list() -> String {
     list.signed_by(&issuer).unwrap().pem().unwrap()
 }
 
+/// Loads `text` as a configuration file, in a temporary directory with the files that it needs.
 fn load_text(text: &str) -> Result<Loaded, String> {
     let dir = tempfile::tempdir().unwrap();
-    write_certificates(text, dir.path());
+    write_referenced_files(text, dir.path());
     let file = dir.path().join("lb.yaml");
     fs::write(dir.path().join("token"), "secret\n").unwrap();
     let hash = "$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2SmNSiZq";
@@ -81,24 +83,24 @@ fn load_text(text: &str) -> Result<Loaded, String> {
     let keys = format!("salt {}\nkey 1 {}\n", "7".repeat(32), "5".repeat(64));
     fs::write(dir.path().join("cluster.keys"), keys).unwrap();
     fs::write(&file, text).unwrap();
-    let loaded = load(&file).map_err(|faults| faults.to_string())?;
-    assert_shown_alike(&loaded, dir.path(), text);
+    let loaded = load(&file).map_err(|errors| errors.to_string())?;
+    assert_show_round_trips(&loaded, dir.path(), text);
     Ok(loaded)
 }
 
 #[test]
-fn every_example_in_the_pages_loads() {
-    let (mut seen, mut errors) = (0, Vec::new());
+fn every_documentation_example_loads() {
+    let (mut example_count, mut errors) = (0, Vec::new());
     for page in all_pages() {
         for (line, text) in examples(&page) {
-            seen += 1;
+            example_count += 1;
             if let Err(error) = load_text(&text.replace("/etc/tidegate/", "./")) {
                 errors.push(format!("{}:{line}:\n{error}", page.display()));
             }
         }
     }
     assert!(errors.is_empty(), "{}", errors.join("\n"));
-    assert!(seen >= 60, "only {seen} examples found: have the pages moved?");
+    assert!(example_count >= 60, "only {example_count} examples found: have the pages moved?");
 }
 
 #[test]
@@ -107,7 +109,8 @@ fn every_yaml_block_is_an_example_or_a_compose_file() {
         let loaded = examples(&page);
         for (line, _, text) in fenced_blocks(&page, "yaml") {
             assert!(
-                loaded.iter().any(|(at, _)| *at == line) || text.starts_with("services:"),
+                loaded.iter().any(|(example_line, _)| *example_line == line)
+                    || text.starts_with("services:"),
                 "{}:{line}: no test loads this block; fence it as `yaml top` or `yaml rule`",
                 page.display()
             );
@@ -115,44 +118,45 @@ fn every_yaml_block_is_an_example_or_a_compose_file() {
     }
 }
 
-/// Checks that the output of `tidegate config show --file` for `loaded` can be loaded again.
-fn assert_shown_alike(loaded: &Loaded, dir: &Path, page: &str) {
+/// Checks that the output of `tidegate config show --file` for `loaded` parses to the same plan,
+/// unless it hides secrets. `source` identifies the configuration in failure messages.
+fn assert_show_round_trips(loaded: &Loaded, dir: &Path, source: &str) {
     for changed in [false, true] {
-        let shown =
-            show(&loaded.plan, &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml();
-        let again = parse(&shown, "shown.yaml", dir);
-        let again = again.unwrap_or_else(|faults| panic!("{page}:\n{faults}\nof\n{shown}")).plan;
-        if !shown.contains("(hidden") {
-            assert_eq!(again, loaded.plan, "{page}:\n{shown}");
+        let yaml = show(&loaded.plan, &ShowOptions { changed, rule: None }, &[]).unwrap().to_yaml();
+        let reparsed = parse(&yaml, "shown.yaml", dir);
+        let reparsed =
+            reparsed.unwrap_or_else(|errors| panic!("{source}:\n{errors}\nof\n{yaml}")).plan;
+        if !yaml.contains("(hidden") {
+            assert_eq!(reparsed, loaded.plan, "{source}:\n{yaml}");
         }
     }
 }
 
 /// Loads `file` next to the certificates that its header comment describes.
-fn with_certificates(file: &Path) -> Result<Loaded, String> {
+fn load_with_certificates(file: &Path) -> Result<Loaded, String> {
     let dir = tempfile::tempdir().unwrap();
-    for (to, name) in [("certs", "localhost"), ("certs/other", "other.example.org")] {
-        let wanted = CertsOptions {
-            dir: dir.path().join(to),
+    for (subdir, name) in [("certs", "localhost"), ("certs/other", "other.example.org")] {
+        let options = CertsOptions {
+            dir: dir.path().join(subdir),
             clients: 3,
             server_names: vec![name.to_owned()],
             days: 365,
             wrong_ca: false,
             force: false,
         };
-        certs::generate(&wanted).unwrap();
+        certs::generate(&options).unwrap();
     }
     let copy = dir.path().join("cluster-configs").join(file.file_name().unwrap());
     fs::create_dir(copy.parent().unwrap()).unwrap();
     fs::copy(file, &copy).unwrap();
-    let loaded = load(&copy).map_err(|faults| faults.to_string())?;
-    assert_shown_alike(&loaded, copy.parent().unwrap(), &file.display().to_string());
+    let loaded = load(&copy).map_err(|errors| errors.to_string())?;
+    assert_show_round_trips(&loaded, copy.parent().unwrap(), &file.display().to_string());
     Ok(loaded)
 }
 
 /// The commented-out examples in the file are tested too.
 #[test]
-fn what_packages_install_loads_as_it_is_and_with_its_examples() {
+fn packaged_config_loads_with_and_without_its_examples() {
     let text = fs::read_to_string(root().join("deploy/system/lb.yaml")).unwrap();
     load_text(&text).unwrap();
     let uncommented = text.lines().map(|line| match line.split_once("# ") {
@@ -166,21 +170,22 @@ fn what_packages_install_loads_as_it_is_and_with_its_examples() {
 }
 
 #[test]
-fn every_file_in_cluster_configs_loads_and_the_nodes_agree() {
+fn cluster_configs_load_and_nodes_share_one_digest() {
     let mut digests = Vec::new();
     let mut files: Vec<PathBuf> =
         fs::read_dir(root().join("cluster-configs")).unwrap().map(|f| f.unwrap().path()).collect();
     files.sort();
     for file in files.iter().filter(|file| file.extension().is_some_and(|ext| ext == "yaml")) {
-        let sealed = ["tls-modes.yaml", "http.yaml"].iter().any(|name| file.ends_with(name));
-        let loaded = if sealed {
-            with_certificates(file)
+        let needs_certificates =
+            ["tls-modes.yaml", "http.yaml"].iter().any(|name| file.ends_with(name));
+        let loaded = if needs_certificates {
+            load_with_certificates(file)
         } else {
-            load(file).map_err(|faults| faults.to_string())
+            load(file).map_err(|errors| errors.to_string())
         };
-        let loaded = loaded.unwrap_or_else(|faults| panic!("{faults}"));
-        if !sealed {
-            assert_shown_alike(&loaded, file.parent().unwrap(), &file.display().to_string());
+        let loaded = loaded.unwrap_or_else(|errors| panic!("{errors}"));
+        if !needs_certificates {
+            assert_show_round_trips(&loaded, file.parent().unwrap(), &file.display().to_string());
         }
         assert_eq!(loaded.warnings, [], "{}", file.display());
         if let Some(cluster) = &loaded.plan.cluster {
@@ -196,14 +201,15 @@ fn every_file_in_cluster_configs_loads_and_the_nodes_agree() {
 /// `up --build` builds each service that has a `build` key in turn. docker-compose 1.29 tries to
 /// pull the image if an earlier service needs it.
 #[test]
-fn each_composition_builds_its_image_once_and_first() {
+fn compose_files_build_the_image_only_in_the_first_service() {
     for file in ["docker-compose.cluster.yml", "deploy/docker-compose.single.yml"] {
         let text = fs::read_to_string(root().join(file)).unwrap();
-        let mut composition: serde_yaml::Value = serde_yaml::from_str(&text).unwrap();
+        let mut compose_file: serde_yaml::Value = serde_yaml::from_str(&text).unwrap();
         // Once for each level of `<<`.
-        (0..3).for_each(|_| composition.apply_merge().unwrap());
-        let services: Vec<_> = composition["services"].as_mapping().unwrap().values().collect();
-        let builds: Vec<bool> = services.iter().map(|one| !one["build"].is_null()).collect();
+        (0..3).for_each(|_| compose_file.apply_merge().unwrap());
+        let services: Vec<_> = compose_file["services"].as_mapping().unwrap().values().collect();
+        let builds: Vec<bool> =
+            services.iter().map(|service| !service["build"].is_null()).collect();
         assert_eq!(builds.iter().position(|builds| *builds), Some(0), "{file}");
         assert_eq!(builds.iter().filter(|builds| **builds).count(), 1, "{file}");
         for service in services {
@@ -216,16 +222,20 @@ fn each_composition_builds_its_image_once_and_first() {
 /// The doctest in `src/lib.rs` checks that the program compiles, but it uses this crate's
 /// dependencies instead of the documented ones.
 #[test]
-fn who_pastes_the_librarys_program_has_pasted_its_dependencies() {
+fn library_example_lists_all_its_dependencies() {
     let page = fs::read_to_string(root().join("docs/library.md")).unwrap();
     let block = |kind: &str| {
-        let begin = page.find(&format!("```{kind}\n")).unwrap();
-        page[begin..].split("```").nth(1).unwrap().split_once('\n').unwrap().1
+        let start = page.find(&format!("```{kind}\n")).unwrap();
+        page[start..].split("```").nth(1).unwrap().split_once('\n').unwrap().1
     };
     let (manifest, program) = (block("toml"), block("rust,no_run"));
-    assert!(program.contains("#[tokio::main]\nasync fn main()"), "it is no whole program");
-    let named = program.lines().filter_map(|line| line.strip_prefix("use ")?.split("::").next());
-    for package in named.filter(|package| *package != "std") {
+    assert!(
+        program.contains("#[tokio::main]\nasync fn main()"),
+        "the example is not a complete program"
+    );
+    let imported_crates =
+        program.lines().filter_map(|line| line.strip_prefix("use ")?.split("::").next());
+    for package in imported_crates.filter(|package| *package != "std") {
         assert!(manifest.contains(&format!("\n{package} = ")), "{package} is not in Cargo.toml");
     }
     for feature in ["macros", "net", "rt-multi-thread"] {

@@ -11,27 +11,29 @@ use std::time::{Duration, Instant};
 #[path = "support/ports.rs"]
 mod ports;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node process, which is killed when its test ends.
 struct Node(Child);
 
 impl Node {
-    /// Runs a node from `file` with an initial open file limit of `files`.
-    fn start(file: &Path, files: u32) -> Node {
-        let program = env!("CARGO_BIN_EXE_tidegate");
-        let line = format!("ulimit -Sn {files}; exec {program} run --config {}", file.display());
+    /// Runs a node from `file` with an initial soft limit of `max_open_files` descriptors.
+    fn start(file: &Path, max_open_files: u32) -> Node {
+        let binary = env!("CARGO_BIN_EXE_tidegate");
+        let line =
+            format!("ulimit -Sn {max_open_files}; exec {binary} run --config {}", file.display());
         Node(Command::new("sh").args(["-c", &line]).spawn().unwrap())
     }
 
-    fn told(&self, signal: &str) {
-        let done = Command::new("kill").args([signal, &self.0.id().to_string()]).status();
-        assert!(done.unwrap().success());
+    fn send_signal(&self, signal: &str) {
+        let result = Command::new("kill").args([signal, &self.0.id().to_string()]).status();
+        assert!(result.unwrap().success());
     }
 
-    fn ended_within(&mut self, patience: Duration) -> Option<ExitStatus> {
+    /// Returns the exit status, or `None` if the process is still running after `timeout`.
+    fn wait_for_exit(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let mut status = None;
-        holds_within(patience, || {
+        wait_until(timeout, || {
             status = self.0.try_wait().unwrap();
             status.is_some()
         });
@@ -46,10 +48,11 @@ impl Drop for Node {
     }
 }
 
-fn holds_within(patience: Duration, mut what: impl FnMut() -> bool) -> bool {
-    let until = Instant::now() + patience;
-    while !what() {
-        if Instant::now() > until {
+/// Polls `condition` until it is true. Returns `false` on timeout.
+fn wait_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        if Instant::now() > deadline {
             return false;
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -57,61 +60,61 @@ fn holds_within(patience: Duration, mut what: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Writes a configuration with one rule that listens on `listen`, followed by the `more` rules.
-fn write(file: &Path, listen: u16, backend: u16, more: &str) {
+/// Writes a configuration with one rule from port `listen` to port `backend`, then `extra_rules`.
+fn write_config(file: &Path, listen: u16, backend: u16, extra_rules: &str) {
     let text = format!(
         "shutdown_timeout: 100ms
 admin: {{ listen: \"127.0.0.1:0\" }}
 rules:
   - {{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:{backend}\"] }}
-{more}"
+{extra_rules}"
     );
     fs::File::create(file).unwrap().write_all(text.as_bytes()).unwrap();
 }
 
-fn free() -> u16 {
+fn free_port() -> u16 {
     ports::free_port(Ipv4Addr::LOCALHOST.into())
 }
 
-fn serves(port: u16) -> bool {
+fn is_listening(port: u16) -> bool {
     TcpStream::connect(("127.0.0.1", port)).is_ok()
 }
 
-/// Soft and hard limit of open files of process `id`.
-fn open_files(id: u32) -> Option<(u64, u64)> {
-    let limits = fs::read_to_string(format!("/proc/{id}/limits")).ok()?;
+/// The soft and hard open file limits of process `pid`.
+fn open_file_limits(pid: u32) -> Option<(u64, u64)> {
+    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    let mut words = line.split_whitespace().map(|word| word.parse().unwrap_or(u64::MAX));
-    Some((words.next()?, words.next()?))
+    let mut values = line.split_whitespace().map(|word| word.parse().unwrap_or(u64::MAX));
+    Some((values.next()?, values.next()?))
 }
 
-/// Returns whether process `id` handles SIGHUP.
-fn catches_hangups(id: u32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-    let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
-    u64::from_str_radix(caught.trim(), 16).unwrap() & 1 == 1
+/// Returns whether process `pid` has installed a SIGHUP handler.
+fn handles_sighup(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let signal_mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+    u64::from_str_radix(signal_mask.trim(), 16).unwrap() & 1 == 1
 }
 
 #[test]
-fn a_node_takes_all_the_descriptors_that_it_may_have() {
+fn raises_open_file_limit_to_the_hard_limit() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = free();
-    write(&file, listen, backend.local_addr().unwrap().port(), "");
+    let listen = free_port();
+    write_config(&file, listen, backend.local_addr().unwrap().port(), "");
     let node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
-    let (soft, hard) = open_files(node.0.id()).unwrap();
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
+    let (soft, hard) = open_file_limits(node.0.id()).unwrap();
     assert_eq!(soft, hard);
 }
 
-/// `kill -9` leaves no time to write anything.
+/// `kill -9` leaves no time to write anything, so the ban must be saved while the node runs.
 #[test]
-fn what_was_ordered_outlives_a_kill() {
+fn ban_persists_across_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (listen, admin) = (free(), free());
+    let (listen, admin) = (free_port(), free_port());
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"{}\"] }}]
@@ -120,70 +123,70 @@ cluster: {{ bind_addr: \"127.0.0.1:0\", state_dir: ./state }}
         backend.local_addr().unwrap()
     );
     fs::write(&file, text).unwrap();
-    let tidegate = |words: &str| {
+    let tidegate = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        command.args(words.split_whitespace()).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
+        command.args(args.split_whitespace()).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
         let output = command.output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let mut node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
     assert_eq!(tidegate("ban 203.0.113.7 --for 1h"), "203.0.113.7 is banned for 1h\n");
     let state = dir.path().join("state/state.json");
-    let kept = || fs::read_to_string(&state).is_ok_and(|text| text.contains("203.0.113.7"));
-    assert!(holds_within(SOON, kept), "it is not kept");
-    node.told("-KILL");
-    node.ended_within(SOON).expect("it lives on");
+    let ban_is_saved = || fs::read_to_string(&state).is_ok_and(|text| text.contains("203.0.113.7"));
+    assert!(wait_until(TIMEOUT, ban_is_saved), "the ban was not saved");
+    node.send_signal("-KILL");
+    node.wait_for_exit(TIMEOUT).expect("the node did not exit");
 
     let _node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || tidegate("bans").contains("203.0.113.7")), "it is forgotten");
+    assert!(wait_until(TIMEOUT, || tidegate("bans").contains("203.0.113.7")), "the ban was lost");
     // A second process that uses the same directory reports the conflict and exits.
-    let other = dir.path().join("other.yaml");
+    let second_file = dir.path().join("other.yaml");
     let text = fs::read_to_string(&file).unwrap();
-    let text = text.replace(&admin.to_string(), &free().to_string());
-    fs::write(&other, text.replace(&listen.to_string(), &free().to_string())).unwrap();
-    let said = tidegate(&format!("run --config {}", other.display()));
-    assert!(said.contains("give each node a directory of its own"), "{said}");
+    let text = text.replace(&admin.to_string(), &free_port().to_string());
+    fs::write(&second_file, text.replace(&listen.to_string(), &free_port().to_string())).unwrap();
+    let printed = tidegate(&format!("run --config {}", second_file.display()));
+    assert!(printed.contains("give each node a directory of its own"), "{printed}");
 }
 
 #[test]
-fn an_end_does_not_wait_for_a_reload_that_waits_for_checks() {
+fn shutdown_interrupts_reload_blocked_on_health_checks() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let backend = backend.local_addr().unwrap().port();
-    let listen = free();
-    write(&file, listen, backend, "");
+    let listen = free_port();
+    write_config(&file, listen, backend, "");
     let mut node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
 
     // This backend accepts the health check's connection and never responds.
-    let dumb = TcpListener::bind("127.0.0.1:0").unwrap();
-    let more = format!(
+    let silent_backend = TcpListener::bind("127.0.0.1:0").unwrap();
+    let extra_rule = format!(
         "  - {{ listen: \"127.0.0.1:{}\", backends: [\"{}\"], health_check: {{ type: http, timeout: 1h }} }}
 ",
-        free(),
-        dumb.local_addr().unwrap()
+        free_port(),
+        silent_backend.local_addr().unwrap()
     );
-    write(&file, listen, backend, &more);
-    node.told("-HUP");
-    let _asked = dumb.accept().unwrap();
-    node.told("-TERM");
-    let ended = node.ended_within(SOON);
-    assert!(ended.expect("it still waits for the check").success());
+    write_config(&file, listen, backend, &extra_rule);
+    node.send_signal("-HUP");
+    let _health_check = silent_backend.accept().unwrap();
+    node.send_signal("-TERM");
+    let exit_status = node.wait_for_exit(TIMEOUT);
+    assert!(exit_status.expect("shutdown waited for the health check").success());
 }
 
 #[test]
-fn a_running_node_takes_over_changed_keys_by_itself() {
+fn running_node_reloads_changed_cluster_keys() {
     let dir = tempfile::tempdir().unwrap();
     let (file, keys) = (dir.path().join("lb.yaml"), dir.path().join("cluster.keys"));
-    let tidegate = |words: &str| {
+    let tidegate = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        command.args(words.split_whitespace()).arg("--file").arg(&keys);
-        assert!(command.status().unwrap().success(), "{words}");
+        command.args(args.split_whitespace()).arg("--file").arg(&keys);
+        assert!(command.status().unwrap().success(), "{args}");
     };
     tidegate("keys generate");
-    let (listen, admin) = (free(), free());
+    let (listen, admin) = (free_port(), free_port());
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules:
@@ -193,27 +196,28 @@ cluster: {{ bind_addr: \"127.0.0.1:0\", keys_file: ./cluster.keys }}
     );
     fs::write(&file, text).unwrap();
     let node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
-    let has = |keys: &str| {
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
+    let has_key_ids = |key_ids: &str| {
         let mut members = Command::new(env!("CARGO_BIN_EXE_tidegate"));
         members.args(["members", "--admin", &format!("http://127.0.0.1:{admin}")]);
-        let shown = members.output().unwrap().stdout;
-        String::from_utf8_lossy(&shown).lines().any(|line| line.ends_with(keys))
+        let table = members.output().unwrap().stdout;
+        String::from_utf8_lossy(&table).lines().any(|line| line.ends_with(key_ids))
     };
-    assert!(holds_within(SOON, || has("  1")), "the first key is not seen");
+    assert!(wait_until(TIMEOUT, || has_key_ids("  1")), "the first key was not loaded");
     tidegate("keys install");
-    assert!(holds_within(SOON, || has("  1 2")), "the new key is not seen");
+    assert!(wait_until(TIMEOUT, || has_key_ids("  1 2")), "the new key was not loaded");
     tidegate("keys use 2");
     // SIGHUP also reloads the files.
-    node.told("-HUP");
-    assert!(holds_within(SOON, || has("  2 1")), "the key in use is not seen");
+    node.send_signal("-HUP");
+    assert!(wait_until(TIMEOUT, || has_key_ids("  2 1")), "the primary key did not change");
 }
 
+/// A mistyped filter must be reported, because an empty result would suggest that all is fine.
 #[test]
-fn a_filter_that_means_nothing_is_no_good_news() {
+fn unknown_or_invalid_filter_values_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
-    let (admin, listen) = (free(), free());
+    let (admin, listen) = (free_port(), free_port());
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ name: web, listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}]
@@ -222,8 +226,8 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
     );
     fs::write(&file, text).unwrap();
     let _node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
-    for (words, code, said) in [
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
+    for (args, code, expected) in [
         ("connections --rule web", 0, "no connections\n"),
         ("connections --rule wbe", 1, "no node has a rule `wbe`; did you mean `web`?"),
         ("connections --rule wbe --local", 1, "did you mean `web`?"),
@@ -236,28 +240,28 @@ cluster: {{ bind_addr: \"127.0.0.1:0\" }}
         ("limits --clients --client 10.0.0.300", 2, "not a valid IP address or network"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        command.args(words.split(' ')).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
+        command.args(args.split(' ')).env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
         let output = command.output().unwrap();
-        let told = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(told.contains(said), "{words}: {told}");
-        assert_eq!(output.status.code(), Some(code), "{words}: {told}");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(printed.contains(expected), "{args}: {printed}");
+        assert_eq!(output.status.code(), Some(code), "{args}: {printed}");
     }
 }
 
 #[test]
-fn who_follows_the_events_of_a_node_goes_on_when_it_is_killed_and_starts_again() {
+fn events_follow_reconnects_after_node_restart() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
-    let (admin, listen) = (free(), free());
-    write(&file, listen, free(), "");
+    let (admin, listen) = (free_port(), free_port());
+    write_config(&file, listen, free_port(), "");
     let text =
         fs::read_to_string(&file).unwrap().replace("127.0.0.1:0", &format!("127.0.0.1:{admin}"));
     fs::write(&file, text).unwrap();
     let node = Node::start(&file, 1024);
-    assert!(holds_within(SOON, || serves(listen)));
+    assert!(wait_until(TIMEOUT, || is_listening(listen)));
 
     let mut follow = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-    let at = format!("http://127.0.0.1:{admin}");
+    let admin_url = format!("http://127.0.0.1:{admin}");
     follow.args([
         "events",
         "--follow",
@@ -266,33 +270,36 @@ fn who_follows_the_events_of_a_node_goes_on_when_it_is_killed_and_starts_again()
         "--kind",
         "node_started",
         "--admin",
-        &at,
+        &admin_url,
     ]);
-    let remarks = dir.path().join("remarks");
-    let errors = fs::File::create(&remarks).unwrap();
+    let stderr_file = dir.path().join("remarks");
+    let errors = fs::File::create(&stderr_file).unwrap();
     let mut follower = Node(follow.stdout(Stdio::piped()).stderr(errors).spawn().unwrap());
     let (sender, lines) = std::sync::mpsc::channel();
     let output = BufReader::new(follower.0.stdout.take().unwrap());
     std::thread::spawn(move || {
         output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
     });
-    let first = lines.recv_timeout(SOON).expect("the start of the node");
+    let first = lines.recv_timeout(TIMEOUT).expect("an event for the first start");
     assert!(first.contains("\"kind\":\"node_started\""), "{first}");
 
     drop(node);
-    let _again = Node::start(&file, 1024);
-    let second = lines.recv_timeout(SOON).expect("its next start");
+    let _restarted = Node::start(&file, 1024);
+    let second = lines.recv_timeout(TIMEOUT).expect("an event for the restart");
     assert!(second.contains("\"kind\":\"node_started\"") && second != first, "{second}");
-    assert!(lines.try_recv().is_err(), "each is told once");
-    let said = fs::read_to_string(&remarks).unwrap();
-    assert_eq!(said.lines().count(), 2, "{said}");
-    assert!(said.contains("is not responding") && said.contains("reconnected"), "{said}");
+    assert!(lines.try_recv().is_err(), "each event is printed once");
+    let error_output = fs::read_to_string(&stderr_file).unwrap();
+    assert_eq!(error_output.lines().count(), 2, "{error_output}");
+    assert!(
+        error_output.contains("is not responding") && error_output.contains("reconnected"),
+        "{error_output}"
+    );
 }
 
 /// A self-signed certificate for `localhost`, and its key.
-fn certificate() -> [String; 2] {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    [made.cert.pem(), made.signing_key.serialize_pem()]
+fn self_signed_certificate() -> [String; 2] {
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    [generated.cert.pem(), generated.signing_key.serialize_pem()]
 }
 
 /// The output of `tidegate status` for the node with admin port `port`.
@@ -303,14 +310,14 @@ fn status(port: u16) -> String {
 }
 
 #[test]
-fn changed_certificates_are_seen_by_a_running_node() {
+fn running_node_detects_changed_certificate_files() {
     let dir = tempfile::tempdir().unwrap();
     let [file, cert, key] = ["lb.yaml", "a.crt", "a.key"].map(|name| dir.path().join(name));
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (listen, admin) = (free(), free());
-    let [first, its_key] = certificate();
+    let (listen, admin) = (free_port(), free_port());
+    let [first, key_pem] = self_signed_certificate();
     fs::write(&cert, first).unwrap();
-    fs::write(&key, its_key).unwrap();
+    fs::write(&key, key_pem).unwrap();
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.crt, key: a.key }} }}]
@@ -319,74 +326,89 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     );
     fs::write(&file, text).unwrap();
     let _node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
-    let told = |what: &str| status(admin).contains(what);
-    let good = || told("ready ") && !told("failed to load");
-    let [second, its_key] = certificate();
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
+    let status_contains = |expected: &str| status(admin).contains(expected);
+    let is_healthy = || status_contains("ready ") && !status_contains("failed to load");
+    let [second, key_pem] = self_signed_certificate();
     fs::write(&cert, second).unwrap();
-    let unfit = || told("a.key does not match");
-    assert!(holds_within(SOON, unfit), "the new certificate was not seen:\n{}", status(admin));
-    fs::write(&key, &its_key).unwrap();
-    assert!(holds_within(SOON, good), "its key was not seen:\n{}", status(admin));
+    let reports_mismatch = || status_contains("a.key does not match");
+    assert!(
+        wait_until(TIMEOUT, reports_mismatch),
+        "the new certificate was not detected:\n{}",
+        status(admin)
+    );
+    fs::write(&key, &key_pem).unwrap();
+    assert!(wait_until(TIMEOUT, is_healthy), "the new key was not loaded:\n{}", status(admin));
     fs::remove_file(&key).unwrap();
-    let gone = || told("a.key cannot be read");
-    assert!(holds_within(SOON, gone), "nobody noticed that it is gone:\n{}", status(admin));
-    fs::write(&key, its_key).unwrap();
-    assert!(holds_within(SOON, good), "it is there again:\n{}", status(admin));
+    let reports_missing_key = || status_contains("a.key cannot be read");
+    assert!(
+        wait_until(TIMEOUT, reports_missing_key),
+        "the missing key was not reported:\n{}",
+        status(admin)
+    );
+    fs::write(&key, key_pem).unwrap();
+    assert!(wait_until(TIMEOUT, is_healthy), "the restored key was not loaded:\n{}", status(admin));
 }
 
 #[test]
-fn a_refused_configuration_is_taken_when_a_file_that_it_names_is_mended() {
+fn rejected_config_is_applied_once_its_missing_files_exist() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let backend = backend.local_addr().unwrap();
-    let (plain, tls, admin) = (free(), free(), free());
+    let (plain_port, tls_port, admin) = (free_port(), free_port(), free_port());
     let first = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules:
-  - {{ listen: \"127.0.0.1:{plain}\", backends: [\"{backend}\"] }}
+  - {{ listen: \"127.0.0.1:{plain_port}\", backends: [\"{backend}\"] }}
 "
     );
     fs::write(&file, &first).unwrap();
     let _node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(plain)), "it does not come up");
-    let more = format!(
-        "  - {{ listen: \"127.0.0.1:{tls}\", backends: [\"{backend}\"], tls: {{ cert: a.crt, key: a.key }} }}
+    assert!(wait_until(TIMEOUT, || is_listening(plain_port)), "the node did not start");
+    let tls_rule = format!(
+        "  - {{ listen: \"127.0.0.1:{tls_port}\", backends: [\"{backend}\"], tls: {{ cert: a.crt, key: a.key }} }}
 "
     );
-    fs::write(&file, first + &more).unwrap();
-    let refused = || status(admin).contains("a.crt cannot be read");
-    assert!(holds_within(SOON, refused), "not refused:\n{}", status(admin));
-    let [cert, key] = certificate();
+    fs::write(&file, first + &tls_rule).unwrap();
+    let reports_missing_cert = || status(admin).contains("a.crt cannot be read");
+    assert!(wait_until(TIMEOUT, reports_missing_cert), "not rejected:\n{}", status(admin));
+    let [cert, key] = self_signed_certificate();
     fs::write(dir.path().join("a.crt"), cert).unwrap();
-    let still = || status(admin).contains("a.key cannot be read") && !refused();
-    assert!(holds_within(SOON, still), "the certificate was not seen:\n{}", status(admin));
+    let reports_only_missing_key =
+        || status(admin).contains("a.key cannot be read") && !reports_missing_cert();
+    assert!(
+        wait_until(TIMEOUT, reports_only_missing_key),
+        "the certificate was not detected:\n{}",
+        status(admin)
+    );
     fs::write(dir.path().join("a.key"), key).unwrap();
-    assert!(holds_within(SOON, || serves(tls)), "not taken:\n{}", status(admin));
+    assert!(wait_until(TIMEOUT, || is_listening(tls_port)), "not applied:\n{}", status(admin));
 }
 
-/// A node with `--last-good`, as the systemd unit starts it.
+/// Starts a node with `--last-good`, as the systemd unit does. The node saves each working
+/// configuration, and falls back to it if `file` is invalid at startup.
 fn start_with_last_good(file: &Path) -> Node {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("run").arg("--config").arg(file);
     Node(command.arg("--last-good").arg(file.with_file_name("last-good")).spawn().unwrap())
 }
 
+/// Runs `tidegate reload` for the node with admin port `port`.
 fn reload(port: u16) -> std::process::Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("reload").env("TIDEGATE_ADMIN", format!("127.0.0.1:{port}")).output().unwrap()
 }
 
 #[test]
-fn a_node_that_starts_with_a_broken_file_runs_the_last_good_one_until_it_is_mended() {
+fn invalid_config_at_startup_falls_back_to_last_good_until_fixed() {
     let dir = tempfile::tempdir().unwrap();
     let [file, cert, key] = ["lb.yaml", "a.crt", "a.key"].map(|name| dir.path().join(name));
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (first, second, admin) = (free(), free(), free());
-    let [pem, its_key] = certificate();
+    let (first, second, admin) = (free_port(), free_port(), free_port());
+    let [pem, key_pem] = self_signed_certificate();
     fs::write(&cert, pem).unwrap();
-    fs::write(&key, its_key).unwrap();
+    fs::write(&key, key_pem).unwrap();
     let text = |listen: u16| {
         format!(
             "shutdown_timeout: 100ms
@@ -398,72 +420,90 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"{}\"], tls: {{ cert: a.c
     };
     fs::write(&file, text(first)).unwrap();
     let mut node = start_with_last_good(&file);
-    let kept = dir.path().join("last-good/last-good.json");
-    assert!(holds_within(SOON, || serves(first) && kept.exists()), "it does not come up");
-    node.told("-TERM");
-    node.ended_within(SOON).expect("it lives on");
+    let saved_file = dir.path().join("last-good/last-good.json");
+    assert!(
+        wait_until(TIMEOUT, || is_listening(first) && saved_file.exists()),
+        "the node did not start"
+    );
+    node.send_signal("-TERM");
+    node.wait_for_exit(TIMEOUT).expect("the node did not exit");
 
     // Corrupt the configuration file and the files that it references.
     fs::write(&file, "rules: nonsense").unwrap();
     fs::remove_file(&key).unwrap();
-    let mut plain = Node::start(&file, 256);
-    assert_eq!(plain.ended_within(SOON).unwrap().code(), Some(1), "without the flag it refuses");
+    let mut without_fallback = Node::start(&file, 256);
+    assert_eq!(
+        without_fallback.wait_for_exit(TIMEOUT).unwrap().code(),
+        Some(1),
+        "fails without `--last-good`"
+    );
     let mut node = start_with_last_good(&file);
-    assert!(holds_within(SOON, || serves(first)), "the last good one does not run");
-    let shown = || status(admin);
-    let told =
-        || shown().contains("LAST GOOD CONFIGURATION") && shown().contains("lb.yaml:1:8: rules");
-    assert!(holds_within(SOON, told), "{}", shown());
+    assert!(wait_until(TIMEOUT, || is_listening(first)), "no fallback to the last good config");
+    let current_status = || status(admin);
+    let reports_fallback = || {
+        current_status().contains("LAST GOOD CONFIGURATION")
+            && current_status().contains("lb.yaml:1:8: rules")
+    };
+    assert!(wait_until(TIMEOUT, reports_fallback), "{}", current_status());
 
     fs::write(&key, "a broken key").unwrap();
     fs::write(&file, text(second)).unwrap();
-    assert!(holds_within(SOON, || shown().contains("a.key")), "{}", shown());
-    let [pem, its_key] = certificate();
+    assert!(wait_until(TIMEOUT, || current_status().contains("a.key")), "{}", current_status());
+    let [pem, key_pem] = self_signed_certificate();
     fs::write(&cert, pem).unwrap();
-    fs::write(&key, its_key).unwrap();
-    assert!(holds_within(SOON, || serves(second)), "the mended one is not taken:\n{}", shown());
-    let replaced = || !serves(first) && !shown().contains("LAST GOOD");
-    assert!(holds_within(SOON, replaced), "{}", shown());
+    fs::write(&key, key_pem).unwrap();
+    assert!(
+        wait_until(TIMEOUT, || is_listening(second)),
+        "the fixed config was not applied:\n{}",
+        current_status()
+    );
+    let replaced = || !is_listening(first) && !current_status().contains("LAST GOOD");
+    assert!(wait_until(TIMEOUT, replaced), "{}", current_status());
 
     // A running node rejects a configuration whose port is in use, and so does a starting node.
-    let now_kept = || fs::read_to_string(&kept).unwrap().contains(&format!(":{second}"));
-    assert!(holds_within(SOON, now_kept), "the mended one is not kept");
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let _other = TcpListener::bind(taken).unwrap();
-    node.told("-TERM");
-    node.ended_within(SOON).expect("it lives on");
-    fs::write(&file, text(taken.port())).unwrap();
+    let new_config_is_saved =
+        || fs::read_to_string(&saved_file).unwrap().contains(&format!(":{second}"));
+    assert!(wait_until(TIMEOUT, new_config_is_saved), "the fixed config was not saved");
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let _occupant = TcpListener::bind(occupied).unwrap();
+    node.send_signal("-TERM");
+    node.wait_for_exit(TIMEOUT).expect("the node did not exit");
+    fs::write(&file, text(occupied.port())).unwrap();
     let _node = start_with_last_good(&file);
-    assert!(holds_within(SOON, || serves(second)), "the last good one does not run");
-    let told = || shown().contains("another process is listening");
-    assert!(holds_within(SOON, told), "{}", shown());
+    assert!(wait_until(TIMEOUT, || is_listening(second)), "no fallback to the last good config");
+    let reports_port_in_use = || current_status().contains("another process is listening");
+    assert!(wait_until(TIMEOUT, reports_port_in_use), "{}", current_status());
 }
 
 #[test]
-fn the_last_good_configuration_is_kept_as_soon_as_its_directory_can_be_written() {
+fn last_good_config_is_saved_once_its_directory_is_writable() {
     let dir = tempfile::tempdir().unwrap();
-    let [file, home] = ["lb.yaml", "last-good"].map(|name| dir.path().join(name));
-    let (listen, admin) = (free(), free());
+    let [file, last_good_dir] = ["lb.yaml", "last-good"].map(|name| dir.path().join(name));
+    let (listen, admin) = (free_port(), free_port());
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}]
 "
     );
     fs::write(&file, text).unwrap();
-    fs::write(&home, "in the way").unwrap();
+    fs::write(&last_good_dir, "in the way").unwrap();
     let _node = start_with_last_good(&file);
-    let told = || status(admin).contains("NOT SAVED");
-    assert!(holds_within(SOON, || serves(listen) && told()), "{}", status(admin));
-    fs::remove_file(&home).unwrap();
-    let kept = || home.join("last-good.json").exists() && !told();
-    assert!(holds_within(SOON, kept), "{}", status(admin));
+    let reports_not_saved = || status(admin).contains("NOT SAVED");
+    assert!(
+        wait_until(TIMEOUT, || is_listening(listen) && reports_not_saved()),
+        "{}",
+        status(admin)
+    );
+    fs::remove_file(&last_good_dir).unwrap();
+    let is_saved = || last_good_dir.join("last-good.json").exists() && !reports_not_saved();
+    assert!(wait_until(TIMEOUT, is_saved), "{}", status(admin));
 }
 
 #[test]
-fn a_changed_admin_token_is_taken_and_a_follower_ends_with_its_reader() {
+fn admin_token_reloads_and_events_follow_exits_on_closed_stdout() {
     let dir = tempfile::tempdir().unwrap();
     let [file, token] = ["lb.yaml", "token"].map(|name| dir.path().join(name));
-    let (listen, admin) = (free(), free());
+    let (listen, admin) = (free_port(), free_port());
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\", token_file: ./token }}
 rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}]
@@ -472,16 +512,16 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_c
     fs::write(&file, text).unwrap();
     fs::write(&token, "one").unwrap();
     let _node = Node::start(&file, 1024);
-    let command = |words: &[&str]| {
+    let command = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        command.args(words).arg("--token-file").arg(&token);
+        command.args(args).arg("--token-file").arg(&token);
         command.env("TIDEGATE_ADMIN", format!("127.0.0.1:{admin}"));
         command
     };
-    let asked = || command(&["status"]).output().unwrap().status.success();
-    assert!(holds_within(SOON, asked), "it does not come up");
+    let status_succeeds = || command(&["status"]).output().unwrap().status.success();
+    assert!(wait_until(TIMEOUT, status_succeeds), "the node did not start");
     fs::write(&token, "two").unwrap();
-    assert!(holds_within(SOON, asked), "the new token is not taken");
+    assert!(wait_until(TIMEOUT, status_succeeds), "the new token was not loaded");
 
     let mut follow = command(&["events", "--follow"]);
     let mut follower = Node(follow.stdout(Stdio::piped()).spawn().unwrap());
@@ -489,71 +529,82 @@ rules: [{{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_c
     BufReader::new(follower.0.stdout.take().unwrap()).read_line(&mut first).unwrap();
     assert!(first.contains("Z  node_started"), "{first}");
     // The follower must exit when its reader is gone, even with nothing to write.
-    assert!(follower.ended_within(SOON).expect("it follows on").success());
+    assert!(follower.wait_for_exit(TIMEOUT).expect("the follower did not exit").success());
 }
 
 #[test]
-fn a_reload_says_every_fault_and_opens_the_access_log_anew_whatever_the_file_says() {
+fn reload_reports_all_errors_and_always_reopens_access_log() {
     let dir = tempfile::tempdir().unwrap();
-    let [file, log, moved] =
-        ["lb.yaml", "access.log", "access.log.1"].map(|at| dir.path().join(at));
-    let (listen, more, admin) = (free(), free(), free());
-    let text = |more: &str| {
+    let [file, log, rotated_log] =
+        ["lb.yaml", "access.log", "access.log.1"].map(|name| dir.path().join(name));
+    let (listen, extra_port, admin) = (free_port(), free_port(), free_port());
+    let text = |extra_config: &str| {
         format!(
             "access_log: ./access.log
 admin: {{ listen: \"127.0.0.1:{admin}\" }}
 rules:
   - {{ listen: \"127.0.0.1:{listen}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}
-{more}"
+{extra_config}"
         )
     };
     fs::write(&file, text("")).unwrap();
     let node = Node::start(&file, 256);
-    assert!(holds_within(SOON, || serves(listen) && log.exists()), "it does not come up");
-    assert!(holds_within(SOON, || reload(admin).status.success()), "a good file is refused");
+    assert!(wait_until(TIMEOUT, || is_listening(listen) && log.exists()), "the node did not start");
+    assert!(wait_until(TIMEOUT, || reload(admin).status.success()), "a valid file was rejected");
 
     for rotate in [None, Some("-HUP"), Some("-USR1"), Some("-USR2")] {
         fs::write(&file, text("workers: many\ndrain_delay: soon\n")).unwrap();
-        fs::rename(&log, &moved).unwrap();
+        fs::rename(&log, &rotated_log).unwrap();
         match rotate {
-            Some(signal) => node.told(signal),
+            Some(signal) => node.send_signal(signal),
             None => {
-                let refused = reload(admin);
-                assert_eq!(refused.status.code(), Some(1));
-                let said = String::from_utf8(refused.stderr).unwrap();
-                assert!(said.contains("workers: ") && said.contains("drain_delay: "), "{said}");
+                let rejected = reload(admin);
+                assert_eq!(rejected.status.code(), Some(1));
+                let error_output = String::from_utf8(rejected.stderr).unwrap();
+                assert!(
+                    error_output.contains("workers: ") && error_output.contains("drain_delay: "),
+                    "{error_output}"
+                );
             }
         }
-        assert!(holds_within(SOON, || log.exists()), "the log was not opened anew by {rotate:?}");
+        assert!(wait_until(TIMEOUT, || log.exists()), "the log was not reopened by {rotate:?}");
     }
 
     let rule = format!(
-        "  - {{ listen: \"127.0.0.1:{more}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}
+        "  - {{ listen: \"127.0.0.1:{extra_port}\", backends: [\"127.0.0.1:1\"], health_check: {{ type: none }} }}
 cluster: {{ bind_addr: \"127.0.0.1:0\" }}
 "
     );
     fs::write(&file, text(&rule)).unwrap();
-    let taken = reload(admin);
-    assert!(taken.status.success(), "{}", String::from_utf8_lossy(&taken.stderr));
-    assert!(serves(more), "it did not wait for the outcome");
-    let said = String::from_utf8(taken.stdout).unwrap();
-    assert!(said.contains("changes to cluster require a restart"), "{said}");
-    assert!(said.contains(&format!("last change: rule 127.0.0.1:{more} added\n")), "{said}");
-    let again = String::from_utf8(reload(admin).stdout).unwrap();
-    assert!(again.contains("nothing has changed\n") && !again.contains("last change"), "{again}");
+    let accepted = reload(admin);
+    assert!(accepted.status.success(), "{}", String::from_utf8_lossy(&accepted.stderr));
+    assert!(is_listening(extra_port), "`reload` returned before the rule was applied");
+    let printed = String::from_utf8(accepted.stdout).unwrap();
+    assert!(printed.contains("changes to cluster require a restart"), "{printed}");
+    assert!(
+        printed.contains(&format!("last change: rule 127.0.0.1:{extra_port} added\n")),
+        "{printed}"
+    );
+    let second_reload = String::from_utf8(reload(admin).stdout).unwrap();
+    assert!(
+        second_reload.contains("nothing has changed\n") && !second_reload.contains("last change"),
+        "{second_reload}"
+    );
 
     fs::write(&file, text(&format!("{rule}drain_delay: 1s\n"))).unwrap();
-    let both = [(); 2].map(|()| std::thread::spawn(move || reload(admin)));
-    for said in both.map(|one| String::from_utf8(one.join().unwrap().stdout).unwrap()) {
-        assert!(said.contains(": drain_delay changed\n"), "who asks beside another: {said}");
+    let concurrent_reloads = [(); 2].map(|()| std::thread::spawn(move || reload(admin)));
+    for printed in
+        concurrent_reloads.map(|handle| String::from_utf8(handle.join().unwrap().stdout).unwrap())
+    {
+        assert!(printed.contains(": drain_delay changed\n"), "concurrent reload: {printed}");
     }
 }
 
 #[test]
-fn an_address_that_the_host_does_not_have_yet_keeps_no_rule_from_starting() {
+fn unassigned_listen_address_does_not_prevent_startup() {
     let dir = tempfile::tempdir().unwrap();
     let [file, log] = ["lb.yaml", "log"].map(|name| dir.path().join(name));
-    let (listen, admin, health) = (free(), free(), free());
+    let (listen, admin, health) = (free_port(), free_port(), free_port());
     // Use an address reserved for documentation, which no host has.
     let text = format!(
         "admin: {{ listen: \"127.0.0.1:{admin}\", health_endpoint: \"127.0.0.1:{health}\" }}
@@ -565,73 +616,80 @@ rules:
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     let command = command.arg("run").arg("-c").arg(&file).stderr(fs::File::create(&log).unwrap());
     let _node = Node(command.spawn().unwrap());
-    assert!(holds_within(SOON, || serves(listen) && reload(admin).status.success()));
-    let said = || fs::read_to_string(&log).unwrap();
-    let once = || said().matches("not assigned to this host yet").count() == 1;
-    assert!(holds_within(SOON, once) && said().contains("listen=192.0.2.7:"), "{}", said());
+    assert!(wait_until(TIMEOUT, || is_listening(listen) && reload(admin).status.success()));
+    let read_log = || fs::read_to_string(&log).unwrap();
+    let warned_once = || read_log().matches("not assigned to this host yet").count() == 1;
+    assert!(
+        wait_until(TIMEOUT, warned_once) && read_log().contains("listen=192.0.2.7:"),
+        "{}",
+        read_log()
+    );
 
     // A load balancer in front can see this state without a token.
-    let mut front = std::net::TcpStream::connect(("127.0.0.1", health)).unwrap();
-    front.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    std::io::Read::read_to_string(&mut front, &mut answer).unwrap();
+    let mut probe = std::net::TcpStream::connect(("127.0.0.1", health)).unwrap();
+    probe.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    let mut response = String::new();
+    std::io::Read::read_to_string(&mut probe, &mut response).unwrap();
     assert!(
-        answer.starts_with("HTTP/1.0 200 OK\r\n") && answer.ends_with("\r\nready\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.0 200 OK\r\n") && response.ends_with("\r\nready\n"),
+        "{response}"
     );
 
     // The cluster address must be local, because peers connect to it.
-    let text = text.replace(&admin.to_string(), &free().to_string())
+    let text = text.replace(&admin.to_string(), &free_port().to_string())
         + "cluster: { bind_addr: \"192.0.2.7:0\", insecure: true }\n";
-    fs::write(&file, text.replace(&health.to_string(), &free().to_string())).unwrap();
-    let refused =
+    fs::write(&file, text.replace(&health.to_string(), &free_port().to_string())).unwrap();
+    let rejected =
         Command::new(env!("CARGO_BIN_EXE_tidegate")).arg("-c").arg(&file).output().unwrap();
-    assert_eq!(refused.status.code(), Some(1));
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.contains("change `cluster.bind_addr`"), "{said}");
+    assert_eq!(rejected.status.code(), Some(1));
+    let error_output = String::from_utf8(rejected.stderr).unwrap();
+    assert!(error_output.contains("change `cluster.bind_addr`"), "{error_output}");
 }
 
 #[test]
-fn a_check_finds_an_access_log_that_no_start_could_open() {
+fn check_rejects_access_log_that_cannot_be_opened() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("lb.yaml");
-    let said = |command: &str, log: &str| {
+    let run_with_access_log = |command: &str, log: &str| {
         let text = format!(
             "access_log: {log}\nadmin: {{ listen: \"127.0.0.1:{}\" }}\n\
              rules: [{{ listen: \"127.0.0.1:{}\", backends: [\"127.0.0.1:1\"] }}]\n",
-            free(),
-            free()
+            free_port(),
+            free_port()
         );
         fs::write(&file, text).unwrap();
-        let mut program = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        let mut binary = Command::new(env!("CARGO_BIN_EXE_tidegate"));
         // Paths are relative to the configuration file, even if it is named without a directory.
-        let done = program.args([command, "lb.yaml"]).current_dir(dir.path()).output().unwrap();
-        (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+        let result = binary.args([command, "lb.yaml"]).current_dir(dir.path()).output().unwrap();
+        (result.status.code(), String::from_utf8([result.stdout, result.stderr].concat()).unwrap())
     };
     let logs = dir.path().join("logs");
-    let absent = format!("{0} does not exist; create it with `mkdir -p {0}`", logs.display());
-    for (log, expected) in [("logs/access.log", &*absent), (".", "is a directory; specify a file")]
+    let missing_dir_error =
+        format!("{0} does not exist; create it with `mkdir -p {0}`", logs.display());
+    for (log, expected) in
+        [("logs/access.log", &*missing_dir_error), (".", "is a directory; specify a file")]
     {
-        let (code, told) = said("check", log);
-        assert!(code == Some(1) && told.contains(expected), "{told}");
-        assert_eq!(said("run", log).0, Some(1), "it starts all the same");
+        let (code, printed) = run_with_access_log("check", log);
+        assert!(code == Some(1) && printed.contains(expected), "{printed}");
+        assert_eq!(run_with_access_log("run", log).0, Some(1), "`run` must fail too");
     }
     fs::create_dir(&logs).unwrap();
-    assert_eq!(said("check", "logs/access.log").0, Some(0));
-    assert!(!logs.join("access.log").exists(), "a check leaves nothing behind");
+    assert_eq!(run_with_access_log("check", "logs/access.log").0, Some(0));
+    assert!(!logs.join("access.log").exists(), "`check` must not create the log");
     // The packaged systemd unit creates this directory.
-    assert_eq!(said("check", "/var/log/tidegate/access.log").0, Some(0));
+    assert_eq!(run_with_access_log("check", "/var/log/tidegate/access.log").0, Some(0));
 }
 
-/// Only root can switch to another user.
+/// `check --as USER` tests file access as that user. Only root can switch to another user, so
+/// other users test only the error message.
 #[test]
-fn a_check_by_the_rights_of_the_nodes_user_finds_files_that_it_cannot_use() {
+fn check_as_user_reports_inaccessible_files() {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     let dir = tempfile::tempdir().unwrap();
     let [file, token] = ["lb.yaml", "token"].map(|name| dir.path().join(name));
-    let mode = |path: &Path, mode| {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    let set_mode = |path: &Path, set_mode| {
+        fs::set_permissions(path, fs::Permissions::from_mode(set_mode)).unwrap();
     };
     let text = "access_log: ./access.log
 admin: { token_file: ./token }
@@ -639,32 +697,35 @@ rules: [{ listen: \"127.0.0.1:8001\", backends: [\"127.0.0.1:1\"] }]
 ";
     fs::write(&file, text).unwrap();
     fs::write(&token, "secret").unwrap();
-    mode(dir.path(), 0o755);
-    mode(&token, 0o600);
+    set_mode(dir.path(), 0o755);
+    set_mode(&token, 0o600);
     let check = |as_user: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
-        let done = command.arg("check").arg("-c").arg(&file).args(as_user).output().unwrap();
-        (done.status.success(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+        let result = command.arg("check").arg("-c").arg(&file).args(as_user).output().unwrap();
+        (
+            result.status.success(),
+            String::from_utf8([result.stdout, result.stderr].concat()).unwrap(),
+        )
     };
     assert!(check(&[]).0);
-    let (good, said) = check(&["--as", "nobody"]);
-    assert!(!good);
+    let (succeeded, printed) = check(&["--as", "nobody"]);
+    assert!(!succeeded);
     if fs::metadata(&file).unwrap().uid() != 0 {
-        assert!(said.contains("requires root"), "{said}");
+        assert!(printed.contains("requires root"), "{printed}");
         return;
     }
-    assert!(said.contains("token cannot be read: Permission denied"), "{said}");
-    mode(&token, 0o644);
-    let (good, said) = check(&["--as", "nobody"]);
-    assert!(!good && said.contains("`nobody` cannot write"), "{said}");
-    mode(dir.path(), 0o777);
+    assert!(printed.contains("token cannot be read: Permission denied"), "{printed}");
+    set_mode(&token, 0o644);
+    let (succeeded, printed) = check(&["--as", "nobody"]);
+    assert!(!succeeded && printed.contains("`nobody` cannot write"), "{printed}");
+    set_mode(dir.path(), 0o777);
     assert_eq!(check(&["--as", "nobody"]), check(&[]));
 }
 
-/// Returns the response from `address`, a TCP rule with an HTTP backend.
-fn answer(address: &str) -> String {
+/// Sends `GET /` to `address`, and returns the last line of the response.
+fn fetch_last_line(address: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     stream.read_to_string(&mut text).unwrap();
@@ -672,22 +733,26 @@ fn answer(address: &str) -> String {
 }
 
 #[test]
-fn the_demo_warns_of_nothing_shows_every_backend_and_ends_in_order() {
+fn demo_reaches_every_backend_and_exits_cleanly_on_signal() {
     for signal in ["-TERM", "-INT", "-QUIT"] {
         let mut demo = Command::new(env!("CARGO_BIN_EXE_tidegate"));
         demo.arg("demo").stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut demo = Node(demo.spawn().unwrap());
         let guide = BufReader::new(demo.0.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let ask = guide.skip_while(|line| !line.contains("a request to each node")).nth(1).unwrap();
-        let mut answers: Vec<String> =
-            ask.split("http://").skip(1).map(|address| answer(address.trim())).collect();
-        answers.sort();
-        answers.dedup();
-        assert_eq!(answers.len(), 3, "{answers:?}");
+        let curl_line =
+            guide.skip_while(|line| !line.contains("a request to each node")).nth(1).unwrap();
+        let mut responses: Vec<String> = curl_line
+            .split("http://")
+            .skip(1)
+            .map(|address| fetch_last_line(address.trim()))
+            .collect();
+        responses.sort();
+        responses.dedup();
+        assert_eq!(responses.len(), 3, "{responses:?}");
 
-        demo.told(signal);
-        let ended = demo.ended_within(SOON).expect("it does not end");
-        assert!(ended.success(), "{signal}: {ended}");
+        demo.send_signal(signal);
+        let exit_status = demo.wait_for_exit(TIMEOUT).expect("the demo did not exit");
+        assert!(exit_status.success(), "{signal}: {exit_status}");
         let mut log = String::new();
         demo.0.stderr.take().unwrap().read_to_string(&mut log).unwrap();
         assert_eq!(log, "", "{signal}");
@@ -695,9 +760,9 @@ fn the_demo_warns_of_nothing_shows_every_backend_and_ends_in_order() {
 }
 
 #[test]
-fn the_first_file_runs_at_once_also_from_standard_input() {
+fn init_config_runs_from_stdin_and_cannot_be_reloaded() {
     let dir = tempfile::tempdir().unwrap();
-    let (listen, admin) = (free(), free());
+    let (listen, admin) = (free_port(), free_port());
     let mut init = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     init.args(["init", "--listen", &format!("127.0.0.1:{listen}")]).current_dir(dir.path());
     assert!(init.output().unwrap().status.success());
@@ -708,70 +773,73 @@ fn the_first_file_runs_at_once_also_from_standard_input() {
     run.args(["run", "-c", "-"]).current_dir(dir.path()).stdin(Stdio::piped());
     let mut node = Node(run.spawn().unwrap());
     // Log rotation may send SIGHUP before a node has read its configuration.
-    assert!(holds_within(SOON, || catches_hangups(node.0.id())), "it does not wait for SIGHUP");
-    node.told("-HUP");
+    assert!(wait_until(TIMEOUT, || handles_sighup(node.0.id())), "no SIGHUP handler");
+    node.send_signal("-HUP");
     node.0.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-    assert!(holds_within(SOON, || serves(listen)), "it does not come up");
-    let works = || answer(&format!("127.0.0.1:{listen}")) == "tidegate runs";
-    assert!(works(), "it does not answer");
+    assert!(wait_until(TIMEOUT, || is_listening(listen)), "the node did not start");
+    let works = || fetch_last_line(&format!("127.0.0.1:{listen}")) == "tidegate runs";
+    assert!(works(), "unexpected response");
     // A configuration read from a pipe cannot be reloaded.
-    let refused = reload(admin);
-    assert_eq!(refused.status.code(), Some(1));
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(said.contains("cannot reload a configuration"), "{said}");
-    node.told("-HUP");
+    let rejected = reload(admin);
+    assert_eq!(rejected.status.code(), Some(1));
+    let error_output = String::from_utf8(rejected.stderr).unwrap();
+    assert!(error_output.contains("cannot reload a configuration"), "{error_output}");
+    node.send_signal("-HUP");
     // Signals are handled in order, so a later status request sees the result.
-    let good = || !status(admin).contains("config file") && status(admin).contains("ready");
-    assert!(good() && works(), "{}", status(admin));
+    let is_healthy = || !status(admin).contains("config file") && status(admin).contains("ready");
+    assert!(is_healthy() && works(), "{}", status(admin));
 }
 
 /// A service manager's end of sd_notify(3).
-struct Manager(UnixDatagram);
+struct ServiceManager(UnixDatagram);
 
-impl Manager {
-    /// Returns the next complete message that contains the line `wanted`.
+impl ServiceManager {
+    /// Returns the next message that contains `expected_line`. Panics on timeout.
     #[track_caller]
-    fn hears(&self, wanted: &str) -> String {
-        let until = Instant::now() + SOON;
+    fn wait_for_message(&self, expected_line: &str) -> String {
+        let deadline = Instant::now() + TIMEOUT;
         let mut message = [0; 4096];
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             let length = self.0.recv(&mut message).unwrap_or_default();
             let text = String::from_utf8_lossy(&message[..length]);
-            if text.lines().any(|line| line == wanted) {
+            if text.lines().any(|line| line == expected_line) {
                 return text.into_owned();
             }
         }
-        panic!("no {wanted}")
+        panic!("no {expected_line}")
     }
 }
 
 #[test]
-fn a_service_manager_learns_how_the_node_is_and_that_it_lives() {
+fn sd_notify_reports_readiness_reload_watchdog_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let [file, socket] = ["lb.yaml", "notify"].map(|name| dir.path().join(name));
-    let manager = Manager(UnixDatagram::bind(&socket).unwrap());
+    let manager = ServiceManager(UnixDatagram::bind(&socket).unwrap());
     manager.0.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = free();
-    write(&file, listen, backend.local_addr().unwrap().port(), "");
+    let listen = free_port();
+    write_config(&file, listen, backend.local_addr().unwrap().port(), "");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("run").arg(&file).env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", "600000");
     let mut node = Node(command.spawn().unwrap());
-    let told = manager.hears("READY=1");
-    assert!(serves(listen), "it is not ready yet");
-    assert!(told.contains("STATUS=ready, 1 rule, "), "{told}");
-    manager.hears("WATCHDOG=1");
+    let message = manager.wait_for_message("READY=1");
+    assert!(is_listening(listen), "READY=1 was sent before listening");
+    assert!(message.contains("STATUS=ready, 1 rule, "), "{message}");
+    manager.wait_for_message("WATCHDOG=1");
 
     fs::write(&file, "rules: nonsense").unwrap();
-    node.told("-HUP");
-    manager.hears("RELOADING=1");
-    let told = manager.hears("READY=1");
-    assert!(told.contains("rejected: ") && told.contains("lb.yaml:1:8"), "{told}");
-    manager.hears("WATCHDOG=1");
+    node.send_signal("-HUP");
+    manager.wait_for_message("RELOADING=1");
+    let message = manager.wait_for_message("READY=1");
+    assert!(message.contains("rejected: ") && message.contains("lb.yaml:1:8"), "{message}");
+    manager.wait_for_message("WATCHDOG=1");
 
     let _client = TcpStream::connect(("127.0.0.1", listen)).unwrap();
-    node.told("-TERM");
-    let told = manager.hears("STOPPING=1");
-    assert!(told.contains("EXTEND_TIMEOUT_USEC=") && told.contains("STATUS=draining"), "{told}");
-    assert!(node.ended_within(SOON).unwrap().success());
+    node.send_signal("-TERM");
+    let message = manager.wait_for_message("STOPPING=1");
+    assert!(
+        message.contains("EXTEND_TIMEOUT_USEC=") && message.contains("STATUS=draining"),
+        "{message}"
+    );
+    assert!(node.wait_for_exit(TIMEOUT).unwrap().success());
 }

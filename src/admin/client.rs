@@ -194,6 +194,7 @@ impl Client {
         Ok(NodeResponses { nodes: vec![local], missing: Vec::new() })
     }
 
+    /// Converts a response with an unexpected status to an error, using the node's JSON error body.
     fn expect_status(
         &self,
         expected: StatusCode,

@@ -332,6 +332,7 @@ fn to_canonical_network(network: IpNet) -> IpNet {
     }
 }
 
+/// Whether banning `network` needs confirmation: it is larger than an IPv4 /8 or an IPv6 /16.
 fn is_too_wide(network: &IpNet) -> bool {
     match network {
         IpNet::V4(net) => net.prefix_len() < MIN_PREFIX_LEN.0,

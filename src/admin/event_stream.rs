@@ -51,6 +51,8 @@ pub(super) fn named_events(
     once(open_stream).filter_map(ready).flatten()
 }
 
+/// Sends `first`, then long-polls for further events and sends each batch as server-sent events
+/// until `deadline`. `name` is the `event:` line of each message, or empty for unnamed events.
 fn named_stream(
     api: Arc<dyn NodeApi>,
     query: EventQuery,

@@ -262,6 +262,7 @@ impl NodeApi for FakeNode {
         self.bans.clone()
     }
 
+    /// Returns one client whose name is the filter, so that tests can check the parsed query.
     fn limited_clients(&self, filter: ClientFilter) -> ApiFuture<'_, LimitedClients> {
         let client = LimitedClient { client: format!("{filter:?}"), ..LimitedClient::default() };
         let clients = LimitedClients { clients: vec![client], ..LimitedClients::default() };
@@ -291,6 +292,7 @@ impl NodeApi for FakeNode {
         Box::pin(std::future::ready(PeerLinks { peers: vec![link], absent: Vec::new() }))
     }
 
+    /// Returns the sample events, then an empty batch for cursor "1". Rejects any other cursor.
     fn events<'a>(&'a self, query: &'a EventQuery) -> ApiFuture<'a, Result<Events, String>> {
         Box::pin(async move {
             match query.after.as_deref() {
@@ -315,6 +317,7 @@ impl NodeApi for FakeNode {
         self.certificate.clone()
     }
 
+    /// Echoes the arguments, so that tests can check how the request was parsed.
     fn run_connection_operation(
         &self,
         operation: ConnectionOperation,

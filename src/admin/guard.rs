@@ -220,7 +220,9 @@ impl Guard {
         if has_change_token { Ok(()) } else { Err(Rejection::MissingChangeToken) }
     }
 
-    /// Authorizes a change. Call [`Guard::authenticate`] first.
+    /// Authorizes a state-changing API request. A remote request requires a configured token. On
+    /// loopback, `Host` and any `Origin` must name this listener or a trusted proxy, which blocks
+    /// CSRF and DNS rebinding. Call `Guard::authenticate` first.
     ///
     /// # Errors
     /// The reason for rejecting the request.

@@ -114,7 +114,8 @@ pub fn is_limit_of(name: &str, rule: &str) -> bool {
 }
 
 impl LimitedClients {
-    /// Merges the result of another node.
+    /// Merges the result of another node, summing the rows of the same client and limit. `left_out`
+    /// counts the unlisted clients, and `or_more` marks that count as a lower bound.
     pub fn merge(&mut self, other: LimitedClients) {
         // The clients that one node omitted may overlap with those of the other node, so the larger
         // of the two totals is a lower bound.
@@ -170,6 +171,8 @@ impl LimitedClients {
 }
 
 impl LimitedClient {
+    /// Adds another node's row for the same client and limit. Rejections and the client's rate
+    /// (`asked`) are summed. If the nodes' limits differ, the higher one is kept.
     fn merge(&mut self, other: LimitedClient) {
         self.refused_10s += other.refused_10s;
         self.refused_5m += other.refused_5m;
@@ -255,6 +258,8 @@ mod tests {
         assert_eq!(merged.clients[1].client, "10.0.0.2");
     }
 
+    /// Each node lists at most 1,000 clients and counts the rest in `left_out`. Nodes may omit the
+    /// same clients, so the merged count is a lower bound (`or_more`) rather than a sum.
     #[test]
     fn client_omitted_by_several_nodes_counts_once() {
         let report_from = |node: &str, clients: std::ops::Range<u64>| {

@@ -54,7 +54,8 @@ impl Page {
     }
 }
 
-/// All URLs are relative, because a reverse proxy may serve the admin listener under a prefix.
+/// Wraps `body` and `sidebar` in the HTML page of the manual. All URLs are relative, because a
+/// reverse proxy may serve the admin listener under a prefix.
 fn layout(title: &str, query: &str, sidebar: &str, body: &str) -> String {
     let (title, query) = (escape(title), escape(query));
     format!(

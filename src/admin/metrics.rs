@@ -44,6 +44,8 @@ enum Value {
 }
 
 impl Sink for Scrape {
+    /// Adds a sample to the metric `name`. Duplicate series are merged: numbers are summed, a flag
+    /// is set if any sample sets it, and a histogram keeps its first sample.
     fn record(&mut self, name: &'static str, help: &'static str, labels: Labels, sample: Sample) {
         let (kind, value) = match sample {
             Sample::Counter(value) => (MetricType::COUNTER, Value::Number(value as f64)),

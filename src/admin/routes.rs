@@ -210,6 +210,7 @@ pub async fn handle(request: AuthorizedRequest, body: &[u8], api: &dyn NodeApi) 
     }
 }
 
+/// Lists or closes connections, on all nodes if `query` has `nodes=all`, and builds the response.
 async fn connections_response(
     request: Result<ConnectionOperation, CommandError>,
     query: &Query,

@@ -108,7 +108,7 @@ pub async fn serve(
     let (scope, terminators) = (Scope::Admin(credentials.clone()), TerminatorCache::default());
     let has_token = plan.token.is_some();
     tokio::select! {
-        () = serve_scope(ServerState { plan, terminators, scope, api }, listener, drain) => {}
+        () = run_accept_loop(ServerState { plan, terminators, scope, api }, listener, drain) => {}
         never = credentials.watch_token(), if has_token => match never {},
     }
 }
@@ -122,10 +122,12 @@ pub async fn serve_readiness(listener: TcpListener, api: Arc<dyn NodeApi>, drain
         ..ServerPlan::new(None)
     };
     let (scope, terminators) = (Scope::Readiness, TerminatorCache::default());
-    serve_scope(ServerState { plan, terminators, scope, api }, listener, drain).await;
+    run_accept_loop(ServerState { plan, terminators, scope, api }, listener, drain).await;
 }
 
-async fn serve_scope(state: ServerState, listener: TcpListener, mut drain: DrainWatch) {
+/// Accepts and serves connections until the drain is over, then waits briefly for open ones. At the
+/// connection limit, a new connection evicts the oldest.
+async fn run_accept_loop(state: ServerState, listener: TcpListener, mut drain: DrainWatch) {
     let state = Arc::new(state);
     let mut connections = Connections::default();
     let mut spare = SpareDescriptors::default();
@@ -186,6 +188,8 @@ async fn handle_connection(stream: TcpStream, state: Arc<ServerState>, drain: Dr
     serve_connection(stream, conn, state, drain).await;
 }
 
+/// Serves HTTP/1.1 on `stream`. When the drain is over or the connection reaches `max_age`, an
+/// in-flight response gets `CLOSE_GRACE` to finish.
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     conn: ConnectionInfo,
@@ -217,6 +221,8 @@ async fn serve_connection(
     let _ = tokio::time::timeout(CLOSE_GRACE, connection).await;
 }
 
+/// Authorizes one request, reads its body if it has one, and routes it. A GET is aborted if its
+/// credentials are revoked meanwhile. Event streams end at `close_at`, the connection's deadline.
 async fn handle(
     request: hyper::Request<hyper::body::Incoming>,
     conn: ConnectionInfo,

@@ -67,7 +67,8 @@ impl Sessions {
         self.expiry(headers, now).is_some()
     }
 
-    /// Whether the request has a valid session cookie and the matching change token.
+    /// Whether the request has a valid session cookie and the matching change token, a CSRF token
+    /// that the dashboard sends in `CHANGE_HEADER`.
     pub fn has_change_token(&self, headers: &HeaderMap, now: u64) -> bool {
         let presented = headers.get(CHANGE_HEADER).and_then(|value| value.to_str().ok());
         let expires = self.expiry(headers, now);
@@ -90,6 +91,8 @@ impl Sessions {
         valid.next()
     }
 
+    /// Signs the session's expiry time for one `purpose`: "read" for the cookie, or "change" for
+    /// the token that authorizes changes. Returns the HMAC in base64url.
     fn mac(&self, purpose: &str, expires: &str) -> String {
         let mac = sign(&self.key, format!("{purpose} {expires}").as_bytes());
         Base64UrlUnpadded::encode_string(mac.as_ref())

@@ -39,7 +39,8 @@ pub fn md5_crypt(password: &[u8], salt: &[u8], magic: &str) -> [u8; 22] {
     encode(&hash)
 }
 
-/// Encodes each group of three bytes as four characters, least significant bits first.
+/// Encodes `digest` in the base64 variant of crypt(3). The bytes are grouped in threes as in
+/// `ORDER`, and each group becomes four characters, least significant bits first.
 fn encode(digest: &[u8; 16]) -> [u8; 22] {
     const ORDER: [[usize; 3]; 5] = [[0, 6, 12], [1, 7, 13], [2, 8, 14], [3, 9, 15], [4, 10, 5]];
     let mut out = [0; 22];

@@ -178,6 +178,7 @@ impl fmt::Debug for PasswordHash {
 }
 
 impl Kind {
+    /// Identifies the hash algorithm by its prefix, and recognizes common copy-and-paste errors.
     fn detect(text: &str) -> Result<Self, HashError> {
         let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| text.starts_with(prefix));
         if has_prefix(&["$$2", "$$apr1$$", "$$argon2", "$$1$$", "$$5$$", "$$6$$"]) {
@@ -221,6 +222,7 @@ fn canonical_bcrypt(text: &str) -> String {
     canonical
 }
 
+/// Returns the 20-byte digest in a `{SHA}<base64>` hash, or `None` if the hash is malformed.
 fn decode_sha1(text: &str) -> Option<Vec<u8>> {
     let hash = Base64::decode_vec(text.strip_prefix("{SHA}")?).ok()?;
     (hash.len() == 20).then_some(hash)

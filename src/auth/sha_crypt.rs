@@ -17,7 +17,8 @@ pub(super) struct ShaCrypt<'a> {
 }
 
 impl<'a> ShaCrypt<'a> {
-    /// Returns `None` if `text` is malformed.
+    /// Splits `$5$[rounds=N$]salt$checksum`, or its `$6$` form, into fields. Returns `None` if
+    /// `text` is malformed.
     pub(super) fn parse(text: &'a str) -> Option<Self> {
         let is_sha512 = text.starts_with("$6$");
         let rest = text.strip_prefix(if is_sha512 { "$6$" } else { "$5$" })?;
@@ -37,6 +38,7 @@ impl<'a> ShaCrypt<'a> {
         })
     }
 
+    /// Whether `password` produces this hash's checksum. The comparison takes constant time.
     pub(super) fn verify(&self, password: &[u8]) -> bool {
         let Ok(params) = Params::new(self.rounds) else { return false };
         let salt = self.salt.as_bytes();
@@ -55,7 +57,8 @@ impl<'a> ShaCrypt<'a> {
     }
 }
 
-/// Encodes each big-endian group as four characters, least significant bits first.
+/// Encodes big-endian 3-byte groups in the base64 variant of crypt(3): four characters per
+/// group, least significant bits first. The output is truncated to `length` characters.
 fn encode(groups: impl Iterator<Item = [u8; 3]>, length: usize) -> Vec<u8> {
     let characters = groups.flat_map(|[high, middle, low]| {
         let bits = u32::from_be_bytes([0, high, middle, low]) as usize;

@@ -166,8 +166,8 @@ fn parse_entry(entry: &str) -> Result<(&str, Option<PasswordHash>), (String, &'s
     Ok((name, Some(hash)))
 }
 
-/// Whether `hash` is a lock marker, alone or in front of a hash. A plaintext password that happens
-/// to start with one is still an error.
+/// Whether `hash` marks a locked user: `!` or `*`, alone or in front of a real hash. A
+/// plaintext password that happens to start with these characters does not count.
 fn is_lock_marker(hash: &str) -> bool {
     let rest = hash.trim_start_matches(['!', '*']);
     rest.len() < hash.len() && (rest.is_empty() || rest.starts_with(['$', '{']))
@@ -252,6 +252,8 @@ mod tests {
         }
     }
 
+    /// The new file keeps `a`, corrupts `b`, changes `c`, locks `d`, omits `e` and adds `f`. Text
+    /// that is not an htpasswd file at all revokes no user.
     #[test]
     fn invalid_file_revokes_users_but_adds_none() {
         let users =

@@ -33,6 +33,7 @@ impl RelativeLoad {
             < u128::from(other.connections) * u128::from(self.weight)
     }
 
+    /// The load per unit of weight, for multiplying by a latency.
     fn value(self) -> f32 {
         self.connections as f32 / self.weight as f32
     }
@@ -48,6 +49,9 @@ pub(super) struct Cost {
 }
 
 impl Cost {
+    /// Whether this backend is the better choice. Compares load times latency if the latencies
+    /// differ significantly, and otherwise only the load. A backend with unknown latency loses
+    /// to one with known latency once it has a few requests in flight.
     pub(super) fn less_than(self, other: Cost) -> bool {
         match (self.latency, other.latency) {
             (Some(latency), Some(other_latency))
@@ -62,6 +66,7 @@ impl Cost {
     }
 }
 
+/// Whether two latencies, in microseconds, are close enough to count as equal.
 fn is_within_tolerance(a: f32, b: f32) -> bool {
     a.max(b) <= a.min(b) * LATENCY_TOLERANCE_RATIO + LATENCY_TOLERANCE_MICROS
 }
@@ -78,6 +83,7 @@ mod tests {
         }
     }
 
+    /// Each backend in the table is given as (connections, latency in milliseconds).
     #[test]
     fn cost_compares_latency_and_falls_back_to_load() {
         for (cheaper, costlier) in [

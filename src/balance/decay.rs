@@ -33,6 +33,8 @@ impl DecayingValue {
         value * decay_factor(age)
     }
 
+    /// Stores `value` with `now` as its write time. Zero gets no timestamp, so that `is_zero`
+    /// can test the entire word.
     pub(super) fn set(&self, now: Duration, value: f32) {
         let timestamp = if value == 0.0 { 0 } else { now.as_millis() as u32 };
         let word = u64::from(value.to_bits()) << 32 | u64::from(timestamp);

@@ -32,7 +32,9 @@ pub struct PeakLatency {
 }
 
 impl PeakLatency {
-    /// Records a response's time to first byte. `now` counts from any fixed origin.
+    /// Records a response's time to first byte. A higher latency replaces the average, and a
+    /// lower one is blended in. A peak (over `PEAK_FACTOR` times the average) is ignored unless
+    /// the previous response was also a peak. `now` counts from any fixed origin.
     pub fn add(&self, now: Duration, latency: Duration) {
         let latency = (latency.as_secs_f32() * 1e6).max(1.0);
         let (average, age) = self.average.raw_value_and_age(now);

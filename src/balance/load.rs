@@ -54,14 +54,15 @@ impl BackendLoad {
         self.own().saturating_add(self.elsewhere())
     }
 
-    /// Local connections plus the applicable fraction of the peers' connections, in [`PARTS`].
+    /// The load that least-connections compares, in 1/256 of a connection (`PARTS`). Peer counts
+    /// arrive late, so only the fraction set by `update_elsewhere` is added to the local count.
     pub fn effective_load(&self) -> u64 {
         let packed = self.remote.load(Ordering::Relaxed);
         u64::from(self.own()) * PARTS + (packed >> 32) * (packed & 0xffff_ffff)
     }
 
-    /// Records that peers have `count` connections, and that this node has `share` (0 to 1) of all
-    /// connections.
+    /// Records that peers have `count` connections to the backend. `share` (0 to 1) is this node's
+    /// share of all connections. `effective_load` weights `count` by twice that share, up to 1.
     pub fn update_elsewhere(&self, count: u64, share: f64) {
         let remote_fraction = (2.0 * share * PARTS as f64).clamp(0.0, PARTS as f64) as u64;
         let packed = count.min(u32::MAX.into()) << 32 | remote_fraction;

@@ -19,6 +19,7 @@ impl WeightedSampler {
         WeightedSampler { ends: ends.collect() }
     }
 
+    /// The start of backend `index`'s range in the cumulative weights.
     fn range_start(&self, index: usize) -> u64 {
         index.checked_sub(1).map_or(0, |previous| self.ends[previous])
     }
@@ -59,6 +60,8 @@ impl WeightedSampler {
         self.ends.partition_point(|&end| end <= position)
     }
 
+    /// Draws a backend by weight among the eligible indexes, using the random `bits`. Returns
+    /// `None` if no eligible backend has any weight.
     fn draw_filtered(&self, bits: u64, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let eligible = || (0..self.ends.len()).filter(|&index| is_eligible(index));
         let total: u64 = eligible().map(|index| self.weight(index)).sum();
@@ -83,6 +86,7 @@ mod tests {
         WeightedSampler::new(&backends)
     }
 
+    /// Draws 30,000 times and returns how often each of three backends was chosen.
     fn count_draws(draw: impl Fn(u64) -> Option<usize>) -> [u32; 3] {
         let mut counts = [0; 3];
         for number in 0..30_000 {

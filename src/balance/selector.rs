@@ -45,7 +45,8 @@ pub trait Loads {
         None
     }
 
-    /// The weight of backend `index` after slow start, given its current `weight`.
+    /// The full weight that backend `index` will have once slow start ends, given its current
+    /// `weight`.
     fn whole_weight(&self, _index: usize, weight: u32) -> u32 {
         weight
     }
@@ -175,13 +176,15 @@ impl<L: Loads> Candidates<'_, L> {
             .filter(|(index, backend)| backend.weight > 0 && !self.tried.contains(*index))
     }
 
+    /// The least-connections choice. Failing and slow-starting backends are skipped for most
+    /// picks, unless no other backend remains.
     fn pick_least_loaded(&self) -> Option<usize> {
         let start = self.healthy_scan_start();
         self.least_loaded_available(start).or_else(|| self.least_loaded_with_penalty(start))
     }
 
-    /// Like [`Candidates::scan_start`], but the turn of a failing backend goes to a random other
-    /// one. Otherwise its neighbor would get two turns.
+    /// Like `scan_start`, but draws a random index instead of starting at a failing backend.
+    /// Otherwise the backend after the failing one would win ties twice as often.
     fn healthy_scan_start(&self) -> usize {
         let count = self.selector.backends.len() as u64;
         let (mut start, mut noise) = (self.scan_start(), self.noise);
@@ -218,7 +221,8 @@ impl<L: Loads> Candidates<'_, L> {
         best.map(|(index, _)| index)
     }
 
-    /// The fallback when every remaining backend is failing or throttled by slow start.
+    /// The backend with the lowest load multiplied by its failure penalty. This is the fallback
+    /// when every remaining backend is failing or throttled by slow start.
     fn least_loaded_with_penalty(&self, start: usize) -> Option<usize> {
         let loads = self.untried(start).map(|(index, _)| {
             let (load_parts, penalty) =
@@ -230,8 +234,9 @@ impl<L: Loads> Candidates<'_, L> {
         least_loaded.map(|(index, _)| index)
     }
 
-    /// Whether the failing backend `index` is on trial for this pick. The probability is
-    /// `weight / total_weight`, divided by its `penalty`.
+    /// Decides at random whether the failing backend `index` may compete in this pick, so that it
+    /// can show that it has recovered. The probability is `weight / total_weight`, divided by
+    /// `penalty`, which is a fixed-point factor in `PARTS`.
     fn wins_trial(&self, index: usize, penalty: u64, weight: u32, total_weight: u64) -> bool {
         let bits = mix(!self.seed.noise ^ index as u64);
         let bound = total_weight.saturating_mul(penalty.min(MAX_TRIAL_PENALTY));
@@ -248,7 +253,9 @@ impl<L: Loads> Candidates<'_, L> {
         }
     }
 
-    /// Draws two backends by weight, and takes the second if `is_better(first, second)`.
+    /// Draws two backends by weight, and takes the second if `is_better(first, second)`. A failing
+    /// backend competes only if it is drawn first and `wins_trial`. Otherwise the backend with the
+    /// lower failure penalty is taken.
     fn pick_best_of_two(
         &self,
         sampler: &WeightedSampler,
@@ -272,9 +279,12 @@ impl<L: Loads> Candidates<'_, L> {
         Some(if takes_second { second } else { first })
     }
 
-    /// Scales existing connections by the current weight, but the next connection by the full
-    /// weight. At 10% weight that one connection would count as ten, and a quiet pool would never
-    /// warm the backend up.
+    /// The load per weight of backend `index`, including the next connection. `load_parts` and the
+    /// `penalty` factor are fixed-point values in `PARTS`.
+    ///
+    /// During slow start, existing connections are divided by the current weight, but the next
+    /// connection by the full weight. At 10% weight that one connection would count as ten, and a
+    /// quiet pool would never warm the backend up.
     fn relative_load(&self, index: usize, load_parts: u64, penalty: u64) -> RelativeLoad {
         let weight = self.selector.backends[index].weight;
         let full_weight = self.loads.whole_weight(index, weight).max(weight);
@@ -294,6 +304,7 @@ impl<L: Loads> Candidates<'_, L> {
         self.relative_load(index, u64::from(self.loads.load(index)) * PARTS, PARTS)
     }
 
+    /// The load and latency of backend `index`, as the `peak_ewma` policy compares them.
     fn cost(&self, index: usize) -> Cost {
         Cost {
             load: self.cluster_load(index),

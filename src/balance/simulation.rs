@@ -61,6 +61,8 @@ impl Loads for LoadSnapshot<'_> {
 }
 
 impl Simulation {
+    /// Creates one backend per entry of `slowdown`, which multiplies its service time. Requests
+    /// arrive at `rate` per second.
     fn new(policy: Policy, slowdown: &[u64], rate: f64) -> Simulation {
         let weighted: Vec<_> =
             (0..slowdown.len()).map(|id| WeightedBackend { id: id as u64, weight: 1 }).collect();
@@ -82,6 +84,7 @@ impl Simulation {
         -self.rng.random::<f64>().max(1e-12).ln()
     }
 
+    /// Processes arrivals and completions for `duration` microseconds of virtual time.
     fn run(&mut self, duration: u64) {
         let deadline = self.now + duration;
         while self.now < deadline {
@@ -98,6 +101,7 @@ impl Simulation {
         }
     }
 
+    /// Sends a new request to the backend that the policy picks, and schedules the next arrival.
     fn handle_arrival(&mut self) {
         self.next_arrival += (1e6 / self.rate * self.sample_exponential()) as u64;
         let seed = PickSeed::new(9, self.request_count, 0);
@@ -126,6 +130,7 @@ impl Simulation {
         }
     }
 
+    /// Completes the request that ends first, records its result, and starts queued requests.
     fn handle_completion(&mut self) {
         let Some(Reverse((now, index, arrived_at))) = self.completions.pop() else { return };
         let server = &mut self.servers[index];
@@ -221,6 +226,8 @@ fn paused_or_cold_backend_is_not_flooded_and_recovers() {
     }
 }
 
+/// The failing backend always has the fewest connections, because the other two have 500 each. It
+/// must still get no more than about a third of the requests.
 #[test]
 fn failing_backend_stays_within_share_when_others_hold_long_sessions() {
     for policy in LOAD_AWARE {

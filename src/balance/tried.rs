@@ -33,6 +33,7 @@ impl TriedSet {
     }
 }
 
+/// The mask for `index` within its 128-bit word.
 fn bit(index: usize) -> u128 {
     1 << (index % 128)
 }

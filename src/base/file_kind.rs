@@ -95,6 +95,7 @@ impl FileKind {
     }
 }
 
+/// Identifies a text file by its PEM labels, an SSH key prefix, or bare base64 content.
 fn detect_text(text: &str) -> Option<FileKind> {
     if text.is_empty() {
         return Some(FileKind::Empty);

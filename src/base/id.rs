@@ -94,7 +94,8 @@ impl LimitId {
         LimitId(stable_hash(0, rule.0.as_bytes()))
     }
 
-    /// Derives the ID of another limit in the same rule from that limit's name.
+    /// Derives the ID of a sub-limit, such as `backend` or `upload`, by hashing `name` with this
+    /// ID.
     pub fn part(self, name: &str) -> Self {
         LimitId(stable_hash(self.0, name.as_bytes()))
     }

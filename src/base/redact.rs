@@ -69,8 +69,8 @@ pub fn userinfo_ranges(value: &str, syntax: Syntax) -> Vec<Range<usize>> {
     ranges
 }
 
-/// The start of the name and the position of the value of each `name=value` pair that may be a
-/// credential. Pairs are separated as in a query or in a database connection string.
+/// Finds the `name=value` pairs that may be credentials in a query or a database connection
+/// string. For each pair, returns the byte offset of the name and the byte range of the value.
 pub fn secret_parameters(value: &str) -> Vec<(usize, Range<usize>)> {
     let (mut parameters, mut start) = (Vec::new(), 0);
     for pair in value.split(['?', '&', ';', ' ']) {
@@ -95,7 +95,8 @@ pub fn contains_secret_part(text: &[u8], secret: &[u8]) -> bool {
         .any(|part| text.windows(length).any(|window| window.eq_ignore_ascii_case(part)))
 }
 
-/// The length of the userinfo in `text`, which runs from the start of an authority to the last `@`.
+/// Returns the length of the `user:password` part at the start of `text`, or `None` if there is
+/// none. `text` is the part of a URL from after `scheme://` up to the last `@`.
 fn userinfo_length(text: &str, has_scheme: bool, syntax: Syntax) -> Option<usize> {
     let authority = text.split(['/', '?', '#']).next().unwrap_or_default();
     if syntax == Syntax::Malformed && authority.contains(':') {
@@ -114,7 +115,7 @@ fn userinfo_length(text: &str, has_scheme: bool, syntax: Syntax) -> Option<usize
     authority.rfind('@').or(has_invalid_port.then_some(text.len()))
 }
 
-/// Masks `secrets`, which must be in ascending order.
+/// Replaces each byte range in `secrets` with `***`. The ranges must be in ascending order.
 fn mask(value: Cow<'_, str>, secrets: impl IntoIterator<Item = Range<usize>>) -> Cow<'_, str> {
     let (mut masked, mut copied) = (String::new(), 0);
     for secret in secrets {

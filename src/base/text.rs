@@ -150,6 +150,7 @@ mod tests {
         );
     }
 
+    /// `steers` returns whether a character is unsafe to print to a terminal.
     #[test]
     fn only_control_and_invisible_characters_are_unsafe() {
         assert!("\u{1b}\r\n\u{9b}\u{202e}\u{2066}\u{200b}\u{feff}".chars().all(steers));

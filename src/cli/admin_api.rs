@@ -101,6 +101,7 @@ pub(super) fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> Str
     path.to_owned() + &pairs.collect::<String>()
 }
 
+/// Runs `tidegate health`: prints `ready`, or fails if the node is not ready.
 pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
     // Probes need no token, so none is read.
     let client = Client::new(admin_target(args)?, None).with_trust(load_trust_roots(args)?);
@@ -109,6 +110,7 @@ pub(super) fn health(args: &AdminArgs) -> Result<(), CliError> {
     print("ready\n")
 }
 
+/// Runs `tidegate reload`: makes the node reload its configuration, and prints the result.
 pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     let config = block_on(admin_client(args)?.reload())?.map_err(failed)?;
     if config.ok {
@@ -120,12 +122,15 @@ pub(super) fn reload(args: &NodeArgs) -> Result<(), CliError> {
     )))
 }
 
+/// Runs `tidegate leave`: asks the node to shut down gracefully, without waiting for it to
+/// exit.
 pub(super) fn leave(args: &NodeArgs) -> Result<(), CliError> {
     let client = admin_client(args)?;
     block_on(client.leave())?.map_err(failed)?;
     print("graceful shutdown started: the node will drain, leave its cluster and exit\n")
 }
 
+/// Builds an admin API client from the command-line options and their environment variables.
 pub(super) fn admin_client(args: &NodeArgs) -> Result<Client, CliError> {
     let target = admin_target(&args.admin)?;
     let file = args

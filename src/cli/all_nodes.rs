@@ -53,7 +53,8 @@ pub(super) fn print_scoped_view<T: DeserializeOwned>(
     })
 }
 
-/// The API leaves out failed members, but they may be partitioned and still serving traffic.
+/// Adds failed cluster members to `views.missing`. The admin API omits them, but they may be
+/// partitioned and still serving traffic.
 fn add_failed_members<T>(views: &mut NodeResponses<T>, members: Members) {
     let responded = views.nodes.iter().map(|entry| entry.node.clone());
     let mut listed: HashSet<String> =

@@ -21,6 +21,7 @@ pub(super) struct BackendsArgs {
     rule: Option<String>,
 }
 
+/// Runs `tidegate backends`. With `--rule`, the node's response is filtered locally.
 pub(super) fn backends(args: &BackendsArgs) -> Result<(), CliError> {
     let Some(rule) = &args.rule else {
         return print_view(&args.view, PATH, tables::render_backends);

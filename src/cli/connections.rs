@@ -107,6 +107,7 @@ impl Sort {
     }
 }
 
+/// Runs `tidegate connections`: lists the matching connections, or closes them with `kill`.
 pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
     if let Some(ConnectionsCommand::Kill(args)) = &args.command {
         return kill(args);
@@ -140,6 +141,8 @@ pub(super) fn run(args: &ConnectionsArgs) -> Result<(), CliError> {
     }
 }
 
+/// Closes the matching connections. Closing every open connection requires confirmation or
+/// `--force`.
 fn kill(args: &KillArgs) -> Result<(), CliError> {
     let filter = args.selection.filter(args.id.as_deref());
     if filter == ConnectionFilter::default() {

@@ -16,6 +16,7 @@ pub(super) enum CliError {
     Failed(String),
 }
 
+/// Wraps `error` as a command failure, which exits with code 1.
 pub(super) fn failed(error: impl std::fmt::Display) -> CliError {
     CliError::Failed(error.to_string())
 }

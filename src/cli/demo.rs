@@ -51,6 +51,8 @@ pub(super) fn demo() -> ExitCode {
     }
 }
 
+/// Starts the demo backends and nodes, prints the usage guide, and drains the nodes on a
+/// signal.
 async fn run() -> ExitCode {
     let mut stop = match StopSignals::new() {
         Ok(stop) => stop,
@@ -201,6 +203,7 @@ cluster:
     )
 }
 
+/// Builds the text that lists the demo's addresses and the commands to try.
 fn usage_guide(ports: &Ports) -> String {
     let Ports { web, limited, routed, admin, gossip } = ports;
     let program = std::env::args().next().unwrap_or_else(|| "tidegate".into());

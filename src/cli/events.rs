@@ -40,6 +40,7 @@ pub(super) struct EventArgs {
     _json: JsonArgs,
 }
 
+/// Runs `tidegate events` until printing ends or standard output is closed.
 pub(super) fn events(args: &EventArgs) -> Result<(), CliError> {
     let client = admin_client(&args.node)?.with_timeout(LONG_POLL_TIMEOUT + POLL_GRACE);
     block_on(async {
@@ -51,6 +52,8 @@ pub(super) fn events(args: &EventArgs) -> Result<(), CliError> {
     })?
 }
 
+/// Prints past events. With `--follow`, keeps long-polling for new ones, and retries while the
+/// node restarts.
 async fn print_events(args: &EventArgs, client: &Client) -> Result<(), CliError> {
     let mut cursor = format!("since={}s", args.since.as_secs());
     let (mut missing, mut disconnected) = (Vec::new(), false);

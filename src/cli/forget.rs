@@ -17,6 +17,7 @@ pub(super) struct ForgetArgs {
     node: NodeArgs,
 }
 
+/// Runs `tidegate forget`: asks the cluster to stop expecting a failed node.
 pub(super) fn forget(args: &ForgetArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Forget, &json!({ "node": args.member }))
 }

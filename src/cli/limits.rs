@@ -30,6 +30,7 @@ pub(super) struct LimitsArgs {
     local: bool,
 }
 
+/// Runs `tidegate limits`: prints the rate limits, or the limited clients with `--clients`.
 pub(super) fn limits(args: &LimitsArgs) -> Result<(), CliError> {
     if !args.clients {
         return all_nodes::print_scoped_view(

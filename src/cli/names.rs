@@ -80,6 +80,7 @@ impl NameValidator<'_> {
     }
 }
 
+/// The suffix of an unknown-name error: the most similar known name, or else a list of them.
 fn hint(name: &str, known: &BTreeSet<String>) -> String {
     if let Some(suggestion) = nearest(name, known.iter().map(String::as_str)) {
         return format!("; did you mean `{suggestion}`?");

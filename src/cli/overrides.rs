@@ -132,6 +132,8 @@ fn parse_weight(text: &str) -> Result<u32, &'static str> {
     text.parse().map_err(|_| "expected an integer from 0 to 65535")
 }
 
+/// Runs `tidegate ban`. With `cut`, the client's open connections are closed as well, and
+/// `wide` permits a very large network.
 pub(super) fn ban(args: &BanArgs) -> Result<(), CliError> {
     let BanArgs { client, duration, cut, wide, node } = args;
     let body = json!({ "client": client, "for": duration, "cut": cut, "wide": wide });
@@ -142,6 +144,7 @@ pub(super) fn unban(args: &UnbanArgs) -> Result<(), CliError> {
     run_command(&args.node, CommandKind::Unban, &json!({ "client": args.client }))
 }
 
+/// Runs `tidegate drain`. With `cut`, the backend's open connections are closed as well.
 pub(super) fn drain(args: &DrainCommandArgs) -> Result<(), CliError> {
     let DrainCommandArgs { cut, drain: DrainArgs { selector, force } } = args;
     let BackendSelectorArgs { backend, rule, route, node } = selector;
@@ -189,6 +192,8 @@ fn remove_from_service(
     run_command(node, kind, &body)
 }
 
+/// Runs `tidegate backend add`, `remove` or `weight`. Removing the last available backend, or
+/// setting its weight to 0, requires confirmation.
 pub(super) fn change_backend(command: &BackendCommand) -> Result<(), CliError> {
     match command {
         BackendCommand::Add { backend, weight, rule, route, node } => {
@@ -234,7 +239,8 @@ pub(super) fn run_command(
     print_result(&block_on(client.run_command(kind, body))?.map_err(failed)?)
 }
 
-/// Masks control characters, because the text contains rule, node and backend names.
+/// Prints a command's result. Control characters are masked, because the text contains rule,
+/// node and backend names.
 fn print_result(message: &str) -> Result<(), CliError> {
     print(&format!("{}\n", masked_lines(message)))
 }

@@ -68,6 +68,7 @@ fn show_file(file: &Path, args: &ShowArgs) -> Result<(), CliError> {
     print(&(serde_json::to_string(&output).map_err(failed)? + "\n"))
 }
 
+/// Fetches and prints the effective configuration of a running node.
 fn show_running(args: &ShowArgs) -> Result<(), CliError> {
     let format = (args.format == Format::Yaml).then_some("yaml");
     let changed = args.changed.then_some("true");

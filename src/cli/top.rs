@@ -59,6 +59,8 @@ enum Message {
     InputClosed,
 }
 
+/// Runs `tidegate top`: starts the background threads, runs the UI loop, and restores the
+/// terminal.
 pub(super) fn top(args: &TopArgs) -> Result<(), CliError> {
     if is_dumb_terminal() || !(io::stdout().is_terminal() && io::stdin().is_terminal()) {
         let usage = "`top` needs a terminal (`ssh -t`, `docker exec -it`); for one-time output, use \
@@ -94,6 +96,7 @@ pub(super) fn top(args: &TopArgs) -> Result<(), CliError> {
     result.map_err(failed)
 }
 
+/// The UI loop: draws the screen and handles messages from the background threads until exit.
 fn run(
     terminal: &mut DefaultTerminal,
     mut state: State,
@@ -127,6 +130,7 @@ fn run(
     }
 }
 
+/// Forwards key presses and resize events to the UI loop until input ends.
 fn read_keys(sender: &Sender<Message>) {
     loop {
         let message = match event::read() {

@@ -147,7 +147,9 @@ pub(super) fn run(
     }
 }
 
-/// Runs the agent until it ends, or fails.
+/// Creates a gossip machine and runs its event loop until the command channel closes. Calls
+/// `ready` once the first status is published. Fails if the machine or its sockets cannot be
+/// set up.
 fn run_once(
     runtime: &Runtime,
     agent: &Agent,
@@ -167,6 +169,9 @@ fn run_once(
 }
 
 impl Agent {
+    /// Creates the gossip state machine with a new random boot ID, and restores the saved cluster
+    /// state and rate limit usage. `address_guessed` lets the first peer correct the advertised
+    /// address.
     fn new_machine(&self, address_guessed: bool) -> io::Result<GossipMachine> {
         let actor = Actor { node: self.node, boot: BootId::new(random_u64()?) };
         let setup = Setup {

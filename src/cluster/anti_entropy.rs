@@ -63,7 +63,8 @@ impl AntiEntropy {
         peers().choose(rng).copied()
     }
 
-    /// Whether a repair may be sent now. If so, it counts as sent.
+    /// Whether this node may send its state to a peer whose digest differs (a repair). Repairs are
+    /// rate limited, and a result of `true` counts as one.
     pub(super) fn admit_repair(&mut self, now: Instant) -> bool {
         let admitted = now >= self.next_repair;
         if admitted {
@@ -89,6 +90,8 @@ mod tests {
         repair_interval: Duration::from_millis(5),
     };
 
+    /// Digests are sent every 100 ms. After a change at 120 ms, they are sent every 10 ms until the
+    /// 25 ms fast period is over.
     #[test]
     fn change_temporarily_shortens_digest_interval() {
         let (start, mut rng) = (time::now(), StdRng::seed_from_u64(1));

@@ -19,6 +19,7 @@ impl Cluster {
     }
 }
 
+/// Reports member counts by state, and the number of members whose configuration differs.
 fn collect_membership(members: &[MemberView], drifted_members: u64, out: &mut dyn Sink) {
     let help = "Known cluster members, including this node, by state.";
     for state in [MemberState::Alive, MemberState::Suspect, MemberState::Failed, MemberState::Left]
@@ -78,6 +79,8 @@ fn collect_gossip(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     out.gauge("tidegate_gossip_known_boots", help, &[], metrics.peer_sessions as f64);
 }
 
+/// Reports the metrics of cluster-wide rate limits. Each key has an owner node, which counts
+/// the usage that the other nodes report to it.
 fn collect_rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let help = "Keys in this node's owner tables, as owner or backup.";
     out.gauge("tidegate_limit_books_keys", help, &[], metrics.owned_keys as f64);
@@ -106,6 +109,7 @@ fn collect_rate_limits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     }
 }
 
+/// Reports the metrics of cluster-wide concurrency and bandwidth limits.
 fn collect_permits(metrics: &ClusterMetrics, out: &mut dyn Sink) {
     let permits = &metrics.permits;
     let help = "Keys of cluster-wide limits by this node's role: claimed (it holds or wants \

@@ -51,7 +51,7 @@ impl Cluster {
         self.status.members.load_full()
     }
 
-    /// Votes of alive peers on backends.
+    /// Returns the source of the live peers' health check results for each backend.
     pub fn vote_source(&self) -> Arc<dyn VoteSource> {
         Arc::new(PeerVotes {
             status: Arc::clone(&self.status),
@@ -179,7 +179,7 @@ impl Cluster {
     /// Pings every peer, or only the peer with this ID. The replies show up in
     /// [`Cluster::contacts`].
     pub fn ping_peers(&self, to: Option<NodeId>) {
-        self.send(AgentCommand::Ping(to));
+        self.send_command(AgentCommand::Ping(to));
     }
 
     /// Returns a failure with `reason` for each live peer that the call would have queried.
@@ -200,26 +200,28 @@ impl Cluster {
     /// that is alive or suspect stays.
     pub async fn forget(&self, node: NodeId) -> bool {
         let (sender, done) = oneshot::channel();
-        self.send(AgentCommand::Forget(node, sender));
+        self.send_command(AgentCommand::Forget(node, sender));
         let _ = timeout(RESPONSE_TIMEOUT, done).await;
         self.members().iter().all(|member| member.node_id != node)
     }
 
     /// Announces to all members that this node is going to leave; it stays a member until it does.
     pub fn announce_leaving(&self) {
-        self.send(AgentCommand::Leaving);
+        self.send_command(AgentCommand::Leaving);
     }
 
     /// Leaves the cluster; returns when that was announced.
     pub async fn leave(&self) {
         let (sender, done) = oneshot::channel();
-        self.send(AgentCommand::Leave(sender));
+        self.send_command(AgentCommand::Leave(sender));
         // An error means that the agent has ended, so this node has left as well. The timeout covers
         // a disk that does not complete the last write of the usage file.
         let _ = timeout(HANDOVER_TIMEOUT + Duration::from_secs(5), done).await;
     }
 
-    fn send(&self, command: AgentCommand) {
+    /// Queues `command` for the gossip thread without waiting. If the queue is full or closed, logs
+    /// a warning and drops the command.
+    fn send_command(&self, command: AgentCommand) {
         let Some(commands) = &self.commands else { return };
         if commands.try_send(command).is_err() {
             tracing::warn!("the gossip agent is not accepting commands");

@@ -166,7 +166,8 @@ impl DatagramCounts {
         self.sent.iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Returns the sent and received counts, labelled by kind.
+    /// Returns `[sent, received]`. Each lists the label, datagram count and byte count of every
+    /// kind.
     pub fn labelled(&self) -> [Vec<(&'static str, u64, u64)>; 2] {
         [&self.sent, &self.received].map(|counts| {
             let labelled = |kind: &Kind| {

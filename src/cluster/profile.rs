@@ -91,6 +91,7 @@ impl Profile {
 
 const ONE: NonZeroUsize = NonZeroUsize::MIN;
 
+/// Returns foca's setting for a task that contacts `num_members` members every `interval_ms`.
 fn periodic(interval_ms: u64, num_members: NonZeroUsize) -> Option<PeriodicParams> {
     Some(PeriodicParams { frequency: Duration::from_millis(interval_ms), num_members })
 }

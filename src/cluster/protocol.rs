@@ -167,8 +167,9 @@ impl Outbox<'_> {
         self.datagrams.push(Datagram { kind, to: to.to_vec(), payload, priority: Priority::Views });
     }
 
-    /// Sends part of a round for which the protocol has already checked the budget, so that either
-    /// all peers get the round or none does.
+    /// Like `send`, but the payload is never dropped for lack of traffic budget. The caller checks
+    /// the budget once for its whole round of datagrams, so that all peers get the round or none
+    /// does.
     pub(super) fn send_admitted(&mut self, kind: Kind, to: &[Identity], payload: Vec<u8>) {
         let priority = Priority::Counters;
         self.datagrams.push(Datagram { kind, to: to.to_vec(), payload, priority });

@@ -20,6 +20,7 @@ pub(super) fn digest(file: &File) -> String {
     hex(hash.as_ref())
 }
 
+/// Converts the configuration to the JSON that is hashed, without node-specific settings.
 fn canonical(file: &File) -> Value {
     // The file contains only values that JSON can represent.
     let mut json = serde_json::to_value(file).unwrap_or(Value::Null);
@@ -47,8 +48,8 @@ fn canonical(file: &File) -> Value {
 fn hide_auth_paths(rule: &mut Value) {
     let hide = |auth: Option<&mut Value>| {
         if let Some(auth) = auth.filter(|auth| auth.is_object()) {
-            hide_paths(auth, &["basic"]);
-            hide_paths(&mut auth["tls"], BACKEND_TLS_PATHS);
+            mask_values(auth, &["basic"]);
+            mask_values(&mut auth["tls"], BACKEND_TLS_PATHS);
         }
     };
     let routes = rule["routes"].as_array_mut().into_iter().flatten();
@@ -60,9 +61,9 @@ fn hide_auth_paths(rule: &mut Value) {
 fn hide_passwords(rule: &mut Value) {
     let routes = rule["routes"].as_array_mut().into_iter().flatten();
     for section in routes.filter(|route| route.is_object()) {
-        hide_paths(&mut section["health_check"], &["password"]);
+        mask_values(&mut section["health_check"], &["password"]);
     }
-    hide_paths(&mut rule["health_check"], &["password"]);
+    mask_values(&mut rule["health_check"], &["password"]);
 }
 
 /// Swaps the current default of `panic_threshold` with the default of version 0.1.0. A file that
@@ -132,17 +133,17 @@ fn hide_tls_paths(rule: &mut Value) {
         if !tls["client_ca"].is_null() && tls["client_auth"].is_null() {
             tls["client_auth"] = "required".into();
         }
-        hide_paths(tls, &["cert", "key", "ocsp", "client_ca", "client_crl"]);
+        mask_values(tls, &["cert", "key", "ocsp", "client_ca", "client_crl"]);
         for certificate in tls["certificates"].as_array_mut().into_iter().flatten() {
-            hide_paths(certificate, &["cert", "key", "ocsp"]);
+            mask_values(certificate, &["cert", "key", "ocsp"]);
         }
     }
     if let Some(tls) = rule.get_mut("backend_tls") {
-        hide_paths(tls, BACKEND_TLS_PATHS);
+        mask_values(tls, BACKEND_TLS_PATHS);
     }
     for backend in rule["backends"].as_array_mut().into_iter().flatten() {
         if let Some(tls) = backend.get_mut("tls") {
-            hide_paths(tls, BACKEND_TLS_PATHS);
+            mask_values(tls, BACKEND_TLS_PATHS);
         }
     }
 }
@@ -150,7 +151,7 @@ fn hide_tls_paths(rule: &mut Value) {
 const BACKEND_TLS_PATHS: &[&str] = &["ca", "pinned_cert", "cert", "key"];
 
 /// Replaces the value of each key with a boolean that says whether it is set.
-fn hide_paths(section: &mut Value, keys: &[&str]) {
+fn mask_values(section: &mut Value, keys: &[&str]) {
     for key in keys {
         if let Some(path) = section.get_mut(*key) {
             *path = path.is_string().into();

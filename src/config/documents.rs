@@ -54,7 +54,7 @@ pub(super) fn read(
     })
 }
 
-/// Reads the directory at `path`.
+/// Reads the name and text of each configuration file in the directory at `path`.
 ///
 /// # Errors
 ///

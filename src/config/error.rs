@@ -120,6 +120,7 @@ impl ConfigError {
         WithFile(self, file).to_string()
     }
 
+    /// Writes the error as `file:line:column: field: message; hint`, omitting absent parts.
     fn write(&self, f: &mut fmt::Formatter<'_>, file: &str) -> fmt::Result {
         f.write_str(self.file.as_deref().unwrap_or(file))?;
         if let Some(line) = self.line {

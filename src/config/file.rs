@@ -114,6 +114,7 @@ fn single_or_list<T: Serialize, S: Serializer>(
     }
 }
 
+/// Wraps a number of seconds as a configuration value, for declaring defaults.
 const fn seconds(seconds: u64) -> Scalar<Duration> {
     Scalar(Duration::from_secs(seconds))
 }

@@ -65,6 +65,8 @@ impl FileWatcher {
     }
 }
 
+/// Returns metadata that changes whenever the file or configuration directory at `path` does.
+/// Returns `None` if `path` is inaccessible or is another kind of file.
 pub(super) fn fingerprint(path: &Path) -> Option<Fingerprint> {
     // Follow symbolic links, so that changes to the target are detected.
     let meta = std::fs::metadata(path).ok()?;

@@ -6,7 +6,8 @@ use super::scalars::{matches_keyword, parse_bool};
 use super::schema::{Key, Kind, Presence};
 use super::yaml::{SpannedNode, Value};
 
-/// The error for a protective key without a value. `siblings` contains all pairs of its section.
+/// Returns an error if a protective key, such as `access.allow`, is present without a value,
+/// which would silently disable the protection. `siblings` has all pairs of the key's section.
 pub(super) fn empty_guard_error(
     key: &Key,
     value: &SpannedNode,
@@ -33,6 +34,8 @@ pub(super) fn empty_guard_error(
     Some(Problem::new(message, format!("{hint}, or remove the key if that is intended")))
 }
 
+/// Whether `value` configures nothing: it is null, an empty list where items are required, or
+/// an enabled section without any of its required keys.
 fn is_empty_value(kind: &Kind, value: &SpannedNode) -> bool {
     match (kind, &value.value) {
         (_, Value::Null) => true,

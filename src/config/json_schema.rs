@@ -36,6 +36,8 @@ struct Builder {
 }
 
 impl Builder {
+    /// Builds the JSON Schema of a mapping with `keys`. `scope` locates their descriptions in the
+    /// reference manual.
     fn object(&mut self, keys: &[Key], scope: &Scope) -> Map<String, Value> {
         let (mut properties, mut required) = (Map::new(), Vec::new());
         let mut object = Map::new();
@@ -63,7 +65,7 @@ impl Builder {
         object
     }
 
-    /// Returns `None` for a reserved key.
+    /// Builds the JSON Schema of one key, with its description. Returns `None` for a reserved key.
     fn property(&mut self, key: &Key, scope: &Scope) -> Option<Value> {
         let (kind, may_be_empty) = match &key.presence {
             Presence::Optional(kind) | Presence::NoOp(kind) => (kind, true),
@@ -89,7 +91,7 @@ impl Builder {
         Some(property)
     }
 
-    /// The alternative ways to write a value of this kind.
+    /// The JSON Schemas of the alternative ways to write a value of this kind.
     fn forms(&mut self, kind: &Kind, scope: &Scope) -> Vec<Value> {
         let text = || json!({ "type": ["string", "number", "boolean"] });
         let map = |values: Value| json!({ "type": "object", "additionalProperties": values });
@@ -151,6 +153,7 @@ impl Builder {
     }
 }
 
+/// The JSON Schemas of a keyword value: an enum of the names, and a pattern for each prefix.
 fn keywords(words: &[Word]) -> Vec<Value> {
     let (mut names, mut forms) = (Vec::new(), Vec::new());
     for word in words {
@@ -165,11 +168,13 @@ fn keywords(words: &[Word]) -> Vec<Value> {
     forms
 }
 
+/// Adds an array schema whose items may match any of the schemas in `forms`.
 fn list_or_single(mut forms: Vec<Value>) -> Vec<Value> {
     forms.insert(0, json!({ "type": "array", "items": any_of(forms.clone()) }));
     forms
 }
 
+/// Adds a `${NAME}` environment variable reference to the alternative schemas in `forms`.
 fn or_variable(mut forms: Vec<Value>) -> Vec<Value> {
     forms.push(json!({ "$ref": "#/$defs/variable" }));
     forms

@@ -113,6 +113,7 @@ pub fn display_name(path: &Path) -> String {
     }
 }
 
+/// Loads the configuration file or directory at `path`, opening its files with `open`.
 fn load_with(path: &Path, open: OpenFn) -> Result<Loaded, ConfigErrors> {
     let name = display_name(path);
     let texts = if path.is_dir() {
@@ -165,6 +166,8 @@ fn parse_with_env(
     parse_texts(texts, name, dir, environment, &FileCopies::new())
 }
 
+/// Parses and validates the file texts, and keeps their source in the result. Referenced files
+/// that are listed in `copies` are read from their copy.
 fn parse_texts(
     texts: FileTexts,
     name: &str,
@@ -175,7 +178,7 @@ fn parse_texts(
     let (source, draft) = Source::record(texts, environment, |texts, environment| {
         Draft::read(texts, name, environment)
     });
-    let loaded = draft?.plan(name, dir, copies)?;
+    let loaded = draft?.into_loaded(name, dir, copies)?;
     let written = PlanSource::new(source.clone(), name, dir, loaded.fingerprints.clone());
     Ok(Loaded { source, plan: Plan { written, ..loaded.plan }, ..loaded })
 }
@@ -190,6 +193,8 @@ struct Draft {
 }
 
 impl Draft {
+    /// Parses the YAML, substitutes variables, checks the schema and deserializes the result.
+    /// Schema errors are kept in the draft, so that validation can add its own.
     fn read(
         texts: &FileTexts,
         name: &str,
@@ -208,7 +213,14 @@ impl Draft {
         }
     }
 
-    fn plan(self, name: &str, dir: &Path, copies: &FileCopies) -> Result<Loaded, ConfigErrors> {
+    /// Validates the draft and builds the runtime plan. Returns schema and validation errors
+    /// together.
+    fn into_loaded(
+        self,
+        name: &str,
+        dir: &Path,
+        copies: &FileCopies,
+    ) -> Result<Loaded, ConfigErrors> {
         let validate::Validated { plan, errors, mut warnings, fingerprints } =
             validate::plan(&self.file, &self.written, &self.positions, dir, copies);
         let all_errors: Vec<ConfigError> = self.errors.into_iter().chain(errors).collect();
@@ -231,6 +243,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 
 type OpenFn = fn(&Path) -> std::io::Result<std::fs::File>;
 
+/// An error about the file as a whole, without a position.
 fn file_error(message: impl Into<String>, hint: &str) -> ConfigError {
     ConfigError {
         file: None,

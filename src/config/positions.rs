@@ -25,7 +25,7 @@ impl Positions {
         Positions { files, ..Positions::default() }
     }
 
-    /// Whether `field` was written.
+    /// Whether `field` appears in the configuration file.
     pub(super) fn has(&self, field: &str) -> bool {
         self.fields.contains_key(field)
     }

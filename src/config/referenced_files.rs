@@ -40,6 +40,7 @@ impl FileCache {
         self.certificates.entry(cache_key).or_insert_with(read).clone()
     }
 
+    /// Reads the CA certificates in `file`, or returns the cached result.
     pub(super) fn roots(&mut self, file: PathBuf) -> ReadResult<Roots> {
         self.fingerprints.record(&file);
         let read = |file: &PathBuf| Roots::read(file.clone()).map(Arc::new);
@@ -202,6 +203,8 @@ fn for_each_material(plan: &mut Plan, mut visit: impl FnMut(Material<'_>)) {
 /// Plans that were already visited, keyed by their original address.
 type VisitedTlsPlans = HashMap<*const OriginatePlan, Arc<OriginatePlan>>;
 
+/// Visits the certificate and CA files of one backend TLS plan, and replaces `tls` with the
+/// updated plan. `visited_tls` ensures that a shared plan is visited once and stays shared.
 fn visit_backend_tls(
     tls: &mut Arc<OriginatePlan>,
     visited_tls: &mut VisitedTlsPlans,

@@ -118,7 +118,8 @@ pub(super) const fn optional(kind: Kind) -> Key {
     Key::new(Presence::Optional(kind))
 }
 
-/// A protective key. `consequence` describes the effect of leaving it unset.
+/// Declares an optional protective key, which is an error if present without a value.
+/// `consequence` describes the effect of leaving it unset.
 pub(super) const fn guard(kind: Kind, consequence: &'static str) -> Key {
     Key::new(Presence::Guard(kind, Guard { consequence, unless: None }))
 }
@@ -140,10 +141,13 @@ pub(super) const fn required_unless(kind: Kind, sibling: &'static str) -> Key {
     Key::new(Presence::RequiredUnless(kind, sibling))
 }
 
+/// Declares a key that is accepted only if it requests the current behavior. Its value is
+/// unused.
 pub(super) const fn no_op(kind: Kind) -> Key {
     Key::new(Presence::NoOp(kind))
 }
 
+/// Declares a key that is reserved for a later release, and is rejected if it is set.
 pub(super) const fn later() -> Key {
     Key::new(Presence::Reserved)
 }

@@ -21,7 +21,8 @@ pub use unknown::nearest;
 use unknown::{key_list, unknown_key_error};
 use values::{check_scalar, type_mismatch, unsupported};
 
-/// Checks the document against `schema`. `files` names the files of a configuration directory.
+/// Checks the document against `schema`. Returns the valid values, the position of each field,
+/// and the errors. `files` names the files of a configuration directory.
 pub(super) fn check(
     root: &SpannedNode,
     schema: &'static [Key],
@@ -47,7 +48,8 @@ struct Checker {
 }
 
 impl Checker {
-    /// Returns the checked value, or `None` if it was rejected.
+    /// Checks `node` against the schema type `kind`, and records the position of `field`. Returns
+    /// the checked value, or `None` after reporting an error.
     fn value(&mut self, kind: &'static Kind, node: &SpannedNode, field: &str) -> Option<Yaml> {
         match node.value {
             Value::Unresolved(ref problem) => return self.reject(node, field, problem.clone()),
@@ -118,7 +120,7 @@ impl Checker {
         }
     }
 
-    /// A rejected item leaves a gap, so that the others keep their index.
+    /// Checks each list item. A rejected item becomes null, so that the others keep their index.
     fn items(&mut self, item: &'static Kind, items: &[SpannedNode], field: &str) -> Yaml {
         let mut checked = Vec::with_capacity(items.len());
         for (i, node) in items.iter().enumerate() {
@@ -127,7 +129,8 @@ impl Checker {
         Yaml::Sequence(checked)
     }
 
-    /// `"127.0.0.1:8081"` for `{ address: "127.0.0.1:8081" }`.
+    /// Checks a scalar that stands for a mapping with only `key`, and expands it. For example,
+    /// `"127.0.0.1:8081"` becomes `{ address: "127.0.0.1:8081" }`.
     fn shorthand(&mut self, key: &'static Key, node: &SpannedNode, field: &str) -> Option<Yaml> {
         let (Presence::Required(kind) | Presence::Optional(kind)) = &key.presence else {
             return None;
@@ -234,6 +237,8 @@ impl Checker {
         Some(Yaml::Mapping(checked))
     }
 
+    /// Checks a mapping against the schema's `keys`, and reports unknown, duplicate, empty and
+    /// missing keys. Returns the valid entries, or `None` if `node` is not a mapping.
     fn section(&mut self, keys: &'static [Key], node: &SpannedNode, field: &str) -> Option<Yaml> {
         let Value::Map(pairs) = &node.value else {
             let expectation = format!("a mapping; valid keys: {}", key_list(keys));
@@ -366,6 +371,8 @@ impl Checker {
         Some(Yaml::Mapping(checked))
     }
 
+    /// Records an error at `node` and marks `field` as rejected. Always returns `None`, for the
+    /// caller to return.
     fn reject(&mut self, node: &SpannedNode, field: &str, problem: Problem) -> Option<Yaml> {
         self.positions.reject(field);
         self.errors.push(ConfigError {

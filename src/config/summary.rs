@@ -55,7 +55,7 @@ fn backends(rule: &RulePlan) -> impl Iterator<Item = &BackendPlan> {
     std::iter::once(&rule.pool).chain(pools).flat_map(|pool| &pool.backends)
 }
 
-/// A backend that several routes share counts once.
+/// Counts distinct addresses, so that a backend that several routes share counts once.
 fn count_distinct<'a>(backends: impl Iterator<Item = &'a BackendPlan>) -> usize {
     backends.map(|backend| &backend.address).collect::<HashSet<_>>().len()
 }
@@ -114,6 +114,8 @@ fn rate_limit_texts(rule: &RulePlan, rates: &WrittenRates) -> Vec<String> {
     texts
 }
 
+/// Describes one rate limit for the summary. `unit` is "connection" or "request", and `header`
+/// names the value by which requests are counted, if any.
 fn rate_limit_text(
     limit: &LimitPlan,
     rates: &WrittenRates,
@@ -164,6 +166,8 @@ fn authorization_text(authorization: &AuthorizationPlan) -> String {
     )
 }
 
+/// Describes how many of the rule's backends use TLS and how many are not verified. Returns
+/// `None` if none use TLS.
 fn backend_tls_text(rule: &RulePlan) -> Option<String> {
     let total = count_distinct(backends(rule));
     // A shared backend counts as encrypted or verified only if it is on every route.

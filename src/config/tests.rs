@@ -66,6 +66,7 @@ fn error_lines(text: &str) -> Vec<String> {
         .collect()
 }
 
+/// Loads a rule whose `rate_limit:` is `extra`, and returns the plan of that limit.
 #[track_caller]
 fn rate_limit_plan(extra: &str) -> crate::traffic::LimitPlan {
     let loaded = load_valid(&rule(&format!("rate_limit: {extra}")));

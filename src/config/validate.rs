@@ -192,6 +192,7 @@ fn tcp(tcp: &file::Tcp) -> TcpOptions {
     }
 }
 
+/// Builds the access log plan, or returns `None` if the log is disabled.
 fn access_log(
     log: &file::AccessLog,
     dir: &Path,
@@ -218,6 +219,8 @@ fn access_log(
     Some(AccessLogPlan { output, format })
 }
 
+/// Builds the admin listener's plan and reads its token. A listener that is not on loopback, or
+/// that has `trusted_origins`, requires a token.
 fn admin(admin: &file::Admin, diagnostics: &mut Diagnostics<'_>) -> AdminPlan {
     let listen = admin.listen.0;
     let token_file = admin.token_file.as_ref().map(|path| diagnostics.resolve_path(path));

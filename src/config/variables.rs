@@ -44,6 +44,7 @@ fn substitute_node(
     }
 }
 
+/// Expands the variables in one value, and subtracts their lengths from `remaining_bytes`.
 fn substitute_text(
     text: &str,
     remaining_bytes: &mut usize,
@@ -118,6 +119,8 @@ fn parse_variable(text: &str) -> Option<(&str, Option<&str>, &str)> {
     valid.then_some((name, default, after))
 }
 
+/// Returns the value of the environment variable `name`, or `default` if it is unset or empty.
+/// An unset variable without a default is an error.
 fn resolve(
     name: &str,
     default: Option<&str>,

@@ -107,6 +107,7 @@ enum Items {
 }
 
 impl Builder {
+    /// Adds one YAML parser event to the tree, and enforces the depth and size limits.
     fn handle_event(&mut self, event: Event<'_>, span: Span) -> Result<(), ConfigError> {
         let (line, column) = (span.start.line() as u64, span.start.col() as u64 + 1);
         let position = Position { file_index: self.file_index, line, column };
@@ -162,6 +163,7 @@ impl Builder {
         Ok(())
     }
 
+    /// Starts a list or mapping, unless it is nested too deeply. `anchor` is its anchor ID, or 0.
     fn open_container(
         &mut self,
         position: Position,
@@ -196,6 +198,8 @@ impl Builder {
         Ok(())
     }
 
+    /// Attaches a completed node to the open container, or makes it the root. A nonzero `anchor`
+    /// also saves it for aliases. `size` is the number of values that the node counts as.
     fn finish_node(
         &mut self,
         node: SpannedNode,
@@ -272,6 +276,7 @@ fn reject_tag(position: Position, tagged: bool) -> Result<(), ConfigError> {
     Ok(())
 }
 
+/// Converts a YAML scanner error into a configuration error, with a hint at the likely cause.
 fn syntax_error(error: &ScanError, text: &str) -> ConfigError {
     let marker = error.marker();
     let (line, column) = ((marker.line() as u64).max(1), marker.col() as u64 + 1);

@@ -29,7 +29,8 @@ pub struct CounterReport {
 pub struct Counter(u32);
 
 impl Counter {
-    /// Creates a counter from an actor's first report, and returns the tokens to debit for it.
+    /// Creates a counter from a node's first report of a key. Also returns the tokens to debit: the
+    /// recent usage, capped at the usage since the node began to track the key (`tenure`).
     pub fn from_first_report(report: CounterReport) -> (Counter, u32) {
         (Counter(report.total), report.tenure.min(report.recent))
     }
@@ -92,6 +93,8 @@ mod tests {
         }
     }
 
+    /// A node that tracks a key again after evicting it restarts from a higher total. Only the
+    /// tokens used since then (`tenure`) are debited, not the jump in the total.
     #[test]
     fn earlier_tenure_is_not_debited_again() {
         let (mut counter, initial_debit) =

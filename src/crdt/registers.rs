@@ -148,6 +148,7 @@ mod tests {
         Register { version, writer: actor, value: (version, writer) }
     }
 
+    /// Merges `(key, version, writer)` writes, and returns each key's winning `(version, writer)`.
     fn merged_state(writes: &[(u8, u64, u64)]) -> Vec<(u8, (u64, u64))> {
         let now = now();
         let mut registers = Registers::new(100);

@@ -54,8 +54,9 @@ impl CheckSharing {
         CheckSharing { own: NodeId(0), nodes: Arc::new([]), all_below: ALL_BELOW }
     }
 
-    /// Whether this node has to check `backend` (its [`crate::base::BackendKey::id`]), given the
-    /// peers' `votes` on it.
+    /// Whether this node has to health-check `backend` (a `BackendKey::id`), given the peers'
+    /// check results in `votes`. It stops once `CHECKERS` higher-ranked peers have voted, and is
+    /// a spare if enough higher-ranked peers exist but some have not voted.
     pub fn duty(&self, backend: u64, votes: &[Vote]) -> CheckDuty {
         if self.nodes.len() <= self.all_below {
             return CheckDuty::On;
@@ -92,7 +93,8 @@ mod tests {
         Vote { observer: "n".into(), node: NodeId(node), report }
     }
 
-    /// The nodes with the `expected` duty in a cluster of `nodes`, after `voters` have voted.
+    /// The IDs of the nodes with the `expected` duty in a cluster of `nodes`, when `voters` have
+    /// reported on `backend`.
     fn nodes_with_duty(expected: CheckDuty, backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
         let members: Arc<[NodeId]> = (1..=nodes).map(NodeId).collect();
         let has_duty = |local: &u64| {
@@ -105,6 +107,7 @@ mod tests {
         (1..=nodes).filter(has_duty).collect()
     }
 
+    /// The IDs of the nodes that must health-check `backend`, when `voters` have reported on it.
     fn checkers(backend: u64, nodes: u64, voters: &[u64]) -> Vec<u64> {
         nodes_with_duty(CheckDuty::On, backend, nodes, voters)
     }
@@ -168,6 +171,7 @@ mod tests {
         }
     }
 
+    /// The highest-ranked nodes never report on the backend, so three other nodes must check it.
     #[test]
     fn non_voting_member_does_not_displace_checker() {
         for backend in 0..50 {
@@ -187,6 +191,8 @@ mod tests {
         }
     }
 
+    /// When a higher-ranked node joins, the existing nodes keep checking a backend until the new
+    /// node has reported its first result.
     #[test]
     fn checker_stops_only_after_successor_votes() {
         let mut replaced = 0;

@@ -109,6 +109,7 @@ impl Circuit {
         true
     }
 
+    /// Opens the circuit, with the first probe due `open_for` after `last_failure`.
     fn open(&mut self, now: Instant, last_failure: Instant, reason: String, open_for: Duration) {
         let probe_at = last_failure + open_for;
         let probes = Vec::new();
@@ -116,9 +117,10 @@ impl Circuit {
             Some(OpenCircuit { since: now, reason, last_failure, probe_at, open_for, probes });
     }
 
-    /// Applies the peers' reports. Returns `true` if the circuit is closed although most nodes that
-    /// use the backend see it fail. The caller then calls [`Circuit::join_peers`], unless the
-    /// backend must stay in service.
+    /// Applies the peers' reports: a successful probe on any node closes the circuit, and a failed
+    /// one delays the next probe. Returns `true` if the circuit is closed although most nodes that
+    /// use the backend see it fail. The caller then opens it with `join_peers`, unless the backend
+    /// must stay in service.
     pub fn apply_peers(&mut self, now: Instant, peers: &[Stance], open_for: Duration) -> bool {
         self.has_peers = !peers.is_empty();
         let recoveries =
@@ -163,7 +165,8 @@ impl Circuit {
         peer.failed.filter(|at| Some(*at) > self.last_cluster_recovery && now < *at + FAILURE_TTL)
     }
 
-    /// This node's report for its peers.
+    /// This node's report for its peers: whether it uses the backend, when its requests last
+    /// failed, and when its probe last succeeded.
     pub fn stance(&self, now: Instant) -> Stance {
         Stance {
             uses: self.used_at.is_some_and(|at| now < at + USAGE_TTL),
@@ -245,7 +248,7 @@ impl Circuit {
         }
     }
 
-    /// Removes probe `number` and returns its start time.
+    /// Removes the in-flight probe `number`. Returns the open circuit and the probe's start time.
     fn take_probe(&mut self, number: u64) -> Option<(&mut OpenCircuit, Instant)> {
         let open = self.open.as_mut()?;
         let index = open.probes.iter().position(|probe| probe.number == number)?;

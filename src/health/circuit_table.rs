@@ -28,7 +28,8 @@ impl SharedCircuit {
         *self.peers.lock() = stances;
     }
 
-    /// Applies the other nodes' stances, see [`Circuit::apply_peers`].
+    /// Applies the peers' stored reports to the circuit. Returns `true` if the circuit is closed
+    /// although most nodes that use the backend see it fail.
     pub fn apply_peers(&self, now: Instant, open_for: Duration) -> bool {
         let peers = self.peers.lock();
         self.circuit.lock().apply_peers(now, &peers, open_for)

@@ -25,7 +25,7 @@ impl RiseFall {
         self.verdict
     }
 
-    /// The verdict, if local results have confirmed it.
+    /// The verdict from this node's checks, or `None` if it is missing or only adopted from peers.
     pub fn own(&self) -> Option<Verdict> {
         self.verdict.filter(|_| !self.adopted)
     }
@@ -47,8 +47,8 @@ impl RiseFall {
     }
 
     /// Adopts the peers' verdict if there is no local one, and returns it if that is a change. A
-    /// node that has checked before still needs `rise` or `fall` results to overturn it, so that
-    /// one lost packet after a takeover does not mark the backend down.
+    /// node that has checked before still needs `rise` or `fall` results to overturn it. One lost
+    /// packet then does not mark the backend down when this node resumes checking.
     pub fn adopt(&mut self, peer_verdict: Verdict) -> Option<Verdict> {
         if self.own().is_some() || self.verdict == Some(peer_verdict) {
             return None;
@@ -95,6 +95,7 @@ impl RiseFall {
 mod tests {
     use super::*;
 
+    /// Records check results with rise 2 and fall 3. Returns the verdict change after each result.
     fn transitions(results: &[bool]) -> Vec<Option<Verdict>> {
         let plan = CheckPlan { rise: 2, fall: 3, ..CheckPlan::default() };
         let mut rise_fall = RiseFall::default();

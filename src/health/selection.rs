@@ -114,6 +114,7 @@ mod tests {
 
     const OK: Condition = Condition::Usable { percent: 100 };
 
+    /// Selects among backends of weight 1, with a panic threshold of `percent`.
     fn select_from(primaries: &[Condition], backups: &[Condition], percent: f32) -> Selection {
         let eligibility = |backup| move |&condition| Eligibility { weight: 1, backup, condition };
         let primaries = primaries.iter().map(eligibility(false));

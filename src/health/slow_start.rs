@@ -30,6 +30,8 @@ impl SlowStart {
         (step < STEPS).then(|| self.started_at.map(|started_at| started_at + offset()))?
     }
 
+    /// The current step, from 1 to `STEPS`, of a ramp that lasts `duration`. Without a ramp, it
+    /// is `STEPS`, which means full weight.
     fn current_step(&self, duration: Duration, now: Instant) -> u32 {
         match self.started_at {
             Some(started_at) if !duration.is_zero() => {

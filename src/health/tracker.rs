@@ -91,8 +91,9 @@ impl HealthTracker {
         CheckEffect { transition, result }
     }
 
-    /// Applies the peers' `votes` on `backend` (its [`crate::base::BackendKey::id`]) and updates
-    /// this node's check duty under `sharing`. Call it periodically, because results expire.
+    /// Applies the peers' check results (`votes`) for `backend`, a `BackendKey::id`. Adopts their
+    /// majority if there is no local verdict, and decides whether this node runs the checks or
+    /// leaves them to peers. Call it periodically, because results expire.
     pub fn apply_votes(
         &mut self,
         backend: u64,
@@ -124,7 +125,8 @@ impl HealthTracker {
         }
     }
 
-    /// Returns whether this node has to check `backend`, and tracks the takeover grace period.
+    /// Returns whether this node has to check `backend`. If too few nodes check it, higher-ranked
+    /// nodes get `TAKEOVER_GRACE` to start before this node does.
     fn update_duty(&mut self, backend: u64, sharing: &CheckSharing, now: Instant) -> bool {
         let duty = sharing.duty(backend, &self.votes);
         if duty != CheckDuty::Spare {
@@ -135,8 +137,8 @@ impl HealthTracker {
         !self.delegated || now >= *self.underchecked_since.get_or_insert(now) + TAKEOVER_GRACE
     }
 
-    /// Handles a failed connect. If checks were delegated, this node now runs them for as long as a
-    /// result stays valid. Returns whether to check immediately.
+    /// Handles a failed connect. If the health checks were left to peers, this node now runs them
+    /// for as long as a result stays valid. Returns whether to check immediately.
     pub fn connect_failed(&mut self, plan: &CheckPlan, now: Instant) -> bool {
         if !self.delegated {
             return false;
@@ -200,7 +202,8 @@ mod tests {
         (0..).zip(verdicts).map(to_vote).collect()
     }
 
-    /// A cluster of 40 nodes in which all voters outrank this node.
+    /// A cluster of 40 nodes in which nodes 0 to 2 outrank this node for backend 7, so their votes
+    /// relieve it of checking.
     fn outranked_sharing() -> CheckSharing {
         let votes = votes(time::now(), &[Up; 3]);
         let mut ids = (100..).map(NodeId);
@@ -218,6 +221,7 @@ mod tests {
         now + TAKEOVER_GRACE
     }
 
+    /// Records a check result that took 10 ms, under the default plan.
     fn record(tracker: &mut HealthTracker, success: bool, now: Instant) -> CheckEffect {
         tracker.record_check(success, SECOND / 100, &CheckPlan::default(), now)
     }
@@ -236,6 +240,8 @@ mod tests {
         assert!(!effect.check_now, "a dead backend is checked by its checkers alone");
     }
 
+    /// When the peers that check a backend disagree or stop reporting, the verdict stays up, and
+    /// this node takes over the checks after the grace period.
     #[test]
     fn tied_or_missing_votes_change_only_which_node_checks() {
         let (mut tracker, mut now) = (HealthTracker::default(), time::now());
@@ -274,6 +280,8 @@ mod tests {
         assert_eq!(transition, Some(Transition { verdict: Down, first: false }));
     }
 
+    /// A node that resumes checking after adopting its peers' verdict needs three failures, not
+    /// one, to mark the backend down.
     #[test]
     fn fall_threshold_still_applies_after_takeover() {
         let (mut tracker, mut now) = (HealthTracker::default(), time::now());

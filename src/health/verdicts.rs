@@ -96,7 +96,8 @@ impl LocalVerdicts {
         self.0.write().entries.entry(backend.clone()).or_default();
     }
 
-    /// Records the result of a check.
+    /// Records the result of a check. A changed verdict starts a new report with a higher `seq`,
+    /// and an unchanged one only refreshes the streak, latency and expiry.
     pub fn record(&self, backend: &BackendKey, now: Instant, result: CheckResult) {
         let CheckResult { verdict, streak, latency, settled, until } = result;
         let mut table = self.0.write();
@@ -203,6 +204,7 @@ mod tests {
         assert_eq!(verdicts.of(&"web".into(), key(1).address).unwrap().report.seq, 4);
     }
 
+    /// After `outdate`, a second down result starts a new report with a new `since` and `seq`.
     #[test]
     fn outdated_verdict_restarts_even_with_same_value() {
         let (verdicts, now) = (LocalVerdicts::default(), now());

@@ -27,7 +27,8 @@ impl Accept {
     /// Used when the client sends no `Accept` header or its request could not be parsed.
     pub const ANY: Self = Self([Some(Format::Text), Some(Format::Json), Some(Format::Html)]);
 
-    /// Parses the `Accept` headers among `fields`.
+    /// Parses the `Accept` headers among `fields`. Each format is ranked by the quality, specificity
+    /// and position of its most specific matching range. Formats with `q=0` or no match are omitted.
     pub fn from_fields(fields: &[Field<'_>]) -> Self {
         let is_accept =
             |field: &&Field<'_>| names_equal(field.name, "accept") && !field.value.is_empty();
@@ -41,7 +42,7 @@ impl Accept {
         for (index, range) in ranges.enumerate() {
             let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
             let media_type = parts.next().unwrap_or_default();
-            let quality = parts.find_map(quality).unwrap_or(1000);
+            let quality = parts.find_map(parse_quality).unwrap_or(1000);
             for (rank, format) in &mut ranks {
                 let specificity = format.specificity(media_type);
                 // If several ranges match a type, the most specific range applies.
@@ -105,7 +106,7 @@ impl Format {
 }
 
 /// Parses a parameter such as `q=0.85` into thousandths. Returns `None` for other parameters.
-fn quality(parameter: &[u8]) -> Option<u16> {
+fn parse_quality(parameter: &[u8]) -> Option<u16> {
     let value = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="))?;
     let (integer_part, digits) = value.split_first()?;
     if *integer_part != b'0' {
@@ -151,6 +152,8 @@ mod tests {
         assert_eq!(preferred(",;q=,;;q=x, text/html"), Format::Html);
     }
 
+    /// With only some formats available, the client gets its best match among them. A client that
+    /// prefers JSON gets JSON or nothing, even if it also lists `*/*`.
     #[test]
     fn selects_best_available_format_without_fallback_from_json() {
         let best_available = |text: &str, available: &[Format]| {

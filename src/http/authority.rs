@@ -68,6 +68,7 @@ static NAME_BYTES: [bool; 256] = {
     bytes
 };
 
+/// Whether `byte` may appear unescaped in a host name (RFC 3986, `unreserved` or `sub-delims`).
 const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(

@@ -208,8 +208,8 @@ impl ChunkedBody {
         Some(fields.collect())
     }
 
-    /// Consumes a framing byte. Returns whether it is part of a body without extensions or
-    /// trailers.
+    /// Advances the state machine by one byte of chunk framing. Returns whether the byte is kept in
+    /// the output. Padding and extensions are dropped, and trailers are collected separately.
     fn consume_framing_byte(&mut self, byte: u8) -> Result<bool, ChunkedError> {
         match (self.state, byte) {
             (State::Size, b'\r') if self.section_len > 0 => self.state = State::SizeLf,
@@ -273,6 +273,7 @@ impl ChunkedBody {
         Ok(true)
     }
 
+    /// Appends the hexadecimal digit `byte` to the chunk size that is being read.
     fn add_digit(&mut self, byte: u8) -> Result<(), ChunkedError> {
         let digit = char::from(byte).to_digit(16).ok_or(ChunkedError::Size)?;
         self.section_len += 1;
@@ -284,6 +285,7 @@ impl ChunkedBody {
         Ok(())
     }
 
+    /// Appends `byte` to the trailer line that is being read, and enforces the trailer size limit.
     fn add_to_trailer(&mut self, byte: u8) -> Result<(), ChunkedError> {
         self.section_len += 1;
         if self.section_len > self.max_trailers {
@@ -330,6 +332,7 @@ pub fn filter_trailers<'f>(
     }
 }
 
+/// The limit on the trailer section in bytes: `max_header`, clamped to the supported range.
 fn trailer_limit(max_header: usize) -> u16 {
     max_header.clamp(DEFAULT_TRAILER_LIMIT.into(), MAX_TRAILER_LIMIT.into()) as u16
 }

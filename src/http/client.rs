@@ -134,8 +134,9 @@ impl Origin<'_> {
         Origin { connection, trusted, client, scheme, host, port }
     }
 
-    /// The origin that an auth service evaluates: the host that `head` is routed by, and its port.
-    /// Many front proxies pass a client's `X-Forwarded-Host` on, so nothing is derived from it.
+    /// Returns this origin as an auth service sees it: without the forwarded host, and with a port
+    /// that does not come from that host. Many front proxies pass on a client's `X-Forwarded-Host`,
+    /// so the auth service must evaluate only the `Host` that `head` was routed by.
     pub(super) fn as_routed(&self, head: &RequestHead<'_>) -> Origin<'static> {
         let Self { connection, trusted, client, scheme, .. } = *self;
         let has_forwarded_port =
@@ -176,6 +177,8 @@ pub(super) fn forwarded_hosts<'b>(fields: &[Field<'b>]) -> impl Iterator<Item = 
 /// The client address, its index from the right in the lists, and its `Forwarded` element.
 type ClientHop<'b> = (IpAddr, usize, Element<'b>);
 
+/// Walks `X-Forwarded-For` from the right, and stops at the first untrusted address. Returns that
+/// address (or the last valid one, or `peer`), its index from the right, and an empty element.
 fn find_client_in_x_forwarded_for<'b>(
     peer: IpAddr,
     fields: &[Field<'b>],
@@ -193,6 +196,8 @@ fn find_client_in_x_forwarded_for<'b>(
     last
 }
 
+/// Walks `Forwarded` from the right, and stops at the first untrusted address. Returns that address
+/// (or the last valid one, or `peer`), the index 0, and the element that names the address.
 fn find_client_in_forwarded<'b>(
     peer: IpAddr,
     fields: &[Field<'b>],
@@ -219,8 +224,9 @@ fn elements_from_right<'b>(fields: &[Field<'b>], role: Role) -> impl Iterator<It
         .filter(|element| !element.is_empty())
 }
 
-/// The element written by the proxy that reported the client. Proxies that append do so to all
-/// lists, so the index is the same in each. Proxies that overwrite leave a single element.
+/// The list element at `index` from the right in the headers with `role`, or the leftmost element
+/// if the list is shorter. Proxies that append do so to all `X-Forwarded-*` lists, so the client
+/// has the same index in each list. Proxies that overwrite leave a single element.
 fn nth_from_right<'b>(fields: &[Field<'b>], role: Role, index: usize) -> Option<&'b str> {
     elements_from_right(fields, role).take(index + 1).last()
 }
@@ -274,6 +280,8 @@ mod tests {
     use super::super::message::{Framing, Version};
     use super::*;
 
+    /// The origin of a request with these headers that `peer` sent in plaintext to port 8080.
+    /// `10.0.0.0/8` and `fd00::/8` are trusted.
     fn origin(peer: &str, fields: &[(&'static str, &'static str)]) -> Origin<'static> {
         let fields: Vec<_> =
             fields.iter().map(|(name, value)| Field { name, value: value.as_bytes() }).collect();
@@ -296,6 +304,7 @@ mod tests {
         Origin::new(Connection { peer, scheme: Scheme::Http, port: 8080 }, &head, &trusted)
     }
 
+    /// The client address that is derived when a trusted proxy sends this `X-Forwarded-For` list.
     fn client(list: &'static str) -> String {
         origin("10.0.0.1", &[("X-Forwarded-For", list)]).client.to_string()
     }
@@ -397,6 +406,8 @@ mod tests {
         assert_eq!(port(&[]), 8080);
     }
 
+    /// The scheme comes from the `X-Forwarded-Proto` element that has the same position, counted from
+    /// the right, as the client has in `X-Forwarded-For`.
     #[test]
     fn uses_scheme_at_client_index() {
         let scheme = |list, schemes| {

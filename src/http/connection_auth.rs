@@ -10,29 +10,31 @@ use super::message::Field;
 /// (`Nego2`, `Negotiate:Kerberos`).
 const SCHEMES: [&[u8]; 3] = [b"ntlm", b"nego", b"kerberos"];
 
-/// Whether a list of credentials or challenges names a connection-bound scheme.
+/// Whether a list of credentials or challenges names a scheme that authenticates the connection
+/// rather than the request: NTLM, Negotiate or Kerberos.
 pub fn has_connection_bound_scheme(value: &[u8]) -> bool {
     value.split(|byte| *byte == b',').any(|element| {
         SCHEMES.iter().any(|scheme| starts_with_ignore_case(element.trim_ascii_start(), scheme))
     })
 }
 
-/// Whether a response header is a connection-bound challenge, or the final token of a login.
+/// Whether a response header is an NTLM or Negotiate challenge, or the final token of such a login.
 pub fn is_challenge(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
     (has_name("www-authenticate") || has_name("proxy-authenticate"))
         && has_connection_bound_scheme(field.value)
 }
 
-/// Whether a hop-by-hop header is forwarded anyway because it is part of a connection-bound login at
-/// a proxy behind this one (RFC 9110, section 11.7).
+/// Whether `field` is a `Proxy-Authorization` or `Proxy-Authenticate` header for NTLM or Negotiate.
+/// Although hop-by-hop, it is forwarded, because the login is meant for a proxy behind this one
+/// (RFC 9110, section 11.7).
 pub fn is_proxy_login(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
     (has_name("proxy-authorization") || has_name("proxy-authenticate"))
         && has_connection_bound_scheme(field.value)
 }
 
-/// Whether a request header carries connection-bound credentials.
+/// Whether a request header carries NTLM or Negotiate credentials, which log in the connection.
 pub fn is_login(field: &Field<'_>) -> bool {
     let has_name = |name: &str| field.name.eq_ignore_ascii_case(name);
     (has_name("authorization") || has_name("proxy-authorization"))

@@ -149,14 +149,14 @@ impl Edits {
     pub fn write(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) {
         for (index, name) in self.written.iter().enumerate() {
             if self.host != Some(index) && !name.is_empty() {
-                write_one(out, name, index, values);
+                write_edited_header(out, name, index, values);
             }
         }
     }
 
     /// Writes `Host` if an edit sets it. Returns whether it was written.
     pub fn write_host(&self, out: &mut impl FieldSink, values: ValueWriter<'_>) -> bool {
-        self.host.is_some_and(|index| write_one(out, "Host", index, values))
+        self.host.is_some_and(|index| write_edited_header(out, "Host", index, values))
     }
 }
 
@@ -179,7 +179,14 @@ pub fn check(kind: EditKind, name: &str) -> Result<(), EditError> {
     }
 }
 
-fn write_one(out: &mut impl FieldSink, name: &str, index: usize, values: ValueWriter<'_>) -> bool {
+/// Writes the header `name` with the value of the edit at `index`. Returns whether it was written,
+/// which it is not if the value is blank.
+fn write_edited_header(
+    out: &mut impl FieldSink,
+    name: &str,
+    index: usize,
+    values: ValueWriter<'_>,
+) -> bool {
     out.add_if(name, |out| {
         let start = out.len();
         values(out, index);
@@ -189,7 +196,8 @@ fn write_one(out: &mut impl FieldSink, name: &str, index: usize, values: ValueWr
     })
 }
 
-/// Hashes the length and the first and last characters of `name` to one of 64 bits.
+/// Hashes the length and the first and last characters of `name` to one of 64 bits. `Edits` uses
+/// these bits as a Bloom filter, to rule out most header names without comparing them.
 fn name_bit(name: &str) -> u64 {
     let bytes = name.as_bytes();
     let ends = bytes.first().zip(bytes.last());
@@ -239,6 +247,8 @@ mod tests {
         assert!(!Edits::NONE.replaces(""));
     }
 
+    /// Header values are looked up by edit index, so `X-B` must keep index 2 after the `Location` edit
+    /// before it is excluded.
     #[test]
     fn excluding_preserves_indexes_of_other_edits() {
         let edits = Edits::new(&["X-A", "Location"], &["X-B", "location"], &["Allow"]).unwrap();

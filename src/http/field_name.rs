@@ -73,7 +73,8 @@ impl Role {
         )
     }
 
-    /// The role of the field `name`.
+    /// Classifies the header `name`. A misspelling that a backend could take for a header that the
+    /// proxy controls, such as `X_Forwarded_For`, gives `Role::Alias`.
     #[inline]
     pub fn of(name: &str) -> Self {
         // Almost every message has these headers, so they skip the search for aliases.
@@ -104,6 +105,7 @@ impl Role {
         if name.bytes().take(checked_len).any(is_misspelled) { Self::Alias } else { role }
     }
 
+    /// Classifies `name`, ignoring case and treating all punctuation as `-`.
     fn of_any_alias(name: &str) -> Self {
         let candidates: &[(&str, Self)] = match name.len() {
             2 => &[("te", Self::Te)],
@@ -201,7 +203,7 @@ pub fn is_alias(one: &str, other: &str) -> bool {
     one.len() == other.len() && starts_with_alias(one, other)
 }
 
-/// Whether `name` begins with an alias of `prefix`.
+/// Whether `name` starts with `prefix`, ignoring case and treating all punctuation as `-`.
 pub(super) fn starts_with_alias(name: &str, prefix: &str) -> bool {
     name.len() >= prefix.len()
         && name.bytes().zip(prefix.bytes()).all(|(a, b)| fold_alias(a) == fold_alias(b))
@@ -250,6 +252,7 @@ pub fn is_token(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_tchar)
 }
 
+/// Maps a letter to lowercase and `_` to `-`, for comparing header names.
 pub(crate) fn fold(byte: u8) -> u8 {
     FOLDED[usize::from(byte)]
 }
@@ -265,7 +268,8 @@ static FOLDED: [u8; 256] = {
     folded
 };
 
-/// Whether `name` starts with `prefix`, which must already be folded.
+/// Whether `name` starts with `prefix`, ignoring case and treating `_` as `-`. `prefix` must be
+/// lowercase and use `-`.
 pub(super) fn starts_with_folded(name: &str, prefix: &str) -> bool {
     name.len() >= prefix.len() && name.bytes().zip(prefix.bytes()).all(|(a, b)| fold(a) == b)
 }

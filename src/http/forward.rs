@@ -220,7 +220,9 @@ fn write_field(
     }
 }
 
-/// Writes the headers that describe the client.
+/// Writes the enabled `X-Forwarded-*`, `X-Real-IP`, `Forwarded` and `Via` headers, and the request
+/// ID, except those that the route's edits replace. `has_real_ip` means that the peer sent
+/// `X-Real-IP`.
 fn write_forwarded_headers(
     out: &mut impl FieldSink,
     head: &RequestHead<'_>,
@@ -289,6 +291,7 @@ fn write_framing(out: &mut impl FieldSink, framing: Framing) {
     }
 }
 
+/// Writes a `Via` header with the `received` values, followed by this proxy's entry.
 fn write_via(out: &mut impl FieldSink, received: &[Field<'_>], version: Version) {
     out.add_with("Via", |out| {
         write_received_values(out, received, Role::Via);
@@ -326,7 +329,8 @@ impl ConnectionListed {
     }
 }
 
-/// Finds the fields that `Connection` lists. Usually there are none.
+/// Returns a bit set of the indexes of the fields that `Connection` lists as hop-by-hop. Usually
+/// there are none.
 fn listed_in_connection(fields: &[Field<'_>]) -> ConnectionListed {
     let mut hop_by_hop = ConnectionListed::default();
     let connections = fields.iter().filter(|field| equals_lowercase(field.name, b"connection"));

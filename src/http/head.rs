@@ -33,7 +33,8 @@ impl HeadLimits {
         Self { head: max_header.max(default.head), ..default }
     }
 
-    /// The limit on the request target. If `head` is above its default, the target may use all of it.
+    /// The limit on the request target in bytes. If the limit on the head is raised above its
+    /// default, the target may be as long as the head.
     pub(super) fn max_target(&self) -> usize {
         if self.head > Self::default().head { self.head.max(self.target) } else { self.target }
     }

@@ -137,6 +137,8 @@ impl<'a> LocalResponse<'a> {
         body
     }
 
+    /// Writes the status line and the standard headers of a non-gRPC response. Returns the body,
+    /// which is empty for HEAD and for statuses that allow none.
     fn write_http(&self, out: &mut impl HeadSink, hop: &LocalHop<'_>) -> Cow<'a, [u8]> {
         let (content_type, body) = match self.content {
             Content::Error { reason } => {

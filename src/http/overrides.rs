@@ -19,7 +19,7 @@ pub fn is_override(name: &str) -> bool {
 /// The methods that a request names in override headers and, for POST, in the `_method` query
 /// parameter. The values are unvalidated and may be in any case.
 pub fn methods<'b>(head: &RequestHead<'b>) -> impl Iterator<Item = Cow<'b, [u8]>> + use<'b> {
-    let headers = values(head.fields, &METHOD_HEADERS).flat_map(elements).map(Cow::Borrowed);
+    let headers = header_values(head.fields, &METHOD_HEADERS).flat_map(elements).map(Cow::Borrowed);
     let query = head.query.filter(|_| head.method.eq_ignore_ascii_case("POST"));
     let parameters = query.into_iter().flat_map(|query| query.split(['&', ';']));
     headers.chain(parameters.filter_map(|parameter| {
@@ -31,7 +31,7 @@ pub fn methods<'b>(head: &RequestHead<'b>) -> impl Iterator<Item = Cow<'b, [u8]>
 
 /// The paths that a request names in override headers, without their queries.
 pub fn paths<'b>(fields: &'b [Field<'b>]) -> impl Iterator<Item = &'b str> {
-    values(fields, &PATH_HEADERS)
+    header_values(fields, &PATH_HEADERS)
         .filter_map(|target| target.split(|byte| matches!(byte, b'?' | b'#')).next())
         .filter_map(|path| std::str::from_utf8(path).ok())
         .filter(|path| path.starts_with('/'))
@@ -50,7 +50,8 @@ pub(super) fn escape_stray_percent(path: &str) -> String {
     escaped
 }
 
-fn values<'b>(
+/// The values of the headers called one of `names`, ignoring case and the kind of punctuation.
+fn header_values<'b>(
     fields: &'b [Field<'b>],
     names: &'static [&'static str],
 ) -> impl Iterator<Item = &'b [u8]> {

@@ -134,10 +134,12 @@ impl OwnedRequestHead {
         self.storage.values = Vec::new();
     }
 
+    /// The offset in `storage.names` at which the header names start, after the last `Part`.
     fn names_start(&self) -> usize {
         self.ends[Part::Query as usize] as usize
     }
 
+    /// One of the strings stored at the start of `storage.names`, such as the method or the path.
     fn part(&self, part: Part) -> &str {
         let index = part as usize;
         let start = index.checked_sub(1).map_or(0, |previous| self.ends[previous]);
@@ -151,6 +153,8 @@ mod tests {
     use super::super::request::parse_request;
     use super::*;
 
+    /// `with_head` reproduces the parsed head, both when the headers fit its inline array and when
+    /// they need an allocation.
     #[test]
     fn borrowed_form_equals_parsed_head() {
         for extra in [0, INLINE_FIELDS - 3, INLINE_FIELDS - 2, 90] {

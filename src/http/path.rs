@@ -88,9 +88,9 @@ pub fn has_dot_segments(raw_path: &str) -> bool {
     raw_path.split('/').any(|segment| matches!(dot_count(segment), Some(1 | 2)))
 }
 
-/// The normal form as routes compare it, in which `%40` equals `@`. The RFC distinguishes reserved
-/// characters from their escapes, but most backends do so only for the slash. `/%40admin` must not
-/// bypass a route for `/@admin`.
+/// Converts a normalized path to the form that routes compare, by decoding escapes such as `%40`
+/// for `@`. The RFC distinguishes reserved characters from their escapes, but most backends do so
+/// only for the slash. `/%40admin` must not bypass a route for `/@admin`.
 pub(super) fn to_comparable(normalized: &str) -> Cow<'_, str> {
     // Most paths have no escapes, and a byte search is cheaper than a `char` search.
     if !normalized.as_bytes().contains(&b'%') {
@@ -190,6 +190,8 @@ fn normalize_slow(path: &str) -> Result<String, PathError> {
     Ok(normalized)
 }
 
+/// Appends `segment` to `normalized`. Escapes of unreserved characters are decoded, other escapes
+/// are uppercased, and bytes that are not allowed in a path are percent-encoded.
 fn normalize_segment(normalized: &mut String, segment: &str) -> Result<(), PathError> {
     let bytes = segment.as_bytes();
     let mut index = 0;
@@ -224,7 +226,8 @@ fn hides_dot_segment(segment: &str) -> bool {
     })
 }
 
-/// The rest of `raw_path` after its first `depth` segments. It is empty or starts with one slash.
+/// Returns the rest of the unnormalized `raw_path` after a prefix of `depth` segments. Empty and
+/// dot segments are resolved while counting. The rest is empty or starts with one slash.
 fn skip_segments(raw_path: &str, depth: usize) -> &str {
     let (mut prefix_end, mut rest_start) = (0, None);
     let (mut level, mut start) = (0_usize, 0);

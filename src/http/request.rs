@@ -108,6 +108,7 @@ fn target_is_too_long(request: &httparse::Request<'_, '_>, bytes: &[u8], limit: 
     }
 }
 
+/// Converts an httparse error. The parts of `request` that were parsed show which part failed.
 fn to_head_error(
     error: httparse::Error,
     request: &httparse::Request<'_, '_>,
@@ -141,6 +142,8 @@ pub(super) struct Target<'b> {
 }
 
 impl<'b> Target<'b> {
+    /// Parses a request target in origin form (`/a?b`), absolute form (`http://a/b`) or asterisk
+    /// form (`*`, for OPTIONS only). Returns `None` if it is invalid.
     pub(super) fn parse(target: &'b str, method: &str) -> Option<Self> {
         // Clients never send fragments. Only some backends strip them, so the path would be
         // ambiguous.
@@ -188,6 +191,8 @@ pub(super) struct ControlFields<'b> {
 }
 
 impl<'b> ControlFields<'b> {
+    /// Collects `Host`, `Expect`, `Upgrade`, `Connection` and `Content-Type` in one pass. Fails if
+    /// `Host` is repeated.
     pub(super) fn from_fields(fields: &[Field<'b>]) -> Result<Self, HeadError> {
         let (mut control, mut is_host_repeated) = (Self::default(), false);
         for Field { name, value } in fields {

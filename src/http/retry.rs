@@ -97,7 +97,9 @@ impl RetryPlan {
         self.statuses.iter().any(|(from, to)| (*from..=*to).contains(&status))
     }
 
-    /// Whether a request with `method` may be retried after `failure`.
+    /// Whether a request with `method` may be retried after `failure`. The `refused` setting covers
+    /// connections that close before the first response byte. The method matters only if the backend
+    /// may have processed the request.
     pub fn allows(&self, failure: Failure, method: &str) -> bool {
         match failure {
             Failure::Connect => self.connect,

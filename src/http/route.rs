@@ -111,7 +111,8 @@ impl Router {
         self.select_where(head, &to_comparable(path), is_eligible).map(|found| found.index)
     }
 
-    /// As [`Router::find`], for a path that is already comparable.
+    /// As the most specific route for a `path` that `to_comparable` has already converted. HEAD
+    /// uses the route for GET unless the matching route lists HEAD.
     fn select(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         self.select_where(head, path, |_| true)
     }
@@ -147,7 +148,8 @@ impl Router {
             .find_map(|table| table.find(path, accepts))
     }
 
-    /// The ports that routes name for a host, each with the rank of its host pattern.
+    /// The explicit ports of the routes whose host pattern matches `host`. Each port is paired with
+    /// the specificity of that pattern.
     fn ports(&self, host: RequestHost<'_>) -> impl Iterator<Item = (HostRank, u16)> {
         let wildcards = host.parents().filter_map(|parent| {
             Some((HostRank::Wildcard { length: parent.len() }, self.wildcards.get(parent)?))
@@ -158,7 +160,8 @@ impl Router {
         })
     }
 
-    /// The tables for a host, most specific first.
+    /// The path tables that apply to `host`, most specific first: the exact host, then wildcards,
+    /// then the routes without a host.
     fn tables<'r>(&'r self, host: Option<RequestHost<'_>>) -> impl Iterator<Item = &'r PathTable> {
         let host_tables = host.into_iter().flat_map(|host| {
             let wildcards = host
@@ -174,6 +177,8 @@ impl Router {
         host_tables.chain([&self.any_host])
     }
 
+    /// The path table for the routes of `host`, created if needed. Tables for a specific port are
+    /// kept before the table for any port.
     fn table_mut(&mut self, host: Option<&HostPattern>) -> &mut PathTable {
         let Some(host) = host else {
             return &mut self.any_host;

@@ -21,7 +21,9 @@ pub(crate) struct RoutedHost<'b> {
 }
 
 impl<'b> RoutedHost<'b> {
-    /// Returns `None` if the request can be forwarded as it is.
+    /// Removes `X-Forwarded-Host` and `Forwarded` from a trusted proxy's request if they may name a
+    /// host other than `Host`, and enables writing them again with verified values. Returns `None` if
+    /// the request can be forwarded as it is.
     pub(crate) fn new(
         head: &RequestHead<'b>,
         origin: &Origin<'_>,
@@ -42,7 +44,8 @@ impl<'b> RoutedHost<'b> {
     }
 }
 
-/// A malformed `Forwarded` header counts, because a lenient backend may still find a host in it.
+/// Whether `X-Forwarded-Host` or `Forwarded` may name a host other than `Host`. A malformed
+/// `Forwarded` header counts, because a lenient backend may still find a host in it.
 fn may_name_other_host(head: &RequestHead<'_>) -> bool {
     forwarded_hosts(head.fields).any(|host| !host.eq_ignore_ascii_case(head.host))
         || forwarded::elements_from_right(head.fields).any(|element| element.is_none())

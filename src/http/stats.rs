@@ -175,6 +175,8 @@ fn micros(seconds: f64) -> u64 {
 mod tests {
     use super::*;
 
+    /// The 48 latency buckets are merged into the 12 buckets of the exported metric without losing
+    /// a request.
     #[test]
     fn coarse_histogram_counts_every_request() {
         let stats = RequestStats::default();

@@ -173,6 +173,7 @@ mod tests {
     const PLACEMENT: Placement =
         Placement { address: 1 << 40, name: 7, group: 2, issued_at: 1_700_000_000 };
 
+    /// A key set with one deterministic key for each of `ids`. The first key encrypts.
     fn keys(ids: &[u8]) -> CookieKeys {
         let keys = CookieKeys::new(0);
         let root = |id: &u8| {
@@ -214,6 +215,8 @@ mod tests {
         }
     }
 
+    /// Each case lists the key IDs of the node that writes the cookie and of the node that reads it.
+    /// The writer encrypts with its first key, which the reader must have.
     #[test]
     fn cookie_is_readable_during_key_rotation() {
         for (writer, reader, is_readable) in [

@@ -265,6 +265,8 @@ impl Template {
         }
     }
 
+    /// Writes a placeholder's value. A header percent-encodes only control characters, and a
+    /// redirect percent-encodes everything except unreserved characters.
     fn write_text(&self, out: &mut Vec<u8>, text: &str) {
         for &byte in text.as_bytes() {
             let is_allowed = match self.kind {
@@ -308,7 +310,8 @@ fn is_scheme(text: &str) -> bool {
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
-/// The port policy for a `{host}` between the texts `before` and `after`.
+/// Decides whether a `{host}` placeholder includes the client's port, from the template text
+/// `before` and `after` it. The port is dropped if the template sets a port or another scheme.
 fn port_policy(before: &str, after: &str) -> PortPolicy {
     let url = before.rsplit_once("://").filter(|(_, host)| !host.contains(['/', '?', '#']));
     match url.map(|(scheme, _)| scheme.to_ascii_lowercase()) {
@@ -321,6 +324,8 @@ fn port_policy(before: &str, after: &str) -> PortPolicy {
     }
 }
 
+/// Looks up a placeholder name. For an unknown name, the error suggests the equivalent of an nginx
+/// or Caddy variable, or else the closest spelling.
 fn find_placeholder(text: &str) -> Result<&'static str, TemplateError> {
     if let Some(word) = PLACEHOLDERS.into_iter().find(|word| *word == text) {
         return Ok(word);
@@ -347,6 +352,8 @@ fn edit_distance(one: &str, other: &str) -> usize {
     row[other.len()]
 }
 
+/// The hint in the error for an unknown placeholder: the suggested replacement `meant`, or else the
+/// list of all placeholders.
 fn remedy(meant: &Option<&'static str>) -> String {
     match meant {
         Some(meant) if meant.starts_with('`') => format!("write {meant}"),

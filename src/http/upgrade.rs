@@ -64,6 +64,8 @@ mod tests {
     use super::super::response::parse_response;
     use super::*;
 
+    /// Whether a 101 response with the `chosen` header lines is valid for a request with the
+    /// `offered` lines. Returns `None` if the request offers no allowed protocol.
     fn allows(offered: &str, chosen: &str) -> Option<bool> {
         let (limits, mut space) = (HeadLimits::default(), FieldStorage::new());
         let request = format!("GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\n{offered}\r\n");

@@ -53,7 +53,7 @@ const ALPN: u16 = 16;
 pub fn read_hello(bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
     let input = &bytes[..bytes.len().min(LARGEST_HELLO)];
     match read_handshake_message(input)? {
-        Some(body) => read_body(&body).map(Some),
+        Some(body) => parse_hello_body(&body).map(Some),
         None if input.len() == LARGEST_HELLO => Err(ClientHelloError::TooLarge),
         None => Ok(None),
     }
@@ -122,11 +122,15 @@ struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Returns `None` if the header is incomplete. A wrong type or version means "not TLS" in the
-    /// first record, and "malformed" in a later one.
-    fn read(bytes: &'a [u8], first: bool) -> Result<Option<Self>, ClientHelloError> {
+    /// Parses the TLS record at the start of `bytes`. Returns `None` if its header is incomplete.
+    /// A wrong type or version means "not TLS" in the first record, and "malformed" in a later one.
+    fn read(bytes: &'a [u8], is_first_record: bool) -> Result<Option<Self>, ClientHelloError> {
         let invalid = |context| {
-            if first { ClientHelloError::NotTls } else { ClientHelloError::Malformed(context) }
+            if is_first_record {
+                ClientHelloError::NotTls
+            } else {
+                ClientHelloError::Malformed(context)
+            }
         };
         if bytes.first().is_some_and(|kind| *kind != HANDSHAKE) {
             return Err(invalid("interrupted by a non-handshake record"));
@@ -196,7 +200,9 @@ impl<'a> FieldReader<'a> {
     }
 }
 
-fn read_body(body: &[u8]) -> Result<ClientHello, ClientHelloError> {
+/// Validates the fixed fields of a ClientHello body, then extracts SNI and ALPN from its
+/// extensions.
+fn parse_hello_body(body: &[u8]) -> Result<ClientHello, ClientHelloError> {
     let mut fields = FieldReader { rest: body, context: "truncated message" };
     if fields.read_u16()? >> 8 != 3 {
         return Err(ClientHelloError::Malformed("unknown protocol version"));
@@ -244,6 +250,8 @@ fn read_extensions(mut extensions: FieldReader<'_>) -> Result<ClientHello, Clien
     })
 }
 
+/// Parses the SNI extension. Returns `None` if it has no host name, or if that is an IP
+/// address.
 fn read_server_name(extension: &[u8]) -> Result<Option<String>, ClientHelloError> {
     let mut names =
         FieldReader { rest: extension, context: "invalid SNI extension" }.read_list()?;

@@ -116,6 +116,8 @@ impl<'a> ClientWatch<'a> {
 }
 
 impl SocketWatch<'_> {
+    /// Resolves when the client has disconnected. A FIN counts only if the client expects no
+    /// response or sent the FIN late. After any other FIN, this waits for a socket error.
     async fn wait_for_disconnect(self) {
         let started = time::now();
         // Tokio reports a FIN for this interest, but not ordinary data, and the socket is not
@@ -134,6 +136,8 @@ impl SocketWatch<'_> {
         let _ = self.stream.ready(Interest::ERROR).await;
     }
 
+    /// Peeks at the socket of a client that has been waiting since `started`, and reports whether
+    /// the client sent data, half-closed or disconnected.
     fn poll_event(self, cx: &mut Context<'_>, started: Instant) -> Poll<ClientEvent> {
         let mut unread = [0; PEEK_LEN];
         let mut unread = ReadBuf::new(&mut unread);
@@ -149,8 +153,9 @@ impl SocketWatch<'_> {
         })
     }
 
-    /// Whether a FIN after `waited` is late enough to mean that the client gave up. `unread` is the
-    /// unread data before the FIN.
+    /// Whether a FIN came so late that the client must have given up, instead of half-closing after
+    /// its request. `waited` is the time since the wait began, and `unread` is the data before the
+    /// FIN.
     fn is_late_fin(self, waited: Duration, unread: &[u8]) -> bool {
         if self.received == ReceivedData::Handshake || is_alert(unread) {
             return waited >= LATE_FIN_THRESHOLD_TLS;

@@ -215,7 +215,8 @@ pub(crate) fn relay_or_reset<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     relay_paced(client, upstream, options, [None; 2], counter)
 }
 
-/// Like [`relay_or_reset`], with an additional pacer for each direction (up, then down).
+/// Relays bytes like `relay_or_reset`, with one more bandwidth limiter per direction in
+/// `extra_pacers` (upload, then download).
 pub(crate) fn relay_paced<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,
@@ -231,6 +232,8 @@ pub(crate) fn relay_paced<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     }
 }
 
+/// Copies bytes in both directions until the relay ends. If one side failed, this then waits
+/// for the other side to acknowledge the data already sent to it.
 fn run_relay<'a, C: RelayIo, U: RelayIo, M: ByteCounter>(
     client: &'a mut C,
     upstream: &'a mut U,

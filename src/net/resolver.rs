@@ -129,6 +129,8 @@ impl Resolver {
         Ok(resolver)
     }
 
+    /// Creates a resolver from the `resolv.conf` at `path` and the `hosts` file. `environment`
+    /// contains extra `resolv.conf` lines, and `port` is the port of all name servers.
     fn from_files(path: PathBuf, hosts: PathBuf, environment: String, port: u16) -> Resolver {
         let current = Mutex::default();
         Resolver {

@@ -126,9 +126,10 @@ pub(super) fn apply(plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     plan
 }
 
-/// The plan that pools are built from: [`apply`] without the added backends, which reach a running
-/// pool through `Pool::update`. They stay in a pool that would otherwise be empty, because an HTTP
-/// rule without backends has no default route.
+/// The plan that pools are built from: `file_plan` with the operator's removals and weight changes.
+/// Added backends are left out, because they reach a running pool through `Pool::update`. They are
+/// kept only if the pool would otherwise be empty, because an HTTP rule without backends has no
+/// default route.
 pub(super) fn plan_for_build(file_plan: &Plan, store: &OverrideStore, now: Instant) -> Plan {
     let added = added_backends(file_plan, store, now);
     let mut plan = apply(file_plan, store, now);
@@ -437,6 +438,7 @@ rules:
         assert_eq!(fingerprints, [3_560_119_835_646_398_551, 8_754_140_591_004_108_621]);
     }
 
+    /// Two nodes can each remove a different backend at the same time, and both overrides apply.
     #[test]
     fn concurrent_removals_can_leave_a_rule_empty() {
         let file = plan("\"10.0.0.1:80\", \"10.0.0.2:80\"");

@@ -108,7 +108,7 @@ impl Node {
             Some(cluster) => cluster.node_name.clone(),
             None => "local".into(),
         };
-        let overrides = Overrides::new(new_actor(), &name);
+        let overrides = Overrides::new(new_writer_id(), &name);
         let events = Arc::new(Mutex::new(EventRing::new(rand::random())));
         let event_sink = events::sink(&events);
         let (query_sender, queries) = PeerRequestSender::channel();
@@ -331,6 +331,6 @@ impl Node {
 }
 
 /// Creates the writer ID for this node's overrides. It is unique across nodes and restarts.
-fn new_actor() -> Actor {
+fn new_writer_id() -> Actor {
     Actor { node: NodeId(rand::random()), boot: BootId::new(0) }
 }

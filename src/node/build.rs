@@ -119,6 +119,8 @@ fn http_error(rule: &RulePlan, error: HttpPlanError) -> BuildError {
     BuildError::Http { rule: rule.name.clone(), error }
 }
 
+/// Builds the rule's TLS state, or returns `None` if it has no TLS. The previous state is reused if
+/// nothing but the certificates has changed.
 fn build_rule_tls(
     plan: &RulePlan,
     previous: &Snapshot,
@@ -165,6 +167,8 @@ fn ticket_context(plan: &RulePlan, tls: &TlsPlan) -> Vec<u8> {
     digest(&SHA256, &context).as_ref().to_vec()
 }
 
+/// Builds a rule, reusing each component of its previous version (pool, limits, counters) whose
+/// settings are unchanged, so that its state persists across the reload.
 fn build_rule(
     plan: &RulePlan,
     filters: &RuleFilterSettings,
@@ -182,7 +186,7 @@ fn build_rule(
     let if_unchanged =
         |part: fn(&RulePlan, &RulePlan) -> bool| old.filter(|old| part(&old.plan, plan));
     let prefix = ipv6_prefix(plan);
-    let pool = match if_unchanged(|old, new| old.pool == new.pool && same_queue_access(old, new)) {
+    let pool = match if_unchanged(|old, new| old.pool == new.pool && can_keep_queue(old, new)) {
         Some(old) => Arc::clone(&old.pool),
         None => start_pool(&plan.pool, old.map(|old| &*old.pool), deps),
     };
@@ -232,6 +236,7 @@ fn clock_origin() -> ClockOrigin {
     ClockOrigin { at: time::now(), unix_ms: time::unix_ms() }
 }
 
+/// The prefix length by which the rule's limits group IPv6 addresses into one client.
 fn ipv6_prefix(plan: &RulePlan) -> u8 {
     plan.rate_limit.as_ref().map_or(IPV6_PREFIX, |limit| limit.ipv6_prefix)
 }
@@ -241,6 +246,8 @@ fn same_client_grouping(old: &RulePlan, new: &RulePlan) -> bool {
     ipv6_prefix(old) == ipv6_prefix(new)
 }
 
+/// Starts a backend pool and its health checks. `previous` is the pool that it replaces. The seed
+/// has the round robin start index in its high 32 bits, and random low bits.
 fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<Pool> {
     let pool_deps = PoolDeps {
         resolver: deps.resolver.clone(),
@@ -258,6 +265,8 @@ fn start_pool(plan: &PoolPlan, previous: Option<&Pool>, deps: &RuleDeps) -> Arc<
     pool
 }
 
+/// Builds the per-client and total concurrency limits, carrying over the state of `previous`.
+/// Returns `None` if neither limit is configured.
 fn build_caps(
     plan: CapsPlan,
     queue: CapQueuePlan,
@@ -274,6 +283,8 @@ fn build_caps(
     })
 }
 
+/// Builds the per-client bandwidth limiters, shared across the cluster if `plan` requires it.
+/// Returns `None` if no per-client rate is configured.
 fn build_client_pacers(
     plan: BandwidthPlan,
     ipv6_prefix: u8,
@@ -300,9 +311,10 @@ fn open_access_log(
     }
 }
 
-/// Whether queued connections can keep waiting. The backends that each may use are recomputed only
-/// when the pool is replaced.
-fn same_queue_access(old: &RulePlan, new: &RulePlan) -> bool {
+/// Whether queued connections can stay queued across a reload. Their allowed backends are
+/// recomputed only when the pool is replaced, so a change to authorization or to TLS routes
+/// requires a new pool.
+fn can_keep_queue(old: &RulePlan, new: &RulePlan) -> bool {
     let routes = |plan: &RulePlan| plan.tls.as_ref().map(|tls| tls.routes.clone());
     old.pool.queue.size == 0 || old.authorization == new.authorization && routes(old) == routes(new)
 }
@@ -384,6 +396,8 @@ mod tests {
         }
     }
 
+    /// Queued connections were authorized under the old rules, so an authorization change must
+    /// replace a pool that has a queue. A pool without a queue (size 0) is reused.
     #[tokio::test]
     async fn authorization_change_replaces_pool_with_queue() {
         let deps = rule_deps();

@@ -79,7 +79,7 @@ pub(super) fn keys_requiring_restart(boot: &Plan, new: &Plan) -> Vec<String> {
         ("tcp (of open listeners)", tcp != new.tcp),
     ]);
     match (&boot.cluster, &new.cluster) {
-        (Some(old), Some(new)) => keys.extend(cluster_keys(old, new)),
+        (Some(old), Some(new)) => keys.extend(changed_cluster_keys(old, new)),
         (None, None) => {}
         _ => keys.push("cluster".to_owned()),
     }
@@ -90,6 +90,7 @@ fn rule_names(plan: &Plan) -> impl Iterator<Item = &RuleName> {
     plan.rules.iter().map(|rule| &rule.name)
 }
 
+/// Describes a rule that was added, changed or removed (`kind`). `paths` are its changed settings.
 fn rule_change(kind: &str, rule: &RuleName, mut paths: Vec<String>) -> RuleChange {
     let mut keys: Vec<_> = paths.iter().map(|path| first_key(path).to_owned()).collect();
     keys.dedup();
@@ -112,7 +113,8 @@ fn differing_keys(keys: &[(&str, bool)]) -> Vec<String> {
     keys.iter().filter(|(_, differs)| *differs).map(|(key, _)| (*key).to_owned()).collect()
 }
 
-fn cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
+/// The `cluster.*` configuration keys whose values differ between `old` and `new`.
+fn changed_cluster_keys(old: &ClusterPlan, new: &ClusterPlan) -> Vec<String> {
     let ClusterPlan {
         bind,
         advertise,

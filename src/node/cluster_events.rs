@@ -48,8 +48,8 @@ impl Node {
                 true => self.query_local::<NodeEvents>(&peer_query).await,
                 false => self.query_all(&peer_query).await,
             };
-            let any_unsettled = || responses.nodes.iter().any(|node| node.answer.has_held_back());
-            if std::mem::take(&mut first_read) && any_unsettled() {
+            let any_held_back = || responses.nodes.iter().any(|node| node.answer.has_held_back());
+            if std::mem::take(&mut first_read) && any_held_back() {
                 // Wait out the hold-back delay, so that an operator sees the command they just ran.
                 sleep(HOLD_BACK_DELAY).await;
                 continue;

@@ -61,10 +61,10 @@ impl Node {
         };
         let (overrides, duration, message) = match command {
             Command::Ban { client, duration, close_connections } => {
-                self.ban(client, duration, close_connections)
+                self.plan_ban(client, duration, close_connections)
             }
             Command::Forget { node } => return self.forget_node(&node, kind).await,
-            Command::Unban { client } => self.unban(client)?,
+            Command::Unban { client } => self.plan_unban(client)?,
             Command::Drain { selector, keep_last, close_connections } => {
                 self.drain_backend(&selector, keep_last, close_connections)?
             }
@@ -108,7 +108,8 @@ impl Node {
         Ok(message + &loss_warning.unwrap_or_default())
     }
 
-    fn ban(
+    /// Returns the override that bans `client`, its lifetime, and the message for the operator.
+    fn plan_ban(
         &self,
         client: IpNet,
         duration: Option<Duration>,
@@ -127,7 +128,8 @@ impl Node {
         )
     }
 
-    fn unban(&self, client: IpNet) -> Result<PlannedCommand, CommandError> {
+    /// Returns the override that lifts the ban on exactly `client`. Fails if there is no such ban.
+    fn plan_unban(&self, client: IpNet) -> Result<PlannedCommand, CommandError> {
         let key = OverrideKey::Client(client);
         if self.overrides.active(time::now(), &key).is_none() {
             let enclosing_bans: Vec<String> = self
@@ -148,6 +150,8 @@ impl Node {
         Ok((vec![(key, OverrideValue::Lifted)], None, message))
     }
 
+    /// Plans a drain of the backend in every selected pool that contains it. With `keep_last`,
+    /// fails if clients would be left without a usable backend.
     fn drain_backend(
         &self,
         selector: &BackendSelector,
@@ -177,6 +181,7 @@ impl Node {
         Ok((pools.iter().map(drain_override).collect(), None, message))
     }
 
+    /// Plans the overrides that put a drained backend back in service in the selected pools.
     fn undrain_backend(&self, selector: &BackendSelector) -> Result<PlannedCommand, CommandError> {
         let (file_plan, backend) = (self.plan(), &selector.backend);
         let scope = Scope::from_selector(selector, &file_plan);
@@ -270,6 +275,8 @@ impl Node {
         Ok((vec![(OverrideKey::Backend(pool.backend_ref(backend)), value)], None, message))
     }
 
+    /// Plans the removal of a backend from the selected pools of one rule. A backend from the file
+    /// gets a `Remove` override. For one added at run time, its `Add` override is lifted instead.
     fn remove_backend(
         &self,
         selector: &BackendSelector,
@@ -311,6 +318,8 @@ impl Node {
         Ok((pools.iter().map(remove_override).collect(), None, message))
     }
 
+    /// Plans a weight change in the selected pools of one rule. Setting the configured weight lifts
+    /// the override, and a backend added at run time is added again with the new weight.
     fn set_backend_weight(
         &self,
         selector: &BackendSelector,

@@ -67,7 +67,8 @@ impl Node {
         })
     }
 
-    /// Closes the connections that match `filter`.
+    /// Closes the connections that match `filter`. The result also counts, as `unasked`, the
+    /// connections that could not be inspected in time.
     async fn kill_connections(
         &self,
         filter: &ConnectionFilter,
@@ -80,6 +81,8 @@ impl Node {
         Ok(KillResult { killed, unasked })
     }
 
+    /// Parses an admin API filter into the workers' form, with a backend name replaced by its
+    /// addresses.
     fn to_proxy_filter(
         &self,
         filter: &ConnectionFilter,

@@ -52,11 +52,13 @@ pub(super) struct ConnectivityReport {
 }
 
 impl Node {
-    /// Tests connectivity back to the peer with this ID and name.
+    /// Responds to a connectivity test from the peer with this ID and name. Pings that peer over
+    /// UDP and queries its clock over TCP. The report has the age of the peer's last datagram
+    /// (`heard_s`), its clock skew and any TCP error.
     pub(super) async fn probe_caller(&self, id: &str, name: &str) -> ConnectivityReport {
         let Some(cluster) = &self.cluster else { return ConnectivityReport::default() };
         let contacts = cluster.contacts();
-        let caller = contacts.iter().find(|instant| instant.node.to_string() == id);
+        let caller = contacts.iter().find(|contact| contact.node.to_string() == id);
         let heard_s = caller.and_then(|caller| caller.last_received).map(seconds_since);
         let Ok(query) = serde_json::to_vec(&PeerQuery::Time) else {
             return ConnectivityReport::default();
@@ -89,7 +91,9 @@ impl Node {
         ConnectivityReport { heard_s, ahead_ms, fault: callback_error, pinged: caller.is_some() }
     }
 
-    /// Tests connectivity with every peer.
+    /// Tests UDP and TCP connectivity to and from every peer, and measures clock skew. Pings all
+    /// active peers, then requests each peer's report of what it received. Peers that are not
+    /// active members only get a TCP connect.
     pub(super) async fn probe_peers(self: &Arc<Self>) -> PeerLinks {
         let Some(cluster) = &self.cluster else { return PeerLinks::default() };
         let members = cluster.members();
@@ -219,6 +223,8 @@ fn seconds_since(instant: Instant) -> f64 {
 mod tests {
     use super::*;
 
+    /// Each case has the peer's report (seconds since it received a datagram, whether it sent a
+    /// ping), whether this node received a datagram, and the expected (outbound, inbound) result.
     #[test]
     fn reachability_is_reported_only_when_known() {
         let report = |heard_s, pinged| ConnectivityReport {

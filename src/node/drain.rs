@@ -82,6 +82,7 @@ impl Node {
         }
     }
 
+    /// Waits for open connections to finish, and closes those that remain after `shutdown_timeout`.
     async fn wait_for_connections(&self, shutdown_timeout: Duration) -> DrainOutcome {
         if timeout(shutdown_timeout, self.workers.idle()).await.is_ok() {
             return DrainOutcome::Complete;

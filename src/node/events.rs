@@ -88,6 +88,7 @@ impl NodeEvents {
 }
 
 impl EventRing {
+    /// Creates an empty event log. The top 48 bits of the random `id` identify it in cursors.
     pub(super) fn new(id: u64) -> EventRing {
         EventRing { id: id >> 16, last_number: 0, entries: VecDeque::new(), shutting_down: false }
     }
@@ -113,7 +114,9 @@ impl EventRing {
         self.entries.push_back((now, event));
     }
 
-    /// Returns the events that a follower at `cursor` has not seen.
+    /// Returns the events that a client at `cursor` has not seen. The response also has recent
+    /// events that the client knows, and events younger than `HOLD_BACK_DELAY` (in `new`), so that
+    /// duplicates from other nodes can be merged.
     pub(super) fn read(&self, now: Instant, cursor: &Cursor) -> NodeEvents {
         let hold_back = if self.shutting_down { Duration::ZERO } else { HOLD_BACK_DELAY };
         let is_released = |(recorded_at, _): &(Instant, NodeEvent)| {

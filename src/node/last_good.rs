@@ -125,6 +125,8 @@ impl LastGoodStore {
         Ok((loaded, saved.saved_at))
     }
 
+    /// Writes the saved contents of the referenced files to disk. Returns the path of each copy,
+    /// keyed by the original path.
     fn extract_copies(&self, files: &BTreeMap<PathBuf, String>) -> io::Result<FileCopies> {
         let dir = self.dir.join(COPIES_DIR);
         let _ = fs::remove_dir_all(&dir);

@@ -48,7 +48,8 @@ impl Node {
         result
     }
 
-    /// The names under which `client` may be listed. Limits keyed by a header redact some values.
+    /// The names under which `client` may appear in the list of limited clients: the value itself,
+    /// and its redacted form for each limit that is keyed by a header.
     fn listed_names(&self, client: &str) -> Vec<String> {
         let snapshot = self.snapshot.current();
         let http = snapshot.rules.iter().filter_map(|rule| rule.http.as_ref());
@@ -80,16 +81,17 @@ struct Collector<'a> {
 }
 
 impl Collector<'_> {
+    /// Adds the clients that any limit of `rule` or of its routes has rejected or throttled.
     fn add_rule(&mut self, rule: &Rule) {
         let name = &*rule.plan.name.0;
         if let Some(limiter) = &rule.limiter {
             self.add_limiter(name, "connections", limiter);
         }
         if let Some(caps) = &rule.caps {
-            self.add_caps(name, "connections at once", caps);
+            self.add_concurrency_limits(name, "connections at once", caps);
         }
         if let Some(pacers) = &rule.client_pacers {
-            self.add_pacers(name, pacers);
+            self.add_bandwidth_limit(name, pacers);
         }
         let Some(http) = &rule.http else { return };
         for limit in http.limits() {
@@ -98,14 +100,15 @@ impl Collector<'_> {
         for route in http.routes().filter(|route| !route.name.is_empty()) {
             let name = format!("{name}/{}", route.name);
             if let Some(caps) = &route.parts.caps {
-                self.add_caps(&name, "requests at once", caps);
+                self.add_concurrency_limits(&name, "requests at once", caps);
             }
             if let Some(pacers) = &route.parts.client_pacers {
-                self.add_pacers(&name, pacers);
+                self.add_bandwidth_limit(&name, pacers);
             }
         }
     }
 
+    /// Adds the clients that the rate limit `name` has rejected. `unit` is what the limit counts.
     fn add_limiter(&mut self, name: &str, unit: &str, limiter: &Limiter) {
         let plan = limiter.plan();
         let template = LimitedClient {
@@ -123,10 +126,11 @@ impl Collector<'_> {
             shadow: plan.shadow,
             ..LimitedClient::default()
         };
-        self.add(&template, || limiter.refused_clients(time::now()));
+        self.add_rejected_clients(&template, || limiter.refused_clients(time::now()));
     }
 
-    fn add_caps(&mut self, name: &str, unit: &str, caps: &ConnectionCaps) {
+    /// Adds the clients that the per-client and total concurrency limits of `name` have rejected.
+    fn add_concurrency_limits(&mut self, name: &str, unit: &str, caps: &ConnectionCaps) {
         let plan = caps.plan();
         for (cap, max) in
             [(CapReached::PerClient, plan.per_client), (CapReached::Total, plan.total)]
@@ -140,11 +144,12 @@ impl Collector<'_> {
                 shared: cap == CapReached::Total,
                 ..LimitedClient::default()
             };
-            self.add(&template, || caps.refused_clients(cap, time::now()));
+            self.add_rejected_clients(&template, || caps.refused_clients(cap, time::now()));
         }
     }
 
-    fn add_pacers(&mut self, name: &str, pacers: &ClientPacers) {
+    /// Adds the clients that the per-client bandwidth limit of `name` currently throttles.
+    fn add_bandwidth_limit(&mut self, name: &str, pacers: &ClientPacers) {
         if self.rule_filter.is_some_and(|rule| !is_limit_of(name, rule)) {
             return;
         }
@@ -164,8 +169,13 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds the clients of one limit, using `template` for the fields that describe the limit.
-    fn add(&mut self, template: &LimitedClient, rejected_clients: impl FnOnce() -> RefusedClients) {
+    /// Adds one limit's rejection totals and a row for each rejected client. `template` supplies
+    /// the fields that describe the limit. Counts named `short` cover 10 s, and `long` 5 minutes.
+    fn add_rejected_clients(
+        &mut self,
+        template: &LimitedClient,
+        rejected_clients: impl FnOnce() -> RefusedClients,
+    ) {
         if self.rule_filter.is_some_and(|rule| !is_limit_of(&template.limit, rule)) {
             return;
         }

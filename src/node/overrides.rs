@@ -121,7 +121,8 @@ impl Node {
         }
     }
 
-    /// The plan that the pools are built from.
+    /// The plan from which pools are built: the configuration file with the operator's backend
+    /// removals and weight changes applied.
     fn plan_for_build(&self) -> Plan {
         let (plan, now) = (self.plan(), time::now());
         self.overrides.with_store(|store| backend_overrides::plan_for_build(&plan, store, now))
@@ -159,8 +160,8 @@ impl Node {
         *previous = closing_drains;
     }
 
-    /// Applies new bans before the caller continues. With many bans this is slow, so it is left to
-    /// the background task, which batches them.
+    /// Publishes the bans to the workers immediately. With more than `MAX_SYNC_BANS` bans that is
+    /// slow, so it is left to the background task, which batches updates.
     pub(super) fn apply_bans_now(&self) {
         if self.ban_count() <= MAX_SYNC_BANS {
             self.publish_bans();
@@ -176,6 +177,7 @@ impl Node {
         }
     }
 
+    /// Rebuilds the pools whose backends an operator has changed, after any reload in progress.
     async fn apply_overrides(&self) {
         if !self.backends_changed() {
             return;

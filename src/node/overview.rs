@@ -42,7 +42,8 @@ const MAX_SERIES_BYTES: usize = MAX_RESPONSE_SIZE / 4 * 3;
 /// Size limit of the per-backend traffic, which is never requested together with the time series.
 const MAX_BACKEND_BYTES: usize = MAX_RESPONSE_SIZE / 2;
 
-/// Samples the traffic counters at the end of every step, until the node is dropped.
+/// Samples the traffic counters for the dashboard every `STEP_MS`, and records when problems start.
+/// Runs until the node is dropped.
 pub(super) async fn record_traffic(node: Weak<Node>) {
     loop {
         sleep(Duration::from_millis(STEP_MS - time::unix_ms() % STEP_MS)).await;
@@ -58,6 +59,8 @@ pub(super) async fn record_traffic(node: Weak<Node>) {
 }
 
 impl Node {
+    /// The cumulative counters of every rule, route and rate limit. For a rate limit, `count` is
+    /// the number of admissions and `errors` the number of rejections.
     fn traffic_totals(self: &Arc<Self>) -> Vec<(SeriesKey, TrafficCounters)> {
         let mut counters = Vec::new();
         let snapshot = self.snapshot.current();
@@ -74,7 +77,8 @@ impl Node {
         counters
     }
 
-    /// Returns the current problems and the time at which the configuration became active.
+    /// Returns this node's current problems, and the time in Unix seconds at which its
+    /// configuration became active. Records the start time of each new problem.
     fn current_problems(&self) -> (Vec<NodeProblem>, f64) {
         let now = (time::unix_ms() / 1000) as f64;
         let (causes, plan) = (problem_causes(self), self.plan());
@@ -144,6 +148,7 @@ impl Node {
         receiver
     }
 
+    /// Combines this node's admin API views with the nodes' reports into the cluster overview.
     fn compute_overview(self: &Arc<Self>, responses: &[ReportResponse]) -> Overview {
         let api = AdminView(Arc::downgrade(self));
         let views = LocalViews {
@@ -158,7 +163,7 @@ impl Node {
     }
 
     /// Unregisters the publisher and returns true if there are no subscribers left.
-    fn stop_if_unobserved(&self, sender: &watch::Sender<Arc<Overview>>) -> bool {
+    fn stop_if_no_subscribers(&self, sender: &watch::Sender<Arc<Overview>>) -> bool {
         let mut publisher = self.overviews.lock();
         let has_no_subscribers = sender.receiver_count() == 0;
         if has_no_subscribers {
@@ -187,14 +192,14 @@ async fn publish_overviews(node: Weak<Node>, sender: watch::Sender<Arc<Overview>
                 }
                 let previous = std::mem::replace(&mut responses, latest);
                 if !with_backends {
-                    backends::carry_over(previous, &mut responses);
+                    backends::carry_over_backend_reports(previous, &mut responses);
                 }
                 with_backends = !with_backends;
                 pending.set(query_nodes(node.clone(), PUBLISH_INTERVAL, with_backends));
             }
             _ = tick.tick() => {
                 let Some(node) = node.upgrade() else { return };
-                if node.stop_if_unobserved(&sender) {
+                if node.stop_if_no_subscribers(&sender) {
                     return;
                 }
                 if responses.is_empty() {
@@ -309,7 +314,8 @@ fn rule_occupancy(rule: &Rule) -> Vec<(SeriesKey, Occupancy)> {
     entries.filter(|(_, occupancy)| occupancy.limit.is_some() || occupancy.waiting > 0).collect()
 }
 
-/// The problems on this node that need an operator's attention.
+/// Every kind of problem that this node can have, as (description, current error if any, runbook
+/// heading). The order is the same on every call.
 fn problem_causes(node: &Node) -> Vec<ProblemCause> {
     let config = node.reload_status.status().error;
     let certificates = node.certificates_error.lock().clone();

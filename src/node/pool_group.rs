@@ -32,7 +32,8 @@ impl<'a> PoolGroup<'a> {
         once(single_pool(&rule.pool)).chain(route_groups).chain(rule.authorities().map(single_pool))
     }
 
-    /// Whether clients can reach a usable backend for which `include` returns true.
+    /// Whether clients can reach a backend that is up and has a positive weight. Only backends for
+    /// which `include` returns true count.
     pub(super) fn has_usable_backend(
         &self,
         include: impl Fn(&Pool, &BackendStatus) -> bool,

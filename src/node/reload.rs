@@ -51,6 +51,8 @@ impl Node {
         outcome
     }
 
+    /// Reloads the gossip keys, then loads the configuration at `path` and applies it if it is
+    /// valid and has changed. Reports the outcome in the log, the events and the status.
     async fn read_and_apply(&self, path: &Path) -> ReloadOutcome {
         // An error elsewhere in the configuration must not block key rotation.
         let keys_result = self.reload_keys();
@@ -264,6 +266,8 @@ impl Node {
         result
     }
 
+    /// Passes new gossip keys to the cluster. If they changed, also updates the sticky cookie keys,
+    /// which are derived from them.
     fn apply_keys(&self, ring: &Arc<Keyring>) -> Result<(), KeyringError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         if cluster.rekey(ring)? {

@@ -67,7 +67,8 @@ impl ReloadStatus {
     }
 
     /// Records a successful reload. `changes` is `None` if the file is equivalent to the running
-    /// configuration.
+    /// configuration. The `noticed` flag marks changes that were applied without `tidegate reload`,
+    /// for example by the file watcher.
     pub(super) fn record_applied(&self, digest: &str, changes: Option<ConfigChanges>) {
         let now_ms = time::unix_ms();
         let mut status = valid_status(digest, now_ms);
@@ -103,7 +104,8 @@ impl ReloadStatus {
         self.rejected.fetch_add(1, AcqRel);
     }
 
-    /// Publishes the status after a reload. The caller increments the counter afterward.
+    /// Appends the result in `status` to the list of recent reload results, and publishes `status`.
+    /// The caller then increments the `applied` or `rejected` counter.
     fn publish(&self, mut status: ConfigStatus) {
         let (applied, rejected) = self.counts();
         let mut results = self.status.load().results.clone();
@@ -239,6 +241,8 @@ mod tests {
         assert_eq!(reload_status.status().results.len(), MAX_RESULTS);
     }
 
+    /// A change that the file watcher applied is flagged as `noticed` until one `tidegate reload`
+    /// has reported it. `reload` returns the flags (`unchanged`, `noticed`).
     #[test]
     fn automatic_reload_is_reported_to_the_next_request_only() {
         let reload_status = ReloadStatus::new("a");

@@ -206,7 +206,8 @@ impl StopSignals {
     }
 }
 
-/// Watches the key file, including any change since the keys were loaded.
+/// Starts watching the gossip key file. If the file already differs from the loaded `keys`, the
+/// watcher reports that as a change.
 fn watch_keys(keys: &Keys) -> FileWatcher {
     let watcher = FileWatcher::new(&keys.file);
     let is_unchanged = keyring::file::read(&keys.file).is_ok_and(|ring| ring == *keys.keyring);
@@ -221,6 +222,7 @@ struct TokenWatcher {
 }
 
 impl TokenWatcher {
+    /// Switches to the token file of `plan`, if its path differs from the watched one.
     fn update_path(&mut self, plan: &Plan) {
         let SourcePath(file) = &plan.admin.token_file;
         if self.file != *file {
@@ -230,6 +232,7 @@ impl TokenWatcher {
     }
 }
 
+/// Waits for the watched file to change, or forever if there is no watcher.
 async fn wait_for_change(watcher: &mut Option<FileWatcher>) {
     match watcher {
         Some(watcher) => watcher.changed().await,

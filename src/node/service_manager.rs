@@ -41,7 +41,7 @@ pub(super) fn notify_ready(node: &Node) {
     send(format!("READY=1\nSTATUS={}\n", status_line(node)));
 }
 
-/// Reports that a reload has started. [`notify_ready`] must follow, even if the reload fails.
+/// Reports that a reload has started. `notify_ready` must follow, even if the reload fails.
 pub(super) fn notify_reloading() {
     // systemd 253 and later require the timestamp.
     send(format!("RELOADING=1\nMONOTONIC_USEC={}\n", monotonic_clock().as_micros()));
@@ -144,7 +144,8 @@ fn one_line(text: &str) -> String {
 }
 
 impl Node {
-    /// Names the threads that do not respond within `limit`, if any.
+    /// Liveness check for the watchdog. Returns "workers" if the worker threads do not respond
+    /// within `limit`, "gossip" if gossip has stopped, and `None` if both are running.
     async fn unresponsive_threads(&self, limit: Duration) -> Option<&'static str> {
         if !timeout(limit, self.workers.answer()).await.unwrap_or(false) {
             return Some("workers");

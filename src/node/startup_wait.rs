@@ -12,7 +12,8 @@ const CONTACT_TIMEOUT: Duration = Duration::from_millis(300);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Waits until `progress` is complete, or until the timeout for its current stage expires.
+/// Delays startup until the cluster state has arrived from a peer. Gives up after `CONTACT_TIMEOUT`
+/// if no peer has responded, and after `SYNC_TIMEOUT` in total if a transfer is in progress.
 pub(super) async fn wait_for_peers(progress: impl Fn() -> StartupSync) {
     let complete = async {
         while !matches!(progress(), StartupSync::Complete) {

@@ -128,6 +128,7 @@ impl Drop for AccessLog {
 }
 
 impl Writer {
+    /// Spawns the thread that writes the records in `queue` to `output`.
     fn start(queue: &Arc<LogQueue>, plan: &AccessLogPlan, output: File) -> io::Result<Writer> {
         let (alive, exited) = mpsc::channel();
         let (queue, plan) = (Arc::clone(queue), plan.clone());
@@ -139,7 +140,8 @@ impl Writer {
     }
 }
 
-/// The writer thread's loop.
+/// The writer thread's loop: formats and writes each batch of records until the log is closed. A
+/// failed write drops the batch, and only the first failure in a row is logged.
 fn run_writer(queue: &LogQueue, plan: &AccessLogPlan, mut output: File) {
     let mut batch = Vec::new();
     let mut buffer = Vec::new();

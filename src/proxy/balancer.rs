@@ -185,6 +185,8 @@ impl Balancer {
         self.pool.snapshot().backends
     }
 
+    /// Connects `client` to a backend and relays until the connection ends. If no backend is reached,
+    /// the client is closed gracefully. An `allowed` of `None` allows all backends.
     async fn serve(
         &self,
         client: MaybeTlsStream,
@@ -208,6 +210,8 @@ impl Balancer {
         }
     }
 
+    /// Applies the client's rate limit, then connects to one of the `allowed` backends, queuing if
+    /// they are full. An `allowed` of `None` allows all backends.
     async fn dial(
         &self,
         client: ClientAddr,
@@ -242,6 +246,8 @@ impl Balancer {
         })
     }
 
+    /// Relays between `client` and the connected backend under the bandwidth limits, then closes
+    /// both. A backend that closes immediately without sending data is reported to its pool.
     async fn relay(&self, mut client: MaybeTlsStream, client_id: &str, dialed: Dialed) -> Served {
         let Dialed { stream, session, lease, attempts, queued, connect } = dialed;
         let mut upstream = MaybeTlsStream::with_optional_tls(stream, session);
@@ -297,6 +303,7 @@ impl<'a> ByteCounts<'a> {
 }
 
 impl ByteCounter for ByteCounts<'_> {
+    /// Counts relayed bytes, and reports to the pool that the backend has sent data.
     fn moved(&self, up: u64, down: u64) {
         self.up.fetch_add(up, Relaxed);
         let previous_down = self.down.fetch_add(down, Relaxed);

@@ -71,6 +71,8 @@ fn collect_connection_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     out.gauge("tidegate_tracked_clients", help, labels, clients as f64);
 }
 
+/// Reports the backend, queue and group weight metrics of the rule called `name`, including the
+/// pools of its routes and auth services (`authorities`).
 fn collect_pool_metrics(rule: &Rule, name: &str, out: &mut dyn Sink) {
     let is_http = rule.http.is_some();
     let labels = &[("rule", name)];

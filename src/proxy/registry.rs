@@ -168,7 +168,8 @@ impl ConnectionRegistry {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Cuts the sessions for whose client `is_banned` returns true, and returns their number.
+    /// Closes the sessions for whose client `is_banned` returns true, by marking and waking them.
+    /// Returns their number. Slots are scanned in batches, to keep the lock short.
     pub(super) fn close_clients(&self, is_banned: impl Fn(IpAddr) -> bool) -> usize {
         let (mut wakers, mut start) = (Vec::new(), 0);
         loop {
@@ -197,7 +198,8 @@ impl ConnectionRegistry {
         cut_count
     }
 
-    /// Makes every session check its slot on its next poll.
+    /// Increments the generation counter, so that every session checks on its next poll whether it
+    /// must close or report its state. The shutdown value is never overwritten.
     fn advance_generation(&self) {
         let increment = |generation| {
             (generation != SHUTDOWN_GENERATION).then(|| (generation + 1) % SHUTDOWN_GENERATION)
@@ -215,7 +217,7 @@ impl ConnectionRegistry {
         *self.cut_reason.lock()
     }
 
-    /// Modifies the report of the session being polled.
+    /// Modifies the state that the session being polled reports to a connection listing.
     pub(super) fn update_report(&self, update_report: impl FnOnce(&mut Option<LiveConnection>)) {
         update_report(&mut self.pending_report.lock());
     }
@@ -243,7 +245,8 @@ impl ConnectionHandle {
         self.slot & !HAS_WAKER
     }
 
-    /// Runs `session` until it completes or is cut. The future must stay within one task.
+    /// Runs `session` until it completes, or until a shutdown, ban or kill closes it, which gives
+    /// `Err`. It also serves connection listings. The future must stay within one task.
     pub(super) async fn run_until_closed<F: Future>(
         &mut self,
         mut session: Pin<&mut F>,
@@ -267,8 +270,8 @@ impl ConnectionHandle {
         .await
     }
 
-    /// Polls a session and collects its report. A session that the survey kills ends here, unless it
-    /// has just completed.
+    /// Polls a session so that it reports its state to `survey`, an admin request to list or kill
+    /// connections. A session that the survey kills ends here, unless it has just completed.
     #[cold]
     fn poll_and_report<F: Future>(
         &self,
@@ -296,6 +299,8 @@ impl ConnectionHandle {
         if is_killed { Poll::Ready(Err(CloseReason::Kill)) } else { polled.map(Ok) }
     }
 
+    /// Stores the task's waker in the registry on the first poll, so that the session can be woken to
+    /// close or to report its state.
     fn store_waker(&mut self, cx: &Context<'_>) {
         if self.slot & HAS_WAKER == 0 {
             let waker = Some(cx.waker().clone());

@@ -150,7 +150,8 @@ impl Snapshot {
         is_compatible.then_some(current)
     }
 
-    /// Whether `next` leaves HTTP clients of a rule without a successor.
+    /// Whether reloading to `next` forces connected HTTP clients to reconnect, because their rule was
+    /// removed from an address or has different handshake requirements.
     pub fn abandons_clients(&self, next: &Snapshot) -> bool {
         let has_successor = |rule: &Arc<Rule>| {
             let mut listen = rule.plan.listen.iter();

@@ -50,6 +50,7 @@ pub(super) struct SessionRecord {
 }
 
 impl SessionRecord {
+    /// Starts the record of a newly accepted connection, and counts it as open for its worker and rule.
     pub(super) fn start(
         listener: Arc<ListenerContext>,
         rule: Arc<Rule>,
@@ -84,7 +85,8 @@ impl SessionRecord {
         self.tls.as_ref()?.identity.as_deref()
     }
 
-    /// The rule that has replaced `rule` in a reload.
+    /// The current version of `rule` if a reload has replaced it. Returns `None` if the rule is
+    /// unchanged or was removed.
     pub(super) fn reloaded_rule(&self, rule: &Arc<Rule>) -> Option<Arc<Rule>> {
         let snapshot = self.listener.worker.snapshot.load();
         let current = snapshot.rule(&rule.plan.name)?;
@@ -227,7 +229,7 @@ impl Drop for SessionRecord {
     }
 }
 
-/// Saturates at 71 minutes, which is longer than any wait.
+/// Converts `duration` to microseconds. Saturates at 71 minutes, which is longer than any wait.
 fn to_micros(duration: Duration) -> u32 {
     u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }

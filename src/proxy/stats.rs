@@ -178,6 +178,7 @@ impl RuleStats {
         self.merge_histograms(phase.label(), phase.bounds(), |shard| &shard.phases[phase as usize])
     }
 
+    /// Sums the histogram that `select_histogram` picks from each worker shard.
     fn merge_histograms(
         &self,
         phase: &'static str,

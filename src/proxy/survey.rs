@@ -101,7 +101,8 @@ impl Survey {
             && self.filter.client.is_none_or(|net| net.contains(&client.to_canonical()))
     }
 
-    /// Records a connection's report. Returns whether the connection must close.
+    /// Counts `connection` if it matches the filter, and keeps it if it is among the top rows of a
+    /// listing. Returns whether the connection must close, which is the case for a match in a kill.
     pub(super) fn record_report(&self, connection: LiveConnection) -> bool {
         if !self.filter.matches(&connection) {
             return false;
@@ -182,6 +183,7 @@ mod tests {
         }
     }
 
+    /// Surveys 100 sample connections. Returns the number of matches, and the N of each listed row.
     fn run_survey(filter: ConnectionFilter, aim: SurveyAim) -> (u64, Vec<u64>) {
         let survey = Survey::new(filter, aim);
         // In scrambled order.

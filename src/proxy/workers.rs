@@ -150,7 +150,7 @@ impl Workers {
 
     /// Lists or kills the open connections that match `filter`. Workers are surveyed in parallel,
     /// in batches that do not stall other connections. Concurrent surveys are serialized. Connections
-    /// that have not reported within 1.5 s are counted in [`Surveyed::unreached`].
+    /// that have not reported within 1.5 s are counted in [`Surveyed::unasked`].
     pub async fn survey(&self, filter: ConnectionFilter, aim: SurveyAim) -> Surveyed {
         let survey = Arc::new(Survey::new(filter, aim));
         let deadline = tokio::time::Instant::from_std(time::now() + SURVEY_TIMEOUT);

@@ -121,8 +121,9 @@ impl ConnectionCaps {
         ConnectionCaps { plan, ipv6_prefix, open, shared: None, queue }
     }
 
-    /// Creates new limits that keep counting the open connections. Counts start from zero if
-    /// `ipv6_prefix` changes, or if the limits change between local and cluster-wide.
+    /// Creates the limits that replace these after a reload, and keep counting the open
+    /// connections. Counts start from zero if `ipv6_prefix` changes, or if the limits change
+    /// between local and cluster-wide.
     pub fn succeed(&self, plan: CapsPlan, ipv6_prefix: u8) -> Self {
         if ipv6_prefix != self.ipv6_prefix || plan.shared.is_some() != self.plan.shared.is_some() {
             return ConnectionCaps::new(plan, ipv6_prefix);
@@ -208,8 +209,8 @@ impl ConnectionCaps {
         )
     }
 
-    /// Like [`ConnectionCaps::acquire`], for use when no owner responds. Admits connections up to
-    /// this node's equal share of each limit.
+    /// Like `acquire`, for use when the node that grants a cluster-wide limit's permits does not
+    /// respond. Admits connections up to this node's equal share of each limit.
     pub fn acquire_unconfirmed(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapReached> {
         let client = client_key(client, self.ipv6_prefix);
         let Some(shared) = &self.shared else { return self.acquire_local(client) };
@@ -222,8 +223,8 @@ impl ConnectionCaps {
         })
     }
 
-    /// Requests the missing permits from their owner, after which the caller tries to acquire
-    /// again. Returns `None` if there is no owner to query.
+    /// Requests the missing permits from the node that owns the limit's key, after which the
+    /// caller tries to acquire again. Returns `None` if the limit is local.
     pub fn request_permits(&self, denial: CapDenial) -> Option<OwnerFuture<'_>> {
         let (shared, key) = (self.shared.as_ref()?, denial.request?);
         let cap = match denial.cap {
@@ -233,6 +234,7 @@ impl ConnectionCaps {
         Some(shared.permits.request(key, cap?.get()))
     }
 
+    /// Acquires a permit under this node's per-client and total limits, without the cluster.
     fn acquire_local(self: &Arc<Self>, client: IpAddr) -> Result<Permit, CapReached> {
         let permit = |client| Permit { open: Arc::clone(&self.open), client, shared: None };
         let Some(max) = self.plan.per_client else {
@@ -275,6 +277,7 @@ impl ConnectionCaps {
         &self.plan
     }
 
+    /// Increments the count of active connections, unless it has reached the total limit.
     fn acquire_total(&self) -> Result<(), CapReached> {
         let max = self.plan.total.map_or(u32::MAX, NonZeroU32::get);
         self.open
@@ -288,6 +291,9 @@ impl ConnectionCaps {
 }
 
 impl ClusterCaps {
+    /// Acquires a cluster-wide per-client permit with `take_client`, then a total permit with
+    /// `take_total`. Each returns whether it succeeded. If the second fails, the first permit is
+    /// released.
     fn acquire(
         &self,
         plan: &CapsPlan,
@@ -357,6 +363,7 @@ mod tests {
 
     use super::*;
 
+    /// Creates local limits, where 0 means unlimited.
     fn caps(per_client: u32, total: u32) -> Arc<ConnectionCaps> {
         let plan = CapsPlan {
             per_client: NonZeroU32::new(per_client),

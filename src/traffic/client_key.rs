@@ -20,6 +20,7 @@ pub(super) fn client_hash(client: IpAddr, salt: u64) -> KeyHash {
     KeyHash(address_hash(salt, client))
 }
 
+/// The IPv6 netmask with `prefix` leading one bits.
 fn mask(prefix: u8) -> u128 {
     u128::MAX.checked_shl(128 - u32::from(prefix.min(128))).unwrap_or(0)
 }

@@ -73,7 +73,8 @@ pub trait UsageSource: Send + Sync {
     /// so it must be quick. Without it, the next drain notices passed thresholds.
     fn on_urgent(&self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
-    /// Moves the outcomes of requests under exact limits to `outbox`, oldest first.
+    /// Moves the outcomes of requests under exact limits to `out`, oldest first. Each outcome
+    /// reports whether a token that the key's owner node reserved was used.
     #[doc(hidden)]
     fn take_outcomes(&self, _out: &mut Vec<TokenOutcome>) {}
 
@@ -90,7 +91,7 @@ pub trait UsageSource: Send + Sync {
 
 /// Receives cluster-wide levels from the owners of keys.
 pub trait LevelSink: Send + Sync {
-    /// Applies a level from the key's owner.
+    /// Applies the cluster-wide number of tokens left for `key`, as sent by the node that owns it.
     fn apply_level(&self, now: Instant, limit: LimitId, key: KeyHash, update: LevelUpdate);
 
     /// Applies the owner's warning that a key runs low. This node then reports even small usage of

@@ -212,6 +212,7 @@ impl Limiter {
         Limiter::new(plan, self.salt, self.secret, origin).fetching(fetch)
     }
 
+    /// Builds a limiter around `state`, which is either new or shared with the limiter it replaces.
     fn with_state(
         plan: LimitPlan,
         spec: TableSpec,
@@ -265,8 +266,8 @@ impl Limiter {
         self.owner_client.get().map_or(&NoCluster, |owner_client| &**owner_client)
     }
 
-    /// Completes a [`Decision::Ask`] with the owner's reply. If no owner replied, the local table
-    /// decides this request.
+    /// Completes a `Decision::Ask` with the reply from the node that owns the key. If no node
+    /// replied, the local table decides this request.
     pub fn answered(&self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
         self.finish(self.apply_reply(request, reply, now))
     }
@@ -319,6 +320,8 @@ impl Limiter {
         self.key_of(client.into())
     }
 
+    /// Hashes the attribute that the plan limits by: rule, identity or address. Returns `None` if
+    /// the client is exempt.
     fn key_of(&self, client: LimitSubject<'_>) -> Option<KeyHash> {
         if self.is_exempt(client.address) {
             return None;
@@ -366,6 +369,7 @@ impl Limiter {
         let _ = self.wakeup.set(Arc::clone(wakeup));
     }
 
+    /// The other IDs by which peers may know this limit. Only HTTP limits have them.
     pub(super) fn alternate_ids(&self) -> Option<AlternateIds> {
         self.alternate_ids.get().copied()
     }
@@ -379,14 +383,18 @@ impl Limiter {
         Arc::ptr_eq(&self.state, &other.state)
     }
 
+    /// Converts `now` to ticks since the start of the limiter's clock.
     fn ticks(&self, now: Instant) -> Ticks {
         ticks(self.state.origin.at, now)
     }
 
+    /// Makes the cumulative admission counts of new keys start at `floor` or above, so that peers
+    /// do not ignore their reports as outdated.
     pub(super) fn raise_total_floor(&self, floor: u64) {
         self.state.table.raise_total_floor(floor);
     }
 
+    /// An upper bound on the cumulative admission count that any key has had.
     pub(super) fn highest_total(&self) -> u64 {
         self.state.table.highest_total()
     }

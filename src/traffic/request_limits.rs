@@ -161,7 +161,8 @@ impl RequestLimits {
         self.finish(decision, keys, now)
     }
 
-    /// After [`RequestDecision::Ask`], collects the owners' replies until there is a decision.
+    /// After `RequestDecision::QueryOwner`, returns the state that collects the replies from the
+    /// nodes that own the request's keys, until there is a decision.
     pub fn wait_for_owners(&self, keys: &RequestKeys, now: Instant) -> PendingAdmission<'_> {
         PendingAdmission::new(self, *keys, now)
     }
@@ -177,8 +178,10 @@ impl RequestLimits {
         })
     }
 
-    /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones,
-    /// and records shadow rejections. Each limit stays locked until all have decided.
+    /// Recursively evaluates the limits from `index` on, given the `decision` of the earlier ones
+    /// and any `replies` from the nodes that own the keys. Each limit stays locked until all have
+    /// decided, and tokens are taken only if the request is admitted. A shadow limit never rejects,
+    /// and is recorded in `shadow_rejections` instead.
     fn decide(
         &self,
         index: usize,
@@ -222,7 +225,8 @@ impl RequestLimits {
         decision
     }
 
-    /// Completes a rejection and counts it, unless the request may still wait in a queue.
+    /// Extends a rejection's `retry_after` to cover every exhausted limit, and counts the rejection
+    /// unless the request may still wait in a queue. Other decisions are returned unchanged.
     fn finish(
         &self,
         mut decision: RequestDecision,

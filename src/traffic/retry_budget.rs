@@ -63,8 +63,8 @@ impl RetryBudget {
         }
     }
 
-    /// Consumes one retry. Returns `false` if that would exceed `share` of the recent requests and
-    /// the minimum allowance.
+    /// Consumes one retry from the budget. Returns `false` if the retries in the window would
+    /// exceed both `share` of its requests and `MIN_RETRIES`.
     pub fn take(&self, share: Ratio, now: Instant) -> bool {
         let second = self.current_second(now);
         let shards = self.requests.iter().filter_map(OnceLock::get).flat_map(|shard| &shard.0);
@@ -90,6 +90,7 @@ impl RetryBudget {
     }
 }
 
+/// Whether `second` lies within the sliding window that ends at the second `now`.
 fn is_recent(second: u64, now: u64) -> bool {
     second + WINDOW_SECS > now
 }

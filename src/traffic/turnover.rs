@@ -36,6 +36,7 @@ impl Turnover {
         (f64::from(ahead) / rate).clamp(1.0, MAX_SECONDS).ceil() as u32
     }
 
+    /// The number of admissions, each decayed exponentially by its age at `now`.
     fn decayed_weight(&self, now: Instant) -> f64 {
         let age =
             self.times.map_or(Duration::ZERO, |(_, last)| now.saturating_duration_since(last));

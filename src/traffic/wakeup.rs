@@ -17,9 +17,9 @@ impl CoalescedWakeup {
         let _ = self.callback.set(callback);
     }
 
-    /// Called by workers for every admission past a threshold. This and `rearm` are sequentially
-    /// consistent: if the drain after `rearm` misses a mark, its notification finds the wakeup
-    /// rearmed.
+    /// Calls the callback, unless it was already notified since the last `rearm`. This and `rearm`
+    /// are sequentially consistent, so work that the drain after `rearm` misses always triggers
+    /// another call.
     pub(super) fn notify(&self) {
         let was_pending = self.pending.swap(true, Ordering::SeqCst);
         if let (false, Some(callback)) = (was_pending, self.callback.get()) {

@@ -122,6 +122,7 @@ impl BackendCounters {
         self.last_cut.age(now)
     }
 
+    /// The number of open and opening connections from this node to the backend.
     pub(super) fn active(&self) -> u32 {
         self.load.own()
     }
@@ -140,7 +141,8 @@ impl BackendCounters {
         self.record_failure()
     }
 
-    /// Resets the failure streak.
+    /// Resets the failure streak, and saves it in case the response later turns out to be
+    /// truncated.
     fn record_success(&self) {
         // Read before writing, so that workers keep sharing the cache line while nothing fails.
         let failures = self.consecutive_failures.load(Ordering::Relaxed);
@@ -164,7 +166,7 @@ impl BackendCounters {
         self.consecutive_failures.fetch_add(1, Ordering::Relaxed).saturating_add(1)
     }
 
-    /// Records a failure of any kind for the load-aware policies.
+    /// Records a failure, so that load-aware balancing policies send this backend less traffic.
     fn record_balancer_failure(&self) {
         self.load.failures.failed(self.age(time::now()));
     }
@@ -233,7 +235,8 @@ pub(super) struct PoolBackend {
 }
 
 impl PoolBackend {
-    /// Takes a slot, or returns `None` if the backend is full.
+    /// Reserves a connection slot at this backend until the returned lease is dropped. Returns
+    /// `None` if the backend's connection limit or the pool's request limit is reached.
     pub(super) fn try_acquire_slot(self: &Arc<Self>) -> Option<Lease> {
         self.within_request_cap(|| self.try_acquire_backend_slot())
     }
@@ -251,7 +254,8 @@ impl PoolBackend {
         lease
     }
 
-    /// Takes a slot under this backend's connection limit, ignoring the pool's request limit.
+    /// Reserves a slot under this backend's connection limit, which may be cluster-wide, absent,
+    /// fixed or adaptive. The pool's request limit is not checked. `load.own` is this node's count.
     fn try_acquire_backend_slot(self: &Arc<Self>) -> Option<Lease> {
         let active = &self.counters.load.own;
         // SeqCst here and on release prevents lost wakeups; see the `queue` module.
@@ -295,8 +299,8 @@ impl PoolBackend {
         !self.sends_proxy_header && (self.in_use.load(Ordering::Relaxed) || has_sticky_clients())
     }
 
-    /// Closes idle connections until active and idle connections together fit the limit. Called
-    /// before each connect.
+    /// Closes idle connections until active and idle connections together fit the limit. With a
+    /// cluster-wide limit, the active connections of all nodes count. Called before each connect.
     pub(super) fn close_excess_idle(&self) {
         let Some(cap) = self.cap else { return };
         let load = &self.counters.load;
@@ -304,8 +308,9 @@ impl PoolBackend {
         self.counters.idle.shrink(cap.saturating_sub(active) as usize);
     }
 
-    /// Like [`PoolBackend::try_acquire_slot`], for when no permit owner responds.
-    pub(super) fn try_acquire_slot_without_owner(
+    /// Reserves a slot under a cluster-wide connection limit without confirmation. This is the
+    /// fallback when the node that grants permits for the limit does not respond.
+    pub(super) fn try_acquire_unconfirmed_slot(
         self: &Arc<Self>,
         permits: &PermitStore,
     ) -> Option<Lease> {
@@ -318,7 +323,7 @@ impl PoolBackend {
         })
     }
 
-    /// Fails the probe, if this backend was leased for one.
+    /// If this backend was selected for a circuit breaker probe, reports that the probe failed.
     pub(super) fn probe_failed(&self) {
         if let Some(probe) = &self.probe {
             probe.probe_ended(false);
@@ -336,7 +341,8 @@ impl PoolBackend {
         PoolBackend { tls, ..self.clone_detached() }
     }
 
-    /// A copy that shares the counters but belongs to no backend set.
+    /// Copies this backend for one-off use. The copy shares the counters and limits, but is not
+    /// marked as in use and has no circuit breaker probe attached.
     fn clone_detached(&self) -> PoolBackend {
         PoolBackend {
             counters: Arc::clone(&self.counters),
@@ -479,8 +485,9 @@ impl Lease {
         }
     }
 
-    /// Reports a truncated response whose `status` was already reported. A response that was
-    /// `counted_as_failure` at that time is not counted again.
+    /// Reports that a response was truncated after its `status` had been reported. The earlier
+    /// success becomes a failure, unless the response was already `counted_as_failure`, or the
+    /// request started before the backend's circuit last closed.
     pub(crate) fn report_truncated_response(
         &self,
         (worker, started_at): (usize, Instant),
@@ -507,13 +514,15 @@ impl Lease {
         self.0.probe.is_some()
     }
 
-    /// Returns the reason to close a session that took this lease at `started_at`, if there is one.
+    /// Returns why a session that started at `started_at` must be closed by force: its backend has
+    /// since gone down or been drained. Returns `None` if the session may continue.
     pub(crate) fn cut_reason(&self, started_at: impl FnOnce() -> Instant) -> Option<CutReason> {
         self.counters().last_cut.reason_since(started_at)
     }
 
-    /// Runs `session`, which took this lease at `started_at`, until it completes or the backend's
-    /// sessions are cut. No waker is registered here; see `Pool::wake_on_cut`.
+    /// Runs `session`, which started at `started_at`, until it completes. Returns `Err` if the
+    /// backend's sessions are closed by force first. No waker is registered here; see
+    /// `Pool::wake_on_cut`.
     pub(crate) async fn run_until_cut<F: Future>(
         &self,
         started_at: Instant,
@@ -559,6 +568,7 @@ impl Lease {
 }
 
 impl Drop for Lease {
+    /// Releases the slot under every limit that counted it, and offers it to queued connections.
     fn drop(&mut self) {
         let counters = &self.0.counters;
         counters.load.own.fetch_sub(1, Ordering::SeqCst);

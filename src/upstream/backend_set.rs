@@ -65,13 +65,14 @@ impl BackendSet {
         &self.inputs
     }
 
-    /// The backends that `filter` allows; see [`SubsetCache::get_or_insert`].
+    /// Returns the cached subset of backends that `filter` allows. If the subset is new, `start` is
+    /// its initial round-robin position.
     pub(super) fn subset(&self, filter: BackendFilter<'_>, start: u64) -> Subset {
         self.subsets.get_or_insert(&self.inputs, filter, start)
     }
 
-    /// The order of `subset`, or of all backends if there is none. Returns `None` if the subset
-    /// belongs to another set.
+    /// Returns the selection order of `subset`, or of all backends if there is no subset. Returns
+    /// `None` if the subset is stale, because it was computed from a different backend set.
     pub(super) fn order_for<'a>(
         &'a self,
         subset: Option<&'a Subset>,

@@ -170,7 +170,9 @@ fn local_proxy_header(version: HeaderVersion, stream: &TcpStream) -> io::Result<
     Ok(write_header(version, &info))
 }
 
-/// Runs the protocol part of a check on an established connection.
+/// Runs the HTTP, gRPC or other protocol exchange of a health check on a connected `stream`,
+/// and stores the result in `outcome`. `name` is the default `Host`. A TCP check passes
+/// immediately.
 async fn run_protocol_check(
     kind: &CheckKind,
     (scheme, name): (&str, &str),
@@ -198,7 +200,9 @@ async fn run_protocol_check(
     run_dialogue(&mut *dialogue, stream, outcome).await;
 }
 
-/// Runs `dialogue`, stores its result in `outcome`, and then closes the session.
+/// Runs the request-response exchange of a protocol health check, such as MySQL or Redis.
+/// Stores the result in `outcome` first, so that a timeout while closing the session cannot
+/// lose it.
 async fn run_dialogue(
     dialogue: &mut dyn Dialogue,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -216,7 +220,9 @@ async fn run_dialogue(
     }
 }
 
-/// Runs `dialogue` until it has a result. Also returns the bytes that close the session.
+/// Alternates between sending the health check's messages and passing the server's replies to
+/// `dialogue`, until that has a result. Returns the result and the bytes to send afterwards,
+/// such as a quit command.
 async fn exchange_messages(
     dialogue: &mut dyn Dialogue,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -271,6 +277,8 @@ struct HttpCheck<'a> {
 }
 
 impl HttpCheck<'_> {
+    /// Sends the health check request over HTTP/1.1. `Ok` means healthy and `Err` unhealthy, and
+    /// both contain a description for operators.
     async fn run(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<String, String> {
         let request = Request::get(self.path)
             .header(header::HOST, self.host)
@@ -298,7 +306,8 @@ impl HttpCheck<'_> {
         }
     }
 
-    /// Compares `response` with the expected status and body. Both variants describe the result.
+    /// Compares `response` with the expected status and body. `Ok` means healthy and `Err`
+    /// unhealthy, and both contain a description for operators.
     async fn evaluate<B>(&self, response: Response<B>) -> Result<String, String>
     where
         B: Body<Data = Bytes, Error: Display> + Unpin,

@@ -87,6 +87,9 @@ impl WorkerConnections {
         }
     }
 
+    /// Looks for a free stream on the worker's HTTP/2 connections to the backend, or else returns
+    /// those connections to wait on. With `Auto`, it uses HTTP/1.1 if the backend negotiated that,
+    /// or if a WebSocket request finds no stream that supports it.
     fn find_shared(
         &mut self,
         pool: &Arc<Pool>,
@@ -128,9 +131,10 @@ impl WorkerConnections {
 }
 
 impl PrivateScope {
-    /// The owner's connection to the backend of `lease`, or else how to open one. `needs_http2`
-    /// applies to `backend_protocol: auto`, which otherwise uses HTTP/1.1 because IIS rejects
-    /// connection-bound authentication over HTTP/2.
+    /// Looks for a backend connection that is reserved for this client by NTLM or Negotiate
+    /// authentication, or else returns which kind to open. `needs_http2` applies to
+    /// `backend_protocol: auto`, which otherwise uses HTTP/1.1 because IIS rejects such logins over
+    /// HTTP/2.
     pub(crate) fn find(
         &self,
         pool: &Pool,

@@ -92,9 +92,9 @@ impl Selection<'_> {
 }
 
 impl Pool {
-    /// The fast path of [`Pool::acquire_connection`]. It succeeds if a slot is free and `find` has
-    /// a connection to that backend. `Err` contains the seed with which the slow path repeats the
-    /// same selection, if one was made.
+    /// Gets a backend connection without waiting, which succeeds if the selected backend has a free
+    /// slot and `find` has a connection to it. On failure, `Err(Some(seed))` lets
+    /// `acquire_connection` repeat the same selection, and `Err(None)` means that none was made.
     pub(crate) fn try_acquire_connection(
         &self,
         params: SelectionParams<'_>,
@@ -266,7 +266,8 @@ impl Pool {
         }
     }
 
-    /// The deadline of a dial that starts at `now`.
+    /// The deadline for obtaining a backend connection: `now`, plus the queue timeout, plus the
+    /// connect timeout of every attempt.
     fn dial_deadline(&self, wait_context: &WaitContext<'_>, now: Instant) -> Instant {
         let plan = self.plan();
         // A client that is already queued keeps its original timeout.

@@ -98,7 +98,8 @@ impl DialError {
         }
     }
 
-    /// A copy for another request that waited for the same connection attempt.
+    /// Copies a connect error or timeout for another request that waited for the same connection
+    /// attempt, because `io::Error` is not `Clone`. Any other error becomes `Deadline`.
     pub(super) fn clone_for_waiter(&self) -> Self {
         match self {
             DialError::Connect { address, error, attempts, took_us } => {
@@ -117,7 +118,7 @@ impl DialError {
         }
     }
 
-    /// Sets the attempt count and the time to the totals of the whole dial.
+    /// Replaces the attempt count and connect time of one attempt with the totals of all attempts.
     pub(super) fn with_totals(mut self, total_attempts: u32, connect_time: Duration) -> Self {
         if let DialError::Connect { attempts, took_us, .. }
         | DialError::Timeout { attempts, took_us, .. } = &mut self

@@ -23,8 +23,9 @@ impl Lease {
         }
     }
 
-    /// Reports a response that started at `now`. `sent_at` is the time at which the request was
-    /// completely sent, or `None` if it was not.
+    /// Reports a response's status and latency to load balancing and the adaptive concurrency
+    /// limit. The response started at `now`. `sent_at` is when the request was completely sent, or
+    /// `None` if it was not. A failure status yields no latency sample (`Tells::Nothing`).
     pub(crate) fn report_response(&self, status: u16, now: Instant, sent_at: Option<Instant>) {
         self.record_status(status, now);
         match (is_failure(status), sent_at) {
@@ -59,8 +60,9 @@ impl Lease {
         }
     }
 
-    /// Reports that a request sent at `sent_at` got no response. `abandoned` means that the client
-    /// or a timeout gave up on it.
+    /// Reports to the adaptive concurrency limit that a request sent at `sent_at` got no response.
+    /// If the client or a timeout `abandoned` it, the elapsed time is a lower bound on the latency.
+    /// Otherwise the elapsed time is ignored.
     pub(crate) fn report_no_response(&self, sent_at: Instant, abandoned: bool) {
         self.update_adaptive_limit(
             time::now,
@@ -69,8 +71,9 @@ impl Lease {
         );
     }
 
-    /// Passes a finished request to the adaptive limit, if any, and serves the queue when the limit
-    /// allows more requests.
+    /// Reports a finished request to the adaptive concurrency limit, if there is one, and serves
+    /// the queue when the limit allows more requests. `sample_kind` states whether the elapsed time
+    /// is the latency, a lower bound on it, or meaningless.
     fn update_adaptive_limit(
         &self,
         now: impl FnOnce() -> Instant,

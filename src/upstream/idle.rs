@@ -156,6 +156,8 @@ impl IdleConnections {
 }
 
 impl IdleStream {
+    /// Wraps an idle connection. If the backend has a connection limit, the connection is
+    /// registered so that any worker can close it to make room.
     pub(super) fn new(stream: MaybeTlsStream, backend: &PoolBackend) -> Self {
         match backend.cap {
             None => IdleStream::Uncapped(stream),

@@ -98,14 +98,16 @@ impl PoolInner {
             self.apply_transition(entry, transition, &message, now);
         }
         entry.health.last_check = message;
-        self.refresh(&mut state, now, false);
+        self.publish_if_changed(&mut state, now, false);
         if effect.transition.is_some() {
             // A slow start may have begun, and the maintenance task advances it.
             self.wake_maintenance.notify_one();
         }
     }
 
-    /// Applies a change of verdict, caused by local checks or by the peers' votes.
+    /// Handles a backend becoming healthy or unhealthy, according to local checks or the peers'
+    /// checks. Logs the change, and updates slow start, ejection and open sessions. `first` means
+    /// that this is the backend's first health result.
     fn apply_transition(
         &self,
         entry: &mut BackendEntry,
@@ -153,7 +155,7 @@ impl PoolInner {
         self.deps.events.tell(kind, format_args!("{rule}/{address}"), text);
     }
 
-    /// Closes the open sessions of a backend.
+    /// Marks the open sessions of a backend to be closed by force, and wakes their tasks.
     pub(super) fn cut_sessions(&self, counters: &BackendCounters, reason: CutReason, now: Instant) {
         let connections = counters.active();
         counters.last_cut.record(reason, now);
@@ -172,7 +174,8 @@ impl PoolInner {
         state.find(address).is_some_and(|entry| entry.health.tracker.delegated())
     }
 
-    /// Starts checking a delegated backend locally, after a connect to it has failed.
+    /// Resumes local health checks of a backend that only other nodes were checking, because a
+    /// connect to it has failed.
     pub(super) fn take_over_checks(&self, counters: &BackendCounters, now: Instant) {
         let mut state = self.state.lock();
         let Some(entry) = state.find(counters.address) else { return };
@@ -218,12 +221,13 @@ impl PoolInner {
             seconds = duration.as_secs_f64(),
             "backend is ejected: {reason}"
         );
-        self.refresh(&mut state, now, false);
+        self.publish_if_changed(&mut state, now, false);
         drop(state);
         self.wake_maintenance.notify_one();
     }
 
-    /// Applies expired timers and returns when the next one is due.
+    /// Ends expired ejections, evaluates circuit breakers and publishes the resulting backend set.
+    /// Returns the time at which to call this again, or `None` if no timer is pending.
     pub(super) fn tick(&self, now: Instant) -> Option<Instant> {
         let mut state = self.state.lock();
         for entry in state.backends_mut() {
@@ -239,12 +243,13 @@ impl PoolInner {
             }
         }
         self.tick_circuits(&mut state, now);
-        self.refresh(&mut state, now, false);
+        self.publish_if_changed(&mut state, now, false);
         let circuit_change = self.next_circuit_change(&state, now);
         state.next_change(&self.plan, now).into_iter().chain(circuit_change).min()
     }
 
-    /// Reads the peers' votes and applies them.
+    /// Applies the peers' health check results (votes) to each backend. They can change its health,
+    /// trigger a local check, or let this node leave the checks to other nodes (`delegated`).
     pub(super) fn apply_votes(&self, now: Instant) {
         if self.plan.check.kind.is_none() {
             return;
@@ -280,11 +285,18 @@ impl PoolInner {
                 entry.check_now.notify_one();
             }
         }
-        self.refresh(&mut state, now, false);
+        self.publish_if_changed(&mut state, now, false);
     }
 
-    /// Publishes a new backend set if anything in it has changed.
-    pub(super) fn refresh(&self, state: &mut PoolState, now: Instant, backends_changed: bool) {
+    /// Recomputes which backends may receive traffic, and publishes a new backend set to the
+    /// workers if that has changed. `backends_changed` means that the list itself changed, and
+    /// forces an update.
+    pub(super) fn publish_if_changed(
+        &self,
+        state: &mut PoolState,
+        now: Instant,
+        backends_changed: bool,
+    ) {
         if state.closed {
             return;
         }
@@ -327,7 +339,8 @@ impl PoolInner {
         self.queue.backend_set_changed();
     }
 
-    /// Stops all tasks and drops the verdicts. The last backend set remains for dials in flight.
+    /// Stops the health check and DNS tasks, and releases their results. The last backend set
+    /// remains available to connection attempts in flight.
     pub(super) fn close(&self) {
         let removed = {
             let mut state = self.state.lock();
@@ -341,6 +354,8 @@ impl PoolInner {
 }
 
 impl FailureObserver for PoolInner {
+    /// Tries to eject the backend when its failure streak reaches the threshold, and again after
+    /// every `EJECTION_RETRY_FAILURES` further failures.
     fn request_failed(
         &self,
         backend: &BackendCounters,

@@ -155,17 +155,17 @@ impl Pool {
         let mut state = self.inner.state.lock();
         if state.drained != drained {
             state.drained = drained;
-            self.inner.refresh(&mut state, time::now(), false);
+            self.inner.publish_if_changed(&mut state, time::now(), false);
         }
     }
 
-    /// Replaces the set of backends that also lose their sticky clients while they are drained.
-    /// Other drained backends keep theirs.
+    /// Sets which backends also lose their sticky sessions while they are drained. Other drained
+    /// backends continue to serve their sticky clients.
     pub fn dismiss_clients(&self, dismissed: HashSet<Endpoint>) {
         let mut state = self.inner.state.lock();
         if state.dismissed != dismissed {
             state.dismissed = dismissed;
-            self.inner.refresh(&mut state, time::now(), false);
+            self.inner.publish_if_changed(&mut state, time::now(), false);
         }
     }
 
@@ -261,7 +261,8 @@ impl Pool {
         self.inner.request_cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 
-    /// Records that a retryable request has arrived, so that probes can wait for the next one.
+    /// Records that a retryable request arrived while a circuit is open. Circuit breaker probes
+    /// then wait briefly for another such request, instead of risking one that cannot be retried.
     pub(super) fn record_retryable_request(&self) {
         let inner = &self.inner;
         if self.has_open_circuit() && !inner.retryable_seen.load(Ordering::Relaxed) {
@@ -290,7 +291,8 @@ impl Pool {
         self.generation
     }
 
-    /// The seed for a selection among all backends. Advances the round-robin position.
+    /// Returns the balancer's input for a selection among all backends: the round-robin position, a
+    /// random value and the hash key. Advances the round-robin position.
     pub(super) fn next_seed(&self, client_key: u64) -> PickSeed {
         PickSeed::new(
             self.inner.seed,
@@ -299,7 +301,8 @@ impl Pool {
         )
     }
 
-    /// The seed for a selection whose subset is not known yet; see [`Pool::next_seed_in_subset`].
+    /// Returns the balancer's input for a selection without advancing the pool's round-robin
+    /// position. Filtered selections get their position later, from `next_seed_in_subset`.
     pub(super) fn filtered_seed(&self, client_key: u64) -> PickSeed {
         PickSeed::new(
             !self.inner.seed,
@@ -308,8 +311,9 @@ impl Pool {
         )
     }
 
-    /// Gives `seed` the next round-robin position of `subset`. The pool-wide position does not
-    /// advance, so that round robin stays exact for other clients.
+    /// Gives `seed` the next round-robin position of `subset`, the backends that a client may use.
+    /// The pool-wide position advances only if the subset contains all backends, so that round
+    /// robin stays exact for other clients.
     pub(super) fn next_seed_in_subset(&self, subset: &Subset, seed: PickSeed) -> PickSeed {
         match subset.next_position() {
             Some(number) => PickSeed { number, ..seed },

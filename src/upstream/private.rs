@@ -86,8 +86,9 @@ enum Connection {
 }
 
 impl PrivateConnections {
-    /// The scope for a request to one of `pools`, or `None` if the request can use shared
-    /// connections: it has no connection-bound credentials and continues no login.
+    /// Returns a handle to the backend connections that NTLM or Negotiate has bound to the client
+    /// `owner`. Returns `None` if the request can use shared connections, because it has no such
+    /// credentials and the client has no bound connection to a backend in `pools`.
     ///
     /// Also closes expired connections, including those of other owners and routes.
     pub(crate) fn scope_for<'p, I: Iterator<Item = &'p Arc<Pool>>>(
@@ -110,7 +111,8 @@ impl PrivateConnections {
             .then(|| Box::new(PrivateScope { has_credentials, backend, ..self.scope(owner) }))
     }
 
-    /// A scope in which to store a connection whose response was a challenge.
+    /// Returns a handle for storing a backend connection that is reserved for the client `owner`,
+    /// after the backend has sent an NTLM or Negotiate challenge on it.
     pub(crate) fn scope(&self, owner: ConnectionOwner) -> PrivateScope {
         let entries = Arc::clone(self.0.get_or_init(Arc::default));
         PrivateScope { entries, owner, has_credentials: false, backend: None }
@@ -118,8 +120,9 @@ impl PrivateConnections {
 }
 
 impl PrivateScope {
-    /// Takes the owner's connection to the backend of `lease`, or a stream of it. Only a
-    /// connection with the HTTP version that `wants_http2` selects is used.
+    /// Takes the connection that is reserved for this client at the backend of `lease`, or opens a
+    /// stream on it for HTTP/2. Only a connection with the version that `wants_http2` selects is
+    /// used.
     pub(super) fn take(
         &self,
         lease: &Lease,
@@ -158,8 +161,9 @@ impl PrivateScope {
         None
     }
 
-    /// Stores an HTTP/1.1 connection after a complete exchange, and releases `lease`. The backend
-    /// keeps it open for `keep_alive_secs`; `u8::MAX` means unknown.
+    /// Reserves an idle HTTP/1.1 connection for this client's next request, and releases `lease`.
+    /// The backend keeps it open for `keep_alive_secs`; `u8::MAX` means unknown. `is_challenged`
+    /// means that the last response was an NTLM or Negotiate challenge.
     pub(crate) fn put(
         &self,
         lease: Lease,
@@ -209,14 +213,17 @@ impl Destination {
     }
 }
 
-/// The idle timeout of an HTTP/1.1 connection that the backend keeps open for `keep_alive_secs`.
+/// The idle timeout of an HTTP/1.1 connection that the backend keeps open for
+/// `keep_alive_secs`. It is shorter if the client has not started its NTLM or Negotiate login
+/// (`is_anonymous`).
 fn idle_timeout(keep_alive_secs: u8, is_anonymous: bool) -> Duration {
     let max = if is_anonymous { ANONYMOUS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
     max.min(Duration::from_secs(keep_alive_secs.into()))
 }
 
-/// The index of the best entry that `matches`. Credentials go to a connection that expects them, and
-/// other requests to one that does not; the most recently used one wins a tie.
+/// Returns the index of the best connection that `matches`. A request with credentials prefers
+/// a connection whose last response was an authentication challenge, and other requests prefer
+/// one whose last response was not. The most recently used connection wins a tie.
 fn best_match(
     entries: &[Entry],
     has_credentials: bool,

@@ -42,7 +42,9 @@ impl Probe {
         Probe { pool, counters, id, open_for, ended }
     }
 
-    /// Ends the probe; `None` means that there was no result. Only the first call counts.
+    /// Reports the probe's result to the circuit breaker and releases the cluster-wide probe
+    /// permit. `None` means that the probe was abandoned without a result. Only the first call
+    /// counts.
     fn end(&self, succeeded: Option<bool>) {
         if self.ended.swap(true, Ordering::Relaxed) {
             return;
@@ -68,7 +70,9 @@ impl Probe {
         }
     }
 
-    /// Acquires the permit from its owner. Returns whether this node may send the probe.
+    /// Acquires the cluster-wide permit that lets one node at a time probe the backend, requesting
+    /// it from the coordinating node if needed. Returns whether this node may send the probe, which
+    /// it also may if that node has repeatedly failed to reply.
     pub(super) async fn acquire_permit(&self, permits: &PermitStore, cap: &Arc<SharedCap>) -> bool {
         let expires_at = self.counters.circuit().with(|circuit| circuit.next_probe());
         // Reuse the permit of a probe that was abandoned or has just failed.

@@ -48,14 +48,15 @@ impl ProbePermit {
         self.permit.is_some()
     }
 
-    /// Records that no owner replied. Returns whether to probe without the permit, as a standalone
-    /// node does.
+    /// Records that a request for the cluster-wide probe permit got no reply. Returns `true` once
+    /// this has happened so often that the probe should be sent without the permit.
     pub(super) fn record_missed_reply(&mut self) -> bool {
         self.missed_replies += 1;
         self.missed_replies >= MAX_MISSED_REPLIES
     }
 
-    /// Records the owner's reply that another node holds the permit.
+    /// Records a reply that another node holds the permit. Any reply resets the count of missed
+    /// ones.
     pub(super) fn record_denial(&mut self) {
         self.missed_replies = 0;
     }

@@ -212,8 +212,9 @@ impl Queue {
         }
     }
 
-    /// Claims the job of requesting permits for all waiters with the same allowed backends. Returns
-    /// `None` while another waiter has it.
+    /// Elects the caller to request cluster-wide connection permits for all waiters with the same
+    /// allowed backends, until the guard is dropped. Returns `None` while another waiter is doing
+    /// so.
     pub(super) fn try_start_permit_request<'a>(
         &'a self,
         subset: Option<&'a Subset>,
@@ -224,6 +225,7 @@ impl Queue {
             .then_some(PermitRequestGuard(requesting_permits))
     }
 
+    /// Removes the waiter `id` from the queue, if it is still there.
     fn remove(&self, id: u64) {
         let removed = {
             let mut state = self.state.lock();
@@ -269,7 +271,8 @@ impl QueueState {
 }
 
 impl SlotRequest {
-    /// Equal for all requests that select from the same order.
+    /// A key that is equal for waiters that choose among the same backends: the pool generation and
+    /// the ID of the allowed subset, which is 0 if all backends are allowed.
     fn order_id(&self) -> (u64, usize) {
         (self.generation, self.subset.as_ref().map_or(0, Subset::id))
     }
@@ -296,7 +299,8 @@ impl Drop for PermitRequestGuard<'_> {
 }
 
 impl QueueEntry {
-    /// Continues to wait with a `request` to the replacement pool.
+    /// Keeps this queue position after a reload, and continues to wait with `request`, which refers
+    /// to the replacement pool.
     pub(super) fn move_to_new_pool(&mut self, request: SlotRequest) {
         let (sender, reply) = oneshot::channel();
         {

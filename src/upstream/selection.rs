@@ -106,7 +106,8 @@ impl Pool {
         self.select(params, WaitContext::default()).ok()?.try_next()
     }
 
-    /// Starts a selection. With a filter, it behaves as if the pool had only the allowed backends.
+    /// Starts a backend selection for one connection or request, and assigns its round-robin
+    /// position. With a filter, the selection behaves as if the pool had only the allowed backends.
     ///
     /// # Errors
     /// The filter allows no backend.
@@ -152,7 +153,8 @@ impl Pool {
         })
     }
 
-    /// The backends that `filter` allows.
+    /// Returns the backends that `filter` allows. If there are none, the error is `NoBackend` when
+    /// an allowed host name is merely unresolved, and `NotAllowed` otherwise.
     fn find_subset(&self, seed: PickSeed, filter: BackendFilter<'_>) -> Result<Subset, DialError> {
         let set = self.view().load();
         let subset = set.subset(filter, seed.noise);
@@ -171,8 +173,9 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// Like [`Selection::next`], but only if a slot is free now. Returns `None` while a probe is
-    /// due, because a probe may have to wait for its permit.
+    /// Reserves a slot at the next backend if that is possible without waiting. Also returns `None`
+    /// while a circuit breaker probe is due, because a probe may have to wait for a cluster-wide
+    /// permit.
     pub(crate) fn try_next(&mut self) -> Option<Lease> {
         if let Some(sticky) = self.sticky {
             // If the sticky backend has no free slot, `next` decides what to do.
@@ -217,6 +220,8 @@ impl Selection<'_> {
         };
     }
 
+    /// Reserves a slot at the next backend in the balancing policy's order. Waits for one if all
+    /// backends are full or other connections are already queued.
     async fn next_by_policy(&mut self) -> Result<Lease, WaitingDialError> {
         match self.try_slot_unless_queued() {
             Some(SlotResult::Acquired(lease)) => Ok(lease),
@@ -269,11 +274,13 @@ impl Selection<'_> {
         queue_is_empty.then(|| self.try_acquire_slot())
     }
 
+    /// Tries to reserve a slot at the first untried backend that has room, ignoring the queue.
     fn try_acquire_slot(&mut self) -> SlotResult {
         self.with_order(|order, seed, excluded| order.slots(seed).next(excluded))
     }
 
-    /// Calls `read` with the current order of the allowed backends.
+    /// Calls `read` with the current selection order of the allowed backends, this selection's seed
+    /// and the excluded addresses. The allowed subset is recomputed if the backend set has changed.
     fn with_order<T>(
         &mut self,
         read: impl FnOnce(&SelectionOrder, PickSeed, &[SocketAddr]) -> T,
@@ -286,6 +293,7 @@ impl Selection<'_> {
         read(self.subset.insert(subset).order().unwrap_or(set.order()), seed, excluded)
     }
 
+    /// The untried backends that have a cluster-wide connection limit, in selection order.
     fn backends_with_shared_caps(&mut self) -> Vec<Arc<PoolBackend>> {
         self.with_order(SelectionOrder::backends_with_shared_caps)
     }

@@ -47,12 +47,15 @@ impl Loads for Tier {
         self.loads[index].latency.get(self.backends[index].counters.age(time::now()))
     }
 
+    /// The backend's weight without any slow start reduction.
     fn whole_weight(&self, index: usize, _: u32) -> u32 {
         self.full_weights[index]
     }
 }
 
 impl Tier {
+    /// Builds a group of backends with its balancer. Each pair in `selected` is an index into
+    /// `backends` and that backend's effective weight.
     fn new(policy: Policy, backends: &[&Arc<PoolBackend>], selected: &[(usize, u32)]) -> Self {
         let to_weighted =
             |&(index, weight): &(usize, u32)| WeightedBackend { id: backends[index].id, weight };
@@ -68,7 +71,8 @@ impl Tier {
 }
 
 impl SelectionOrder {
-    /// The order of `selection`, whose indexes are those of `backends`.
+    /// Builds the two tiers from `selection`: the backends to try first, and the fallbacks
+    /// (`then`). The indexes in `selection` refer to `backends`.
     pub(super) fn new(
         policy: Policy,
         backends: &[&Arc<PoolBackend>],
@@ -105,8 +109,9 @@ impl SelectionOrder {
         self.backends().all(|backend| excluded.contains(&backend.counters.address))
     }
 
-    /// The backends for which more cluster-wide permits can be requested, in this connection's
-    /// order and without the `excluded` ones.
+    /// The backends that have a cluster-wide connection limit, in this connection's selection order
+    /// and without the `excluded` ones. The fallback tier is used only if the first has no backend
+    /// left.
     pub(super) fn backends_with_shared_caps(
         &self,
         seed: PickSeed,
@@ -150,6 +155,7 @@ impl<'a> TierIter<'a> {
         TierIter { backends: &tier.backends, candidates: tier.selector.candidates(seed, tier) }
     }
 
+    /// Reserves a slot at the next backend of this tier that has room and is not in `excluded`.
     fn next(&mut self, excluded: &[SocketAddr]) -> SlotResult {
         let mut any_full = false;
         for index in &mut self.candidates {

@@ -35,14 +35,15 @@ impl LastCut {
         LastCut { origin: now, packed: AtomicU64::new(0) }
     }
 
-    /// Cuts every session that holds a lease at `now`.
+    /// Records that all sessions started up to `now` must be closed by force. The time and `reason`
+    /// are packed into one atomic, and 1 is added to the time so that zero can mean "never".
     pub(super) fn record(&self, reason: CutReason, now: Instant) {
         let packed = ((self.micros_since_origin(now) + 1) << 1) | reason as u64;
         self.packed.store(packed, Ordering::SeqCst);
     }
 
-    /// Returns the reason if a session that took its lease at `started_at` has been cut. Costs one
-    /// read if there was no cut.
+    /// Returns the reason for the last forced close, if it applies to a session that started at
+    /// `started_at`. `packed` contains the time in its upper bits and the reason in bit 0.
     pub(super) fn reason_since(&self, started_at: impl FnOnce() -> Instant) -> Option<CutReason> {
         let packed = self.packed.load(Ordering::Relaxed);
         if packed == 0 || self.micros_since_origin(started_at()) >= packed >> 1 {
@@ -71,7 +72,9 @@ pub(super) struct SilentCloses {
 }
 
 impl SilentCloses {
-    /// Adds `client` and returns the new total, or `None` if it was not added.
+    /// Records that the backend closed a session of `client` without sending data. Returns the
+    /// number of distinct clients so far, or `None` if this client is already counted or the list
+    /// is full.
     pub(super) fn add(&self, client: IpAddr) -> Option<u32> {
         let client = client_key(client);
         let mut clients = self.clients.lock();
@@ -92,7 +95,8 @@ impl SilentCloses {
     }
 }
 
-/// An IPv4 address, or the /64 prefix of an IPv6 address, whose other bits the client controls.
+/// Identifies a client by its IPv4 address, or by the /64 prefix of its IPv6 address, because
+/// the client controls the other bits.
 fn client_key(client: IpAddr) -> u64 {
     match client.to_canonical() {
         IpAddr::V4(ip) => ip.to_bits().into(),
@@ -104,6 +108,7 @@ fn client_key(client: IpAddr) -> u64 {
 mod tests {
     use super::*;
 
+    /// A cut closes a backend's sessions by force. The sessions here start at 0, 5 and 15 ms.
     #[test]
     fn cut_applies_to_earlier_sessions_and_reports_its_reason() {
         let origin = crate::base::time::now();

@@ -154,7 +154,8 @@ impl SharedConnections {
 }
 
 impl SharedBackend {
-    /// Takes a stream if one is free and no request is waiting.
+    /// Opens an HTTP/2 stream if a connection has capacity and no request is waiting. The `bool` is
+    /// whether that connection has served a request before.
     pub(super) fn take_stream(&self) -> Option<(ClientStream, bool)> {
         let mut state = self.state.lock();
         if state.waiters.is_empty() { state.take_stream() } else { None }
@@ -246,7 +247,8 @@ impl CapacityObserver for SharedBackend {
 }
 
 impl State {
-    /// Takes a stream of the first connection with capacity, so that later connections become idle.
+    /// Opens a stream on the first connection with capacity, so that later connections become idle.
+    /// The `bool` is whether that connection has served a request before.
     fn take_stream(&mut self) -> Option<(ClientStream, bool)> {
         for pooled in &mut self.connections {
             let reused = pooled.connection.has_received_response();
@@ -314,6 +316,8 @@ impl PendingConnect {
         }
     }
 
+    /// Sends the connect `error` to the waiting requests, except for as many as the other
+    /// connection attempts in flight can serve.
     fn fail_waiters(&self, error: DialError) {
         let (error, mut state) = (Arc::new(error), self.0.state.lock());
         // Waiters that other pending connections can serve keep waiting.

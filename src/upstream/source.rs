@@ -123,7 +123,8 @@ impl Sources {
         Sources(non_empty.map(copy).collect())
     }
 
-    /// The entries of all sources except DNS, without endpoints that an earlier source lists.
+    /// The backends that the configuration and the admin API list, before DNS resolution. If both
+    /// list an endpoint, only the configuration's entry is returned.
     fn listed(&self) -> Vec<&BackendPlan> {
         let mut listed = Vec::new();
         let mut earlier: HashSet<&Endpoint> = HashSet::new();
@@ -137,6 +138,7 @@ impl Sources {
         listed
     }
 
+    /// The latest DNS result for `name`, or `None` if its first lookup has not finished.
     fn lookup(&self, name: &Endpoint) -> Option<&Report> {
         self.0.get(&Source::Dns(name.clone()))
     }

@@ -104,6 +104,7 @@ impl BackendEntry {
         }
     }
 
+    /// The backend's health according to this node's checks combined with the peers' checks.
     pub(super) fn combined_verdict(&self, plan: &PoolPlan) -> CombinedVerdict {
         match plan.check.kind {
             // Without checks, every backend counts as healthy.
@@ -112,6 +113,8 @@ impl BackendEntry {
         }
     }
 
+    /// Whether the backend may receive traffic. It is `Out` while it is ejected or its circuit is
+    /// open, and otherwise depends on the health checks.
     fn condition(&self, plan: &PoolPlan, now: Instant) -> Condition {
         match self.health.ejection.until().is_some() || self.health.circuit_open {
             true => Condition::Out,
@@ -119,7 +122,9 @@ impl BackendEntry {
         }
     }
 
-    /// The backend's condition according to health checks alone, ignoring ejection and the circuit.
+    /// Whether, and at what percentage of its weight, the backend may receive traffic according to
+    /// health checks and slow start alone. The weight is halved if most peers report it down
+    /// (`Doubted`).
     fn condition_from_checks(&self, plan: &PoolPlan, now: Instant) -> Condition {
         let percent = self.health.slow_start.percent(plan.slow_start, now);
         match self.combined_verdict(plan) {
@@ -141,6 +146,8 @@ impl BackendEntry {
             }
     }
 
+    /// The state to show in the admin API. An open circuit appears as `Ejected`. A backend that
+    /// only the peers report down (`Doubted`) still appears as `Up`.
     fn state(&self, plan: &PoolPlan) -> BackendState {
         if self.health.ejection.until().is_some() || self.health.circuit_open {
             return BackendState::Ejected;
@@ -152,6 +159,9 @@ impl BackendEntry {
         }
     }
 
+    /// A snapshot of this backend for the admin API and metrics. `elsewhere` counts the connections
+    /// of other nodes, `own` is this node's health check result, and `votes` are the peers'
+    /// results.
     fn status(&self, plan: &PoolPlan, now: Instant) -> BackendStatus {
         let (counters, tracker) = (&self.backend.counters, &self.health.tracker);
         let count = |counter: &std::sync::atomic::AtomicU64| {
@@ -235,7 +245,8 @@ impl PoolState {
         is_listed(&self.drained, entry)
     }
 
-    /// The eligibility of each backend, in listed order.
+    /// Returns the weight, backup flag and usability of each backend, in listed order. If no
+    /// backend is usable and `max_ejected` is below 100%, ejections and open circuits are ignored.
     pub(super) fn eligibility(&self, plan: &PoolPlan, now: Instant) -> Vec<Eligibility> {
         let eligibility_of = |entry: &BackendEntry| Eligibility {
             // Weight 0 excludes it even in panic mode, and from the healthy share.
@@ -263,7 +274,9 @@ impl PoolState {
         eligibilities
     }
 
-    /// For each backend in listed order, whether it may be tried when no backend is usable.
+    /// For each backend in listed order, whether it may be tried when no backend is usable. This
+    /// applies to a down backend whose check is a plain TCP connect, because it may have restarted
+    /// since then.
     pub(super) fn last_resort(&self, plan: &PoolPlan) -> Vec<bool> {
         let accepts_traffic =
             |entry: &&BackendEntry| entry.backend.weight > 0 && !self.is_drained(entry);

@@ -82,6 +82,7 @@ impl SetInputs {
 struct Mask(Box<[u64]>);
 
 impl Mask {
+    /// Builds a bitmap with one bit per backend, set if `filter` allows that backend.
     fn new(backends: &[Arc<PoolBackend>], filter: BackendFilter<'_>) -> Self {
         let word = |backends: &[Arc<PoolBackend>]| {
             let bit = |(bit, backend): (usize, &Arc<PoolBackend>)| {
@@ -189,8 +190,8 @@ impl Subset {
             .map(|restricted| restricted.dial_counter.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Whether permits for these backends are being requested; `None` when all backends are
-    /// allowed.
+    /// The flag that is set while a queued connection requests cluster-wide connection permits for
+    /// these backends. `None` if all backends are allowed, in which case the queue's flag applies.
     pub(super) fn requesting_permits(&self) -> Option<&AtomicBool> {
         self.0.restricted.as_ref().map(|restricted| &restricted.requesting_permits)
     }

@@ -63,6 +63,7 @@ fn reachable<'a>(
 }
 
 impl SourceFiles {
+    /// Parses the imports of each source file, except for the files directly in `src/`.
     fn read(sources: &[Source]) -> SourceFiles {
         let modules = sources.iter().filter(|source| source.path.matches('/').count() > 1);
         SourceFiles {
@@ -101,6 +102,8 @@ impl SourceFiles {
 }
 
 impl Imports {
+    /// Scans a file for `mod` declarations, `use` declarations and inline `a::b` paths, and
+    /// resolves the paths within this crate to absolute paths.
     pub(crate) fn read(source: &Source) -> Imports {
         let (mut imports, module) = (Imports::default(), source.module());
         let mut code = String::new();
@@ -160,7 +163,8 @@ impl Imports {
     }
 }
 
-/// Whether a keyword that follows `before` starts a statement.
+/// Whether a keyword after the text `before` starts a statement: nothing but a visibility
+/// precedes the keyword on its line.
 fn starts_statement(before: &str) -> bool {
     let line = before.rsplit('\n').next().unwrap_or("").trim();
     line.is_empty() || line.starts_with("pub")

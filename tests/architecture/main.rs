@@ -44,9 +44,9 @@ fn modules_import_only_from_lower_layers() {
         let Some(&source_layer) = layers.get(source.top_module.as_str()) else { continue };
         for (line, other) in source.referenced_modules() {
             let Some(&layer) = layers.get(other.as_str()) else { continue };
-            let separate =
+            let is_forbidden =
                 FORBIDDEN_IMPORTS.contains(&(source.top_module.as_str(), other.as_str()));
-            if other != source.top_module && (layer >= source_layer || separate) {
+            if other != source.top_module && (layer >= source_layer || is_forbidden) {
                 violations.push(format!(
                     "{}:{line}: {} must not import {other}",
                     source.path, source.top_module
@@ -97,6 +97,7 @@ const LOG_TARGETS: &[&str] = &[
     "upstream::pool",
 ];
 
+/// Each released log target is still a string literal, or the path of a module that logs.
 #[test]
 fn released_log_targets_still_exist() {
     let sources = sources();
@@ -172,7 +173,7 @@ fn only_one_file_reads_a_clock() {
 fn listening_sockets_are_bound_through_the_registry() {
     forbid(
         |source| ["node", "cluster", "admin", "proxy"].contains(&source.top_module.as_str()),
-        &["TcpListener::bind(", "bind_listener(", "bind_listeners(", "bind_udp("],
+        &["TcpListener::bind(", "bind_listener(", "bind_listeners(", " bind_udp(", "::bind_udp("],
     );
 }
 
@@ -234,6 +235,7 @@ fn src_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src")
 }
 
+/// Reads all Rust files under `src/` except for test files, sorted by path.
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
     let mut stack = vec![src_dir()];

@@ -6,13 +6,12 @@ use super::{Source, sources};
 
 /// The source paths that read, serve or reject requests. Connection close reasons are listed in
 /// `Reason::ALL`, which another test compares with the page.
-const REASON_SOURCES: [&str; 6] = [
+const REASON_SOURCES: &[&str] = &[
     "src/proxy/http/",
     "src/http/chunked.rs",
     "src/http/error.rs",
     "src/http/h2/flood.rs",
     "src/http/hops.rs",
-    "src/net/h2/incoming.rs",
 ];
 
 #[test]

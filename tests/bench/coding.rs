@@ -50,6 +50,7 @@ fn measure_compression(encoding: ContentEncoding, content: &[u8]) -> (f64, usize
     (best, size)
 }
 
+/// Compresses `content` in chunks, and returns the compressed size in bytes.
 fn compress(encoder: &mut Encoder, content: &[u8]) -> usize {
     let mut size = 0;
     let mut chunks = content.chunks(CHUNK_SIZE).peekable();

@@ -136,6 +136,7 @@ fn bench_decisions(name: &str, max_keys: u32) -> bool {
     median <= TARGET_NS && allocations == 0
 }
 
+/// The address of client `n`. A multiplicative hash spreads clients over the IPv4 space.
 fn client_ip(n: u32) -> IpAddr {
     IpAddr::V4(n.wrapping_mul(2_654_435_761).into())
 }

@@ -44,6 +44,7 @@ struct Server {
 }
 
 impl Server {
+    /// Runs `tidegate` with `args` in `dir`, and waits until it prints its listen address.
     fn start(args: &str, dir: &Path) -> Server {
         let mut child = command(args)
             .current_dir(dir)
@@ -98,6 +99,8 @@ fn http_server(on_request: impl Fn(usize) + Send + Sync + 'static) -> SocketAddr
     address
 }
 
+/// Responds 200 to each request. Holds the `count` lock during `on_request`, so a slow callback
+/// stalls all connections.
 fn serve(stream: TcpStream, count: &Mutex<usize>, on_request: &dyn Fn(usize)) {
     let mut reader = BufReader::new(&stream);
     let mut line = String::new();
@@ -115,6 +118,7 @@ fn serve(stream: TcpStream, count: &Mutex<usize>, on_request: &dyn Fn(usize)) {
     }
 }
 
+/// Latency is measured from each request's scheduled start, which avoids coordinated omission.
 #[test]
 fn stall_delays_every_request_scheduled_during_it() {
     const STALL: Duration = Duration::from_millis(600);

@@ -27,6 +27,7 @@ const WAN: Links = Links {
     jitter: Duration::from_millis(2),
 };
 
+/// A topology of `nodes` nodes on a lossless LAN, with the default report interval.
 fn lan(nodes: usize) -> Topology {
     Topology { nodes, links: LAN, interval: REPORT_INTERVAL, profile: Profile::Lan, seed: 1 }
 }
@@ -35,12 +36,14 @@ fn lossy_lan(nodes: usize) -> Topology {
     Topology { links: LOSSY, ..lan(nodes) }
 }
 
+/// Prints the fractions `actual` and `max` as percentages, and asserts that `actual <= max`.
 #[track_caller]
 fn assert_at_most(label: &str, actual: f64, max: f64) {
     println!("{label}: {:+.2} % (at most {:+.2} %)", actual * 100.0, max * 100.0);
     assert!(actual <= max, "{label}: {actual} is above {max}");
 }
 
+/// At three times the limit, the cluster admits the limit to within 1%, or 2% with packet loss.
 #[test]
 fn steady_overload_admits_the_limit() {
     for (topology, max) in
@@ -102,6 +105,7 @@ fn demand_below_limit_is_never_rejected() {
     }
 }
 
+/// The accuracy targets also apply if nodes report their usage every 100, 500 or 1000 ms.
 #[test]
 fn targets_are_met_for_every_report_interval() {
     for interval in [100, 500, 1000].map(Duration::from_millis) {
@@ -129,6 +133,8 @@ fn healed_partition_converges_without_false_rejections() {
     }
 }
 
+/// By default, each side of a partition admits the full limit. With `on_partition: proportional`,
+/// both sides together exceed the limit by at most 35%.
 #[test]
 fn each_partition_enforces_full_or_proportional_limit() {
     for topology in [lan(4), lan(10)] {
@@ -207,6 +213,8 @@ pub(crate) fn fixed_window_is_shared_by_all_nodes() {
     }
 }
 
+/// Small limits are strict: each admission waits for the node that owns the key. The decisions
+/// must nearly match a single central bucket, and the mean wait must be about one round trip.
 #[test]
 fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
     for topology in [lan(3), lan(10), lan(30)] {
@@ -227,6 +235,7 @@ fn strict_limit_is_never_exceeded_and_costs_one_round_trip() {
     }
 }
 
+/// Three times the burst size arrives at the same instant, spread over all nodes.
 #[test]
 fn small_limit_is_enforced_under_simultaneous_burst() {
     for nodes in [2, 3, 10] {
@@ -242,6 +251,7 @@ fn small_limit_is_enforced_under_simultaneous_burst() {
     }
 }
 
+/// One client at three times its limit causes at most 150 gossip rows per node and second.
 #[test]
 fn saturated_key_sends_few_rows() {
     let rows = lan(10).row_rate();
@@ -257,6 +267,8 @@ fn thousand_saturated_keys_stay_under_traffic_cap() {
     assert_at_most("admitted over all keys", result.admitted / result.limit - 1.0, 0.05);
 }
 
+/// 30,000 new clients per second each need a decision from their key's owner. Gossip must stay
+/// within 25% of its 1 MiB/s cap. `run_strict_flood` checks membership and rejections.
 #[test]
 fn strict_limit_flood_disrupts_neither_membership_nor_new_clients() {
     let bytes = many_keys::run_strict_flood(30_000, 3, 1 << 20);
@@ -288,10 +300,11 @@ fn generate_accuracy_table() {
 /// A cell's text, and whether its target is met.
 type Cell = (String, bool);
 
-/// Returns the table and the targets that were missed.
+/// Runs every scenario on every topology. Returns the results as a Markdown table, and a
+/// description of each accuracy target that was missed.
 fn build_table() -> (String, Vec<String>) {
-    let far = Topology { links: WAN, profile: Profile::Wan, ..lan(10) };
-    let topologies = [lan(3), lan(10), lan(50), lan(100), lossy_lan(10), far];
+    let wan = Topology { links: WAN, profile: Profile::Wan, ..lan(10) };
+    let topologies = [lan(3), lan(10), lan(50), lan(100), lossy_lan(10), wan];
     let (mut table, mut missed) = (String::new(), Vec::new());
     let _ = writeln!(
         table,
@@ -441,6 +454,7 @@ fn build_table() -> (String, Vec<String>) {
     (table, missed)
 }
 
+/// Formats the fraction of falsely rejected connections, with whether it is at most `max`.
 fn rejection_cell(share: f64, max: f64) -> Cell {
     let cell = if share == 0.0 { "0".to_owned() } else { format!("{:.3} %", share * 100.0) };
     (cell, share <= max)

@@ -45,6 +45,8 @@ impl Simulation {
         sim
     }
 
+    /// Advances in 1 ms steps. In each step, every host transfers as much of its demand as its
+    /// pacer allows. Unmet demand is buffered, up to 20 ms of `RATE`.
     fn run(&mut self, duration: Duration) {
         let deadline = self.fabric.now + duration;
         while self.fabric.now < deadline {
@@ -71,6 +73,7 @@ impl Simulation {
         self.transferred.iter().map(|transferred| *transferred as f64 / allowed_bytes).collect()
     }
 
+    /// The index of the host that owns `KEY`, and therefore divides the rate among the nodes.
     fn owner(&self) -> usize {
         let running = self.fabric.running_hosts();
         let actor = |host: &usize| self.fabric.machine(*host).identity().actor;
@@ -120,6 +123,7 @@ fn saturated_nodes_share_the_rate_equally() {
     }
 }
 
+/// Demand first surges from one node to all ten, and then shifts to a different single node.
 #[test]
 fn demand_surge_and_shift_overshoot_only_slightly() {
     let mut sim = Simulation::new(82, LAN, 10);

@@ -34,7 +34,8 @@ fn response(node: &str, response: Result<&[u8], CallError>) -> PeerResponse {
     PeerResponse { node: node.into(), result: response.map(<[u8]>::to_vec) }
 }
 
-/// A cluster whose nodes know each other's addresses for push/pull.
+/// Starts `nodes` nodes of the current version, and waits until they know each other's addresses
+/// for push/pull (the TCP state sync, whose port also serves calls).
 fn cluster(mut fabric: Fabric, nodes: usize) -> Fabric {
     fabric.versions = &[NodeVersion::Current];
     let mut fabric = fabric.with_nodes(nodes);
@@ -98,6 +99,7 @@ fn unresponsive_peers_time_out_without_affecting_others() {
     assert_eq!(call_peers(&mut fabric, Some("n1"), b"and now").0, [response("n1", Ok(b"and now"))]);
 }
 
+/// Host 1 emulates the first release, which does not support calls between nodes.
 #[test]
 fn older_peer_is_reported_as_unsupported_until_upgraded() {
     let mut fabric = cluster(Fabric::new(404, LAN), 3);
@@ -124,6 +126,7 @@ fn older_peer_is_reported_as_unsupported_until_upgraded() {
     assert_eq!(responses, [response("n1", Ok(b"who"))]);
 }
 
+/// Host 1 runs the first release and still replies. Only host 2, whose link is cut, does not.
 #[test]
 fn reachable_peers_of_any_version_reply_to_ping() {
     let mut fabric = cluster(Fabric::new(406, LAN), 6);

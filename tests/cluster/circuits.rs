@@ -76,6 +76,8 @@ impl Simulation {
         sim
     }
 
+    /// The initial state of `node`: its circuit breaker, a cluster-wide cap of one permit that
+    /// allows one probe at a time, and a load of 40 requests per second.
     fn new_node_state(&self, node: usize) -> NodeState {
         let host = &self.fabric.hosts[node];
         let backend = BackendKey { rule: "web".into(), address: ([10, 9, 9, 9], 80).into() };
@@ -103,11 +105,14 @@ impl Simulation {
         self.nodes[node].as_mut().expect("the node is serving")
     }
 
+    /// Whether the circuit is open, for each node that serves requests.
     fn open_states(&self) -> Vec<bool> {
         let is_open = |state: &NodeState| state.circuit.with(|circuit| circuit.is_open());
         self.nodes.iter().flatten().map(is_open).collect()
     }
 
+    /// Advances the simulation by `duration`. Nodes send requests in every step, and apply their
+    /// peers' circuit states every 250 ms.
     fn run(&mut self, duration: Duration) {
         let deadline = self.fabric.now + duration;
         while self.fabric.now < deadline {
@@ -179,7 +184,8 @@ impl Simulation {
         }
     }
 
-    /// Sends the request as a probe once the node has the probe permit.
+    /// Sends the probe if the node holds or can acquire the cluster's single probe permit.
+    /// Otherwise, requests the permit from the node that manages it.
     fn probe_or_request_permit(&mut self, node: usize, probe_id: u64) {
         let now = self.fabric.now;
         let state = self.nodes[node].as_mut().expect("the node is serving");
@@ -197,6 +203,8 @@ impl Simulation {
         self.fabric.input(node, Input::Request { id, request });
     }
 
+    /// Applies the replies to permit requests: a grant starts the probe, and any other reply
+    /// postpones it.
     fn apply_replies(&mut self) {
         for (node, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             let now = self.fabric.now;
@@ -214,6 +222,7 @@ impl Simulation {
         }
     }
 
+    /// The total bytes of health gossip that the running nodes have sent.
     fn health_bytes(&self) -> u64 {
         let running = self.fabric.running_hosts().into_iter();
         running.map(|node| self.fabric.machine(node).traffic().sent_by_kind(Kind::Health).1).sum()
@@ -250,6 +259,8 @@ fn cluster_sends_one_probe_at_a_time_and_closes_on_recovery() {
     }
 }
 
+/// A probe needs the cluster's single permit. The probing node is killed three times, and another
+/// node must take over each time.
 #[test]
 fn probing_continues_after_permit_holder_dies() {
     let mut sim = simulation(211, LOSSY, 5);

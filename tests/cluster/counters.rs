@@ -14,7 +14,8 @@ use crate::support::{ALGORITHM, BURST, LIMIT};
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: u64 = 20;
 
-/// Uses tokens at random for `seconds`, and returns each host's usage by key.
+/// Consumes tokens for random keys on every host for `seconds`. Returns the tokens consumed,
+/// indexed by host and then by key.
 fn spend_randomly(fabric: &mut Fabric, seconds: u32) -> Vec<Vec<u64>> {
     let mut spent = vec![vec![0; KEYS as usize + 1]; fabric.hosts.len()];
     for _ in 0..seconds * 100 {
@@ -36,7 +37,8 @@ fn assert_owner_totals(fabric: &Fabric, spent: &[Vec<u64>]) {
     }
 }
 
-/// The usage of `key` according to its owner.
+/// The cluster-wide tokens consumed for `key`, according to the node that owns the key. Returns
+/// `None` if that node has no record of the key.
 pub(crate) fn usage_at_owner(fabric: &Fabric, key: u64) -> Option<u64> {
     let owners = fabric.machine(0).limit_sync().owners();
     let owner = owners.for_key(LIMIT, KeyHash(key)).expect("there are members").primary;
@@ -66,6 +68,8 @@ fn owner_totals_are_exact_despite_loss() {
     assert_owner_totals(&fabric, &spent);
 }
 
+/// A restart moves keys to other owners. A new owner may miss 0.5% of the burst, or count one
+/// node's usage twice, but no more.
 #[test]
 fn counting_error_after_restart_is_bounded() {
     let mut fabric = Fabric::cluster(23, LAN, 3);
@@ -91,6 +95,8 @@ fn counting_error_after_restart_is_bounded() {
     }
 }
 
+/// Usage reports for 5,000 keys exceed a gossip cap of 40 kB/s. The reports are delayed but none
+/// is lost, and failure detection is unaffected.
 #[test]
 fn traffic_cap_throttles_only_counters() {
     let mut fabric = Fabric::new(24, LAN);

@@ -58,6 +58,7 @@ impl NameServer {
     }
 }
 
+/// Whether every node lists exactly the members `names` as alive. `names` must be sorted.
 fn all_see_alive(nodes: &[Node], names: &[&str]) -> bool {
     let expected: Vec<_> =
         names.iter().map(|name| ((*name).to_owned(), MemberState::Alive)).collect();

@@ -19,14 +19,17 @@ use crate::support::test_keyring;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn dropped(fabric: &Fabric, host: usize, reason: &str) -> u64 {
+/// The number of gossip messages that `host` has dropped for `reason`.
+fn dropped_count(fabric: &Fabric, host: usize, reason: &str) -> u64 {
     malformed::dropped(&fabric.machine(host).metrics(), reason)
 }
 
+/// The number of datagrams that `host` has accepted or dropped.
 fn datagrams_seen(fabric: &Fabric, host: usize) -> u64 {
     malformed::datagrams_seen(&fabric.machine(host).metrics())
 }
 
+/// The node ID and boot ID that identify the current process of `host`.
 fn actor(fabric: &Fabric, host: usize) -> Actor {
     fabric.machine(host).identity().actor
 }
@@ -53,6 +56,7 @@ fn accepted_count(fabric: &Fabric, host: usize) -> u64 {
     member_kinds.map(|(_, datagrams, _)| datagrams).sum()
 }
 
+/// A cipher that encrypts as `sender` in the cluster named `label`, with the primary key.
 fn cipher(keyring: &Keyring, label: &str, sender: Actor) -> DatagramCipher {
     DatagramCipher::new(keyring.primary(), &keyring.primary().root(), label, sender)
 }
@@ -98,7 +102,9 @@ fn rejects_replay_after_receiver_restart() {
         fabric.run(8 * SECOND);
         assert!(fabric.has_converged(), "{}", fabric.describe_views());
     }
-    assert!(dropped(&fabric, 1, "unknown_boot") > 0 && dropped(&fabric, 1, "replay") > 0);
+    assert!(
+        dropped_count(&fabric, 1, "unknown_boot") > 0 && dropped_count(&fabric, 1, "replay") > 0
+    );
     assert!(fabric.false_failures.is_empty(), "{:?}", fabric.false_failures);
 }
 
@@ -122,7 +128,7 @@ fn replay_to_all_nodes_changes_no_state() {
     fabric.run(5 * SECOND);
     assert_eq!(views(&fabric), before);
     for host in 0..3 {
-        assert!(dropped(&fabric, host, "replay") > 0);
+        assert!(dropped_count(&fabric, host, "replay") > 0);
     }
 }
 
@@ -140,7 +146,7 @@ fn rejects_datagram_addressed_to_another_node() {
         }
     }
     assert!(injected > 0);
-    assert_eq!(dropped(&fabric, c, "bad_seal"), injected);
+    assert_eq!(dropped_count(&fabric, c, "bad_seal"), injected);
     assert_eq!(accepted_count(&fabric, c), before);
 }
 
@@ -169,6 +175,8 @@ fn restart_with_clock_set_back_rejoins_and_allows_no_replay() {
     assert!(members.iter().any(|member| member.config_digest == digest));
 }
 
+/// Two running nodes with a copied state directory share a node ID, which must be reported. A
+/// restart also reuses the ID, but must not be reported.
 #[test]
 fn reports_duplicate_node_id_but_not_restart() {
     for links in [LAN, LOSSY] {
@@ -235,7 +243,10 @@ fn rejects_thousands_of_forged_joins() {
     fabric.run(5 * SECOND);
     assert_eq!(views(&fabric), before);
     assert_eq!(fabric.machine(0).metrics().peer_sessions, boots);
-    assert!(dropped(&fabric, 0, "plaintext") == 5_000 && dropped(&fabric, 0, "bad_seal") > 0);
+    assert!(
+        dropped_count(&fabric, 0, "plaintext") == 5_000
+            && dropped_count(&fabric, 0, "bad_seal") > 0
+    );
     assert!(fabric.false_failures.is_empty() && fabric.max_backlog < 1000);
     // A legitimate node can still join during the flood.
     let newcomer = fabric.add_host();
@@ -292,10 +303,13 @@ fn new_node_joins_during_flood_of_forgeries() {
         fabric.describe_views()
     );
     assert_eq!(fabric.machine(0).metrics().owned_rows, 0);
-    let rejected = dropped(&fabric, 0, "bad_seal") + dropped(&fabric, 0, "rate_limited");
+    let rejected =
+        dropped_count(&fabric, 0, "bad_seal") + dropped_count(&fabric, 0, "rate_limited");
     assert_eq!(rejected, 6_000);
 }
 
+/// Host 1 sends 11,000 valid datagrams per second. Host 0 drops the excess, and still sees host 2
+/// as alive.
 #[test]
 fn throttles_only_the_flooding_peer() {
     let mut fabric = Fabric::cluster(108, LAN, 3);
@@ -318,7 +332,7 @@ fn throttles_only_the_flooding_peer() {
         }
         fabric.run(SECOND);
     }
-    let throttled = dropped(&fabric, 0, "rate_limited");
+    let throttled = dropped_count(&fabric, 0, "rate_limited");
     assert!((4_500..=6_000).contains(&throttled), "{throttled} were cut");
     assert_eq!(fabric.member_state(0, 2), Some(Alive));
 }
@@ -382,15 +396,17 @@ fn invalid_datagrams_are_counted_by_reason_and_ignored() {
     ];
     let before = views(&fabric);
     for (reason, bytes) in cases {
-        let (count, seen_before) = (dropped(&fabric, 0, reason), datagrams_seen(&fabric, 0));
+        let (count, seen_before) = (dropped_count(&fabric, 0, reason), datagrams_seen(&fabric, 0));
         inject_datagram(&mut fabric, 0, from, &bytes);
-        assert_eq!(dropped(&fabric, 0, reason), count + 1, "{reason}");
+        assert_eq!(dropped_count(&fabric, 0, reason), count + 1, "{reason}");
         assert_eq!(datagrams_seen(&fabric, 0), seen_before + 1, "{reason} is counted once");
     }
     assert_eq!(fabric.machine(0).metrics().owned_rows, 0);
     assert_eq!(views(&fabric), before);
 }
 
+/// The three rotation steps (install key 2, make it primary, remove key 1) are applied to one node
+/// at a time, while the nodes report usage.
 #[test]
 fn key_rotation_drops_no_datagrams() {
     let mut fabric = Fabric::cluster(110, LAN, 5);
@@ -411,7 +427,7 @@ fn key_rotation_drops_no_datagrams() {
     for host in 0..5 {
         let lost: u64 = ["unknown_key", "bad_seal", "replay", "unknown_boot", "bad_nonce"]
             .iter()
-            .map(|reason| dropped(&fabric, host, reason))
+            .map(|reason| dropped_count(&fabric, host, reason))
             .sum();
         assert_eq!(lost, 0, "{:?}", fabric.machine(host).metrics().dropped);
     }
@@ -419,6 +435,8 @@ fn key_rotation_drops_no_datagrams() {
     assert!(fabric.false_failures.is_empty() && fabric.has_converged());
 }
 
+/// The nodes of a plaintext cluster restart with keys one by one, and accept plaintext until the
+/// ten-minute migration period ends.
 #[test]
 fn migrates_from_plaintext_without_partition() {
     let mut fabric = Fabric::plaintext(111, LAN, 4);
@@ -472,9 +490,13 @@ fn nodes_with_missing_or_different_keys_cannot_join() {
     assert_eq!(fabric.machine(0).members().len(), 2);
     assert_eq!(fabric.machine(without_keys).members().len(), 1);
     assert_eq!(fabric.machine(with_other_key).members().len(), 1);
-    assert!(dropped(&fabric, 0, "plaintext") > 0 && dropped(&fabric, 0, "unknown_key") > 0);
+    assert!(
+        dropped_count(&fabric, 0, "plaintext") > 0 && dropped_count(&fabric, 0, "unknown_key") > 0
+    );
 }
 
+/// Measures the CPU cost of rejecting 2,000 datagrams per second that use the wrong key:
+///
 /// `cargo test --release --test cluster -- --ignored --nocapture forgeries_cost`
 #[test]
 #[ignore = "measures time; run it by name, in release, on a quiet machine"]

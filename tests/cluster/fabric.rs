@@ -244,7 +244,7 @@ pub(crate) struct Fabric {
     pub(crate) limit: Option<LimitPlan>,
     pub(crate) interval: Duration,
     /// How long a ticket key is used for encryption, in processes started from now on.
-    pub(crate) ticket_span: Duration,
+    pub(crate) ticket_lifetime: Duration,
     /// The profile for processes started from now on.
     pub(crate) profile: Profile,
     /// Healthy nodes that were declared failed, as (time, observer, subject).
@@ -295,7 +295,7 @@ impl Fabric {
             with_disks: false,
             limit: None,
             interval: REPORT_INTERVAL,
-            ticket_span: TICKET_LIFETIME,
+            ticket_lifetime: TICKET_LIFETIME,
             profile: Profile::Lan,
             false_failures: Vec::new(),
             owner_replies: Vec::new(),
@@ -392,7 +392,8 @@ impl Fabric {
         index
     }
 
-    /// Starts a host's process.
+    /// Starts a new process on host `index`, with a new boot ID. The node keeps its node ID and
+    /// saved state only if the host has a disk.
     pub(crate) fn start(&mut self, index: usize) {
         let elapsed_ms = self.now.duration_since(self.started_at).as_millis() as u64;
         let (new_node_id, boot) = (self.rng.next_u64() | 1, BootId::new(self.rng.next_u64()));
@@ -425,13 +426,14 @@ impl Fabric {
             rng_seed: self.rng.next_u64(),
             state: host.disk.as_ref().map(|disk| disk.state.clone()).unwrap_or_default(),
             report_interval: self.interval,
-            ticket_lifetime: self.ticket_span,
+            ticket_lifetime: self.ticket_lifetime,
             ..Setup::new(actor, host.name.as_str().into(), host.advertised)
         };
         self.start_with_setup(index, setup);
     }
 
-    /// Starts a host's process with a custom setup.
+    /// Starts the process of host `index` with `setup`, and connects its gossip state machine to
+    /// the host's limiters, health verdicts, overrides and ticket keys.
     pub(crate) fn start_with_setup(&mut self, index: usize, setup: Setup) {
         let setup = Setup { keys: setup.keys.or_else(|| self.keys.clone()), ..setup };
         let host = &mut self.hosts[index];
@@ -545,7 +547,8 @@ impl Fabric {
         self.process_outputs(index);
     }
 
-    /// Wakes a node's machine if its workers have something urgent.
+    /// Wakes the gossip state machine of host `index` if its limiters have signaled urgent work,
+    /// unless the process is stalled.
     pub(crate) fn wake_if_urgent(&mut self, index: usize) {
         if self.hosts[index].urgent.swap(false, Ordering::Relaxed) && !self.hosts[index].stalled {
             self.input(index, Input::Urgent);
@@ -622,6 +625,8 @@ impl Fabric {
         }
     }
 
+    /// Sends a datagram from host `from` over the simulated network, which translates it between
+    /// versions and may drop, duplicate, corrupt or delay it.
     fn transmit(&mut self, from: usize, to: SocketAddr, mut bytes: Vec<u8>) {
         assert!(bytes.len() <= 1200, "a datagram of {} bytes", bytes.len());
         if self.dropped_kinds.iter().any(|kind| *kind as u8 == bytes[2]) {
@@ -630,7 +635,7 @@ impl Fabric {
         if let Some(versions) =
             self.host_by_address.get(&to).and_then(|to| self.differing_versions(from, *to))
         {
-            self.rewrite(from, to, &mut bytes, |_, kind, payload| {
+            self.rewrite_payload(from, to, &mut bytes, |_, kind, payload| {
                 *payload = translate(versions, kind, payload);
             });
         }
@@ -674,6 +679,8 @@ impl Fabric {
         self.schedule_stream_message(host, caller, StreamMessage::Connected);
     }
 
+    /// Sends `message` from host `from` to the other end of `stream`. Data is translated if either
+    /// host emulates another version.
     fn send_on_stream(&mut self, from: usize, stream: StreamId, message: StreamMessage) {
         let end = StreamEnd { host: from, boot: self.hosts[from].boot, stream };
         if let (StreamMessage::Bytes(bytes), Some(stream_writes)) =
@@ -709,6 +716,8 @@ impl Fabric {
         (versions != [NodeVersion::Current; 2]).then_some(versions)
     }
 
+    /// Schedules the delivery of `message` after the link delay, but never before an earlier
+    /// message to the same stream end.
     fn schedule_stream_message(&mut self, from: usize, to: StreamEnd, message: StreamMessage) {
         let jitter = self.links.jitter.mul_f64(self.rng.random::<f64>());
         let at = self.now + self.links.latency + jitter;
@@ -717,6 +726,8 @@ impl Fabric {
         self.schedule(at, 0, EventKind::Stream { from, to, message });
     }
 
+    /// Passes `message` to the process at stream end `to`. The message is dropped if that process
+    /// has exited or the link is cut, and postponed while the process is stalled.
     fn deliver_stream_message(&mut self, from: usize, to: StreamEnd, message: &StreamMessage) {
         let host = &self.hosts[to.host];
         if host.boot != to.boot
@@ -764,7 +775,7 @@ impl Fabric {
     /// Corrupts the payload and re-encrypts it, so that it still authenticates.
     fn corrupt(&mut self, from: usize, to: SocketAddr, bytes: &mut Vec<u8>) {
         let target_kind = self.corrupted_kind;
-        self.rewrite(from, to, bytes, |rng, kind, payload| {
+        self.rewrite_payload(from, to, bytes, |rng, kind, payload| {
             if target_kind.is_some_and(|target_kind| target_kind != kind) {
                 return;
             }
@@ -784,7 +795,7 @@ impl Fabric {
     }
 
     /// Decrypts a datagram, applies `change` to its payload, and re-encrypts it.
-    fn rewrite(
+    fn rewrite_payload(
         &mut self,
         from: usize,
         to: SocketAddr,
@@ -843,6 +854,7 @@ impl Fabric {
         };
     }
 
+    /// Queues an event for time `at`. Among simultaneous events, the lowest `priority` runs first.
     fn schedule(&mut self, at: Instant, priority: u8, kind: EventKind) {
         self.seq += 1;
         self.events.push(Reverse(Event { at, priority, seq: self.seq, kind }));
@@ -900,6 +912,7 @@ impl Fabric {
         self.now - started_at
     }
 
+    /// Processes the next event. Returns `false` if no event is due by `deadline`.
     fn step(&mut self, deadline: Instant) -> bool {
         match self.events.peek() {
             Some(Reverse(event)) if event.at <= deadline => {}
@@ -944,6 +957,8 @@ impl Fabric {
         true
     }
 
+    /// Passes a datagram from host `from` to the host at `to`, unless the link is cut. A stalled
+    /// process receives the datagram when it resumes.
     fn deliver(&mut self, from: usize, source: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
         let Some(&index) = self.host_by_address.get(&to) else { return };
         if self.cut_links.contains(&(from, index)) {
@@ -970,7 +985,8 @@ impl Fabric {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].machine.is_some()).collect()
     }
 
-    /// The generations of all running nodes.
+    /// The membership generation of each running node. A node takes a new generation after it has
+    /// been declared dead, so an unchanged list shows that no node was.
     pub(crate) fn generations(&self) -> Vec<u64> {
         self.running_hosts().iter().map(|i| self.machine(*i).identity().generation).collect()
     }
@@ -985,8 +1001,8 @@ impl Fabric {
         state
     }
 
-    /// Whether every running node sees the current boot of all running nodes, and has the right
-    /// count of nodes that share limits.
+    /// Whether every running node lists exactly the running processes as alive, and counts all of
+    /// them as sharing limits.
     pub(crate) fn has_converged(&self) -> bool {
         let running = self.running_hosts();
         let boots: HashSet<(&str, u64)> = running

@@ -100,6 +100,8 @@ impl Simulation {
         sim
     }
 
+    /// Prepares a newly started process to accept connections: registers the total cap and the
+    /// wake-up callback, and clears the accept queue.
     fn start_serving(&mut self, host: usize) {
         let permits = &self.fabric.hosts[host].permits;
         self.total_cap[host] = Some(permits.shared_cap(TOTAL_KEY, self.cap));
@@ -126,10 +128,13 @@ impl Simulation {
         self.fabric.stall(host, duration);
     }
 
+    /// Whether the process of `host` is running and not frozen.
     fn is_serving(&self, host: usize) -> bool {
         self.total_cap[host].is_some() && self.frozen_until[host] <= self.fabric.now
     }
 
+    /// Advances in 1 ms steps that open and close connections, and tracks the peak number of
+    /// permits held for the total cap.
     fn run(&mut self, duration: Duration) {
         let deadline = self.fabric.now + duration;
         while self.fabric.now < deadline {
@@ -166,30 +171,33 @@ impl Simulation {
         }
     }
 
-    /// Acquires the client's permit first, like a rule with both caps.
-    fn try_admit(&mut self, host: usize, key: CapKey, since: Instant, attempts: u32) {
+    /// Admits a connection if `host` has permits for both the client's cap (`key`) and the total
+    /// cap. Otherwise, requests the missing permit from its owner, or rejects the connection after
+    /// 50 attempts.
+    fn try_admit(&mut self, host: usize, key: CapKey, arrived_at: Instant, attempts: u32) {
         let permits = &self.fabric.hosts[host].permits;
-        let mut missing = None;
+        let mut exhausted_key = None;
         if !permits.acquire(key, self.cap) {
-            missing = Some(key);
+            exhausted_key = Some(key);
         } else if !self.total_cap[host].as_ref().unwrap().acquire() {
             permits.release(key);
-            missing = Some(TOTAL_KEY);
+            exhausted_key = Some(TOTAL_KEY);
         }
-        let Some(missing) = missing else { return self.admit(host, key, since) };
+        let Some(exhausted_key) = exhausted_key else { return self.admit(host, key, arrived_at) };
         if attempts > 50 {
             self.counts.rejected += 1;
             return;
         }
         self.next_id += 1;
         let id = RequestId(self.next_id);
-        self.pending_requests.insert((host, id), (key, since, attempts));
-        self.fabric.input(host, Input::Request { id, request: missing.ask(self.cap) });
+        self.pending_requests.insert((host, id), (key, arrived_at, attempts));
+        self.fabric.input(host, Input::Request { id, request: exhausted_key.ask(self.cap) });
     }
 
-    fn admit(&mut self, host: usize, key: CapKey, since: Instant) {
+    /// Counts an admitted connection and its wait, and schedules its close after a random lifetime.
+    fn admit(&mut self, host: usize, key: CapKey, arrived_at: Instant) {
         self.counts.admitted += 1;
-        let waited = self.fabric.now - since;
+        let waited = self.fabric.now - arrived_at;
         self.counts.delayed += u32::from(waited > 20 * MS);
         self.counts.max_wait = self.counts.max_wait.max(waited);
         let lifetime = self.max_lifetime.mul_f64(self.fabric.rng.random());
@@ -201,13 +209,16 @@ impl Simulation {
         )));
     }
 
+    /// Applies the owners' replies to the waiting connections. If no owner replied, the node
+    /// decides locally and counts an admission as unconfirmed.
     fn apply_replies(&mut self) {
         for (host, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
-            let Some((key, since, attempts)) = self.pending_requests.remove(&(host, id)) else {
+            let Some((key, arrived_at, attempts)) = self.pending_requests.remove(&(host, id))
+            else {
                 continue;
             };
             match reply {
-                OwnerReply::Granted { .. } => self.try_admit(host, key, since, attempts + 1),
+                OwnerReply::Granted { .. } => self.try_admit(host, key, arrived_at, attempts + 1),
                 OwnerReply::Refused { .. } => self.counts.rejected += 1,
                 OwnerReply::Nobody => {
                     let permits = &self.fabric.hosts[host].permits;
@@ -219,13 +230,15 @@ impl Simulation {
                         self.counts.rejected += 1;
                     } else {
                         self.counts.unconfirmed += 1;
-                        self.admit(host, key, since);
+                        self.admit(host, key, arrived_at);
                     }
                 }
             }
         }
     }
 
+    /// Releases the permits of connections whose lifetime has ended. A frozen node releases its
+    /// permits when it resumes, and connections of a killed process are discarded.
     fn close_expired_connections(&mut self) {
         let mut postponed = Vec::new();
         while let Some(Reverse((closes_at, host, boot, key))) =
@@ -254,8 +267,8 @@ impl Simulation {
     }
 }
 
-/// Injects one failure after another on random nodes. Returns the counts during the failures,
-/// including a short time after each, and the counts after them.
+/// Kills or freezes a random node `rounds` times. Returns the total counts while a node was down,
+/// and the total counts in the recovery periods that followed.
 fn inject_failures(sim: &mut Simulation, rounds: u32) -> [Counts; 2] {
     let mut totals = [Counts::default(); 2];
     for round in 0..rounds {
@@ -322,6 +335,8 @@ fn reached_cap_is_enforced_when_nodes_die_or_freeze() {
     }
 }
 
+/// Kills and then freezes each of three nodes in turn. Asserts that the nodes never hold more than
+/// the cap of 12 permits, apart from connections admitted without the owner's confirmation.
 fn assert_cap_enforced_during_failures(mut sim: Simulation) {
     for (host, kill) in [(0, true), (1, true), (2, true), (0, false), (1, false), (2, false)] {
         match kill {

@@ -18,11 +18,13 @@ fn cluster(nodes: usize) -> Fabric {
     fabric.with_nodes(nodes)
 }
 
+/// Whether every running node lists `node` in `state`. `None` means that it is not listed.
 fn all_see(fabric: &Fabric, node: usize, state: Option<MemberState>) -> bool {
     fabric.running_hosts().into_iter().all(|observer| fabric.member_state(observer, node) == state)
 }
 
-/// Kills `node`, and returns the input that forgets it.
+/// Kills `node`, and waits until all peers list it as failed. Returns the `Input` that tells a peer
+/// to remove it from the member list.
 fn kill_and_await_failure(fabric: &mut Fabric, node: usize) -> Input<'static> {
     let id = fabric.machine(node).identity().actor.node;
     fabric.kill(node);
@@ -82,6 +84,8 @@ fn node_forgotten_during_partition_rejoins() {
     kill_and_await_failure(&mut fabric, 2);
 }
 
+/// A node reports itself as isolated while its only seed is down. After that seed is forgotten, it
+/// no longer does, even after a restart.
 #[test]
 fn last_node_is_not_isolated_once_its_seed_is_forgotten() {
     let mut fabric = cluster(2);

@@ -14,11 +14,13 @@ fn backend(port: u16) -> BackendKey {
     BackendKey { rule: RuleName::from("web"), address: ([10, 9, 9, 9], port).into() }
 }
 
+/// Records a health check result on `host` for the test backend on `port`.
 fn set_verdict(fabric: &Fabric, host: usize, port: u16, verdict: Verdict) {
     let verdicts = &fabric.hosts[host].verdicts;
     verdicts.record(&backend(port), fabric.now, check_result(verdict, fabric.now));
 }
 
+/// The health verdicts for `backend` that `node` has received, as (peer name, verdict) by name.
 fn votes(fabric: &Fabric, node: usize, backend: &BackendKey) -> Vec<(String, Verdict)> {
     let votes = fabric.machine(node).votes();
     let votes = votes.get(&backend.id()).cloned().unwrap_or_default();
@@ -28,7 +30,8 @@ fn votes(fabric: &Fabric, node: usize, backend: &BackendKey) -> Vec<(String, Ver
     votes
 }
 
-fn owned_votes(votes: &[(&str, Verdict)]) -> Vec<(String, Verdict)> {
+/// Converts expected (peer name, verdict) pairs to the type that `votes` returns.
+fn to_votes(votes: &[(&str, Verdict)]) -> Vec<(String, Verdict)> {
     votes.iter().map(|(name, verdict)| ((*name).to_owned(), *verdict)).collect()
 }
 
@@ -38,16 +41,16 @@ fn verdict_propagates_quickly_and_expires_with_its_observer() {
     set_verdict(&fabric, 0, 80, Up);
     set_verdict(&fabric, 1, 80, Up);
     fabric.run(SECOND / 2);
-    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Up), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), to_votes(&[("n0", Up), ("n1", Up)]));
     set_verdict(&fabric, 0, 80, Down);
     fabric.run(SECOND / 4);
-    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), to_votes(&[("n0", Down), ("n1", Up)]));
     // Heartbeats keep unchanged verdicts alive.
     fabric.run(60 * SECOND);
-    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down), ("n1", Up)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), to_votes(&[("n0", Down), ("n1", Up)]));
     fabric.hosts[1].verdicts.forget(&backend(80));
     fabric.run(SECOND / 4);
-    assert_eq!(votes(&fabric, 2, &backend(80)), owned_votes(&[("n0", Down)]));
+    assert_eq!(votes(&fabric, 2, &backend(80)), to_votes(&[("n0", Down)]));
     fabric.kill(0);
     fabric.run(5 * SECOND);
     assert_eq!(votes(&fabric, 2, &backend(80)), []);
@@ -62,15 +65,17 @@ fn hundreds_of_verdicts_propagate_despite_loss() {
     fabric.run(5 * SECOND);
     for port in 1..=500 {
         let verdict = if port % 7 == 0 { Down } else { Up };
-        assert_eq!(votes(&fabric, 2, &backend(port)), owned_votes(&[("n0", verdict)]), "{port}");
+        assert_eq!(votes(&fabric, 2, &backend(port)), to_votes(&[("n0", verdict)]), "{port}");
     }
     // A node that joins later receives the verdict too.
     let new_node = fabric.add_host();
     fabric.start(new_node);
     fabric.run(10 * SECOND);
-    assert_eq!(votes(&fabric, new_node, &backend(7)), owned_votes(&[("n0", Down)]));
+    assert_eq!(votes(&fabric, new_node, &backend(7)), to_votes(&[("n0", Down)]));
 }
 
+/// A node that alone sees most backends as down assumes that its own network is at fault. It marks
+/// itself impaired, and peers ignore its verdicts until they see the same failures.
 #[test]
 fn only_node_seeing_backends_down_is_impaired_and_stops_voting() {
     let mut fabric = Fabric::cluster(33, LAN, 4);
@@ -99,9 +104,10 @@ fn only_node_seeing_backends_down_is_impaired_and_stops_voting() {
     fabric.run(2 * SECOND);
     assert!(!fabric.machine(0).is_impaired());
     let received = votes(&fabric, 1, &backend(80));
-    assert_eq!(received, owned_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
+    assert_eq!(received, to_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
 }
 
+/// A node is impaired only if its health checks disagree with its peers. Here, all nodes agree.
 #[test]
 fn backend_failure_seen_by_all_impairs_no_node() {
     let mut fabric = Fabric::cluster(34, LAN, 4);
@@ -116,5 +122,5 @@ fn backend_failure_seen_by_all_impairs_no_node() {
         assert!((0..4).all(|host| !fabric.machine(host).is_impaired()));
     }
     let received = votes(&fabric, 1, &backend(80));
-    assert_eq!(received, owned_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
+    assert_eq!(received, to_votes(&[("n0", Down), ("n2", Down), ("n3", Down)]));
 }

@@ -34,6 +34,8 @@ fn start_pair(first: GossipSettings, second: GossipSettings) -> Fabric {
     fabric
 }
 
+/// Two nodes have mismatched keys or labels. After 10 s, the isolation message names the peer and
+/// the setting that differs.
 #[test]
 fn reports_rejected_sender_and_cause() {
     let cases: [(GossipSettings, GossipSettings, &str); 5] = [

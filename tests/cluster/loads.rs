@@ -42,6 +42,7 @@ struct NodeLoads<'a> {
 }
 
 impl Loads for NodeLoads<'_> {
+    /// The connection count of backend `index`, as this node sees it under `self.view`.
     fn load(&self, index: usize) -> u32 {
         let gauge = &self.gauges[self.node][index];
         match self.view {
@@ -51,6 +52,7 @@ impl Loads for NodeLoads<'_> {
         }
     }
 
+    /// The load that the selector compares, in units of `1 / PARTS` of a connection.
     fn effective_load(&self, index: usize) -> u64 {
         match self.view {
             LoadView::Cluster => self.gauges[self.node][index].effective_load(),
@@ -118,6 +120,7 @@ impl Simulation {
         }
     }
 
+    /// Advances in 1 ms steps that close and open connections, and calls `observe` after each step.
     fn run(&mut self, duration: Duration, mut observe: impl FnMut(&Simulation)) {
         let deadline = self.fabric.now + duration;
         while self.fabric.now < deadline {
@@ -135,6 +138,8 @@ impl Simulation {
         }
     }
 
+    /// Opens a connection on a random node to the backend that its selector picks, and schedules
+    /// the next arrival. Arrival gaps and lifetimes are exponentially distributed.
     fn open_connection(&mut self) {
         let gap = -self.rng.random::<f64>().max(1e-12).ln() / self.traffic.rate;
         self.next_arrival += SECOND.mul_f64(gap);
@@ -156,9 +161,10 @@ impl Simulation {
         let backend = self.selector.candidates(pick_seed, &loads).next().unwrap();
         self.gauges[node][backend].own.fetch_add(1, Relaxed);
         // Lifetimes range from 1 to 4 times that of the fastest backend.
-        let slowness = 1.0 + 3.0 * backend as f64 / (self.traffic.backends - 1) as f64;
-        let lifetime =
-            -self.rng.random::<f64>().max(1e-12).ln() * self.traffic.mean_lifetime * slowness;
+        let lifetime_factor = 1.0 + 3.0 * backend as f64 / (self.traffic.backends - 1) as f64;
+        let lifetime = -self.rng.random::<f64>().max(1e-12).ln()
+            * self.traffic.mean_lifetime
+            * lifetime_factor;
         self.open_connections.push(Reverse((
             self.fabric.now + SECOND.mul_f64(lifetime),
             node,
@@ -189,7 +195,9 @@ impl Simulation {
     }
 }
 
-fn imbalance(nodes: usize, links: Links, traffic: Traffic, view: LoadView) -> f64 {
+/// Simulates `traffic` for 60 s after a warm-up. Returns the mean imbalance between the backends:
+/// the standard deviation of their connection counts, divided by the mean count.
+fn simulate_imbalance(nodes: usize, links: Links, traffic: Traffic, view: LoadView) -> f64 {
     let mut sim = Simulation::new(71, links, nodes, traffic, view);
     sim.run(10 * SECOND, |_| {});
     // Every node is the busy one at least twice.
@@ -207,6 +215,7 @@ const SKEWED: Traffic = Traffic {
     backends: 8,
 };
 
+/// Prints a table of the backend imbalance under each load view, for the documentation.
 #[test]
 #[ignore = "measures for minutes; run it by name"]
 fn measure_load_view_gain() {
@@ -228,7 +237,7 @@ fn measure_load_view_gain() {
                 let traffic = Traffic { policy, busy_fraction, shift_interval, rate, ..SKEWED };
                 let [local, cluster, naive, ideal] =
                     [LoadView::Node, LoadView::Cluster, LoadView::Naive, LoadView::Ideal]
-                        .map(|view| imbalance(nodes, LAN, traffic, view) * 100.0);
+                        .map(|view| simulate_imbalance(nodes, LAN, traffic, view) * 100.0);
                 let gain = local / cluster;
                 println!(
                     "| {nodes} | {label}, {rate}/s | {policy:?} | {local:.1} % | {cluster:.1} % | {gain:.1} | {naive:.1} % | {ideal:.1} % |"
@@ -238,12 +247,14 @@ fn measure_load_view_gain() {
     }
 }
 
+/// With 90% of the clients on one node, balancing on cluster-wide connection counts at least halves
+/// the imbalance between backends, compared with balancing on local counts.
 #[test]
 fn cluster_load_view_halves_imbalance_under_skew() {
     for nodes in [3, 10] {
-        let local = imbalance(nodes, LAN, SKEWED, LoadView::Node);
-        let cluster = imbalance(nodes, LAN, SKEWED, LoadView::Cluster);
-        let lossy = imbalance(nodes, LOSSY, SKEWED, LoadView::Cluster);
+        let local = simulate_imbalance(nodes, LAN, SKEWED, LoadView::Node);
+        let cluster = simulate_imbalance(nodes, LAN, SKEWED, LoadView::Cluster);
+        let lossy = simulate_imbalance(nodes, LOSSY, SKEWED, LoadView::Cluster);
         println!("{nodes} nodes: {local:.3} alone, {cluster:.3} together, {lossy:.3} under loss");
         assert!(cluster * 2.0 < local, "{nodes} nodes: {local:.3} to {cluster:.3}");
         assert!(lossy * 2.0 < local, "{nodes} nodes: {local:.3} to {lossy:.3}");
@@ -253,24 +264,26 @@ fn cluster_load_view_halves_imbalance_under_skew() {
 #[test]
 fn cluster_load_view_halves_imbalance_for_power_of_two() {
     let traffic = Traffic { policy: Policy::PowerOfTwo, ..SKEWED };
-    let local = imbalance(10, LAN, traffic, LoadView::Node);
-    let cluster = imbalance(10, LAN, traffic, LoadView::Cluster);
+    let local = simulate_imbalance(10, LAN, traffic, LoadView::Node);
+    let cluster = simulate_imbalance(10, LAN, traffic, LoadView::Cluster);
     println!("{local:.3} alone, {cluster:.3} together");
     assert!(cluster * 2.0 < local, "{local:.3} to {cluster:.3}");
 }
 
+/// Delayed load reports must not make all nodes pick the same backend, as the naive view does.
 #[test]
 fn evenly_loaded_nodes_do_not_herd() {
     // So many connections arrive between reports that a backend which looks idle to all nodes would
     // be flooded.
     let traffic = Traffic { busy_fraction: 0.1, shift_interval: None, rate: 1000.0, ..SKEWED };
-    let local = imbalance(10, LAN, traffic, LoadView::Node);
-    let cluster = imbalance(10, LAN, traffic, LoadView::Cluster);
-    let naive = imbalance(10, LAN, traffic, LoadView::Naive);
+    let local = simulate_imbalance(10, LAN, traffic, LoadView::Node);
+    let cluster = simulate_imbalance(10, LAN, traffic, LoadView::Cluster);
+    let naive = simulate_imbalance(10, LAN, traffic, LoadView::Naive);
     println!("{local:.4} alone, {cluster:.4} together, {naive:.4} if all counted in full");
     assert!(cluster < local * 1.15 && naive > local * 1.5);
 }
 
+/// The total bytes of load gossip that the running nodes have sent.
 fn load_bytes(sim: &Simulation) -> u64 {
     let hosts = sim.fabric.running_hosts();
     hosts.iter().map(|node| sim.fabric.machine(*node).traffic().sent_by_kind(Kind::Load).1).sum()

@@ -46,11 +46,13 @@ impl World {
     }
 }
 
+/// A simulated cluster on a LAN that shares the limit `plan`.
 fn world(seed: u64, nodes: usize, plan: &LimitPlan) -> World {
     // Nodes keep their IDs across restarts.
     World::new(seed, LAN, nodes, plan, |fabric| fabric.with_disks = true)
 }
 
+/// A client uses its limit of 10 per day on three nodes in turn, with three idle minutes between.
 #[test]
 fn usage_before_idle_period_is_counted_once() {
     for consistency in [Consistency::Auto, Consistency::Optimistic] {

@@ -25,6 +25,7 @@ pub(crate) struct Node {
     pub(crate) tickets: Arc<TicketKeys>,
 }
 
+/// The cluster settings for a node `name` that gossips on `bind`, with `peers` as its seeds.
 pub(crate) fn plan(name: &str, bind: &str, peers: &[Endpoint]) -> ClusterPlan {
     ClusterPlan {
         peers: peers.to_vec(),
@@ -38,6 +39,7 @@ pub(crate) fn no_dns() -> Resolver {
     Resolver::with_nameserver("127.0.0.1:1".parse().unwrap())
 }
 
+/// Starts a real cluster member with a mock limiter, and returns it with handles to its state.
 pub(crate) fn start(plan: ClusterPlan, resolver: Resolver) -> Node {
     let (fake_limiter, verdicts) =
         (Arc::new(FakeLimiter::default()), Arc::new(LocalVerdicts::default()));
@@ -69,6 +71,7 @@ pub(crate) fn wait_until(description: &str, mut condition: impl FnMut() -> bool)
     started_at.elapsed()
 }
 
+/// The name and state of each member that `node` lists, sorted by name.
 pub(crate) fn member_states(node: &Node) -> Vec<(String, MemberState)> {
     let members = node.cluster.members();
     let mut states: Vec<_> =
@@ -77,11 +80,13 @@ pub(crate) fn member_states(node: &Node) -> Vec<(String, MemberState)> {
     states
 }
 
+/// The result that `member_states` returns if exactly the members `names` are alive.
 fn all_alive(names: &[&str]) -> Vec<(String, MemberState)> {
     names.iter().map(|name| ((*name).to_owned(), MemberState::Alive)).collect()
 }
 
-fn three() -> Vec<Node> {
+/// Starts the nodes `n1` to `n3` on loopback, and waits until they all see each other.
+fn start_three_nodes() -> Vec<Node> {
     let first = start(plan("n1", "127.0.0.1:0", &[]), no_dns());
     let seed = [Endpoint::from(first.cluster.address().0)];
     let mut nodes = vec![first];
@@ -97,7 +102,7 @@ fn three() -> Vec<Node> {
 
 #[test]
 fn three_nodes_join_and_share_counters_verdicts_and_digests() {
-    let nodes = three();
+    let nodes = start_three_nodes();
     wait_until("every node has synced with a peer", || {
         nodes.iter().all(|node| node.cluster.has_peer_responded() && !node.cluster.is_impaired())
     });
@@ -158,7 +163,7 @@ fn three_nodes_join_and_share_counters_verdicts_and_digests() {
 
 #[test]
 fn distinguishes_graceful_leave_from_failure() {
-    let mut nodes = three();
+    let mut nodes = start_three_nodes();
     let leaving_node = nodes.pop().unwrap();
     leaving_node.cluster.announce_leaving();
     tokio::runtime::Builder::new_current_thread()
@@ -185,7 +190,7 @@ fn distinguishes_graceful_leave_from_failure() {
 
 #[test]
 fn restarted_node_replaces_its_old_entry() {
-    let mut nodes = three();
+    let mut nodes = start_three_nodes();
     let seed = [Endpoint::from(nodes[0].cluster.address().0)];
     let address = format!("127.0.0.1:{}", free_port(Ipv4Addr::LOCALHOST.into()));
     drop(nodes.pop());
@@ -209,7 +214,7 @@ fn restarted_node_replaces_its_old_entry() {
 
 #[test]
 fn node_restarted_at_new_address_replaces_its_old_entry() {
-    let mut nodes = three();
+    let mut nodes = start_three_nodes();
     drop(nodes.pop());
     let seed = [Endpoint::from(nodes[1].cluster.address().0)];
     nodes.push(start(plan("n3", "127.0.0.1:0", &seed), no_dns()));
@@ -324,9 +329,10 @@ fn wildcard_bind_advertises_address_that_routes_to_first_peer() {
     }
 }
 
+/// A new node advertises the address of `n2`. It is not admitted, and its join error names `n2`.
 #[test]
 fn node_with_duplicate_address_reports_its_rejection() {
-    let nodes = three();
+    let nodes = start_three_nodes();
     let mut duplicate =
         plan("rival", "127.0.0.1:0", &[Endpoint::from(nodes[0].cluster.address().0)]);
     duplicate.advertise = Some(nodes[1].cluster.address().0);

@@ -20,6 +20,7 @@ use crate::overrides::{client, is_active_on};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// The number of gossip messages that were dropped for `reason`.
 pub(crate) fn dropped(metrics: &ClusterMetrics, reason: &str) -> u64 {
     metrics.dropped.iter().find(|(label, _)| *label == reason).map_or(0, |(_, count)| *count)
 }
@@ -30,19 +31,23 @@ pub(crate) fn datagrams_seen(metrics: &ClusterMetrics) -> u64 {
     received.chain(metrics.dropped.iter().map(|(_, count)| count)).sum()
 }
 
+/// Delivers `bytes` to host 0 as a datagram from the address `from`.
 fn inject_datagram(fabric: &mut Fabric, from: &str, bytes: &[u8]) {
     let from: SocketAddr = from.parse().unwrap();
     fabric.input(0, Input::Datagram { from, bytes });
 }
 
+/// The identity (node ID and boot ID) of a process that is not a cluster member.
 fn unknown_actor() -> Actor {
     Actor { node: NodeId(77), boot: BootId::new(7) }
 }
 
+/// The identity (node ID and boot ID) of the process on host `index`.
 fn member_actor(fabric: &Fabric, index: usize) -> Actor {
     fabric.machine(index).identity().actor
 }
 
+/// A valid gossip payload that reports a million consumed tokens for one key.
 pub(crate) fn counter_payload() -> Vec<u8> {
     let total = 1_000_000;
     let row = ReportRow {
@@ -52,8 +57,8 @@ pub(crate) fn counter_payload() -> Vec<u8> {
         recent: total,
         level: None,
     };
-    let counts = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
-    Record::Reports(Reports { seq: 1, limit: 7, algorithm: counts, rows: vec![row] }).to_bytes()
+    let algorithm = WireAlgorithm::Bucket { rate: 1.0, burst: 10.0 };
+    Record::Reports(Reports { seq: 1, limit: 7, algorithm, rows: vec![row] }).to_bytes()
 }
 
 #[test]
@@ -150,6 +155,8 @@ fn rejects_forged_join() {
     assert!(fabric.has_converged() || fabric.machine(outsider).members().len() == 1);
 }
 
+/// Host 1 sends 11,000 valid datagrams per second. Host 0 drops the excess, and still sees host 2
+/// as alive.
 #[test]
 fn throttles_only_the_flooding_member() {
     let mut fabric = Fabric::plaintext(43, LAN, 3);
@@ -191,6 +198,8 @@ fn flood_from_unknown_senders_changes_no_state() {
     assert!(dropped(&metrics, "rate_limited") > 0);
 }
 
+/// The highest generation of a node's identity wins in gossip. If a peer announces a much higher
+/// generation for a node, the node must take an even higher one and rejoin.
 #[test]
 fn node_recovers_quickly_from_forged_generation() {
     let mut fabric = Fabric::plaintext(46, LAN, 3);
@@ -206,6 +215,8 @@ fn node_recovers_quickly_from_forged_generation() {
     assert!(fabric.machine(1).identity().generation > forged.generation);
 }
 
+/// One datagram carries two bans. The ban with a timestamp far in the future is dropped, and the
+/// other ban takes effect.
 #[test]
 fn future_dated_override_does_not_drop_others_in_datagram() {
     let mut fabric = Fabric::plaintext(47, LAN, 2);

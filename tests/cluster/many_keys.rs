@@ -14,10 +14,12 @@ use crate::world::plan;
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(1);
 
+/// The address of client number `n`, counting up from 10.0.0.0.
 fn client(n: u32) -> IpAddr {
     IpAddr::V4((0x0a00_0000 + n).into())
 }
 
+/// Starts `nodes` nodes that share the limit `plan`, with gossip capped at `traffic_cap` bytes/s.
 fn cluster(nodes: usize, plan: LimitPlan, traffic_cap: u64) -> Fabric {
     let mut fabric = Fabric::new(61, LAN);
     (fabric.limit, fabric.traffic_cap) = (Some(plan), traffic_cap);
@@ -31,7 +33,7 @@ fn bytes_sent(fabric: &Fabric) -> u64 {
 }
 
 /// Every millisecond for `seconds`, connects `connections` random clients out of `keys` to random
-/// nodes.
+/// nodes. Returns the number of admitted connections.
 fn run_load(fabric: &mut Fabric, keys: u32, connections: u32, seconds: u32) -> u64 {
     let mut admitted = 0;
     for _ in 0..seconds * 1000 {
@@ -58,7 +60,8 @@ pub(crate) struct LoadResult {
     pub(crate) limit: f64,
 }
 
-/// Loads `keys` keys at five times an optimistic limit of 20/s.
+/// Runs `keys` clients, each at five times a limit of 20/s that nodes enforce without waiting for
+/// the key's owner. Measures gossip traffic and admissions for 5 s after a warm-up.
 pub(crate) fn run_saturated_keys(keys: u32, nodes: usize, traffic_cap: u64) -> LoadResult {
     let (rate, burst) = (20.0, 40.0);
     let sharing = Sharing { consistency: Consistency::Optimistic, ..Sharing::default() };

@@ -89,6 +89,7 @@ fn propagation_times(profile: Profile, nodes: usize, links: Links, events: usize
     durations
 }
 
+/// Prints a table of failure detection times, propagation times and idle gossip traffic.
 #[test]
 #[ignore = "measures for minutes; run it by name"]
 fn measure_membership() {

@@ -137,7 +137,7 @@ fn two_nodes_reconnect_quickly_after_partition() {
     println!("two nodes healed after {elapsed:?}");
 }
 
-/// The state of a departed node in each running node's view.
+/// The state of host `subject` in each running node's member list, or `None` if it is not listed.
 fn states_of(fabric: &Fabric, subject: usize) -> Vec<Option<MemberState>> {
     fabric.running_hosts().iter().map(|observer| fabric.member_state(*observer, subject)).collect()
 }
@@ -178,6 +178,8 @@ fn failed_state_survives_restart_of_all_other_nodes() {
     }
 }
 
+/// Node 2 stops while node 3 is listed as failed. Node 3 then rejoins and leaves. When node 2
+/// restarts from its saved state, it must not restore the outdated failed entry.
 #[test]
 fn stale_failed_state_is_dropped_after_node_rejoins_and_leaves() {
     let mut fabric = Fabric::new(32, LAN);
@@ -285,6 +287,8 @@ fn stalled_node_rejoins_without_failing_its_peers() {
     }
 }
 
+/// All datagrams to node 0 are dropped. It must suspect its own network, which raises its health
+/// score and its timeouts, instead of declaring all peers failed.
 #[test]
 fn node_that_receives_nothing_is_slow_to_fail_its_peers() {
     let mut fabric = Fabric::cluster(12, LAN, 10);
@@ -328,6 +332,8 @@ fn graceful_leave_is_not_reported_as_failure() {
     }
 }
 
+/// After ten minutes, a node that left is no longer listed. A failed node stays listed, but no
+/// longer counts toward the cluster size that limits use.
 #[test]
 fn left_node_is_removed_and_failed_node_uncounted_after_10_minutes() {
     let mut fabric = Fabric::cluster(14, LAN, 4);

@@ -77,6 +77,8 @@ fn members_limits_votes_and_overrides_reach_every_version() {
     }
 }
 
+/// A drain with `cut` also closes open connections. The first release does not know this variant,
+/// so its nodes must receive a plain drain.
 #[test]
 fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
     for mut fabric in mixed_clusters(194) {
@@ -104,6 +106,7 @@ fn drain_with_cut_falls_back_to_plain_drain_on_old_nodes() {
     }
 }
 
+/// Gossip of overrides is dropped, so new nodes can learn the bans only from the TCP state sync.
 #[test]
 fn new_node_of_any_version_syncs_by_push_pull() {
     for mut fabric in mixed_clusters(191) {

@@ -13,11 +13,13 @@ use crate::fabric::{Disk, EPOCH_MS, Fabric, LAN, LOSSY};
 const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const BAN: OverrideValue = OverrideValue::Ban { close_connections: false };
 
+/// The override key for the client whose IPv4 address has the numeric value `index`.
 pub(crate) fn client(index: u32) -> OverrideKey {
     OverrideKey::Client(std::net::IpAddr::from(index.to_be_bytes()).into())
 }
 
-/// Issues an override on `node`.
+/// Issues an override (such as a ban or a drain) on `node`, and triggers its gossip immediately.
+/// The override expires after `ttl`, if given.
 pub(crate) fn issue(
     fabric: &mut Fabric,
     node: usize,
@@ -44,6 +46,7 @@ fn is_active_nowhere(fabric: &Fabric, key: &OverrideKey) -> bool {
     fabric.running_hosts().iter().all(|node| !is_active_on(fabric, *node, key))
 }
 
+/// Whether all running nodes have the same set of overrides, compared by digest.
 pub(crate) fn overrides_in_sync(fabric: &Fabric) -> bool {
     let running = fabric.running_hosts();
     let first = fabric.hosts[running[0]].overrides.digest();

@@ -37,7 +37,7 @@ struct Simulation {
 struct PendingRequest {
     host: usize,
     id: RequestId,
-    since: Instant,
+    arrived_at: Instant,
     attempts: u32,
 }
 
@@ -69,6 +69,7 @@ impl Simulation {
         sim
     }
 
+    /// Registers the cap for the current key on `host`, which starts with no open connections.
     fn start_serving(&mut self, host: usize) {
         self.caps.resize(self.fabric.hosts.len(), None);
         self.open_connections.resize(self.fabric.hosts.len(), 0);
@@ -93,26 +94,28 @@ impl Simulation {
         self.pending.retain(|pending| pending.host != host);
     }
 
+    /// Opens a connection on `host` if the node has a spare permit, and otherwise requests one.
     fn connect(&mut self, host: usize) {
         let acquired = self.caps[host].as_ref().expect("the node is serving").acquire();
         if acquired {
             self.open_connections[host] += 1;
             self.counts.admitted += 1;
-            self.wake(host);
+            self.wake_gossip(host);
         } else {
             self.request_permit(host, self.fabric.now, 1);
         }
     }
 
-    /// Wakes the machine, as a limiter does.
-    fn wake(&mut self, host: usize) {
+    /// Wakes the gossip state machine of `host`, as a limiter does when its permit usage changes.
+    fn wake_gossip(&mut self, host: usize) {
         self.fabric.input(host, Input::Urgent);
     }
 
-    fn request_permit(&mut self, host: usize, since: Instant, attempts: u32) {
+    /// Requests a permit from the key's owner for a connection that waits on `host`.
+    fn request_permit(&mut self, host: usize, arrived_at: Instant, attempts: u32) {
         self.next_id += 1;
         let id = RequestId(self.next_id);
-        self.pending.push(PendingRequest { host, id, since, attempts });
+        self.pending.push(PendingRequest { host, id, arrived_at, attempts });
         let request = self.key.ask(self.cap);
         self.fabric.input(host, Input::Request { id, request });
     }
@@ -120,7 +123,7 @@ impl Simulation {
     fn disconnect(&mut self, host: usize) {
         self.open_connections[host] -= 1;
         self.caps[host].as_ref().expect("the node is serving").release();
-        self.wake(host);
+        self.wake_gossip(host);
     }
 
     fn run(&mut self, duration: Duration) {
@@ -132,11 +135,13 @@ impl Simulation {
         }
     }
 
+    /// Applies the owner's replies to the waiting connections. If another connection took a granted
+    /// permit first, the request is repeated, for up to 50 attempts.
     fn apply_replies(&mut self) {
         for (host, id, reply) in std::mem::take(&mut self.fabric.owner_replies) {
             let is_match = |pending: &PendingRequest| (pending.host, pending.id) == (host, id);
             let Some(index) = self.pending.iter().position(is_match) else { continue };
-            let PendingRequest { since, attempts, .. } = self.pending.swap_remove(index);
+            let PendingRequest { arrived_at, attempts, .. } = self.pending.swap_remove(index);
             let shared_cap = self.caps[host].clone().expect("the node is serving");
             let acquired = match reply {
                 OwnerReply::Granted { .. } => shared_cap.acquire(),
@@ -148,20 +153,21 @@ impl Simulation {
                     acquired
                 }
             };
-            let waited = self.fabric.now - since;
+            let waited = self.fabric.now - arrived_at;
             self.counts.max_wait = self.counts.max_wait.max(waited);
             if acquired {
                 self.open_connections[host] += 1;
                 self.counts.admitted += 1;
-                self.wake(host);
+                self.wake_gossip(host);
             } else if matches!(reply, OwnerReply::Granted { .. }) && attempts < 50 {
-                self.request_permit(host, since, attempts + 1);
+                self.request_permit(host, arrived_at, attempts + 1);
             } else {
                 self.counts.rejected += 1;
             }
         }
     }
 
+    /// The number of permits that `host` holds, whether in use or spare.
     fn held_by(&self, host: usize) -> u32 {
         self.fabric.hosts[host].permits.usage(self.key).map_or(0, |usage| usage.held)
     }
@@ -170,10 +176,13 @@ impl Simulation {
         self.fabric.running_hosts().into_iter().map(|host| self.held_by(host)).sum()
     }
 
+    /// The number of open connections on all nodes, each of which uses one permit.
     fn in_use(&self) -> u32 {
         self.open_connections.iter().sum()
     }
 
+    /// Asserts that the nodes together hold at most the cap (if `enforce_cap` is set), and that
+    /// each node uses one permit per open connection.
     fn check_invariants(&self) {
         let held = self.total_held();
         assert!(
@@ -204,8 +213,9 @@ impl Simulation {
         std::mem::take(&mut self.counts)
     }
 
-    /// Makes `count` sequential connections to `hosts` in turn, and returns the number open.
-    fn fill(&mut self, hosts: &[usize], count: u32) -> u32 {
+    /// Attempts `count` connections, 25 ms apart, on `hosts` in round-robin order. Returns the
+    /// total number of connections that are then open on these hosts.
+    fn connect_in_turn(&mut self, hosts: &[usize], count: u32) -> u32 {
         for n in 0..count {
             self.connect(hosts[n as usize % hosts.len()]);
             self.run(25 * MS);
@@ -213,6 +223,7 @@ impl Simulation {
         hosts.iter().map(|host| self.open_connections[*host]).sum()
     }
 
+    /// The index of the host that owns the key, and therefore grants its permits.
     fn owner(&self) -> usize {
         self.owner_by_rank(0)
     }
@@ -290,7 +301,7 @@ fn small_cap_is_fully_usable_from_any_node() {
 #[test]
 fn connection_over_cap_is_rejected_within_half_the_max_wait() {
     let mut sim = Simulation::new(63, LAN, 5, 10);
-    assert_eq!(sim.fill(&[0, 1, 2, 3, 4], 10), 10);
+    assert_eq!(sim.connect_in_turn(&[0, 1, 2, 3, 4], 10), 10);
     sim.run(SECOND);
     sim.take_counts();
     for n in 0..50 {
@@ -308,16 +319,16 @@ fn failed_node_permits_are_reclaimed_only_after_timeout() {
     let mut sim = Simulation::new(64, LAN, 4, 8);
     let dead = (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
     let others: Vec<usize> = (0..4).filter(|host| *host != dead).collect();
-    assert_eq!(sim.fill(&[dead], 5), 5);
-    assert_eq!(sim.fill(&others, 5), 3, "the cap is reached");
+    assert_eq!(sim.connect_in_turn(&[dead], 5), 5);
+    assert_eq!(sim.connect_in_turn(&others, 5), 3, "the cap is reached");
     sim.kill(dead);
     sim.fabric.run_until("it is failed", 5 * SECOND, |fabric| {
         fabric.member_state(others[0], dead) == Some(MemberState::Failed)
     });
     sim.run(4 * SECOND);
-    assert_eq!(sim.fill(&others, 1), 3, "the failed node's permits are still reserved");
+    assert_eq!(sim.connect_in_turn(&others, 1), 3, "the failed node's permits are still reserved");
     sim.run(2 * SECOND);
-    assert_eq!(sim.fill(&others, 6), 8);
+    assert_eq!(sim.connect_in_turn(&others, 6), 8);
 }
 
 #[test]
@@ -326,15 +337,15 @@ fn leaving_node_returns_its_permits() {
     let leaving_node =
         (0..4).find(|host| ![sim.owner(), sim.owner_by_rank(1)].contains(host)).unwrap();
     let others: Vec<usize> = (0..4).filter(|host| *host != leaving_node).collect();
-    sim.fill(&[leaving_node], 5);
+    sim.connect_in_turn(&[leaving_node], 5);
     sim.fabric.input(leaving_node, Input::Leaving);
     sim.run(SECOND);
-    assert_eq!(sim.fill(&others, 5), 3, "the draining node's permits still count");
+    assert_eq!(sim.connect_in_turn(&others, 5), 3, "the draining node's permits still count");
     sim.fabric.input(leaving_node, Input::Leave);
     sim.run(SECOND / 10);
     sim.kill(leaving_node);
     sim.run(SECOND / 2);
-    assert_eq!(sim.fill(&others, 8), 8);
+    assert_eq!(sim.connect_in_turn(&others, 8), 8);
 }
 
 #[test]
@@ -342,7 +353,7 @@ fn owner_leaves_without_causing_rejections() {
     let mut sim = Simulation::new(66, LAN, 4, 20);
     let leaving_node = sim.owner();
     let others: Vec<usize> = (0..4).filter(|host| *host != leaving_node).collect();
-    sim.fill(&others, 10);
+    sim.connect_in_turn(&others, 10);
     sim.take_counts();
     sim.fabric.input(leaving_node, Input::Leaving);
     for n in 0..9 {
@@ -360,7 +371,7 @@ pub(crate) fn owner_failover_is_fast_and_keeps_connections() {
     let mut sim = Simulation::new(67, LAN, 5, 20);
     let owner = sim.owner();
     let others: Vec<usize> = (0..5).filter(|host| *host != owner).collect();
-    sim.fill(&others, 10);
+    sim.connect_in_turn(&others, 10);
     let held = sim.total_held();
     assert!((10..=20).contains(&held));
     sim.kill(owner);
@@ -376,10 +387,12 @@ pub(crate) fn owner_failover_is_fast_and_keeps_connections() {
     assert!(sim.in_use() == 20 && elapsed < 2 * SECOND, "{elapsed:?} {}", sim.describe());
     // The cap is still enforced after the members agree that the node is gone.
     sim.run(12 * SECOND);
-    sim.fill(&others, 5);
+    sim.connect_in_turn(&others, 5);
     assert_eq!(sim.in_use(), 20);
 }
 
+/// In each round, a new node joins and becomes the owner that grants the key's permits. The cap
+/// must never be exceeded, and no connection may be rejected while a slot is free.
 #[test]
 pub(crate) fn joining_owner_takes_over_without_rejections() {
     let mut sim = Simulation::new(68, LAN, 3, 6);
@@ -398,7 +411,7 @@ pub(crate) fn joining_owner_takes_over_without_rejections() {
         };
         let key = (0..1000).find(is_owned_by_new_node).unwrap();
         sim.switch_key(KeyHash(key));
-        sim.fill(&running, 3);
+        sim.connect_in_turn(&running, 3);
         sim.take_counts();
         let name = sim.fabric.hosts[host].name.as_str().into();
         let address = sim.fabric.hosts[host].advertised;
@@ -455,7 +468,7 @@ pub(crate) fn joining_owner_takes_over_without_rejections() {
 fn each_partition_gets_full_cap_and_excess_drains_after_heal() {
     let mut sim = Simulation::new(69, LAN, 6, 12);
     let (side_a, side_b) = ([0, 1, 2], [3, 4, 5]);
-    assert_eq!(sim.fill(&side_a, 4) + sim.fill(&side_b, 4), 8);
+    assert_eq!(sim.connect_in_turn(&side_a, 4) + sim.connect_in_turn(&side_b, 4), 8);
     sim.fabric.partition(&side_a, &side_b);
     sim.enforce_cap = false;
     // Permits that no node held may be granted on either side, once each.
@@ -466,7 +479,7 @@ fn each_partition_gets_full_cap_and_excess_drains_after_heal() {
     }
     assert!((8..=16).contains(&sim.in_use()), "{}", sim.describe());
     sim.run(10 * SECOND);
-    assert_eq!((sim.fill(&side_a, 15), sim.fill(&side_b, 15)), (12, 12));
+    assert_eq!((sim.connect_in_turn(&side_a, 15), sim.connect_in_turn(&side_b, 15)), (12, 12));
     sim.fabric.heal();
     sim.fabric.run_until("the views converge", 20 * SECOND, Fabric::has_converged);
     sim.run(2 * SECOND);
@@ -487,14 +500,14 @@ fn each_partition_gets_full_cap_and_excess_drains_after_heal() {
     assert!(sim.total_held() <= 12, "{}", sim.describe());
     sim.enforce_cap = true;
     let hosts = [0, 1, 2, 3, 4, 5];
-    sim.fill(&hosts, 14);
+    sim.connect_in_turn(&hosts, 14);
     assert_eq!(sim.in_use(), 12);
 }
 
 #[test]
 fn single_node_gets_full_cap() {
     let mut sim = Simulation::new(70, LAN, 1, 7);
-    assert_eq!(sim.fill(&[0], 9), 7);
+    assert_eq!(sim.connect_in_turn(&[0], 9), 7);
     assert_eq!(sim.take_counts().rejected, 2);
 }
 
@@ -503,12 +516,12 @@ fn stalled_owner_keeps_connections_and_cap_recovers() {
     let mut sim = Simulation::new(71, LAN, 4, 12);
     let owner = sim.owner();
     let others: Vec<usize> = (0..4).filter(|host| *host != owner).collect();
-    sim.fill(&others, 6);
+    sim.connect_in_turn(&others, 6);
     sim.fabric.stall(owner, Duration::from_millis(1200));
     // A delayed reply from the stalled owner may exceed the cap until connections drain.
     sim.enforce_cap = false;
     sim.run(SECOND);
-    sim.fill(&others, 4);
+    sim.connect_in_turn(&others, 4);
     assert!(sim.in_use() >= 6);
     sim.run(3 * SECOND);
     while sim.in_use() > 0 {
@@ -518,11 +531,13 @@ fn stalled_owner_keeps_connections_and_cap_recovers() {
     }
     sim.run(3 * SECOND);
     sim.enforce_cap = true;
-    assert_eq!(sim.fill(&others, 14), 12);
+    assert_eq!(sim.connect_in_turn(&others, 14), 12);
 }
 
 /// Connects `keys` one-time clients to three nodes, `per_ms` per millisecond, for 50 ms each.
-fn flood(keys: u64, per_ms: u64) {
+/// Asserts that over 95% are served, that gossip stays within 10% of its cap, and that no
+/// per-client state remains afterward.
+fn run_one_time_client_flood(keys: u64, per_ms: u64) {
     let mut fabric = Fabric::cluster(72, LAN, 3);
     fabric.run(4 * SECOND);
     let key =
@@ -594,14 +609,14 @@ fn flood(keys: u64, per_ms: u64) {
 
 #[test]
 fn flood_of_one_time_clients_leaves_no_state() {
-    flood(20_000, 10);
+    run_one_time_client_flood(20_000, 10);
 }
 
 /// Produces the figures quoted in `docs/internals/limits.md`.
 #[test]
 #[ignore = "a measurement"]
 fn measure_million_one_time_clients() {
-    flood(1_000_000, 20);
+    run_one_time_client_flood(1_000_000, 20);
 }
 
 #[test]
@@ -628,5 +643,5 @@ fn cap_recovers_from_corrupted_datagrams() {
     // Every node has reported everything once more.
     sim.run(40 * SECOND);
     sim.enforce_cap = true;
-    assert_eq!(sim.fill(&[0, 1, 2, 3], 13), 10);
+    assert_eq!(sim.connect_in_turn(&[0, 1, 2, 3], 13), 10);
 }

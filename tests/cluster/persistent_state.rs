@@ -12,6 +12,8 @@ use crate::loopback::{member_states, no_dns, plan, start, wait_until};
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_MS: i64 = 24 * 3600 * 1000;
 
+/// A node's membership generation is derived from the clock. With a state file, it must still
+/// increase if the node restarts with its clock set back by a day.
 #[test]
 fn generation_increases_despite_clock_set_back() {
     let mut fabric = Fabric::cluster(20, LAN, 2);
@@ -34,6 +36,7 @@ fn generation_increases_despite_clock_set_back() {
     assert_eq!(saved_generation, fabric.machine(new_node).identity().generation);
 }
 
+/// Peers would reject a membership generation 1,000 days ahead, so the node must not reuse it.
 #[test]
 fn node_joins_despite_saved_generation_far_in_future() {
     let mut fabric = Fabric::cluster(21, LAN, 2);

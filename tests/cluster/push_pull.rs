@@ -23,14 +23,17 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The gossip kinds whose state push/pull also transfers.
 const GOSSIP_KINDS: [Kind; 3] = [Kind::Overrides, Kind::View, Kind::Health];
 
+/// The counters for the push/pull exchanges (TCP state syncs) of `host`.
 fn push_pulls(fabric: &Fabric, host: usize) -> PushPullMetrics {
     fabric.machine(host).metrics().push_pulls
 }
 
-fn dropped(fabric: &Fabric, host: usize, reason: &str) -> u64 {
+/// The number of gossip messages that `host` has dropped for `reason`.
+fn dropped_count(fabric: &Fabric, host: usize, reason: &str) -> u64 {
     malformed::dropped(&fabric.machine(host).metrics(), reason)
 }
 
+/// The node ID and boot ID that identify the current process of `host`.
 fn actor(fabric: &Fabric, host: usize) -> Actor {
     fabric.machine(host).identity().actor
 }
@@ -106,6 +109,7 @@ fn stalled_peer_does_not_block_push_pull() {
     assert!(is_active_on(&fabric, newcomer, &client(1)));
 }
 
+/// Nodes with equal state exchange only digests, at under 25 bytes per node and second.
 #[test]
 fn push_pull_is_cheap_when_states_are_equal() {
     for (nodes, max_rate) in [(3, 25.0), (10, 15.0)] {
@@ -130,12 +134,14 @@ struct Caller {
 }
 
 impl Caller {
+    /// A caller that claims the identity `caller`, and uses the test key with the ID `key`.
     fn new(caller: Actor, key: u8) -> Caller {
         let hello = StreamHello { key_id: key, actor: caller, nonce: [9; 16] };
         Caller { hello, key: Key::new(KeyId::new(key).unwrap(), [key; 32]) }
     }
 
-    /// Opens a stream to `host`. Returns `None` if the host does not reply with a hello.
+    /// Opens a stream to `host` and exchanges handshake messages. Returns the stream and the half
+    /// that encrypts the caller's frames, or `None` if the host does not reply.
     fn call(&self, fabric: &mut Fabric, host: usize) -> Option<(StreamId, StreamHalf)> {
         fabric.stream_writes = Some(Vec::new());
         let stream = fabric.open_external_stream(host, &self.hello.encode());
@@ -148,17 +154,20 @@ impl Caller {
     }
 }
 
-fn send(fabric: &mut Fabric, host: usize, stream: StreamId, bytes: &[u8]) {
+/// Delivers `bytes` to `host` as data received on `stream`.
+fn send_on_stream(fabric: &mut Fabric, host: usize, stream: StreamId, bytes: &[u8]) {
     fabric.input(host, Input::Stream { stream, event: StreamEvent::Bytes(bytes) });
 }
 
+/// An encoded state digest with arbitrary values, which is the first message of a push/pull.
 fn state_digest() -> Vec<u8> {
     let view = ViewDigest { count: 1, hash: 1, is_reply: false };
     let overrides = OverridesDigest { count: 0, hash: 0 };
     Record::StateDigest(StateDigest { view, meta_hash: 1, overrides }).to_bytes()
 }
 
-fn frame(writer: &mut StreamHalf, more: bool, records: &[u8]) -> Vec<u8> {
+/// Encodes `records` as one stream frame. `more` indicates that the message has further frames.
+fn encode_frame(writer: &mut StreamHalf, more: bool, records: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     writer.encode_frame(more, records, &mut bytes);
     bytes
@@ -174,10 +183,10 @@ fn sender_without_key_gets_no_reply() {
     let peer = actor(&fabric, 1);
     let unknown_actor = Actor { node: NodeId(77), boot: BootId::new(7) };
     let assert_dropped = |fabric: &mut Fabric, reason: &str, bytes: &[u8]| {
-        let before = dropped(fabric, 0, reason);
+        let before = dropped_count(fabric, 0, reason);
         fabric.stream_writes = Some(Vec::new());
         fabric.open_external_stream(0, bytes);
-        assert_eq!(dropped(fabric, 0, reason), before + 1, "{reason}");
+        assert_eq!(dropped_count(fabric, 0, reason), before + 1, "{reason}");
         assert!(fabric.stream_writes.take().unwrap().is_empty(), "the host replied: {reason}");
     };
     let hello = |actor, key| StreamHello { key_id: key, actor, nonce: [3; 16] }.encode();
@@ -191,19 +200,20 @@ fn sender_without_key_gets_no_reply() {
     let mut forger = Caller::new(peer, 1);
     forger.key = Key::new(KeyId::new(1).unwrap(), [77; 32]);
     let (stream, mut writer) = forger.call(&mut fabric, 0).unwrap();
-    let forged = frame(&mut writer, false, &state_digest());
-    let before = dropped(&fabric, 0, "bad_seal");
+    let forged = encode_frame(&mut writer, false, &state_digest());
+    let before = dropped_count(&fabric, 0, "bad_seal");
     fabric.stream_writes = Some(Vec::new());
-    send(&mut fabric, 0, stream, &forged);
-    assert_eq!(dropped(&fabric, 0, "bad_seal"), before + 1);
+    send_on_stream(&mut fabric, 0, stream, &forged);
+    assert_eq!(dropped_count(&fabric, 0, "bad_seal"), before + 1);
     assert!(fabric.stream_writes.take().unwrap().is_empty());
     let oversized_stream = Caller::new(peer, 1).call(&mut fabric, 0).unwrap().0;
-    let before = dropped(&fabric, 0, "too_long");
-    send(&mut fabric, 0, oversized_stream, &[255; 100_000]);
-    assert_eq!(dropped(&fabric, 0, "too_long"), before + 1);
+    let before = dropped_count(&fabric, 0, "too_long");
+    send_on_stream(&mut fabric, 0, oversized_stream, &[255; 100_000]);
+    assert_eq!(dropped_count(&fabric, 0, "too_long"), before + 1);
     assert!(fabric.has_converged() && overrides_in_sync(&fabric));
 }
 
+/// The bytes of a completed push/pull are sent again on a new stream, where they fail to decrypt.
 #[test]
 fn rejects_replayed_push_pull() {
     let mut fabric = Fabric::new(146, LAN);
@@ -222,9 +232,9 @@ fn rejects_replayed_push_pull() {
     assert!(captured.len() >= 3, "a hello and two messages");
     fabric.run(5 * SECOND);
     let (served_before, dropped_before) =
-        (push_pulls(&fabric, 0).incoming_completed, dropped(&fabric, 0, "bad_seal"));
+        (push_pulls(&fabric, 0).incoming_completed, dropped_count(&fabric, 0, "bad_seal"));
     fabric.open_external_stream(0, &captured.concat());
-    assert_eq!(dropped(&fabric, 0, "bad_seal"), dropped_before + 1);
+    assert_eq!(dropped_count(&fabric, 0, "bad_seal"), dropped_before + 1);
     assert_eq!(push_pulls(&fabric, 0).incoming_completed, served_before);
 }
 
@@ -236,28 +246,28 @@ fn drops_too_frequent_invalid_and_unfinished_exchanges() {
     fabric.run(2 * SECOND);
     let caller = Caller::new(actor(&fabric, 1), 1);
     let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
-    let first = frame(&mut writer, false, &state_digest());
-    send(&mut fabric, 0, stream, &first);
+    let first = encode_frame(&mut writer, false, &state_digest());
+    send_on_stream(&mut fabric, 0, stream, &first);
     let second_call = caller.call(&mut fabric, 0).unwrap();
     let (stream, mut writer) = second_call;
-    let before = dropped(&fabric, 0, "rate_limited");
-    let first = frame(&mut writer, false, &state_digest());
-    send(&mut fabric, 0, stream, &first);
-    assert_eq!(dropped(&fabric, 0, "rate_limited"), before + 1);
+    let before = dropped_count(&fabric, 0, "rate_limited");
+    let first = encode_frame(&mut writer, false, &state_digest());
+    send_on_stream(&mut fabric, 0, stream, &first);
+    assert_eq!(dropped_count(&fabric, 0, "rate_limited"), before + 1);
     // Send a record that is not valid here, and a message without a state digest.
     for invalid_records in [Record::PullMeta.to_bytes(), Vec::new()] {
         fabric.run(2 * SECOND);
         let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
-        let before = dropped(&fabric, 0, "undecodable");
-        let message = frame(&mut writer, false, &invalid_records);
-        send(&mut fabric, 0, stream, &message);
-        assert_eq!(dropped(&fabric, 0, "undecodable"), before + 1);
+        let before = dropped_count(&fabric, 0, "undecodable");
+        let message = encode_frame(&mut writer, false, &invalid_records);
+        send_on_stream(&mut fabric, 0, stream, &message);
+        assert_eq!(dropped_count(&fabric, 0, "undecodable"), before + 1);
     }
     // A stream that is never ended is closed by the host.
     let before = push_pulls(&fabric, 0).incoming_failed;
     let (stream, mut writer) = caller.call(&mut fabric, 0).unwrap();
-    let partial_message = frame(&mut writer, true, &state_digest());
-    send(&mut fabric, 0, stream, &partial_message);
+    let partial_message = encode_frame(&mut writer, true, &state_digest());
+    send_on_stream(&mut fabric, 0, stream, &partial_message);
     fabric.run(11 * SECOND);
     assert!(push_pulls(&fabric, 0).incoming_failed > before);
     assert!(fabric.has_converged());
@@ -302,8 +312,8 @@ fn plaintext_push_pull_works_and_rejects_other_label() {
     let (_, reply) = fabric.stream_writes.take().unwrap().remove(0);
     let peer_hello = StreamHello::decode(&reply).unwrap().unwrap();
     let [mut writer, _] = stream_halves(None, "other", &caller, &peer_hello);
-    let before = dropped(&fabric, 0, "bad_label");
-    let message = frame(&mut writer, false, &state_digest());
-    send(&mut fabric, 0, stream, &message);
-    assert_eq!(dropped(&fabric, 0, "bad_label"), before + 1);
+    let before = dropped_count(&fabric, 0, "bad_label");
+    let message = encode_frame(&mut writer, false, &state_digest());
+    send_on_stream(&mut fabric, 0, stream, &message);
+    assert_eq!(dropped_count(&fabric, 0, "bad_label"), before + 1);
 }

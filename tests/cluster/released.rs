@@ -75,6 +75,7 @@ fn swim_messages() -> Vec<(&'static str, Message<Identity>)> {
     ]
 }
 
+/// A sample header for each SWIM membership message, with its name in the sample file.
 fn swim_headers() -> Vec<(String, Header<Identity>)> {
     let header = |message| Header {
         src: peer_identity(),
@@ -104,7 +105,7 @@ const ASSOCIATED_DATA: [(&str, AssociatedData); 3] = [
 const PAYLOAD: &[u8] = b"what it says";
 
 /// Complete datagrams, both encrypted and plaintext.
-fn datagrams() -> Vec<(String, Vec<u8>)> {
+fn sample_datagrams() -> Vec<(String, Vec<u8>)> {
     let encrypted = ASSOCIATED_DATA.map(|(name, associated)| {
         (
             format!("sealed-{name}"),
@@ -118,28 +119,30 @@ fn datagrams() -> Vec<(String, Vec<u8>)> {
     encrypted.into_iter().chain(plain).collect()
 }
 
-fn hellos(key: u8) -> [StreamHello; 2] {
+/// The caller's and the callee's stream handshake messages for key ID `key` (0 is plaintext).
+fn sample_hellos(key: u8) -> [StreamHello; 2] {
     [
         StreamHello { key_id: key, actor: LOCAL, nonce: [1; 16] },
         StreamHello { key_id: key, actor: PEER, nonce: [2; 16] },
     ]
 }
 
-fn stream(key: u8) -> [StreamHalf; 2] {
+/// The caller's and the callee's frame codecs for a sample stream. `key` 0 selects plaintext.
+fn sample_stream_halves(key: u8) -> [StreamHalf; 2] {
     let keyring = test_keyring(&[3]);
     let root = keyring.primary().root();
-    let [caller, callee] = hellos(key);
+    let [caller, callee] = sample_hellos(key);
     stream_halves((key != 0).then_some(&root), "default", &caller, &callee)
 }
 
 const FRAMES: [(bool, &[u8]); 2] = [(true, b"records"), (false, b"")];
 
 /// The bytes that each end of a push/pull stream sends: a hello and two frames.
-fn push_pulls() -> Vec<(String, Vec<u8>)> {
+fn sample_push_pulls() -> Vec<(String, Vec<u8>)> {
     let mut samples = Vec::new();
     for (name, key) in [("sealed", 3), ("plaintext", 0)] {
         for ((end, hello), mut half) in
-            ["caller", "called"].into_iter().zip(hellos(key)).zip(stream(key))
+            ["caller", "called"].into_iter().zip(sample_hellos(key)).zip(sample_stream_halves(key))
         {
             let mut bytes = hello.encode();
             FRAMES.iter().for_each(|(more, records)| half.encode_frame(*more, records, &mut bytes));
@@ -219,8 +222,8 @@ fn current_samples() -> Vec<(String, Vec<u8>)> {
         codec.encode_member(&Member::new(peer_identity(), 300, state), &mut bytes).unwrap();
         samples.push((format!("member-{state:?}").to_lowercase(), bytes));
     }
-    samples.extend(datagrams());
-    samples.extend(push_pulls());
+    samples.extend(sample_datagrams());
+    samples.extend(sample_push_pulls());
     samples.extend(shared_hashes());
     samples
 }
@@ -248,6 +251,8 @@ fn json_contains(new: &Value, old: &Value) -> bool {
     }
 }
 
+/// Each record stored by a released version still decodes, and is still encoded the same way apart
+/// from appended fields.
 #[test]
 fn released_records_round_trip() {
     let released = released_samples();
@@ -320,8 +325,8 @@ fn decodes_released_datagrams() {
 fn decodes_released_streams() {
     let released = released_samples();
     for (name, key) in [("sealed", 3), ("plaintext", 0)] {
-        let [caller, callee] = stream(key);
-        let ends = [("caller", caller), ("called", callee)].into_iter().zip(hellos(key));
+        let [caller, callee] = sample_stream_halves(key);
+        let ends = [("caller", caller), ("called", callee)].into_iter().zip(sample_hellos(key));
         for ((end, mut half), hello) in ends {
             let bytes = &released[&format!("stream-{name}-{end}")];
             assert_eq!(StreamHello::decode(bytes), Ok(Some(hello)));

@@ -48,6 +48,7 @@ impl Pattern {
         }
     }
 
+    /// Splits `total_rate` into each node's connections per second, during the given `second`.
     fn demand(self, nodes: usize, total_rate: f64, second: usize) -> Vec<f64> {
         match self {
             Pattern::Even => even_demand(nodes, total_rate),
@@ -63,6 +64,7 @@ impl Pattern {
 }
 
 impl Topology {
+    /// Starts a simulated cluster with this topology that shares the limit `plan`.
     pub(crate) fn world(&self, plan: &LimitPlan) -> World {
         let (interval, profile) = (self.interval, self.profile);
         let configure = |fabric: &mut Fabric| {
@@ -71,6 +73,7 @@ impl Topology {
         World::new(self.seed, self.links, self.nodes, plan, configure)
     }
 
+    /// Offers `total_rate` connections per second for `seconds`, spread according to `pattern`.
     fn apply_load(&self, world: &mut World, pattern: Pattern, total_rate: f64, seconds: usize) {
         for second in 0..seconds {
             world.run(SECOND, &pattern.demand(self.nodes, total_rate, second));
@@ -96,7 +99,8 @@ impl Topology {
         (world.overshoot(RATE, BURST), world.take_counts())
     }
 
-    /// Jumps from idle to `multiplier` times the limit, and returns the overshoot.
+    /// Jumps from idle to `multiplier` times the limit. Returns the overshoot in the worst 1 s and
+    /// 10 s, as fractions.
     pub(crate) fn flash_crowd(&self, multiplier: f64) -> (f64, f64) {
         let mut world = self.world(&plan(RATE, BURST));
         self.apply_load(&mut world, Pattern::Even, multiplier * RATE, 12);
@@ -149,8 +153,8 @@ impl Topology {
         (partitioned, healed, world)
     }
 
-    /// The time after a partition heals until a single limit applies again, at three times the
-    /// limit.
+    /// Heals a partition under a demand of three times the limit. Returns the time until the
+    /// cluster's total admission rate stays within 15% of the limit.
     pub(crate) fn convergence_time(&self) -> Duration {
         let mut world = self.world(&plan(RATE, BURST));
         self.apply_load(&mut world, Pattern::Even, 3.0 * RATE, 2);
@@ -190,7 +194,9 @@ impl Topology {
         (world.overshoot(RATE, BURST), world.take_counts())
     }
 
-    /// The key's owner announces its departure after five seconds, and exits two seconds later.
+    /// The key's owner starts a graceful shutdown after five seconds, and exits three seconds
+    /// later. Returns the overshoot in the worst 1 s and 10 s, and the counts since the shutdown
+    /// started.
     pub(crate) fn owner_left(&self, load_factor: f64) -> ((f64, f64), Counts) {
         let mut world = self.world(&plan(RATE, BURST));
         self.apply_load(&mut world, Pattern::Even, load_factor * RATE, 5);
@@ -238,7 +244,8 @@ impl Topology {
         world.max_in_sliding_window(SECOND) as f64 - (rate + burst)
     }
 
-    /// Limit rows sent per node and second for one saturated key.
+    /// The gossip rows about limits that a node sends per second, while one client offers three
+    /// times its limit.
     pub(crate) fn row_rate(&self) -> f64 {
         let mut world = self.world(&plan(RATE, BURST));
         self.apply_load(&mut world, Pattern::Even, 3.0 * RATE, 3);
@@ -247,7 +254,8 @@ impl Topology {
         (world.rows_sent() - before) as f64 / 10.0 / self.nodes as f64
     }
 
-    /// The overshoot during a partition with `on_partition: proportional_partition`.
+    /// The fraction by which both sides of a partition together exceed the limit, with
+    /// `on_partition: proportional`.
     pub(crate) fn proportional_partition(&self) -> f64 {
         let sharing = Sharing { on_partition: OnPartition::Proportional, ..Sharing::default() };
         let (partitioned, ..) = self.partition(3.0, sharing);

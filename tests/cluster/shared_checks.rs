@@ -48,6 +48,8 @@ struct NodeTracker {
 }
 
 impl Simulation {
+    /// Starts `nodes` nodes that check `backends` backends. In a cluster of up to `all_below`
+    /// nodes, every node checks every backend. Larger clusters divide the checks.
     fn new(seed: u64, links: Links, nodes: usize, backends: u16, all_below: usize) -> Simulation {
         let fabric = Fabric::cluster(seed, links, nodes);
         let key = |number| BackendKey {
@@ -85,6 +87,8 @@ impl Simulation {
         }
     }
 
+    /// Advances by one step. Each node applies its peers' votes if they are due, and runs the due
+    /// health checks that it has not delegated to peers.
     fn step(&mut self) {
         self.fabric.run(STEP);
         let now = self.fabric.now;
@@ -102,12 +106,13 @@ impl Simulation {
                     .next_check
                     .is_none_or(|at| at <= now && !node_tracker.tracker.delegated())
                 {
-                    self.check(node, backend);
+                    self.run_health_check(node, backend);
                 }
             }
         }
     }
 
+    /// Passes the peers' health verdicts to the trackers of `node`, and records verdict changes.
     fn apply_votes(&mut self, node: usize) {
         let now = self.fabric.now;
         let machine = self.fabric.machine(node);
@@ -122,11 +127,13 @@ impl Simulation {
             if effect.check_now {
                 node_tracker.next_check = None;
             }
-            self.transitions.extend(transition(node, backend, effect.transition));
+            self.transitions.extend(verdict_change(node, backend, effect.transition));
         }
     }
 
-    fn check(&mut self, node: usize, backend: usize) {
+    /// Simulates one health check from `node` to `backend`, publishes its result, and schedules the
+    /// next check.
+    fn run_health_check(&mut self, node: usize, backend: usize) {
         let now = self.fabric.now;
         let succeeds = !self.dead_backends.contains(&backend)
             && !self.broken_routes.contains(&(node, backend));
@@ -140,7 +147,7 @@ impl Simulation {
         }
         let jitter = self.fabric.rng.random_range(0.9..=1.0);
         node_tracker.next_check = Some(now + self.plan.interval.mul_f64(jitter));
-        self.transitions.extend(transition(node, backend, effect.transition));
+        self.transitions.extend(verdict_change(node, backend, effect.transition));
     }
 
     /// Simulates a failed connection from `node` to `backend`.
@@ -151,6 +158,7 @@ impl Simulation {
         }
     }
 
+    /// Whether `node` considers `backend` healthy enough to receive traffic.
     fn is_in_use(&self, node: usize, backend: usize) -> bool {
         matches!(
             self.trackers[node][backend].tracker.combined(),
@@ -158,6 +166,7 @@ impl Simulation {
         )
     }
 
+    /// The running nodes that check `backend` themselves, instead of relying on their peers.
     fn checkers(&self, backend: usize) -> Vec<usize> {
         let is_checker = |node: &usize| !self.trackers[*node][backend].tracker.delegated();
         self.fabric.running_hosts().into_iter().filter(is_checker).collect()
@@ -211,7 +220,8 @@ impl Simulation {
     }
 }
 
-fn transition(
+/// Converts `change` to (node, backend, new verdict), unless it is the backend's initial verdict.
+fn verdict_change(
     node: usize,
     backend: usize,
     change: Option<Transition>,
@@ -254,6 +264,8 @@ fn measure_shared_checks() {
     }
 }
 
+/// If nodes divide the health checks, a backend gets about `CHECKERS` checks per interval at any
+/// cluster size, and its failure is detected less than a second later.
 #[test]
 fn sharing_bounds_check_rate_without_slowing_detection() {
     let (unshared_rate, _, unshared_detection) = measure_cost_and_detection(10, 4096, 10);
@@ -337,6 +349,8 @@ fn isolated_node_checks_all_backends_itself() {
     assert!((0..6).all(|backend| sim.checkers(backend).len() == CHECKERS));
 }
 
+/// A node whose checks all fail while its peers' checks pass reports itself as impaired. Its
+/// verdicts must not take the backends out of service on other nodes.
 #[test]
 fn node_that_cannot_reach_any_backend_becomes_impaired() {
     let mut sim = Simulation::new(66, LAN, 10, 8, ALL_BELOW);
@@ -362,6 +376,8 @@ fn node_that_cannot_reach_any_backend_becomes_impaired() {
     assert!((0..8).all(|backend| sim.checkers(backend).len() == CHECKERS));
 }
 
+/// Two nodes cannot reach one backend. Only they stop using it, and neither concludes that its own
+/// network is impaired.
 #[test]
 fn one_broken_route_impairs_no_node() {
     let mut sim = Simulation::new(67, LAN, 10, 8, ALL_BELOW);

@@ -13,7 +13,8 @@ use tidegate::traffic::{
     Algorithm, ClusterSize, LevelSink, LevelUpdate, LimitSpec, Quota, UsageReport, UsageSource,
 };
 
-/// A long-lived verdict that peers with the same check confirm within three seconds.
+/// A health check result with `verdict` that practically never expires. Peers that run the same
+/// check are expected to agree within three seconds.
 pub(crate) fn check_result(verdict: Verdict, now: Instant) -> CheckResult {
     let (settled, until) = (now + Duration::from_secs(3), now + Duration::from_secs(100_000));
     CheckResult { verdict, streak: 1, latency: None, settled, until }
@@ -72,6 +73,8 @@ impl FakeLimiter {
 }
 
 impl FakeUsage {
+    /// This node's usage report for `key`, or `None` if the key is unused. The reported bucket
+    /// level is the owner's last level, minus the local usage that the owner has not acknowledged.
     fn report(&self, key: u64) -> Option<UsageReport> {
         let total = *self.local_usage.get(&key)?;
         let wrapped_total = u32::try_from(total).unwrap();
@@ -90,6 +93,7 @@ impl FakeUsage {
 }
 
 impl UsageSource for FakeLimiter {
+    /// Reports up to `max_reports` keys whose usage has changed, but only if `include_all` is set.
     fn drain(&self, _: Instant, include_all: bool, max_reports: usize, out: &mut Vec<UsageReport>) {
         let mut usage = self.0.lock();
         if !include_all {

@@ -21,10 +21,12 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Shorter than in production, so that a test can cover whole epochs.
 const EPOCH_LENGTH: Duration = Duration::from_secs(600);
 
+/// The TLS session ticket keys that `node` currently has.
 fn ticket_set(fabric: &Fabric, node: usize) -> std::sync::Arc<TicketSet> {
     fabric.hosts[node].tickets.current()
 }
 
+/// The ID of the key with which `node` encrypts new session tickets, if it has one.
 fn active_key(fabric: &Fabric, node: usize) -> Option<[u8; 16]> {
     ticket_set(fabric, node).sealing
 }
@@ -45,11 +47,13 @@ fn all_have_same_keys(fabric: &Fabric) -> bool {
     running.iter().all(|node| ticket_set(fabric, *node).secrets == first.secrets)
 }
 
+/// The total number of session ticket keys that all hosts have generated.
 fn keys_generated(fabric: &Fabric) -> u64 {
     fabric.hosts.iter().map(|host| host.ticket_keys_generated.load(Ordering::Relaxed)).sum()
 }
 
-fn dropped(fabric: &Fabric, host: usize, reason: &str) -> u64 {
+/// The number of gossip messages that `host` has dropped for `reason`.
+fn dropped_count(fabric: &Fabric, host: usize, reason: &str) -> u64 {
     malformed::dropped(&fabric.machine(host).metrics(), reason)
 }
 
@@ -62,7 +66,7 @@ fn ticket_bytes_sent(fabric: &Fabric) -> u64 {
 fn cluster(seed: u64, links: Links, nodes: usize) -> Fabric {
     let mut fabric = Fabric::new(seed, links);
     fabric.keys = Some(test_keyring(&[1]));
-    fabric.ticket_span = EPOCH_LENGTH;
+    fabric.ticket_lifetime = EPOCH_LENGTH;
     fabric.with_nodes(nodes)
 }
 
@@ -224,14 +228,16 @@ fn partitions_rotate_independently_and_converge_after_heal() {
     }
 }
 
+/// Three nodes whose clocks are 2 minutes apart pass the middle or the end of a key rotation
+/// period (an epoch). They must generate only two keys, and agree on them.
 #[test]
 fn tolerates_2_minutes_of_clock_skew() {
     // The middle or the end of an epoch falls 400 s after the start, by the first node's clock.
-    let span = TICKET_LIFETIME.as_millis() as u64;
-    for (target, expected) in [(span / 2, 2), (span, 2)] {
+    let epoch_ms = TICKET_LIFETIME.as_millis() as u64;
+    for (target, expected) in [(epoch_ms / 2, 2), (epoch_ms, 2)] {
         let mut fabric = Fabric::new(176, LOSSY);
         fabric.keys = Some(test_keyring(&[1]));
-        let time_to_target = (target + span - EPOCH_MS % span) % span;
+        let time_to_target = (target + epoch_ms - EPOCH_MS % epoch_ms) % epoch_ms;
         for (node, offset_ms) in [0, 120_000, -120_000].into_iter().enumerate() {
             fabric.add_host();
             fabric.hosts[node].clock_offset_ms = time_to_target as i64 - 400_000 + offset_ms;
@@ -251,7 +257,7 @@ fn tolerates_2_minutes_of_clock_skew() {
 fn keys_are_not_shared_over_plaintext_gossip() {
     let mut fabric = Fabric::new(177, LAN);
     fabric.keys = None;
-    fabric.ticket_span = EPOCH_LENGTH;
+    fabric.ticket_lifetime = EPOCH_LENGTH;
     let mut fabric = fabric.with_nodes(3);
     fabric.stream_writes = Some(Vec::new());
     fabric.captured = Some(Vec::new());
@@ -272,13 +278,15 @@ fn keys_are_not_shared_over_plaintext_gossip() {
     }
 }
 
+/// An encoded ticket key record for `epoch`, whose secret consists of `fill_byte`.
 fn ticket_record(epoch: u64, fill_byte: u8) -> Vec<u8> {
     Record::Ticket(TicketRow { epoch, secret: [fill_byte; 32] }).to_bytes()
 }
 
-fn epoch(fabric: &Fabric) -> u64 {
+/// The number of the current ticket key rotation period, counted from the Unix epoch.
+fn current_ticket_epoch(fabric: &Fabric) -> u64 {
     let elapsed_ms = (fabric.now - fabric.started_at).as_millis() as u64;
-    (EPOCH_MS + elapsed_ms) / fabric.ticket_span.as_millis() as u64
+    (EPOCH_MS + elapsed_ms) / fabric.ticket_lifetime.as_millis() as u64
 }
 
 #[test]
@@ -302,10 +310,10 @@ fn key_received_in_plaintext_is_dropped_and_counted() {
         let from = fabric.hosts[peer].source;
         let forged = ticket_record(epoch, 9);
         for (kind, reason) in [(Kind::Tickets, "plaintext"), (Kind::Overrides, "undecodable")] {
-            let count = dropped(&fabric, 0, reason);
+            let count = dropped_count(&fabric, 0, reason);
             let bytes = PlainCodec::new("sim", sender).encode(kind, Some(to), &forged);
             fabric.input(0, Input::Datagram { from, bytes: &bytes });
-            assert_eq!(dropped(&fabric, 0, reason), count + 1);
+            assert_eq!(dropped_count(&fabric, 0, reason), count + 1);
         }
         // A key is not accepted over a plaintext stream either.
         let hello = StreamHello { key_id: 0, actor: sender, nonce: [9; 16] };
@@ -316,9 +324,9 @@ fn key_received_in_plaintext_is_dropped_and_counted() {
         let [mut writer, _] = stream_halves(None, "sim", &hello, &peer_hello);
         let mut bytes = Vec::new();
         writer.encode_frame(false, &forged, &mut bytes);
-        let count = dropped(&fabric, 0, "plaintext");
+        let count = dropped_count(&fabric, 0, "plaintext");
         fabric.input(0, Input::Stream { stream, event: StreamEvent::Bytes(&bytes) });
-        assert_eq!(dropped(&fabric, 0, "plaintext"), count + 1);
+        assert_eq!(dropped_count(&fabric, 0, "plaintext"), count + 1);
         fabric.run(SECOND);
         assert_eq!(*ticket_set(&fabric, 0), *before);
         assert_eq!(ticket_bytes_sent(&fabric), 0, "no keys are sent to an unauthenticated peer");
@@ -331,6 +339,8 @@ fn send_from_member(fabric: &mut Fabric, as_host: usize, counter: u64, payload: 
     send_as(fabric, sender, as_host, counter, payload);
 }
 
+/// Delivers an encrypted tickets datagram to host 0. It claims the identity `sender`, comes from
+/// the address of host `from`, and has the anti-replay counter `counter`.
 fn send_as(fabric: &mut Fabric, sender: Actor, from: usize, counter: u64, payload: &[u8]) {
     let keyring = test_keyring(&[1]);
     let cipher = DatagramCipher::new(keyring.primary(), &keyring.primary().root(), "sim", sender);
@@ -341,33 +351,35 @@ fn send_as(fabric: &mut Fabric, sender: Actor, from: usize, counter: u64, payloa
     fabric.input(0, Input::Datagram { from, bytes: &bytes });
 }
 
+/// A node ignores ticket keys that are for a distant rotation period, malformed, or from a
+/// non-member. It keeps at most 32 keys per period.
 #[test]
 fn rejects_wrong_epoch_excess_and_non_member_keys() {
     let mut fabric = cluster(179, LAN, 2);
     fabric.run_until("all nodes use the same key", 15 * SECOND, all_use_same_key);
     fabric.run(15 * SECOND);
-    let (current_epoch, before) = (epoch(&fabric), ticket_set(&fabric, 0));
+    let (current_epoch, before) = (current_ticket_epoch(&fabric), ticket_set(&fabric, 0));
     let base_counter = 1 << 30;
     send_from_member(&mut fabric, 1, base_counter, &ticket_record(current_epoch + 2, 9));
     send_from_member(&mut fabric, 1, base_counter + 1, &ticket_record(u64::MAX, 9));
-    assert_eq!(dropped(&fabric, 0, "future_generation"), 2);
+    assert_eq!(dropped_count(&fabric, 0, "future_generation"), 2);
     send_from_member(&mut fabric, 1, base_counter + 2, &ticket_record(current_epoch - 2, 9));
     let mut truncated = ticket_record(current_epoch, 9);
     truncated.pop();
     send_from_member(&mut fabric, 1, base_counter + 3, &truncated);
     let short = [71, 0, 10, 0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
     send_from_member(&mut fabric, 1, base_counter + 4, &short);
-    assert_eq!(dropped(&fabric, 0, "undecodable"), 2);
+    assert_eq!(dropped_count(&fabric, 0, "undecodable"), 2);
     // This record type is not valid in a tickets datagram.
     send_from_member(&mut fabric, 1, base_counter + 5, &Record::PullMeta.to_bytes());
-    assert_eq!(dropped(&fabric, 0, "undecodable"), 3);
+    assert_eq!(dropped_count(&fabric, 0, "undecodable"), 3);
     let digest = TicketsDigest { epoch: u64::MAX, sums: [1; 3], is_reply: false };
     send_from_member(&mut fabric, 1, base_counter + 6, &Record::TicketsDigest(digest).to_bytes());
     let two_digests =
         [Record::TicketsDigest(digest).to_bytes(), Record::TicketsDigest(digest).to_bytes()]
             .concat();
     send_from_member(&mut fabric, 1, base_counter + 7, &two_digests);
-    assert_eq!(dropped(&fabric, 0, "undecodable"), 4);
+    assert_eq!(dropped_count(&fabric, 0, "undecodable"), 4);
     // This sender has the gossip key, but is not a member and has not replied to a challenge.
     let unknown_actor = Actor { node: NodeId(77), boot: BootId::new(77) };
     send_as(&mut fabric, unknown_actor, 1, 1, &ticket_record(current_epoch, 9));
@@ -450,7 +462,7 @@ fn ticket_decrypts_on_other_node_and_keys_stay_off_disk() {
 fn idle_key_gossip_is_cheap() {
     for nodes in [3, 10] {
         let mut fabric = cluster(180, LAN, nodes);
-        fabric.ticket_span = TICKET_LIFETIME;
+        fabric.ticket_lifetime = TICKET_LIFETIME;
         fabric.run(60 * SECOND);
         let before = ticket_bytes_sent(&fabric);
         fabric.run(200 * SECOND);

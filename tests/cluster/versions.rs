@@ -30,7 +30,8 @@ thread_local! {
     static MIXED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The versions of the hosts of a fabric.
+/// The versions to assign to simulated hosts: all three in a mixed-version run, and otherwise only
+/// the current version.
 pub(crate) fn default_versions() -> &'static [NodeVersion] {
     let mixed = MIXED.get() || std::env::var_os("SIM_VERSIONS").is_some();
     if mixed { ALL_VERSIONS } else { &[NodeVersion::Current] }
@@ -58,6 +59,8 @@ pub(crate) fn translate(
     if receiver == NodeVersion::Released { as_released(kind, &sent) } else { sent }
 }
 
+/// Strips the records and fields that the first release does not know. Panics if that release could
+/// not decode the payload.
 fn as_released(kind: Kind, payload: &[u8]) -> Vec<u8> {
     let converted = match kind {
         Kind::Swim => transform_swim_message(payload, &released_part, &released_records),
@@ -85,6 +88,8 @@ const EXTRA_BYTES: &[u8] = b"more";
 /// A record type that only the future version knows.
 const UNKNOWN_RECORD_TYPE: u8 = 250;
 
+/// Rewrites records as a future version would send them: prepends a record of an unknown type, and
+/// appends extra bytes to each record.
 fn future_records(payload: &[u8]) -> Vec<u8> {
     let mut out = vec![UNKNOWN_RECORD_TYPE, 0, EXTRA_BYTES.len() as u8];
     out.extend_from_slice(EXTRA_BYTES);
@@ -105,6 +110,7 @@ fn released_records(payload: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// Splits a payload into (record type, body) pairs. Returns `None` if a record is truncated.
 fn split_records(mut payload: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     let mut records = Vec::new();
     while let [record_type, high, low, rest @ ..] = payload {
@@ -115,6 +121,7 @@ fn split_records(mut payload: &[u8]) -> Option<Vec<(u8, &[u8])>> {
     payload.is_empty().then_some(records)
 }
 
+/// Appends a record: a type byte, a 16-bit big-endian length and the body.
 fn put_record(out: &mut Vec<u8>, record_type: u8, body: &[u8]) {
     out.push(record_type);
     out.extend_from_slice(&(body.len() as u16).to_be_bytes());
@@ -124,8 +131,9 @@ fn put_record(out: &mut Vec<u8>, record_type: u8, body: &[u8]) {
 /// Transforms one part of a message, given its shape.
 type PartTransform<'a> = &'a dyn Fn(&[u8], &str) -> Option<Vec<u8>>;
 
-/// Transforms a foca message: `part` applies to its header and members, and `item` to its
-/// broadcasts.
+/// Rewrites a SWIM membership message of the `foca` crate. `part` transforms the header and each
+/// member entry, and `item` transforms each piggybacked broadcast. Returns `None` if the message is
+/// malformed or a transform fails.
 fn transform_swim_message(
     payload: &[u8],
     part: PartTransform<'_>,
@@ -165,7 +173,8 @@ fn transform_swim_message(
     Some(out)
 }
 
-/// The part of `body` that c80ac89 reads as `shape`, or `None` if it would reject the body.
+/// The prefix of `body` that the first release decodes, or `None` if it would reject the body.
+/// `shape` is the field layout in the notation of `skip_shape`, with uppercase abbreviations.
 fn released_part(body: &[u8], shape: &str) -> Option<Vec<u8>> {
     let shape = shape.replace('M', META).replace('S', STAMP).replace('I', IDENTITY);
     let shape = shape.replace('A', ADDRESS).replace('C', COUNTS).replace('R', REPORT);
@@ -218,7 +227,7 @@ fn skip_shape(shape: &str, rest: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-/// The end of the group that begins with `open`.
+/// The offset in `shape` of the `close` bracket that matches the first `open` bracket.
 fn group_end(shape: &str, open: char, close: char) -> usize {
     let mut depth = 0;
     let is_group_end = |(_, c): &(usize, char)| {

@@ -13,7 +13,7 @@ fn cluster(seed: u64, nodes: usize) -> Fabric {
     Fabric::cluster_with_profile(Profile::Wan, seed, WAN, nodes)
 }
 
-/// Asserts that no node is declared dead or has to refute its death.
+/// Runs a WAN cluster for `duration`, and asserts that no node is ever declared dead.
 fn assert_stable(nodes: usize, duration: Duration) {
     let mut fabric = cluster(61, nodes);
     let before = fabric.generations();

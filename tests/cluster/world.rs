@@ -26,6 +26,7 @@ pub(crate) const BURST: f64 = 200.0;
 const STEP: Duration = Duration::from_micros(500);
 const SECOND: Duration = Duration::from_secs(1);
 
+/// A cluster-wide token bucket per client, with `rate` tokens per second and `burst` capacity.
 pub(crate) fn plan(rate: f64, burst: f64) -> LimitPlan {
     LimitPlan {
         id: LimitId(1),
@@ -150,7 +151,7 @@ impl World {
         new_node
     }
 
-    /// The owner of the test client's key.
+    /// The index of the node that owns the test client's key, and keeps its cluster-wide bucket.
     pub(crate) fn owner(&self) -> usize {
         let running = self.fabric.running_hosts();
         let limiter = self.fabric.hosts[running[0]].limiter.as_ref().expect("a limit");
@@ -181,11 +182,13 @@ impl World {
             self.fabric.input(node, Input::Request { id, request });
             self.apply_replies();
         }
-        self.record(node, decision);
+        self.count_decision(node, decision);
         decision
     }
 
-    fn record(&mut self, node: usize, decision: Decision) {
+    /// Counts an admission or a rejection on `node`. A decision that still waits for the key's
+    /// owner is counted when the reply arrives.
+    fn count_decision(&mut self, node: usize, decision: Decision) {
         match decision {
             Decision::Admit => {
                 let millisecond = (self.fabric.now - self.started_at).as_millis() as usize;
@@ -206,7 +209,7 @@ impl World {
             self.waits.push(now - since);
             let limiter = self.fabric.hosts[node].limiter.clone().expect("a limit");
             let decision = limiter.answered(request, reply, now);
-            self.record(node, decision);
+            self.count_decision(node, decision);
         }
     }
 

@@ -9,7 +9,7 @@ use tidegate::cli::keys;
 
 use super::root;
 
-/// Every object in the directory's files.
+/// Parses every Kubernetes object in the manifests that `kustomization.yaml` lists.
 fn objects() -> Vec<Value> {
     let kustomization =
         fs::read_to_string(root().join("deploy/kubernetes/kustomization.yaml")).unwrap();
@@ -76,6 +76,7 @@ fn validate(schemas: &Value, schema: &Value, value: &Value, path: &str, errors: 
     }
 }
 
+/// Validates a Kubernetes object against the schema for its API version and kind.
 fn schema_errors(object: &Value) -> Vec<String> {
     let document: Value = serde_json::from_str(include_str!("kubernetes.json")).unwrap();
     let schemas = &document["components"]["schemas"];
@@ -106,6 +107,7 @@ fn manifests_match_kubernetes_schemas() {
     assert_eq!(schema_errors(&invalid).len(), 4, "{:?}", schema_errors(&invalid));
 }
 
+/// The ports, volumes, label selectors and service name that the manifests refer to all exist.
 #[test]
 fn manifest_references_resolve() {
     let stateful_set = find_object("StatefulSet");
@@ -159,6 +161,7 @@ fn pod_config_loads_and_drain_fits_grace_period() {
     assert!(grace.as_u64().unwrap() > drain + 5, "{drain} s do not fit into {grace} s");
 }
 
+/// Runs `tidegate check` on `lb.yaml` in `dir`, asserts success, and returns stdout and stderr.
 fn run_check(dir: &Path) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
     command.arg("check").arg(dir.join("lb.yaml")).env("POD_NAME", "tidegate-0");

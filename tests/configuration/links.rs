@@ -38,6 +38,7 @@ fn anchors(page: &Path) -> Vec<String> {
     anchors
 }
 
+/// Converts a heading to its GitHub anchor: lowercase, without punctuation, and with hyphens.
 fn anchor(heading: &str) -> String {
     let kept = heading
         .chars()

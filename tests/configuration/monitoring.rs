@@ -94,6 +94,8 @@ fn every_runbook_metric_is_used_by_a_rule() {
     }
 }
 
+/// The Prometheus recording rule for failed sessions lists exactly the close reasons that the proxy
+/// classifies as failures.
 #[test]
 fn failed_sessions_rule_matches_all_failure_reasons() {
     let rules = prometheus_rules();

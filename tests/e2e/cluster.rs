@@ -175,6 +175,7 @@ fn all_nodes_avoid_backend_that_fails_health_checks() {
     assert_eq!(sent, 0, "a backend that is down still gets requests");
 }
 
+/// Returns the entry for `address` in the admin API's `backends` view, or `Null` if there is none.
 fn find_backend<'a>(view: &'a serde_json::Value, address: &str) -> &'a serde_json::Value {
     let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
     backends

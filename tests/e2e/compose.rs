@@ -46,6 +46,7 @@ struct ComposeCluster {
 }
 
 impl ComposeCluster {
+    /// Builds the image and runs `docker compose up` with free host ports.
     fn up(file: Option<&'static str>) -> ComposeCluster {
         build_image();
         let ip = [127, 0, 0, 1].into();
@@ -66,6 +67,7 @@ impl ComposeCluster {
         run(self.command().args(arguments), Duration::from_secs(timeout_secs))
     }
 
+    /// Returns a Docker Compose command for this project, with the published ports in its environment.
     fn command(&self) -> Command {
         let standalone = is_installed("docker-compose");
         let mut command = Command::new(if standalone { "docker-compose" } else { "docker" });
@@ -140,6 +142,7 @@ struct Container {
 }
 
 impl Container {
+    /// Runs a Docker subcommand, such as `kill` or `pause`, on this container.
     fn docker(&self, action: &str) {
         run(Command::new("docker").args([action, &self.id]), Duration::from_secs(60));
     }
@@ -167,7 +170,8 @@ impl AdminClient {
         AdminClient(container.host())
     }
 
-    fn view(&self, name: &str) -> Value {
+    /// Fetches `/api/v1/{name}` from the node. Returns `Null` if the request fails.
+    fn api_view(&self, name: &str) -> Value {
         let token = "Authorization: Bearer try-it";
         let url = format!("http://127.0.0.1:9900/api/v1/{name}");
         let mut curl = Command::new("curl");
@@ -178,16 +182,18 @@ impl AdminClient {
     }
 
     fn member_state(&self, name: &str) -> String {
-        node::parse_members(&self.view("members")).get(name).cloned().unwrap_or_default()
+        node::parse_members(&self.api_view("members")).get(name).cloned().unwrap_or_default()
     }
 
+    /// Whether the node sees exactly the members in `names` alive.
     fn sees_alive(&self, names: &[&str]) -> bool {
-        let members = node::parse_members(&self.view("members"));
+        let members = node::parse_members(&self.api_view("members"));
         members.values().filter(|state| *state == "alive").count() == names.len()
             && names.iter().all(|name| members.get(*name).is_some_and(|state| state == "alive"))
     }
 }
 
+/// Waits until every node sees all three members alive, and returns the time taken.
 #[track_caller]
 fn wait_converged(containers: &[Container], timeout: Duration) -> Duration {
     let admins: Vec<AdminClient> = containers.iter().map(AdminClient::from_container).collect();
@@ -304,7 +310,7 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     stopped_backend.docker("kill");
     let all_see_backends_up = |up_count: usize| {
         let has_expected_count = |admin: &AdminClient| {
-            let view = admin.view("backends");
+            let view = admin.api_view("backends");
             let backends = view["backends"].as_array().map(Vec::as_slice).unwrap_or_default();
             // The backend is listed once per rule.
             let web_backends = backends.iter().filter(|backend| backend["rule"] == "web");

@@ -47,6 +47,7 @@ fn check_result(node: &Node, rule: &str) -> (String, String) {
     (field("state").unwrap_or_default(), field("last_check").unwrap_or_default())
 }
 
+/// Waits until the rule's backend is in `state` and its last health check mentions `expected_text`.
 #[track_caller]
 fn wait_for_check_result(node: &Node, rule: &str, state: &str, expected_text: &str) {
     let last = RefCell::new(None);
@@ -143,6 +144,7 @@ fn unprivileged_command(program: PathBuf, directory: &Path) -> Command {
     command
 }
 
+/// Starts PostgreSQL and also returns its data directory. Only the user `guest` needs a password.
 fn start_postgresql(bin_dir: &Path) -> (Server, TempDir) {
     let (data, log_dir, address) = (temp_dir(), temp_dir(), free_loopback_addr());
     let path = path_string(data.path());

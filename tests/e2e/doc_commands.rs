@@ -57,6 +57,8 @@ struct Site {
 }
 
 impl Site {
+    /// Creates a network namespace with the manual's addresses, and starts three backends and a
+    /// three-node cluster in it.
     fn start() -> Site {
         // Clean up after a previous run that was killed.
         remove_namespace();
@@ -135,6 +137,7 @@ impl Drop for Site {
     }
 }
 
+/// Returns the configuration of the node at 10.0.0.`last_octet`. `etc` holds the gossip keys.
 fn node_config(name: &str, last_octet: u8, etc: &Path) -> String {
     let check = "{ type: http, path: /healthz, interval: 500ms, timeout: 300ms, rise: 1 }";
     let backends = r#"["10.0.1.1:8081", "10.0.1.2:8081"]"#;

@@ -55,6 +55,8 @@ fn forged_datagram_flood_changes_no_state_and_uses_little_cpu() {
     assert_survives_flood(&TestCluster::start_plaintext(&rule), "plaintext");
 }
 
+/// Floods one node with forged gossip. Asserts that the node drops it, that its members and rate
+/// limit table do not change, and that the CPU cost is low. `mode` only labels the printed result.
 fn assert_survives_flood(cluster: &TestCluster, mode: &str) {
     let node = &cluster.nodes[0];
     let (target, _) = member_identity(node, "n1");
@@ -106,6 +108,8 @@ fn send_flood(target: SocketAddr, member: Actor) -> u32 {
     sent
 }
 
+/// Builds one of eight kinds of datagram that a node must drop, selected by `number`. `member`
+/// identifies a real cluster member's process, which the last kind impersonates.
 fn forged_datagram(number: u32, member: Actor) -> Vec<u8> {
     let actor = Actor { node: NodeId(u64::from(number) + 1), boot: BootId::new(7) };
     let address = SocketAddr::from(([127, 0, 0, 9], 1024 + (number % 60_000) as u16));
@@ -134,6 +138,7 @@ fn forged_datagram(number: u32, member: Actor) -> Vec<u8> {
     }
 }
 
+/// Encrypts a gossip datagram from `sender` with the cluster's key ID but a different secret.
 fn encrypt_with_wrong_key(sender: Actor, number: u32, payload: &[u8]) -> Vec<u8> {
     let key = Key::new(KeyId::new(1).unwrap(), [9; 32]);
     let encryptor = DatagramCipher::new(&key, &key.root(), "default", sender);

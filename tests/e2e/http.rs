@@ -35,6 +35,7 @@ struct Site {
 }
 
 impl Site {
+    /// Starts five backends and a two-node cluster that runs the manual's routing example.
     fn start() -> Site {
         let certs = Certs::generate();
         let backends = ["a1", "a2", "b1", "b2", "rest"].map(Backend::http);

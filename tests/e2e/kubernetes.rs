@@ -32,6 +32,7 @@ struct Pods {
 }
 
 impl Pods {
+    /// Creates the Docker network, a backend container and the pods' shared files. Starts no pod.
     fn new() -> Pods {
         build_image();
         let pods = Pods { directory: temp_dir(), arguments: statefulset_args() };
@@ -140,6 +141,7 @@ fn manifest(file: &str) -> Value {
     serde_yaml::from_str(&text).unwrap()
 }
 
+/// The container arguments in deploy/kubernetes/statefulset.yaml.
 fn statefulset_args() -> Vec<String> {
     let stateful_set = manifest("statefulset.yaml");
     let args = stateful_set["spec"]["template"]["spec"]["containers"][0]["args"]

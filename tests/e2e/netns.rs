@@ -132,6 +132,7 @@ struct Site {
 }
 
 impl Site {
+    /// Starts two backends and a three-node cluster, each in a separate network namespace.
     fn start() -> Site {
         let mut lan = Lan::new();
         let app = |lan: &mut Lan, last_octet: u8, name: &str| {
@@ -171,6 +172,7 @@ impl Site {
     }
 }
 
+/// The gossip address at which `node` sees the member `name` alive, or an empty string.
 fn member_address(node: &Node, name: &str) -> String {
     let view = node.api_view("members");
     let members = view["members"].as_array().cloned().unwrap_or_default();
@@ -211,6 +213,8 @@ fn configs_from_init_form_a_cluster() {
     assert_eq!(stdout, "no connections were closed\n");
 }
 
+/// A seed with two interfaces cannot choose an address to advertise. It must adopt the address
+/// through which the second node joins.
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
 fn multihomed_seed_advertises_the_address_its_peer_used() {
@@ -239,6 +243,8 @@ fn multihomed_seed_advertises_the_address_its_peer_used() {
     }
 }
 
+/// Kills and restarts the cluster's only seed node under load. The seed must rejoin, and no request
+/// to the other nodes may fail.
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
 fn only_seed_rejoins_at_the_same_address() {
@@ -386,6 +392,8 @@ fn rolling_restart_loses_no_requests_on_other_nodes() {
     }
 }
 
+/// Two clients download without end. The session of the client whose host drops all packets must
+/// be closed, while the client that merely stops reading must stay connected.
 #[test]
 #[ignore = "needs root, iproute2 and iptables: run with cargo test --test e2e -- --ignored"]
 fn dead_client_is_detected_and_paused_client_is_kept() {

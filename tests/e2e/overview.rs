@@ -45,6 +45,8 @@ fn wait_for_overviews(
     (times[0], times[times.len() - 1])
 }
 
+/// Every node's cluster overview must show a drain, a dead backend and a dead node within 2 s of
+/// the first node that shows it.
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn all_nodes_agree_within_two_seconds() {
@@ -112,6 +114,7 @@ const MEASUREMENT_DURATION: Duration = Duration::from_secs(3);
 struct SimulatedDashboard(Vec<TcpStream>);
 
 impl SimulatedDashboard {
+    /// Opens the dashboard's two event streams, and discards their data on background threads.
     fn open(node: &Node) -> SimulatedDashboard {
         let open_stream = |path: &str| {
             let mut stream = TcpStream::connect(node.admin).unwrap();
@@ -138,10 +141,17 @@ impl Drop for SimulatedDashboard {
     }
 }
 
-fn node_config(node: u8, gossip: &[SocketAddr], listen: &[SocketAddr], port: u16) -> String {
+/// Returns the configuration of node number `node` (from 1), with one rule per `listen` address.
+/// All backends use `port`.
+fn node_config(
+    node: u8,
+    gossip: &[SocketAddr],
+    listen: &[SocketAddr],
+    backend_port: u16,
+) -> String {
     let rule = |(rule_index, listen): (usize, &SocketAddr)| {
         let backends = (0..BACKENDS_PER_RULE).map(|backend_index| {
-            format!("\"127.0.{}.{}:{port}\"", rule_index + 1, backend_index + 1)
+            format!("\"127.0.{}.{}:{backend_port}\"", rule_index + 1, backend_index + 1)
         });
         let backends = backends.collect::<Vec<_>>().join(", ");
         format!(

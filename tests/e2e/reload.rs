@@ -18,6 +18,7 @@ fn free_loopback_addr() -> SocketAddr {
     SocketAddr::new(ip, free_port(ip))
 }
 
+/// Formats a `rules` section from each rule's name, listen address and only backend.
 fn rules(rules: &[(&str, SocketAddr, &Backend)]) -> String {
     let rule = |(name, listen, backend): &(&str, SocketAddr, &Backend)| {
         format!(
@@ -32,6 +33,7 @@ fn config_digest(node: &Node) -> String {
     node.api_view("status")["config"]["digest"].as_str().unwrap_or_default().to_owned()
 }
 
+/// Waits until a new connection to `address` reaches the backend named `backend`.
 #[track_caller]
 fn wait_for_backend(address: SocketAddr, backend: &str) {
     let description = format!("{address} leads to {backend}");

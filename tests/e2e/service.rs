@@ -21,6 +21,7 @@ const MAX_EXPOSURE: f32 = 1.5;
 struct SystemdContainer;
 
 impl SystemdContainer {
+    /// Builds a minimal Debian image, starts it, and waits until systemd is up.
     fn boot() -> SystemdContainer {
         let container = SystemdContainer;
         container.remove();
@@ -68,6 +69,7 @@ impl SystemdContainer {
         self.exec(&format!("systemctl show -P {name} tidegate")).trim().to_owned()
     }
 
+    /// Repeats the shell `commands` in the container until they succeed.
     #[track_caller]
     fn wait_until(&self, description: &str, commands: &str) {
         wait_until(description, COMMAND_TIMEOUT, || self.try_exec(commands).0.then_some(()));
@@ -242,6 +244,8 @@ fn check_restart_and_drain(container: &SystemdContainer) {
     container.exec("rm -r /etc/systemd/system/tidegate.service.d; systemctl daemon-reload; systemctl start tidegate");
 }
 
+/// Checks that an upgrade restarts the node and keeps its configuration, that removal keeps its
+/// data, and that a purge deletes its user, state and logs.
 fn check_upgrade_and_purge(container: &SystemdContainer) {
     let previous_pid = container.property("MainPID");
     container.exec(

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use targets::datagram::{Harness, source};
 use tidegate::cluster::wire::Kind;
 
-fn corpus(target: &str) -> PathBuf {
+fn corpus_dir(target: &str) -> PathBuf {
     PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/corpus")).join(target)
 }
 
@@ -21,7 +21,7 @@ fn corpus(target: &str) -> PathBuf {
 fn saved_corpus_passes() {
     for (name, run_target) in targets::ALL {
         let inputs: Vec<_> =
-            fs::read_dir(corpus(name)).unwrap().map(|entry| entry.unwrap().path()).collect();
+            fs::read_dir(corpus_dir(name)).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert!(!inputs.is_empty(), "{name} has no corpus");
         for input in inputs {
             // Identifies the input if the target panics.
@@ -39,7 +39,7 @@ fn every_target_has_a_libfuzzer_entry_point() {
     for (name, _) in targets::ALL {
         let path = format!("fuzz_targets/{name}.rs");
         assert!(manifest.contains(&format!("name = \"{name}\"\npath = \"../{path}\"")), "{name}");
-        let call = format!("|bytes: &[u8]| tidegate_fuzz::{name}::take(bytes)");
+        let call = format!("|bytes: &[u8]| tidegate_fuzz::{name}::fuzz(bytes)");
         let expected = format!("#![no_main]\nlibfuzzer_sys::fuzz_target!({call});\n");
         assert_eq!(fs::read_to_string(fuzz.join(path)).unwrap(), expected);
     }
@@ -47,7 +47,7 @@ fn every_target_has_a_libfuzzer_entry_point() {
 
 #[test]
 fn corpus_is_small() {
-    let inputs = targets::ALL.iter().flat_map(|(name, _)| fs::read_dir(corpus(name)).unwrap());
+    let inputs = targets::ALL.iter().flat_map(|(name, _)| fs::read_dir(corpus_dir(name)).unwrap());
     let bytes: u64 = inputs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 400_000, "{bytes} bytes: `cargo fuzz cmin` keeps one input per behaviour");
 }
@@ -86,11 +86,11 @@ fn every_target_has_seeds_that_pass() {
 
 #[test]
 #[ignore = "writes into tests/fuzz/corpus: run it after a wire format or configuration change"]
-fn write_the_seeds() {
+fn write_seeds_to_corpus() {
     for (name, _) in targets::ALL {
-        fs::create_dir_all(corpus(name)).unwrap();
+        fs::create_dir_all(corpus_dir(name)).unwrap();
         for (index, seed) in seeds::for_target(name).into_iter().enumerate() {
-            fs::write(corpus(name).join(format!("seed-{index:02}")), seed).unwrap();
+            fs::write(corpus_dir(name).join(format!("seed-{index:02}")), seed).unwrap();
         }
     }
 }

@@ -81,16 +81,16 @@ pub(crate) fn payloads(kind: Kind) -> Vec<Vec<u8>> {
     }
 }
 
-fn meta() -> Meta {
+fn peer_meta() -> Meta {
     let (name, digest, version) = ("n2".to_owned(), "d".to_owned(), "0.1.0".to_owned());
     Meta { actor: PEER, seq: 2, name, digest, version, keys: vec![1], sync: None }
 }
 
-fn member(state: State) -> Member<tidegate::cluster::membership::identity::Identity> {
+fn unknown_member(state: State) -> Member<tidegate::cluster::membership::identity::Identity> {
     Member::new(identity(UNKNOWN_NODE), 1, state)
 }
 
-/// foca's messages, with members and with a broadcast item.
+/// One encoded SWIM message of each type, with member updates or a broadcast item where allowed.
 fn swim_messages() -> Vec<Vec<u8>> {
     let mut codec = SwimCodec::new(identity(LOCAL));
     let (local, peer, other) = (identity(LOCAL), identity(PEER), identity(UNKNOWN_NODE));
@@ -116,14 +116,14 @@ fn swim_messages() -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         codec.encode_header(&header, &mut bytes).unwrap();
         if broadcast {
-            let item = Record::Meta(meta()).to_bytes();
+            let item = Record::Meta(peer_meta()).to_bytes();
             bytes.extend_from_slice(&(item.len() as u16).to_be_bytes());
             bytes.extend_from_slice(&item);
         } else if !has_no_members {
             let states = [State::Alive, State::Suspect, State::Down];
             bytes.extend_from_slice(&(states.len() as u16).to_be_bytes());
             for state in states {
-                codec.encode_member(&member(state), &mut bytes).unwrap();
+                codec.encode_member(&unknown_member(state), &mut bytes).unwrap();
             }
         }
         all.push(bytes);
@@ -131,8 +131,8 @@ fn swim_messages() -> Vec<Vec<u8>> {
     all
 }
 
-/// Each accepted payload from the member and from an unknown node, followed by a pause; each as a
-/// raw datagram; and all of them in one long sequence.
+/// One seed per accepted payload, which sends it from the member, from an unknown node and as a
+/// raw datagram, then pauses. A last seed sends all accepted payloads in one sequence.
 fn datagram_sequences() -> Vec<Vec<u8>> {
     let pause = encode_step(source::ADVANCE_TIME, 0, &[0; 40]);
     let mut all = Vec::new();
@@ -239,15 +239,18 @@ fn push_pulls() -> Vec<Vec<u8>> {
     assert!(stream::run_exchange(&machine_initiated));
     let raw = [vec![0], encode_piece(framing::RAW, &[0, 40]), encode_piece(framing::RAW, &[7; 40])]
         .concat();
-    let each = accepted.iter().map(|record| member_initiated(&[&digest[..], record].concat()));
-    each.chain([member_initiated(&everything), machine_initiated, raw]).collect()
+    let single_record_seeds =
+        accepted.iter().map(|record| member_initiated(&[&digest[..], record].concat()));
+    single_record_seeds.chain([member_initiated(&everything), machine_initiated, raw]).collect()
 }
 
-/// An exchange initiated by the member: one turn with `records`, then an empty turn.
+/// Encodes a `stream` fuzz input in which the peer connects, sends `records` in one final frame,
+/// and then sends an empty final frame.
 fn member_initiated(records: &[u8]) -> Vec<u8> {
     [vec![0], encode_piece(framing::LAST, records), encode_piece(framing::LAST, &[])].concat()
 }
 
+/// Addresses, admin URLs and admin command bodies, as an operator would write them.
 fn operator_inputs() -> Vec<Vec<u8>> {
     let words = "127.0.0.1:80 [::1]:8080 [fe80::1%2]:1 app.internal:8082 a_b.example.:65535 \
                  http://127.0.0.1:9900 HTTP://[::1]:9900/ http://localhost n1:0";
@@ -274,6 +277,7 @@ fn client_hellos() -> Vec<Vec<u8>> {
     vec![real, split, minimal, b"GET / HTTP/1.1\r\n".to_vec()]
 }
 
+/// PROXY protocol v1 and v2 headers, including LOCAL, checksum and Unix socket variants.
 fn proxy_headers() -> Vec<Vec<u8>> {
     let pairs = [("192.0.2.1:5", "198.51.100.1:443"), ("[2001:db8::1]:5", "192.0.2.1:443")];
     let (cipher, common_name) = (Some("TLS13_AES_128_GCM_SHA256"), Some("client.a"));

@@ -74,6 +74,8 @@ async fn main() -> Result<(), BoxError> {
 }
 
 impl Program {
+    /// Identifies the client by certificate or address, and proxies it to a backend that it is
+    /// authorized to use. Returns a summary line for the log.
     async fn serve(&self, mut stream: TcpStream, from: SocketAddr) -> Result<String, BoxError> {
         let (client, identity): (Leg, _) = match &self.terminator {
             None => {

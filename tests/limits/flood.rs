@@ -37,9 +37,10 @@ fn seeded_rng(default_seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// Sends a million new keys in one second, mixed with clients at `abuse_factor` times their rate
-/// limit and clients at 80% of it.
-fn flood(rate: f64, burst: f64, abuse_factor: f64, max_keys: u32) {
+/// Sends a million new keys in one second, mixed with abusers at `abuse_factor` times their rate
+/// limit and compliant clients at 80% of it. Asserts that abusers exceed the limit by at most 5%,
+/// that all other clients are admitted, and that memory stays bounded.
+fn assert_limits_hold_under_key_flood(rate: f64, burst: f64, abuse_factor: f64, max_keys: u32) {
     let mut rng = seeded_rng(9);
     let plan = plan(rate, burst, max_keys);
     let start = time::now();
@@ -79,10 +80,10 @@ fn flood(rate: f64, burst: f64, abuse_factor: f64, max_keys: u32) {
 
 #[test]
 fn key_flood_keeps_abusers_limited_and_admits_compliant_clients() {
-    flood(100.0, 50.0, 10.0, 131_072);
+    assert_limits_hold_under_key_flood(100.0, 50.0, 10.0, 131_072);
 }
 
 #[test]
 fn key_flood_on_small_table_does_not_evict_abusers() {
-    flood(5.0, 10.0, 100.0, 65_536);
+    assert_limits_hold_under_key_flood(5.0, 10.0, 100.0, 65_536);
 }

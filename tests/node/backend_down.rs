@@ -28,12 +28,14 @@ async fn health_endpoint(healthy: &Arc<AtomicBool>) -> Backend {
     .await
 }
 
+/// The number of sessions, across all rules, that ended with `reason`.
 async fn outcome_count(node: &TestNode, reason: &str) -> u64 {
     let rules: Rules = node.get_json("/api/v1/rules").await;
     rules.rules.iter().filter_map(|rule| rule.outcomes.get(reason)).sum()
 }
 
-/// The keys of a rule whose backend is checked at `check`.
+/// The YAML keys of a rule for `backend`, whose HTTP health checks go to the port of `check`.
+/// `extra_keys` is appended to the `health_check` section.
 fn rule_keys(backend: &Backend, check: &Backend, extra_keys: &str) -> String {
     format!(
         "backends: [\"{}\"], health_check: {{ type: http, port: {}, expect_status: \"200\", \

@@ -25,6 +25,7 @@ pub(crate) async fn start_tls_node(dir: &Path, backend: &Backend) -> TestNode {
     TestNode::start(host, &rules(&host.to_string(), dir, backend, "")).await
 }
 
+/// The YAML for a TLS rule on port 8443 that uses `a.crt` and `a.key` in `dir`.
 fn rules(host: &str, dir: &Path, backend: &Backend, extra_yaml: &str) -> String {
     let (cert, key) = (dir.join("a.crt"), dir.join("a.key"));
     format!(

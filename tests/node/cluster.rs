@@ -20,6 +20,8 @@ pub(crate) async fn start_three_nodes(rule: &str) -> Vec<TestNode> {
     start_cluster(3, rule).await
 }
 
+/// Starts `nodes` clustered nodes whose `web` rule has the YAML keys `rule`, and waits until all
+/// are alive and have the same configuration digest.
 pub(crate) async fn start_cluster(nodes: usize, rule: &str) -> Vec<TestNode> {
     let hosts: Vec<Ipv4Addr> = (0..nodes).map(|_| unique_host()).collect();
     let peers: Vec<String> = hosts.iter().map(|host| format!("\"{host}:9090\"")).collect();
@@ -178,6 +180,8 @@ async fn least_connections_uses_cluster_wide_load() {
     }
 }
 
+/// Requests that are held at the backends arrive on alternating nodes. They must be spread evenly
+/// over both backends, and every node must report the cluster-wide counts.
 #[tokio::test(flavor = "multi_thread")]
 async fn in_flight_requests_are_counted_across_nodes() {
     let response_permits = Arc::new(Semaphore::new(0));
@@ -234,6 +238,7 @@ async fn backend_status(node: &TestNode, address: &str) -> tidegate::admin::api_
     backends.backends.into_iter().find(|backend| backend.address == address).unwrap()
 }
 
+/// Whether `node` lists three health votes for its first backend, all equal to `verdict`.
 async fn all_votes_are(node: &TestNode, verdict: &str) -> bool {
     let backends: Backends = node.get_json("/api/v1/backends").await;
     let votes = &backends.backends[0].votes;

@@ -81,7 +81,7 @@ async fn docs_list_every_metric_status_field_and_reason() {
     }
 }
 
-/// Collects the paths of all fields of a view.
+/// Adds the dotted path of each leaf field in the JSON value `view` to `out`, prefixed by `path`.
 fn collect_field_paths(path: &str, view: &Value, out: &mut BTreeSet<String>) {
     match view {
         Value::Object(children) => {

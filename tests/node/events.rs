@@ -48,6 +48,7 @@ impl EventFollower {
     }
 }
 
+/// Sends a POST request to the admin API of `node`, and asserts that the response is a 200.
 async fn post(node: &TestNode, path: &str, body: &str) {
     let mut admin = TcpStream::connect(node.address(9900)).await.unwrap();
     let head = format!(
@@ -121,6 +122,7 @@ async fn long_poll_receives_node_stopping_event() {
     assert_eq!(kinds, ["node_stopping"]);
 }
 
+/// Reloading the same invalid or valid file again adds no event, but a different error does.
 #[tokio::test(flavor = "multi_thread")]
 async fn config_rejection_and_recovery_are_each_reported_once() {
     let host = unique_host();
@@ -131,7 +133,7 @@ async fn config_rejection_and_recovery_are_each_reported_once() {
     }
     let mut follower = EventFollower::default();
     follower.wait_for_event(&node, "config_reloaded", "local").await;
-    let event =
+    let config_events =
         follower.events.iter().map(|event| &*event.0).filter(|kind| kind.starts_with("config"));
     let expected = [
         "config_refused",
@@ -140,7 +142,7 @@ async fn config_rejection_and_recovery_are_each_reported_once() {
         "config_refused",
         "config_reloaded",
     ];
-    assert_eq!(event.collect::<Vec<_>>(), expected);
+    assert_eq!(config_events.collect::<Vec<_>>(), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]

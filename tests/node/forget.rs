@@ -8,6 +8,7 @@ use crate::overrides::{run_command, start_three_nodes};
 use crate::support::backend::Backend;
 use crate::world::{TestNode, backends_yaml, wait_until};
 
+/// Tells `server` to remove the member named `node`, and returns the API's message or error.
 async fn forget(server: &TestNode, node: &str) -> Result<String, String> {
     run_command(server, CommandKind::Forget, json!({ "node": node })).await
 }

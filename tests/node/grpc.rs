@@ -10,6 +10,8 @@ use crate::examples::example_with;
 use crate::grpc_peers::{GrpcClient, Server};
 use crate::world::{TestNode, unique_host, wait_until};
 
+/// Runs the manual's gRPC example with two backends, one of which reports `NOT_SERVING`. Calls must
+/// succeed, and must be counted by gRPC status.
 #[tokio::test(flavor = "multi_thread")]
 async fn example_routes_calls_only_to_serving_backends() {
     let mut text = example_with(&["type: grpc", "10.0.5.1:50051"]);

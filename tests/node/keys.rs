@@ -61,7 +61,8 @@ impl EncryptedCluster {
         }
     }
 
-    /// Performs one rotation step on the first node's key file, and copies it to the other nodes.
+    /// Applies `change` to the first node's key file, copies the file to the other nodes, reloads
+    /// it everywhere, and waits until all nodes report the key IDs `ids`.
     async fn rotate(&self, ids: &[u8], change: impl Fn(&Path) -> String) {
         change(&self.files[0]);
         let _ = self.nodes[0].node.reload_keys();

@@ -90,7 +90,8 @@ async fn scrape_until_equal(clustered: bool, golden: &str) -> String {
     }
 }
 
-/// The lines of `golden` that `text` lacks, and the additional series of the metrics in `golden`.
+/// Compares the scraped `text` with the expected lines in `golden`. Reports the lines that are
+/// missing, and any unexpected series of a metric that `golden` lists.
 fn differences(golden: &str, text: &str) -> Vec<String> {
     let mut missing: BTreeSet<&str> = golden.lines().collect();
     let mut differences = Vec::new();
@@ -109,6 +110,7 @@ fn differences(golden: &str, text: &str) -> Vec<String> {
     differences
 }
 
+/// Replaces the values of labels that differ between runs with `*`.
 fn mask_labels(line: &str) -> String {
     let mut line = line.to_owned();
     for label in VARIABLE_LABELS {

@@ -23,6 +23,7 @@ use crate::world::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Sends a command to the admin API of `node`, and returns its success message or error text.
 pub(crate) async fn run_command(
     node: &TestNode,
     kind: CommandKind,
@@ -44,6 +45,8 @@ fn node_config(index: usize, hosts: &[std::net::Ipv4Addr], rule: &str, extra_key
     )
 }
 
+/// Starts three clustered nodes whose `web` rule has the YAML keys `rule`, and waits for them to
+/// see each other.
 pub(crate) async fn start_three_nodes(rule: &str) -> Vec<TestNode> {
     let hosts = [unique_host(), unique_host(), unique_host()];
     let mut nodes = Vec::new();
@@ -75,11 +78,13 @@ pub(crate) async fn is_served_from(from: &str, to: SocketAddr) -> bool {
         && echo == *b"ping"
 }
 
+/// The number of sessions of the first rule that ended with `reason`.
 async fn outcome_count(node: &TestNode, reason: &str) -> u64 {
     let rules: Rules = node.get_json("/api/v1/rules").await;
     rules.rules[0].outcomes.get(reason).copied().unwrap_or(0)
 }
 
+/// The state that `node` reports for `backend`, or `gone` if the backend is not listed.
 async fn backend_state(node: &TestNode, backend: &Backend) -> String {
     let backends: Backends = node.get_json("/api/v1/backends").await;
     let address = backend.address.to_string();
@@ -262,6 +267,8 @@ async fn drained_backend_is_not_used_in_panic_mode() {
     wait_until("it serves again", || async { is_served(node.address(8001)).await }).await;
 }
 
+/// With `keep_last`, a command that would disable the last usable backend fails. Without it, the
+/// command succeeds and the status lists the rule as unserved.
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_last_protects_last_backend_and_its_loss_is_reported() {
     let (usable, other) = (Backend::echo().await, Backend::echo().await);
@@ -291,6 +298,8 @@ async fn keep_last_protects_last_backend_and_its_loss_is_reported() {
     assert_eq!(found, [("web", "2 drained: clients are rejected")]);
 }
 
+/// Drains, bans and removals are in effect as soon as the API responds. A drain warns that it will
+/// not survive a restart, because this node has no state directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_apply_before_returning_and_warn_if_not_persisted() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
@@ -513,6 +522,8 @@ async fn standalone_node_accepts_commands_and_explains_errors() {
     assert!(is_served(node.address(8002)).await);
 }
 
+/// A reload hangs on the first health check of a new backend. Bans and drains still take effect,
+/// and a weight change is applied once the reload is abandoned.
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_and_drains_are_not_blocked_by_pending_reload() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);

@@ -18,6 +18,8 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::world::{EchoClient, TestNode, is_served, unique_host, wait_until};
 
+/// A connection waits for a token of a limit of one per five minutes. A reload that raises or
+/// disables the limit must release it.
 #[tokio::test(flavor = "multi_thread")]
 async fn delayed_connection_uses_new_limit_after_reload() {
     let backend = Backend::echo().await;
@@ -45,6 +47,8 @@ async fn delayed_connection_uses_new_limit_after_reload() {
     }
 }
 
+/// A connection waits for a full backend. It is served once a reload raises the limit or adds a
+/// backend, or a command adds a backend or gives one a weight.
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_connection_uses_capacity_added_by_reload_or_command() {
     let (first, second) = (Backend::echo().await, Backend::echo().await);
@@ -166,6 +170,8 @@ async fn request_in_backend_queue_survives_reload() {
     }
 }
 
+/// A request waits for a route's concurrency limit. It is served immediately if a reload raises or
+/// removes the limit, and otherwise stays queued.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_in_route_queue_survives_reload() {
     let response_permits = Arc::new(Semaphore::new(0));

@@ -9,6 +9,7 @@ use crate::support::backend::Backend;
 use crate::support::ports::free_port;
 use crate::world::{EchoClient, TestNode, is_served, unique_host};
 
+/// The YAML list item for a rule with one backend. `extra_keys` is empty or starts with a comma.
 fn rule(name: &str, listen: &str, backend: &Backend, extra_keys: &str) -> String {
     format!(
         "  - {{ name: {name}, listen: \"{listen}\", backends: [\"{}\"]{extra_keys} }}\n",

@@ -69,7 +69,7 @@ async fn send(to: SocketAddr, path: &str) -> TcpStream {
     client
 }
 
-/// The response status, or the name of the backend that responded.
+/// Reads the response. Returns its body (the backend's name) for a 200, and otherwise its status.
 async fn read_responder(mut client: TcpStream) -> String {
     let mut response = String::new();
     timeout(TEST_TIMEOUT, client.read_to_string(&mut response)).await.unwrap().unwrap();
@@ -78,7 +78,7 @@ async fn read_responder(mut client: TcpStream) -> String {
     if status == "200" { body.to_owned() } else { status.to_owned() }
 }
 
-/// The distinct responders to six requests.
+/// Sends six requests for `path`, and returns the distinct backend names or error statuses, sorted.
 async fn responders(to: SocketAddr, path: &str) -> Vec<String> {
     let mut names = Vec::new();
     for _ in 0..6 {
@@ -89,7 +89,8 @@ async fn responders(to: SocketAddr, path: &str) -> Vec<String> {
     names
 }
 
-/// The state and weight of a backend in the pool that `backends` lists as `rule`.
+/// The state and weight of `backend` in the pool `rule` (such as `web` or `web/a`), formatted like
+/// `up 1`. Returns `gone` if the backend is not listed.
 async fn backend_state(node: &TestNode, rule: &str, backend: &Backend) -> String {
     let all: Backends = node.get_json("/api/v1/backends").await;
     let address = backend.address.to_string();
@@ -279,6 +280,8 @@ cluster: {{ enabled: true, bind_addr: "{host}:9090", state_dir: "{}" }}
     assert_eq!(backend_state(&node, "web/b#2", &one).await, "up 3");
 }
 
+/// A route splits its traffic 90/10/0 over three groups. It is reported as unserved only when both
+/// groups with a weight are drained, even if the zero-weight group has a backend.
 #[tokio::test(flavor = "multi_thread")]
 async fn route_is_served_while_any_weighted_group_has_a_backend() {
     let gate = Gate::closed();

@@ -11,6 +11,8 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::world::{EchoClient, TestNode, backends_yaml, unique_host, web_rule};
 
+/// A client that is banned on the seed connects as soon as a joining node listens. The node must
+/// learn of the ban before it serves that connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn bans_from_peers_apply_to_first_connection() {
     let backend = Backend::echo().await;

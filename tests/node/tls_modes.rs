@@ -29,6 +29,8 @@ struct Fixture {
 }
 
 impl Fixture {
+    /// Generates certificates, starts backends on ports 8000 to 8003 (8002 with TLS, 8003 with the
+    /// PROXY protocol), and starts a node with the example configuration.
     async fn start() -> Fixture {
         let dir = tempfile::tempdir().unwrap();
         let host = unique_host();
@@ -64,6 +66,8 @@ impl Fixture {
         Fixture { host, dir, printed, _node: node, _backends: signal }
     }
 
+    /// TLS client settings that present the client certificate `id`, if any, and expect
+    /// `server_name`.
     fn credentials(&self, id: Option<&str>, server_name: &str) -> Credentials {
         Credentials {
             dir: self.dir.path().join("certs"),
@@ -74,7 +78,7 @@ impl Fixture {
         }
     }
 
-    /// Sends `count` lines.
+    /// Sends `count` lines over TLS to `port`, and returns the summary of replies and rejections.
     async fn send_lines(&self, port: u16, count: u64, credentials: Credentials) -> Summary {
         let options = client::ClientOptions {
             target: format!("{}:{port}", self.host).parse().unwrap(),

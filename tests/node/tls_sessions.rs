@@ -17,9 +17,9 @@ use crate::world::{TestNode, unique_host};
 
 const NAME: &str = "web.example";
 
-fn install_certificate(dir: &Path, pair: &TestCert) {
-    fs::copy(pair.cert_file(), dir.join("a.crt")).unwrap();
-    fs::copy(pair.key_file(), dir.join("a.key")).unwrap();
+fn install_certificate(dir: &Path, cert: &TestCert) {
+    fs::copy(cert.cert_file(), dir.join("a.crt")).unwrap();
+    fs::copy(cert.key_file(), dir.join("a.key")).unwrap();
 }
 
 /// Starts a node with two rules that use the files in `dir`. Port 8443 is open to all clients, and

@@ -19,7 +19,8 @@ const ALICE_WRONG: &str = "Authorization: Basic YWxpY2U6d3Jvbmc=";
 const BOB: &str = "Authorization: Basic Ym9iOnNlY3JldA==";
 const TWO_PER_USER: &str = "{ key: user, limit: 2, window: 1d, headers: true }";
 
-async fn start(auth: &str, limits: &str) -> TestNode {
+/// Starts a node whose HTTP rule responds with 200, with the YAML values `auth` and `limits`.
+async fn start_node(auth: &str, limits: &str) -> TestNode {
     let host = unique_host();
     let rules = format!(
         "rules: [{{ name: web, listen: \"{host}:8001\", protocol: http, auth: {auth}, \
@@ -28,10 +29,10 @@ async fn start(auth: &str, limits: &str) -> TestNode {
     TestNode::start(host, &rules).await
 }
 
-async fn with_basic_auth(limits: &str) -> TestNode {
+async fn start_with_basic_auth(limits: &str) -> TestNode {
     let users = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&users, USERS).unwrap();
-    start(&format!("{{ basic: \"{}\" }}", users.path().display()), limits).await
+    start_node(&format!("{{ basic: \"{}\" }}", users.path().display()), limits).await
 }
 
 /// Sends a request with `header` from 127.0.0.`client`, and returns the response.
@@ -46,6 +47,7 @@ async fn send(node: &TestNode, client: u8, header: &str) -> String {
     response
 }
 
+/// Sends one request per entry of `headers` from 127.0.0.`client`, and returns the status codes.
 async fn statuses(node: &TestNode, client: u8, headers: &[&str]) -> Vec<u16> {
     let mut statuses = Vec::new();
     for header in headers {
@@ -56,7 +58,7 @@ async fn statuses(node: &TestNode, client: u8, headers: &[&str]) -> Vec<u16> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_user_has_one_quota_across_addresses() {
-    let node = with_basic_auth(TWO_PER_USER).await;
+    let node = start_with_basic_auth(TWO_PER_USER).await;
     let response = send(&node, 1, ALICE).await;
     assert!(response.contains("RateLimit: \"web\";r=1;"), "{response}");
     assert_eq!(statuses(&node, 2, &[ALICE, ALICE, BOB, BOB]).await, [200, 429, 200, 200]);
@@ -67,7 +69,7 @@ async fn each_user_has_one_quota_across_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_logins_are_limited_by_address_and_leave_the_user_quota_intact() {
-    let node = with_basic_auth(TWO_PER_USER).await;
+    let node = start_with_basic_auth(TWO_PER_USER).await;
     let guesses = [ALICE_WRONG, ALICE_WRONG, ALICE_WRONG, ALICE];
     assert_eq!(statuses(&node, 1, &guesses).await, [401, 401, 429, 429]);
     assert_eq!(statuses(&node, 2, &[ALICE; 3]).await, [200, 200, 429]);
@@ -75,7 +77,7 @@ async fn failed_logins_are_limited_by_address_and_leave_the_user_quota_intact() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejected_request_consumes_nothing_from_other_limit() {
-    let node = with_basic_auth(&format!("{{ limit: 6, window: 1d }}, {TWO_PER_USER}")).await;
+    let node = start_with_basic_auth(&format!("{{ limit: 6, window: 1d }}, {TWO_PER_USER}")).await;
     assert_eq!(statuses(&node, 1, &[ALICE_WRONG; 3]).await, [401; 3]);
     assert_eq!(statuses(&node, 1, &[ALICE; 4]).await, [200, 200, 429, 429]);
     // The address has one request left. Bob's rejected request does not consume his own token.
@@ -96,11 +98,13 @@ async fn auth_service(mut stream: TcpStream) {
     let _ = stream.write_all(response.as_bytes()).await;
 }
 
+/// A `Remote-User` header from the client must not select the quota. Such requests share the quota
+/// of their address, unless the auth service names a user.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_auth_service_can_set_the_user() {
     let service = Backend::start(auth_service).await;
     let auth = format!("{{ forward: \"http://{}/\", user_header: Remote-User }}", service.address);
-    let node = start(&auth, TWO_PER_USER).await;
+    let node = start_node(&auth, TWO_PER_USER).await;
     let anonymous = ["Remote-User: alice", "Remote-User: b", "Remote-User: c"];
     assert_eq!(statuses(&node, 1, &anonymous).await, [200, 200, 429]);
     let alice = ["X-Key: alices-key", "X-Key: alices-key", "X-Key: alices-key\r\nRemote-User: d"];
@@ -109,7 +113,8 @@ async fn only_auth_service_can_set_the_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn equivalent_credential_encodings_share_a_quota() {
-    let node = with_basic_auth("{ key: \"header:Authorization\", limit: 2, window: 1d }").await;
+    let node =
+        start_with_basic_auth("{ key: \"header:Authorization\", limit: 2, window: 1d }").await;
     let unpadded = "Authorization: basic  Ym9iOnNlY3JldA";
     let overpadded = "Authorization: BASIC Ym9iOnNlY3JldA====";
     assert_eq!(statuses(&node, 1, &[BOB, unpadded, overpadded, ALICE]).await, [200, 200, 429, 200]);

@@ -16,6 +16,7 @@ use crate::support::TEST_TIMEOUT;
 use crate::support::backend::Backend;
 use crate::support::proxy::{Proxy, plan};
 
+/// A least-connections rule that ejects a backend for 10 minutes after three failures.
 fn ejection_plan(backends: &[SocketAddr]) -> RulePlan {
     let mut plan = plan(backends);
     plan.pool.policy = Policy::LeastConnections;
@@ -64,6 +65,8 @@ async fn closing_backend_is_ejected_after_three_clients() {
     assert_eq!(ejected_count(&proxy).await, 1);
 }
 
+/// A backend that closes connections is ejected only after it fails three distinct clients in a
+/// row, so that one port scanner cannot eject it.
 #[tokio::test]
 async fn ejection_needs_distinct_clients_and_success_resets_count() {
     let ping_only = Backend::start(|mut stream| async move {
@@ -112,6 +115,8 @@ async fn ejection_needs_distinct_clients_and_success_resets_count() {
     assert!(ejection.await.is_ok(), "not ejected after failing three clients");
 }
 
+/// A backend that closes every connection always looks idle. Load-aware policies must still send at
+/// least two thirds of a single client's sessions to the two healthy backends.
 #[tokio::test]
 async fn closing_backend_does_not_attract_single_client_sessions() {
     for policy in [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma] {

@@ -28,7 +28,8 @@ struct App {
     balancer: Arc<Balancer>,
 }
 
-/// Disables health checks and ejection, so that only clients connect to backends.
+/// A balancer builder for `backends` without health checks or ejection, so that only clients
+/// connect to the backends.
 fn builder(backends: &[SocketAddr]) -> BalancerBuilder {
     Balancer::builder()
         .backends(backends.iter().copied())

@@ -20,6 +20,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::backend::Backend;
 
+/// A TLS terminator that requires client certificates, using the files in the directory `certs`.
 fn terminator(certs: &Path) -> Terminator {
     let files = CertificateFiles {
         cert: certs.join("server.crt"),
@@ -37,6 +38,7 @@ fn terminator(certs: &Path) -> Terminator {
     Terminator::new(&plan, TicketKeys::new().ticketer(b"test")).unwrap()
 }
 
+/// Performs a TLS handshake on `stream` with the client certificate `{id}.crt` from `certs`.
 async fn connect(certs: &Path, id: &str, stream: TcpStream) -> TlsStream<TcpStream> {
     let read = |file: String| CertificateDer::from_pem_file(certs.join(file)).unwrap();
     let mut roots = RootCertStore::empty();

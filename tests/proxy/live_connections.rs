@@ -15,6 +15,7 @@ use crate::support::proxy::Proxy;
 
 const LIST: SurveyAim = SurveyAim::List(ConnectionOrder::Oldest, 100);
 
+/// Lists the proxy's open connections, oldest first, and asserts that the list is complete.
 async fn list_connections(proxy: &Proxy) -> Vec<LiveConnection> {
     let survey = proxy.workers.survey(ConnectionFilter::default(), LIST).await;
     assert_eq!((survey.matched, survey.unasked), (survey.connections.len() as u64, 0));
@@ -36,7 +37,8 @@ async fn wait_for_state(proxy: &Proxy, state: &str) -> LiveConnection {
     list_connections(proxy).await.remove(0)
 }
 
-async fn kill(proxy: &Proxy, filter: ConnectionFilter) -> u64 {
+/// Closes the connections that match `filter`, and returns their number.
+async fn kill_connections(proxy: &Proxy, filter: ConnectionFilter) -> u64 {
     let Surveyed { matched, unasked, connections } =
         proxy.workers.survey(filter, SurveyAim::Kill).await;
     assert_eq!((unasked, connections.len()), (0, 0));
@@ -94,12 +96,15 @@ async fn kill_closes_only_matching_connections() {
     let listed = list_connections(&proxy).await;
     let id = ConnectionFilter { id: Some(listed[0].id), ..Default::default() };
     let first_backend = listed[0].backends[0];
-    assert_eq!((kill(&proxy, id.clone()).await, kill(&proxy, id).await), (1, 0));
+    assert_eq!(
+        (kill_connections(&proxy, id.clone()).await, kill_connections(&proxy, id).await),
+        (1, 0)
+    );
     proxy.wait_for_outcome("kill_cut", 1).await;
 
     let backends = Some(vec![first_backend.0]);
     let filter = ConnectionFilter { backends, ..Default::default() };
-    assert_eq!(kill(&proxy, filter).await, 2);
+    assert_eq!(kill_connections(&proxy, filter).await, 2);
     proxy.wait_for_outcome("kill_cut", 3).await;
     assert!(
         list_connections(&proxy)
@@ -109,9 +114,12 @@ async fn kill_closes_only_matching_connections() {
     );
 
     let other = ConnectionFilter { rule: Some("other".into()), ..Default::default() };
-    assert_eq!(kill(&proxy, other).await, 0);
+    assert_eq!(kill_connections(&proxy, other).await, 0);
     let client = Some("127.0.0.0/30".parse().unwrap());
-    assert_eq!(kill(&proxy, ConnectionFilter { client, ..Default::default() }).await, 3);
+    assert_eq!(
+        kill_connections(&proxy, ConnectionFilter { client, ..Default::default() }).await,
+        3
+    );
     proxy.wait_for_outcome("kill_cut", 6).await;
     for client in &mut clients {
         assert!(is_closed(client).await);
@@ -140,7 +148,7 @@ async fn kills_connection_that_is_flushing_after_backend_reset() {
         [backend.address]
     );
     let filter = ConnectionFilter { id: Some(closing.id), ..Default::default() };
-    assert_eq!(kill(&proxy, filter).await, 1);
+    assert_eq!(kill_connections(&proxy, filter).await, 1);
     proxy.wait_for_outcome("kill_cut", 1).await;
     assert!(is_closed(&mut client).await);
 }
@@ -176,7 +184,7 @@ async fn http_connection_reports_request_progress() {
     wait_until("three bytes", async || list_connections(&proxy).await[0].down == 3).await;
 
     let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
-    assert_eq!(kill(&proxy, filter).await, 1);
+    assert_eq!(kill_connections(&proxy, filter).await, 1);
     assert!(is_closed(&mut client).await);
     proxy.wait_for_outcome("kill_cut", 1).await;
 }
@@ -198,7 +206,7 @@ async fn killing_close_delimited_response_resets_connection() {
     }
     let head = String::from_utf8_lossy(&response).to_ascii_lowercase();
     assert!(!head.contains("content-length") && !head.contains("chunked"), "{head}");
-    assert_eq!(kill(&proxy, ConnectionFilter::default()).await, 1);
+    assert_eq!(kill_connections(&proxy, ConnectionFilter::default()).await, 1);
     let end = tokio::time::timeout(TEST_TIMEOUT, client.read_u8()).await.unwrap();
     assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
 }
@@ -255,7 +263,7 @@ async fn http2_connection_reports_all_requests() {
     );
 
     let filter = ConnectionFilter { backends: Some(vec![backend.address]), ..Default::default() };
-    assert_eq!(kill(&proxy, filter).await, 1);
+    assert_eq!(kill_connections(&proxy, filter).await, 1);
     proxy.wait_for_outcome("kill_cut", 1).await;
     assert!(connection.await.is_ok());
 }

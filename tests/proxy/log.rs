@@ -184,6 +184,8 @@ async fn logs_server_name_and_cause_of_failed_handshake() {
     );
 }
 
+/// An explicit authorization rule denies one backend and the default denies the other. The access
+/// log's `denied_by` must name the explicit rule.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn logs_denying_rule_rather_than_default() {
     let dir = tempfile::tempdir().unwrap();

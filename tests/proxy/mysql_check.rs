@@ -38,6 +38,8 @@ struct Server {
 }
 
 impl Server {
+    /// A mock MySQL server that replies `rejection` to a plaintext login, and `result` to the statement
+    /// that follows a TLS login.
     fn new(rejection: &'static [u8], result: &'static [u8]) -> Server {
         let ca = TestCa::new();
         let acceptor =
@@ -56,6 +58,8 @@ impl Server {
         address
     }
 
+    /// Serves one MySQL health check. Rejects a plaintext login. Accepts a TLS login and replies
+    /// to one statement. Returns `None` on any I/O or protocol error.
     async fn serve(self, mut stream: TcpStream) -> Option<()> {
         send_packet(&mut stream, 0, GREETING).await?;
         let wants_tls = read_packet(&mut stream, 1).await?[1] & 0x08 != 0;
@@ -84,6 +88,7 @@ impl Server {
     }
 }
 
+/// Sends a MySQL packet of under 256 bytes. Returns `None` if the write fails.
 async fn send_packet(
     stream: &mut (impl AsyncWrite + Unpin),
     sequence: u8,
@@ -118,6 +123,8 @@ async fn server_that_rejects_statement_over_tls_is_down() {
     assert_eq!(status.last_check, "error 1047: WSREP is not ready");
 }
 
+/// If the MySQL check's TLS handshake fails, the plaintext login error decides the state: "TLS
+/// required" means up, and "access denied" means down.
 #[tokio::test]
 async fn plaintext_reply_decides_after_failed_handshake() {
     for (rejection, state) in

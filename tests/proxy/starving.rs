@@ -17,6 +17,8 @@ use crate::support::proxy::{Proxy, plan};
 const CHILD_ENV_VAR: &str = "TIDEGATE_TEST_STARVED";
 const MAX_OPEN_FILES: usize = 96;
 
+/// Reruns itself in a child process with few file descriptors. The proxy must pause accepting
+/// on EMFILE, and resume once descriptors are free.
 #[test]
 fn without_descriptors_accepting_pauses_and_goes_on_when_some_come_back() {
     if std::env::var_os(CHILD_ENV_VAR).is_some() {
@@ -45,6 +47,8 @@ fn without_descriptors_accepting_pauses_and_goes_on_when_some_come_back() {
     );
 }
 
+/// Opens connections until the proxy pauses accepting on EMFILE. Closes them, and checks that a
+/// new client is served.
 async fn exhaust_and_recover() {
     let backend = Backend::greeting("!").await;
     // The backend also runs out of descriptors. The idle timeout ends sessions that it cannot

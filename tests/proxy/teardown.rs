@@ -228,6 +228,8 @@ async fn aborted_session_resets_both_sides() {
     }
 }
 
+/// One peer half-closes and then disappears. With no idle timeout, TCP keepalive must detect this
+/// and end the session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_closed_session_ends_when_closed_peer_vanishes() {
     let second = Duration::from_secs(1);

@@ -83,6 +83,7 @@ async fn wait_for_queue_len(proxy: &Proxy, count: u32) {
     wait_until("the queue has the expected length", || pool.snapshot().queued == count).await;
 }
 
+/// Closes `client` with a TCP reset.
 pub(crate) fn reset_connection(client: TcpStream) {
     SockRef::from(&client).set_linger(Some(Duration::ZERO)).unwrap();
 }

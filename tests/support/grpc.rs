@@ -130,6 +130,8 @@ impl Service<Request<Streaming<Bytes>>> for MethodService {
         Poll::Ready(Ok(()))
     }
 
+    /// Responds to a health check directly. Any other call runs in `handle_call`, and is counted as
+    /// in flight.
     fn call(&mut self, request: Request<Streaming<Bytes>>) -> ResponseFuture {
         if self.name == "/grpc.health.v1.Health/Check" {
             // `HealthCheckResponse.status` (tag byte 8): 1 is SERVING, 2 is NOT_SERVING.

@@ -146,6 +146,8 @@ impl Proxy {
         Proxy::with_options(plan, TcpOptions::default(), None).await
     }
 
+    /// Starts a proxy for `plan` on an ephemeral loopback port, with these socket options and this
+    /// access log.
     pub(crate) async fn with_options(
         mut plan: RulePlan,
         tcp: TcpOptions,
@@ -208,6 +210,7 @@ impl Proxy {
         self.workers.recheck_clients();
     }
 
+    /// Builds a rule from `plan`, waits for its first health checks, and passes it to the workers.
     async fn publish(&self, mut plan: RulePlan, stats: Arc<RuleStats>) {
         plan.listen = vec![self.address];
         let rule = build_rule(plan, stats, &self.tickets);

@@ -280,10 +280,12 @@ impl TestCert {
         TestCert { chain, key: self.key.clone_key(), serial: self.serial.clone(), files }
     }
 
+    /// Loads this certificate and its key from their files, as the proxy does.
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         Arc::new(Certificate::read(self.files.clone()).unwrap())
     }
 
+    /// The settings that serve this certificate without a configured server name.
     pub(crate) fn served_plan(&self) -> ServedPlan {
         ServedPlan { server_name: None, certificate: self.certificate() }
     }

@@ -60,10 +60,12 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Seconds for which the backend has been `verdict`, according to most nodes with that result.
+    /// Seconds for which the backend has been in the state `verdict` (`up` or `down`). Returns the
+    /// longest duration that a majority of the nodes with that health check result support.
     ///
     /// A single node may have missed a brief change, or may be partitioned from the backend. A node
-    /// whose result has never changed only provides a lower bound.
+    /// that still has its first result (`seq` is 1) may have started recently, so it never counts
+    /// against a longer duration.
     pub fn time_in_state(&self, verdict: &str) -> Option<f64> {
         let matching_results = || self.opinions.values().filter(|result| result.verdict == verdict);
         let has_majority = |seconds: &f64| {

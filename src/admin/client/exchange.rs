@@ -39,6 +39,8 @@ impl Client {
             .unwrap_or_else(|_| Err(ClientError::TimedOut(self.target.clone(), self.timeout)))
     }
 
+    /// Opens a connection, sends one HTTP/1.1 request, and reads the status and the complete body.
+    /// The caller applies the timeout.
     async fn exchange(
         &self,
         method: Method,

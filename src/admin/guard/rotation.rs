@@ -52,7 +52,8 @@ impl RotatingGuard {
         state.confirmed_at = now;
     }
 
-    /// The guard that evaluates a request with these `headers`.
+    /// Returns the guard that evaluates a request: the previous token's guard if `headers` present
+    /// that token within its grace period, and otherwise the current one.
     pub fn select(&self, now: Instant, headers: &HeaderMap) -> Arc<Guard> {
         let state = self.state.lock();
         match &state.previous {
@@ -98,6 +99,8 @@ mod tests {
         assert!(accepts(110, "two", "two") && !accepts(110, "two", "one"));
     }
 
+    /// The old token was last seen in the configuration at 0 s, so its 10 s grace period is already
+    /// over when the change is detected at 18 s.
     #[test]
     fn late_detection_does_not_extend_grace_period() {
         let accepts = token_checker();

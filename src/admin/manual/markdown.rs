@@ -124,6 +124,8 @@ struct TableRewriter {
 }
 
 impl TableRewriter {
+    /// Adds the column heading to each body cell as `data-label`, and inserts line break hints into
+    /// long code in cells. Other events pass through unchanged.
     fn rewrite<'a>(&mut self, event: Event<'a>) -> Event<'a> {
         match &event {
             Event::Start(Tag::TableHead) => self.in_head = true,

@@ -149,6 +149,7 @@ mod tests {
             ..ProptestConfig::default()
         })]
 
+        /// The only `<` characters in an excerpt are those of `<mark>` and `</mark>`.
         #[test]
         fn excerpts_contain_no_markup_from_any_text_or_query(
             text in "[aA<é€ ]{0,400}",

@@ -73,6 +73,8 @@ fn contents_lists_every_docs_page() {
     }
 }
 
+/// Every anchor of a released manual must still exist, or have a notice that links to its new
+/// location.
 #[test]
 fn released_urls_resolve() {
     let mut broken = Vec::new();

@@ -115,6 +115,8 @@ pub fn limit_series_keys(limits: &[Limit]) -> Vec<SeriesKey> {
     keys.collect()
 }
 
+/// Builds a dashboard row for each rule, followed by rows for its routes if it has several.
+/// `traffic` and `occupancy_by_key` (concurrency and queue usage) are summed over all nodes.
 fn rule_rows(
     views: &LocalViews,
     reports: &[(String, &NodeReport)],
@@ -167,6 +169,8 @@ fn rule_rows(
     rows
 }
 
+/// Builds a dashboard row for each backend, with the reason for its failure and any drain or weight
+/// override that applies to it. `now` is in Unix seconds.
 fn backend_rows(
     views: &LocalViews,
     reports: &[(String, &NodeReport)],
@@ -253,6 +257,8 @@ fn backend_row(
     }
 }
 
+/// Builds a dashboard row for each rate limit. In a limit's `traffic`, `rate` counts admissions and
+/// `errors` counts rejections.
 fn limit_rows(views: &LocalViews, traffic: &dyn Fn(&SeriesKey) -> TrafficRates) -> Vec<LimitRow> {
     let limits = &views.limits.limits;
     let row = |(limit, key): (&Limit, SeriesKey)| {
@@ -280,6 +286,8 @@ fn top_limited_clients(reports: &[(String, &NodeReport)]) -> Vec<LimitedClient> 
     merged.clients
 }
 
+/// Builds a dashboard row for each cluster member. A node drifts if its configuration differs from
+/// that of the majority. `now` is in Unix seconds.
 fn node_rows(views: &LocalViews, responses: &[ReportResponse], now: f64) -> Vec<NodeRow> {
     let responses: HashMap<&str, &ReportResponse> =
         responses.iter().map(|response| (response.node.as_str(), response)).collect();
@@ -360,6 +368,7 @@ fn majority_digest<'a>(members: &[&'a Member]) -> Option<&'a str> {
     counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(digest, _)| digest)
 }
 
+/// Builds one row per distinct certificate, with the nodes that use it, earliest expiry first.
 fn certificate_rows(reports: &[(String, &NodeReport)], now: f64) -> Vec<CertificateRow> {
     let mut rows: BTreeMap<(u64, &str, &str), CertificateRow> = BTreeMap::new();
     for (node, report) in reports {

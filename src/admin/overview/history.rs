@@ -134,8 +134,8 @@ struct SeriesState {
 }
 
 impl TrafficHistory {
-    /// Records the counters of all series at the end of `step`, and drops the series that are not
-    /// listed.
+    /// Records the cumulative counters of all series at the end of `step`, a sampling interval
+    /// counted from the Unix epoch. Missed steps become gaps, and unlisted series are dropped.
     pub fn record(
         &mut self,
         step: u64,
@@ -258,7 +258,8 @@ impl TrafficCounters {
 }
 
 impl TimeSeries {
-    /// Appends one step. `increase` is `None` for a step that was missed.
+    /// Appends one point to each series (rate, errors, latency, status classes). `increase` is the
+    /// counter increase during the sampling step, or `None` if the step was missed.
     fn push(&mut self, increase: Option<&TrafficCounters>, latencies: &LatencyCounts) {
         let rate = |count: u64| (count as f64 * 1000.0 / STEP_MS as f64) as f32;
         let quantile_ms = |quantile| {
@@ -317,10 +318,10 @@ fn merge_points(
     combine: fn(f32, f32) -> f32,
 ) {
     // Iterate backward from the latest point, skipping steps that this node has not reached.
-    let ahead = other_end.saturating_sub(local_end) as usize;
-    let behind = local_end.saturating_sub(other_end) as usize;
-    for (steps_back, point) in other.iter().rev().skip(ahead).enumerate() {
-        let steps_back = steps_back + behind;
+    let steps_ahead = other_end.saturating_sub(local_end) as usize;
+    let steps_behind = local_end.saturating_sub(other_end) as usize;
+    for (steps_back, point) in other.iter().rev().skip(steps_ahead).enumerate() {
+        let steps_back = steps_back + steps_behind;
         if steps_back >= MAX_STEPS {
             break;
         }
@@ -382,6 +383,8 @@ mod tests {
         assert_eq!(history.time_series().count(), 0, "a removed rule loses its series");
     }
 
+    /// Each 2 s step has 100 requests. The error rate first reaches 2% in step 6, at 12 s, and
+    /// falls below it once the errors have left the three-step window.
     #[test]
     fn failing_since_marks_threshold_crossing() {
         let mut history = TrafficHistory::default();

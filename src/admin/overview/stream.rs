@@ -93,7 +93,7 @@ async fn wait_for_series(pending_series: &mut Option<JoinHandle<Value>>) -> Valu
     }
 }
 
-/// Compact JSON contains no newlines, so it fits on one `data` line.
+/// Encodes `update` as a server-sent event. Compact JSON has no newlines, so it fits on one line.
 fn encode_message(update: Map<String, Value>) -> String {
     format!("data: {}\n\n", Value::from(update))
 }

@@ -109,6 +109,7 @@ pub fn summarize(
     HealthSummary { level, text, problems }
 }
 
+/// The summary without problems, such as "Healthy: 2 nodes, 1 backend, 40 connections/s".
 fn healthy_summary(overview: &Overview) -> String {
     let pluralize = |count: u64, noun: &str| {
         format!("{} {noun}{}", humanize::count(count), if count == 1 { "" } else { "s" })
@@ -135,6 +136,7 @@ fn healthy_summary(overview: &Overview) -> String {
     text
 }
 
+/// The most severe problem of a node, if any. Each problem links to a runbook heading (`help`).
 fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
     let (name, since) = (&node_problem.name, Some(node_problem.since));
     let reason = node_problem.why.as_deref().unwrap_or("no reason given");
@@ -161,6 +163,7 @@ fn node_problem(node_problem: &NodeRow) -> Option<Problem> {
     Some(Problem::new(level, text, since, "nodes", help))
 }
 
+/// Reports a rule whose error rate exceeds `ERROR_RATE_THRESHOLD`, as severe above five times that.
 fn error_rate_problem(rule: &RuleRow) -> Option<Problem> {
     let error_ratio = rule.errors / rule.rate.max(rule.errors);
     (rule.errors > MIN_ERRORS_PER_SECOND && error_ratio > ERROR_RATE_THRESHOLD).then(|| {
@@ -171,7 +174,8 @@ fn error_rate_problem(rule: &RuleRow) -> Option<Problem> {
     })
 }
 
-/// Reports only long waits, because short ones are normal for a configured queue.
+/// Reports a rule whose oldest queued client has waited at least `LONG_WAIT_S`. Shorter waits are
+/// normal for a configured queue. `now` is in Unix seconds.
 fn queue_wait_problem(rule: &RuleRow, now: f64) -> Option<Problem> {
     (rule.longest_wait_s >= LONG_WAIT_S).then(|| {
         let text = format!("Rule {} is queuing clients at a concurrency limit", rule.rule);

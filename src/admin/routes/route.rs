@@ -34,6 +34,8 @@ pub(super) enum Route {
 }
 
 impl Route {
+    /// The endpoint at `path`. `method` only distinguishes adding a ban (POST) from listing bans,
+    /// which share a path.
     pub(super) fn find(path: &str, method: &Method) -> Option<Route> {
         use CommandKind::{Add, Ban, Drain, Forget, Remove, SetWeight, Unban, Undrain};
         let is_post = method == Method::POST;

@@ -38,7 +38,7 @@ impl Credentials {
         head: &Parts,
         conn: ConnectionInfo,
     ) -> Result<AuthorizedRequest, Box<HttpResponse>> {
-        self.update();
+        self.refresh_token();
         routes::authorize(head, conn, &self.guard.select(time::now(), &head.headers))
     }
 
@@ -46,7 +46,7 @@ impl Credentials {
     pub(super) async fn watch_token(&self) -> Infallible {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            self.update();
+            self.refresh_token();
         }
     }
 
@@ -64,7 +64,8 @@ impl Credentials {
         }
     }
 
-    fn update(&self) {
+    /// Passes the currently configured admin token to the guard, which rotates to it if it changed.
+    fn refresh_token(&self) {
         self.guard.update(time::now(), || self.api.admin_token());
     }
 }

@@ -26,7 +26,8 @@ pub(super) async fn detect_tls(stream: &TcpStream, header_timeout: Duration) -> 
 pub(super) struct TerminatorCache(Mutex<Option<(Arc<Certificate>, Arc<Terminator>)>>);
 
 impl TerminatorCache {
-    /// Returns the terminator, after putting `certificate` into its store if it was renewed.
+    /// Returns the cached TLS terminator, creating it on first use. If `certificate` has been
+    /// renewed, it replaces the terminator's previous certificate.
     pub(super) fn get(&self, certificate: Arc<Certificate>) -> Result<Arc<Terminator>, SetupError> {
         let mut cache = self.0.lock();
         let served = ServedPlan { server_name: None, certificate: Arc::clone(&certificate) };

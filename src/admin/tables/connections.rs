@@ -106,7 +106,8 @@ pub fn render_kill_result(view: &NodeResponses<KillResult>) -> String {
     text
 }
 
-/// One line for each node whose result is incomplete or missing.
+/// One line for each node whose result is incomplete or missing. `uninspected` has each node's name
+/// and the number of connections that it could not inspect in time.
 fn incomplete_results<'a>(
     uninspected: impl Iterator<Item = (&'a str, u64)>,
     missing: &'a [MissingNode],

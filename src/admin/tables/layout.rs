@@ -22,6 +22,8 @@ impl Table {
         Table { header: header.to_vec(), rows: Vec::new() }
     }
 
+    /// Renders the table with aligned columns. If it exceeds `width`, the columns marked `~` are
+    /// narrowed, widest first, down to `MIN_COLUMN_WIDTH`.
     pub(super) fn render(&self, width: Width) -> String {
         let names: Vec<&str> =
             self.header.iter().map(|name| name.trim_start_matches(['>', '~'])).collect();

@@ -73,6 +73,8 @@ fn is_throttled(client: &LimitedClient) -> bool {
     ["upload", "download"].contains(&&*client.counts)
 }
 
+/// Formats the limit for the ALLOWED column: a bandwidth, a concurrency limit or a rate, depending
+/// on the unit in `client.counts`.
 fn format_quota(client: &LimitedClient) -> String {
     let quota = match &*client.counts {
         "upload" | "download" => format!("{}/s", humanize::bytes(client.allowed as u64)),

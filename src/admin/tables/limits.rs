@@ -49,7 +49,8 @@ fn cells(limit: &Limit) -> [String; 9] {
     ]
 }
 
-/// Nodes track the same keys and deduct each other's tokens, so those columns have no total.
+/// The cells of the row that sums one limit over all nodes. Only admissions and rejections are
+/// summed, because nodes track the same keys and deduct each other's tokens.
 fn total_cells(limits: &[(&str, &Limit)]) -> [String; 9] {
     let admitted = humanize::count(sum(limits, |limit| limit.admitted));
     let rejected = humanize::count(sum(limits, |limit| limit.refused));

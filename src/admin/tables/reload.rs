@@ -44,7 +44,7 @@ pub fn render_reload_result(config: &ConfigStatus) -> String {
     text
 }
 
-/// Whether another reload applied a change just before this one.
+/// Whether the last change was applied less than `RECENT_CHANGE` before the file was last read.
 fn changed_recently(config: &ConfigStatus) -> bool {
     let [loaded, read] =
         [&config.loaded_at, &config.read_at].map(|timestamp| parse_rfc3339(timestamp));

@@ -43,6 +43,7 @@ fn cells(rule: &Rule) -> [String; 7] {
     ]
 }
 
+/// The cells of the row that sums one rule over all nodes. `rules` has (node name, rule) pairs.
 fn total_cells(rules: &[(&str, &Rule)]) -> [String; 7] {
     [
         "-".to_owned(),

@@ -30,7 +30,7 @@ fn seed(number: u64) -> PickSeed {
     PickSeed::new(7, number, mix(number))
 }
 
-/// First choices of `connections` connections that all stay open.
+/// Balances `connections` connections that all stay open, and returns the count per backend.
 fn distribute_connections(policy: Policy, weights: &[u32], connections: u64) -> Vec<u32> {
     let selector = Selector::new(policy, &backends(weights));
     let mut loads = FixedLoads(vec![0; weights.len()]);
@@ -191,7 +191,7 @@ impl Loads for MockLoads {
     }
 }
 
-/// First choices of 30,000 connections that all see the same loads.
+/// Makes 30,000 picks with unchanging `loads`, and returns how often each backend came first.
 fn count_first_picks(policy: Policy, weights: &[u32], loads: &MockLoads) -> Vec<u32> {
     let selector = Selector::new(policy, &backends(weights));
     let mut counts = vec![0; weights.len()];
@@ -203,6 +203,8 @@ fn count_first_picks(policy: Policy, weights: &[u32], loads: &MockLoads) -> Vec<
 
 const LOAD_AWARE: [Policy; 3] = [Policy::LeastConnections, Policy::PowerOfTwo, Policy::PeakEwma];
 
+/// Backend 0 is idle but failing. Its even share of 10,000 picks is divided by its penalty, which
+/// is capped at 32, however busy the other two backends are.
 #[test]
 fn failing_backend_gets_share_divided_by_penalty() {
     for policy in LOAD_AWARE {
@@ -252,6 +254,7 @@ fn handicap_multiplies_load() {
     }
 }
 
+/// A failing backend occasionally competes for a pick, but it still loses to less loaded backends.
 #[test]
 fn failing_backend_with_highest_load_gets_no_trial() {
     let loads =

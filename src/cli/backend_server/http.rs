@@ -53,6 +53,8 @@ impl HttpResponder {
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 
+    /// Responds according to the first path segment, such as `/healthz` or `/delay/TIME`. A request
+    /// for an unknown path gets a dump of its request line and headers.
     async fn handle_request(&self, request: Request<Incoming>) -> Response<ResponseBody> {
         let (request, mut body) = request.into_parts();
         // An unread body would prevent connection reuse.

@@ -51,7 +51,8 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// Replies to each line with `Reply reader upstream NAME: ` followed by the line.
+/// Serves one connection and prints its traffic. Replies to each line with `Reply from upstream
+/// NAME: ` followed by the line.
 pub(super) async fn respond(stream: impl Stream, name: &str, peer: &Peer, print: &Printer) {
     let (reader, writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader);
@@ -73,6 +74,8 @@ pub(super) async fn respond(stream: impl Stream, name: &str, peer: &Peer, print:
     }
 }
 
+/// Prints and replies to each line until EOF. `count` is incremented per line, so that the
+/// caller has the total even after an error.
 async fn reply_to_lines(
     mut reader: impl AsyncBufRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,
@@ -96,6 +99,7 @@ async fn reply_to_lines(
     }
 }
 
+/// Formats the first `MAX_PRINTED_BYTES` of `line` for the terminal, with controls escaped.
 fn printable_prefix(line: &[u8]) -> String {
     let ellipsis = if line.len() > MAX_PRINTED_BYTES { " …" } else { "" };
     let text = String::from_utf8_lossy(&line[..line.len().min(MAX_PRINTED_BYTES)]);

@@ -144,6 +144,8 @@ impl Backend {
         }
     }
 
+    /// Reads the PROXY header and completes the TLS handshake, where configured, and then serves
+    /// the connection.
     async fn serve_connection(
         &self,
         mut stream: TcpStream,
@@ -167,7 +169,8 @@ impl Backend {
         }
     }
 
-    /// `reason` is `None` if the peer simply closed the connection, as health checks do.
+    /// Prints why a connection was rejected. Prints nothing if `reason` is `None`, which means that
+    /// the peer simply closed the connection, as health checks do.
     fn print_rejected(&self, peer: &Peer, reason: Option<&str>) {
         if let Some(reason) = reason {
             (self.print)(&peer.rejection_message(reason));

@@ -9,6 +9,7 @@ use crate::net::tls::{OriginatePlan, Originator, Trust};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Starts a backend named `b1` that prints nothing. Dropping the returned signal stops it.
 async fn start_quiet(mode: Mode) -> (SocketAddr, DrainSignal) {
     spawn_backend(Backend::quiet("b1", mode)).await
 }
@@ -268,6 +269,8 @@ async fn mtls_prints_the_identity_and_rejects_anonymous_clients() {
     );
 }
 
+/// A connection that closes without sending data looks like a health check and is not printed.
+/// A silent connection that stays open is printed.
 #[tokio::test]
 async fn only_connections_that_stay_open_are_printed() {
     let (backend, mut lines) = printing_backend(None, false);

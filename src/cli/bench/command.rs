@@ -212,6 +212,7 @@ pub(in crate::cli) struct TrustArgs {
     resume: bool,
 }
 
+/// Parses the target URL. The scheme defaults to `http://`.
 fn parse_url(text: &str) -> Result<Url, String> {
     let is_scheme = |scheme: &str| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let has_scheme = text.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme));
@@ -317,6 +318,8 @@ fn read_body(file: &str) -> Result<Vec<u8>, CliError> {
     Ok(body)
 }
 
+/// Runs `bench source` or `bench sink`: as a server in `role` with `--listen`, and otherwise as
+/// a client that performs `workload`.
 fn run_bulk(args: BulkArgs, workload: Workload, role: Role) -> Result<(), CliError> {
     if let Some(address) = args.listen.listen {
         return run_server(address, &args, role);
@@ -329,6 +332,7 @@ fn run_bulk(args: BulkArgs, workload: Workload, role: Role) -> Result<(), CliErr
 }
 
 impl TlsArgs {
+    /// Loads the TLS settings, or returns `None` for plaintext. TLS options require `--tls`.
     fn load(self) -> Result<Option<BenchTls>, CliError> {
         match self.tls {
             true => self.trust.load().map(Some),
@@ -364,6 +368,8 @@ impl TrustArgs {
     }
 }
 
+/// Runs a client benchmark and prints its report. `rate` is in operations per second. Fails if
+/// no operation succeeded.
 fn run_and_report(
     load: &LoadArgs,
     target: Endpoint,
@@ -397,6 +403,8 @@ fn run_and_report(
     }
 }
 
+/// Runs the benchmark server until it is interrupted, and prints a report after each client
+/// run. With `--once`, exits after the first run.
 fn run_server(address: SocketAddr, args: &BulkArgs, role: Role) -> Result<(), CliError> {
     let threads = args.load.threads.map_or_else(cpu_count, usize::from);
     let tls = match (args.tls.trust.cert.clone(), args.tls.trust.key.clone()) {
@@ -466,16 +474,19 @@ fn print_stderr(text: &str) {
 struct StatusLine(bool);
 
 impl StatusLine {
+    /// Creates a status line, which is enabled only if standard error is a capable terminal.
     fn new() -> StatusLine {
         StatusLine(io::stderr().is_terminal() && !is_dumb_terminal())
     }
 
+    /// Overwrites the current terminal line with `text`, if the status line is enabled.
     fn show(&self, text: impl std::fmt::Display) {
         if self.0 {
             print_stderr(&format!("\r{text}\x1b[K"));
         }
     }
 
+    /// Erases the current terminal line, if the status line is enabled.
     fn clear(&self) {
         if self.0 {
             print_stderr("\r\x1b[K");

@@ -154,6 +154,7 @@ mod tests {
         }
     }
 
+    /// Escape sequences, newlines and bidirectional overrides in a failure message become `?`.
     #[test]
     fn peer_text_cannot_control_the_terminal() {
         let failure = Failure::new(FailureKind::Broken, "a\x1b[2J\nb\u{202e}");

@@ -70,6 +70,9 @@ impl LoadThread {
         Ok(())
     }
 
+    /// Opens the connections, waits for the start signal, and runs one task (a `Lane`) per
+    /// connection or HTTP/2 stream until the run ends. Returns the pacer, so that the caller can
+    /// count missed starts, or `None` if the run was stopped before it started.
     async fn run_lanes<E: Exchange>(
         &mut self,
         exchanges: Vec<E>,
@@ -121,8 +124,9 @@ impl LoadThread {
         Ok(Some(pacer))
     }
 
-    /// Opens all connections in advance, so that connecting is not timed. Without reuse, opens one
-    /// as a reachability check. Returns `None` if the run was stopped.
+    /// Opens all connections in advance, so that connecting is not timed. If the benchmark does not
+    /// reuse connections, opens just one as a reachability check. Returns one entry per lane
+    /// (`None` if it has no connection yet), or `None` overall if the run was stopped.
     async fn open_connections<E: Exchange>(
         &mut self,
         lanes: &[Arc<E>],
@@ -167,6 +171,8 @@ struct Lane<E> {
 }
 
 impl<E: Exchange> Lane<E> {
+    /// Repeats the benchmark operation whenever the pacer allows, and records each outcome. After a
+    /// failure, the next operation uses a new connection.
     async fn run(mut self, mut connection: Option<E::Connection>) {
         let mut now = time::now();
         while let Some(started) = self.pacer.wait_for_next_start(now).await {
@@ -201,6 +207,7 @@ struct InFlight<'a> {
 }
 
 impl InFlight<'_> {
+    /// Disarms the guard, so that dropping it does not record an unfinished exchange.
     fn finish(mut self) {
         self.stats = None;
     }

@@ -108,6 +108,8 @@ struct LoadThreads {
 }
 
 impl LoadThreads {
+    /// Resolves the target and spawns the load threads for the plan's workload. The threads open
+    /// their connections and then wait for `run`.
     async fn start(plan: &BenchPlan) -> Result<LoadThreads, BenchError> {
         let protocols: &[&[u8]] = match &plan.workload {
             Workload::Http { streams: Some(_), .. } => &[b"h2"],
@@ -196,6 +198,8 @@ impl LoadThreads {
         Ok(())
     }
 
+    /// Starts the measurement once the threads have connected, and reports progress until they
+    /// finish or `shutdown` resolves. Returns the merged report.
     async fn run(
         mut self,
         plan: &BenchPlan,

@@ -139,6 +139,7 @@ pub(super) struct Measurement<'a> {
 }
 
 impl Measurement<'_> {
+    /// Computes the report's rates and latency percentiles from the raw statistics.
     pub(super) fn into_report(self) -> Report {
         let Measurement { plan, stats, start, end, cpu_seconds } = self;
         let window_start = start + plan.warmup;
@@ -256,6 +257,8 @@ mod tests {
         (report.completed_per_second, report.duration_s)
     }
 
+    /// A server that keeps up with 100 requests per second is reported at that rate, even if its
+    /// last responses arrive after the 2 s window.
     #[test]
     fn latency_does_not_lower_the_reported_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());
@@ -270,6 +273,8 @@ mod tests {
         assert_eq!(reported_rate(|index| ms((10 * index + 1).max(1500))), (100.0, 2.0));
     }
 
+    /// The server completes one request every `interval_ms`, which is slower than the scheduled 100
+    /// per second. The report must show roughly the server's capacity.
     #[test]
     fn saturated_server_reports_its_actual_rate() {
         let ms = |ms: u32| Duration::from_millis(ms.into());

@@ -166,6 +166,7 @@ impl Server {
         };
     }
 
+    /// Sends, discards or echoes data on one connection until it closes, and updates `counters`.
     async fn transfer(&self, mut stream: impl Stream, counters: &RunCounters) -> io::Result<()> {
         let mut buffer = vec![0; self.size];
         let mut has_transferred = false;

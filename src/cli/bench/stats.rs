@@ -27,6 +27,7 @@ pub(super) struct Window {
 }
 
 impl Window {
+    /// Whether an exchange (one timed request) with these start and end times is measured.
     fn contains(&self, started: Instant, finished: Instant) -> bool {
         started >= self.start
             && if self.open_loop { started < self.end } else { finished <= self.end }
@@ -227,6 +228,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    /// Returns empty statistics and the start of the run. The measured window is 100 to 1100 ms
+    /// after that start.
     fn stats_with_window(open_loop: bool) -> (Stats, Instant) {
         let start = time::now();
         let window = Window { start: start + 100 * MS, end: start + 1100 * MS, open_loop };
@@ -256,6 +259,8 @@ mod tests {
         assert_eq!(quantile_ms(&stats.latency, 1.0), 500.0);
     }
 
+    /// Only exchanges scheduled within the measured window count. Their wait so far is recorded as
+    /// latency.
     #[test]
     fn unfinished_scheduled_exchange_records_its_wait() {
         let (mut stats, start) = stats_with_window(true);
@@ -289,6 +294,8 @@ mod tests {
         assert!(quantile_ms(&stats.latency, 0.99) >= 2000.0);
     }
 
+    /// Of two exchanges in flight at the end, only the one that has waited 800 ms is stalled. The
+    /// other had just started.
     #[test]
     fn closed_loop_counts_only_stalled_exchanges_as_unfinished() {
         let (mut stats, start) = stats_with_window(false);
@@ -302,6 +309,8 @@ mod tests {
         assert_eq!(quantile_ms(&stats.latency, 1.0), 800.0);
     }
 
+    /// Closing 1000 connections takes a second after the window ends. That time must not make their
+    /// in-flight exchanges look stalled.
     #[test]
     fn teardown_time_is_not_counted_as_latency() {
         let (mut stats, start) = stats_with_window(false);

@@ -46,6 +46,8 @@ impl<'a> CertSet<'a> {
         CertSet { dir, issuer, files: Vec::new(), report: String::new() }
     }
 
+    /// Generates in memory a new CA, a server certificate, the valid client certificates, a revoked
+    /// and an expired one, and the CRL.
     pub(super) fn generate(options: &CertsOptions, dir: &'a Path) -> Result<Self, CertsError> {
         let mut set = CertSet::with_new_ca(dir, options.days)?;
         set.issue_server(&options.server_names, options.days)?;
@@ -157,6 +159,7 @@ impl<'a> CertSet<'a> {
         self.files.push(PendingFile { name: name.to_owned(), pem, access });
     }
 
+    /// Appends a line about a generated file to the text that the command prints.
     fn report_file(&mut self, description: &str) {
         self.report += &format!("{}/{description}\n", self.dir.display());
     }
@@ -175,7 +178,8 @@ impl<'a> CertSet<'a> {
         })
     }
 
-    /// Writes all files. Returns a line for each.
+    /// Writes all files and returns the text to print, with a warning for each leftover client
+    /// certificate from a previous CA.
     pub(super) fn write(&self) -> Result<String, CertsError> {
         self.write_files()?;
         let written: HashSet<PathBuf> = self.paths().collect();

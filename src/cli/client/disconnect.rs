@@ -67,6 +67,7 @@ impl Disconnect {
     }
 }
 
+/// Explains a connection that ended before any reply, and lists the likely causes.
 fn describe_rejection(options: &ClientOptions, cause: &str) -> String {
     let likely_causes = match options.tls {
         Some(_) => {

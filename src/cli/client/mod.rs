@@ -101,6 +101,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 impl Client<'_> {
+    /// Sends lines until `options.count` is reached, and reconnects whenever the connection ends.
     async fn run_to_end(&mut self) {
         loop {
             let attempts_before = self.attempts;

@@ -41,6 +41,7 @@ impl Summary {
         self.latencies.push(latency);
     }
 
+    /// Counts a connection that ended without any reply as a rejection. Other ends are ignored.
     pub(super) fn record_disconnect(&mut self, reason: &str, no_reply: bool) {
         if no_reply {
             *self.rejections.entry(reason.to_owned()).or_default() += 1;

@@ -78,6 +78,7 @@ async fn replies_are_counted_by_upstream() {
     assert!(text.contains("\n    3 from b1\n") && text.contains("  latency     min "), "{text}");
 }
 
+/// The backend's greeting counts as the reply to the first line, so only one reply names `b1`.
 #[tokio::test]
 async fn echo_server_yields_one_reply_per_line() {
     let (target, _signal) = spawn_backend(Backend::quiet("b1", Mode::Echo { greet: true })).await;
@@ -107,6 +108,7 @@ async fn closed_connection_is_reported_and_reopened() {
     assert!(summary.rejections().is_empty(), "the server replied before closing");
 }
 
+/// The failed connection uses up the line count of 1, so the client exits instead of retrying.
 #[tokio::test]
 async fn refused_connection_counts_as_one_line() {
     let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();

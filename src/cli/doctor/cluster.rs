@@ -7,6 +7,8 @@ use crate::admin::humanize;
 /// Maximum clock skew. Beyond it, logs and ban times are hard to compare.
 const MAX_CLOCK_SKEW_MS: u64 = 1000;
 
+/// Reports gossip problems from the node's status: a failed join, no messages from peers, a
+/// duplicate node ID or a rejected key file.
 pub(super) fn check_gossip(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let Some(gossip) = &status.gossip else { return Ok(Vec::new()) };
@@ -39,6 +41,7 @@ pub(super) fn check_gossip(facts: &Facts) -> CheckResult {
     Ok(problems.into_iter().filter_map(finding).collect())
 }
 
+/// Reports failed members, configured peers that have not joined, and duplicate node names.
 pub(super) fn check_members(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let members = &node.members.members;
@@ -74,6 +77,7 @@ pub(super) fn check_members(facts: &Facts) -> CheckResult {
     Ok(findings)
 }
 
+/// Reports peers whose configuration digest differs from this node's.
 pub(super) fn check_config_drift(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     let peers: Vec<_> = node.members.drifting_peers().map(|peer| peer.name.clone()).collect();
@@ -283,6 +287,7 @@ fn peer_links(node: &NodeViews) -> Result<&[PeerLink], String> {
     })
 }
 
+/// Reports peers whose clock differs from this node's by more than `MAX_CLOCK_SKEW_MS`.
 pub(super) fn check_peer_clocks(facts: &Facts) -> CheckResult {
     let node = facts.node.as_ref().map_err(Clone::clone)?;
     if node.status.gossip.is_none() {

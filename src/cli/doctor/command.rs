@@ -27,6 +27,7 @@ pub(in crate::cli) struct DoctorArgs {
     _json: JsonArgs,
 }
 
+/// Runs `tidegate doctor` and prints its report. The exit code is 1 if a check found a problem.
 pub(in crate::cli) fn run(args: &DoctorArgs) -> Result<ExitCode, CliError> {
     let default_path =
         || DEFAULT_PATHS.iter().map(Path::new).find(|path| path.exists()).map(Path::to_owned);

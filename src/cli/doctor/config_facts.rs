@@ -67,6 +67,7 @@ impl ConfigFileState {
 }
 
 impl ConfigFacts {
+    /// Extracts the ports, backends, certificates and directories that the host checks examine.
     fn from_plan(plan: &Plan) -> ConfigFacts {
         let pools = plan.rules.iter().flat_map(|rule| {
             let routes = rule.http.iter().flat_map(HttpPlan::pools);
@@ -101,7 +102,8 @@ impl ConfigFacts {
     }
 }
 
-/// Returns `None` if the free space is unknown.
+/// Returns the space on the file system of `path`, or `None` if it is unknown. `key` is the
+/// configuration key that sets `path`.
 fn disk_usage(key: &'static str, path: &Path) -> Option<Disk> {
     let path = std::path::absolute(path).ok()?;
     let existing = path.ancestors().find(|path| path.exists())?;

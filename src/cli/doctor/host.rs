@@ -124,6 +124,7 @@ impl SystemRoot<'_> {
         }
     }
 
+    /// The name and MTU of each network interface that is up, excluding loopback.
     fn interfaces(&self) -> Vec<(String, u64)> {
         let entries = fs::read_dir(self.0.join("sys/class/net")).into_iter().flatten().flatten();
         let mut interfaces: Vec<_> = entries
@@ -172,6 +173,8 @@ impl SystemRoot<'_> {
         read(cgroup_file).or_else(|| read(hierarchy_root.join(name)))
     }
 
+    /// Returns the cgroup's memory usage and limit in bytes, or `None` if it has no limit.
+    /// `cgroups` is the text of `/proc/PID/cgroup`.
     fn cgroup_memory(&self, cgroups: &str) -> Option<(u64, u64)> {
         let read_first = |names: [&str; 2]| {
             let text =
@@ -192,6 +195,8 @@ impl SystemRoot<'_> {
         (max < 1 << 60).then_some((used.saturating_sub(cached), max))
     }
 
+    /// Returns the total and throttled scheduling periods, or `None` without a CPU quota. `cgroups`
+    /// is the text of `/proc/PID/cgroup`.
     fn cgroup_throttling(&self, cgroups: &str) -> Option<(u64, u64)> {
         let text = self.read_cgroup_file(cgroups, "cpu", "cpu.stat")?;
         let stat_value = |name: &str| {
@@ -257,7 +262,7 @@ fn count_connections(
     }
 }
 
-/// Adds the last column of `/proc/net/udp` by local port.
+/// Sums the dropped datagrams, the last column of `/proc/net/udp`, by local port.
 fn count_drops(table: &str, counts: &mut BTreeMap<u16, u64>) {
     for line in table.lines().skip(1) {
         let mut words = line.split_whitespace();

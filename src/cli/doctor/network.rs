@@ -20,6 +20,7 @@ fn sysctl_command(name: &str, value: impl std::fmt::Display) -> String {
     format!("sysctl -w {name}={value}")
 }
 
+/// Reports a `somaxconn` below the configured listen backlog.
 pub(super) fn check_backlog(facts: &Facts) -> CheckResult {
     let max = facts.host.somaxconn.ok_or("not available in /proc")?;
     let required = facts.config().map_or(DEFAULT_BACKLOG, |file| file.backlog);
@@ -170,6 +171,7 @@ fn widen_range_command(facts: &Facts) -> String {
     }
 }
 
+/// Reports a conntrack table that is at least 80% full.
 pub(super) fn check_connection_tracking(facts: &Facts) -> CheckResult {
     // Connection tracking is not loaded.
     let Some((used, max)) = facts.host.conntrack else { return Ok(Vec::new()) };
@@ -187,6 +189,7 @@ pub(super) fn check_connection_tracking(facts: &Facts) -> CheckResult {
     }])
 }
 
+/// Reports network interfaces whose MTU is too small for a full gossip datagram.
 pub(super) fn check_mtu(facts: &Facts) -> CheckResult {
     let needed = MAX_DATAGRAM as u64 + DATAGRAM_HEADER_SIZE;
     if !facts.is_clustered() {
@@ -205,6 +208,7 @@ pub(super) fn check_mtu(facts: &Facts) -> CheckResult {
     Ok(undersized.map(finding).collect())
 }
 
+/// Reports an `rmem_max` below the receive buffer size that the gossip socket requests.
 pub(super) fn check_gossip_buffer(facts: &Facts) -> CheckResult {
     if !facts.is_clustered() {
         return Ok(Vec::new());

@@ -17,6 +17,7 @@ const MAX_SWAPPED_BYTES: u64 = 16 << 20;
 /// Maximum share of scheduling periods in which the process may be throttled.
 const MAX_THROTTLED_PERCENT: u64 = 5;
 
+/// Reports a file descriptor limit that is low or more than 80% used.
 pub(super) fn check_open_files(facts: &Facts) -> CheckResult {
     let process = &facts.process;
     let max = process.max_files.ok_or("not available in /proc")?;
@@ -45,6 +46,7 @@ pub(super) fn check_open_files(facts: &Facts) -> CheckResult {
     }])
 }
 
+/// Reports a host with little free memory, and a cgroup above 90% of its memory limit.
 pub(super) fn check_memory(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
     let (free, total) = facts.host.memory.ok_or("not available in /proc")?;
@@ -142,6 +144,8 @@ fn cgroup_command(cgroup: &str, change: CgroupChange) -> String {
     }
 }
 
+/// Reports nearly full disks, and failures to save the cluster state or the last good
+/// configuration.
 pub(super) fn check_disk(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
     let disks = facts.config().map_or(&[][..], |file| &file.disks);

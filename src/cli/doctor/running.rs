@@ -4,6 +4,8 @@
 use super::{CheckResult, ConfigFileState, Facts, Finding, shell_quote};
 use crate::base::text::first_fault;
 
+/// Reports an invalid configuration file, or else a reload that the running node rejected.
+/// Returns `Err`, which skips the check, if there is neither a file nor a node.
 pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     let mut findings = Vec::new();
     let needed = "a valid configuration".to_owned();
@@ -38,6 +40,7 @@ pub(super) fn check_configuration(facts: &Facts) -> CheckResult {
     }
 }
 
+/// Reports a node that is not ready, and each rule without an available backend.
 pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
     let status = &facts.node.as_ref().map_err(Clone::clone)?.status;
     let mut findings = Vec::new();
@@ -64,6 +67,8 @@ pub(super) fn check_readiness(facts: &Facts) -> CheckResult {
     Ok(findings)
 }
 
+/// Reports expiring or invalid certificates. Uses the running node's status if available, and
+/// otherwise the configuration file.
 pub(super) fn check_certificates(facts: &Facts) -> CheckResult {
     let finding = |file: &str, problem: &str, hint: &str| Finding {
         measured: format!("{file} {problem}"),

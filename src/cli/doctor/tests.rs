@@ -91,6 +91,7 @@ fn node_mut(facts: &mut Facts) -> &mut NodeViews {
     facts.node.as_mut().unwrap()
 }
 
+/// The connectivity report for the fixture's only peer.
 fn link_mut(facts: &mut Facts) -> &mut PeerLink {
     &mut node_mut(facts).peers.as_mut().unwrap().peers[0]
 }
@@ -373,6 +374,9 @@ fn use_ports(facts: &mut Facts, count: u64) {
     node_mut(facts).backends.backends.push(backend);
 }
 
+/// Each case gives the seconds since the peer's last datagram, the TCP probe error, the reason
+/// its datagrams are rejected, and the expected diagnosis. It runs for a failed member and for
+/// a peer that never joined.
 #[test]
 fn absent_peer_is_diagnosed_from_probe_results() {
     let status_command = "ssh 10.0.0.3 systemctl status tidegate";

@@ -64,6 +64,7 @@ fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
     )
 }
 
+/// Parses a `--join` argument, `HOST` or `HOST:PORT`. The port defaults to the gossip port.
 fn parse_member(text: &str) -> Result<Endpoint, String> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Ok(SocketAddr::new(ip, DEFAULT_GOSSIP_PORT).into());
@@ -79,6 +80,8 @@ fn parse_member(text: &str) -> Result<Endpoint, String> {
     parsed.map_err(|error: EndpointError| error.to_string())
 }
 
+/// Runs `tidegate init`: writes or prints the configuration, then checks that the `--join`
+/// members are reachable.
 pub(in crate::cli) fn run(args: &InitArgs) -> Result<(), CliError> {
     let InitArgs { file, listen, backends, http, cluster, join, node_name, keys, force } =
         args.clone();
@@ -117,7 +120,8 @@ async fn warn_unreachable(members: &[Endpoint]) {
     }
 }
 
-/// Connects to the member's push/pull listener, which uses TCP on the gossip port by default.
+/// Checks that a cluster member is reachable by connecting to its state sync listener, which
+/// uses TCP on the gossip port by default.
 async fn probe(member: &Endpoint) -> Result<(), String> {
     let addresses = match (&member.host, member.literal()) {
         (_, Some(address)) => vec![address.ip()],

@@ -141,7 +141,8 @@ fn render_validated(
     Ok((text, keys, warnings.chain(rules_note).collect()))
 }
 
-/// Joining shares cluster state but no configuration, and the node reports ready either way.
+/// The warning for `--join` that rules must be copied by hand. Joining shares cluster state but
+/// no configuration, and the node reports ready either way.
 fn rules_note(options: &InitOptions) -> String {
     let until_then = match options.backends.is_empty() {
         true => "; until then, it returns a placeholder 200 for every path",
@@ -153,6 +154,7 @@ fn rules_note(options: &InitOptions) -> String {
     )
 }
 
+/// Validates and writes the configuration and its key file. Returns the text to print.
 fn write_config(options: &InitOptions, location: &Location) -> Result<String, InitError> {
     let file = &options.file;
     let dir = Some(config::base_dir(file)).filter(|dir| !dir.as_os_str().is_empty());
@@ -205,7 +207,8 @@ fn find_keys_file(options: &InitOptions, dir: &Path) -> Result<Option<PathBuf>, 
     Ok(Some(std::path::absolute(&source).unwrap_or(source)))
 }
 
-/// Copies the key file into `dir`, readable only by the node's user.
+/// Copies the key file into `dir`, readable only by the node's user. Returns the line to print,
+/// or `None` if the file was already there.
 fn copy_keys(source: &Path, dir: &Path, location: &Location) -> Result<Option<String>, InitError> {
     let destination = dir.join(KEYS_FILE_NAME);
     let write_error = |error| InitError::Write(destination.clone(), error);

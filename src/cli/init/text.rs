@@ -72,6 +72,7 @@ pub(super) fn render(
     text
 }
 
+/// Appends the `cluster:` section to `text`, with unset options as commented examples.
 fn add_cluster(
     text: &mut String,
     options: &InitOptions,

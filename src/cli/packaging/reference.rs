@@ -34,6 +34,7 @@ fn help_text_is_escaped_for_markdown() {
     assert_eq!(markdown_sentence("A [env: B] [default: c]"), "A. Environment: B. Default: c.");
 }
 
+/// Renders the Markdown of `docs/cli.md`.
 fn render_page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
@@ -78,6 +79,8 @@ fn render_page() -> String {
     page
 }
 
+/// Renders the Markdown section of one command. `common` has the table rows of the options that
+/// are described once under "Common options".
 fn render_section(command: &Command, common: &[&String]) -> String {
     let name = command.get_bin_name().unwrap_or(command.get_name());
     let level = if name.split(' ').count() > 2 { "###" } else { "##" };
@@ -103,6 +106,7 @@ fn render_section(command: &Command, common: &[&String]) -> String {
     text
 }
 
+/// Renders one option as a Markdown table row, with its names, help, values and default.
 fn render_row(argument: &Arg) -> String {
     let shorts = argument.get_short_and_visible_aliases().unwrap_or_default();
     let aliases = argument.get_visible_aliases().unwrap_or_default();

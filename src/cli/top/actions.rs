@@ -47,6 +47,7 @@ impl Prompt {
         Prompt { text, input: None, action }
     }
 
+    /// Prompts for a backend's new weight, prefilled with `weight`.
     pub(super) fn weight((rule, route): (&str, &str), backend: &str, weight: u32) -> Prompt {
         let slash = if route.is_empty() { "" } else { "/" };
         let text = format!(
@@ -148,6 +149,8 @@ impl Action {
 mod tests {
     use super::*;
 
+    /// Enters `text` into `prompt`. Returns the admin command that the node would parse, or its
+    /// error message, or `None` if `text` is blank.
     fn submit(prompt: Prompt, text: &str) -> Option<String> {
         let action = Prompt { input: Some(text.to_owned()), ..prompt }.complete()?;
         let (kind, body) = action.command().unwrap();
@@ -163,9 +166,12 @@ mod tests {
         let ban = |text| submit(Prompt::ban(None), text);
         assert_eq!(ban("  "), None);
         let permanent = ban("203.0.113.7").unwrap();
-        assert!(permanent.contains("203.0.113.7/32, length: None, cut: false"), "{permanent}");
+        assert!(
+            permanent.contains("203.0.113.7/32, duration: None, close_connections: false"),
+            "{permanent}"
+        );
         let temporary = ban("203.0.113.0/24 10m cut").unwrap();
-        assert!(temporary.contains("length: Some(600s), cut: true"), "{temporary}");
+        assert!(temporary.contains("duration: Some(600s), close_connections: true"), "{temporary}");
         assert!(ban("somebody").unwrap().contains("neither an address"));
 
         let weight = |text| submit(Prompt::weight(("web", "api"), "10.0.0.7:80", 1), text).unwrap();

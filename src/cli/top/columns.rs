@@ -16,6 +16,8 @@ const COLUMN_GAP: u16 = 2;
 /// Maximum width of any column except the last.
 const MAX_COLUMN_WIDTH: usize = 60;
 
+/// Draws the visible rows of the current table, and highlights the selected row and sort
+/// column.
 pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
     let table = &state.table;
     if table.rows.is_empty() {
@@ -54,6 +56,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State, area: Rect) {
     );
 }
 
+/// Builds the cells of one row. With `has_markers`, the first cell starts with `!` or `!!` for
+/// an unhealthy row.
 fn row_cells<'a>(
     row: &'a rows::Row,
     has_markers: bool,
@@ -75,6 +79,8 @@ fn aligned(text: String, align: Align) -> Text<'static> {
     })
 }
 
+/// The width of each column's widest cell or heading. `has_markers` adds three characters to
+/// the first column for the severity marker.
 fn column_widths(table: &rows::Table, has_markers: bool) -> Vec<u16> {
     let width = |(index, (name, _)): (usize, &(&str, Align))| {
         let cells = table.rows.iter().map(|row| Span::raw(&*row.cells[index].text).width());

@@ -70,6 +70,8 @@ pub(super) fn handle_key(state: &mut State, key: KeyEvent) -> Option<Effect> {
     }
 }
 
+/// Handles a key while a prompt is open, and returns the action if it was confirmed. On a drain
+/// prompt, `c` confirms and also closes the backend's open connections.
 fn handle_prompt_key(state: &mut State, mut prompt: Prompt, key: KeyCode) -> Option<Effect> {
     let action = match (&mut prompt.input, key) {
         (None, KeyCode::Char('y' | 'Y')) => Some(prompt.action),
@@ -114,6 +116,7 @@ fn edit_filter(state: &mut State, key: KeyCode) {
     state.rebuild_table();
 }
 
+/// Handles a key while no prompt, popup or filter input is open.
 fn handle_browse_key(state: &mut State, key: KeyCode) -> Option<Effect> {
     state.message.clear();
     match key {
@@ -261,6 +264,7 @@ mod tests {
         }
     }
 
+    /// A UI state on the Backends view, with the backends 10.0.0.8 and 10.0.0.10 in that order.
     fn backends_view_state() -> State {
         let backends = vec![backend("10.0.0.10:80", "up"), backend("10.0.0.8:80", "up")];
         let mut state = State::new(Overview { backends, ..Overview::default() });
@@ -268,6 +272,7 @@ mod tests {
         state
     }
 
+    /// Presses each character as a key, and returns the last effect.
     fn press_keys(state: &mut State, press_keys: &str) -> Option<Effect> {
         press_keys.chars().filter_map(|key| handle_key(state, KeyCode::Char(key).into())).last()
     }
@@ -276,6 +281,8 @@ mod tests {
         Action::Drain { backend: "10.0.0.10:80".into(), cut, force }
     }
 
+    /// Keys: `j` selects the next row and `d` opens the drain prompt. Then `n` declines, `y`
+    /// confirms, and `c` confirms and closes the backend's connections.
     #[test]
     fn drain_needs_confirmation_and_the_last_backend_needs_two() {
         let mut state = backends_view_state();
@@ -319,6 +326,7 @@ mod tests {
         assert!(prompt.text.contains("on every node, in web? Open"), "{}", prompt.text);
     }
 
+    /// `R` and `y` confirm a reload, which the node then rejects.
     #[test]
     fn rejected_action_replaces_the_progress_message_with_the_error() {
         let mut state = backends_view_state();
@@ -335,6 +343,7 @@ mod tests {
         );
     }
 
+    /// F8 opens the weight prompt, where `q` is text instead of the quit key.
     #[test]
     fn weight_prompt_does_not_treat_input_as_commands() {
         let mut state = backends_view_state();
@@ -347,6 +356,8 @@ mod tests {
         assert_eq!(handle_key(&mut state, KeyCode::Enter.into()), Some(Effect::Action(action)));
     }
 
+    /// The request must set `route` to the empty string, which selects only the rule's own
+    /// backends.
     #[test]
     fn weight_change_on_a_rule_excludes_its_routes() {
         let mut state = backends_view_state();
@@ -361,6 +372,7 @@ mod tests {
         assert_eq!(parts, [("web", ""), ("web", "api#2"), ("a/b", ""), ("a/b", "c")]);
     }
 
+    /// `G` selects the last row, and `/` starts the filter `.8:`, which leaves a single row.
     #[test]
     fn filter_captures_all_keys_and_clamps_the_selection() {
         let mut state = backends_view_state();
@@ -388,6 +400,7 @@ mod tests {
         );
     }
 
+    /// `>` and `<` move the sort column, and `I` reverses the order.
     #[test]
     fn sort_keys_cycle_through_the_columns() {
         let mut state = backends_view_state();

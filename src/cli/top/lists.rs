@@ -99,6 +99,8 @@ pub(super) fn build_table(
     Table { columns, rows: sorted(rows, view, sort) }
 }
 
+/// Builds the table row of a rule or route. It is critical if no backend is up, and a warning
+/// on errors, long queue waits or a backend that is down.
 fn rule_row(rule_row: &RuleRow) -> Row {
     let name = match rule_row.route.as_deref() {
         None => rule_row.rule.clone(),
@@ -277,7 +279,8 @@ fn event_row(event_row: &Event) -> Row {
     }
 }
 
-/// Events are warnings at most, because the problem may have been resolved since.
+/// The severity of an event kind. It is never critical, because the problem may have been
+/// resolved since.
 pub(super) fn event_level(kind: &str) -> Severity {
     match kind {
         "node_failed"

@@ -96,7 +96,8 @@ pub(super) fn sorted(rows: Vec<Row>, view: View, sort: Option<Sort>) -> Vec<Row>
 }
 
 impl Cell {
-    /// Numbers sort in descending order, with unknown values last.
+    /// Orders two cells of a column. Text sorts naturally, and numbers sort in descending order
+    /// with unknown values last.
     fn cmp(&self, other: &Cell) -> Ordering {
         match (self.value, other.value) {
             (None, None) => natural_order(&self.text, &other.text),

@@ -24,6 +24,7 @@ const MAX_PROBLEMS: usize = 5;
 /// Minimum terminal height for showing the latest events below the table.
 const MIN_HEIGHT_FOR_EVENTS: u16 = 20;
 
+/// Draws the whole screen: health summary, tabs, table, latest events, footer and any popup.
 pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
     let screen = frame.area();
     let summary = health_summary(state, screen);
@@ -60,6 +61,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &mut State) {
     }
 }
 
+/// Builds the lines at the top of the screen: the cluster's overall health and, if there are
+/// several problems, a list of them.
 fn health_summary(state: &State, area: Rect) -> Text<'static> {
     let overview = &state.overview;
     let verdict = &overview.verdict;
@@ -159,6 +162,7 @@ fn latest_events(state: &State, height: u16) -> Text<'static> {
     Text::from_iter(std::iter::once(heading).chain(lines))
 }
 
+/// Builds the bottom line: the filter being edited, the last action's result, or the key hints.
 fn footer(state: &State, width: u16) -> Line<'static> {
     if state.mode == Mode::Filter {
         return Line::from(format!("filter: {}▏", printable(&state.filter, MAX_CHARS)));

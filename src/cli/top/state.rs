@@ -129,6 +129,7 @@ impl State {
         self.rebuild_table();
     }
 
+    /// Applies the result of an overview poll. While paused, only the error status is updated.
     pub(super) fn update(&mut self, overview: Result<Box<Overview>, String>) {
         match overview {
             Ok(overview) => {
@@ -154,7 +155,8 @@ impl State {
         }
     }
 
-    /// Shows the result of an action.
+    /// Shows the result of an action: one line in the footer, and longer output or an error in a
+    /// popup. If the action would remove the last backend, prompts for confirmation instead.
     pub(super) fn show_action_result(
         &mut self,
         show_action_result: Result<String, ClientError>,

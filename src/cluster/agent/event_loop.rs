@@ -136,7 +136,7 @@ impl<'a> AgentLoop<'a> {
                 saver.poll(time::now(), &self.machine);
                 deadline = deadline.min(saver.next_deadline());
             }
-            let action = tokio::select! {
+            let event = tokio::select! {
                 command = commands.recv() => LoopEvent::Command(command),
                 _ = self.socket.readable() => LoopEvent::Readable,
                 Some(seeds) = self.seeds.recv() => LoopEvent::Seeds(seeds),
@@ -146,7 +146,7 @@ impl<'a> AgentLoop<'a> {
                 () = self.agent.urgent.notified() => LoopEvent::Urgent,
                 () = sleep_until(deadline.into()) => LoopEvent::Tick,
             };
-            match action {
+            match event {
                 LoopEvent::Tick => self.machine.handle(time::now(), Input::Tick),
                 LoopEvent::Urgent => self.machine.handle(time::now(), Input::Urgent),
                 LoopEvent::Readable => self.receive_datagrams(),
@@ -185,7 +185,9 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
-    /// Completes a pending leave once the rate limit handover has finished, stalled or timed out.
+    /// Completes a pending leave once copying this node's rate limit usage to its peers has
+    /// finished, stalled or timed out. The caller of `leave` is notified after the usage file, if
+    /// any, is saved.
     fn poll_leave(&mut self) {
         let now = time::now();
         let is_ready = |(since, _): &mut (Instant, _)| {
@@ -203,6 +205,8 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
+    /// Passes up to `MAX_BATCH_SIZE` datagrams from the socket to the gossip machine, without
+    /// blocking.
     fn receive_datagrams(&mut self) {
         // The extra byte makes oversized datagrams detectable.
         let mut buffer = [0; MAX_DATAGRAM + 1];
@@ -230,6 +234,9 @@ impl<'a> AgentLoop<'a> {
         self.machine.handle(time::now(), Input::Stream { stream, event });
     }
 
+    /// Passes `first` and further queued worker requests for tokens or permits to the gossip
+    /// machine, up to `MAX_BATCH_SIZE` in total. Each request's reply channel is kept under a new
+    /// ID.
     fn handle_requests(&mut self, first: QueuedRequest, requests: &mut Receiver<QueuedRequest>) {
         let queued = std::iter::from_fn(|| requests.try_recv().ok());
         for (request, sender) in std::iter::once(first).chain(queued).take(MAX_BATCH_SIZE) {
@@ -240,6 +247,9 @@ impl<'a> AgentLoop<'a> {
         }
     }
 
+    /// Passes the resolved addresses of the configured peers (seeds) to the gossip machine. If the
+    /// advertised address was only a guess, first corrects it from the route to those peers. After
+    /// a timeout, `resolving` stays set because a second lookup is still running.
     fn handle_seeds(&mut self, Seeds { addresses: seeds, errors, timed_out }: Seeds) {
         self.resolving = timed_out;
         let port = self.agent.bound_address.port();
@@ -368,6 +378,9 @@ impl<'a> AgentLoop<'a> {
         });
     }
 
+    /// Publishes the agent's status for other threads. Liveness and startup progress are updated on
+    /// every call. Metrics and diagnostics are updated, and the machine's wall clock is corrected,
+    /// at most once per `METRICS_INTERVAL`.
     fn publish_status(&mut self) {
         let status = &self.agent.status;
         let now = time::now();

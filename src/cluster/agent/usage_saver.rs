@@ -35,6 +35,7 @@ impl<'a> UsageSaver<'a> {
         }
     }
 
+    /// Returns when to continue the pending snapshot or, if there is none, when to start the next.
     pub(super) fn next_deadline(&self) -> Instant {
         self.pending_snapshot.as_ref().map_or(self.next_save, |(_, next_step)| *next_step)
     }

@@ -48,8 +48,8 @@ struct HolderShare {
 }
 
 impl MaxMinShares {
-    /// Records the demand of `holder`, and returns its share in bytes per second. `nodes` is the
-    /// number of nodes that share the rate.
+    /// Records the demand of the node `holder`, and returns its share in bytes per second. `nodes`
+    /// is the number of nodes that share the rate. Returns `None` if there is no room for the key.
     pub(super) fn report(
         &mut self,
         now: Instant,
@@ -180,6 +180,8 @@ mod tests {
         assert_eq!(rounds(4, &[(5, true)]), [RATE]);
     }
 
+    /// A node that does not want more gets its throughput plus 30% headroom. The rest goes to the
+    /// nodes that want more, or to all nodes if none does.
     #[test]
     fn low_demand_is_met_and_remainder_is_split_equally() {
         let shares = rounds(10, &[(100_000, false), (300_000, true), (1, true)]);
@@ -188,6 +190,8 @@ mod tests {
         assert_eq!(shares, [435_000, 565_000]);
     }
 
+    /// Node 1 has the full rate when node 2 starts to report. Node 2 gets only the minimum share
+    /// until node 1 has received a smaller one.
     #[test]
     fn new_holder_waits_until_existing_share_is_reduced() {
         let (mut allocator, started_at) = (MaxMinShares::default(), time::now());

@@ -76,6 +76,8 @@ impl BandwidthProtocol {
         self.shares.len()
     }
 
+    /// Reports this node's bandwidth demand for each key to the key's owner. If this node is the
+    /// owner, it assigns and applies its share directly.
     fn report_demand(&mut self, cx: &mut Context<'_>) {
         let mut demands = Vec::new();
         self.pacers.sample(cx.now, &mut demands);
@@ -117,6 +119,7 @@ impl BandwidthProtocol {
         responsible.then(|| self.shares.report(cx.now, node, demand, nodes)).flatten()
     }
 
+    /// Assigns a bandwidth share for each key in a peer's demand report, and queues the reply.
     fn receive_report(&mut self, cx: &mut Context<'_>, from: Actor, report: &BandwidthReport) {
         let (limit, mut rows) = (report.limit, Vec::new());
         for &(key, rate, throughput, wants_more) in
@@ -135,6 +138,8 @@ impl BandwidthProtocol {
         }
     }
 
+    /// Applies the bandwidth shares that `from` assigned, but only for keys that it owns or backs
+    /// up.
     fn receive_shares(&self, cx: &Context<'_>, from: Actor, shares: &BandwidthShares) {
         let is_owner = |owners: KeyOwners| owners.primary == from || owners.backup == Some(from);
         for &(key, share) in &shares.rows {

@@ -39,11 +39,13 @@ impl PendingCalls {
         self.calls.insert(id, (Vec::new(), peer_count));
     }
 
+    /// Whether `peer` is known to run a version that does not support calls.
     pub(in crate::cluster) fn is_unsupported(&self, peer: Actor) -> bool {
         self.unsupported.contains(&peer)
     }
 
-    /// Records one peer's result: `failure` if there is one, and otherwise its response.
+    /// Records one peer's result: `failure` if there is one, and otherwise the peer's response. A
+    /// peer with neither is remembered as not supporting calls.
     pub(in crate::cluster) fn record(&mut self, call: PeerCall, failure: Option<CallError>) {
         let result = failure.map(Err).or(call.response).unwrap_or_else(|| {
             self.unsupported.insert(call.peer);

@@ -31,8 +31,9 @@ pub(super) struct CircuitSender {
 }
 
 impl CircuitSender {
-    /// Builds the next round from the `local` states that the peers need. Returns one record per
-    /// datagram, or none if no round is due.
+    /// Returns the circuit breaker states to send now, as one record per datagram. `local` has this
+    /// node's states by backend ID. A change is sent immediately and then repeated on a schedule,
+    /// and the result is empty between those times.
     pub(super) fn next_round(
         &mut self,
         now: Instant,
@@ -178,6 +179,7 @@ mod tests {
         rows
     }
 
+    /// A failure is sent at 0 ms, 300 ms and 1 s, and then every 3 s until it is cleared.
     #[test]
     fn change_is_sent_immediately_and_repeated_until_cleared() {
         let (mut sender, now) = (CircuitSender::default(), time::now());
@@ -197,6 +199,8 @@ mod tests {
         assert_eq!(sender.next_round(later + 9 * SECOND, Vec::new(), 2), []);
     }
 
+    /// Network delay does not shift the failure and recovery times. A peer's state is dropped after
+    /// three refresh intervals (9 s), or when the peer is removed.
     #[test]
     fn received_state_keeps_event_times_and_expires() {
         let (mut sender, mut receiver) = (CircuitSender::default(), CircuitReceiver::default());

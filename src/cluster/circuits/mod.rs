@@ -51,6 +51,8 @@ impl Protocol for CircuitProtocol {
         }
     }
 
+    /// Expires the peers' circuit breaker states, passes the remaining ones to the local breakers,
+    /// and sends this node's states if they are due.
     fn maintain(&mut self, cx: &mut Context<'_>) {
         self.receiver.expire(cx.now, |actor| cx.members.is_active(actor));
         // A node that may itself be the problem does not report backend failures.

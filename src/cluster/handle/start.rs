@@ -135,7 +135,8 @@ impl Cluster {
     }
 }
 
-/// Binds the push/pull listener, by default to the same address and port as gossip.
+/// Binds the TCP listener for push/pull (state exchange between nodes), by default to the same
+/// address and port as gossip. Returns the listener, its bound address and its registration.
 fn bind_sync_listener(
     sockets: &SocketRegistry,
     plan: &ClusterPlan,

@@ -99,7 +99,8 @@ impl Claim {
         self.waiting.push_back((id, now));
     }
 
-    /// Continues under the limit's new ID, which has other owners.
+    /// Moves the claim to the limit's new ID after a reload. The new ID selects other owners, so
+    /// the state kept for the previous owners is dropped.
     pub(super) fn set_limit_id(&mut self, limit: LimitId) {
         self.report.limit = limit;
         self.replicas.clear();
@@ -110,7 +111,8 @@ impl Claim {
         self.held.push_back(now);
     }
 
-    /// Records how a request ended. The outcome is reported to the owners at `report_at`.
+    /// Records whether a request was admitted or released its token. The outcome is reported to the
+    /// key's owners by `report_at`.
     pub(super) fn record_outcome(&mut self, outcome: TokenOutcome, report_at: Instant) {
         if outcome.token != TokenUse::Unreserved {
             self.held.pop_front();
@@ -137,7 +139,9 @@ impl Claim {
         self.held.iter_mut().for_each(|since| *since += stall);
     }
 
-    /// Returns the rows to send now. `cached` is the key's usage according to the local table.
+    /// Returns the messages to send now for this key, each with its recipient. The granting node is
+    /// sent the number of tokens wanted, and each owner is sent the admissions that it has not
+    /// acknowledged. `cached` is the number of tokens used according to the local table.
     pub(super) fn rows_to_send(
         &mut self,
         now: Instant,
@@ -196,8 +200,9 @@ impl Claim {
         }
     }
 
-    /// Applies the response of `node`, in which the key has `level` tokens left. Returns the
-    /// replies for the waiting requests that it decides.
+    /// Applies the response of `node` to token request `seq`. `level` is the number of tokens that
+    /// the key has left. Returns replies for the waiting requests, oldest first: each is granted a
+    /// token or rejected, unless the response says to retry and it keeps waiting.
     pub(super) fn record_grant(
         &mut self,
         now: Instant,
@@ -247,7 +252,9 @@ impl Claim {
         is_open.then(|| timers.fold(now + RENEW_INTERVAL, Instant::min))
     }
 
-    /// Keeps a replica for each target, and for each other node that still has a reservation.
+    /// Updates the nodes for which this claim keeps state: the `targets`, and any other responsive
+    /// node with reserved tokens or a message in flight. If no owner is missing, it also advances
+    /// the count of admissions that all of those nodes have acknowledged.
     fn update_replicas(
         &mut self,
         now: Instant,

@@ -124,6 +124,7 @@ impl Links {
         self.peers.keys().copied()
     }
 
+    /// Returns whether `peer` supports the usage protocol, runs an older version, or is unknown.
     pub(super) fn support(&self, peer: Actor) -> ProtocolSupport {
         self.peers.get(&peer).map_or(ProtocolSupport::Unknown, Link::support)
     }
@@ -170,8 +171,9 @@ impl Links {
         self.queue_message(actor, via, (seq, sent_at), Body::Response(response));
     }
 
-    /// Handles a message from the peer `sender`. Relayed, stale and duplicate messages yield
-    /// `None`.
+    /// Handles a message from the peer `sender`, and returns the request or response that the
+    /// caller must process. Returns `None` if the message is for another node, was sent before this
+    /// node's last stall, or is a duplicate response.
     pub(super) fn receive(
         &mut self,
         now: Instant,
@@ -246,11 +248,15 @@ impl Links {
         !self.outbox.is_empty()
     }
 
-    /// Takes the messages to send, with their next hops. The caller sets `view` and `backlog`.
+    /// Takes the messages to send, each with its next hop. The caller sets their `owners_digest`
+    /// and `has_backlog` fields.
     pub(super) fn take_output(&mut self) -> Vec<(Actor, UsageMessage)> {
         std::mem::take(&mut self.outbox)
     }
 
+    /// Marks the responding peer as responsive, and updates its route and round-trip time. Returns
+    /// the response with its request, or `None` if the request is no longer pending. A request that
+    /// the peer rejected as stale is sent again instead.
     fn receive_response(
         &mut self,
         now: Instant,
@@ -278,6 +284,7 @@ impl Links {
         Some(Incoming::Response(SentRequest { to: actor, seq, request }, response))
     }
 
+    /// Sends or resends the pending request `seq` to `to`, directly or through the relay `via`.
     fn transmit(&mut self, now: Instant, to: Actor, seq: u32, via: Option<Actor>) {
         let Some(link) = self.peers.get_mut(&to) else { return };
         let Some(pending) = link.pending.get_mut(&seq) else { return };
@@ -289,6 +296,7 @@ impl Links {
         self.queue_message(to, via, (seq, self.timestamp(now)), body);
     }
 
+    /// Adds the message header to `body`, and queues it for `to` or for the relay `via`.
     fn queue_message(
         &mut self,
         to: Actor,
@@ -311,6 +319,7 @@ impl Links {
         self.outbox.push((via.unwrap_or(to), message));
     }
 
+    /// Picks a responsive peer to relay a message to `to`. The choice rotates every second call.
     fn pick_relay(&mut self, to: Actor) -> Option<Actor> {
         let usable = self.peers.iter().filter(|(peer, link)| **peer != to && !link.unresponsive);
         let candidates: Vec<Actor> = usable.map(|(peer, _)| *peer).collect();
@@ -325,6 +334,8 @@ impl Links {
 }
 
 impl Link {
+    /// Classifies the peer. It runs an older version if it gossips, but has never sent a usage
+    /// message and has let a usage request time out.
     fn support(&self) -> ProtocolSupport {
         match (self.supports_usage, self.unresponsive && self.has_gossiped) {
             (true, _) => ProtocolSupport::Current,
@@ -337,11 +348,13 @@ impl Link {
         self.rtt.map_or(INITIAL_TIMEOUT, |rtt| MIN_TIMEOUT.max(8 * rtt))
     }
 
+    /// When the peer becomes unresponsive if it stays silent, or `None` if no response is awaited.
     fn deadline(&self) -> Option<Instant> {
         self.waiting_since.map(|since| since + self.timeout())
     }
 
-    /// The requests that will be retransmitted, and when.
+    /// Returns the sequence number and next retransmission time of the pending requests. Beyond the
+    /// first few, a request is included only if the peer has responded since it was last sent.
     fn retransmissions(&self) -> impl Iterator<Item = (u32, Instant)> {
         let interval = match self.support() {
             // A legacy peer gets one attempt, in case it was classified wrongly.
@@ -355,6 +368,7 @@ impl Link {
         eligible.map(move |(_, (seq, pending))| (*seq, pending.last_sent + interval))
     }
 
+    /// Removes and returns all requests to the peer `to` that await a response.
     fn take_pending(&mut self, to: Actor) -> impl Iterator<Item = SentRequest> + use<> {
         self.waiting_since = None;
         let pending = std::mem::take(&mut self.pending).into_iter();
@@ -362,6 +376,7 @@ impl Link {
     }
 }
 
+/// Whether `at` is less than `DIRECT_RETRY_INTERVAL` ago.
 fn is_recent(at: Option<Instant>, now: Instant) -> bool {
     at.is_some_and(|at| now.saturating_duration_since(at) < DIRECT_RETRY_INTERVAL)
 }

@@ -30,7 +30,9 @@ impl Newcomers {
         Newcomers { local, arrivals: BTreeMap::new() }
     }
 
-    /// Sets the members that share limits, including this node, with their generations.
+    /// Sets the members that share limits, including this node, and records which of them have just
+    /// joined. Each member is paired with its generation, which is its start time in Unix
+    /// milliseconds.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)]) {
         let local_member = members.iter().find(|(actor, _)| *actor == self.local);
         let local_start = local_member.map_or(0, |(_, generation)| *generation);
@@ -72,6 +74,8 @@ mod tests {
         (Actor { node: NodeId(node), boot: BootId::new(generation) }, generation)
     }
 
+    /// An existing node and the joining node must agree that backups respond for the joining node's
+    /// keys until the handover has had time to finish.
     #[test]
     fn joining_node_briefly_defers_to_backups() {
         let now = time::now();
@@ -100,6 +104,7 @@ mod tests {
         }
     }
 
+    /// When all nodes are new, every node picks the owner that started first to respond for a key.
     #[test]
     fn nodes_started_together_agree_on_responder() {
         let now = time::now();

@@ -44,6 +44,8 @@ pub(in crate::cluster) struct AgentClock {
 }
 
 impl RequestQueue {
+    /// Creates the channel. Returns the workers' side, the gossip agent's receiver, and the clock
+    /// on which the agent records that it is running.
     pub(in crate::cluster) fn open() -> (RequestQueue, Receiver<QueuedRequest>, Arc<AgentClock>) {
         let (requests, receiver) = channel(MAX_QUEUED_REQUESTS);
         let clock = Arc::new(AgentClock {
@@ -58,6 +60,8 @@ impl RequestQueue {
 }
 
 impl OwnerClient for RequestQueue {
+    /// Passes a worker's request to the gossip agent, and waits for the reply of the key's owner.
+    /// Resolves to `OwnerReply::Nobody` if the queue is full, or the agent stalls or restarts.
     fn ask(&self, request: OwnerRequest) -> OwnerFuture<'_> {
         let (reply_tx, mut reply_rx) = oneshot::channel();
         if self.requests.try_send((request, reply_tx)).is_err() {
@@ -85,6 +89,8 @@ impl OwnerClient for RequestQueue {
 }
 
 impl AgentClock {
+    /// Counts a request that failed because the agent stalled or restarted, and returns the reply
+    /// that means "no owner responded".
     fn record_stall_failure(&self) -> OwnerReply {
         self.stall_failures.fetch_add(1, Ordering::Relaxed);
         OwnerReply::Nobody
@@ -159,6 +165,7 @@ mod tests {
         }
     }
 
+    /// Backdating the clock makes the gossip agent appear not to have run for `STALL_TIMEOUT`.
     #[tokio::test(start_paused = true)]
     async fn request_fails_when_agent_is_stalled() {
         let (mut queue, _receiver, clock) = RequestQueue::open();

@@ -122,7 +122,9 @@ impl OwnerLink {
         }
     }
 
-    /// Returns the actions that are due for unacknowledged reports.
+    /// Returns the actions that are due for unacknowledged reports. As the owner stays silent, this
+    /// node first estimates the other nodes' usage, then resends, and finally fails over to the
+    /// backup.
     pub fn check_timeouts(&mut self, now: Instant) -> TimeoutActions {
         let mut actions = TimeoutActions::default();
         let rtt = self.rtt;

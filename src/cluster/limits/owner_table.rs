@@ -131,8 +131,9 @@ impl OwnerTable {
         }
     }
 
-    /// Merges a report into the key's level. With `subscribes`, the reporter gets level updates.
-    /// Returns `None` if there is no room for the key.
+    /// Debits the tokens that a node newly reports from the key's bucket. `reporter_level` is the
+    /// number of tokens left in that node's local bucket. With `subscribes`, the node is sent
+    /// updates of the key's level. Returns `None` if there is no room for the key.
     pub fn apply_report(
         &mut self,
         now: TableTime,
@@ -182,8 +183,9 @@ impl OwnerTable {
         Some(KeySlot(self.entries[index].key))
     }
 
-    /// Merges a legacy node's report, then grants it one token if there is one beyond `reserved`.
-    /// Returns the decision and the new level, or `None` if there is no room for the key.
+    /// Handles a token request from a node that runs an older version: merges its report, then
+    /// grants it one token if there is one beyond `reserved`. Returns whether the token was granted
+    /// and the tokens left, or `None` if there is no room for the key.
     pub fn grant(
         &mut self,
         now: TableTime,
@@ -230,8 +232,9 @@ impl OwnerTable {
         self.entries.capacity() * size_of::<KeyEntry>() + index_bytes + self.rows.memory_usage()
     }
 
-    /// Merges a report into its row. Returns the newly reported tokens, and whether the reporter
-    /// was known and recently active.
+    /// Merges a report into the reporter's row of the key at `index`, creating the row if needed.
+    /// Returns the number of newly reported tokens, and whether the reporter was known and recently
+    /// active. `report.tenure` counts the tokens used since the reporter began to track the key.
     fn merge_row(
         &mut self,
         now: TableTime,
@@ -271,9 +274,10 @@ impl OwnerTable {
         (new_tokens, false)
     }
 
-    /// Backdates the non-recent part of `new_tokens` to the previous report, and returns its size.
-    /// Those tokens were refilled during the silence, but the level does not include that refill if
-    /// the bucket appeared full.
+    /// Debits the older tokens of a late report as of the previous report, `elapsed` ago, so that
+    /// the refill since then offsets them. The older tokens are `new_tokens` minus `recent`.
+    /// Returns their number, or 0 if the bucket does not refill continuously or is less than half
+    /// full.
     fn backdate_old_tokens(
         &mut self,
         now: TableTime,
@@ -293,7 +297,9 @@ impl OwnerTable {
         backdated
     }
 
-    /// During a key's adoption period, tracks the lowest level on any reporter.
+    /// Tracks how far the lowest level (tokens left) on any reporter is below this table's level,
+    /// in the entry's `excess`. This applies only for a short time after a key is inserted, because
+    /// the table then lacks the key's earlier usage.
     fn track_lowest_level(
         &mut self,
         now: TableTime,
@@ -322,7 +328,9 @@ impl OwnerTable {
         entry.excess = Bf16::new(excess);
     }
 
-    /// Makes the lower of the two estimates permanent once the adoption period has elapsed.
+    /// Ends the initial period in which a new key's level is estimated from its reporters, once
+    /// that period has elapsed. Any extra usage that their levels showed (`excess`) is then
+    /// debited.
     fn end_adoption(&mut self, now: TableTime, meter: &Meter, index: usize) {
         let entry = &mut self.entries[index];
         if entry.adopting_since != 0
@@ -334,6 +342,8 @@ impl OwnerTable {
         }
     }
 
+    /// Returns the tokens left for the key at `index`. For a new key, this is lowered by the extra
+    /// usage that its reporters' levels showed.
     fn level(&self, now: TableTime, meter: &Meter, index: usize) -> f64 {
         let entry = &self.entries[index];
         let excess = if entry.adopting_since == 0 { 0.0 } else { entry.excess.get() };

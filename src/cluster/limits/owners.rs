@@ -31,17 +31,20 @@ impl Owners {
         Owners { members: members.into_iter().collect(), placement: Arc::default() }
     }
 
-    /// Returns the same members, with the keys of some limits placed by other IDs.
+    /// Returns a copy in which each limit in `placement` selects its key owners by hashing the
+    /// mapped ID instead of its own. Nodes that run an older version know limits by those other
+    /// IDs.
     pub fn with_placement(&self, placement: BTreeMap<LimitId, LimitId>) -> Self {
         Owners { members: self.members.clone(), placement: Arc::new(placement) }
     }
 
-    /// Returns the same placement with other members.
+    /// Returns a copy with other members, keeping the limit IDs that are hashed to select owners.
     pub fn with_members(&self, members: impl IntoIterator<Item = Actor>) -> Self {
         Owners { placement: Arc::clone(&self.placement), ..Owners::new(members) }
     }
 
-    /// A digest that is equal on nodes which have the same members and kind of placement.
+    /// Returns a hash that nodes compare to check that they select the same owners. It covers the
+    /// members, and whether any limit IDs are remapped for older nodes.
     pub fn digest(&self) -> u32 {
         let members =
             self.members.iter().map(|member| mix(member.node.0 ^ mix(member.boot.bits())));
@@ -61,6 +64,7 @@ impl Owners {
             .map(|(_, member)| member)
     }
 
+    /// Returns each member's rendezvous hash score for `key`. The highest score owns the key.
     fn scores(&self, limit: LimitId, key: KeyHash) -> impl Iterator<Item = (u64, Actor)> {
         let limit = self.placement.get(&limit).unwrap_or(&limit);
         let key = stable_hash(limit.0, &key.0.to_le_bytes());

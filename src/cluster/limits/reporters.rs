@@ -18,7 +18,8 @@ pub struct Reporters {
 }
 
 impl Reporters {
-    /// Returns the number of `actor` and marks it active, or `None` if no numbers are left.
+    /// Returns the two-byte number that stands for the node `actor` in owner tables, assigning one
+    /// if needed, and marks the node active. Returns `None` if no numbers are left.
     pub fn get_or_assign(&mut self, now: Instant, actor: Actor) -> Option<Reporter> {
         if let Some((number, last_report)) = self.numbers.get_mut(&actor) {
             *last_report = now;

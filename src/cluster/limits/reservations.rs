@@ -41,7 +41,9 @@ impl Reservations {
         self.active.get(&key)?.get(&holder)
     }
 
-    /// If claim `seq` or a later claim has been handled, returns the tokens granted to `seq`.
+    /// Detects a repeated or outdated token request from `holder`. Returns the tokens already
+    /// granted if `seq` is its latest request, `Some(0)` if `seq` is older, and `None` if `seq` is
+    /// new.
     pub(super) fn granted_if_duplicate(
         &self,
         key: LimitedKey,
@@ -59,7 +61,8 @@ impl Reservations {
         }
     }
 
-    /// Replaces the reservation of `holder`.
+    /// Replaces the reservation of `holder`. A reservation of zero tokens is removed, but its
+    /// sequence number is remembered briefly so that delayed duplicates are recognized.
     pub(super) fn set(&mut self, key: LimitedKey, holder: Actor, reservation: Reservation) {
         if reservation.tokens > 0 {
             self.active.entry(key).or_default().insert(holder, reservation);

@@ -204,8 +204,9 @@ impl LimitSync {
         self.next_poll = self.next_poll.min(now.max(self.last_poll + BUSY_POLL_INTERVAL));
     }
 
-    /// Sets the members that share the limits, with their generations. The list includes this node
-    /// unless it is leaving.
+    /// Sets the members that share the limits, each with its start time in Unix milliseconds. The
+    /// list includes this node unless it is leaving. A change starts a handover of keys to their
+    /// new owners.
     pub fn set_members(&mut self, now: Instant, members: &[(Actor, u64)], levels: &dyn LevelSink) {
         let owners = self.owners.with_members(members.iter().map(|(actor, _)| *actor));
         if owners == self.owners {
@@ -223,6 +224,8 @@ impl LimitSync {
         }
     }
 
+    /// Switches to new key owners: starts handing keys over to them, assumes that peers may have
+    /// newer usage, and reports all local usage immediately.
     fn change_owners(&mut self, now: Instant, owners: Owners) {
         let former = std::mem::replace(&mut self.owners, owners);
         self.handover.start_scan(former, self.tables.keys().copied());
@@ -310,7 +313,8 @@ impl LimitSync {
         has_more
     }
 
-    /// Handles a peer's reports.
+    /// Merges a peer's usage reports into the keys that this node owns or backs up. A non-zero
+    /// `seq` means that the peer wants the resulting levels (tokens left) in response.
     pub fn receive_reports(
         &mut self,
         now: Instant,
@@ -335,7 +339,8 @@ impl LimitSync {
         self.poll_soon(now);
     }
 
-    /// Handles levels from an owner.
+    /// Applies the levels (tokens left per key) that an owner sent to the local limiter. A non-zero
+    /// `seq` also acknowledges this node's reports with that sequence number.
     pub fn receive_levels(
         &mut self,
         now: Instant,
@@ -449,6 +454,8 @@ impl LimitSync {
         }
     }
 
+    /// Delivers a usage report to the owner `to`. The report is applied directly if that is this
+    /// node, and queued for sending otherwise.
     fn deliver_report(
         &mut self,
         now: Instant,

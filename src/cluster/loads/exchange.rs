@@ -148,6 +148,7 @@ struct RemoteLoad {
 }
 
 impl RemoteLoad {
+    /// Passes the peers' connection count to the load balancers that still use this backend.
     fn publish(&self) {
         for load in self.loads.iter().filter_map(Weak::upgrade) {
             load.update_elsewhere(self.sum, self.share);
@@ -325,6 +326,7 @@ mod tests {
         );
     }
 
+    /// Builds a peer's message from `(backend port, connection count)` pairs.
     fn load(seq: u64, rows: &[(u16, u32)]) -> LoadRows {
         let rows = rows.iter().map(|(port, count)| (key("web", *port).id(), *count)).collect();
         LoadRows { seq, interval_ms: 10_000, rows }
@@ -381,6 +383,8 @@ mod tests {
         assert_eq!((second_backend.elsewhere(), row_count(&receiver)), (0, 0));
     }
 
+    /// A node with a small share of a rule's connections gives less weight to its peers'
+    /// connections.
     #[test]
     fn remote_load_is_weighted_by_local_share_of_rule() {
         let (mut receiver, table, now) =

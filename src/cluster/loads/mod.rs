@@ -59,7 +59,7 @@ impl Protocol for LoadProtocol {
             // Nodes that send in lockstep would all pick the same backend until the next round.
             // Jitter keeps them apart (Floyd and Jacobson, 1994).
             self.next_sample = cx.now + SAMPLE_INTERVAL.mul_f64(self.rng.random_range(0.75..1.25));
-            self.exchange(cx);
+            self.exchange_connection_counts(cx);
         }
         // Do not wake up a node that has no backends.
         (!self.receiver.is_empty()).then_some(self.next_sample)
@@ -67,7 +67,9 @@ impl Protocol for LoadProtocol {
 }
 
 impl LoadProtocol {
-    fn exchange(&mut self, cx: &mut Context<'_>) {
+    /// Refreshes the peers' per-backend connection counts, then sends this node's counts if they
+    /// are due and the gossip budget allows it.
+    fn exchange_connection_counts(&mut self, cx: &mut Context<'_>) {
         let backends = self.table.entries();
         // A leaving member still counts, because its connections close gradually.
         self.receiver.refresh(cx.now, &backends, |actor| cx.members.is_active(actor));
@@ -75,7 +77,7 @@ impl LoadProtocol {
             return;
         }
         let peers = cx.peers();
-        if peers.is_empty() || !cx.outbox.budget.admits_loads(cx.now) {
+        if peers.is_empty() || !cx.outbox.budget.has_room_for_connection_counts(cx.now) {
             return;
         }
         let counts: Vec<(u64, u32)> =

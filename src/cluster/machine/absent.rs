@@ -40,13 +40,15 @@ impl AbsentPeers {
         }
     }
 
+    /// Returns when the last datagram from `address` arrived, and why it was rejected if its keys
+    /// or label differ. Returns `None` if the address is not tracked or has sent nothing.
     fn last_datagram(&self, address: SocketAddr) -> Option<(Instant, Option<Reason>)> {
         self.0.get(&address).copied().flatten()
     }
 }
 
 impl GossipMachine {
-    /// Updates the set of absent peers.
+    /// Recomputes which expected peers are not members, keeping each one's last recorded datagram.
     pub(super) fn update_absent_peers(&mut self) {
         let addresses = self.absent_peers().into_iter().map(|peer| peer.address);
         self.absent_peers = AbsentPeers(

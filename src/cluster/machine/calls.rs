@@ -29,7 +29,8 @@ const MAX_PENDING_QUERIES: usize = 32;
 const MAX_PENDING_QUERIES_PER_PEER: usize = 4;
 
 impl GossipMachine {
-    /// Queries all active peers, or only `to`.
+    /// Opens a stream to send `query` to each active peer, or only to the peer named `to`. A peer
+    /// that cannot be queried gets an error result immediately. All results are emitted together.
     pub(super) fn call_peers(
         &mut self,
         now: Instant,
@@ -74,13 +75,14 @@ impl GossipMachine {
         }
     }
 
-    /// Whether a stream to this address may be opened.
+    /// Whether this node may open a stream to `address`. Without gossip keys, public addresses
+    /// require `cluster.insecure`.
     pub(super) fn may_connect_to(&self, address: SocketAddr) -> bool {
         self.sessions.is_some() || self.setup.allow_public || !is_public(address.ip())
     }
 
-    /// Builds the first turn of a call.
-    pub(super) fn query_turn(&self, call: &PeerCall) -> Vec<Vec<u8>> {
+    /// Returns the encoded records that open a call to a peer: a state digest, then the query.
+    pub(super) fn query_records(&self, call: &PeerCall) -> Vec<Vec<u8>> {
         // A node without call support expects a digest, and compares state as usual.
         let digest = Record::StateDigest(self.state_digest());
         let query = Record::Query(Query { payload: call.query.clone() });
@@ -131,6 +133,8 @@ impl GossipMachine {
         self.complete_stream(now, stream, state);
     }
 
+    /// Writes the response to a peer's query: this node's state digest, followed by the response in
+    /// parts or by one part with an error code. Code 0 means success.
     fn send_response(
         &mut self,
         stream: StreamId,
@@ -161,6 +165,7 @@ impl GossipMachine {
         self.finish_call_if_complete(id);
     }
 
+    /// Emits the results of `call` if every queried peer has responded or failed.
     fn finish_call_if_complete(&mut self, call: CallId) {
         if let Some(results) = self.calls.take_complete(call) {
             self.outputs.push_back(Output::CallResults { call, results });

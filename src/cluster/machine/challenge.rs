@@ -35,7 +35,9 @@ const HIGHER_ID_CHALLENGE_DELAY: Duration = Duration::from_secs(1);
 const SESSION_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 impl GossipMachine {
-    /// Handles an encrypted datagram.
+    /// Decrypts and handles a datagram, and returns its kind or the reason for dropping it. The
+    /// payload is accepted only from a peer process (boot) that has echoed a challenge nonce, which
+    /// rules out replays.
     pub(super) fn receive_encrypted(
         &mut self,
         now: Instant,
@@ -82,8 +84,9 @@ impl GossipMachine {
         Ok(kind)
     }
 
-    /// Handles a datagram from an unknown boot. Only a challenge in it is read, and the reply is a
-    /// challenge.
+    /// Handles a datagram from a peer process that has no session yet. The payload is ignored
+    /// unless it challenges this node. The sender is challenged in turn, so that it can establish a
+    /// session.
     fn receive_from_unknown(
         &mut self,
         now: Instant,
@@ -118,7 +121,8 @@ impl GossipMachine {
         }
     }
 
-    /// Handles a known boot's hello, and returns whether it challenges this node.
+    /// Handles a session handshake datagram (hello) from a peer that already has a session. Returns
+    /// whether the datagram contains a challenge that this node must respond to.
     fn receive_hello(
         &mut self,
         now: Instant,
@@ -138,7 +142,7 @@ impl GossipMachine {
         Ok(nonce.is_some())
     }
 
-    /// Returns the nonce if `record` is a challenge to this boot.
+    /// Returns the nonce if `record` is a session challenge addressed to this process.
     fn nonce_if_challenged(&self, record: &Record) -> Option<u64> {
         match record {
             Record::SessionChallenge(hello) if hello.boot == self.setup.actor.boot => {
@@ -148,7 +152,8 @@ impl GossipMachine {
         }
     }
 
-    /// Challenges `actor` at `address`.
+    /// Sends a nonce to the peer process `actor` at `address`. The peer establishes or confirms its
+    /// session by echoing the nonce in an encrypted datagram.
     pub(super) fn challenge_boot(&mut self, now: Instant, actor: Actor, address: SocketAddr) {
         let Some(sessions) = &mut self.sessions else { return };
         let nonce = sessions.challenge(now, actor, &mut self.rng);
@@ -158,7 +163,9 @@ impl GossipMachine {
         self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
     }
 
-    /// Responds to a challenge. For an unknown boot, echoes `echo_nonce` and adds a new challenge.
+    /// Responds to a peer's session challenge. If the peer has no session yet, `echo_nonce` is its
+    /// nonce, and the response also challenges it. Otherwise the session supplies the nonce to
+    /// echo.
     fn respond_to_challenge(
         &mut self,
         now: Instant,
@@ -179,8 +186,8 @@ impl GossipMachine {
         self.queue_datagram(now, Kind::Hello, address, datagram, Priority::Membership);
     }
 
-    /// Sends the queued payloads to a boot that passed its first challenge. Returns whether
-    /// anything was sent.
+    /// Sends the payloads that were queued for the peer process `actor`, which has just established
+    /// a session. Returns whether anything was sent.
     fn on_session_accepted(&mut self, now: Instant, actor: Actor, from: SocketAddr) -> bool {
         self.check_duplicates(now, actor);
         let released = self.pending_sends.release(actor);
@@ -200,7 +207,9 @@ impl GossipMachine {
         sent_any
     }
 
-    /// Queues a payload for an unknown boot, and challenges that boot.
+    /// Queues a payload until the peer process `to` has a session, and challenges that peer if this
+    /// is its first queued payload. Returns `false` if the queue has no room and the payload is
+    /// dropped.
     pub(super) fn send_after_challenge(
         &mut self,
         now: Instant,

@@ -68,14 +68,16 @@ impl GossipMachine {
         self.clock.offset_ms + self.clock.elapsed_ms(now)
     }
 
-    /// Returns an upper bound on the current time. Generations up to a day later are accepted.
+    /// Returns the current Unix time in milliseconds as if the clock had never been set back. Peers
+    /// whose generation (start time) is up to a day later are accepted.
     pub(super) fn max_unix_ms(&self, now: Instant) -> u64 {
         self.clock.max_offset_ms + self.clock.elapsed_ms(now)
     }
 
-    /// Like `max_unix_ms`, for identities that `peer` relays. A peer with an encrypted session is
-    /// trusted with any generation, because a node whose clock is behind would otherwise drop all
-    /// gossip that mentions a new node.
+    /// Returns the Unix time against which the start times (generations) of members that `peer`
+    /// reports are checked. A peer with an encrypted session is trusted with any start time,
+    /// because a node whose clock is behind would otherwise drop all gossip that mentions a new
+    /// node.
     pub(super) fn max_unix_ms_for_peer(&self, now: Instant, peer: Identity) -> u64 {
         let has_session =
             self.sessions.as_ref().is_some_and(|sessions| sessions.has_session(peer.actor));
@@ -95,8 +97,9 @@ impl GossipMachine {
         self.clock.max_offset_ms = self.clock.max_offset_ms.max(self.clock.offset_ms);
     }
 
-    /// Takes a new generation if the old one came from a wrong clock and this node has no peers. A
-    /// node that has peers is already accepted, so later clock changes do not affect it.
+    /// Resets this node's generation (its start time as peers see it) if the clock has been
+    /// corrected and the generation is now more than a day ahead. This applies only without peers,
+    /// because a node that has peers is already accepted.
     pub(super) fn renew_generation(&mut self, now: Instant) {
         let (local, unix_ms) = (self.driver.identity(), self.unix_ms(now));
         if !self.clock.stepped || self.driver.active_count() > 0 || self.has_left {
@@ -121,7 +124,8 @@ impl GossipMachine {
         self.outputs.push_back(Output::MembersChanged);
     }
 
-    /// Rejects `joiner` because of its generation, and sends it this node's time.
+    /// Rejects `joiner` because its generation (start time) is more than a day in the future, and
+    /// sends it this node's time.
     pub(super) fn reject_future_generation(
         &mut self,
         now: Instant,
@@ -148,7 +152,8 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, Some(joiner.actor), from, &record, Priority::Views);
     }
 
-    /// Handles a peer's rejection of this node's generation.
+    /// Records a join error after a peer rejected this node's generation (start time) as too far in
+    /// the future. The rejection is ignored if it no longer applies or this node has peers.
     pub(super) fn receive_clock_skew(&mut self, now: Instant, skew: &ClockSkew) {
         let local = self.driver.identity();
         let accepted = local.generation <= max_generation(skew.unix_ms);
@@ -195,6 +200,7 @@ impl GossipMachine {
         )
     }
 
+    /// Ignores join challenges from `peer` for `IGNORE_DURATION`, because of a clock mismatch.
     fn ignore_peer(&mut self, now: Instant, peer: Actor) {
         if self.clock.ignored_peers.len() >= MAX_IGNORED_PEERS {
             self.clock.ignored_peers.clear();

@@ -85,7 +85,9 @@ impl GossipMachine {
         ))
     }
 
-    /// Probes the previously known boots of a node after `new_boot` passed its first challenge.
+    /// Checks whether `new_boot`, a process that has just established a session, shares its node ID
+    /// with this process or another known one. Each other one is probed to see whether it still
+    /// runs.
     pub(super) fn check_duplicates(&mut self, now: Instant, new_boot: Actor) {
         let local = self.setup.actor;
         if new_boot.node == local.node {
@@ -99,7 +101,9 @@ impl GossipMachine {
         }
     }
 
-    /// Without keys, records an active peer that has this node's ID and has sent it a datagram.
+    /// Records a duplicate node ID if an active peer has this node's ID and sent a datagram after
+    /// the restart grace period. This applies only without gossip keys; with keys, challenges
+    /// detect it.
     pub(super) fn detect_plaintext_duplicate(&mut self, now: Instant) {
         if self.sessions.is_some() {
             return;
@@ -115,6 +119,8 @@ impl GossipMachine {
         }
     }
 
+    /// Schedules challenges that test whether the process `boot` is still running, because the
+    /// process `other` uses the same node ID.
     fn start_probe(&mut self, now: Instant, boot: Actor, other: Actor) {
         let probes = &mut self.duplicate_ids.probes;
         if probes.len() < MAX_DUPLICATES && !probes.iter().any(|probe| probe.boot == boot) {
@@ -122,7 +128,8 @@ impl GossipMachine {
         }
     }
 
-    /// Reports a duplicate if `boot`, which just passed another challenge, was being probed.
+    /// Reports a duplicate node ID if the process `boot`, which has just responded to a challenge,
+    /// was being probed because another process uses its ID.
     pub(super) fn on_session_confirmed(&mut self, now: Instant, boot: Actor) {
         let probes = &mut self.duplicate_ids.probes;
         let Some(index) = probes.iter().position(|probe| probe.boot == boot) else { return };
@@ -135,7 +142,7 @@ impl GossipMachine {
         }
     }
 
-    /// Handles a peer's report of two boots of this node.
+    /// Handles a peer's report that this process and another one are running with the same node ID.
     pub(super) fn receive_duplicate_id(&mut self, now: Instant, pair: DuplicateId) {
         let local = self.setup.actor;
         let has_local_id = pair.first.node == local.node && pair.second.node == local.node;
@@ -147,6 +154,7 @@ impl GossipMachine {
         }
     }
 
+    /// Records that the two processes in `pair` share a node ID, and notifies those with a session.
     fn report_duplicate(&mut self, now: Instant, pair: DuplicateId) {
         self.record_duplicate(now, pair);
         let record = Record::DuplicateId(pair).to_bytes();
@@ -158,6 +166,7 @@ impl GossipMachine {
         }
     }
 
+    /// Records and logs that the two processes in `pair` share a node ID, and schedules a recheck.
     fn record_duplicate(&mut self, now: Instant, pair: DuplicateId) {
         let node = pair.first.node;
         if self.duplicate_ids.len() >= MAX_DUPLICATES
@@ -180,7 +189,9 @@ impl GossipMachine {
         }
     }
 
-    /// Challenges boots that may be dead, and rechecks known duplicates.
+    /// Challenges each process whose node ID another process also uses, to test whether it still
+    /// runs. Removes its session after `MAX_CHALLENGES` without a response. Known duplicates are
+    /// probed again periodically, and expire unless they are confirmed.
     pub(super) fn probe_duplicates(&mut self, now: Instant) {
         let mut to_challenge = Vec::new();
         let mut dead = Vec::new();

@@ -41,7 +41,8 @@ impl Forgotten {
 }
 
 impl GossipMachine {
-    /// Forgets `node` on all nodes, unless it is alive or suspect.
+    /// Removes the failed or departed `node` from the member list, and records a tombstone that
+    /// makes the peers remove it too. A node that is alive or suspect is unaffected.
     pub(super) fn forget(&mut self, now: Instant, node: NodeId) {
         let inactive = self.roster.rows().filter(|row| !row.state.is_active());
         for member in inactive.filter(|row| row.identity.actor.node == node) {
@@ -79,7 +80,8 @@ impl GossipMachine {
         }
     }
 
-    /// Whether the seeds imply that a peer exists. They do not if only forgotten members remain.
+    /// Whether the configured seeds imply that another node exists. They do not if every seed is
+    /// this node or a member that an operator has told the cluster to forget.
     pub(super) fn seeds_imply_peer(&self) -> bool {
         let all_forgotten = self.forgotten.seeds_resolved
             && self.forgotten.tombstones.iter().next().is_some()
@@ -88,7 +90,8 @@ impl GossipMachine {
         self.setup.has_seeds && !all_forgotten
     }
 
-    /// Starts a push/pull with every peer if an announcement is due.
+    /// Spreads the list of forgotten members by starting a state exchange (push/pull) with every
+    /// peer, if a round of announcements is due.
     pub(super) fn announce_tombstones(&mut self, now: Instant) {
         let forgotten = &mut self.forgotten;
         if forgotten.announcements_left == 0

@@ -29,6 +29,8 @@ impl GossipMachine {
         DepartedMembers { at_ms: self.unix_ms(now), rows }
     }
 
+    /// Returns order-independent hashes of the failed or departed members and of the forgotten
+    /// members, which a peer compares with its own.
     pub(super) fn inactive_digest(&self, now: Instant) -> InactiveDigest {
         let members = self.roster.inactive_members(now, true).into_iter();
         let sum = members.fold(0, |sum: u64, member| {
@@ -37,8 +39,8 @@ impl GossipMachine {
         InactiveDigest { sum, forgotten: Some(self.forgotten.digest()) }
     }
 
-    /// Returns records of the inactive members, unless the peer already has them or its version
-    /// does not track them.
+    /// Returns encoded records of the failed, departed and forgotten members if the peer's digest
+    /// `remote` differs. `remote` is `None` if the peer's version does not track such members.
     pub(super) fn inactive_diff(
         &self,
         now: Instant,
@@ -81,8 +83,9 @@ impl GossipMachine {
         }
     }
 
-    /// Reconciles members restored from disk after a push/pull, in which the peer sent all inactive
-    /// members that it knows.
+    /// Decides whether to keep the failed or departed members that were restored from disk but that
+    /// a completed state exchange did not confirm. They are dropped as outdated if the peer has
+    /// been running longer than this node and lists different members.
     pub(super) fn reconcile_restored(&mut self, now: Instant, state: &StreamState) {
         let Some(remote) = state.inactive_digest() else { return };
         let peer = state.session.peer.and_then(|peer| self.roster.row(peer));
@@ -97,6 +100,8 @@ impl GossipMachine {
         }
     }
 
+    /// Schedules a roster refresh and a state save, and notifies the agent, after the set of
+    /// failed, departed or forgotten members changed.
     pub(super) fn on_inactive_changed(&mut self) {
         self.roster_stale = true;
         self.mark_state_changed();

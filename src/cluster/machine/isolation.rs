@@ -113,6 +113,8 @@ impl GossipMachine {
         })
     }
 
+    /// Stores the resolved addresses of the configured peers, excluding this node and members that
+    /// an operator has told the cluster to forget.
     pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr]) {
         let local = self.driver.identity().address;
         // This node's host name may resolve to a loopback address on which it listens.
@@ -193,6 +195,8 @@ impl GossipMachine {
         }
     }
 
+    /// Builds the operator message for a node that receives no gossip: the DNS errors of its
+    /// configured peers, the addresses that are silent, and what to check.
     fn explain_silence(&self) -> String {
         let mut message = self.isolation.unresolved.join("; ");
         let seeds = &self.isolation.seeds;

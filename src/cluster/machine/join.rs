@@ -63,6 +63,8 @@ impl GossipMachine {
         }
     }
 
+    /// Sends a join request to `address`. `to` is the process there, if known. `nonce` is the value
+    /// from its challenge, or 0 in the first request.
     pub(super) fn send_join(
         &mut self,
         now: Instant,
@@ -124,6 +126,9 @@ impl GossipMachine {
         Ok(())
     }
 
+    /// Sends a nonce to the address that `joiner` advertises, so that it can prove that the address
+    /// is its own. The challenge includes the generation that the joiner must exceed to take the
+    /// address.
     fn challenge_joiner(&mut self, now: Instant, from: SocketAddr, joiner: Identity, name: String) {
         // The joiner must supersede other identities at this address, and its own identity if that
         // was declared dead.
@@ -151,8 +156,8 @@ impl GossipMachine {
         self.send_to(now, Kind::Join, None, joiner.address, &payload, Priority::Membership);
     }
 
-    /// Returns the nonces for the current and previous windows. They are derived rather than
-    /// stored, so pending joins use no memory.
+    /// Returns the valid challenge nonces for `joiner`: one for the current time window and one for
+    /// the previous window. They are derived rather than stored, so pending joins use no memory.
     fn join_nonces(&self, now: Instant, joiner: Identity) -> [u64; 2] {
         let window =
             now.saturating_duration_since(self.started_at).as_secs() / NONCE_WINDOW.as_secs();
@@ -164,7 +169,9 @@ impl GossipMachine {
         })
     }
 
-    /// Handles a challenge meant for this node, or for another node that claims its address.
+    /// Responds to a join challenge by resending the join with the nonce, first raising this node's
+    /// generation above any that the peer knows for its address. A challenge meant for another node
+    /// may show that the other node claims this node's address, and that node is then rejected.
     pub(super) fn receive_challenge(
         &mut self,
         now: Instant,
@@ -250,9 +257,10 @@ impl GossipMachine {
         self.address_claimed_until.is_some_and(|until| self.last_input_at <= until)
     }
 
-    /// Raises this node's generation if gossip names another actor at its address with a higher
-    /// one, which would otherwise win everywhere. A previous boot whose clock was ahead causes this
-    /// once; a running node with the same address causes it repeatedly.
+    /// Reclaims this node's address if gossip lists another process there with an equal or higher
+    /// generation. The highest generation wins an address, so this node takes a higher one. An
+    /// earlier run whose clock was ahead causes this once; a running node with the same address
+    /// causes it repeatedly.
     pub(super) fn refute_address_claim(&mut self, now: Instant) {
         let Some((claimed_generation, claimant)) = self.driver.take_address_claim() else { return };
         let local = self.driver.identity();

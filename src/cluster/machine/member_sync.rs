@@ -23,7 +23,8 @@ pub(super) const TIMING: Timing = Timing {
 /// Maximum encoded size of a member: IDs, IPv6 address, generation, incarnation and state.
 const MAX_MEMBER_SIZE: usize = 52;
 
-/// Returns the term for `actor` and `number` in an order-independent sum over all actors.
+/// Hashes a process's identity together with `number`. Digests add up these hashes, so that
+/// they do not depend on the order of the members.
 pub(super) fn digest_term(actor: Actor, number: u64) -> u64 {
     let salt = actor.node.0 ^ actor.boot.bits().rotate_left(32);
     stable_hash(salt, &number.to_be_bytes())
@@ -42,7 +43,7 @@ impl GossipMachine {
         }
     }
 
-    /// Sends suspects their state, so that they can refute it.
+    /// Notifies members that this node suspects them of having failed, so that they can refute it.
     pub(super) fn notify_suspects(&mut self, now: Instant) {
         for suspect in self.driver.take_suspects() {
             let to = *suspect.id();
@@ -51,6 +52,8 @@ impl GossipMachine {
         }
     }
 
+    /// Returns the count and an order-independent hash of the active members, including this node.
+    /// `is_reply` tells the recipient not to respond with another digest.
     pub(super) fn view_digest(&self, is_reply: bool) -> ViewDigest {
         let view = self.driver.view();
         let hash = view.iter().fold(0, |hash: u64, member| {
@@ -60,7 +63,7 @@ impl GossipMachine {
         ViewDigest { count: view.len() as u32, hash, is_reply }
     }
 
-    /// Returns the local view, as one record per datagram.
+    /// Returns the list of active members as encoded records, each small enough for one datagram.
     pub(super) fn view_parts(&self) -> Vec<Vec<u8>> {
         let view = self.driver.view();
         let part =
@@ -68,7 +71,9 @@ impl GossipMachine {
         view.chunks((MAX_PAYLOAD - 8) / MAX_MEMBER_SIZE).map(part).collect()
     }
 
-    /// Handles the digest of a peer's view.
+    /// Compares a peer's digest of the member list with the local one. If they differ, sends the
+    /// peer the local list and, unless `digest` is a reply, the local digest so that the peer sends
+    /// its own.
     pub(super) fn receive_view_digest(&mut self, now: Instant, peer: Identity, digest: ViewDigest) {
         let local_digest = self.view_digest(true);
         if (local_digest.count, local_digest.hash) == (digest.count, digest.hash) || self.has_left {

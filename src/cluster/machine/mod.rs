@@ -205,7 +205,7 @@ impl GossipMachine {
                 self.protocols.permits.mark_store_changed();
             }
             Input::Datagram { from, bytes } => {
-                let received = self.receive(now, from, bytes);
+                let received = self.receive_datagram(now, from, bytes);
                 self.peer_reachable |= received.is_ok();
                 let reject_reason =
                     received.err().filter(|reason| isolation::may_cause_isolation(*reason));
@@ -252,7 +252,7 @@ impl GossipMachine {
                 // Send everything first, because peers ignore a node that has left.
                 self.limit_sync.schedule_full_report(now);
                 self.report_usage(now);
-                self.send_counters(now);
+                self.send_rate_limit_messages(now);
                 self.driver.leave(now);
                 self.has_left = true;
             }
@@ -263,7 +263,7 @@ impl GossipMachine {
     /// Returns the next action to perform.
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.outputs.is_empty() {
-            self.send_counters(self.last_input_at);
+            self.send_rate_limit_messages(self.last_input_at);
         }
         self.outputs.pop_front()
     }
@@ -307,7 +307,7 @@ impl GossipMachine {
         active.map(contact).collect()
     }
 
-    /// Returns the fresh votes of active peers, by backend ID.
+    /// Returns the active peers' recent health check results, by backend ID.
     pub fn votes(&self) -> HashMap<u64, Vec<Vote>> {
         self.protocols.verdicts.votes(&self.roster)
     }
@@ -317,13 +317,14 @@ impl GossipMachine {
         (self.peer_responded && self.protocols.overrides.has_synced()) || !self.setup.has_seeds
     }
 
-    /// Whether this node is unhealthy rather than its backends.
+    /// Whether this node is probably at fault rather than its backends, because it sees most of
+    /// them as down while most peers disagree.
     pub fn is_impaired(&self) -> bool {
         self.protocols.verdicts.is_impaired()
     }
 
-    /// Returns the nodes that share the health checks, this node first. A node that is impaired or
-    /// may be missing gossip lists only itself, so that it relies on no peer.
+    /// Returns the nodes that share the health checks, this node first. If this node may be missing
+    /// gossip, or it alone sees most backends as down, it lists only itself and relies on no peer.
     pub fn checking_nodes(&self) -> Vec<NodeId> {
         self.protocols.verdicts.checking_nodes(self.local_node(), &self.roster)
     }
@@ -418,6 +419,7 @@ impl GossipMachine {
         }
     }
 
+    /// Returns the metadata that this node advertises to its peers.
     fn local_meta(&self) -> Meta {
         Meta {
             actor: self.setup.actor,
@@ -443,6 +445,8 @@ impl GossipMachine {
         self.outputs.push_back(Output::MembersChanged);
     }
 
+    /// Notifies all peers that this node is about to leave. The first call also starts transferring
+    /// the limit keys that this node owns to other nodes.
     fn announce_leaving(&mut self, now: Instant) {
         let leaving = Record::Leaving(Leaving { actor: self.setup.actor });
         if !std::mem::replace(&mut self.leaving, true) {
@@ -476,7 +480,9 @@ impl GossipMachine {
         self.send_to(now, kind, actor, to.address, payload, priority)
     }
 
-    /// Sends a payload to the boot `to` at `address`, or to any node there when `to` is `None`.
+    /// Sends a payload to the process `to` at `address`, or to any node there if `to` is `None`. If
+    /// the recipient has no encrypted session yet, the payload is sent in plaintext where that is
+    /// allowed, and otherwise queued until the session exists. Returns `false` if it was dropped.
     fn send_to(
         &mut self,
         now: Instant,
@@ -520,7 +526,8 @@ impl GossipMachine {
         }
     }
 
-    /// Queues a datagram as an output, if the send budget has room for it.
+    /// Queues a datagram as an output, and returns whether it was queued. It is dropped if the send
+    /// budget has no room, or if `bytes` is `None` because encryption failed.
     fn queue_datagram(
         &mut self,
         now: Instant,
@@ -549,8 +556,8 @@ impl GossipMachine {
     }
 }
 
-/// Computes the cluster size from the `alive` and `failed` members. A node without peers also
-/// counts the peers that it remembers.
+/// Computes the cluster size from the numbers of `alive` members (including this node) and
+/// `failed` members. A node without live peers assumes that its `remembered` peers still exist.
 fn compute_cluster_size(alive: usize, failed: usize, remembered: usize) -> ClusterSize {
     let known = alive + failed;
     ClusterSize { alive, known: if alive > 1 { known } else { known.max(1 + remembered) } }

@@ -50,6 +50,7 @@ impl GossipMachine {
         }
     }
 
+    /// Updates the saved list of peers to contact after a restart when a member's state changes.
     pub(super) fn remember_peer(&mut self, now: Instant, event: &MemberChange) {
         let (address, unix_ms) = (event.identity.address, self.unix_ms(now));
         let peers = &mut self.persisted.state.peers;
@@ -84,8 +85,8 @@ impl GossipMachine {
         self.persisted.changed |= self.persisted.state.peers.remove(&address).is_some();
     }
 
-    /// Discards a generation that came from a wrong clock, so that the next start need not exceed
-    /// it.
+    /// Discards the saved generation (this node's start time as peers see it) because it came from
+    /// a wrong clock. The next start then need not exceed it.
     pub(super) fn forget_generation(&mut self) {
         self.persisted.state.generation = 0;
     }

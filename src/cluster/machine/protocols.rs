@@ -137,6 +137,7 @@ impl GossipMachine {
         result
     }
 
+    /// Returns the summary of this node's state that the gossip protocols can read.
     pub(super) fn local_node(&self) -> LocalNode {
         LocalNode {
             actor: self.setup.actor,

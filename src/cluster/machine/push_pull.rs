@@ -131,7 +131,7 @@ impl PushPulls {
             .fold(self.next_sync_at, Instant::min)
     }
 
-    /// Returns the peers whose queries are pending.
+    /// Returns the sender of each incoming query that this node has not responded to yet.
     pub(super) fn pending_queries(&self) -> impl Iterator<Item = Option<Actor>> {
         self.streams.values().filter(|state| state.response_pending).map(|state| state.session.peer)
     }
@@ -148,7 +148,10 @@ impl PushPulls {
 
     /// Returns the authenticated or the unauthenticated incoming streams. Streams with pending
     /// queries are excluded, because they have separate limits.
-    fn incoming(&self, authenticated: bool) -> impl Iterator<Item = (StreamId, &PushPullSession)> {
+    fn incoming_streams(
+        &self,
+        authenticated: bool,
+    ) -> impl Iterator<Item = (StreamId, &PushPullSession)> {
         let others = self.streams.iter().filter(|(_, stream)| !stream.response_pending);
         let sessions = others.map(|(id, stream)| (*id, &stream.session));
         sessions.filter(move |(id, session)| {
@@ -158,6 +161,7 @@ impl PushPulls {
 }
 
 impl GossipMachine {
+    /// Advances a TCP state exchange (push/pull) with a peer in response to a socket event.
     pub(super) fn receive_stream_event(
         &mut self,
         now: Instant,
@@ -240,6 +244,9 @@ impl GossipMachine {
         state.session.deadline = now + RESPONSE_TIMEOUT;
     }
 
+    /// Requests a TCP connection to `peer` for a state exchange or a call, and returns the new
+    /// stream's state. The stream is encrypted unless this node still uses plaintext with that
+    /// peer.
     pub(super) fn open_stream(
         &mut self,
         now: Instant,
@@ -248,25 +255,29 @@ impl GossipMachine {
     ) -> &mut StreamState {
         let encrypted_sessions =
             self.sessions.as_ref().filter(|sessions| !self.plaintext || sessions.has_session(peer));
-        let key = encrypted_sessions.map_or(PLAINTEXT, |sessions| sessions.primary_key_id().get());
+        let key_id =
+            encrypted_sessions.map_or(PLAINTEXT, |sessions| sessions.primary_key_id().get());
         self.push_pulls.last_outgoing_id += 1;
         let stream = StreamId::Out(self.push_pulls.last_outgoing_id);
-        let session = PushPullSession::new(self.new_hello(key), Some(peer), now);
+        let session = PushPullSession::new(self.new_hello(key_id), Some(peer), now);
         self.outputs.push_back(Output::Connect { stream, to: address });
         let streams = &mut self.push_pulls.streams;
         streams.entry(stream).or_insert_with(|| StreamState::new(session, address))
     }
 
-    fn new_hello(&mut self, key: u8) -> StreamHello {
+    /// Creates the handshake message that starts a stream, with a new random nonce.
+    fn new_hello(&mut self, key_id: u8) -> StreamHello {
         let mut nonce = [0; 16];
         self.rng.fill_bytes(&mut nonce);
-        StreamHello { key_id: key, actor: self.setup.actor, nonce }
+        StreamHello { key_id, actor: self.setup.actor, nonce }
     }
 
+    /// Registers an incoming TCP stream. If too many streams are still unauthenticated, the oldest
+    /// of them is closed.
     fn accept_stream(&mut self, now: Instant, stream: StreamId, from: SocketAddr) {
-        if self.push_pulls.incoming(false).count() >= MAX_UNAUTHENTICATED_STREAMS {
+        if self.push_pulls.incoming_streams(false).count() >= MAX_UNAUTHENTICATED_STREAMS {
             let oldest =
-                self.push_pulls.incoming(false).min_by_key(|(_, session)| session.deadline);
+                self.push_pulls.incoming_streams(false).min_by_key(|(_, session)| session.deadline);
             if let Some(oldest) = oldest.map(|(stream, _)| stream) {
                 self.traffic.record_dropped(Reason::RateLimited);
                 self.abort_stream(now, oldest, "too many incoming connections");
@@ -277,7 +288,10 @@ impl GossipMachine {
         self.push_pulls.streams.insert(stream, StreamState::new(session, from));
     }
 
-    /// Processes bytes from a stream, and returns whether the push/pull is complete.
+    /// Processes bytes from a state exchange (push/pull), and returns whether the exchange is
+    /// complete. The two sides take turns: (1) the initiator sends its digests or a query, (2) the
+    /// responder sends its digests and differing records or the query's response, and (3) the
+    /// initiator sends its differing records. A query ends after turn 2.
     fn process_stream_bytes(
         &mut self,
         now: Instant,
@@ -316,7 +330,7 @@ impl GossipMachine {
                         }
                         return Ok(true);
                     }
-                    let mut turn = self.digest_turn(now, state.is_encrypted());
+                    let mut turn = self.encoded_digests(now, state.is_encrypted());
                     turn.extend(self.differing_records(now, state)?);
                     self.send_turn(now, stream, state, &turn);
                 }
@@ -336,8 +350,8 @@ impl GossipMachine {
         }
     }
 
-    /// Derives the keys from both hellos, then sends the local hello (as the responder) or the
-    /// first turn (as the initiator).
+    /// Validates the peer's handshake message and derives the stream's keys. The responder then
+    /// sends its own handshake message, and the initiator sends its state digests or its query.
     fn complete_handshake(
         &mut self,
         now: Instant,
@@ -390,8 +404,8 @@ impl GossipMachine {
             self.write_stream(now, stream, local_hello.encode(), 1);
         } else {
             let opening = match &state.call {
-                Some(call) => self.query_turn(call),
-                None => self.digest_turn(now, state.is_encrypted()),
+                Some(call) => self.query_records(call),
+                None => self.encoded_digests(now, state.is_encrypted()),
             };
             self.send_turn(now, stream, state, &opening);
         }
@@ -406,7 +420,7 @@ impl GossipMachine {
             .last_incoming_by_node
             .get(&initiator.node)
             .is_some_and(|last| elapsed(last) < MIN_INCOMING_INTERVAL);
-        if too_soon || push_pulls.incoming(true).count() >= MAX_AUTHENTICATED_STREAMS {
+        if too_soon || push_pulls.incoming_streams(true).count() >= MAX_AUTHENTICATED_STREAMS {
             return Err(Reason::RateLimited);
         }
         push_pulls.last_incoming_by_node.retain(|_, last| elapsed(last) < MIN_INCOMING_INTERVAL);
@@ -414,8 +428,9 @@ impl GossipMachine {
         Ok(())
     }
 
-    /// Returns the digests of the local state.
-    fn digest_turn(&mut self, now: Instant, encrypted: bool) -> Vec<Vec<u8>> {
+    /// Returns the encoded digests of the local state. Digests of secrets are included only if the
+    /// stream is `encrypted`.
+    fn encoded_digests(&mut self, now: Instant, encrypted: bool) -> Vec<Vec<u8>> {
         let mut digests = vec![
             Record::StateDigest(self.state_digest()),
             Record::InactiveDigest(self.inactive_digest(now)),
@@ -428,6 +443,8 @@ impl GossipMachine {
             .collect()
     }
 
+    /// Returns a digest of the member list, the members' metadata and the operator overrides. Peers
+    /// compare digests so that they exchange only state that differs.
     pub(super) fn state_digest(&self) -> StateDigest {
         let meta_hash = self
             .active_metadata()
@@ -472,7 +489,8 @@ impl GossipMachine {
         Ok(records)
     }
 
-    /// Handles the records of a peer's turn.
+    /// Handles one frame of records from a state exchange. Digests, queries and response parts are
+    /// stored in `state`, and members and protocol state are merged into this node's state.
     fn receive_turn(
         &mut self,
         now: Instant,
@@ -515,6 +533,8 @@ impl GossipMachine {
         Ok(())
     }
 
+    /// Frames the encoded records in `turn` as this node's next message, and writes it to the
+    /// stream.
     fn send_turn(
         &mut self,
         now: Instant,
@@ -526,6 +546,7 @@ impl GossipMachine {
         self.write_stream(now, stream, bytes, frames);
     }
 
+    /// Queues `bytes` for the stream, and counts them and their `frames` as sent traffic.
     fn write_stream(&mut self, now: Instant, stream: StreamId, bytes: Vec<u8>, frames: usize) {
         // Stream writes are never throttled, but they consume budget, so less urgent gossip waits.
         self.send_budget.try_consume(now, bytes.len(), Priority::Membership);
@@ -533,6 +554,8 @@ impl GossipMachine {
         self.outputs.push_back(Output::Write { stream, bytes });
     }
 
+    /// Closes a stream whose exchange succeeded. For an outgoing call, records the result. For a
+    /// state exchange, updates the metrics and schedules a refresh of the member list.
     pub(super) fn complete_stream(&mut self, now: Instant, stream: StreamId, state: StreamState) {
         self.outputs.push_back(Output::Close { stream, graceful: true });
         if let Some(call) = state.call {
@@ -564,6 +587,8 @@ impl GossipMachine {
         }
     }
 
+    /// Aborts a stream that failed for `reason`. For an outgoing call, records the error. For a
+    /// state exchange, counts the failure and, if this node opened the stream, schedules a retry.
     fn fail_stream(&mut self, now: Instant, stream: StreamId, state: StreamState, reason: &str) {
         self.outputs.push_back(Output::Close { stream, graceful: false });
         if let Some(call) = state.call {
@@ -596,6 +621,7 @@ impl GossipMachine {
         }
     }
 
+    /// Schedules another state exchange after a failure, with exponential backoff.
     fn schedule_retry(&mut self, now: Instant) {
         self.push_pulls.next_sync_at =
             self.push_pulls.next_sync_at.min(now + self.push_pulls.retry_delay);

@@ -16,7 +16,7 @@ use crate::cluster::wire::{DatagramHeader, Kind, PLAINTEXT, PlainDatagram, Reaso
 
 impl GossipMachine {
     /// Handles a datagram, or returns the reason for dropping it.
-    pub(super) fn receive(
+    pub(super) fn receive_datagram(
         &mut self,
         now: Instant,
         from: SocketAddr,
@@ -32,6 +32,7 @@ impl GossipMachine {
         Ok(())
     }
 
+    /// Handles an unencrypted datagram, and returns its kind or the reason for dropping it.
     fn receive_plaintext(
         &mut self,
         now: Instant,
@@ -62,7 +63,8 @@ impl GossipMachine {
         Ok(kind)
     }
 
-    /// Handles the payload of a datagram that passed all checks of its sender.
+    /// Handles the payload of a datagram that passed all checks of its sender. `unaddressed` means
+    /// that the sender did not know this node's ID.
     pub(super) fn receive_payload(
         &mut self,
         now: Instant,
@@ -98,6 +100,8 @@ impl GossipMachine {
         result
     }
 
+    /// Passes a SWIM membership message to the failure detector, and records the round-trip time if
+    /// it acknowledges a probe. A full cluster rejects messages that mention new members.
     fn receive_swim(&mut self, now: Instant, sender: Actor, payload: &[u8]) -> Result<(), Reason> {
         let max_unix_ms = match self.active_peer(sender) {
             Ok(peer) => self.max_unix_ms_for_peer(now, peer),
@@ -125,6 +129,8 @@ impl GossipMachine {
         Ok(())
     }
 
+    /// Dispatches one record of a datagram. Records of the join handshake are accepted from any
+    /// sender, and all other records only from active members.
     fn receive_record(
         &mut self,
         now: Instant,
@@ -159,11 +165,14 @@ impl GossipMachine {
         }
     }
 
+    /// Returns the identity of `sender`, or an error unless it is an alive or suspect member.
     pub(super) fn active_peer(&self, sender: Actor) -> Result<Identity, Reason> {
         let row = self.roster.row(sender).filter(|row| row.state.is_active());
         row.map(|row| row.identity).ok_or(Reason::UnknownSender)
     }
 
+    /// Dispatches a record from an active member. Membership, rate limit and ping records are
+    /// handled here, and the rest are offered to the registered protocols.
     fn receive_from_peer(
         &mut self,
         now: Instant,

@@ -14,7 +14,8 @@ impl GossipMachine {
         self.limit_sync.release_token(now, report);
     }
 
-    /// Adds some more of the owner tables to `snapshot`. Returns `true` when it is complete.
+    /// Adds the next batch of this node's rate limit counters to `snapshot`, which is saved to
+    /// disk. Returns `true` when the snapshot is complete.
     pub fn extend_snapshot(&self, now: Instant, snapshot: &mut Snapshot) -> bool {
         self.limit_sync.extend_snapshot((now, self.unix_ms(now)), snapshot, &*self.deps.levels)
     }
@@ -28,7 +29,8 @@ impl GossipMachine {
         self.limit_sync.restore((now, unix_ms), bytes, &*self.deps.levels)
     }
 
-    /// Accepts a worker's request.
+    /// Starts a worker's request for a rate limit token or for concurrency permits from the node
+    /// that owns the key. Replies `Nobody` immediately if the request cannot be tracked or sent.
     pub(super) fn start_request(&mut self, now: Instant, id: RequestId, request: OwnerRequest) {
         if !self.requests.open(now, id, &request) {
             self.outputs.push_back(Output::Reply { id, reply: OwnerReply::Nobody });

@@ -66,8 +66,10 @@ impl Simulation {
         sim
     }
 
-    fn input(&mut self, node: usize, input: Input<'_>) {
-        self.nodes[node].handle(self.now, input);
+    /// Passes `input` to a node and simulates its outputs: datagrams arrive after 0.5 ms unless
+    /// their link is cut, streams fail, and newly detected failures are logged.
+    fn deliver_input(&mut self, node: usize, deliver_input: Input<'_>) {
+        self.nodes[node].handle(self.now, deliver_input);
         while let Some(output) = self.nodes[node].poll_output() {
             match output {
                 Output::Send { to, bytes } => {
@@ -101,6 +103,7 @@ impl Simulation {
         }
     }
 
+    /// Advances virtual time by `duration`, delivering datagrams and firing timers in order.
     fn run(&mut self, duration: Duration) {
         let until = self.now + duration;
         loop {
@@ -117,11 +120,11 @@ impl Simulation {
                         break;
                     };
                     self.now = self.now.max(at);
-                    self.input(to, Input::Datagram { from: address(from), bytes: &bytes });
+                    self.deliver_input(to, Input::Datagram { from: address(from), bytes: &bytes });
                 }
                 (Some((at, node)), _) => {
                     self.now = self.now.max(at) + MS / 10;
-                    self.input(node, Input::Tick);
+                    self.deliver_input(node, Input::Tick);
                 }
                 _ => break,
             }
@@ -195,6 +198,8 @@ fn healed_partition_causes_no_false_failures() {
     }
 }
 
+/// Node 3 is cut off while node 0 is rejoining after a partition. All other nodes must still
+/// detect the failure within 5 s.
 #[test]
 fn detects_failure_while_another_node_rejoins() {
     for seed in 0..10 {
@@ -219,12 +224,14 @@ fn detects_failure_while_another_node_rejoins() {
 #[test]
 fn leaving_node_is_not_reported_as_failed() {
     let mut sim = Simulation::new(1, 6);
-    sim.input(5, Input::Leave);
+    sim.deliver_input(5, Input::Leave);
     sim.run(500 * MS);
     assert!((0..5).all(|node| sim.states(node).contains(&(5, MemberState::Left))));
     assert_eq!(sim.failure_log, []);
 }
 
+/// Node 2 can send but not receive, so node 0 lists it as absent with recent traffic (`true`).
+/// When the link is cut in both directions, the traffic stops.
 #[test]
 fn one_way_partition_is_distinguished_from_dead_node() {
     let mut sim = Simulation::new(1, 3);

@@ -28,6 +28,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 pub(super) const JOIN_ERROR_TTL: Duration = Duration::from_secs(15);
 
 impl GossipMachine {
+    /// Runs after every input: reacts to membership changes, does the periodic work that is due,
+    /// and sends the queued membership messages.
     pub(super) fn tick(&mut self, now: Instant) {
         if self.driver.take_changed() {
             self.roster_stale = true;
@@ -44,7 +46,7 @@ impl GossipMachine {
             }
         }
         self.refute_address_claim(now);
-        self.read_inbox();
+        self.apply_broadcasts();
         self.expire_requests(now);
         self.contact_lost_peers(now);
         self.report_usage(now);
@@ -56,7 +58,7 @@ impl GossipMachine {
             self.refresh_roster(now);
             self.send_view_digest(now);
             self.request_missing_names(now);
-            self.log_problems(now);
+            self.check_for_problems(now);
             self.emit_join_events(now);
             self.plaintext &=
                 self.sessions.is_none() || self.unix_ms(now) < self.setup.plaintext_until;
@@ -73,7 +75,8 @@ impl GossipMachine {
         }
     }
 
-    /// Updates the roster from foca's membership.
+    /// Updates the member list from the failure detector (foca) if the list is stale. Then updates
+    /// the state that depends on it: key owners, isolation and the cluster size.
     pub(super) fn refresh_roster(&mut self, now: Instant) {
         if !std::mem::take(&mut self.roster_stale) {
             return;
@@ -112,6 +115,8 @@ impl GossipMachine {
         }
     }
 
+    /// Handles a change in a member's state: saves, reports and logs it, and updates the list of
+    /// lost peers that this node tries to contact.
     fn apply_member_event(&mut self, now: Instant, event: &MemberChange) {
         self.remember_peer(now, event);
         self.emit_member_event(now, event);
@@ -175,7 +180,8 @@ impl GossipMachine {
         self.limit_sync.set_peers(now, &running.collect(), &*self.deps.levels);
     }
 
-    fn read_inbox(&mut self) {
+    /// Applies the node metadata and leave announcements that arrived as membership broadcasts.
+    fn apply_broadcasts(&mut self) {
         for record in self.driver.inbox.take() {
             let changed = match record {
                 Record::Meta(meta) if meta.actor != self.setup.actor => {
@@ -194,6 +200,8 @@ impl GossipMachine {
         }
     }
 
+    /// Sends join requests to the peers that this node lost contact with, and resolves the seeds
+    /// again, when the rejoin schedule says so.
     fn contact_lost_peers(&mut self, now: Instant) {
         if self.rejoin.next_deadline() > now {
             return;
@@ -208,13 +216,15 @@ impl GossipMachine {
         self.request_join(now, &plan.lost_peers);
     }
 
-    /// Members that share limits and verdicts, this node first.
+    /// Returns the members that share limits and health check results: this node, then the active
+    /// peers that are not leaving.
     pub(super) fn participants(&self) -> impl Iterator<Item = Actor> {
         let peers =
             self.roster.rows().filter(|row| row.is_participant()).map(|row| row.identity.actor);
         std::iter::once(self.setup.actor).chain(peers)
     }
 
+    /// Prepares the rate limit usage reports that are due, within the gossip traffic budget.
     pub(super) fn report_usage(&mut self, now: Instant) {
         if self.limit_sync.next_deadline() <= now {
             // Delayed reports merge with later ones, so waiting loses nothing.
@@ -228,7 +238,7 @@ impl GossipMachine {
 
     /// Sends all pending rate limit messages. Runs when no other output is left, so that replies to
     /// messages that arrived together are batched.
-    pub(super) fn send_counters(&mut self, now: Instant) {
+    pub(super) fn send_rate_limit_messages(&mut self, now: Instant) {
         let MachineDeps { usage, levels, .. } = &self.deps;
         let exchanged = self.limit_sync.run_exchange(now, &**usage, &**levels);
         for (id, reply) in self.limit_sync.take_replies() {
@@ -242,6 +252,8 @@ impl GossipMachine {
         }
     }
 
+    /// Requests the metadata of active members whose names are still unknown, a limited number at a
+    /// time.
     fn request_missing_names(&mut self, now: Instant) {
         let nameless = self.roster.rows().filter(|row| {
             let may_request = row
@@ -264,7 +276,7 @@ impl GossipMachine {
 
     /// Expires the join error, and checks for a corrected clock, isolation, and duplicate IDs and
     /// names.
-    fn log_problems(&mut self, now: Instant) {
+    fn check_for_problems(&mut self, now: Instant) {
         if self.join_error.as_ref().is_some_and(|(until, _)| now > *until) {
             self.join_error = None;
         }

@@ -55,7 +55,8 @@ impl BroadcastFilter {
         (filter, inbox)
     }
 
-    fn is_new(&mut self, key: BroadcastKey, seq: u64) -> bool {
+    /// Records `seq` and returns `true` if it is higher than any sequence number seen for `key`.
+    fn record_if_newer(&mut self, key: BroadcastKey, seq: u64) -> bool {
         if self.latest_seq.len() >= MAX_WRITERS && !self.latest_seq.contains_key(&key) {
             self.latest_seq.clear();
         }
@@ -92,7 +93,7 @@ impl foca::BroadcastHandler<Identity> for BroadcastFilter {
             Record::Leaving(leaving) => (BroadcastKey { kind: 2, writer: leaving.actor }, 1),
             _ => return Ok(None),
         };
-        if !self.is_new(key, seq) {
+        if !self.record_if_newer(key, seq) {
             return Ok(None);
         }
         self.inbox.0.lock().push(record);

@@ -115,6 +115,8 @@ impl SwimCodec {
 impl foca::Codec<Identity> for SwimCodec {
     type Error = CodecError;
 
+    /// Encodes the header, and records this node's incarnation and generation and any probe being
+    /// sent.
     fn encode_header(
         &mut self,
         header: &Header<Identity>,
@@ -131,6 +133,8 @@ impl foca::Codec<Identity> for SwimCodec {
         encode_length_prefixed(header, buf)
     }
 
+    /// Decodes and validates the header. Also records acks, and senders that address an outdated
+    /// generation of this node.
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<Identity>, CodecError> {
         let header: Header<Identity> = decode_length_prefixed(buf)?;
         self.validate_identity(&header.src)?;
@@ -169,6 +173,8 @@ impl foca::Codec<Identity> for SwimCodec {
         encode_length_prefixed(member, buf)
     }
 
+    /// Decodes a member update. A report of a death that is not confirmed yet is replaced by an
+    /// update that has no effect.
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<Identity>, CodecError> {
         let member: Member<Identity> = decode_length_prefixed(buf)?;
         self.validate_identity(member.id())?;

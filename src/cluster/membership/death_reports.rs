@@ -42,7 +42,8 @@ impl DeathReports {
     }
 
     /// Returns the active members that `sender` reports dead, but whose death is not confirmed yet.
-    /// Confirmation requires a suspicion or a first report at least [`GRACE_PERIOD`] old.
+    /// A death is confirmed if the member reported it itself, is leaving or has moved to another
+    /// address, or if a suspicion or the first report is at least `GRACE_PERIOD` old.
     pub fn unconfirmed_deaths(
         &mut self,
         now: Instant,
@@ -146,6 +147,8 @@ mod tests {
         );
     }
 
+    /// Contact with the member restarts the grace period, so its death stays unconfirmed (a count
+    /// of 1) until a full period later.
     #[test]
     fn contact_discards_earlier_death_report() {
         let mut reports = DeathReports::default();

@@ -134,7 +134,7 @@ impl Driver {
         }
     }
 
-    /// This node's identity; the generation grows with every rejoin.
+    /// Returns this node's identity. Its generation number increases with every rejoin.
     pub fn identity(&self) -> Identity {
         *self.foca.identity()
     }
@@ -159,7 +159,8 @@ impl Driver {
         self.effects.timers.len()
     }
 
-    /// Handles a foca message from `sender`.
+    /// Handles a SWIM membership message from `sender`. Members whose generation (start time) is
+    /// more than a day after `unix_ms` are rejected.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -337,8 +338,8 @@ impl Driver {
         self.foca.iter_membership_state().any(|member| member == suspect)
     }
 
-    /// Runs all due timers. If the first is very late, this process was paused and peers could not
-    /// reach it, so all timers are postponed by the delay.
+    /// Runs the failure detector's timers that are due. If the first is very late, this process was
+    /// paused and peers could not reach it, so all timers are postponed by the delay.
     pub fn run_timers(&mut self, now: Instant) {
         if let Some(delay) = self.next_deadline().map(|due| now.saturating_duration_since(due))
             && delay > STALL_THRESHOLD
@@ -489,7 +490,8 @@ impl Driver {
         std::mem::take(&mut self.effects.rejoined)
     }
 
-    /// Takes the highest claim of another actor on this node's address.
+    /// Takes the generation and the identity of another process that gossip listed at this node's
+    /// address. If there were several, this is the one with the highest generation.
     pub fn take_address_claim(&mut self) -> Option<(u64, Actor)> {
         self.observed.lock().address_claim.take()
     }

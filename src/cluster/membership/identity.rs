@@ -56,8 +56,9 @@ pub fn max_generation(unix_ms: u64) -> u64 {
     unix_ms.saturating_add(MAX_CLOCK_SKEW.as_millis() as u64)
 }
 
-/// Returns the initial generation: the current time, unless a later generation was seen at this
-/// node's address, as after the clock was set back.
+/// Returns the generation for a starting node. The highest generation wins an address, so this
+/// is the current Unix time unless `highest_seen` is not lower, as after the clock was set
+/// back.
 pub fn next_generation(unix_ms: u64, highest_seen: u64) -> u64 {
     unix_ms.max(highest_seen.saturating_add(1))
 }
@@ -89,6 +90,7 @@ mod tests {
         Identity { actor, address: "127.0.0.1:9".parse().unwrap(), generation }
     }
 
+    /// A node that rejoins keeps its node and boot IDs, and wins its address over its old identity.
     #[test]
     fn renewed_identity_keeps_actor_and_wins_conflict() {
         let old = identity(1, 5);

@@ -28,7 +28,8 @@ impl LocalHealth {
         LocalHealth { failure_window, score: 0, recent_failures: VecDeque::new() }
     }
 
-    /// Records that both the direct and the indirect probes of `peer` failed.
+    /// Records that both the direct and the indirect probes of `peer` failed. The score worsens
+    /// only if another peer's probe also failed recently, which suggests a problem on this node.
     pub fn record_probe_failure(&mut self, now: Instant, peer: Actor) {
         while self
             .recent_failures
@@ -70,7 +71,7 @@ impl LocalHealth {
         self.score
     }
 
-    /// Whether local verdicts should be withheld.
+    /// Whether this node is too unhealthy to share its backend health check results with peers.
     pub fn is_degraded(&self) -> bool {
         self.score >= DEGRADED_SCORE
     }

@@ -195,6 +195,7 @@ mod tests {
         contacts
     }
 
+    /// Returns the times, in seconds, of the plans that match `predicate`.
     fn seconds_matching(
         plans: &[(u64, ContactPlan)],
         predicate: impl Fn(&ContactPlan) -> bool,
@@ -244,6 +245,8 @@ mod tests {
         assert_eq!(schedule.next_deadline(), later);
     }
 
+    /// A lost peer is contacted every 2 s, every 10 s after an hour, and no longer once it is
+    /// removed.
     #[test]
     fn lost_peers_are_contacted_until_found() {
         let start = now();

@@ -151,7 +151,7 @@ impl MemberRecord {
         }
     }
 
-    /// Whether the peer shares limits and verdicts, which requires it to be active and not leaving.
+    /// Whether the peer shares limits and health check results: it is active and not leaving.
     pub fn is_participant(&self) -> bool {
         self.state.is_active() && !self.leaving
     }
@@ -256,6 +256,9 @@ impl Roster {
         events
     }
 
+    /// Creates or updates the row for a member that the failure detector lists, and appends any
+    /// change of state to `events`. A member that goes down after announcing its leave is marked
+    /// `Left`.
     fn apply_member(
         &mut self,
         now: Instant,
@@ -321,7 +324,8 @@ impl Roster {
         }
     }
 
-    /// Removes expired rows, and rows whose node returned with another boot or address.
+    /// Removes expired rows, and rows whose node has restarted or moved to another address. Beyond
+    /// `MAX_INACTIVE_MEMBERS`, also removes the oldest failed or departed members.
     fn remove_obsolete(
         &mut self,
         now: Instant,
@@ -364,6 +368,8 @@ impl Roster {
         }
     }
 
+    /// For each node name, returns the active peer that appeared last, as its first-seen time,
+    /// generation and ID.
     fn newest_by_name(&self) -> NewestByName<'_> {
         let mut newest = NewestByName::new();
         for row in self.rows.values().filter(|row| row.state.is_active()) {
@@ -416,6 +422,8 @@ impl Roster {
         }
     }
 
+    /// Returns the metadata and the "is leaving" flag received for `actor` before it became a
+    /// member, creating an empty entry if there is none.
     fn early_report_mut(&mut self, actor: Actor) -> &mut (Option<Meta>, bool) {
         // Early reports can be dropped safely, because missing metadata is requested again.
         if self.early_reports.len() >= crate::cluster::MAX_MEMBERS {
@@ -477,7 +485,9 @@ impl Roster {
     }
 }
 
-/// Whether `row` is a previous boot of this node or of the newest peer with the same name.
+/// Whether `row` appears to be an earlier run of a node that has restarted: it has the name of
+/// this node or of a newer peer, and may have stopped before that node arrived. `local` is this
+/// node's name and start time.
 fn is_superseded(
     row: &MemberRecord,
     now: Instant,

@@ -35,7 +35,7 @@ impl Tombstone {
         self.has_node_or_address(other) && other.generation <= self.identity.generation
     }
 
-    /// Whether `other` has joined since, with the member's node ID or address.
+    /// Whether `other` is a later run with the forgotten member's node ID or address.
     pub fn is_replaced_by(&self, other: Identity) -> bool {
         self.has_node_or_address(other) && other.generation > self.identity.generation
     }
@@ -97,7 +97,8 @@ impl Tombstones {
         self.0.values()
     }
 
-    /// Returns the tombstones as records for a peer or the state file.
+    /// Returns the tombstones as records for a peer or the state file. `AGE_OFFSET` makes each look
+    /// like a member that left long ago, so that versions without tombstones drop it.
     pub fn records(&self, now: Instant) -> impl Iterator<Item = InactiveMember> {
         self.iter().map(move |Tombstone { identity, meta, expires_at }| {
             let age = LIFETIME.saturating_sub(expires_at.saturating_duration_since(now));

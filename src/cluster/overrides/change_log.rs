@@ -47,6 +47,8 @@ impl ChangeLog {
     }
 }
 
+/// Returns the log text for the new state of `key`. `after` is `None` if no override applies
+/// now.
 fn describe(key: &OverrideKey, after: Option<&Override>, now: Instant) -> String {
     let remaining =
         after.and_then(|entry| entry.expires_at).map(|ends| ends.saturating_duration_since(now));

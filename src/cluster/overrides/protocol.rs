@@ -107,7 +107,9 @@ impl Protocol for OverrideProtocol {
         }
     }
 
-    /// Sets no deadline: the maintenance timer wakes the node often enough.
+    /// Sends new overrides, pulls from peers whose overrides differ, removes expired entries, and
+    /// sends the periodic digest. Returns no deadline, because the maintenance timer fires often
+    /// enough.
     fn poll(&mut self, cx: &mut Context<'_>) -> Option<Instant> {
         self.check_for_changes(cx);
         let free_slots = MAX_UNSENT - self.unsent.len();
@@ -116,7 +118,7 @@ impl Protocol for OverrideProtocol {
         if cx.local.has_left {
             return None;
         }
-        self.send_new(cx);
+        self.send_new_overrides(cx);
         self.pull_mismatch(cx);
         self.pull_at_startup(cx);
         if cx.now >= self.next_sweep {
@@ -135,6 +137,8 @@ impl Protocol for OverrideProtocol {
         (self.overrides.digest().count > 0).then(|| self.pull_request())
     }
 
+    /// Returns the encoded overrides that a peer may lack, judging by the `digests` that it sent in
+    /// a push/pull exchange.
     fn state_diff(&self, cx: &Context<'_>, digests: &[Record]) -> Vec<Vec<u8>> {
         let mut sums = &OverrideStore::empty_sums();
         for record in digests {
@@ -146,7 +150,7 @@ impl Protocol for OverrideProtocol {
                 _ => {}
             }
         }
-        self.diff(cx.now, sums, MAX_ROWS_PER_TURN)
+        self.encode_differing_overrides(cx.now, sums, MAX_ROWS_PER_TURN)
     }
 
     fn merge_state(&mut self, cx: &mut Context<'_>, _from: Identity, records: &[Record]) {
@@ -179,6 +183,7 @@ impl OverrideProtocol {
         self.has_synced && self.mismatches.is_empty()
     }
 
+    /// If the overrides have changed, compares digests more often for a while and saves the state.
     fn check_for_changes(&mut self, cx: &mut Context<'_>) {
         let revision = self.overrides.revision();
         if std::mem::replace(&mut self.revision, revision) != revision {
@@ -187,7 +192,9 @@ impl OverrideProtocol {
         }
     }
 
-    fn send_new(&mut self, cx: &mut Context<'_>) {
+    /// Sends the overrides issued on this node to all peers, and retransmits each one after the
+    /// `RETRANSMIT_DELAYS`.
+    fn send_new_overrides(&mut self, cx: &mut Context<'_>) {
         let mut due_keys = Vec::new();
         self.unsent.retain_mut(|(key, transmissions, next_send)| {
             if *next_send > cx.now {
@@ -215,6 +222,8 @@ impl OverrideProtocol {
         cx.outbox.send(Kind::Overrides, &[peer], Record::OverridesDigest(self.digest()).to_bytes());
     }
 
+    /// Compares a peer's digest of its overrides with the local one, and schedules a pull if they
+    /// differ.
     fn receive_digest(&mut self, cx: &mut Context<'_>, peer: Actor, remote: OverridesDigest) {
         if self.compare_digest(remote) {
             self.mismatches.remove(&peer);
@@ -282,16 +291,21 @@ impl OverrideProtocol {
         cx.outbox.send(Kind::Overrides, &[peer], self.pull_request().to_bytes());
     }
 
+    /// Builds a pull request. It has this node's hash sum for each bucket of overrides, so that the
+    /// peer sends only the buckets that differ.
     fn pull_request(&self) -> Record {
         let sums = self.overrides.with_store(OverrideStore::sums);
         Record::PullOverrides(PullOverrides { sums })
     }
 
+    /// Sends `peer` the overrides in the hash buckets that differ from its own. Replies are
+    /// rate-limited.
     fn reply_to_pull(&mut self, cx: &mut Context<'_>, peer: Identity, pull: &PullOverrides) {
         if !self.anti_entropy.admit_repair(cx.now) {
             return;
         }
-        for payload in pack(self.diff(cx.now, &pull.sums, MAX_ROWS_PER_PULL)) {
+        for payload in pack(self.encode_differing_overrides(cx.now, &pull.sums, MAX_ROWS_PER_PULL))
+        {
             cx.outbox.send(Kind::Overrides, &[peer], payload);
         }
         // The digest shows the peer whether it needs to pull again.
@@ -299,7 +313,12 @@ impl OverrideProtocol {
     }
 
     /// Encodes up to `max_rows` overrides from the buckets whose sums differ from `sums`.
-    fn diff(&self, now: Instant, sums: &[u8], max_rows: usize) -> Vec<Vec<u8>> {
+    fn encode_differing_overrides(
+        &self,
+        now: Instant,
+        sums: &[u8],
+        max_rows: usize,
+    ) -> Vec<Vec<u8>> {
         let rows = self.overrides.with_store(|store| store.rows_differing(now, sums, max_rows));
         rows.into_iter().flat_map(OverrideRow::into_records).collect()
     }

@@ -69,7 +69,7 @@ impl OverrideRow {
         })
     }
 
-    /// Returns the row's stamp.
+    /// Returns the row's metadata: its version, issuer and remaining lifetime.
     pub fn stamp(&self) -> &Stamp {
         match self {
             OverrideRow::Ban(row) => &row.stamp,
@@ -78,7 +78,7 @@ impl OverrideRow {
         }
     }
 
-    /// Returns the row's stamp for modification.
+    /// Returns the row's metadata (version, issuer and remaining lifetime) for modification.
     pub fn stamp_mut(&mut self) -> &mut Stamp {
         match self {
             OverrideRow::Ban(row) => &mut row.stamp,

@@ -128,6 +128,8 @@ impl OverrideStore {
         merged
     }
 
+    /// Stores an override if it is newer than the stored one and there is room for it. Also updates
+    /// the hash sums that peers compare, and the time of the next sweep.
     fn insert(
         &mut self,
         now: Instant,
@@ -184,8 +186,8 @@ impl OverrideStore {
         }
     }
 
-    /// Makes room for another override of the same kind as `key`, by evicting the inactive entries
-    /// that are closest to removal.
+    /// Makes room for another override of the same kind as `key`, by evicting the lifted or expired
+    /// entries that are closest to removal. Returns whether there is room.
     fn make_room(&mut self, now: Instant, key: &OverrideKey) -> bool {
         let table = self.table(key);
         if table.has_room() {
@@ -334,6 +336,8 @@ enum Insertion {
     Full(usize),
 }
 
+/// Serializes a stored override. Its deadlines become remaining milliseconds, so that they do
+/// not depend on the receiver's clock.
 fn to_row(now: Instant, key: &OverrideKey, existing: &Register<Override>) -> Option<OverrideRow> {
     let remaining_ms =
         |at: Option<Instant>| at.map(|at| at.saturating_duration_since(now).as_millis() as u64);

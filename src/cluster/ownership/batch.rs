@@ -41,6 +41,7 @@ impl Batch {
         self.records.push(record);
     }
 
+    /// Encodes all queued messages, and packs them into datagram payloads.
     pub(in crate::cluster) fn into_payloads(self) -> Vec<Vec<u8>> {
         let mut packer = Packer::default();
         for (limit, rows) in self.reports {
@@ -75,7 +76,7 @@ impl Packer {
         self.payload.extend_from_slice(record);
     }
 
-    /// Adds `rows` in records that each fill the rest of a payload.
+    /// Splits `rows` into records, so that each record fills the space left in the current payload.
     fn add_rows<T: Copy + serde::Serialize>(
         &mut self,
         rows: &[T],

@@ -147,7 +147,8 @@ impl Claim {
         }
     }
 
-    /// Updates the permit usage. An increase consumes the reserved permits first.
+    /// Records how many permits are in use. Newly opened connections consume the permits that were
+    /// reserved for granted requests, and a reservation that has timed out is dropped.
     fn update_usage(&mut self, now: Instant, usage: &PermitUsage) {
         let previously_used = std::mem::replace(&mut self.last_used, usage.used);
         self.reserved = self.reserved.saturating_sub(usage.used.saturating_sub(previously_used));
@@ -213,6 +214,7 @@ impl Borrower {
         true
     }
 
+    /// Starts tracking this node's permits for `key`, whose connection limit is `cap`.
     fn create_claim(&mut self, key: CapKey, cap: u32) {
         self.seq += 1;
         self.claims.insert(key, Claim::new(self.seq, cap));
@@ -289,9 +291,10 @@ impl Borrower {
         waiting.into_iter().flatten().map(|waiter| waiter.request).collect()
     }
 
-    /// Returns how many permits of `key` to keep if some should be returned. Idle permits are
-    /// returned immediately if other nodes are waiting, and otherwise after a delay. Call this
-    /// before reporting the key.
+    /// Returns how many permits of `key` to keep, or `None` if none should be returned to the
+    /// owner. Idle permits are returned immediately if other nodes are waiting, and otherwise after
+    /// a delay. Also drops waiting requests that fail `is_pending`. Call this before reporting the
+    /// key.
     pub fn permits_to_keep(
         &mut self,
         now: Instant,
@@ -319,8 +322,10 @@ impl Borrower {
         None
     }
 
-    /// Returns the reports for `key` that are due to its primary and backup, and schedules the
-    /// claim's next timer. `usage` is the local usage.
+    /// Returns the permit reports for `key` that are due to its `owners` (primary, then backup),
+    /// and schedules the key's next timer. A report is due if the permits held or needed have
+    /// changed, or if the last one is unacknowledged. The key is forgotten once it has nothing left
+    /// to report.
     pub fn build_reports(
         &mut self,
         now: Instant,
@@ -419,8 +424,9 @@ impl Borrower {
         reports
     }
 
-    /// Applies a grant from `owner`. Returns `None` if this node has no claim on `key`, or does not
-    /// consider `owner` to be one of the key's owners.
+    /// Applies a permit grant from `owner`, and returns the new permits and the waiting requests
+    /// that are now granted or rejected. Returns `None` if this node does not track `key`, or does
+    /// not consider `owner` to be one of the key's owners.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -486,7 +492,9 @@ impl Borrower {
         Some(result)
     }
 
-    /// Returns whether other nodes are waiting for `key`, if that changed since the last call.
+    /// Returns whether other nodes are waiting for permits of `key`, so that released permits must
+    /// be returned immediately ("eager"). Returns `None` if that has not changed since the last
+    /// call.
     pub fn take_eager_change(&mut self, key: CapKey) -> Option<bool> {
         let claim = self.claims.get_mut(&key)?;
         let eager = claim.eager_until.is_some();
@@ -498,7 +506,8 @@ impl Borrower {
         self.claims.get(&key).map(|claim| claim.cap)
     }
 
-    /// Returns a zero report, for an owner that lends permits of a key this node has no claim on.
+    /// Returns a report of zero permits, for an owner that still lends a key this node no longer
+    /// uses.
     pub fn empty_report(&mut self) -> HolderReport {
         self.seq += 1;
         HolderReport { epoch: self.seq, seq: self.seq, ..Claim::new(0, 0).last_report }

@@ -56,6 +56,7 @@ impl LendableFraction {
     /// The entire limit.
     pub const ALL: LendableFraction = LendableFraction { shares: 1, total_shares: 1 };
 
+    /// Returns this fraction of the connection limit `cap`, rounded up.
     fn cap(self, cap: u32) -> u64 {
         (u64::from(cap) * self.shares as u64).div_ceil(self.total_shares.max(1) as u64)
     }
@@ -135,6 +136,8 @@ impl HolderRow {
         self.held.saturating_add(self.granted.wrapping_sub(self.taken))
     }
 
+    /// Builds the reply to this holder's last report, with the cumulative permits granted to it.
+    /// `contended` means that nodes are waiting for the key's permits.
     fn grant(&self, contended: bool) -> Grant {
         Grant {
             epoch: self.epoch,
@@ -226,9 +229,11 @@ impl Lender {
         Some(())
     }
 
-    /// Lends permits of `key` in FIFO order. `requester` has just reported and always gets a reply.
-    /// `node_count` nodes share the limit, and at most `fraction` of the limit is lent. Only the
-    /// node responsible for the key may call this.
+    /// Lends connection permits of `key` to the waiting nodes in FIFO order, and returns the
+    /// messages to send. If too few are free, it recalls unused permits, and then replies that the
+    /// key is full. `requester` has just reported and always gets a reply. `node_count` nodes share
+    /// the limit, and at most `fraction` of the limit is lent. Only the node responsible for the
+    /// key may call this.
     pub fn lend(
         &mut self,
         now: Instant,
@@ -361,7 +366,8 @@ impl Lender {
         }
     }
 
-    /// Handles a change of owners. A key stays complete only if this node still owns it.
+    /// Handles a change of owners. For each key that this node no longer owns, it stops assuming
+    /// that it knows all permit holders.
     pub fn handle_owner_change(&mut self, still_owns: impl Fn(CapKey) -> bool) {
         for (key, entry) in &mut self.keys {
             entry.complete = entry.complete && still_owns(*key);

@@ -96,6 +96,9 @@ impl Protocol for PermitProtocol {
         Received::Handled
     }
 
+    /// When key owners change, remembers the previous owners so that their loans can be pulled, and
+    /// reports all local permits again. After this process was paused, all loans must be pulled
+    /// again.
     fn on_member_event(&mut self, cx: &mut Context<'_>, event: MemberEvent<'_>) {
         match event {
             MemberEvent::Alive(_) => return,
@@ -125,7 +128,7 @@ impl Protocol for PermitProtocol {
         self.borrower.expire_timers(cx.now);
         if cx.now >= self.next_round && self.has_work() {
             self.next_round = cx.now + ROUND_INTERVAL;
-            self.run_round(cx);
+            self.report_changed_keys(cx);
         }
         self.deliver_loopback(cx);
         self.has_work()
@@ -172,7 +175,8 @@ impl PermitProtocol {
         self.store_changed || self.borrower.has_dirty()
     }
 
-    fn run_round(&mut self, cx: &mut Context<'_>) {
+    /// Reads the keys whose permit usage has changed, and reports a bounded number to their owners.
+    fn report_changed_keys(&mut self, cx: &mut Context<'_>) {
         if std::mem::take(&mut self.store_changed) {
             let mut keys = Vec::new();
             self.store.drain(MAX_CHANGES_PER_ROUND, &mut keys);
@@ -187,6 +191,7 @@ impl PermitProtocol {
         }
     }
 
+    /// Delivers the permit reports and grants that this node sent to itself, for keys that it owns.
     fn deliver_loopback(&mut self, cx: &mut Context<'_>) {
         let local = cx.local.actor;
         while let Some(message) = self.loopback.pop_front() {

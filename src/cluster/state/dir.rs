@@ -146,6 +146,7 @@ impl StateDir {
         }
     }
 
+    /// Renames an unreadable state file so that it can be inspected, and logs the `reason`.
     fn quarantine_file(&self, reason: &str) {
         let file = self.path.join(STATE_FILE);
         let quarantine_path = self.path.join(format!("{STATE_FILE}.damaged-{}", time::unix_ms()));
@@ -234,6 +235,8 @@ impl SavedState {
 }
 
 impl SavedOverrides {
+    /// Groups overrides by kind. A drain that closes connections goes into both `drains` and
+    /// `cut_drains`.
     fn from_rows(rows: &[OverrideRow]) -> Self {
         let mut content = SavedOverrides::default();
         for row in rows.iter().cloned() {

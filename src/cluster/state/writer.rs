@@ -135,6 +135,9 @@ impl Drop for StateWriter {
     }
 }
 
+/// Writes the newest pending state until the writer is stopped. Writes are at least
+/// `MIN_WRITE_INTERVAL` apart, failures are retried with backoff, and an unchanged state is
+/// written again after `MAX_WRITE_INTERVAL`.
 fn run_write_loop(shared: &Shared, write: impl Fn(&State) -> io::Result<()>) {
     let mut last_state: Option<State> = None;
     let mut retry_delay = INITIAL_RETRY_DELAY;

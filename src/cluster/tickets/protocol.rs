@@ -70,6 +70,8 @@ impl Protocol for TicketProtocol {
         }
     }
 
+    /// Rotates the session ticket secrets, sends new ones to the peers that use encrypted gossip,
+    /// and sends the periodic digest.
     fn maintain(&mut self, cx: &mut Context<'_>) {
         let mut peers = cx.peers();
         peers.retain(|peer| cx.encrypts_to(peer.actor));
@@ -140,6 +142,8 @@ impl TicketProtocol {
         self.published.publish(self.rotation.ticket_set(shared));
     }
 
+    /// Builds a digest of the ticket secrets of the previous, current and next rotation period
+    /// (epoch).
     fn digest(&self, cx: &Context<'_>, is_reply: bool) -> Record {
         let epoch = self.rotation.epoch(cx.unix_ms);
         let sums = [epoch.saturating_sub(1), epoch, epoch + 1]
@@ -154,6 +158,8 @@ impl TicketProtocol {
         }
     }
 
+    /// If a peer's digest differs, sends it this node's ticket secrets for the differing epochs.
+    /// Also replies with the local digest, so that the peer can do the same.
     fn receive_digest(&mut self, cx: &mut Context<'_>, peer: Identity, digest: &TicketsDigest) {
         let Some(secrets) = self.diff(cx, digest) else { return };
         self.anti_entropy.speed_up(cx.now);
@@ -168,8 +174,9 @@ impl TicketProtocol {
         }
     }
 
-    /// Returns the encoded secrets of every epoch in which the peer's differ, or `None` if all
-    /// epochs match. Because clocks differ, only epochs that both nodes keep are compared.
+    /// Returns this node's encoded ticket secrets for every epoch whose digest differs from the
+    /// peer's, or `None` if all match. Because clocks differ, only epochs that both nodes keep are
+    /// compared.
     fn diff(&self, cx: &Context<'_>, remote: &TicketsDigest) -> Option<Vec<Vec<u8>>> {
         let rotation = &self.rotation;
         let differs =
@@ -181,6 +188,8 @@ impl TicketProtocol {
         (!epochs.is_empty()).then_some(secrets)
     }
 
+    /// Stores and publishes a ticket secret from a peer. A secret too far in the future is
+    /// rejected.
     fn merge(&mut self, cx: &Context<'_>, row: &TicketRow) -> Result<(), Reason> {
         match self.rotation.merge(cx.unix_ms, row.into()) {
             MergeResult::New => {

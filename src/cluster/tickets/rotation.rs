@@ -235,7 +235,8 @@ impl Rotation {
         self.secrets.get(&epoch).is_some_and(|epoch_secrets| !epoch_secrets.is_empty())
     }
 
-    /// All secrets in use.
+    /// Returns all known secrets, and the ID of the one that encrypts new tickets. `shared` is
+    /// whether the secrets are shared with other nodes.
     pub fn ticket_set(&self, shared: bool) -> TicketSet {
         let secrets = self.secrets.values().flat_map(|epoch_secrets| epoch_secrets.values());
         TicketSet {

@@ -23,8 +23,8 @@ pub enum Priority {
     Membership,
     /// Throttled when the budget is exhausted.
     Views,
-    /// Part of a round that [`SendBudget::bytes_for_counters`] or [`SendBudget::admits_loads`]
-    /// allowed: sent to all peers or to none.
+    /// Part of a round of datagrams for which the caller has already checked the budget, so that it
+    /// is sent to all peers or to none.
     Counters,
 }
 
@@ -54,8 +54,8 @@ impl SendBudget {
         }
     }
 
-    /// Returns how many bytes of counters may be sent now. A result of 0 counts as throttled. This
-    /// does not consume budget, and a round that has started is sent in full.
+    /// Returns how many bytes of rate limit messages may be sent now. Below 25% of the bucket's
+    /// capacity the result is 0, which counts as throttled. This does not consume budget.
     pub fn bytes_for_counters(&mut self, now: Instant) -> usize {
         self.refill(now);
         if self.available < self.capacity / 4.0 {
@@ -65,9 +65,10 @@ impl SendBudget {
         self.available as usize
     }
 
-    /// Whether connection counts may be sent now. A result of `false` counts as throttled. These
-    /// counts are throttled first, because the next round carries their latest values.
-    pub fn admits_loads(&mut self, now: Instant) -> bool {
+    /// Whether the gossip budget has room to send per-backend connection counts, which requires a
+    /// bucket that is at least half full. A result of `false` counts as throttled. The counts are
+    /// throttled before other traffic, because the next round carries their latest values.
+    pub fn has_room_for_connection_counts(&mut self, now: Instant) -> bool {
         self.refill(now);
         let allowed = self.available >= self.capacity / 2.0;
         if !allowed {
@@ -82,8 +83,9 @@ impl SendBudget {
         self.available = (self.available + elapsed * self.bytes_per_second).min(self.capacity);
     }
 
-    /// Consumes `bytes` and returns `true` if they may be sent. Counters are throttled earlier,
-    /// before their round starts. Their rows are cumulative, so a delay loses nothing.
+    /// Consumes `bytes` and returns `true` if they may be sent. Only `Views` traffic is rejected
+    /// here. `Membership` is never throttled, and senders of `Counters` check the budget
+    /// beforehand.
     pub fn try_consume(&mut self, now: Instant, bytes: usize, priority: Priority) -> bool {
         self.refill(now);
         // Charge a minimum size, because even a short datagram costs the receiver CPU time.
@@ -164,6 +166,8 @@ mod tests {
     use crate::base::time::now;
     use crate::base::{BootId, NodeId};
 
+    /// The bucket holds 10,000 bytes and each datagram has 1,000. Rate limit counters stop below
+    /// 25%, member list traffic uses the rest, and membership traffic is never throttled.
     #[test]
     fn counters_are_throttled_first_and_membership_never() {
         let start = now();
@@ -195,6 +199,7 @@ mod tests {
         assert!((950..=1012).contains(&sent), "{sent}");
     }
 
+    /// Even 40-byte datagrams are limited to about `MAX_SEND_RATE` per second, here for 5 s.
     #[test]
     fn short_datagrams_are_charged_a_minimum_size() {
         let start = now();

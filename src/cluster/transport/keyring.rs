@@ -241,7 +241,7 @@ impl Keyring {
         Ok(new_keys.into_iter().map(|key| key.id).collect())
     }
 
-    /// Parses the format that [`Keyring::text`] writes.
+    /// Parses the format that [`Keyring::to_text`] writes.
     ///
     /// # Errors
     /// Returns the first error in the text.

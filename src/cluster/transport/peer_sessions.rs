@@ -104,7 +104,7 @@ pub struct PeerSessions {
 }
 
 impl PeerSessions {
-    /// Creates an empty session table for boot `local` in the cluster named `label`.
+    /// Creates an empty session table for this process, `local`, in the cluster named `label`.
     pub fn new(local: Actor, label: &str, keyring: Arc<Keyring>) -> Self {
         let roots = derive_roots(&keyring);
         let cipher = local_cipher(&keyring, label, local);
@@ -147,17 +147,17 @@ impl PeerSessions {
         self.roots.iter().find(has_id).map(|(_, root)| root)
     }
 
-    /// How many boots are known.
+    /// Returns the number of peer processes that have a session.
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether no boot is known.
+    /// Whether no peer process has a session.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 
-    /// Whether `actor` passed its challenge.
+    /// Whether the peer process `actor` has a session, which it gets by echoing a challenge nonce.
     pub fn has_session(&self, actor: Actor) -> bool {
         self.sessions.contains_key(&actor)
     }
@@ -190,7 +190,8 @@ impl PeerSessions {
         self.cipher.encrypt(AssociatedData { kind, to, counter: self.counter, echo_nonce }, payload)
     }
 
-    /// Decrypts a datagram received from `from`. A rejected datagram changes no state.
+    /// Decrypts a datagram received from `from`. If it echoes the nonce of a pending challenge, its
+    /// sender gets a session or has its session confirmed. A rejected datagram changes no state.
     ///
     /// # Errors
     /// The datagram was not encrypted for this node with a known key, is a replay, or has an
@@ -302,26 +303,27 @@ impl PeerSessions {
         self.challenges.get(&actor).map(|challenge| challenge.last_sent)
     }
 
-    /// Records a challenge from a known boot. Every datagram to that boot echoes the nonce until it
-    /// sends a datagram other than a hello.
+    /// Records the challenge nonce of a peer that has a session. Every datagram to that peer echoes
+    /// the nonce until the peer sends something other than a handshake datagram.
     pub fn set_nonce_to_echo(&mut self, actor: Actor, nonce: u64) {
         if let Some(session) = self.sessions.get_mut(&actor) {
             session.nonce_to_echo = Some(nonce);
         }
     }
 
-    /// Known boots of the node `node`, and the addresses that they last sent from.
+    /// Returns the processes with node ID `node` that have a session, and their last source
+    /// addresses.
     pub fn boots_of_node(&self, node: NodeId) -> Vec<(Actor, SocketAddr)> {
         let sessions = self.sessions.iter().filter(|(actor, _)| actor.node == node);
         sessions.map(|(actor, session)| (*actor, session.address)).collect()
     }
 
-    /// The address that a known boot last sent from.
+    /// Returns the last source address of the peer process `actor`, if it has a session.
     pub fn address(&self, actor: Actor) -> Option<SocketAddr> {
         self.sessions.get(&actor).map(|session| session.address)
     }
 
-    /// Removes a boot's session. The boot is challenged if it sends again.
+    /// Removes a peer process's session. The peer is challenged if it sends again.
     pub fn remove(&mut self, actor: Actor) {
         self.sessions.remove(&actor);
     }

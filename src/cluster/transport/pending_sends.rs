@@ -46,7 +46,8 @@ pub enum SendQueued {
 }
 
 impl PendingSends {
-    /// Queues a payload until `to`, at `address`, passes its challenge.
+    /// Queues a payload until the peer process `to`, at `address`, has established an encrypted
+    /// session.
     pub fn push(
         &mut self,
         now: Instant,
@@ -71,12 +72,13 @@ impl PendingSends {
         SendQueued::First
     }
 
-    /// Takes the payloads for `to` after it has passed its challenge.
+    /// Takes the address and the queued payloads for `to`, once it has established a session.
     pub fn release(&mut self, to: Actor) -> Option<(SocketAddr, Vec<Payload>)> {
         self.0.remove(&to).map(|queue| (queue.address, queue.payloads))
     }
 
-    /// Returns the boots to challenge again, and drops the queues that have timed out.
+    /// Returns the peers whose session challenge is due to be resent, and drops the queues that
+    /// have timed out.
     pub fn poll_challenges(&mut self, now: Instant) -> Vec<(Actor, SocketAddr)> {
         let elapsed = |then: Instant| now.saturating_duration_since(then);
         self.0.retain(|_, queue| elapsed(queue.created_at) < QUEUE_TIMEOUT);
@@ -125,6 +127,7 @@ mod tests {
         assert_eq!(pending.release(actor(1)), None);
     }
 
+    /// Challenges repeat every 200 ms, so 9 are due before the queue times out after 2 s.
     #[test]
     fn challenge_is_repeated_until_queue_times_out() {
         let (mut pending, start) = (PendingSends::default(), now());

@@ -78,7 +78,7 @@ impl PushPullSession {
         self.local_hello
     }
 
-    /// Whether both hellos have been exchanged.
+    /// Whether both ends have exchanged their handshake messages (hellos).
     pub fn is_established(&self) -> bool {
         self.halves.is_some()
     }
@@ -116,8 +116,9 @@ impl PushPullSession {
         Ok(Some(hello))
     }
 
-    /// Derives both halves from the two hellos. `root` is the HKDF root of the key that both name.
-    /// `is_responder` is true if the peer opened the stream.
+    /// Derives the key for each direction from the two handshake messages. `root` is the HKDF root
+    /// of the cluster key that both name, or `None` for plaintext. `is_responder` is true if the
+    /// peer opened the stream.
     pub fn establish(
         &mut self,
         root: Option<&Prk>,
@@ -149,8 +150,9 @@ impl PushPullSession {
         Ok(Some(frame))
     }
 
-    /// Packs the encoded `records` into one turn with as few frames as possible, and returns its
-    /// bytes and frame count. Records beyond [`MAX_STREAM_BYTES`] are left to gossip.
+    /// Packs the encoded `records` into one message (a turn) with as few frames as possible, and
+    /// returns its bytes and frame count. Records beyond `MAX_STREAM_BYTES` are omitted and left to
+    /// gossip.
     pub fn encode_turn(&mut self, records: &[Vec<u8>]) -> (Vec<u8>, usize) {
         let Some((half, _)) = &mut self.halves else { return (Vec::new(), 0) };
         let (mut out, mut frame, mut frames) = (Vec::new(), Vec::new(), 1);

@@ -81,7 +81,8 @@ impl Streams {
         })
     }
 
-    /// The next event.
+    /// Waits for the next event on any stream, or for an incoming connection. A connection that
+    /// exceeds the stream limit is reported as `Rejected` with a placeholder ID.
     pub(in crate::cluster) async fn next(&mut self) -> (StreamId, SocketEvent) {
         tokio::select! {
             Some(event) = self.events.recv() => event,
@@ -154,6 +155,8 @@ async fn connect(source_ip: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStr
     socket.connect(to).await
 }
 
+/// Passes incoming connections to `accepted`, at most one per `ACCEPT_INTERVAL`, until that
+/// channel closes.
 async fn accept_loop(listener: TcpListener, accepted: Sender<(TcpStream, SocketAddr)>) {
     loop {
         match listener.accept().await {

@@ -38,8 +38,8 @@ pub(super) struct VerdictSender {
 }
 
 impl VerdictSender {
-    /// Reads the local verdicts, and returns whether there is a new version to send in full. The
-    /// version is empty while `muted` is set.
+    /// Reads this node's health check results, and returns whether they form a new version to send
+    /// to all peers. With `muted`, the node does not trust its checks, so the version is empty.
     pub(super) fn update(&mut self, now: Instant, local: &LocalVerdicts, muted: bool) -> bool {
         self.last_read = local.fresh(now);
         let shared = if muted { &[][..] } else { &self.last_read[..] };
@@ -171,7 +171,8 @@ struct IncomingVersion {
 }
 
 impl VerdictReceiver {
-    /// Applies a digest, and returns whether the observer's verdicts should be pulled.
+    /// Records the version of health results that a peer announces. Returns `true` if it is newer
+    /// than the stored version, so that the results must be pulled from the peer.
     pub(super) fn receive_digest(
         &mut self,
         now: Instant,
@@ -189,7 +190,8 @@ impl VerdictReceiver {
         observer.version < digest.version
     }
 
-    /// Stores one part, and returns whether it completes a new version.
+    /// Stores one datagram of a peer's health results. Returns `true` if it completes a new
+    /// version, which then replaces the peer's previous results.
     pub(super) fn receive_part(&mut self, now: Instant, actor: Actor, part: HealthPart) -> bool {
         let max_parts = MAX_BACKENDS.div_ceil(ROWS_PER_PART);
         let part_count = usize::from(part.parts);
@@ -329,6 +331,8 @@ mod tests {
         Actor { node: NodeId(node), boot: BootId::new(1) }
     }
 
+    /// Builds peer votes in which peer `n` reports `verdicts[n]` for the backend on each of
+    /// `ports`.
     fn votes(now: Instant, ports: &[u16], verdicts: &[Verdict]) -> VotesByBackend {
         let votes_for_port = |_: &u16| -> Vec<(Actor, HealthReport)> {
             let vote = |(node, verdict): (u64, &Verdict)| {
@@ -339,6 +343,8 @@ mod tests {
         ports.iter().map(|port| (key(*port).id(), votes_for_port(port))).collect()
     }
 
+    /// Builds this node's result for one backend. `settled` is when peers have had time to check it
+    /// too.
     fn local_verdict(port: u16, verdict: Verdict, settled: Instant) -> (BackendKey, OwnVerdict) {
         let report = HealthReport::first(verdict, settled);
         (key(port), OwnVerdict { report, settled, until: settled })
@@ -350,6 +356,8 @@ mod tests {
         CheckResult { verdict, streak: 4, latency, settled, until }
     }
 
+    /// Only this node finds its backend down. It blames itself only once the peers have had time to
+    /// check (`settled`), and at least two of them find the backend up.
     #[test]
     fn node_is_not_impaired_until_peers_had_time_to_check() {
         let now = time::now();
@@ -390,6 +398,8 @@ mod tests {
         assert_eq!(diagnose(now, &impaired, 3, &up), SelfDiagnosis::Impaired);
     }
 
+    /// A node that distrusts its own health checks (muted) sends an empty version, which removes
+    /// its votes on the receiver.
     #[test]
     fn muted_node_withdraws_its_verdicts() {
         let (now, local) = (time::now(), LocalVerdicts::default());

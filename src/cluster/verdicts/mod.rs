@@ -70,6 +70,8 @@ impl Protocol for VerdictProtocol {
         }
     }
 
+    /// Expires the peers' health votes, checks whether this node's own results can be trusted, and
+    /// sends either the changed results or a periodic digest.
     fn maintain(&mut self, cx: &mut Context<'_>) {
         let may_vote = |actor| cx.members.row(actor).is_some_and(|row| row.is_participant());
         if self.receiver.expire(cx.now, may_vote) {
@@ -121,17 +123,21 @@ impl VerdictProtocol {
             .collect()
     }
 
+    /// Whether most backends are down only from this node, so that the node itself is likely the
+    /// cause.
     pub(super) fn is_impaired(&self) -> bool {
         self.diagnosis == SelfDiagnosis::Impaired
     }
 
-    /// Returns the nodes that divide the health checks among themselves, this node first.
+    /// Returns the nodes that divide the health checks among themselves, this node first. A node
+    /// that does not trust its own health returns only itself, and so checks every backend.
     pub(super) fn checking_nodes(&self, local: LocalNode, members: &Roster) -> Vec<NodeId> {
         let healthy = self.diagnosis == SelfDiagnosis::Healthy && !local.degraded;
         let peers = members.rows().filter(|row| healthy && row.is_participant());
         std::iter::once(local.actor.node).chain(peers.map(|row| row.identity.actor.node)).collect()
     }
 
+    /// Sends all of this node's health check results to the peers `to`.
     fn send_all(&self, cx: &mut Context<'_>, to: &[Identity]) {
         for part in self.sender.to_parts(cx.now) {
             cx.outbox.send(Kind::Health, to, part.to_bytes());

@@ -104,6 +104,8 @@ impl DatagramCipher {
         Some(content)
     }
 
+    /// Builds the AEAD associated data, which binds a datagram to its header, recipient and
+    /// cluster.
     fn aad(&self, header: &[u8], to: Option<NodeId>) -> Vec<u8> {
         // Node ID 0 is never assigned and means any recipient. The variable-length label comes
         // last, so the encoding is unambiguous.

@@ -35,7 +35,8 @@ pub struct KeyRecordRow {
 }
 
 impl KeyRecordRow {
-    /// Returns the maximum encoded size of a row with `totals` totals.
+    /// Returns the maximum encoded size of a row with `totals` per-node totals: 8 bytes for the
+    /// key, 4 for the level, 1 for the list length, and 6 for each total.
     pub fn max_encoded_size(totals: usize) -> usize {
         8 + 4 + 1 + 6 * totals
     }

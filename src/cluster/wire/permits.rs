@@ -20,8 +20,8 @@ pub struct PermitReport {
 pub struct PermitReportRow {
     /// The key's hash.
     pub key: u64,
-    /// The life number. [`HolderReport`] describes this field and the following ones.
-    pub life: u64,
+    /// The holder's epoch. [`HolderReport`] describes this field and the following ones.
+    pub epoch: u64,
     /// Sequence number.
     pub seq: u64,
     /// Open connections.
@@ -54,13 +54,13 @@ pub struct PermitGrants {
 pub struct PermitGrantRow {
     /// The key's hash.
     pub key: u64,
-    /// The life number. [`Grant`] describes this field and the following ones.
-    pub life: u64,
+    /// The holder's epoch. [`Grant`] describes this field and the following ones.
+    pub epoch: u64,
     /// Sequence number of the acknowledged report.
     pub seq: u64,
     /// Cumulative permits granted.
-    pub given: u32,
-    /// Bit flags: 1 is `full`, 2 is `tight`, 4 is `recall`.
+    pub granted: u32,
+    /// Bit flags: 1 is `full`, 2 is `contended`, 4 is `recall`.
     pub flags: u8,
 }
 
@@ -118,10 +118,10 @@ pub struct BandwidthShares {
 pub const MAX_ROWS_PER_PART: usize = 40;
 
 impl PermitReportRow {
-    /// Converts a report to a row.
+    /// Converts a node's report of its concurrency permits for `key` to the wire format.
     pub fn new(key: KeyHash, report: &HolderReport) -> Self {
         let HolderReport {
-            epoch: life,
+            epoch: epoch,
             seq,
             used,
             held,
@@ -130,19 +130,19 @@ impl PermitReportRow {
             cap,
             taken,
             eager,
-            failover: instead,
+            failover: failover,
         } = *report;
-        let flags = u8::from(eager) | u8::from(instead) << 1;
-        PermitReportRow { key: key.0, life, seq, used, held, needed, wanted, cap, taken, flags }
+        let flags = u8::from(eager) | u8::from(failover) << 1;
+        PermitReportRow { key: key.0, epoch, seq, used, held, needed, wanted, cap, taken, flags }
     }
 
-    /// Converts the row to a report.
+    /// Converts the wire format to a node's report of its concurrency permits, unpacking the flags.
     pub fn report(&self) -> HolderReport {
-        let PermitReportRow { key: _, life, seq, used, held, needed, wanted, cap, taken, flags } =
+        let PermitReportRow { key: _, epoch, seq, used, held, needed, wanted, cap, taken, flags } =
             *self;
-        let (eager, instead) = (flags & 1 != 0, flags & 2 != 0);
+        let (eager, failover) = (flags & 1 != 0, flags & 2 != 0);
         HolderReport {
-            epoch: life,
+            epoch: epoch,
             seq,
             used,
             held,
@@ -151,24 +151,24 @@ impl PermitReportRow {
             cap,
             taken,
             eager,
-            failover: instead,
+            failover: failover,
         }
     }
 }
 
 impl PermitGrantRow {
-    /// Converts a grant to a row.
+    /// Converts a grant of concurrency permits for `key` to the wire format.
     pub fn new(key: KeyHash, grant: &Grant) -> Self {
-        let Grant { epoch: life, seq, granted: given, full, contended: tight, recall } = *grant;
-        let flags = u8::from(full) | u8::from(tight) << 1 | u8::from(recall) << 2;
-        PermitGrantRow { key: key.0, life, seq, given, flags }
+        let Grant { epoch, seq, granted, full, contended, recall } = *grant;
+        let flags = u8::from(full) | u8::from(contended) << 1 | u8::from(recall) << 2;
+        PermitGrantRow { key: key.0, epoch, seq, granted, flags }
     }
 
-    /// Converts the row to a grant.
+    /// Converts the wire format to a grant of concurrency permits, unpacking the flags.
     pub fn grant(&self) -> Grant {
-        let PermitGrantRow { key: _, life, seq, given, flags } = *self;
-        let (full, tight, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-        Grant { epoch: life, seq, granted: given, full, contended: tight, recall }
+        let PermitGrantRow { key: _, epoch, seq, granted, flags } = *self;
+        let (full, contended, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+        Grant { epoch, seq, granted, full, contended, recall }
     }
 }
 
@@ -232,17 +232,17 @@ mod tests {
     #[test]
     fn row_flags_round_trip() {
         for flags in 0..4 {
-            let (eager, instead) = (flags & 1 != 0, flags & 2 != 0);
+            let (eager, failover) = (flags & 1 != 0, flags & 2 != 0);
             let report = HolderReport {
                 eager,
-                failover: instead,
+                failover: failover,
                 ..PermitReportRow::new(KeyHash(1), &EMPTY_REPORT).report()
             };
             assert_eq!(PermitReportRow::new(KeyHash(1), &report).report(), report);
         }
         for flags in 0..8 {
-            let (full, tight, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
-            let grant = Grant { full, contended: tight, recall, ..Grant::default() };
+            let (full, contended, recall) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+            let grant = Grant { full, contended, recall, ..Grant::default() };
             assert_eq!(PermitGrantRow::new(KeyHash(1), &grant).grant(), grant);
         }
     }
@@ -260,6 +260,8 @@ mod tests {
         failover: false,
     };
 
+    /// Rows with tiny values expand the most when decoded. A full datagram of them must stay within
+    /// the decoder's memory limit.
     #[test]
     fn datagram_full_of_minimal_rows_fits_decode_limit() {
         let report = PermitReportRow::new(KeyHash(1), &EMPTY_REPORT);

@@ -91,8 +91,9 @@ enum TagKey {
     Plain { label: u64, salt: u64 },
 }
 
-/// Returns the initiator's half and the responder's half. `root` is the HKDF root of the key named
-/// in the hellos, or `None` for plaintext.
+/// Returns the frame codecs for the two directions of a stream: from the initiator, then from
+/// the responder. `root` is the HKDF root of the key named in the handshake, or `None` for
+/// plaintext.
 pub fn stream_halves(
     root: Option<&Prk>,
     label: &str,
@@ -133,7 +134,8 @@ pub struct Frame {
 }
 
 impl StreamHalf {
-    /// Appends a frame of `records`, at most [`MAX_FRAME_PAYLOAD`] bytes, to `out`.
+    /// Appends a frame of `records`, at most `MAX_FRAME_PAYLOAD` bytes, to `out`. `more` is set if
+    /// further frames of the same message follow.
     pub fn encode_frame(&mut self, more: bool, records: &[u8], out: &mut Vec<u8>) {
         debug_assert!(records.len() <= MAX_FRAME_PAYLOAD);
         let number = self.frame_counter;
@@ -187,6 +189,7 @@ impl StreamHalf {
         Ok(Some((Frame { more, records: content }, LENGTH_PREFIX_LEN + length)))
     }
 
+    /// Verifies the frame's authentication tag or checksum, and returns its plaintext content.
     fn verify_frame(&self, frame: &[u8]) -> Result<Vec<u8>, Reason> {
         let (content, tag) = frame.split_at(frame.len() - TAG_LEN);
         match &self.tag_key {

@@ -189,7 +189,9 @@ impl RecordsBuilder {
         RecordsBuilder { records, bytes_left: bytes }
     }
 
-    /// Adds a row with each actor's total and share. Returns `false` if it does not fit.
+    /// Adds a row for the rate limit key `key`, with `used` tokens spent cluster-wide. `totals` has
+    /// each node's cumulative total and its share of `used`. Returns `false` if the row does not
+    /// fit.
     pub fn push(&mut self, key: u64, used: f32, totals: &[(Actor, u32, f32)]) -> bool {
         let actors = &mut self.records.actors;
         let new_actors = totals.iter().filter(|(actor, ..)| !actors.contains(actor)).count();
@@ -233,6 +235,8 @@ mod tests {
         Actor { node: NodeId(u64::MAX - n), boot: BootId::new(u64::MAX - n) }
     }
 
+    /// Returns usage records filled to the size limit, with totals from `actors` nodes in every
+    /// row.
     fn full_records(actors: u64) -> UsageRecords {
         let totals: Vec<_> = (0..actors).map(|n| (actor(n), MAX, 1.0)).collect();
         let mut builder = RecordsBuilder::new(LIMIT, MAX_RECORD_BYTES);

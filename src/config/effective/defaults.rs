@@ -81,6 +81,7 @@ pub(super) fn shown_default(
     }
 }
 
+/// The default to show for the rule-level `key`. `written` has the rule's explicit settings.
 fn rule_default(key: &str, written: &Mapping, rule: &RulePlan) -> ShownDefault {
     match key {
         "name" => ShownDefault::Derived((&*rule.name.0).into()),

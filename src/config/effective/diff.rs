@@ -95,6 +95,7 @@ impl ParsedConfig {
         Some(ParsedConfig { file: File::from_checked(&checked).ok()?, written: checked, files })
     }
 
+    /// The settings outside `rules:` as JSON, in the form that `mode` compares.
     fn global_settings(&self, mode: CompareMode) -> Value {
         let mut settings = match mode {
             CompareMode::FilesOnly => Value::Null,
@@ -107,10 +108,12 @@ impl ParsedConfig {
         settings
     }
 
+    /// The rule at `index` as it appears in the file, without defaults.
     fn written_rule(&self, index: usize) -> &Yaml {
         &self.written["rules"][index]
     }
 
+    /// The settings of the rule at `index` as JSON, in the form that `mode` compares.
     fn rule_settings(&self, index: usize, mode: CompareMode) -> Value {
         match mode {
             CompareMode::FilesOnly => Value::Null,
@@ -129,6 +132,8 @@ impl ParsedConfig {
     }
 }
 
+/// Lists the paths of the changed settings, globally and for each rule in `rules`, which pairs
+/// a rule's index in `old` with its index in `new`.
 pub(in crate::config) fn compare(
     old: &ParsedConfig,
     new: &ParsedConfig,

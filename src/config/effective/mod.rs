@@ -45,7 +45,8 @@ pub fn show(
     show_with(plan, options, overrides, false)
 }
 
-/// Like [`show`], but tests can set `reveal_secrets` to disable redaction.
+/// Builds the effective configuration: the file's settings with defaults filled in and backend
+/// `overrides` applied. Tests can set `reveal_secrets` to disable redaction.
 fn show_with(
     plan: &Plan,
     options: &ShowOptions,

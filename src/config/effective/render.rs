@@ -54,6 +54,8 @@ impl Node {
         Node { content, comment: None, origin: Origin::File }
     }
 
+    /// A node for a default value, commented as `default`, with durations and sizes in readable
+    /// units.
     pub(super) fn from_default(content: Content) -> Self {
         let content = match content {
             Content::Scalar(value) => Content::Scalar(with_readable_unit(value)),
@@ -63,6 +65,7 @@ impl Node {
         Node { content, comment: Some("default".to_owned()), origin: Origin::Default }
     }
 
+    /// A node for a value that an operator overrode at run time.
     pub(super) fn from_override(content: Content, comment: &str) -> Self {
         Node { content, comment: Some(comment.to_owned()), origin: Origin::Override }
     }
@@ -222,6 +225,7 @@ fn write_value(out: &mut String, key: &str, node: &Node, indent: usize) {
     }
 }
 
+/// Writes `key value` as one YAML line, followed by the node's comment if it has one.
 fn write_line(out: &mut String, key: &str, value: &str, node: &Node) {
     let line = format!("{key} {value}");
     match &node.comment {

@@ -83,6 +83,7 @@ impl Secrets {
         }
     }
 
+    /// Returns `(hidden N)`. Equal secrets get the same number.
     fn placeholder(&self, secret: &str) -> String {
         let mut placeholder_numbers = self.placeholder_numbers.borrow_mut();
         let next = placeholder_numbers.len() + 1;
@@ -140,6 +141,7 @@ impl Secrets {
         redacted + &word[copied..]
     }
 
+    /// Redacts query parameters that appear to be secrets, if `word` is a URL or a path.
     fn redact_query(&self, word: &str) -> String {
         // A variable may hold the beginning of a URL.
         let is_url = word.contains("://") || word.starts_with('/') || word.contains("${");

@@ -96,6 +96,8 @@ rules:
     assert_eq!(lines, expected);
 }
 
+/// Each `geheim` value is a secret that must be hidden, and each `offen` value must stay
+/// visible.
 #[test]
 fn redacts_all_secrets() {
     let text = "rules:

@@ -54,7 +54,8 @@ pub(super) fn without_values(checked: &Yaml) -> Yaml {
 }
 
 impl Walker<'_> {
-    /// Builds the root node.
+    /// Builds the root node of the effective configuration. `checked` has the explicit settings,
+    /// and `filled` has their canonical values and their defaults.
     pub(super) fn root_node(
         &self,
         checked: &Yaml,
@@ -66,6 +67,8 @@ impl Walker<'_> {
         Node::new(Content::Section(self.section_entries(File::KEYS, written, filled, "", mode)))
     }
 
+    /// Builds the entries of the section at `section_field`, in schema order. Keys in `written`
+    /// show their configured value, and in `Mode::Full` the others show their default.
     fn section_entries(
         &self,
         keys: &'static [Key],
@@ -114,7 +117,8 @@ impl Walker<'_> {
         entries
     }
 
-    /// Returns `None` if the value is the default and only changes are shown.
+    /// Builds the node for a value that is set in the file, with its source line and with secrets
+    /// redacted. Returns `None` if the value is the default and only changes are shown.
     fn explicit_node(
         &self,
         kind: &'static Kind,

@@ -60,6 +60,8 @@ impl TryFrom<RawRule> for AuthorizationRule {
     }
 }
 
+/// Deserializes authorization rules, each either a mapping or an `IDENTITY-ACTION-BACKEND`
+/// string.
 fn short_or_long<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Items<AuthorizationRule>, D::Error> {

@@ -84,7 +84,8 @@ pub(in crate::config) type ErrorPages = BTreeMap<String, Items<PathBuf>>;
 
 pub(super) const ERROR_PAGES: Kind = Kind::Map(error_status, &OneOrMore(&PATH));
 
-/// Serializes only the statuses, because file paths may differ between nodes.
+/// Serializes only the status keys of `error_pages`, because file paths may differ between
+/// nodes.
 pub(super) fn names<S: Serializer>(pages: &ErrorPages, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(pages.keys())
 }

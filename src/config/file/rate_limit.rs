@@ -76,7 +76,7 @@ impl LimitKey {
 }
 
 impl From<String> for LimitKey {
-    /// The schema has already rejected any other value.
+    /// Parses `rate_limit.key`. The schema has already rejected unknown values.
     fn from(text: String) -> Self {
         match text.as_str() {
             "rule" => LimitKey::Rule,

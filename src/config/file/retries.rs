@@ -18,6 +18,7 @@ section! {
     }
 }
 
+/// The default of `retries.on`: connection failures and the default retryable statuses.
 fn default_causes() -> Items<Scalar<RetryCause>> {
     let plan = RetryPlan::default();
     let statuses = plan.statuses.iter().map(|(from, to)| RetryCause::Statuses(*from, *to));

@@ -38,7 +38,7 @@ impl StickyBy {
 }
 
 impl From<String> for StickyBy {
-    /// The schema has already rejected any other value.
+    /// Parses `sticky.by`. The schema has already rejected unknown values.
     fn from(text: String) -> Self {
         match text.as_str() {
             "client" => StickyBy::Client,

@@ -48,6 +48,7 @@ struct Section {
 }
 
 impl Reference {
+    /// Parses the embedded `docs/reference.md` into sections with their key descriptions.
     pub(super) fn load() -> Reference {
         let section = |text: &'static str| {
             let (heading, body) = text.split_once("\n\n")?;
@@ -69,7 +70,8 @@ impl Reference {
         }
     }
 
-    /// Uses the row of `key`, or else the introduction of its section or the row of its parent.
+    /// The description of `key` from the reference manual. Uses the key's table row, or else the
+    /// introduction of its section or the row of its parent.
     pub(super) fn describe(&self, scope: &Scope, key: &str) -> Option<String> {
         let find_row = |path: &str| {
             let is_rule = ["rules", "routes"].contains(&scope.section);

@@ -73,13 +73,15 @@ pub(super) fn forms_for(parser: Parser) -> Option<Vec<Value>> {
     Some([text].into_iter().chain(format.number_range.map(number)).collect())
 }
 
+/// Identifies the format that `parser` reads, by testing it with each format's samples.
 pub(super) fn recognize(parser: Parser) -> Option<&'static Format> {
     FORMATS.iter().find(|format| {
         parser(format.valid_sample).is_ok() && parser(format.invalid_sample).is_err()
     })
 }
 
-/// Without `%`, a number up to 1 could be a fraction or a percentage, so only 0 is allowed.
+/// The JSON Schemas of a percentage. Without `%`, a number up to 1 could be a fraction or a
+/// percentage, so only 0 is allowed in that range.
 pub(super) fn percentage() -> Vec<Value> {
     vec![
         json!({ "type": "string", "pattern": r"^(100(\.0*)?|[0-9]{0,2}(\.[0-9]*)?) *%$" }),

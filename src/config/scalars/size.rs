@@ -78,6 +78,7 @@ fn ambiguous_size_error(text: &str, interpretations: &[String]) -> Problem {
 }
 
 /// The binary and decimal interpretations of a size such as `10M` that are within `range`.
+/// Returns `None` if `text` is not an integer with such an ambiguous unit.
 fn interpretations(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>> {
     let (number, unit) = number_and_unit(text);
     let (prefix, power) = ["K", "M", "G", "T"].into_iter().zip(1..).find(|(prefix, _)| {
@@ -89,7 +90,7 @@ fn interpretations(text: &str, range: RangeInclusive<u64>) -> Option<Vec<String>
     Some(interpretations.filter(is_valid).collect())
 }
 
-/// A number with up to three decimals, times 1000.
+/// Parses a number with up to three decimals into thousandths: `1.5` gives 1500.
 fn thousandths(number: &str) -> Option<u128> {
     let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());

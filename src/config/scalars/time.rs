@@ -42,6 +42,8 @@ pub(in crate::config) fn duration_within(
     Ok(duration)
 }
 
+/// The hint for an invalid duration. For an ambiguous one, such as `3` or `10M`, it suggests
+/// only the interpretations within `range`.
 fn hint(error: &DurationError, range: RangeInclusive<Duration>) -> String {
     let interpretations = match error {
         DurationError::NoUnit(number) => {

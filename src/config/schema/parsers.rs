@@ -29,6 +29,7 @@ fn read_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Duration
     }
 }
 
+/// Checks that `text` is a duration of at least `min`.
 fn at_least(text: &str, min: Duration) -> Result<(), Problem> {
     if read_duration(text, min..=Duration::MAX)? < min {
         let message = format!("{} is too short", quote(text));
@@ -54,6 +55,7 @@ pub(in crate::config) fn keepalive_time(text: &str) -> Result<(), Problem> {
     Ok(())
 }
 
+/// Checks that `text` is a nonzero byte size, as a traffic limit requires.
 pub(in crate::config) fn bytes(text: &str) -> Result<(), Problem> {
     let zero = Problem::new(
         "a limit of 0 would block all traffic",
@@ -62,6 +64,7 @@ pub(in crate::config) fn bytes(text: &str) -> Result<(), Problem> {
     Size::read_within(text, 1..=u64::MAX, zero).map(drop)
 }
 
+/// Checks a rule, route or node name: 1 to 128 bytes, printable, without surrounding spaces.
 pub(in crate::config) fn name(text: &str) -> Result<(), Problem> {
     let is_allowed = |c: char| !c.is_whitespace() && !c.is_control();
     // Allow spaces, but no characters that would break tables, labels or log lines.
@@ -402,7 +405,7 @@ pub(in crate::config) fn application_protocol(text: &str) -> Result<(), Problem>
     Ok(())
 }
 
-/// A network that is denied.
+/// Checks an `access.deny` entry. Rejects a bare `0.0.0.0` or `::`, which matches no client.
 pub(in crate::config) fn denied_network(text: &str) -> Result<(), Problem> {
     let network = IpNet::read(text)?;
     if network.addr().is_unspecified() && network.prefix_len() == network.max_prefix_len() {
@@ -421,6 +424,8 @@ pub(in crate::config) fn identity(text: &str) -> Result<(), Problem> {
     check_name(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))
 }
 
+/// Checks an authorization rule in the short form `IDENTITY-allow-BACKEND` or
+/// `IDENTITY-deny-BACKEND`.
 pub(in crate::config) fn short_permission(text: &str) -> Result<(), Problem> {
     let rule =
         parse_short(text).map_err(|error| Problem::new(error.to_string(), error.remedy()))?;

@@ -24,6 +24,7 @@ struct Walker<'v> {
 }
 
 impl Walker<'_> {
+    /// Visits the text values under each of the schema's `keys` that is set in `section`.
     fn section(&mut self, keys: &'static [Key], section: &Yaml, field: &str) {
         for key in keys {
             let (Presence::Optional(kind)
@@ -41,6 +42,8 @@ impl Walker<'_> {
         }
     }
 
+    /// Calls the visitor if `value` is a string, and otherwise descends into it. `field` is its
+    /// path.
     fn value(&mut self, kind: &'static Kind, value: &Yaml, field: &str) {
         match (kind, value) {
             (_, Yaml::String(text)) => {

@@ -75,7 +75,8 @@ impl ForeignRate {
     }
 }
 
-/// The foreign rate in `pairs`. Returns `None` if there is no rate or it is already valid.
+/// Detects a rate limit in another proxy's syntax, such as `{ rate: 10r/s }`, and builds a hint
+/// with the equivalent. Returns `None` if `pairs` has no rate or it is already valid.
 pub(super) fn find_foreign_rate(
     keys: &[Key],
     pairs: &[(SpannedNode, SpannedNode)],

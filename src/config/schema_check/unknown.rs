@@ -85,7 +85,7 @@ fn supported(keys: &[Key]) -> impl Iterator<Item = &'static str> {
     keys.iter().filter(|key| is_supported(key)).map(|key| key.name)
 }
 
-/// Reserved keys are rejected, so a hint must not suggest them.
+/// Whether a hint may suggest `key`. Reserved keys and keys without an effect are excluded.
 fn is_supported(key: &Key) -> bool {
     !matches!(key.presence, Presence::Reserved | Presence::NoOp(_))
 }

@@ -10,6 +10,7 @@ use crate::config::schema::parsers::path;
 use crate::config::schema::{Kind, Word};
 use crate::config::yaml::{SpannedNode, Value};
 
+/// Validates a scalar against its schema type, and returns it as a typed YAML value.
 pub(super) fn check_scalar(kind: &Kind, node: &SpannedNode) -> Result<Yaml, Problem> {
     let Value::Scalar { text: verbatim, .. } = &node.value else {
         return Err(type_mismatch(describe_kind(kind), node));
@@ -121,6 +122,7 @@ fn keyword_hint(words: &[Word]) -> String {
     format!("write {}", keywords.join(" or "))
 }
 
+/// The error for a reserved feature. `subject` is empty or ends with a space.
 pub(super) fn unsupported(subject: &str, hint: impl Into<String>) -> Problem {
     Problem::new(format!("{subject}is not supported yet"), hint)
 }

@@ -47,6 +47,7 @@ impl Redactor {
         Redactor { source, secrets: OnceCell::new() }
     }
 
+    /// Masks the configuration's secrets in the field, message and hint of `error`.
     pub(in crate::config) fn mask_error(&self, error: &mut ConfigError) {
         let secrets = self.secrets.get_or_init(|| Secrets::from_source(&self.source));
         // Variables are not substituted in keys.
@@ -74,6 +75,8 @@ struct Secrets {
 }
 
 impl Secrets {
+    /// Collects the secrets in the configuration's values, and the values of environment variables
+    /// whose names suggest a secret.
     fn from_source(source: &Source) -> Secrets {
         let mut secrets = Secrets::default();
         // Syntax errors do not quote values.
@@ -96,7 +99,8 @@ impl Secrets {
         secrets
     }
 
-    /// `key` is the name under which `node` is written.
+    /// Collects the secrets in `node` and its descendants. `key` is the name under which `node` is
+    /// written.
     fn collect(&mut self, node: &SpannedNode, key: &str) {
         match &node.value {
             Value::Scalar { text, .. } => self.collect_value(text.trim(), key),
@@ -114,6 +118,9 @@ impl Secrets {
         }
     }
 
+    /// Registers the secrets in one value: URL credentials, secret parameters, authorization
+    /// tokens, private keys and password hashes. `key` is the name under which the value is
+    /// written.
     fn collect_value(&mut self, value: &str, key: &str) {
         for range in userinfo_ranges(value, Syntax::Malformed) {
             self.add(&value[range.start..=range.end], format!("{MASK}@"));
@@ -141,6 +148,8 @@ impl Secrets {
         }
     }
 
+    /// Registers `secret` and its escaped form for masking. Forms shorter than `PREFIX_LEN` are
+    /// ignored.
     fn add(&mut self, secret: &str, replacement: String) {
         let escaped: String = secret.chars().flat_map(char::escape_debug).collect();
         for form in [secret, &escaped].map(str::to_ascii_lowercase) {
@@ -150,7 +159,8 @@ impl Secrets {
         }
     }
 
-    /// `is_at_use` decides whether the message concerns one of the uses of a variable.
+    /// Replaces each known secret in `message`, ignoring case. A variable value that is an ordinary
+    /// word is replaced only if `is_at_use` finds that the message is about one of its uses.
     fn mask(&self, message: &str, is_at_use: &dyn Fn(&UsePositions) -> bool) -> String {
         let lower = message.to_ascii_lowercase();
         let (mut masked, mut copied) = (String::new(), 0);

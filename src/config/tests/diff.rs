@@ -70,6 +70,8 @@ fn parse_partial(text: String) -> ParsedConfig {
     ParsedConfig::from_source(&written).unwrap()
 }
 
+/// Sets each key of the schema to two different values, and expects the diff to name only that
+/// key.
 #[test]
 fn reports_change_of_any_schema_key() {
     let name = RuleName::from("web");

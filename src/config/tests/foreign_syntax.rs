@@ -7,6 +7,7 @@ fn route(keys: &str) -> String {
     rule(&format!("protocol: http\nroutes: [{{ match: {{ host: a }}, {keys} }}]"))
 }
 
+/// A configuration whose HTTP rule sets the request header `X-A` to `value`.
 fn header(value: &str) -> String {
     rule(&format!("protocol: http\nrequest_headers: {{ set: {{ X-A: '{value}' }} }}"))
 }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::*;
 use crate::config::effective::{ShowOptions, show};
 
+/// The path of the recorded input or output file `name`.
 fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/configuration/golden").join(name)
 }

@@ -93,7 +93,7 @@ impl KeySite {
         errors
     }
 
-    /// The name in `UNGUARDED`.
+    /// The key's name as listed in `UNGUARDED`, such as `rule.tls.cert`.
     pub(super) fn name(&self) -> String {
         let name = self.field.replace("rules", "rule").replace("[0]", "");
         // Keys shared by rules and routes are listed only once.
@@ -117,6 +117,8 @@ pub(super) fn key_sites() -> Vec<KeySite> {
             _ => None,
         }
     }
+    /// Appends a `KeySite` for each of `keys` and their nested keys. `before` and `after` are the
+    /// YAML text that encloses this section, and `prefix` is its field path.
     fn walk(
         keys: &'static [Key],
         before: &str,
@@ -146,6 +148,8 @@ pub(super) fn key_sites() -> Vec<KeySite> {
     sites
 }
 
+/// Leaves each key of the schema empty. Protective keys (guards) and required keys must report
+/// an error, and the remaining keys must be exactly those in `UNGUARDED`.
 #[test]
 fn guard_keys_require_a_value() {
     let mut unguarded = Vec::new();
@@ -191,6 +195,7 @@ fn rejects_empty_strings_and_empty_allow_list() {
     }
 }
 
+/// A protective section that would restrict nothing is an error, reported once at its field.
 #[test]
 fn rejects_ineffective_guard_sections() {
     for (field, text) in [

@@ -27,6 +27,8 @@ fn suggestions(hint: &str) -> impl Iterator<Item = String> {
     })
 }
 
+/// Tries common mistakes on every key, and checks that the key accepts each value that the
+/// resulting hints suggest.
 #[test]
 fn every_suggested_value_is_valid_for_its_key() {
     let (mut seen, mut failures, mut tested) = (HashSet::new(), BTreeSet::new(), 0);

@@ -41,6 +41,7 @@ impl Dir {
         self.load_rule(extra).plan.rules.remove(0)
     }
 
+    /// Loads a rule with the lines in `extra`, and returns its TLS termination plan.
     #[track_caller]
     fn terminate(&self, extra: &str) -> TerminatePlan {
         match self.rule(extra).tls.unwrap().mode {
@@ -372,6 +373,8 @@ fn warns_about_route_alpn_that_is_never_negotiated() {
     );
 }
 
+/// A backend that appears only in `tls.routes` joins the rule's pool with the `routed` flag
+/// set.
 #[test]
 fn tls_route_backends_join_the_pool_as_routed() {
     let dir = Dir::new();

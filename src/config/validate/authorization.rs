@@ -8,6 +8,8 @@ use crate::net::tls::TlsRoute;
 use crate::traffic::{AuthorizationPlan, AuthorizationRule, Permission, doubtful_sign};
 use crate::upstream::BackendPlan;
 
+/// Builds the authorization plan. Reports rules that name an unknown backend or TLS route, have
+/// a suspicious identity pattern, or are overridden by an earlier allow rule.
 pub(super) fn plan(
     authorization: &file::Authorization,
     backends: &[BackendPlan],

@@ -19,7 +19,7 @@ pub(super) struct DefaultTls {
     pub(super) plan: Option<Arc<OriginatePlan>>,
 }
 
-/// `backend_tls` of a rule or a route.
+/// Builds the default TLS settings for backends from the `backend_tls` of a rule or route.
 pub(super) fn default_tls(
     tls: &BackendTls,
     field_path: &str,
@@ -31,7 +31,8 @@ pub(super) fn default_tls(
     }
 }
 
-/// `backend_tls` of the rule.
+/// Builds the default TLS settings for backends from the rule's `backend_tls`, and warns if the
+/// rule also uses TLS passthrough.
 pub(super) fn rule_tls(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) -> DefaultTls {
     let rule = context.rule;
     let Some(config) = &rule.backend_tls else { return DefaultTls::default() };

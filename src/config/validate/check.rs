@@ -10,6 +10,7 @@ use crate::upstream::{BackendPlan, PoolPlan};
 const POSTGRES: &str = "postgres";
 const MYSQL_PORT: u16 = 3306;
 
+/// Builds the health check plan, and warns about keys that its type ignores.
 pub(super) fn plan(
     check: &HealthCheck,
     field_path: &str,
@@ -93,6 +94,8 @@ fn warn_about_unused_keys(
     }
 }
 
+/// Builds the protocol-specific part of a health check, and reports missing keys. Returns
+/// `None` for `type: none`.
 fn check_kind(
     check: &HealthCheck,
     field_path: &str,

@@ -10,6 +10,8 @@ use crate::cluster::transport::keyring::file as keys_file;
 use crate::cluster::{ClusterPlan, Keys, Profile, is_public};
 use crate::config::file::{self, values};
 
+/// Builds the cluster plan. Without gossip keys, public addresses are errors unless `insecure`
+/// is set.
 pub(super) fn plan(
     cluster: &file::Cluster,
     dir: &Path,
@@ -84,6 +86,7 @@ fn has_keys(cluster: &file::Cluster, diagnostics: &Diagnostics<'_>) -> bool {
     cluster.keys_file.is_some() || diagnostics.positions.has("cluster.keys_file")
 }
 
+/// Reads the gossip encryption keys. Returns `None` if `keys_file` is unset or invalid.
 fn load_keys(
     cluster: &file::Cluster,
     dir: &Path,
@@ -108,6 +111,8 @@ fn load_keys(
     Some(Keys { file: path, keyring: ring })
 }
 
+/// Returns `accept_plaintext_until` in Unix milliseconds, if set. The setting always causes a
+/// warning, or an error without `keys_file`.
 fn plaintext_until(cluster: &file::Cluster, diagnostics: &mut Diagnostics<'_>) -> Option<u64> {
     const FIELD: &str = "cluster.accept_plaintext_until";
     let until = cluster.accept_plaintext_until.as_ref()?.0.0;

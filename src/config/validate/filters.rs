@@ -41,13 +41,14 @@ pub(super) fn plans(
     plans
 }
 
+/// Builds the HTTP filter settings of a rule, which consist of its CORS policy.
 fn for_rule(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) -> FilterSettings {
     let rule = context.rule;
     let cors = cors::plan(rule.cors.as_ref(), None, &rule.response_headers, context, diagnostics);
     FilterSettings { cors }
 }
 
-/// `base` has the rule's settings, which the route inherits.
+/// Builds the HTTP filter settings of a route, which inherits the rule's settings in `base`.
 fn for_route(
     route: &file::Route,
     base: &FilterSettings,

@@ -16,8 +16,9 @@ use placeholders::{Context, Placeholder, Syntax};
 /// Maximum number of placeholders that one hint lists.
 const MAX_LISTED: usize = 8;
 
-/// Reports at most one warning per value. A redirect that is invalid anyway gets its hint in an
-/// error instead, because warnings are not shown for an invalid configuration.
+/// Warns about values that contain another proxy's syntax, such as nginx's `$host`, at most
+/// once per value. A redirect that is invalid anyway gets its hint in an error instead, because
+/// warnings are not shown for an invalid configuration.
 pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
     for_each_text(file, |value| {
         let Some(context) = value_context(&value) else { return };
@@ -32,7 +33,8 @@ pub(super) fn check(file: &Yaml, diagnostics: &mut Diagnostics<'_>) {
     });
 }
 
-/// `None` for values that are not scanned.
+/// Classifies how a value is used, which determines what syntax is suspicious in it. Returns
+/// `None` for secrets, which are not scanned.
 fn value_context(value: &TextValue<'_>) -> Option<Context> {
     Some(match (value.kind, value.keys) {
         (Kind::Secret(_), _) => return None,
@@ -45,6 +47,8 @@ fn value_context(value: &TextValue<'_>) -> Option<Context> {
     })
 }
 
+/// Describes another proxy's placeholder in `text`, such as nginx's `$host`, with a hint.
+/// `is_rejected` says whether the value is an error instead of being used literally.
 fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option<Problem> {
     let found = placeholders::find(text, context);
     let first = found.first()?;
@@ -95,7 +99,8 @@ fn check_placeholders(text: &str, context: Context, is_rejected: bool) -> Option
     Some(Problem::new(message, hint))
 }
 
-/// The hint for a template, if every placeholder has an equivalent and the result is valid.
+/// Suggests tidegate's placeholders in place of the foreign ones in `found`. Returns `None`
+/// unless each has an equivalent and the resulting template is valid.
 fn replacement_hint(text: &str, found: &[Placeholder], context: Context) -> Option<String> {
     let (mut fixed, mut literal, mut end) = (String::new(), String::new(), 0);
     for item in found {
@@ -145,7 +150,8 @@ fn is_valid_template(text: &str, context: Context) -> bool {
     }
 }
 
-/// Values that have a special meaning for the same setting in another proxy.
+/// Detects values that have a special meaning for the same setting in another proxy, such as
+/// `*` in a path or `_` as a host.
 fn check_special_value(value: &TextValue<'_>) -> Option<Problem> {
     let text = value.text;
     match value.keys {

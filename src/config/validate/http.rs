@@ -29,7 +29,8 @@ use crate::proxy::{HttpRule, ShadowedRoute};
 use crate::traffic::request_limits::MAX_REQUEST_LIMITS;
 use crate::upstream::PoolPlan;
 
-/// `pool` and `tls` belong to the rule, and are inherited by routes that do not override them.
+/// Builds the HTTP plan of a rule and its routes, and reports duplicate routes. `pool` and
+/// `tls` belong to the rule, and are inherited by routes that do not override them.
 pub(super) fn plan(
     pool: &PoolPlan,
     tls: &DefaultTls,

@@ -48,19 +48,19 @@ pub(super) fn rate_limits(
                 plan.id.part(&format!("rate_limit {} {ordinal}", String::from(limit.key.clone())));
             name = format!("{name}#{}", plans.len() + 1);
         }
-        let told = limit.headers;
+        let advertise_quota = limit.headers;
         plans.push(RequestLimitPlan {
             name: name.as_str().into(),
             limit: plan,
             header,
             per_user,
-            advertise_quota: told,
+            advertise_quota: advertise_quota,
         });
     }
     plans
 }
 
-/// Returns `None` if the limit was rejected.
+/// Builds the plan of one rate limit. Returns `None` if its rate is missing or invalid.
 fn rate_limit(
     limit: &file::RateLimit,
     context: RuleContext<'_>,
@@ -117,6 +117,7 @@ fn rate_limit(
     })
 }
 
+/// Converts the settings that control how cluster nodes share a rate limit.
 fn sharing(limit: &file::RateLimit) -> Sharing {
     Sharing {
         consistency: match limit.consistency {
@@ -294,6 +295,7 @@ pub(super) fn queue(
     CapQueuePlan { size: *size, timeout: timeout.0 }
 }
 
+/// Builds the bandwidth limits for clients and backends. An absent section means no limit.
 pub(super) fn bandwidth(
     limit: Option<&file::BandwidthLimit>,
     context: RuleContext<'_>,

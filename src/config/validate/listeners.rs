@@ -84,10 +84,14 @@ impl<'r> ListenerIndex<'r> {
     }
 }
 
+/// Whether two listen addresses conflict. Port 0 never does, because the system picks a free
+/// port.
 fn overlap(first: SocketAddr, second: SocketAddr) -> bool {
     first.port() != 0 && ListenAddr(first).overlaps(ListenAddr(second))
 }
 
+/// Reports the first of the earlier `listeners` that conflicts with the address `listen` of
+/// `rule`.
 fn check_overlap(
     listen: SocketAddr,
     rule: &RulePlan,

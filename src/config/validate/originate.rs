@@ -7,7 +7,8 @@ use crate::base::Endpoint;
 use crate::config::file;
 use crate::net::tls::{OriginatePlan, Originator, SetupError, Trust};
 
-/// Returns `None` if the settings were rejected.
+/// Builds the plan for TLS connections to backends. Returns `None` if the settings were
+/// rejected.
 pub(super) fn plan(
     tls: &file::BackendTls,
     field_path: &str,
@@ -45,6 +46,8 @@ pub(super) fn check_setup(
     }
 }
 
+/// Selects how backend certificates are verified: by CA file, by pinned certificate, not at
+/// all, or by the system's CAs. Returns `None` after reporting an error.
 fn trust(
     tls: &file::BackendTls,
     field_path: &str,

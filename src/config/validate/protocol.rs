@@ -22,6 +22,7 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     }
 }
 
+/// Reports HTTP-only settings on a TCP rule.
 fn check_tcp(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     check_latency(rule, context, diagnostics);
     let requires_http = |limit: &file::RateLimit| {
@@ -60,6 +61,8 @@ fn check_latency(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut 
     }
 }
 
+/// Reports TLS settings that an HTTP rule cannot use: passthrough, SNI routes and other ALPN
+/// protocols.
 fn check_http(rule: &file::Rule, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let Some(tls) = &rule.tls else { return };
     if tls.mode == Mode::Passthrough {

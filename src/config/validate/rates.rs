@@ -9,7 +9,8 @@ use crate::proxy::RulePlan;
 use crate::traffic::LimitPlan;
 use crate::traffic::request_limits::RequestLimitPlan;
 
-/// The result is meaningful only for a valid file, whose routes and limits all have a plan.
+/// Collects the display text of each rate limit, such as "60 per minute". The result is
+/// meaningful only for a valid file, whose routes and limits all have a plan.
 pub(super) fn collect(file: &File, rules: &[(usize, RulePlan)]) -> WrittenRates {
     let mut rates = WrittenRates::default();
     for (config, (_, rule)) in file.rules.iter().flatten().zip(rules) {
@@ -29,6 +30,7 @@ fn limits(plans: &[RequestLimitPlan]) -> impl Iterator<Item = &LimitPlan> {
     plans.iter().map(|plan| &plan.limit)
 }
 
+/// Records the display text of each limit in `config` under the ID of its corresponding plan.
 fn add<'a>(
     rates: &mut WrittenRates,
     config: &Items<RateLimit>,

@@ -76,6 +76,7 @@ fn rule_name(rule: &file::Rule, i: usize) -> RuleName {
     RuleName::from(name.unwrap_or_else(|| format!("rule-{i}")).as_str())
 }
 
+/// Validates one rule and builds its plan. `trusted` is the global `trusted_proxies` list.
 fn plan(
     context: RuleContext<'_>,
     tcp: TcpOptions,
@@ -157,6 +158,8 @@ fn check_auto_protocol(
     }
 }
 
+/// Builds the rule's authorization plan, or returns `None` if it has no `authorization:`
+/// section.
 fn authorization(
     backends: &[BackendPlan],
     routes: &[TlsRoute],

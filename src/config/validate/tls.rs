@@ -56,6 +56,7 @@ fn check_passthrough(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagno
     }
 }
 
+/// Builds the TLS termination plan. An HTTP rule advertises HTTP/2 and HTTP/1.x by default.
 fn termination_plan(
     tls: &file::Tls,
     protocol: Protocol,
@@ -93,6 +94,8 @@ fn termination_plan(
     plan
 }
 
+/// Loads the default server certificate and those in `certificates:`. Reports missing keys, and
+/// duplicate or mismatched server names.
 fn certificates(
     tls: &file::Tls,
     field_path: &str,
@@ -194,6 +197,8 @@ fn check_server_name(
     }
 }
 
+/// Builds the settings for verifying client certificates. Returns `None` if `client_ca` is
+/// unset or invalid.
 fn client_auth_plan(
     tls: &file::Tls,
     field_path: &str,
@@ -231,6 +236,8 @@ fn client_auth_plan(
     Some(ClientsPlan { ca, required: tls.client_auth != Some(ClientAuth::Optional), crl })
 }
 
+/// Builds the SNI and ALPN routes. Reports routes with no condition or a duplicate one, and
+/// ALPN protocols that are never negotiated.
 fn routes(tls: &file::Tls, field_path: &str, diagnostics: &mut Diagnostics<'_>) -> Vec<TlsRoute> {
     let mut index_by_match: HashMap<(Option<&str>, Option<&str>), usize> = HashMap::new();
     let mut routes = Vec::with_capacity(tls.routes.len());

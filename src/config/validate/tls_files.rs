@@ -71,6 +71,8 @@ impl Diagnostics<'_> {
         Some(certificate)
     }
 
+    /// Reads a certificate and its key, or reports an error and returns `None`. Warns once per file
+    /// about expiry, and about a key that other users can read.
     fn certificate(
         &mut self,
         field_path: &str,
@@ -142,6 +144,8 @@ impl Diagnostics<'_> {
             .get_or_insert_with(|| rustls_native_certs::load_native_certs().certs.len())
     }
 
+    /// Returns the loaded file, or reports its error. `field` maps the role of the invalid file,
+    /// such as certificate or key, to the configuration field to report.
     fn ok_or_report<T>(
         &mut self,
         result: Result<Arc<T>, MaterialError>,

@@ -97,6 +97,8 @@ fn client_disconnect_passes_probe_to_next_request() {
     assert_eq!(circuit.next_probe(), Some(disconnected_at + OPEN_FOR));
 }
 
+/// A closed circuit should open if most of the nodes that send requests to the backend see it
+/// fail. Idle nodes do not count.
 #[test]
 fn failures_on_majority_of_users_open_circuit_cluster_wide() {
     let now = time::now();

@@ -164,6 +164,7 @@ fn server_version(greeting: &[u8]) -> String {
     shown(split_at_nul(greeting).map_or(greeting, |(version, _)| version))
 }
 
+/// Whether the server's greeting has the `CLIENT_SSL` capability flag.
 fn offers_tls(greeting: &[u8]) -> bool {
     // The flags follow the version, a 4-byte connection ID, 8 bytes of challenge and a filler.
     let flags = split_at_nul(greeting).and_then(|(_, rest)| rest.get(13..)?.first_chunk::<2>());

@@ -28,7 +28,7 @@ fn check_result(kind: &CheckKind, responses: &[&[u8]]) -> Finding {
     run_dialogue(kind, responses).1.expect("the check has a result")
 }
 
-fn exchange(send: &str, expect: &str) -> CheckKind {
+fn exchange_check(send: &str, expect: &str) -> CheckKind {
     CheckKind::Exchange { send: send.into(), expect: expect.into() }
 }
 
@@ -62,7 +62,7 @@ fn pg_error(state: &str, text: &str) -> Vec<u8> {
 
 #[test]
 fn expected_text_matches_across_reads_and_after_other_data() {
-    let kind = exchange("INFO\r\n", "role:master");
+    let kind = exchange_check("INFO\r\n", "role:master");
     let (sent, finding) = run_dialogue(&kind, &[b"$99\r\nrole:rolerole:mas", b"ter\r\n"]);
     assert_eq!(sent, [b"INFO\r\n"]);
     assert_eq!(finding, Some(Finding::Up("response matches".into())));
@@ -139,6 +139,7 @@ fn server_that_requires_tls_is_up() {
     assert!(matches!(other, Finding::Down(_)));
 }
 
+// Bit 0x08 of byte 14 after the version is `CLIENT_SSL`, and an `SSLRequest` has 36 bytes.
 proptest! {
     #[test]
     fn mysql_tls_request_is_sent_only_if_offered(
@@ -240,7 +241,7 @@ proptest! {
             b"\x07\0\0\0\xff".to_vec(),
         ];
         let input = [&prefixes[prefix_index][..], &bytes].concat();
-        let kinds = [exchange("a", "\r\n\r\n"), mysql(), postgresql(), redis(None), redis(Some("x"))];
+        let kinds = [exchange_check("a", "\r\n\r\n"), mysql(), postgresql(), redis(None), redis(Some("x"))];
         for kind in kinds {
             let run = |pieces: &[&[u8]]| {
                 let (mut dialogue, mut received) = (dialogue(&kind).unwrap(), Vec::new());

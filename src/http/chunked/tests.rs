@@ -7,7 +7,8 @@ use super::*;
 /// The forwarded bytes, the number of bytes consumed, and whether the body has ended.
 type FilterResult = Result<(Vec<u8>, usize, bool), ChunkedError>;
 
-/// Reads `input` in pieces, cycling through `lengths` for their sizes.
+/// Passes `input` through a `ChunkedBody` in pieces, cycling through `lengths` for their sizes.
+/// Returns the forwarded bytes, the number of bytes consumed, and whether the body has ended.
 fn filter_in_pieces(input: &[u8], output: Output, lengths: &[usize]) -> FilterResult {
     let (mut body, mut sent, mut consumed) = (ChunkedBody::new(output), Vec::new(), 0);
     let mut content = 0;
@@ -43,6 +44,8 @@ fn assert_forwards(input: &str, sent: &str) {
     assert_eq!(filter_chunks(&input), Ok((sent.into(), input.len() - 5, true)), "{input:?}");
 }
 
+/// Trailers parsed from an HTTP/1 chunked body and trailers received as HTTP/2 fields pass through
+/// the same filter: `Host` is dropped and `X-Sum` is kept.
 #[test]
 fn text_and_field_trailers_are_filtered_identically() {
     let mut body = ChunkedBody::new(Output::ContentAndTrailers);
@@ -196,7 +199,8 @@ fn stops_at_end_and_does_not_allocate_without_trailers() {
     assert!(size_of::<ChunkedBody>() <= 40);
 }
 
-/// An independent, non-streaming reference decoder. Returns `None` for invalid or truncated input.
+/// An independent, non-streaming reference decoder. Returns the content and the bytes after the
+/// body, or `None` for invalid or truncated input.
 fn reference_decode(mut input: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     fn line(input: &[u8]) -> Option<(String, &[u8])> {
         let end = input.windows(2).position(|end| end == b"\r\n")?;
@@ -277,6 +281,8 @@ proptest! {
         prop_assert_eq!(content_only, Ok((content, consumed, true)));
     }
 
+    /// After one byte of a valid body is inserted or overwritten, the streaming filter agrees with
+    /// `reference_decode`, however the input is split.
     #[test]
     fn corrupted_body_matches_reference_decoder(
         (mut body, _) in bodies(),

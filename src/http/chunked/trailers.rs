@@ -87,6 +87,8 @@ mod tests {
         }
     }
 
+    /// `forwards` returns `Some(true)` for a forwarded line, `Some(false)` for a dropped line and
+    /// `None` for a malformed line.
     #[test]
     fn forwards_only_harmless_valid_trailers() {
         assert_eq!(forwards("Digest: sha-256=x"), Some(true));

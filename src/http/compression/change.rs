@@ -66,7 +66,8 @@ impl HeaderChanges {
         changed
     }
 
-    /// Returns `head` with the `fields` produced by [`HeaderChanges::fields`].
+    /// Returns `head` with the `fields` produced by [`HeaderChanges::fields`]. A compressed body
+    /// becomes chunked, because its length is not known in advance.
     pub fn head<'a>(&self, head: &ResponseHead<'a>, fields: &'a [Field<'a>]) -> ResponseHead<'a> {
         let body = match head.body {
             Framing::Length(_) | Framing::UntilClose if self.encoding.is_some() => Framing::Chunked,

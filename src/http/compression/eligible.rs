@@ -83,6 +83,7 @@ pub(crate) fn is_digest(name: &str) -> bool {
         .any(|known| names_equal(name, known))
 }
 
+/// Whether the value of a `Trailer` header lists a digest field.
 fn announces_digest(trailer: &[u8]) -> bool {
     let names = elements(trailer);
     names.filter_map(|name| std::str::from_utf8(name).ok()).any(is_digest)

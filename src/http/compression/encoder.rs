@@ -104,16 +104,18 @@ impl Encoder {
         self.step(Step::Finish, content, out)
     }
 
+    /// Runs one write, flush or finish operation on the encoder, and appends its output to `out`.
     fn step(&mut self, step: Step, content: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         match &mut self.0 {
-            Kind::Gzip(encoder) => gzip(encoder, step, content, out),
-            Kind::Brotli(encoder) => brotli(encoder, step, content, out),
-            Kind::Zstd(encoder) => zstd(encoder, step, content, out),
+            Kind::Gzip(encoder) => run_gzip(encoder, step, content, out),
+            Kind::Brotli(encoder) => run_brotli(encoder, step, content, out),
+            Kind::Zstd(encoder) => run_zstd(encoder, step, content, out),
         }
     }
 }
 
-fn gzip(
+/// Feeds `content` to the gzip encoder, and appends output to `out` until `step` is complete.
+fn run_gzip(
     encoder: &mut Compress,
     step: Step,
     mut content: &[u8],
@@ -140,7 +142,8 @@ fn gzip(
     }
 }
 
-fn brotli(
+/// Feeds `content` to the Brotli encoder, and appends output to `out` until `step` is complete.
+fn run_brotli(
     encoder: &mut BrotliEncoderStateStruct<StandardAlloc>,
     step: Step,
     content: &[u8],
@@ -179,7 +182,8 @@ fn brotli(
     }
 }
 
-fn zstd(
+/// Feeds `content` to the zstd encoder, and appends output to `out` until `step` is complete.
+fn run_zstd(
     encoder: &mut ZstdEncoder<'_>,
     step: Step,
     content: &[u8],

@@ -74,7 +74,8 @@ fn vary_lists_accept_encoding_once() {
     }
 }
 
-/// Otherwise a downstream cache would serve the first client's variant to all clients.
+/// A compressible response gains `Vary` even for a client that accepts no encoding. Otherwise a
+/// downstream cache would serve the first client's variant to all clients.
 #[test]
 fn uncompressed_eligible_response_only_gains_vary() {
     let fields = format!("ETag: \"v1\"\r\nAccept-Ranges: bytes\r\n{TEXT}");
@@ -125,7 +126,8 @@ fn ineligible_responses_are_not_compressed() {
     }
 }
 
-/// Otherwise a cache that revalidates with HEAD discards its entry.
+/// A HEAD response gets the same header changes as the GET response. Otherwise a cache that
+/// revalidates with HEAD discards its entry.
 #[test]
 fn head_gets_same_headers_as_get() {
     for fields in [TEXT, "ETag: \"a\"\r\nContent-Type: text/css\r\nTransfer-Encoding: chunked\r\n"]
@@ -137,7 +139,8 @@ fn head_gets_same_headers_as_get() {
     assert_eq!(rewrite_response(("HEAD", 200), short, GZIP, ""), None);
 }
 
-/// Caches apply these headers to the full response (RFC 9110, sections 15.3.7 and 15.4.5).
+/// A 206 or 304 is never compressed, but gains `Vary` if the full response could be compressed.
+/// Caches apply its headers to the full response (RFC 9110, sections 15.3.7 and 15.4.5).
 #[test]
 fn partial_and_304_responses_get_vary_but_no_compression() {
     let varies = |status, fields: &str| {

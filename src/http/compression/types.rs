@@ -122,7 +122,8 @@ impl MediaTypes {
         if valid && (stars <= 1 || pattern == ANY) { Ok(()) } else { Err(MediaTypeError) }
     }
 
-    /// Whether a response with this `Content-Type` should be compressed.
+    /// Whether a response with this `Content-Type` should be compressed. An already compressed format
+    /// matches only a pattern that names it exactly, not a wildcard.
     pub(super) fn should_compress(&self, content_type: &[u8]) -> bool {
         let media_type =
             content_type.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();

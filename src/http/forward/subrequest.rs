@@ -134,6 +134,8 @@ mod tests {
 
     use super::*;
 
+    /// The auth subrequest for a `request` from 203.0.113.9, with `trusted` as the network of
+    /// trusted proxies.
     fn subrequest_for(request: &str, trusted: &str) -> String {
         let mut space = FieldStorage::new();
         let limits = HeadLimits::default();

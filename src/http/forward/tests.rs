@@ -48,10 +48,13 @@ impl Case {
         lines.iter().skip(1).filter(is_relevant).cloned().collect()
     }
 
+    /// The request line and all header lines that the backend receives for the request `text`.
     fn send_all(&self, text: &str) -> Vec<String> {
         with_request(text, |head| self.write(head))
     }
 
+    /// Rewrites `head` for a backend and returns its lines. The edit at index N has the value
+    /// `value N`.
     fn write(&self, head: &RequestHead<'_>) -> Vec<String> {
         let peer = self.peer.parse::<IpAddr>().unwrap();
         let connection = Connection { peer, scheme: Scheme::Http, port: 8080 };
@@ -183,6 +186,7 @@ fn connection_cannot_remove_end_to_end_headers() {
     );
 }
 
+/// `Connection` can remove the header `b` only if it lists `b` among its first `MAX_FIELDS` options.
 #[test]
 fn connection_options_are_capped_at_max_fields() {
     let removes_b = |before: usize| {
@@ -598,6 +602,8 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
+    /// Whatever headers the client sends, the forwarded head parses, has one `Host`, one request ID and
+    /// consistent framing, and omits the removable headers that `Connection` lists.
     #[test]
     fn any_input_yields_one_unambiguous_request(
         fields in proptest::collection::vec(any_field(), 0..12),

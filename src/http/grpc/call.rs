@@ -36,7 +36,8 @@ impl Call {
         self.timeout.is_none_or(|timeout| timeout >= MIN_TIMEOUT)
     }
 
-    /// The HTTP status used to evaluate the health of a backend that returned `status`.
+    /// Maps the gRPC `status` that a backend returned to an HTTP status for passive health checks.
+    /// Exceeding a deadline below 1 s counts as a cancellation by the client, not as a failure.
     pub fn health_status(&self, status: GrpcStatus) -> u16 {
         match status {
             GrpcStatus::DeadlineExceeded if !self.has_reasonable_timeout() => {

@@ -18,6 +18,7 @@ fn detects_grpc_content_type_and_timeout() {
     assert_eq!(Call::from_fields(&[]), Call::default());
 }
 
+/// A deadline counts as expired 10% early, but at most 1 s early.
 #[test]
 fn deadline_expires_with_margin() {
     let ms = Duration::from_millis;

@@ -55,6 +55,8 @@ pub enum StreamRejection {
 }
 
 impl FrameHeader {
+    /// Decodes a 9-byte frame header. If `is_reset`, the last 4 bytes of `head` are the error code
+    /// of an RST_STREAM frame.
     fn parse(head: &[u8; FRAME_HEADER_LEN + ERROR_CODE_LEN], is_reset: bool) -> FrameHeader {
         let &[high, middle, low, kind, flags, a, b, c, d, ref code @ ..] = head;
         FrameHeader {
@@ -66,7 +68,9 @@ impl FrameHeader {
         }
     }
 
-    /// Why this frame ends a request, assuming that the `h2` crate rejected the request itself.
+    /// Infers from an outgoing frame why the `h2` crate rejected a request without passing it on:
+    /// a final HEADERS frame means oversized headers, and a PROTOCOL_ERROR reset a malformed request.
+    /// The result is meaningless for a stream that the proxy accepted.
     pub fn rejection(self) -> Option<StreamRejection> {
         match self.kind {
             HEADERS if self.flags & END_STREAM != 0 => Some(StreamRejection::HeadTooLarge),
@@ -74,8 +78,8 @@ impl FrameHeader {
         }
     }
 
-    /// The cost of a frame from the client. Frames that make progress, or are bounded by such
-    /// frames, are free.
+    /// The amount that a frame from the client costs its flood protection budget. HEADERS frames are
+    /// free, and so are DATA frames unless they are tiny and do not end the stream.
     pub fn cost(self) -> u32 {
         match self.kind {
             DATA => u32::from(self.length < MIN_FREE_DATA_LEN && self.flags & END_STREAM == 0),
@@ -85,7 +89,8 @@ impl FrameHeader {
         }
     }
 
-    /// How a frame sent to the client changes its budget.
+    /// How a frame sent to the client changes the client's flood protection budget. Response frames
+    /// earn credit, and resets cost some.
     pub fn budget_change(self) -> BudgetChange {
         match self.kind {
             HEADERS => BudgetChange::Credit(FRAME_CREDIT),
@@ -208,6 +213,7 @@ mod tests {
         frame
     }
 
+    /// The frame headers found in a client's byte stream that arrives in these `reads`.
     fn read_headers(reads: &[&[u8]]) -> Vec<FrameHeader> {
         let (mut reader, mut headers) = (FrameHeaderReader::for_client(), Vec::new());
         reads.iter().for_each(|read| reader.read(read, |head| headers.push(head)));

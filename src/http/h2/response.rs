@@ -82,6 +82,7 @@ pub fn may_have_body(status: u16, is_head: bool) -> bool {
     !is_head && !matches!(status, 100..=199 | 204 | 304)
 }
 
+/// Whether trailers are expected: the response is gRPC or has a `Trailer` header.
 fn announces_trailers(fields: &[Field<'_>]) -> bool {
     fields.iter().any(|Field { name, value }| match *name {
         "content-type" => is_grpc(value),

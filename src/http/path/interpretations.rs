@@ -28,7 +28,8 @@ pub struct Interpretation {
     pub keeps_dot_segments: bool,
 }
 
-/// The possible interpretations of `path`. Empty if the normal form is the only one.
+/// The paths that backends may derive from `path`, for example by removing `;` parameters or
+/// decoding `%2F`. Empty if the normalized path is the only interpretation.
 ///
 /// `prefix` is the route's `strip_prefix` and its replacement. A backend sees only the part after
 /// the stripped prefix, so that part is interpreted and then prefixed again.
@@ -52,7 +53,8 @@ pub fn interpretations(path: &str, prefix: Option<(&str, &str)>) -> Option<Vec<I
     interpretations_below(normalize(strip).ok()?.trim_end_matches('/'), &rest, is_backend_root)
 }
 
-/// Whether no step changes `path`. This is the only work done for most requests.
+/// Whether all backends read `path` the same way: it is normalized, has no `;` parameters, and no
+/// segment ends in a dot or a space. This is the only work done for most requests.
 fn is_unambiguous(path: &[u8]) -> bool {
     let ends_segment = |index: usize| matches!(path.get(index), None | Some(b'/'));
     is_normalized(path)
@@ -68,6 +70,9 @@ fn is_unambiguous(path: &[u8]) -> bool {
         })
 }
 
+/// Applies every combination of the transformations in `STEPS` to `path`, and returns the distinct
+/// results with `base` prepended. Returns `None` if `path` is invalid, the results are too large,
+/// or `..` climbs above `base` and `is_backend_root` is false.
 fn interpretations_below(
     base: &str,
     path: &str,
@@ -132,6 +137,7 @@ fn resolve<'p>(
     Some(resolved)
 }
 
+/// Appends `segments` to `base`, each after a slash. An empty result becomes `/`.
 fn join<'p>(
     base: &str,
     segments: impl IntoIterator<Item = &'p str>,
@@ -156,7 +162,8 @@ fn truncate_at<'s>(segment: &'s str, delimiter: &str) -> &'s str {
     segment.split_once(delimiter).map_or(segment, |(name, _)| name)
 }
 
-/// A segment that consists only of dots and spaces keeps its dots, so `..%20` becomes `..`.
+/// Removes trailing dots and encoded spaces, as Windows does. A segment that consists only of dots
+/// and spaces keeps its dots, so `..%20` becomes `..`.
 fn trim_dots_and_spaces(segment: &str) -> &str {
     let mut name = segment;
     while let Some(shorter) = name.strip_suffix('.').or_else(|| name.strip_suffix("%20")) {
@@ -184,6 +191,7 @@ mod tests {
         }
     }
 
+    /// Each case pairs a request path with one of the paths that a lenient backend may read it as.
     #[test]
     fn steps_apply_alone_and_combined() {
         for (path, interpretation) in [
@@ -208,6 +216,8 @@ mod tests {
         }
     }
 
+    /// With `strip_prefix`, `..` stops at the prefix, as it does at the backend's root. If the prefix
+    /// is replaced with `/v2`, `..` could leave it, so the result is `None`.
     #[test]
     fn stripped_prefix_acts_as_backend_root() {
         assert_eq!(

@@ -205,6 +205,7 @@ proptest! {
         }
     }
 
+    /// Replacing the prefix and then normalizing gives the same path as the reverse order.
     #[test]
     fn replace_prefix_commutes_with_normalize(
         raw_path in RAW_PATH,

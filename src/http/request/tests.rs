@@ -345,6 +345,8 @@ fn upgrade_requires_connection_option_and_non_http_protocol() {
     assert_parses(http10, |head| assert_eq!(head.upgrade, None));
 }
 
+/// The limits on target length, head size and header count apply to the exact byte or header. Every
+/// prefix of the input is either incomplete or gives the same result as the complete input.
 #[test]
 fn limits_are_exact_for_partial_and_complete_input() {
     let limits = HeadLimits { head: 200, target: 50 };
@@ -396,6 +398,8 @@ fn assert_field_limit(count: usize, is_accepted: bool) {
     }
 }
 
+/// A head that arrives one byte at a time is parsed 102 times: for the request line, each of the
+/// 100 headers and the empty line.
 #[test]
 fn head_sent_bytewise_is_parsed_once_per_line() {
     let limits = HeadLimits::default();
@@ -481,6 +485,8 @@ proptest! {
         });
     }
 
+    /// After one byte of a valid head is inserted or overwritten, every prefix is either incomplete
+    /// or gives the same result as the complete input.
     #[test]
     fn corrupted_head_parses_consistently_at_any_split(
         written in heads(),

@@ -74,8 +74,9 @@ struct Candidate<'a> {
 }
 
 impl Alternatives {
-    /// Prepares for the routes that [`Router::from_indexed`] compiles. Unless a route `is_protected`,
-    /// only interpretations that can select no route at all are examined.
+    /// Prepares the lookup of the routes that a lenient backend's reading of a request would select.
+    /// `is_protected` means that some route enforces a restriction such as auth or an access list.
+    /// Otherwise only interpretations that can select no route at all are examined.
     pub fn new(plans: &[(usize, MatchPlan)], is_protected: bool) -> Self {
         let all = || plans.iter().map(|(_, plan)| plan);
         let mut methods: Vec<_> = all().flat_map(|plan| plan.methods.iter().cloned()).collect();
@@ -101,8 +102,9 @@ impl Alternatives {
         }
     }
 
-    /// The distinct alternatives of `request`, which may include its own route. Returns `None` if
-    /// it has too many interpretations to examine.
+    /// Looks up every combination of host, method and path that a lenient backend may read `request`
+    /// as. Returns the distinct results, which may include the request's actual route, or `None` if
+    /// there are too many combinations to examine.
     pub fn find(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<Alternative>> {
         let RoutedRequest { head, normalized_path, edits, .. } = *request;
         let is_removed =
@@ -135,7 +137,7 @@ impl Alternatives {
             for method in [head.method].into_iter().chain(methods.iter().copied()) {
                 let head = RequestHead { method, host: host.map_or(head.host, |h| &**h), ..*head };
                 for Candidate { path, unrouted } in paths() {
-                    self.visit(router, &head, path, |route| {
+                    self.visit_matching_routes(router, &head, path, |route| {
                         let alternative = match route {
                             Some(route) if host.is_some() && !route.rank.has_host() => None,
                             Some(route) if unrouted.is_none() && !route.rank.has_path() => None,
@@ -151,7 +153,8 @@ impl Alternatives {
         Some(found)
     }
 
-    /// Whether [`Self::visit`] would find only the request's own route.
+    /// Whether ignoring case, the trailing slash and the difference between HEAD and GET can select
+    /// no other route for `request`, so that those lookups can be skipped.
     fn has_only_strict_match(&self, request: &RoutedRequest<'_>) -> bool {
         let path = request.normalized_path;
         self.case_insensitive.is_none()
@@ -165,7 +168,7 @@ impl Alternatives {
     /// Reports the route of one interpretation, and any more specific route that matches if case,
     /// the trailing slash or the difference between HEAD and GET is ignored. A route that is not
     /// more specific is skipped, because the configuration distinguishes the two spellings.
-    fn visit(
+    fn visit_matching_routes(
         &self,
         router: &Router,
         head: &RequestHead<'_>,
@@ -209,7 +212,8 @@ impl Alternatives {
         }
     }
 
-    /// The method in another case, which Flask accepts, and the methods that overrides name.
+    /// The other methods that a backend may apply to the request: its method in another case, which
+    /// Flask accepts, and those in override headers or `_method`. Empty if no route lists methods.
     fn other_methods(&self, head: &RequestHead<'_>) -> Vec<&str> {
         let mut found = Vec::new();
         if self.methods.is_empty() {
@@ -229,8 +233,9 @@ impl Alternatives {
         found
     }
 
-    /// The host with the ports that routes name, because backends select a site by name alone, and
-    /// the hosts that a trusted proxy passes on in `X-Forwarded-Host` or `Forwarded`.
+    /// The other hosts that a backend may serve the request for, or `None` if there are too many.
+    /// These are the hosts that a trusted proxy passes on in `X-Forwarded-Host` or `Forwarded`, and
+    /// the request's host with other ports that routes name, because backends ignore the port.
     fn other_hosts(&self, router: &Router, request: &RoutedRequest<'_>) -> Option<Vec<String>> {
         let RoutedRequest { head, origin, normalized_path, .. } = *request;
         let mut hosts = Vec::new();
@@ -258,6 +263,9 @@ impl Alternatives {
         Some(hosts)
     }
 
+    /// The other paths that a backend may serve for the request: lenient readings of its path, and
+    /// the paths in override headers such as `X-Original-URL`. Returns `None` if there are too many
+    /// overrides or one is invalid.
     fn other_paths<'a>(
         &self,
         request: &RoutedRequest<'a>,

@@ -95,7 +95,8 @@ pub(super) struct RequestHost<'h> {
 }
 
 impl<'h> RequestHost<'h> {
-    /// Returns `None` if the host is empty or too long.
+    /// Splits off the port, and normalizes the name to lowercase without a trailing dot. `buffer`
+    /// stores the name if it must be rewritten. Returns `None` if the host is empty or too long.
     pub(super) fn parse(host: &'h str, buffer: &'h mut [u8; MAX_HOST_LEN]) -> Option<Self> {
         let (name, port) = split_port(host);
         let port = port.filter(|port| !port.is_empty()).map(|port| port.parse().unwrap_or(0));

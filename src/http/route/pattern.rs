@@ -206,6 +206,7 @@ fn regex_builder(text: &str) -> RegexBuilder {
     builder
 }
 
+/// Validates a configured path and converts it to the form in which routes compare paths.
 fn parse_path(text: &str) -> Result<String, MatchError> {
     if text.ends_with('*') || text.contains("/*/") {
         return Err(MatchError::UnsupportedWildcard(text.to_owned()));

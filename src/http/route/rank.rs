@@ -32,6 +32,8 @@ enum PathRank {
 }
 
 impl Rank {
+    /// The precedence of the route with the conditions `plan`. `index` is its position in the file,
+    /// which orders only regex routes.
     pub(super) fn new(index: usize, plan: &MatchPlan) -> Self {
         let host = match &plan.host {
             None => HostRank::Any,

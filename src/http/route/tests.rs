@@ -383,6 +383,7 @@ fn labels_are_unique_and_omit_header_values() {
     assert_eq!(plan("/a").with_header("x-canary", "1").label(), "/a[x-canary]#f1b9e1a7");
 }
 
+/// Each expected pair is the index of an unreachable route and of the route that shadows it.
 #[test]
 fn later_route_with_same_match_is_unreachable() {
     let unreachable_pairs = |plans: &[MatchPlan]| {

@@ -42,7 +42,8 @@ pub fn unreachable(plans: &[MatchPlan]) -> Vec<Unreachable> {
     plans.iter().enumerate().filter_map(find).collect()
 }
 
-/// The order in which routes of one host are tried, as far as it is the same for all paths.
+/// The sort key for the routes of one host. Lower keys are tried first: exact paths, regexes, then
+/// prefixes, with ties broken by conditions and by `index` in the file. Prefix length is ignored.
 fn rank(plan: &MatchPlan, index: usize) -> impl Ord + use<> {
     let kind = match plan.path {
         PathPattern::Exact(_) => 0,

@@ -237,6 +237,8 @@ fn size_limit_is_enforced() {
 }
 
 proptest! {
+    /// Once a prefix of the input gives a ClientHello or an error, every longer prefix gives the
+    /// same.
     #[test]
     fn result_is_stable_under_more_input(
         (mut bytes, size) in (vec(any::<u8>(), 0..80), 1..40_usize),
@@ -262,6 +264,7 @@ proptest! {
         prop_assert_eq!(first_result.unwrap_or(Ok(None)), full_result);
     }
 
+    /// With correct outer lengths and random extension bytes, parsing either succeeds or fails.
     #[test]
     fn complete_message_never_needs_more_input(extensions in vec(any::<u8>(), 0..60)) {
         let message = build_message(&length_prefixed(&extensions));

@@ -24,6 +24,7 @@ impl BackendIo {
         (BackendIo { stream, activity_flag: Arc::clone(&activity_flag) }, activity_flag)
     }
 
+    /// Passes `result` through, and sets the activity flag if the read or write succeeded.
     fn record_activity<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if matches!(result, Poll::Ready(Ok(_))) && !self.activity_flag.load(Relaxed) {
             self.activity_flag.store(true, Relaxed);

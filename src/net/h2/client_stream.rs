@@ -125,7 +125,8 @@ impl ClientStream {
         Ok(())
     }
 
-    /// Ready with the next head, or with `None` if the request was not sent or not processed.
+    /// Polls for the headers of the next interim (1xx) or final response. Ready with `None` if the
+    /// request was never sent or the backend did not process it.
     ///
     /// # Errors
     /// The stream or its connection failed.
@@ -281,6 +282,7 @@ impl RelayIo for ClientStream {
         Poll::Ready(self.send_body().map_or(Ok(()), |body| body.close(is_complete)))
     }
 
+    /// True unless the request body is still open.
     fn close_signals_end(&self) -> bool {
         !matches!(&self.request, SendState::Body(body) if !body.has_ended())
     }

@@ -112,7 +112,8 @@ impl ClientTransport {
         ClientTransportIo(self.clone())
     }
 
-    /// Flushes the buffered frames. Call this after each poll of the `h2` connection.
+    /// Writes the buffered frames to the socket, then starts the next write round by waking streams
+    /// that wait for a new quota. Call this after each poll of the `h2` connection.
     ///
     /// # Errors
     /// The connection is broken.
@@ -189,7 +190,9 @@ impl ClientTransport {
         *stream_count = if opened { *stream_count + 1 } else { stream_count.saturating_sub(1) };
     }
 
-    /// Ready with the number of body bytes that the stream owning `quota` may queue in this round.
+    /// Ready with the number of body bytes that a stream may still queue before the next flush (in
+    /// this round). `quota` tracks that stream's usage. The streams share each round's budget
+    /// equally.
     pub(super) fn poll_quota(&self, cx: &mut Context<'_>, quota: &mut StreamQuota) -> Poll<usize> {
         let state = self.0.lock();
         if quota.round != state.round {
@@ -208,7 +211,8 @@ impl ClientTransport {
         Poll::Pending
     }
 
-    /// Wakes the task once all queued data has been written, as far as flow control allows.
+    /// Registers the task for a wakeup after the next flush of the connection, at most once per
+    /// flush. If the connection is closed, the task is woken immediately.
     pub(super) fn wait_for_next_round(&self, cx: &Context<'_>, quota: &mut StreamQuota) {
         let mut state = self.0.lock();
         if state.closed {
@@ -226,6 +230,8 @@ impl ClientTransport {
 }
 
 impl State {
+    /// Writes `outgoing` to the socket. Once emptied, the buffer is returned to the thread for
+    /// reuse.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut written = 0;
         let result = loop {
@@ -261,7 +267,8 @@ impl State {
         Poll::Ready(Ok(MAX_OUTGOING_BYTES.saturating_sub(self.outgoing.len()).max(1)))
     }
 
-    /// Charges the received frames to the allowance. Returns `false` if it is exceeded.
+    /// Charges the frames in `bytes` to the budget that protects against frame floods. Returns
+    /// `false` if the client has exceeded that budget.
     fn charge_received_frames(&mut self, bytes: &[u8]) -> bool {
         let State { inbound_frames, allowance, behavior, .. } = self;
         inbound_frames
@@ -269,7 +276,8 @@ impl State {
         !self.behavior.flooded
     }
 
-    /// Buffers outgoing frames, and updates the flood allowance and the rejections from them.
+    /// Buffers outgoing bytes and inspects their frame headers, to adjust the client's flood
+    /// protection budget and to record the streams that the `h2` crate has rejected.
     fn buffer_output(&mut self, bytes: &[u8]) {
         self.outgoing.extend_from_slice(bytes);
         let State { outbound_frames, allowance, behavior, rejections, .. } = self;
@@ -290,6 +298,8 @@ impl State {
 pub(crate) struct ClientTransportIo(ClientTransport);
 
 impl AsyncRead for ClientTransportIo {
+    /// Returns the read-ahead bytes first, then reads the socket. Stays pending forever once the
+    /// client has exceeded its frame budget.
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

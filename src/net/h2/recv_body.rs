@@ -97,6 +97,7 @@ impl RecvBody {
         Poll::Ready(Ok(filled))
     }
 
+    /// Receives the next DATA frame into `unread`, or the trailers if the body has ended.
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match ready!(self.stream.poll_data(cx)) {
             Some(data) => self.unread = data.map_err(to_io_error)?,

@@ -36,6 +36,7 @@ pub(super) enum BodyState {
 }
 
 impl BodyState {
+    /// The state of a stream right after its headers were sent.
     pub(super) fn after_head(has_body: bool, is_tunnel: bool) -> BodyState {
         match (is_tunnel, has_body) {
             (true, _) => BodyState::Tunnel,
@@ -78,7 +79,8 @@ impl SendBody {
         Poll::Ready(self.send(Bytes::copy_from_slice(data)).map(|()| data.len()))
     }
 
-    /// See [`end_body`](super::end_body). Ending a stream needs no window.
+    /// Ends the stream, with `trailers` if any, once `length` body bytes in total have been sent.
+    /// If they already have, the stream ends now, which needs no flow control window.
     pub(super) fn end_at_length(
         &mut self,
         length: u64,

@@ -176,6 +176,8 @@ impl RelayIo for ServerStream {
         Poll::Ready(Ok(()))
     }
 
+    /// Ends the response, or resets the stream if the response is incomplete. Before a reset, the
+    /// connection gets one chance to flush the queued data.
     fn poll_end(&mut self, cx: &mut Context<'_>, is_complete: bool) -> Poll<io::Result<()>> {
         // A reset discards the frames that are still queued.
         if !is_complete && !std::mem::replace(&mut self.has_drained, true) {

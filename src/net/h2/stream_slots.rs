@@ -93,7 +93,8 @@ impl StreamSlot {
         }
     }
 
-    /// Records a response on the stream, which raises a learned stream limit by one.
+    /// Records a response on the stream. If refused streams have lowered the connection's stream
+    /// limit, each response raises that limit by one.
     pub(super) fn record_response(&self) {
         let slots = &self.0;
         if !slots.has_received_response() {
@@ -105,8 +106,8 @@ impl StreamSlot {
         }
     }
 
-    /// Records a refused stream. Caps the connection at its other live streams until responses
-    /// arrive.
+    /// Records that the backend refused this stream (REFUSED_STREAM), and lowers the connection's
+    /// stream limit to the number of its other open streams, but at least 1.
     pub(super) fn record_refusal(&self) {
         let other_streams = self.0.active_count().saturating_sub(1);
         self.0.learned_limit.store(other_streams.max(1), Relaxed);

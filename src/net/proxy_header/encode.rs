@@ -117,6 +117,7 @@ fn encode_v2(source: SocketAddr, destination: SocketAddr, info: &ProxyInfo<'_>) 
     encode_v2_frame(PROXY, if source.is_ipv4() { TCP4 } else { TCP6 }, &payload)
 }
 
+/// Encodes the value of the `PP2_TYPE_SSL` TLV: client flags, verification result and sub-TLVs.
 fn encode_tls(tls: &ProxyTlsInfo<'_>) -> Vec<u8> {
     let certificate_flags = match (tls.verified, tls.resumed) {
         (true, false) => CLIENT_CERTIFICATE | SESSION_CERTIFICATE,

@@ -25,6 +25,7 @@ fn v2_header(command: u8, family: u8, payload: &[u8]) -> Vec<u8> {
 
 const ADDRESSES: &[u8] = &[192, 0, 2, 1, 198, 51, 100, 1, 0x13, 0x88, 0x01, 0xbb];
 
+/// Builds a version 2 header with the PROXY command (0x21), TCP over IPv4 (0x11) and `tlvs`.
 fn v2_header_with_tlvs(tlvs: &[u8]) -> Vec<u8> {
     v2_header(0x21, 0x11, &[ADDRESSES, tlvs].concat())
 }
@@ -129,6 +130,8 @@ fn v2_headers_without_addresses_are_parsed() {
     assert_parses(&v2_header(0x21, 0x31, &[b'/'; 216]), Header::default());
 }
 
+/// After the signature come the version and command byte (0x21 is PROXY), the family byte (0x11
+/// is TCP over IPv4) and a two-byte length. Each is validated as soon as it has arrived.
 #[test]
 fn invalid_v2_fields_are_rejected_immediately() {
     let parse_v2 = |bytes: &[u8]| read_header(&[v2::SIGNATURE, bytes].concat());
@@ -151,6 +154,7 @@ fn invalid_v2_fields_are_rejected_immediately() {
     }
 }
 
+/// A TLV is a type byte (0x04 is NOOP), a two-byte length and the value.
 #[test]
 fn inconsistent_tlv_lengths_are_malformed() {
     assert_malformed(&v2_header_with_tlvs(&[0x04]));
@@ -159,6 +163,7 @@ fn inconsistent_tlv_lengths_are_malformed() {
     assert_malformed(&v2_header_with_tlvs(&[0x04, 0, 0, 0x04, 0, 2, 1]));
 }
 
+/// The header has a CRC32C TLV (type 0x03), initially zero, followed by a NOOP TLV (type 0x04).
 #[test]
 fn checksum_is_verified() {
     let tlvs = [0x03, 0, 4, 0, 0, 0, 0, 0x04, 0, 1, 9];
@@ -280,6 +285,9 @@ proptest! {
         }
     }
 
+    /// Once a prefix of the input gives a header or an error, every longer prefix gives the same.
+    /// The input is random, random after the version 2 signature, or a header with one corrupt
+    /// byte.
     #[test]
     fn result_is_stable_under_more_input(
         (kind, mut bytes) in (0..4, vec(any::<u8>(), 0..60)),

@@ -80,7 +80,8 @@ fn parse(line: &[u8], complete: bool) -> Result<Option<Header>, HeaderFault> {
     }))
 }
 
-/// The standard library rejects leading zeros, which some parsers interpret as octal.
+/// Parses `text` as an address of family `T`. The standard library rejects leading zeros in
+/// IPv4 addresses, which some parsers interpret as octal.
 fn parse_ip<T: FromStr + Into<IpAddr>>(text: &str) -> Result<IpAddr, HeaderFault> {
     text.parse::<T>()
         .map(Into::into)

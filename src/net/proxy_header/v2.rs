@@ -112,7 +112,8 @@ pub(super) fn checksum(encoded: &[u8], offset: usize) -> u32 {
     !crc32c(sum, &encoded[offset + 4..])
 }
 
-/// A bitwise implementation is enough, because headers are short and rarely have a checksum.
+/// Updates the CRC32C `sum` with `bytes`. A bitwise implementation is enough, because headers
+/// are short and rarely have a checksum.
 fn crc32c(sum: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(sum, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| (sum >> 1) ^ (0x82f6_3b78 * (sum & 1)))

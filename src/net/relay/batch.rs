@@ -43,8 +43,9 @@ impl Batching {
         }
     }
 
-    /// Starts waiting for a full batch after the source has been drained. `transferred` is the
-    /// total number of bytes so far.
+    /// Raises `SO_RCVLOWAT` on the drained `source`, so that the task wakes only for a full batch
+    /// of bytes. After a stop, batching resumes only once the total `transferred` reaches
+    /// `retry_at`.
     pub(super) fn start_batch(&mut self, source: &TcpStream, transferred: u64) {
         if !self.enabled && transferred >= self.retry_at {
             self.enabled = set_low_watermark(source, BATCH_SIZE).is_ok();
@@ -113,6 +114,8 @@ mod tests {
         (reader, listener.accept().await.unwrap().0)
     }
 
+    /// A few bytes do not wake the reader until the batch timer fires. Batching then stays off
+    /// until the transferred total has doubled, here from 1000 to 2000 bytes.
     #[tokio::test]
     async fn partial_batch_is_delivered_after_the_timeout() {
         let (reader, mut writer) = socket_pair().await;

@@ -106,6 +106,8 @@ impl<'a> BodyTransfer<'a> {
         })
     }
 
+    /// Copies chunks from `from` to `to` until the body is complete and flushed. Yields to other
+    /// tasks after every `YIELD_BUDGET` bytes.
     fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,

@@ -75,7 +75,9 @@ pub(super) async fn wait_for_delivery(socket: &TcpStream) {
     }
 }
 
-/// Configures the sockets that were cut off by `end` to send a reset when they are closed.
+/// Unless the relay ended cleanly, sets the affected sockets to send a reset when they are
+/// closed. Exempt are a side with a TLS error, and a side whose counterpart had sent EOF before
+/// failing.
 pub(super) fn reset_aborted_sockets(
     end: &RelayEnd,
     client: Option<&TcpStream>,

@@ -155,6 +155,8 @@ impl<'a> Direction<'a> {
         polled
     }
 
+    /// Copies from `from` to `to` until EOF, then forwards the EOF. Sets `active` on progress.
+    /// `is_last` means that the other direction is done, so that closing the socket can signal EOF.
     fn poll_transfer<F: RelayIo, T: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
@@ -251,7 +253,7 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// Charges the pacers for `read` bytes.
+    /// Counts `read` bytes against the bandwidth limits, if there are any.
     pub(super) fn charge(&mut self, read: usize) {
         if read > 0
             && let Some(throttle) = &mut self.throttle
@@ -366,8 +368,9 @@ impl<'a> Direction<'a> {
         }
     }
 
-    /// Enables batching, if appropriate, after the source has been drained. Paced transfers are
-    /// never batched, because they read in small quanta.
+    /// Called when the source has no more data. On a long transfer, raises `SO_RCVLOWAT` so that
+    /// the task wakes for large batches only. Bandwidth-limited transfers read too little at a time
+    /// for this.
     fn maybe_start_batch(&mut self, from: &TcpStream, remaining: Option<u64>) {
         if remaining.is_some_and(|remaining| !is_bulk(remaining)) {
             // The remaining data may not fill a batch.

@@ -95,6 +95,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         Duration::from_millis(self.idle_timeout_ms.into())
     }
 
+    /// Drives the relay until it ends, then sets the aborted sockets to send a reset on close.
     pub(super) fn poll<C: RelayIo, U: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
@@ -108,6 +109,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         Poll::Ready(self.attribute_failure(end, client, upstream))
     }
 
+    /// Transfers data in both directions, then checks whether the relay has finished or timed out.
     fn poll_both<C: RelayIo, U: RelayIo>(
         &mut self,
         cx: &mut Context<'_>,
@@ -139,9 +141,9 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// Records a write error on `side`, or returns a read error. After a write error, data from
-    /// that side may still be in the receive queue. It is forwarded, so that the response of a
-    /// server that replies early and closes is delivered.
+    /// Handles the result of polling the direction that writes to `side`. A read error is returned.
+    /// A write error is only stored, so that data already received from `side` is still forwarded,
+    /// such as the response of a server that replies early and closes.
     fn record_write_failure(
         &mut self,
         side: Side,
@@ -150,7 +152,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         match polled {
             Poll::Ready(Err(TransferError::Read(error))) => Some(error),
             Poll::Ready(Err(TransferError::Write(error))) => {
-                self.record_error(side, &error);
+                self.record_if_reset(side, &error);
                 self.write_failure.get_or_insert_with(|| Box::new((side, error)));
                 None
             }
@@ -158,7 +160,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    fn record_error(&mut self, side: Side, error: &io::Error) {
+    /// If `error` means that `side` reset its connection, records that its data may be truncated.
+    fn record_if_reset(&mut self, side: Side, error: &io::Error) {
         if is_reset(error) {
             self.direction_from(side).record_reset();
         }
@@ -224,6 +227,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
+    /// Restarts the idle timeout. Reports the byte counts once per `REPORT_INTERVAL`, and
+    /// immediately after the backend's first bytes.
     fn record_activity(&mut self) {
         let now = time::now();
         self.last_active_at = now;
@@ -246,6 +251,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
+    /// Reports the bytes transferred since the last report to the counter. Both tuples are
+    /// (upload, download).
     fn report_bytes(&mut self) {
         let transferred = (self.up.bytes_transferred(), self.down.bytes_transferred());
         if transferred != self.reported_bytes {
@@ -257,8 +264,8 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
         }
     }
 
-    /// Activity does not reset the timer. Instead, the timer is rearmed for the remaining time when
-    /// it fires.
+    /// Polls the timer for the idle timeout and the dead-peer checks, and is ready if either ends
+    /// the relay. Activity does not reset the timer. Instead, it is rearmed when it fires.
     fn poll_timer(
         &mut self,
         cx: &mut Context<'_>,
@@ -342,7 +349,7 @@ impl<'a, M: ByteCounter> Duplex<'a, M> {
                 next_check = next_check.min(keepalive.interval);
                 continue;
             }
-            self.record_error(side, &error);
+            self.record_if_reset(side, &error);
             let direction = self.direction_from(side);
             // Keep forwarding a complete stream. Forward the rest of a truncated stream only while
             // the other side keeps reading.
@@ -363,7 +370,7 @@ impl<M: ByteCounter> Drop for Duplex<'_, M> {
     }
 }
 
-/// Rounds up, so that a short timeout does not become 0, which means "disabled".
+/// Converts `timeout` to milliseconds. Rounds up, because 0 would mean "disabled".
 fn to_millis_ceil(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }

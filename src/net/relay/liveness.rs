@@ -78,6 +78,8 @@ fn keepalive_timeout(Keepalive { idle, interval, count }: &Keepalive) -> Duratio
 }
 
 impl TcpState {
+    /// Decides whether the peer is dead: silent for the full keepalive timeout, with repeated
+    /// unacknowledged retransmissions or probes. `Alive` contains the delay until the next check.
     fn liveness(&self, keepalive: &Keepalive) -> Liveness {
         if self.closed {
             return Liveness::Closed;
@@ -118,8 +120,8 @@ mod tests {
     const KEEPALIVE: Keepalive =
         Keepalive { idle: Duration::from_secs(60), interval: Duration::from_secs(10), count: 6 };
 
-    fn liveness_after(silence: u64, state: TcpState) -> Liveness {
-        TcpState { silence: Duration::from_secs(silence), ..state }.liveness(&KEEPALIVE)
+    fn liveness_after(silence_secs: u64, state: TcpState) -> Liveness {
+        TcpState { silence: Duration::from_secs(silence_secs), ..state }.liveness(&KEEPALIVE)
     }
 
     /// Simulates unanswered retransmissions, with exponential backoff from 200 ms to two minutes.
@@ -167,6 +169,7 @@ mod tests {
         assert!(matches!(liveness_after(119, lost), Liveness::Alive(_)));
     }
 
+    /// After a suspend of an hour, the silence is long, but at most one retransmission has failed.
     #[test]
     fn host_suspend_does_not_mark_peers_dead() {
         let sent = TcpState { unacked: 1, rto: Duration::from_millis(200), ..TcpState::default() };
@@ -195,6 +198,8 @@ mod tests {
         assert_eq!(check(&socket, &KEEPALIVE), Liveness::Closed);
     }
 
+    /// `Alive` contains the delay until the next check. It is `idle` if nothing is known, and
+    /// `interval` once keepalive probes are in use.
     #[tokio::test]
     async fn silence_is_inconclusive_without_keepalive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

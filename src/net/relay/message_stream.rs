@@ -174,6 +174,7 @@ impl MessageStream {
         }
     }
 
+    /// Appends more input from the connection to `read_ahead`. Returns the byte count, or 0 at EOF.
     fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         HeadBuffers::with_borrowed(|HeadBuffers { read, .. }| {
             let bytes_read =

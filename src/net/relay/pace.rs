@@ -57,7 +57,7 @@ impl<'a> Throttle<'a> {
         self.pacers.iter().flatten().map(|pacer| pacer.quantum()).min().unwrap_or(1).max(1)
     }
 
-    /// Charges the pacers for `bytes` that were read.
+    /// Counts `bytes` against every bandwidth limit, and delays the next read if one is exceeded.
     pub(super) fn charge(&mut self, bytes: usize) {
         let now = time::now();
         let wait = self.pacers.iter().flatten().map(|pacer| pacer.charge(bytes, now)).max();
@@ -68,6 +68,7 @@ impl<'a> Throttle<'a> {
         }
     }
 
+    /// Arms the timer, so that the next read is delayed.
     fn wait(&mut self, wait: Duration) {
         self.timer.as_mut().reset((time::now() + wait).into());
         self.waiting = true;

@@ -98,7 +98,8 @@ impl Pipe {
         })
     }
 
-    /// Moves this pipe to another thread's counter. Returns `false` if that thread is at its limit.
+    /// Moves this pipe from its previous thread's count of open pipes to `open_count`. Returns
+    /// `false` if `open_count` is already at the limit.
     fn transfer_to(&mut self, open_count: &Arc<AtomicUsize>) -> bool {
         if Arc::ptr_eq(&self.open_count, open_count) {
             return true;

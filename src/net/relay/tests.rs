@@ -23,7 +23,8 @@ impl ByteCounter for TestCounter {
     }
 }
 
-/// Runs a relay while `script` acts as the client and the server.
+/// Runs a relay while `script` acts as the client and the server. Returns how the relay ended,
+/// its (upload, download) byte counts, and the output of `script`.
 async fn run_scripted_relay<T>(
     options: RelayOptions<'_>,
     script: impl AsyncFnOnce(TcpStream, TcpStream) -> T,
@@ -137,6 +138,8 @@ async fn slow_reader_applies_backpressure_and_loses_nothing() {
     assert!(written_early < LEN, "the relay applied no backpressure");
 }
 
+/// A bulk transfer turns on wakeup batching. Later bursts, which are smaller than a batch and
+/// each wait for an acknowledgment, must still be delivered.
 #[tokio::test]
 async fn bursts_after_a_bulk_transfer_are_not_stalled() {
     const BURSTS: usize = 100;
@@ -171,6 +174,7 @@ async fn bursts_after_a_bulk_transfer_are_not_stalled() {
     println!("{:?}", started.elapsed());
 }
 
+/// The test holds all of the thread's pipes, so the relay cannot use `splice`.
 #[tokio::test]
 async fn bulk_transfer_falls_back_to_copying() {
     const LEN: usize = 8 * 1024 * 1024;

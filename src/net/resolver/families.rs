@@ -48,6 +48,7 @@ impl HostConnectivity {
             .map_or(HostConnectivity::ALL, |local| HostConnectivity::from_addresses(&local))
     }
 
+    /// Derives the connectivity of IPv4 and IPv6 from the best `local` address of each family.
     fn from_addresses(local: &[IpAddr]) -> HostConnectivity {
         let connectivity = |family| {
             let local = local.iter().filter(|ip| Family::of(**ip) == family);
@@ -88,7 +89,8 @@ impl HostConnectivity {
     }
 }
 
-/// Link-local addresses do not count: every IPv6 interface has one, and it reaches only neighbors.
+/// Whether `ip` is neither loopback nor IPv6 link-local. Every IPv6 interface has a link-local
+/// address, and it reaches only neighbors.
 fn is_routable(ip: IpAddr) -> bool {
     !ip.is_loopback() && !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }

@@ -95,6 +95,7 @@ fn is_negative_answer(error: &NetError) -> bool {
     }
 }
 
+/// Builds a DNS client for one `server`, without retries or `/etc/hosts` lookups.
 fn build_client(
     server: SocketAddr,
     settings: &Settings,

@@ -50,6 +50,7 @@ impl MockNameServer {
         queried
     }
 
+    /// Records the query and builds the configured DNS response. `None` simulates a timeout.
     fn respond(&self, query_bytes: &[u8], tcp: bool) -> Option<Vec<u8>> {
         let query = Message::from_bytes(query_bytes).unwrap();
         let question = query.queries[0].clone();
@@ -272,6 +273,8 @@ async fn second_server_is_queried_only_if_the_first_fails() {
     }
 }
 
+/// The first server fails the A query, and the second returns NXDOMAIN for it. The AAAA record
+/// shows that the name exists, so the IPv4 lookup counts as failed, not as empty.
 #[tokio::test]
 async fn fallback_nxdomain_marks_the_family_as_unanswered() {
     let (port, [first, _public]) = start_name_servers();

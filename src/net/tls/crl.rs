@@ -98,7 +98,7 @@ impl RevocationLists {
         })
     }
 
-    /// Whether `ca` signed one of the CRLs.
+    /// Whether `ca` signed one of the CRLs. Also true if `ca` cannot be parsed.
     pub(super) fn has_crl_from(&self, ca: &CertificateDer<'_>) -> bool {
         Ca::parse(ca).is_none_or(|ca| {
             self.crls.iter().zip(&self.infos).any(|(crl, info)| ca.has_signed(crl, info))
@@ -155,6 +155,7 @@ impl RevocationLists {
         pairs.map(build_set).collect()
     }
 
+    /// Identifies the key that signed `crl`: one of the trusted `cas`, or else an intermediate CA.
     fn find_signer<'a>(
         &'a self,
         crl: &CertificateRevocationListDer<'_>,

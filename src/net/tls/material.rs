@@ -184,6 +184,8 @@ impl Certificate {
 }
 
 impl StapledCertificate {
+    /// Loads the OCSP response at `path`, checks that it reports the certificate as good, and
+    /// attaches it to a copy of `certified_key`.
     fn read(
         path: &Path,
         certified_key: &CertifiedKey,
@@ -208,6 +210,7 @@ impl StapledCertificate {
     }
 }
 
+/// Converts the error from pairing a certificate with its key into a message with a hint.
 fn mismatch_error(files: &CertificateFiles, error: &Error) -> MaterialError {
     let (cert, key) = (files.cert.display(), files.key.display());
     match error {

@@ -136,6 +136,7 @@ impl Originator {
         Ok(connector.connect(name.clone(), stream))
     }
 
+    /// Returns the TLS client configuration, or the error from building it.
     fn setup(&self) -> Result<&Setup, HandshakeFault> {
         self.0.as_ref().map_err(|error| Error::General(error.to_string()).into())
     }

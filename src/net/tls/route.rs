@@ -29,6 +29,7 @@ impl TlsRoute {
         self.name_match(name).is_some()
     }
 
+    /// Returns how the client's SNI `name` matches this route, or `None` if it does not.
     fn name_match(&self, name: Option<&str>) -> Option<NameMatch> {
         let Some(pattern) = self.server_name.as_deref() else { return Some(NameMatch::Any) };
         let name = name?;

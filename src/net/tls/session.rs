@@ -133,7 +133,8 @@ impl Session {
         self.received_close_notify
     }
 
-    /// Reports whether any data after the handshake has been read from the peer.
+    /// Classifies the input so far for disconnect detection: `Request` if any data after the
+    /// handshake is buffered, and `Handshake` otherwise.
     pub(crate) fn received_data(&self) -> ReceivedData {
         let no_data = self.unread.is_empty() && self.partial_input.is_empty();
         if no_data { ReceivedData::Handshake } else { ReceivedData::Request }
@@ -424,6 +425,7 @@ impl Session {
         self.poll_flush(cx, stream)
     }
 
+    /// Encrypts application data or a close_notify alert, and writes or buffers the ciphertext.
     fn encrypt_and_send(
         &mut self,
         cx: &mut Context<'_>,
@@ -449,12 +451,12 @@ impl Session {
                     ciphertext,
                 ),
             }?;
-            self.send(cx, stream, &ciphertext[..length])
+            self.write_or_buffer(cx, stream, &ciphertext[..length])
         })
     }
 
     /// Writes as much of `ciphertext` as possible and buffers the rest.
-    fn send(
+    fn write_or_buffer(
         &mut self,
         cx: &mut Context<'_>,
         stream: &mut TcpStream,

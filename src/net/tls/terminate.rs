@@ -123,9 +123,9 @@ impl Terminator {
         Ok((stream, identity))
     }
 
-    /// Evaluates a session that another terminator established. Returns `false` if these settings
-    /// need a new handshake: the TLS version is disabled, a client certificate has become mandatory,
-    /// or client certificates are no longer requested.
+    /// Checks a session from before a reload against this terminator's settings. Returns `false` if
+    /// they need a new handshake: the TLS version is disabled, a client certificate has become
+    /// mandatory, or client certificates are no longer requested.
     ///
     /// # Errors
     /// The client certificate is not valid under these CAs and CRLs.

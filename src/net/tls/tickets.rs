@@ -163,6 +163,7 @@ impl DerivedKeys {
     }
 }
 
+/// The HKDF-Extract step: derives a pseudorandom key (PRK) from `secret`.
 fn extract_prk(secret: &[u8; 32]) -> Prk {
     Salt::new(HKDF_SHA256, b"tidegate").extract(secret)
 }
@@ -175,6 +176,7 @@ fn derive_key(secret: &[u8; 32], context: &[u8]) -> LessSafeKey {
 }
 
 impl Ticketer {
+    /// Returns the ticket keys for this context, deriving them again if the secrets have rotated.
     fn current_keys(&self) -> Arc<DerivedKeys> {
         let set = self.keys.set.load();
         let derived = self.derived.load();
@@ -197,6 +199,8 @@ impl ProducesTickets for Ticketer {
         TICKET_LIFETIME.as_secs() as u32
     }
 
+    /// Builds a ticket: secret ID, random nonce, encrypted session and tag. Returns `None` if the
+    /// session is too large or no secret is selected for encryption (`sealing`).
     fn encrypt(&self, plaintext: &[u8]) -> Option<Vec<u8>> {
         if plaintext.len() > MOST_TICKET - ID_LEN - NONCE_LEN - TAG_LEN {
             return None;

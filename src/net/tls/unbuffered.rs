@@ -85,7 +85,7 @@ pub(super) fn process_records<M: UnbufferedConnection>(
                 None
             }
             Ok(ConnectionState::EncodeTlsData(data)) => {
-                encode(data, unsent)?;
+                append_encoded_record(data, unsent)?;
                 None
             }
             Ok(ConnectionState::TransmitTlsData(data)) => {
@@ -134,7 +134,9 @@ pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
                 };
                 length = Some(result.map_err(io::Error::other)?);
             }
-            ConnectionState::EncodeTlsData(data) => encode(data, unsent).map_err(invalid_data)?,
+            ConnectionState::EncodeTlsData(data) => {
+                append_encoded_record(data, unsent).map_err(invalid_data)?
+            }
             ConnectionState::TransmitTlsData(data) => data.done(),
             ConnectionState::PeerClosed => {}
             _ => return length.ok_or_else(|| io::ErrorKind::BrokenPipe.into()),
@@ -142,7 +144,11 @@ pub(super) fn encrypt_outgoing<M: UnbufferedConnection>(
     }
 }
 
-fn encode<D>(mut data: EncodeTlsData<'_, D>, unsent: &mut Vec<u8>) -> Result<(), Error> {
+/// Appends a TLS record that rustls wants to send, such as a handshake message, to `unsent`.
+fn append_encoded_record<D>(
+    mut data: EncodeTlsData<'_, D>,
+    unsent: &mut Vec<u8>,
+) -> Result<(), Error> {
     let start = unsent.len();
     // Encoding into an empty buffer returns the required size.
     if let Err(EncodeError::InsufficientSize(size)) = data.encode(&mut []) {
@@ -159,7 +165,7 @@ fn queue_alert<M: UnbufferedConnection>(conn: &mut M, unsent: &mut Vec<u8>) {
     while conn.wants_write() {
         match conn.process(&mut []).state {
             Ok(ConnectionState::EncodeTlsData(data)) => {
-                if encode(data, unsent).is_err() {
+                if append_encoded_record(data, unsent).is_err() {
                     return;
                 }
             }

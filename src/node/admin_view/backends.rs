@@ -12,6 +12,7 @@ use crate::health::HealthReport;
 use crate::node::instance::Node;
 use crate::upstream::{BackendState, BackendStatus, CircuitStatus, Pool};
 
+/// Builds the response to `GET /api/v1/backends`, which includes the backends of auth services.
 pub(super) fn view(node: &Node) -> api_types::Backends {
     let snapshot = node.snapshot.current();
     let pool_backends = |(pool, is_http): (&Arc<Pool>, bool)| {
@@ -28,6 +29,8 @@ pub(super) fn view(node: &Node) -> api_types::Backends {
     api_types::Backends { backends: pools.flat_map(pool_backends).collect() }
 }
 
+/// Converts a backend's status to its API form. The health check results of this node and of its
+/// peers are listed by node name: briefly in `votes`, and with details in `opinions`.
 fn api_backend(
     node: &Node,
     (rule, is_http): (&str, bool),

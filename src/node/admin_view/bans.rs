@@ -8,10 +8,12 @@ use crate::cluster::overrides::format_client;
 use crate::node::instance::Node;
 use crate::node::overrides::BanEntry;
 
+/// Builds the response to `GET /api/v1/bans`.
 pub(super) fn view(node: &Node) -> api_types::Bans {
     api_types::Bans { bans: node.bans().into_iter().map(entry).collect() }
 }
 
+/// Converts a ban to its API form, with its remaining time and its expiry time in seconds.
 fn entry(entry: BanEntry) -> api_types::Ban {
     let remaining_seconds =
         |expires_at: Instant| expires_at.saturating_duration_since(time::now()).as_secs_f64();

@@ -6,6 +6,7 @@ use crate::node::instance::Node;
 use crate::proxy::Rule;
 use crate::traffic::{Algorithm, LimitKey, LimitScope, Limiter};
 
+/// Builds the response to `GET /api/v1/limits`.
 pub(super) fn view(node: &Node) -> api_types::Limits {
     let snapshot = node.snapshot.current();
     let plan = node.plan();
@@ -25,6 +26,8 @@ fn rule_limits(rule: &Rule, rates: &WrittenRates) -> Vec<api_types::Limit> {
     connection_limits.chain(request_limits).collect()
 }
 
+/// Converts a rate limiter's settings and counters to their API form. `unit` is "connections" or
+/// "requests", and `rates` has each rate as it is written in the configuration.
 fn api_limit(name: &str, unit: &str, limiter: &Limiter, rates: &WrittenRates) -> api_types::Limit {
     let (plan, counts) = (limiter.plan(), limiter.counts());
     let (algorithm, rate, burst) = match plan.algorithm {

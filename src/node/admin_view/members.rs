@@ -7,6 +7,7 @@ use crate::base::time;
 use crate::cluster::MemberView;
 use crate::node::instance::Node;
 
+/// Builds the response to `GET /api/v1/members`. The list is empty on a standalone node.
 pub(super) fn view(node: &Node) -> api_types::Members {
     let local_name = node.name.to_string();
     let Some(cluster) = &node.cluster else {

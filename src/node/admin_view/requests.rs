@@ -6,6 +6,7 @@ use crate::admin::api_types;
 use crate::http::grpc::GrpcStatus;
 use crate::proxy::RequestCounts;
 
+/// Converts request counters to their API form, omitting statuses that never occurred.
 pub(super) fn view(counts: &RequestCounts) -> api_types::Requests {
     let classes = (1..).map(|class| format!("{class}xx")).zip(counts.by_class);
     let grpc_statuses = GrpcStatus::ALL.map(|status| status.name().to_owned());

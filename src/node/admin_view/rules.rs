@@ -9,14 +9,16 @@ use crate::node::instance::Node;
 use crate::proxy::http_plan::RoutePlan;
 use crate::proxy::{RequestCounts, Rule};
 
+/// Builds the response to `GET /api/v1/rules`.
 pub(super) fn view(node: &Node) -> api_types::Rules {
     let snapshot = node.snapshot.current();
     api_types::Rules {
         node: node.name.to_string(),
-        rules: snapshot.rules.iter().map(|of| rule(of)).collect(),
+        rules: snapshot.rules.iter().map(|running_rule| rule(running_rule)).collect(),
     }
 }
 
+/// Converts a running rule to its API form. Backend and request counts include all of its routes.
 fn rule(rule: &Rule) -> api_types::Rule {
     let pool = rule.pool.snapshot();
     let counts = rule.stats.counts();

@@ -20,6 +20,7 @@ const LOOPBACK_WARNING: &str = "only processes on this host can join; before add
 const KEYS_HINT: &str = "encrypt gossip: run `tidegate keys generate --file cluster.keys`, copy the \
      file to every node and set `cluster.keys_file`";
 
+/// Builds the response to `GET /api/v1/status`.
 pub(super) fn view(node: &Node) -> api_types::Status {
     let ready = node.check_ready();
     let members = super::members::view(node);
@@ -105,6 +106,8 @@ fn certificate_statuses(node: &Node) -> Vec<api_types::CertificateStatus> {
     node.plan().expiring().into_iter().map(to_api).collect()
 }
 
+/// The state of the TLS session ticket secrets. `sealing_s` is the number of seconds for which the
+/// current secret has been encrypting tickets.
 fn ticket_status(node: &Node) -> api_types::TicketStatus {
     let ticket_set = node.rule_deps.tickets.current();
     let age_seconds = |_| time::unix_ms().saturating_sub(ticket_set.since_ms) as f64 / 1000.0;
@@ -115,6 +118,7 @@ fn ticket_status(node: &Node) -> api_types::TicketStatus {
     }
 }
 
+/// The gossip section of the status: membership counts, current errors and advice on encryption.
 fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
     let (metrics, members) = (cluster.metrics(), cluster.members());
     let members = members.iter();
@@ -157,6 +161,8 @@ fn state_dir(node: &Node) -> Option<String> {
     Some(std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string())
 }
 
+/// Converts a backend override to its API form, where `act` is the kind of override and `idle` the
+/// reason why it has no effect on this node.
 fn api_backend_override(entry: OverrideEntry) -> api_types::BackendOverride {
     let (kind, weight) = match entry.value {
         OverrideValue::Drain { .. } => ("drain", None),

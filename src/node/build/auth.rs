@@ -17,7 +17,7 @@ pub(super) struct Authenticators<'a> {
 }
 
 impl<'a> Authenticators<'a> {
-    /// `old` is the previous version of the rule.
+    /// Collects the distinct authenticators of `old`, the previous version of the rule, for reuse.
     pub(super) fn new(old: Option<&'a HttpRule>, deps: &'a RuleDeps) -> Self {
         let mut distinct: Vec<&Arc<Authenticator>> = Vec::new();
         for auth in old.into_iter().flat_map(|rule| rule.routes()).flat_map(|r| &r.parts.auth) {
@@ -47,7 +47,8 @@ impl<'a> Authenticators<'a> {
         Some(auth)
     }
 
-    /// Authenticators that use the same auth service share its pool.
+    /// Returns the backend pool of an auth service. Reuses the pool of any authenticator with the
+    /// same `plan`, or starts a new one.
     fn pool(&self, plan: &PoolPlan) -> Arc<Pool> {
         let authenticators = self.new.iter().chain(self.old.iter().copied());
         let existing =

@@ -86,6 +86,7 @@ impl<'a> PreviousRule<'a> {
         }
     }
 
+    /// Reuses the previous pool of the same name if its plan is unchanged, or starts a new one.
     fn pool(&self, plan: &PoolPlan, deps: &RuleDeps) -> Arc<Pool> {
         match self.pools.get(&*plan.rule.0) {
             Some(old) if old.plan() == plan => Arc::clone(old),
@@ -93,19 +94,23 @@ impl<'a> PreviousRule<'a> {
         }
     }
 
+    /// Builds the request rate limits for `plans`, reusing the previous limits where possible.
     fn limits(&self, plans: &[RequestLimitPlan], deps: &RuleDeps) -> Vec<Arc<RequestLimit>> {
         let (keys, origin) = ((deps.salt, deps.secret), clock_origin());
         let create = |plan| RequestLimit::new(plan, keys, origin, prefetch);
         load_limits(plans, &self.limits, origin, create)
     }
 
+    /// Builds the route's concurrency limits, carrying over the state of the previous ones.
+    /// `prefix` is the IPv6 prefix length that identifies a client.
     fn caps(&self, plan: &RoutePlan, prefix: u8, deps: &RuleDeps) -> Option<Arc<ConnectionCaps>> {
         let old = self.route(&plan.name).and_then(|route| route.parts.caps.as_deref());
         super::build_caps(plan.caps, plan.queue, prefix, old, deps)
     }
 
-    /// Reuses the route's pacers, with their debt, if the rates and the client grouping are
-    /// unchanged.
+    /// Returns the route's per-client bandwidth limiters, or `None` if it has no such limit. The
+    /// previous limiters and their state are reused if the rates and the IPv6 `prefix` length that
+    /// identifies a client are unchanged.
     fn client_pacers(
         &self,
         next: &RoutePlan,
@@ -133,6 +138,7 @@ impl<'a> PreviousRule<'a> {
         self.rule?.routes().find(|route| *route.name == *name)
     }
 
+    /// The request counters of the previous route called `name`, or new ones if there was none.
     fn stats(&self, name: &str) -> Arc<crate::proxy::RequestStats> {
         self.route(name).map(|route| Arc::clone(&route.parts.stats)).unwrap_or_default()
     }

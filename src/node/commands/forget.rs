@@ -35,7 +35,8 @@ impl Node {
     }
 }
 
-/// Returns the members that `node` refers to and that are gone. Several can share a name.
+/// Returns the failed or departed members whose name, gossip address or ID is `node`. Several can
+/// share a name. Fails if `node` matches only live members, or none.
 fn select_departed<'a>(
     members: &'a [MemberView],
     node: &str,

@@ -73,6 +73,8 @@ impl<'a> NamedPool<'a> {
 }
 
 impl<'a> Scope<'a> {
+    /// Reads `--rule` and `--route` from `selector`. `--rule web/api` is split into a rule and a
+    /// route, unless a route is given or a rule has that exact name.
     pub(super) fn from_selector(selector: &'a BackendSelector, file_plan: &'a Plan) -> Self {
         let (rule, route) = (selector.rule.as_deref(), selector.route.as_deref());
         let is_rule_name = |name: &str| file_plan.rules.iter().any(|rule| *rule.name.0 == *name);
@@ -150,6 +152,8 @@ impl<'a> Scope<'a> {
         self.rule.is_none_or(|scope| scope == name)
     }
 
+    /// Whether `--route` is unset or selects this backend group (one-based) of the route `name`.
+    /// `api` selects all groups of a route, and `api#2` only the second.
     fn matches_route(&self, name: &str, group: usize) -> bool {
         self.route.is_none_or(|scope| match scope.split_once('#') {
             Some((scope, number)) => scope == name && number.parse() == Ok(group),

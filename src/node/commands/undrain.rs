@@ -25,7 +25,9 @@ pub(super) struct UndrainPlan {
     pub(super) still_drained: BTreeSet<String>,
 }
 
-/// Lifts the drains in `entries` that cover `backend`.
+/// Computes the overrides that put `backend` back in service, by lifting each drain in `entries`
+/// that covers it. If `backend` is one address of a drained hostname, the other addresses of that
+/// hostname are drained individually instead.
 pub(super) fn plan_undrain(
     backend: &Endpoint,
     entries: Vec<OverrideEntry>,
@@ -33,20 +35,20 @@ pub(super) fn plan_undrain(
     names: &ResolvedNames,
 ) -> UndrainPlan {
     let mut result = UndrainPlan::default();
-    for OverrideEntry { target, value, inactive_reason: idle, .. } in entries {
-        let OverrideValue::Drain { close_connections: cut, .. } = value else { continue };
+    for OverrideEntry { target, value, inactive_reason, .. } in entries {
+        let OverrideValue::Drain { close_connections, .. } = value else { continue };
         let (rule, drained) = (&target.rule, &target.backend);
         let drained_by_hostname = names.hostname_of(rule, backend) == Some(drained);
         if drained != backend && !drained_by_hostname && !names.resolves_to(backend, drained) {
             continue;
         }
-        if drained_by_hostname && idle.is_none() {
+        if drained_by_hostname && inactive_reason.is_none() {
             for other in names.addresses(rule, drained).filter(|other| *other != backend) {
                 let pool = backend_overrides::find_pool(file_plan, rule);
                 let configured = pool.and_then(|pool| backend_overrides::find_backend(pool, other));
                 let value = OverrideValue::Drain {
                     fingerprint: backend_overrides::fingerprint(configured),
-                    close_connections: cut,
+                    close_connections: close_connections,
                 };
                 let single_address = BackendRef { rule: rule.clone(), backend: other.clone() };
                 result.overrides.push((OverrideKey::Drain(single_address), value));

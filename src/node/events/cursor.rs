@@ -38,7 +38,7 @@ pub(in crate::node) struct Cursor {
 }
 
 impl Cursor {
-    /// Creates the cursor of a follower that has not read anything.
+    /// Creates the cursor of a client that has read nothing and wants the events after `unix_ms`.
     pub(in crate::node) fn since(unix_ms: u64) -> Cursor {
         Cursor { since_ms: unix_ms, read_ms: unix_ms, positions: Vec::new(), delivered: Vec::new() }
     }
@@ -48,8 +48,9 @@ impl Cursor {
         self.positions.iter().find(|(id, _)| *id == ring).map(|(_, number)| *number)
     }
 
-    /// Returns the cursor after a read that reached `new_positions`. Nodes that did not respond
-    /// keep their positions while there is room.
+    /// Returns the cursor after a read at `read_ms`. `new_positions` has the (ring ID, last
+    /// sequence number) of each node that responded. Other nodes keep their positions while there
+    /// is room. `delivered` lists the events just returned, to suppress later duplicates.
     pub(super) fn advance(
         &self,
         read_ms: u64,

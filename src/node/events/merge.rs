@@ -19,7 +19,9 @@ struct EventGroup<'a> {
     released: bool,
 }
 
-/// Merges `responses`, read at `now_ms`, into the events for a follower at `cursor`.
+/// Merges the events that the nodes returned at `now_ms` into one chronological list, for a client
+/// that has read up to `cursor`. Reports of the same event by several nodes become one entry.
+/// Events that the client already has, or that are still held back for merging, are omitted.
 pub(in crate::node) fn merge(
     responses: &NodeResponses<NodeEvents>,
     cursor: &Cursor,
@@ -85,7 +87,7 @@ pub(in crate::node) fn merge(
     }
 }
 
-/// Whether the follower already received this event from a node that no longer responds.
+/// Whether the client at `cursor` already received this event from a node that no longer responds.
 fn delivered_by_absent_node(
     group: &EventGroup<'_>,
     responses: &NodeResponses<NodeEvents>,

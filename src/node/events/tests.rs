@@ -59,6 +59,7 @@ impl TestCluster {
     }
 }
 
+/// Formats each event as `kind subject observers`, with the observers joined by `+`.
 fn summaries(events: &Events) -> Vec<String> {
     let summarize =
         |event: &Shown| format!("{} {} {}", event.kind, event.subject, event.seen_by.join("+"));
@@ -94,8 +95,8 @@ fn identical_events_are_merged_and_list_their_observers() {
     assert_eq!(summaries(&nodes.read(&mut other))[0], "backend_down web/b n1+n2+n3");
 }
 
-/// An event is delivered half a second after its first observation, when the last observation may
-/// be very recent.
+/// An event is delivered 500 ms after the first node reports it. A node that reported it only 60 ms
+/// before the read must still be listed, and must not cause a duplicate later.
 #[test]
 fn event_lists_all_observers_within_hold_back_delay() {
     for (first, second) in [("n1", "n2"), ("n2", "n1")] {
@@ -159,6 +160,8 @@ fn flapping_backend_yields_an_event_for_each_change() {
     assert_eq!(received, ["backend_down web/b n1"; 3]);
 }
 
+/// A client that polls with a cursor receives each event once, even from a node that restarted or
+/// was unreachable in between.
 #[test]
 fn follower_misses_nothing_when_a_node_restarts_or_is_unreachable() {
     let mut nodes = TestCluster::new(&["n1", "n2"]);

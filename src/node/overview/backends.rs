@@ -22,10 +22,14 @@ pub(super) fn pool_counters(rule: &Rule) -> impl Iterator<Item = (String, PoolCo
 
 /// Moves the backend reports of the `previous` poll into `responses`, which were requested without
 /// them.
-pub(super) fn carry_over(previous: Vec<ReportResponse>, responses: &mut [ReportResponse]) {
-    for ReportResponse { node, report: part } in previous {
+pub(super) fn carry_over_backend_reports(
+    previous: Vec<ReportResponse>,
+    responses: &mut [ReportResponse],
+) {
+    for ReportResponse { node, report: previous_report } in previous {
         let response = responses.iter_mut().find(|response| response.node == node);
-        if let (Ok(old), Some(ReportResponse { report: Ok(new), .. })) = (part, response) {
+        if let (Ok(old), Some(ReportResponse { report: Ok(new), .. })) = (previous_report, response)
+        {
             new.backends = old.backends;
         }
     }

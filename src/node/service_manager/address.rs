@@ -63,6 +63,7 @@ impl NotifyAddress {
     }
 }
 
+/// Parses the `CID:PORT` part of a vsock address. Wildcard values are rejected.
 fn cid_and_port(text: &[u8]) -> Option<(u32, u32)> {
     let (cid, port) = std::str::from_utf8(text).ok()?.split_once(':')?;
     let cid = match cid {

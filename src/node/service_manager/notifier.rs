@@ -71,6 +71,8 @@ impl Notifier {
     }
 }
 
+/// Sends the queued notifications until the queue is dropped. Logs only the first of consecutive
+/// failures.
 fn run_delivery_loop(transport: &Transport, jobs: Receiver<Job>) {
     let mut failing = false;
     for job in jobs {
@@ -118,8 +120,8 @@ fn open_vsock(types: &[Type]) -> io::Result<Socket> {
     result
 }
 
-/// A hypervisor may trust only notifications from a privileged port. Without the capability, the
-/// kernel assigns an ordinary port on connect.
+/// Tries to bind `socket` to a free port below 1024, because a hypervisor may trust only
+/// notifications from such a port. If that fails, the kernel assigns an ordinary port on connect.
 fn bind_privileged_port(socket: &Socket) {
     for port in (1..FIRST_UNPRIVILEGED_PORT).rev() {
         match socket.bind(&SockAddr::vsock(libc::VMADDR_CID_ANY, port)) {

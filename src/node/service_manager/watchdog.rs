@@ -21,10 +21,12 @@ pub(super) fn interval(timeout: Option<Duration>) -> Duration {
     timeout.map_or(MAX_INTERVAL, |timeout| (timeout / 3).clamp(MIN_INTERVAL, MAX_INTERVAL))
 }
 
-fn parse(usec: &str, pid: Option<&str>, own_pid: u32) -> Option<Duration> {
+/// Parses the timeout from the values of `WATCHDOG_USEC` and `WATCHDOG_PID`. Returns `None` if the
+/// timeout is invalid, zero or infinite, or if the watchdog supervises another process.
+fn parse(usec: &str, pid: Option<&str>, current_pid: u32) -> Option<Duration> {
     // systemd represents "infinity" as the maximum value.
     let usec = usec.parse().ok().filter(|usec| (1..u64::MAX).contains(usec))?;
-    pid.is_none_or(|pid| pid.parse() == Ok(own_pid)).then(|| Duration::from_micros(usec))
+    pid.is_none_or(|pid| pid.parse() == Ok(current_pid)).then(|| Duration::from_micros(usec))
 }
 
 #[cfg(test)]

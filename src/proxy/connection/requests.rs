@@ -34,8 +34,8 @@ impl Authenticated {
         HttpClient { stream: MessageStream::new(stream, peeked), info, protocol }
     }
 
-    /// The address of the socket's peer. After a reset it is the unspecified address, which is never
-    /// trusted.
+    /// The address of the socket's peer, ignoring any PROXY header. If the connection was reset, this
+    /// returns `0.0.0.0`, which is never trusted.
     fn socket_peer(&self) -> IpAddr {
         let peer = self.admitted.client.peer.0.stream.peer_addr();
         peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical())

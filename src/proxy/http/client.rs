@@ -130,7 +130,10 @@ impl HttpClient {
         }
     }
 
-    /// Waits for the next request. The error is the outcome of a connection that sends none.
+    /// Waits for the next request head, or for the HTTP/2 preface if `accepts_http2`. After a reload,
+    /// `session.rule` and `http` are updated to the current configuration. A head that times out
+    /// becomes a request that is rejected with 408. `Err` is the outcome of a connection that closes
+    /// or stays idle instead.
     fn next_request(
         &mut self,
         session: &mut SessionRecord,
@@ -262,7 +265,8 @@ impl HttpClient {
     }
 }
 
-/// Moves the connection to the rule that serves its last request.
+/// Moves the connection to `replacement_rule`, which serves one last request after a reload removed
+/// or replaced the original rule. The open connection is then counted under the new rule.
 fn switch_rule(
     session: &mut SessionRecord,
     http: &mut Arc<HttpRule>,
@@ -298,8 +302,8 @@ mod tests {
         size_of::<F>()
     }
 
-    /// With 1024 bytes for the connection's own future and 256 for each of two sockets, the total is
-    /// 2 KiB.
+    /// Bounds the memory of an idle HTTP/1 connection. With 1024 bytes for the connection's own
+    /// future and 256 for each of two sockets, the total is 2 KiB.
     #[test]
     fn idle_connection_future_is_small() {
         let size = future_size(HttpClient::serve) + size_of::<Sleep>();

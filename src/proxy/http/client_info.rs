@@ -23,6 +23,7 @@ impl ClientInfo {
         self.identity.as_ref().map(|identity| identity.name())
     }
 
+    /// The PROXY protocol header to send to a backend for this client. Empty if the rule sends none.
     pub(super) fn proxy_header(&self, version: HeaderVersion) -> Vec<u8> {
         let index = usize::from(version == HeaderVersion::V2);
         self.proxy.0.as_ref().map(|proxy| proxy.headers[index].clone()).unwrap_or_default()
@@ -38,7 +39,8 @@ struct ProxyState {
 }
 
 impl ProxyProtocolInfo {
-    /// `headers` are the version 1 and version 2 headers for backends, if a pool of the rule sends them.
+    /// `sender` is the proxy that sent the connection's PROXY header, if any. `headers` are the
+    /// version 1 and version 2 headers for backends, if a pool of the rule sends them.
     pub(in crate::proxy) fn new(sender: Option<IpAddr>, headers: Option<[Vec<u8>; 2]>) -> Self {
         let is_needed = sender.is_some() || headers.is_some();
         let state = || Box::new(ProxyState { sender, headers: headers.unwrap_or_default() });

@@ -105,7 +105,8 @@ fn continue_empty_upload(cx: &mut RequestContext<'_>) -> impl Future<Output = ()
     })
 }
 
-/// Ends the request with a local reply.
+/// Ends the request with a response that the proxy generates, and logs it. A small unread request
+/// body is discarded to keep the connection open. Returns what to do with the client's connection.
 async fn send_reply(cx: &mut RequestContext<'_>, reply: Reply) -> Disposition {
     match reply {
         Reply::Error(ProxyError::CLIENT_GONE) => return cx.finish_disconnected(),

@@ -82,6 +82,8 @@ enum ResponseRemainder {
 }
 
 impl<'a, 'c> ProxiedRequest<'a, 'c> {
+    /// Prepares to forward the request of `cx`: looks up the client's bandwidth limits, and whether
+    /// an NTLM or Negotiate login requires backend connections reserved for this client.
     fn new(cx: &'a mut RequestContext<'c>, route: &'a Route, groups: &'a Groups) -> Self {
         let request = &*cx.request;
         let has_connection_auth = request.sends_connection_auth(route, |out| {
@@ -107,7 +109,8 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         }
     }
 
-    /// The pool that has the client's login or sticky session, or else one chosen by weight.
+    /// Selects the backend group: the one with the client's NTLM or Negotiate login, else the one
+    /// with its sticky session, else a random one by weight.
     fn select_pool<'g>(&self, route: &Route, groups: &'g Groups) -> Option<&'g Arc<Pool>> {
         let login_backend =
             self.private_scope.as_ref().and_then(|private_scope| private_scope.backend.as_ref());
@@ -152,7 +155,7 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         }
     }
 
-    /// Records a response that was sent completely.
+    /// Logs a response that was sent completely, and returns what to do with the client's connection.
     fn finish(&mut self, framing: ClientFraming, outcome: FetchOutcome) -> Disposition {
         let cx = &mut *self.cx;
         match outcome.last_failure {
@@ -170,7 +173,8 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
         }
     }
 
-    /// Records a response that failed after its head was sent.
+    /// Logs a response that failed after its head was sent. The client's connection is closed
+    /// normally if the framing reveals the truncation, and is reset otherwise.
     fn abort(&mut self, framing: ClientFraming, error: ProxyError) -> Disposition {
         let cx = &mut *self.cx;
         if error == ProxyError::CLIENT_GONE {
@@ -232,7 +236,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         self.cx.request.write_backend_head(out, self.route, self.cx.info.identity(), keep_alive);
     }
 
-    fn choice(&self, pool: &Pool) -> SelectionParams<'_> {
+    fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
         let choice = pool.selection_params(self.cx.request.client);
         match &self.cx.request.binding {
             Some(binding) => binding.apply(choice),
@@ -240,6 +244,8 @@ impl Caller for ProxiedRequest<'_, '_> {
         }
     }
 
+    /// Forwards a 1xx response: a 100 only if the client is waiting for it, and any other only to
+    /// clients that use HTTP/1.1 or later.
     fn on_interim(&mut self, task: &mut Context<'_>, head: &ResponseHead<'_>) {
         let is_wanted = match head.status {
             100 => std::mem::take(&mut self.cx.request.awaits_continue),
@@ -252,6 +258,8 @@ impl Caller for ProxiedRequest<'_, '_> {
         }
     }
 
+    /// Sends the backend's response head to the client, with any body bytes that have arrived. Returns
+    /// the body or tunnel that remains to be relayed, or `None` if the response is complete.
     fn on_response(
         &mut self,
         task: &mut Context<'_>,
@@ -320,6 +328,7 @@ impl Caller for ProxiedRequest<'_, '_> {
         }
     }
 
+    /// Applies the progress of the fetch to the request's log record, sticky session and metrics.
     #[inline]
     fn observe(&mut self, event: FetchEvent<'_>) {
         let record = &mut self.cx.record;
@@ -383,6 +392,8 @@ impl Caller for ProxiedRequest<'_, '_> {
         self.groups.pools().map(|pool| pool.members().len()).sum()
     }
 
+    /// Switches a queued request to the reloaded version of its route, and returns the new pool.
+    /// Returns `None` if the route was removed or no longer forwards.
     fn follow_reload(&mut self) -> Option<Arc<Pool>> {
         let rule = self.cx.session.reloaded_rule(self.cx.rule)?;
         let route = Arc::clone(rule.http.as_ref()?.route(&self.route.name)?);

@@ -47,7 +47,8 @@ impl GrpcCall {
         self.status().map_or(http_status, |status| self.call.health_status(status))
     }
 
-    /// The status of a call that took `elapsed`, and is logged with `status`, `reason` and `side`.
+    /// The gRPC status to log for a finished call. If the response had no `grpc-status`, it is
+    /// derived from the HTTP `status`, the `elapsed` time, and why and by which side the call ended.
     pub(super) fn final_status(
         &self,
         elapsed: Duration,

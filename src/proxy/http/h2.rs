@@ -148,7 +148,8 @@ async fn handshake(
 }
 
 impl Http2Client<'_> {
-    /// Accepts and serves streams until the connection ends, and returns its outcome.
+    /// Accepts and serves streams until the connection ends, and returns its outcome. Sends a graceful
+    /// GOAWAY on idle timeout, shutdown or removal of the rule, and an abrupt one on a frame flood.
     async fn run(
         mut self,
         mut connection: Box<Connection<ClientTransportIo, Bytes>>,
@@ -319,7 +320,9 @@ impl Http2Client<'_> {
         outcome
     }
 
-    /// Records the requests that the `h2` crate rejected itself in this turn.
+    /// Logs the requests that the `h2` crate rejected itself since the last call. Streams that were
+    /// accepted are skipped: those up to `last_accepted_id`, and the newer `accepted_ids`, which are
+    /// then merged into `last_accepted_id`.
     fn record_rejections(
         &self,
         link: &ClientTransport,
@@ -343,7 +346,9 @@ impl Http2Client<'_> {
         follow_reload(&snapshot, listener.address, &mut self.rule, &mut self.http)
     }
 
-    /// Selects the rule for new requests. These can still arrive after a GOAWAY was sent.
+    /// Updates the rule for new streams after a reload. If the original rule is gone, streams that are
+    /// already in transit use its replacement, provided that it accepts the client's TLS session.
+    /// Otherwise `revoked` is set, and they are rejected.
     fn select_rule(&mut self, link: &ClientTransport) {
         if self.revoked.is_some() || self.follow_reload() {
             return;
@@ -397,7 +402,8 @@ mod tests {
         size_of::<F>()
     }
 
-    /// The `h2` crate also holds three buffers, of 28 KiB in total.
+    /// Bounds the memory of an idle HTTP/2 connection. The `h2` crate also holds three buffers, of
+    /// 28 KiB in total.
     #[test]
     fn idle_connection_state_is_small() {
         let (future, connection) =

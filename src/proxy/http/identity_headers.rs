@@ -44,6 +44,9 @@ pub(super) struct IdentityHeaders {
 }
 
 impl IdentityHeaders {
+    /// Collects the headers in which any route reports the client to its backends: header edits
+    /// with `{identity}` or `{client}`, and the user headers of auth services. Clients must not be
+    /// able to forge these.
     pub(super) fn from_plan(plan: &HttpPlan) -> Self {
         let routes = plan.routes.iter().map(|route| (&route.request_headers, &route.options));
         let (mut names, mut address_names) = (Vec::<&String>::new(), Vec::<&String>::new());
@@ -96,6 +99,7 @@ impl IdentityHeaders {
     }
 }
 
+/// Sorts and deduplicates `names`, keeping only headers that may be stripped from client requests.
 fn reservable_names(mut names: Vec<&String>) -> Vec<String> {
     names.sort();
     names.dedup();
@@ -112,7 +116,8 @@ fn is_user_header(name: &str) -> bool {
     words.any(|word| IDENTITY_WORDS.iter().any(|known| word.eq_ignore_ascii_case(known)))
 }
 
-/// Headers such as `X-Forwarded-For` have rules of their own.
+/// Whether the header `name` may be stripped from client requests to prevent forgery. Headers such
+/// as `X-Forwarded-For` have separate rules, and backends need headers such as `Cookie`.
 fn can_be_reserved(name: &str) -> bool {
     matches!(Role::of(name), Role::EndToEnd | Role::ForwardedOther | Role::ClientCert)
         && !CLIENT_HEADERS.iter().any(|known| names_equal(name, known))

@@ -96,6 +96,8 @@ impl<'c> RequestRecord<'c> {
         self.backend = Some(address);
     }
 
+    /// Records the backend of an `acquired` connection, its connect attempts, and the time spent
+    /// waiting and connecting.
     pub(super) fn record_connect(&mut self, acquired: &AcquiredConnection) {
         self.backend = Some(acquired.lease.address());
         if let Some(log_fields) = &mut self.log_fields {
@@ -108,6 +110,8 @@ impl<'c> RequestRecord<'c> {
             .saturating_sub(acquired.connect_time);
     }
 
+    /// Records the last backend tried, the connect attempts, and the time spent waiting and
+    /// connecting before `error`.
     pub(super) fn record_connect_failure(&mut self, error: &DialError) {
         if let DialError::Connect { address, .. } | DialError::Timeout { address, .. } = error {
             self.backend = Some(*address);
@@ -122,12 +126,13 @@ impl<'c> RequestRecord<'c> {
             self.waiting_since.duration_since(wait_start).saturating_sub(error.connect_time());
     }
 
-    /// Starts the wait for the next attempt.
+    /// Marks the end of an attempt or backoff. Wait time for the next attempt is measured from now.
     pub(super) fn record_attempt_end(&mut self) {
         self.waiting_since = time::now();
     }
 
-    /// Records the head of the final response. `coding` is set if this node compresses its body.
+    /// Records the final response's `status`, and the time `at` which its head was available.
+    /// `coding` is set if this node compresses the body.
     pub(super) fn record_response_start(
         &mut self,
         status: u16,
@@ -146,8 +151,8 @@ impl<'c> RequestRecord<'c> {
         self.ended_at
     }
 
-    /// Adds the request's `activity` and backend to the connection's report, if a survey is running.
-    /// `add_details` fills in details that the record lacks.
+    /// If the admin API is querying this connection, adds the request's `activity` and backend to the
+    /// connection's report. `add_details` fills in details that the record lacks.
     pub(super) fn report(&self, activity: Activity, add_details: impl FnOnce(&mut LiveConnection)) {
         let registry = &self.session.listener.worker.registry;
         if !registry.is_report_requested() {
@@ -224,6 +229,7 @@ impl<'c> RequestRecord<'c> {
 }
 
 impl ByteCounter for RequestRecord<'_> {
+    /// Adds relayed body bytes to the counts of the request and of its connection.
     fn moved(&self, up: u64, down: u64) {
         if let Some(log_fields) = &self.log_fields {
             log_fields.up.store(log_fields.up.load(Relaxed) + up, Relaxed);
@@ -236,6 +242,7 @@ impl ByteCounter for RequestRecord<'_> {
         self.session.is_report_requested()
     }
 
+    /// Reports to a connection listing that the request is relaying, and how long it has been idle.
     fn progress(&self, last_transfer: Instant) {
         let idle = || time::now().saturating_duration_since(last_transfer);
         self.report(Activity::Relaying, |live| live.idle = Some(idle()));
@@ -243,6 +250,7 @@ impl ByteCounter for RequestRecord<'_> {
 }
 
 impl Drop for RequestRecord<'_> {
+    /// Logs an unfinished request, with the panic, ban, kill or shutdown that cancelled it.
     fn drop(&mut self) {
         if self.is_finished {
             return;

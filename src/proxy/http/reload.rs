@@ -71,7 +71,8 @@ pub(super) fn find_replacement(
     Some(Replacement { rule: Arc::clone(next), http: Arc::clone(http) })
 }
 
-/// Verifies the connection's TLS session against the settings of the `replacement`.
+/// Checks whether an existing connection may use the `replacement` rule after a reload, by
+/// verifying its TLS session against that rule's settings. Fails if there is no replacement.
 pub(super) fn readmit(
     replacement: Option<Replacement>,
     session: Option<&Session>,

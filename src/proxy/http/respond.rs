@@ -169,7 +169,8 @@ struct HeadEncoder<'a, 'c, 'r> {
 }
 
 impl<'r> HeadEncoder<'_, '_, 'r> {
-    /// Returns the framing toward the client, and the body of a local response.
+    /// Encodes the response head into `out`. Returns the framing toward the client and the body of a
+    /// local response. The body is empty for a backend's response, which is streamed separately.
     fn encode(&self, out: &mut OutgoingHead) -> (ClientFraming, Cow<'r, [u8]>) {
         let response = self.response;
         let local = match response.source {

@@ -57,7 +57,8 @@ struct ParsedCookie {
 }
 
 impl StickySessions {
-    /// `pool_name` is the name of the route's first pool.
+    /// Creates the sticky session state of a route. The suffix of its cookie name is derived from
+    /// `pool_name`, the name of the route's first pool.
     pub(super) fn new(
         plan: &StickyPlan,
         pool_name: &str,
@@ -66,8 +67,9 @@ impl StickySessions {
         StickySessions { plan: plan.clone(), keys: Arc::clone(keys), scope: keys.scope(pool_name) }
     }
 
-    /// Reads the binding of a request with these `fields` at Unix time `now`. `choice` has the hash of
-    /// the client's address, and `has_backend` tests whether a backend belongs to the route.
+    /// Returns the hash key or cookie that ties a request with these `fields` to a backend. `now` is
+    /// in Unix seconds, `choice` has the hash of the client's address, and `has_backend` tests whether
+    /// a backend belongs to the route.
     pub(super) fn read_binding(
         &self,
         fields: &[Field<'_>],
@@ -89,8 +91,9 @@ impl StickySessions {
         }
     }
 
-    /// Finds the newest cookie that names one of the route's backends, so that all routes with these
-    /// backends agree. Without one, it returns the route's own cookie, whose backend is gone.
+    /// Finds the newest unexpired sticky cookie that names one of the route's backends, so that all
+    /// routes with these backends agree. Failing that, it returns the cookie that this route set,
+    /// although its backend is gone. `now` is in Unix seconds.
     fn find_cookie(
         &self,
         plan: &CookiePlan,
@@ -165,7 +168,8 @@ impl StickySessions {
 }
 
 impl Binding {
-    /// Adds the binding to `choice`.
+    /// Makes backend selection follow the sticky session, by setting the hash key or the preferred
+    /// backend in `choice`.
     pub(super) fn apply<'a>(&'a self, choice: SelectionParams<'a>) -> SelectionParams<'a> {
         match self {
             Binding::Hash(key) => SelectionParams { hash_key: *key, ..choice },
@@ -186,8 +190,9 @@ impl Binding {
         }
     }
 
-    /// Records that the request went to the backend of `lease` in `group`. A route with one group
-    /// passes `None`, which preserves the group that another route stored in the cookie.
+    /// Prepares a new sticky cookie for the backend of `lease`, unless the client's cookie already
+    /// names that backend and needs no renewal. `group` is the index of the backend's group. A route
+    /// with one group passes `None`, which preserves the group that another route stored.
     pub(super) fn bind(&mut self, lease: &Lease, group: Option<usize>) {
         let Binding::Cookie(cookie) = self else { return };
         let matching_cookie = cookie.current.filter(|found| lease.is_for_backend(&found.backend));

@@ -76,6 +76,8 @@ impl Timeouts {
         self.deadline().map_or(wait_deadline, |deadline| deadline.min(wait_deadline))
     }
 
+    /// Raises an enabled `timeout` to `MIN_GRPC_IDLE_TIMEOUT` for a gRPC call with a deadline, whose
+    /// client may be waiting for a rare event.
     fn extend_for_grpc(&self, timeout: Duration) -> Duration {
         match self.grpc {
             Some(_) if !timeout.is_zero() => timeout.max(MIN_GRPC_IDLE_TIMEOUT),

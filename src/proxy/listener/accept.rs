@@ -78,6 +78,8 @@ struct AcceptLoop {
 }
 
 impl AcceptLoop {
+    /// Accepts a batch of connections and spawns a task for each. Ready only when accepting must stop
+    /// or pause.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -104,7 +106,8 @@ impl AcceptLoop {
         self.context.has_free_slot(self.context.worker.snapshot.load().tcp.max_handshakes)
     }
 
-    /// Waits for a free handshake slot, evicting silent clients in the meantime.
+    /// Waits until the listener is below `max_handshakes`. In the meantime, it evicts clients that
+    /// have not sent their PROXY header or ClientHello.
     async fn wait_for_free_slot(&self) {
         while !self.has_free_slot() {
             let retry_delay = self.context.evict_silent(time::now());
@@ -115,6 +118,8 @@ impl AcceptLoop {
         }
     }
 
+    /// Spawns the task that serves an accepted connection under the listener's current rule, or under
+    /// its last rule if a reload removed the listener.
     fn spawn_connection(&mut self, stream: TcpStream, client: ClientAddr) {
         if let Some(rule) =
             self.context.worker.snapshot.load().by_listener.get(&self.context.address)

@@ -42,11 +42,12 @@ pub(in crate::proxy) async fn check_rate_limit(
     }
 }
 
-/// Admits a request under all of its limits or under none, and takes no token if cancelled. It may
-/// wait for key owners, and for tokens if the exceeded limit has [`Action::Delay`].
+/// Admits a request under all of its rate limits or under none, and takes no token if cancelled. It
+/// may wait for the cluster nodes that own its keys, and for tokens if the exceeded limit has
+/// [`Action::Delay`].
 ///
-/// `Ok` lists the shadow limits that would have rejected the request. `Err(None)` means that
-/// `client` disconnected while waiting.
+/// `Ok` lists the shadow (dry-run) limits that would have rejected the request. `Err(Some(_))` names
+/// the exceeded limit, and `Err(None)` means that `client` disconnected while waiting.
 pub(in crate::proxy) async fn admit_request(
     limits: &RequestLimits,
     keys: &RequestKeys,
@@ -110,7 +111,9 @@ async fn wait_for_admission(
     }
 }
 
-/// Queries the owners of the request's keys one by one until there is a decision.
+/// Resolves a rate limit `decision` that depends on other nodes, by querying the node that owns
+/// each key in turn. Returns the shadow (dry-run) limits that would have rejected the request, or
+/// the limit that does reject it.
 async fn query_owners(
     limits: &RequestLimits,
     keys: &RequestKeys,
@@ -173,7 +176,8 @@ pub(in crate::proxy) async fn apply_limit_action(
     }
 }
 
-/// Like [`wait_for_token`], but follows reloads that change or remove the rule's limit.
+/// Waits for a rate limit token until `deadline`, and switches to the new limiter if a reload
+/// replaces it. Returns whether the client is admitted, which it also is if the limit is removed.
 async fn wait_across_reloads(
     limited: RateLimitedClient<'_>,
     record: &SessionRecord,
@@ -272,8 +276,9 @@ pub(in crate::proxy) fn record_cap_rejection(
     caps.record_refusal(cap, client, time::now());
 }
 
-/// Requests a permit for each limit, and repeats if other connections take the granted permit
-/// first. After a burst this can happen several times in a row although permits are available.
+/// Requests a concurrency permit from the cluster after a local `denial`. Other connections can take
+/// a granted permit first, so the request is repeated up to `MAX_REQUESTS` times. If no node
+/// replies, this node decides alone. The error is the limit that was reached.
 async fn request_until_granted(
     caps: &Arc<ConnectionCaps>,
     ip: IpAddr,
@@ -332,6 +337,8 @@ mod tests {
         (0..2).map(|limit| limits.get(limit).limiter().counts().refused).sum()
     }
 
+    /// A token bucket with a burst of 1 rejects the second request, or delays and then admits it,
+    /// depending on the action. The third request fails in both cases.
     #[tokio::test]
     async fn request_over_limit_is_rejected_or_delayed() {
         let client = IpAddr::from([192, 0, 2, 1]);

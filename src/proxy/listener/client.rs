@@ -115,6 +115,8 @@ impl Peer {
         Box::pin(self.read_proxy_header(record)).await
     }
 
+    /// Reads the PROXY header of a trusted peer, and checks the client that it names against bans and
+    /// access lists. A header that names no other client marks the connection as a health check.
     async fn read_proxy_header(
         mut self,
         record: &mut SessionRecord,
@@ -158,7 +160,8 @@ impl Peer {
 }
 
 impl Client {
-    /// Classifies the bytes read from the client so far. `tls` means that a handshake is pending.
+    /// The kind of data already read from the client, which disconnect detection needs while the
+    /// client waits. `tls` means that a TLS handshake is pending.
     fn received(&self, tls: bool) -> ReceivedData {
         match (tls, self.peeked.is_empty()) {
             (true, _) => ReceivedData::ClientHello,
@@ -238,6 +241,8 @@ impl Admitted {
         Box::pin(self.tls_handshake(record)).await
     }
 
+    /// Performs the TLS handshake, or only reads the ClientHello for passthrough, and stores the
+    /// details for the log. It then applies a TCP rule's rate limit if that is keyed by identity.
     async fn tls_handshake(
         mut self,
         record: &mut SessionRecord,
@@ -311,7 +316,8 @@ impl Authenticated {
         }
     }
 
-    /// Classifies the bytes read from the client so far.
+    /// The kind of data already read from the client, which disconnect detection needs while the
+    /// client waits.
     fn received(&self) -> ReceivedData {
         match self.client_tls.as_deref() {
             Some(ClientTls { session: Some(session), .. }) => session.received_data(),
@@ -320,6 +326,7 @@ impl Authenticated {
         }
     }
 
+    /// Returns a watch that detects whether the client disconnects while it waits.
     pub(in crate::proxy) fn client_watch(&self) -> ClientWatch<'_> {
         ClientWatch::new(&self.admitted.client.peer.0.stream, self.received())
     }

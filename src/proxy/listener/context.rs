@@ -70,6 +70,7 @@ impl ListenerContext {
         self.handshakes.load(Ordering::Relaxed) < max.max(1)
     }
 
+    /// Counts a connection toward `max_handshakes` until the returned slot is dropped.
     pub(in crate::proxy) fn take_slot(self: &Arc<Self>) -> HandshakeSlot {
         self.handshakes.fetch_add(1, Ordering::Relaxed);
         HandshakeSlot(Arc::clone(self))
@@ -81,9 +82,9 @@ impl ListenerContext {
         self.slot_freed.notified().await;
     }
 
-    /// Evicts a batch of silent clients and returns the delay before the next pass. With no silent
-    /// clients that is [`EVICTION_GRACE_PERIOD`], because some slot holders may not have been
-    /// registered yet.
+    /// Evicts a batch of the oldest clients that have not sent their PROXY header or ClientHello
+    /// within [`EVICTION_GRACE_PERIOD`]. Returns the delay before the next pass. With no such clients
+    /// the delay is the full grace period, because some may not have been registered yet.
     pub(in crate::proxy) fn evict_silent(&self, now: Instant) -> Duration {
         let mut silent_clients = self.silent_clients.lock();
         let mut evicted = 0;
@@ -103,7 +104,8 @@ impl ListenerContext {
 }
 
 impl HandshakeSlot {
-    /// Tracks the slot's client as silent from `now` until the notice is dropped.
+    /// Makes the slot's client a candidate for eviction, counting from `now`. Drop the returned notice
+    /// once the client has sent its PROXY header or ClientHello.
     fn track_silence(&self, now: Instant) -> EvictionNotice {
         let mut silent_clients = self.0.silent_clients.lock();
         if silent_clients.len()

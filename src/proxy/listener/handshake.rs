@@ -146,6 +146,8 @@ async fn read_client_hello(
     }
 }
 
+/// Takes the SNI name and ALPN protocols from the ClientHello for TLS passthrough, or rejects an
+/// invalid ClientHello.
 fn accept_passthrough(
     hello: Result<ClientHello, ClientHelloError>,
     stream: &TcpStream,
@@ -170,6 +172,8 @@ fn reject_client_hello(error: &ClientHelloError, stream: &TcpStream) -> Outcome 
     Outcome::new(reason, Side::Client)
 }
 
+/// Completes the TLS handshake, starting with the bytes in `peeked`. On failure, `partial` receives
+/// the error text for the log.
 async fn terminate_tls(
     terminator: &Terminator,
     hello: Result<ClientHello, ClientHelloError>,
@@ -204,6 +208,7 @@ pub(super) fn send_no_route_alert(stream: &TcpStream, server_name_matched: bool)
     );
 }
 
+/// Sends an unencrypted fatal TLS alert with the code `description`, without waiting.
 fn send_alert(stream: &TcpStream, description: u8) {
     let [a, b, c, d, e, f] = ALERT_PREFIX;
     // Writing fails only if the client is gone.

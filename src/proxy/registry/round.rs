@@ -27,7 +27,8 @@ pub(super) struct Round {
 }
 
 impl ConnectionRegistry {
-    /// Queries all open sessions that may match. Returns how many were not reached by `deadline`.
+    /// Runs `survey`, a request to list or kill connections: wakes the sessions that may match in
+    /// batches, and waits for their reports. Returns how many were not reached by `deadline`.
     pub(in crate::proxy) async fn run_survey(
         &self,
         survey: &Arc<Survey>,
@@ -56,7 +57,8 @@ impl ConnectionRegistry {
         0
     }
 
-    /// Starts a round with the sessions from slot `start` on. Returns `None` if there are no more.
+    /// Selects the next batch of sessions that must report to `survey`, from slot `start` on, and
+    /// returns their wakers. Returns `None` if no slots are left.
     fn start_round(&self, survey: &Arc<Survey>, start: usize) -> Option<RoundWakeups> {
         let mut slots = self.slots.lock();
         let end = slots.sessions.len().min(start + MAX_SCAN_SLOTS);
@@ -100,6 +102,7 @@ impl Slots {
         (start..self.sessions.len()).filter(|slot| self.may_match(survey, *slot)).count() as u64
     }
 
+    /// Whether `slot` has an open session whose index and client address fit the filter of `survey`.
     fn may_match(&self, survey: &Survey, slot: usize) -> bool {
         let client = self.sessions[slot].client;
         client != CUT_MARKER
@@ -107,7 +110,7 @@ impl Slots {
             && survey.may_match(slot as u32, Ipv6Addr::from(client).into())
     }
 
-    /// The survey that the session in `slot` still has to report to.
+    /// The list or kill request that is still waiting for the state of the session in `slot`, if any.
     pub(super) fn pending_survey(&self, slot: u32) -> Option<Arc<Survey>> {
         let round = self.round.as_ref()?;
         let is_pending = round.pending.get((slot as usize).checked_sub(round.first_slot)?)?;
@@ -115,6 +118,7 @@ impl Slots {
     }
 
     /// Records that the session in `slot` has reported to `survey`, or has ended if that is `None`.
+    /// After the last session of the batch, the round is dropped, which wakes `run_survey`.
     pub(super) fn mark_reported(&mut self, slot: u32, survey: Option<&Arc<Survey>>) {
         let Some(round) = &mut self.round else { return };
         // The report may be a late one for an abandoned survey.
@@ -196,6 +200,8 @@ mod tests {
         Instant::now() + Duration::from_secs(60)
     }
 
+    /// Listing 100,000 connections polls each one exactly once, in batches between which another task
+    /// gets to run.
     #[tokio::test]
     async fn survey_polls_each_session_once_without_starving_other_tasks() {
         const SESSION_COUNT: u32 = 100_000;
@@ -280,6 +286,8 @@ mod tests {
         assert!(!registry.is_report_requested());
     }
 
+    /// The sessions are polled only by hand, as on a stalled worker. Connection listings time out and
+    /// count them as unreached, and a later listing still completes.
     #[tokio::test(start_paused = true)]
     async fn survey_of_stalled_worker_times_out_and_can_be_repeated() {
         let registry = Arc::new(ConnectionRegistry::default());

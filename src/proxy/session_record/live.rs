@@ -8,13 +8,13 @@ use crate::proxy::live_connection::{Activity, ConnectionId, LiveConnection, Prot
 use super::SessionRecord;
 
 impl SessionRecord {
-    /// Whether a survey is querying this session now.
+    /// Whether an admin request to list or kill connections is querying this session now.
     pub(in crate::proxy) fn is_report_requested(&self) -> bool {
         self.listener.worker.registry.is_report_requested()
     }
 
-    /// Reports `activity` if a survey is querying this session. `add_details` fills in details that
-    /// the record lacks. The last report of a poll wins.
+    /// Reports `activity` if an admin request to list or kill connections is querying this session.
+    /// `add_details` fills in details that the record lacks. The last report of a poll wins.
     pub(in crate::proxy) fn report(
         &self,
         activity: Activity,
@@ -27,7 +27,7 @@ impl SessionRecord {
         }
     }
 
-    /// Runs `step`, and reports `activity` to any survey in the meantime.
+    /// Runs `step`. In the meantime, connection listings show the session with this `activity`.
     pub(in crate::proxy) async fn with_activity<F: Future + Unpin>(
         &self,
         activity: Activity,

@@ -17,7 +17,8 @@ use crate::upstream::{DialError, Dialed, Preamble, QueueEntry, WaitContext, Wait
 use super::Connected;
 
 impl Authenticated {
-    /// Connects to a backend.
+    /// Connects the client to a backend, and records the backend, attempts and timings in `record`.
+    /// `Err` is the rejected client connection, which the caller must close.
     pub(in crate::proxy) async fn dial(
         mut self,
         record: &mut SessionRecord,
@@ -72,7 +73,8 @@ impl Authenticated {
         }
     }
 
-    /// Dials under the connection's rule, and under its replacement after a reload.
+    /// Connects to a backend of the connection's rule. If a reload replaces the pool while the client
+    /// is queued, it continues with the new rule.
     async fn dial_across_reloads(
         &self,
         record: &mut SessionRecord,
@@ -109,7 +111,8 @@ impl Authenticated {
         }
     }
 
-    /// Dials with the backends and authorization of the rule that replaced the connection's own.
+    /// Continues to connect after a reload replaced the pool in which the client was queued. The new
+    /// rule's backends and authorization apply, and `entry` preserves the position in the queue.
     async fn dial_with_reloaded_rule(
         &self,
         record: &mut SessionRecord,

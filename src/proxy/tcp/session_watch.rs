@@ -20,7 +20,7 @@ pub(super) struct SessionWatch<'a> {
 }
 
 impl SessionWatch<'_> {
-    /// Why the session was cut, if it was.
+    /// Why the session must be closed, if its backend went down or was drained with `--cut`.
     pub(super) fn cut_reason(&self) -> Option<CutReason> {
         self.lease.cut_reason(|| self.record.dialed_at())
     }
@@ -37,6 +37,8 @@ impl SessionWatch<'_> {
 }
 
 impl ByteCounter for SessionWatch<'_> {
+    /// Counts relayed bytes. Data from the backend is reported to its pool, along with whether it is
+    /// the first data of the session.
     fn moved(&self, up: u64, down: u64) {
         self.record.moved(up, down);
         if down > 0 {
@@ -52,6 +54,7 @@ impl ByteCounter for SessionWatch<'_> {
         self.record.is_report_requested()
     }
 
+    /// Reports to a connection listing that the session is relaying, and how long it has been idle.
     fn progress(&self, last_transfer: Instant) {
         let idle = || time::now().saturating_duration_since(last_transfer);
         self.record.report(Activity::Relaying, |report| report.idle = Some(idle()));

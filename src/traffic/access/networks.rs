@@ -69,6 +69,7 @@ impl<T: Copy> Networks<T> {
     }
 }
 
+/// The network part of the address `bits`, with the host bits shifted out.
 fn prefix_bits(bits: u128, host_bits: u32) -> u128 {
     bits.checked_shr(host_bits).unwrap_or(0)
 }

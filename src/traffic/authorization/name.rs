@@ -43,6 +43,7 @@ pub fn check_name(text: &str) -> Result<(), NameFault> {
     pattern_syntax(text).map_or(Ok(()), |token| Err(NameFault::Sign(text.to_owned(), token)))
 }
 
+/// Whether `text` is empty, is enclosed in quotes, or starts or ends with an invisible character.
 /// Zero-width characters are often copied from web pages. A quote at only one end is allowed,
 /// because it can be part of a nickname.
 fn is_wrapped(text: &str) -> bool {
@@ -54,9 +55,9 @@ fn is_wrapped(text: &str) -> bool {
         || ['"', '\'', '`'].into_iter().any(is_quoted_with)
 }
 
-/// Detects `DNS:a.test`, `/O=Acme/CN=client.a` and `O = Acme, CN = client.a`. A common name may
-/// itself contain `=`, commas and slashes, so only known attribute types count (RFC 4514, section
-/// 3).
+/// Whether `text` includes certificate field labels, as in `DNS:a.test`, `/O=Acme/CN=client.a` or
+/// `O = Acme, CN = client.a`. A common name may itself contain `=`, commas and slashes, so only
+/// known attribute types count (RFC 4514, section 3).
 fn has_field_label(text: &str) -> bool {
     const SAN_LABELS: [&str; 6] = ["DNS", "URI", "IP", "IP Address", "email", "CN"];
     const DN_ATTRIBUTES: [&str; 9] =

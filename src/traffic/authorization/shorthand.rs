@@ -82,7 +82,7 @@ pub fn parse_short(text: &str) -> Result<AuthorizationRule, ShorthandError> {
     }
 }
 
-/// Returns every occurrence of an action, from left to right.
+/// Finds every `-allow-` and `-deny-` in `text`, as (byte offset, separator, action).
 fn find_actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permission)> {
     text.match_indices('-').filter_map(|(offset, _)| {
         let found = ACTIONS.iter().find(|(separator, _)| text[offset..].starts_with(separator));
@@ -90,6 +90,7 @@ fn find_actions(text: &str) -> impl Iterator<Item = (usize, &'static str, Permis
     })
 }
 
+/// Parses `text` as an identity and a backend, split by the `separator` at byte `offset`.
 fn parse_at(
     text: &str,
     offset: usize,

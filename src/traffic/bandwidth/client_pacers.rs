@@ -84,7 +84,8 @@ impl PacerPair {
 }
 
 impl Shard {
-    /// Removes a few disconnected clients that have no debt.
+    /// Removes a few disconnected clients whose pacers no longer impose a delay. The others are
+    /// kept, so that reconnecting does not bypass the limit.
     fn evict_repaid(&mut self, now: Instant) {
         for _ in 0..EVICTION_BATCH {
             let Some(client) = self.disconnected.pop_front() else { return };
@@ -154,7 +155,8 @@ impl ClientPacers {
         self
     }
 
-    fn pacer(
+    /// Creates the pacer for one `direction` of a client's traffic, or `None` if it is unlimited.
+    fn create_pacer(
         &self,
         rate: Option<NonZeroU64>,
         client: &PacedClient,
@@ -181,13 +183,15 @@ impl ClientPacers {
         self.acquire(PacedClient::Name(name.into()), now)
     }
 
+    /// Counts a new connection of `client` and returns a handle to its pacers, creating them if
+    /// necessary.
     fn acquire(self: &Arc<Self>, client: PacedClient, now: Instant) -> ClientPacer {
         let mut shard = self.shard(&client).lock();
         shard.evict_repaid(now);
         let entry = shard.clients.entry(client.clone()).or_insert_with(|| {
             let pacers = PacerPair {
-                upload: self.pacer(self.rates.upload, &client, "upload", now),
-                download: self.pacer(self.rates.download, &client, "download", now),
+                upload: self.create_pacer(self.rates.upload, &client, "upload", now),
+                download: self.create_pacer(self.rates.download, &client, "download", now),
             };
             Entry { pacers, connections: 0, awaits_eviction: false }
         });
@@ -332,6 +336,8 @@ mod tests {
         assert_eq!(pacers.held_back(now), HeldBackClients::default());
     }
 
+    /// 1,000 clients exceed their rate and disconnect. Once their delay has passed, the arrival of
+    /// other clients removes their entries.
     #[test]
     fn disconnected_clients_are_evicted_once_repaid() {
         let (pacers, now) = (pacers(), now());

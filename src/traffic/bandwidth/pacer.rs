@@ -119,6 +119,7 @@ impl Pacer {
     }
 
     /// Charges for `bytes` that were transferred, and returns the delay before the next read.
+    /// `paid_at`, the time by which the rate covers all charged bytes, advances by their cost.
     pub fn charge(&self, bytes: usize, now: Instant) -> Duration {
         let now = self.since_start(now);
         let cost = (bytes as f64 * (1e9 / self.current_rate() as f64)).round() as u64;
@@ -151,6 +152,7 @@ impl Pacer {
         self.paid_at.load(Ordering::Relaxed) > 0
     }
 
+    /// Nanoseconds from the pacer's creation to `now`.
     fn since_start(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.start).as_nanos() as u64
     }

@@ -48,7 +48,7 @@ pub struct BandwidthDemand {
 
 /// The cluster agent's interface to the shared pacers.
 pub trait PacerControl: Send + Sync {
-    /// Appends the usage since the last call to `out`, omitting pacers that are almost idle.
+    /// Appends each pacer's throughput since the last call to `out`, omitting almost idle pacers.
     fn sample(&self, now: Instant, out: &mut Vec<BandwidthDemand>);
 
     /// Sets this node's share of `key` to `rate` bytes per second.
@@ -116,6 +116,8 @@ impl SharedPacers {
         rate.div_ceil(self.nodes())
     }
 
+    /// A pacer's rate until the node that divides the cluster-wide `rate` assigns it a share: half
+    /// an equal share, or the full rate on a single node.
     fn initial_rate(&self, rate: u64) -> u64 {
         match self.nodes() {
             1 => rate,
@@ -224,6 +226,7 @@ mod tests {
         assert_eq!(pacer.current_rate(), 125_000, "reset to the initial share");
     }
 
+    /// If no node assigns a share for over a second, each of the four nodes uses a quarter.
     #[test]
     fn falls_back_to_an_equal_share_without_an_owner() {
         let (pacers, pacer, started) = setup(4);

@@ -63,6 +63,7 @@ impl AdaptiveCap {
         gradient.raise_limit_if_stalled(now) && self.publish(&gradient)
     }
 
+    /// Copies the limit from `gradient` to the atomic that workers read. Returns whether it rose.
     fn publish(&self, gradient: &Gradient) -> bool {
         let limit = gradient.limit();
         self.limit.swap(limit, Ordering::Relaxed) < limit

@@ -150,8 +150,8 @@ struct Checkpoint {
 }
 
 impl Gradient {
-    /// Creates a limit that never exceeds `max`. Nodes that pass the same `phase` at the same time
-    /// probe together.
+    /// Creates a limit that never exceeds `max`. `phase` is the current time on a clock that all
+    /// nodes share, so that they lower their limits together to measure the no-load latency.
     pub(super) fn new(max: u32, now: Instant, phase: Duration) -> Self {
         // Round numbers only need to agree modulo the longest probe interval.
         let phase =
@@ -179,8 +179,9 @@ impl Gradient {
         (self.limit + self.long_running).min(self.max).max(1.0) as u32
     }
 
-    /// Records that a response has started or a request has ended without one. Returns whether the
-    /// limit may have changed.
+    /// Records that a response has started or a request has ended without one. Once the current
+    /// window's median latency is known, adjusts the limit and starts a new window. Returns
+    /// whether the limit may have changed.
     pub(super) fn record_completion(
         &mut self,
         now: Instant,
@@ -233,7 +234,8 @@ impl Gradient {
         true
     }
 
-    /// Returns the number of in-flight requests that started before the older checkpoint.
+    /// Returns the number of long-running requests, which are those still in flight that started
+    /// before the older checkpoint. `started` is the total number of requests sent so far.
     fn count_long_running(&self, started: u64, in_flight: f64) -> f64 {
         let Checkpoint { started: started_before, ended, .. } = self.checkpoints[0];
         let recent_in_flight = started.saturating_sub(started_before).saturating_sub(ended);
@@ -272,7 +274,9 @@ impl Gradient {
         should_cap
     }
 
-    /// Adjusts the limit at the end of a window.
+    /// Adjusts the limit at the end of a window: raises it if latency is acceptable, and lowers it
+    /// if latency stays too high. When due, starts a probe instead, which briefly cuts the limit
+    /// to a third or a quarter to measure the latency at low load.
     fn adapt(&mut self, now: Instant, sample: &Sample) {
         let round = (now.saturating_duration_since(self.origin).as_nanos()
             / ROUND_DURATION.as_nanos()) as u64;
@@ -316,6 +320,8 @@ impl Gradient {
         self.limit = self.limit.clamp(MIN_LIMIT.min(self.max), self.max);
     }
 
+    /// Handles the end of a window during a probe, which is a brief period with a reduced limit.
+    /// Evaluates the measured window, and applies the resulting limit after the last window.
     fn continue_probe(&mut self, mut probe: Probe, round: u64, sample: &Sample) {
         if probe.windows_left == probe.measured_window && !sample.mostly_timed_out {
             self.evaluate_probe(&mut probe, round, sample);
@@ -327,7 +333,8 @@ impl Gradient {
         }
     }
 
-    /// Updates the baseline from the probe, and computes the limit to use after it.
+    /// Updates the no-load latency estimate (`baseline`) from a window with a reduced limit.
+    /// Stores the limit to use afterwards in `probe`, and schedules the next probe.
     fn evaluate_probe(
         &mut self,
         probe: &mut Probe,
@@ -363,7 +370,8 @@ impl Gradient {
         }
     }
 
-    /// Updates the baseline latency from a window.
+    /// Moves the estimate of the no-load latency toward a window's median, if the backend was
+    /// almost idle or the median is lower than the estimate.
     fn update_baseline(&mut self, &Sample { total, latency, mostly_timed_out, .. }: &Sample) {
         if mostly_timed_out {
             return;
@@ -377,6 +385,7 @@ impl Gradient {
         }
     }
 
+    /// The highest median latency, in microseconds, at which the limit still grows.
     fn acceptable_latency(&self) -> f64 {
         self.baseline * TOLERANCE + SLACK_MICROS
     }

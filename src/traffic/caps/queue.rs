@@ -167,6 +167,7 @@ mod tests {
         }
     }
 
+    /// Clears the `woken` flag, polls `entry` once, and returns whether it is that waiter's turn.
     fn poll_is_ready(entry: &mut CapQueueEntry, woken: &Arc<WakeFlag>) -> bool {
         woken.0.store(false, Ordering::Relaxed);
         let waker = Waker::from(Arc::clone(woken));

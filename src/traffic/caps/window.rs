@@ -120,7 +120,7 @@ impl Window {
         self.peak_in_flight
     }
 
-    /// Returns the latency with the given rank in ascending order.
+    /// Returns the latency in microseconds with the given zero-based rank in ascending order.
     fn quantile(&self, rank: u64) -> f64 {
         let mut cumulative = 0;
         for (bucket, &count) in self.latencies.iter().enumerate() {

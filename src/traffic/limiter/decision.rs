@@ -39,7 +39,7 @@ pub enum Decision {
         retry_after: Duration,
     },
     /// The key's owner must grant a token. Pass the request to
-    /// [`OwnerClient::query_owner`](crate::traffic::OwnerClient::query_owner), and the reply to
+    /// [`OwnerClient::ask`](crate::traffic::OwnerClient::ask), and the reply to
     /// [`Limiter::answered`].
     Ask(OwnerRequest),
 }
@@ -81,7 +81,8 @@ impl Limiter {
         }
     }
 
-    /// Like [`Limiter::answered`], but does not count rejections.
+    /// Turns the owner node's reply to a token request into a decision. If no node replied, the
+    /// local table decides. Unlike `answered`, this does not count rejections.
     pub(super) fn apply_reply(
         &self,
         request: OwnerRequest,
@@ -122,7 +123,8 @@ impl Limiter {
         (self.spec.meter.period(), self.plan.id.0)
     }
 
-    /// Whether the key's owner must grant each token. A shadow limit never waits for it.
+    /// Whether each token must be granted by the node that owns the key, instead of being taken
+    /// from the local table. A shadow limit never waits for that node.
     fn is_exact(&self) -> bool {
         let nodes = match self.nodes() {
             // A peer that is leaving no longer counts as a node, but it still admits requests.
@@ -138,13 +140,14 @@ impl Limiter {
             }
     }
 
-    /// Queues an outcome for the cluster. Returns `false` if there is no cluster or the queue is
-    /// full.
+    /// Queues a message to the key's owner node on whether a request used its token. Returns
+    /// `false` if there is no cluster or the queue is full.
     fn report_outcome(&self, token: TokenUse, report: UsageReport) -> bool {
         self.exact.get().is_some_and(|exact| exact.push(TokenOutcome { token, report }))
     }
 
-    /// Counts an admission by an exact limit in `entry`, and reports it.
+    /// Counts an admission under an exact limit in `entry`, and queues a report for the node that
+    /// owns the key. If that fails, the key is marked dirty for a later report.
     fn record_exact(
         &self,
         token: TokenUse,
@@ -165,7 +168,9 @@ impl Limiter {
 }
 
 impl LockedKey<'_> {
-    /// Returns the decision that [`LockedKey::take`] would make, without taking a token.
+    /// Returns the decision that `take` would make, without taking a token. An exact limit returns
+    /// a query for the key's owner node, unless that node recently denied a token and the bucket
+    /// is still empty.
     pub(in crate::traffic) fn check(&mut self) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let (limiter, key, now) = (self.limiter, self.key, self.now);
@@ -189,7 +194,8 @@ impl LockedKey<'_> {
         }
     }
 
-    /// Takes a token from the local table, or returns the query for the owner.
+    /// Takes a token from the local table. An exact limit takes none here, and returns a query for
+    /// the key's owner node or repeats its recent denial.
     pub(in crate::traffic) fn take(mut self) -> Decision {
         if self.mode == Mode::Exact {
             return self.check();
@@ -199,12 +205,13 @@ impl LockedKey<'_> {
         self.finish(decision)
     }
 
-    /// Records the time of a grant that has just arrived.
+    /// Timestamps a token that the key's owner node has just granted. `level` is the tokens left.
     pub(in crate::traffic) fn grant(&self, level: f64) -> Grant {
         Grant { level, granted_at: self.now }
     }
 
-    /// Takes a token that the owner reserved.
+    /// Admits a request with a token that the key's owner node reserved. Caches the remaining
+    /// tokens in the local table, and reports the token as used.
     pub(in crate::traffic) fn take_granted(mut self, grant: &Grant) -> Decision {
         let Some(meter) = self.meter() else {
             self.release();
@@ -232,7 +239,8 @@ impl LockedKey<'_> {
         self.limiter.report_outcome(TokenUse::Released, self.empty_report());
     }
 
-    /// Applies the owner's denial, which reported `level` tokens left.
+    /// Rejects a request whose token the key's owner node denied with `level` tokens left. The
+    /// denial is cached, so that further requests are briefly rejected without a query.
     pub(in crate::traffic) fn apply_denial(mut self, level: f64) -> Decision {
         let Some(meter) = self.meter() else { return DENIED };
         let now = self.now;
@@ -256,7 +264,7 @@ impl LockedKey<'_> {
         self.limiter.active_meter(self.shard.meter())
     }
 
-    /// Unlocks the shard and counts an admission.
+    /// Unlocks the shard, updates the admission counter if `decision` admits, and returns it.
     fn finish(self, decision: Decision) -> Decision {
         let LockedKey { limiter, shard, location, .. } = self;
         drop(shard);
@@ -266,6 +274,8 @@ impl LockedKey<'_> {
         decision
     }
 
+    /// Takes a token from the key's local bucket, inserting the key if it is new, and records the
+    /// admission for the cluster. If the table has no room, the request is admitted untracked.
     fn take_from_table(&mut self, meter: &Meter) -> Decision {
         let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
         let entry = match self.shard.find(location, key) {
@@ -309,8 +319,8 @@ impl LockedKey<'_> {
         }
     }
 
-    /// The report of a key that has no entry. Its total is the one that a new entry would start
-    /// with.
+    /// A usage report with no usage, for a key that may have no table entry. Its `total` is the
+    /// cumulative count that a new entry would start with.
     fn empty_report(&self) -> UsageReport {
         UsageReport {
             limit: self.limiter.plan.id,
@@ -322,7 +332,8 @@ impl LockedKey<'_> {
         }
     }
 
-    /// Stores the owner's level for the key. Returns `None` if the table has no room for it.
+    /// Overwrites the key's local bucket with `used`, the state that its owner node reported.
+    /// Returns the key's entry, or `None` if the table has no room for it.
     fn cache_level(&mut self, meter: &Meter, used: BucketState) -> Option<Entry<'_>> {
         let (limiter, location, key, now) = (self.limiter, self.location, self.key, self.now);
         let (table, full) = (&limiter.state.table, meter.full(now));
@@ -343,7 +354,7 @@ impl LockedKey<'_> {
     }
 }
 
-/// Wrapping milliseconds, never 0.
+/// Converts `now` to wrapping milliseconds for `denied_at`, avoiding 0, which means never denied.
 fn denial_timestamp(now: Ticks) -> u32 {
     (duration(now).as_millis() as u32).max(1)
 }

@@ -36,8 +36,9 @@ impl DirtyBits {
         }
     }
 
-    /// Visits each marked set once. The mark is cleared before the visit takes the set's lock, so a
-    /// concurrent change is never missed.
+    /// Calls `visit` with the index of each marked set. Its result decides whether the set stays
+    /// marked and whether the scan continues. The mark is cleared before the visit takes the set's
+    /// lock, so a concurrent change is never missed.
     pub(in crate::traffic) fn visit(&self, mut visit: impl FnMut(usize) -> Visit) {
         let first = self.next_word.load(Ordering::Relaxed);
         for step in 0..self.words.len() {

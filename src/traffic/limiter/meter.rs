@@ -132,7 +132,7 @@ impl Meter {
             || self.window_left(now).abs_diff(window_left) <= duration(self.period() / 2)
     }
 
-    /// A full bucket.
+    /// The state of a bucket or window that has all of its tokens at `now`.
     pub fn full(&self, now: Ticks) -> BucketState {
         match &self.0 {
             Kind::Bucket(_) => BucketState(now),
@@ -145,7 +145,7 @@ impl Meter {
         self.debit(self.full(now), now, self.burst() - level)
     }
 
-    /// Takes one token, or returns how long until there is one.
+    /// Takes one token and returns the new state, or returns the ticks until a token is available.
     pub fn take(&self, used: BucketState, now: Ticks) -> Result<BucketState, Ticks> {
         match &self.0 {
             Kind::Bucket(bucket) => {
@@ -218,7 +218,8 @@ impl Meter {
         }
     }
 
-    /// Adds one token to the local usage, which leaks at this node's equal share of the rate.
+    /// Adds one token to `local`, a leaky bucket that tracks only this node's recent admissions.
+    /// It drains at `1 / nodes` of the limit's rate, or resets with a fixed window.
     pub(in crate::traffic) fn add_local_usage(
         &self,
         local: BucketState,
@@ -238,7 +239,7 @@ impl Meter {
         }
     }
 
-    /// The local usage that has not leaked yet, in tokens.
+    /// The number of tokens in `local_usage`, the leaky bucket of this node's recent admissions.
     pub(in crate::traffic) fn local_usage(
         &self,
         local_usage: BucketState,
@@ -264,7 +265,8 @@ impl Meter {
         self.debit(self.full(at), at, tokens.min(max_tokens))
     }
 
-    /// Like [`Meter::rewrite`], for the local usage.
+    /// Converts `local`, this node's recent admissions, from the encoding of `old_meter` to this
+    /// meter's. The token count at `at` is preserved, up to a token bucket's burst.
     pub(in crate::traffic) fn convert_local_usage(
         &self,
         old_meter: &Meter,
@@ -311,6 +313,8 @@ impl Bucket {
         }
     }
 
+    /// Returns this bucket with its rate and burst reduced to `share`. The debt limit still covers
+    /// the full burst, so that earlier usage is not forgotten while the share applies.
     fn scaled(self, share: f64) -> Self {
         let share = if share.is_finite() { share.clamp(1e-6, 1.0) } else { 1.0 };
         let ticks_per_token = self.ticks_per_token as f64 / share;
@@ -337,6 +341,8 @@ fn share_of(tokens: f64, share: f64) -> f64 {
 }
 
 impl Window {
+    /// Creates a window of `limit` admissions per `length`. `unix_ms` is the wall-clock time at
+    /// tick 0, and aligns the window boundaries across nodes.
     fn new(limit: u64, length: Duration, unix_ms: u64) -> Self {
         let length = length.max(Duration::from_millis(1));
         let elapsed_nanos = u128::from(unix_ms) * 1_000_000 % length.as_nanos();
@@ -359,6 +365,7 @@ impl Window {
         end.saturating_sub(now.saturating_add(self.offset))
     }
 
+    /// Encodes a window number in the high bits and its admission count in the low bits.
     fn pack(&self, number: u64, count: u64) -> BucketState {
         BucketState(number << self.count_bits | count.min((1 << self.count_bits) - 1))
     }
@@ -502,6 +509,7 @@ mod tests {
         assert_eq!(scaled.burst(), 5.0);
     }
 
+    /// A peer's report from just before a window ends belongs to that window, not to the next one.
     #[test]
     fn same_window_is_correct_at_window_boundary() {
         let meter = window(20, Duration::from_secs(1));
@@ -521,6 +529,7 @@ mod tests {
         }
     }
 
+    /// Each of three nodes has a third of 90 per second, so 20 tokens drain at 30 per second.
     #[test]
     fn local_usage_leaks_at_node_share_of_rate() {
         let meter = bucket(90.0, 30.0);
@@ -535,6 +544,7 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
+    /// Makes `attempts` attempts on a full bucket. Returns the tokens taken and the final state.
     fn take_repeatedly(meter: Meter, now: Ticks, attempts: u32) -> (u32, BucketState) {
         let (mut used, mut taken) = (meter.full(now), 0);
         for _ in 0..attempts {
@@ -578,6 +588,7 @@ mod tests {
         }
     }
 
+    /// A bucket holds at most three years of tokens: 36 at one per month, and fewer at lower rates.
     #[test]
     fn burst_is_capped_by_max_refill_time() {
         let one_per_month = 1.0 / (30.0 * 86_400.0);

@@ -20,7 +20,9 @@ const SLOW_REFILL_SECS: f64 = 10.0;
 /// With a burst this large, 10 ms of traffic is a negligible part of a slow limit.
 const LARGE_BURST: f64 = 5000.0;
 
-/// Whether `nodes` nodes keep a limit's accuracy bound in optimistic mode.
+/// Whether a cluster-wide limit stays accurate enough if each of `nodes` nodes admits from its
+/// local bucket and syncs afterwards. Fast limits and large bursts do. Small or slow limits do not,
+/// because simultaneous bursts on several nodes would far exceed them.
 pub(in crate::traffic) fn is_accurate_enough(meter: &Meter, nodes: u32) -> bool {
     let (rate, burst, nodes) = (meter.rate(), meter.burst(), f64::from(nodes));
     if rate > MAX_EXACT_RATE {

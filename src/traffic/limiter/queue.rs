@@ -51,7 +51,7 @@ impl QueuePlace {
         decision
     }
 
-    /// Like [`Limiter::answered`], for a [`Decision::Ask`] returned while queued.
+    /// Completes a queued connection's `Decision::Ask` with the reply from the key's owner node.
     pub fn answered(&mut self, request: OwnerRequest, reply: OwnerReply, now: Instant) -> Decision {
         let decision = self.limiter.apply_reply(request, reply, now);
         self.admitted |= decision == Decision::Admit;

@@ -34,12 +34,14 @@ impl Limiter {
         }
     }
 
-    /// Returns a shard's meter, or `None` while all requests are rejected.
+    /// Returns `table_meter`, or `None` while this node rejects all requests because it is isolated
+    /// under `on_isolated: deny`.
     pub(super) fn active_meter(&self, table_meter: &Meter) -> Option<Meter> {
         (self.rate_share.load(Ordering::Relaxed) != 0).then_some(*table_meter)
     }
 
-    /// Scales `full_meter` to the current share. A share of 0 leaves the meter unscaled.
+    /// Scales `full_meter` to the share of the rate that applies while peers are unreachable. A
+    /// share of 0 leaves it unscaled, because `active_meter` then rejects all requests.
     fn scale_to_share(&self, full_meter: Meter) -> Meter {
         match self.rate_share.load(Ordering::Relaxed) {
             0 | FULL_RATE => full_meter,
@@ -47,7 +49,8 @@ impl Limiter {
         }
     }
 
-    /// The current meter, for ticks counted from `start`.
+    /// The current meter for a caller that counts ticks from `start` instead of from this limiter's
+    /// origin. Fixed windows stay aligned to the wall clock.
     pub(super) fn meter_since(&self, start: Instant) -> Meter {
         let ClockOrigin { at, unix_ms } = self.state.origin;
         let later = start.saturating_duration_since(at).as_millis() as u64;
@@ -69,8 +72,8 @@ impl Limiter {
         self.apply_spec(self.ticks(now));
     }
 
-    /// Stores the cluster size. The table is updated when the limiter is
-    /// [activated](Limiter::activate).
+    /// Stores the node count, and the share of the rate that the partition and isolation policies
+    /// allow for `size`. The table is not updated until `apply_spec` runs.
     pub(super) fn store_cluster_size(&self, size: ClusterSize) {
         let nodes = u32::try_from(size.alive).unwrap_or(u32::MAX).max(1);
         self.nodes.store(nodes, Ordering::Relaxed);

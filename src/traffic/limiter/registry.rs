@@ -246,12 +246,15 @@ impl LevelSink for LimiterRegistry {
     }
 }
 
+/// Restores `saved` into the limiter with the same limit ID, if there is one.
 fn restore(limiters: &[Arc<Limiter>], saved: &SavedBuckets) {
     if let Some(limiter) = limiters.iter().find(|limiter| limiter.plan().id == saved.limit) {
         limiter.restore(saved);
     }
 }
 
+/// Builds the ID mappings for peers that know a limit by another ID: its position in the list, as
+/// older nodes do, or its ID before a reload. An alias never shadows a current ID.
 fn build_catalog(shared: &HashMap<LimitId, Arc<Limiter>>) -> LimitCatalog {
     let mut catalog = LimitCatalog::default();
     for (id, limiter) in shared {

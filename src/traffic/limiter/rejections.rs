@@ -42,6 +42,8 @@ impl Limiter {
         self.add_rejection(key.hash(), &name, &|| self.admitted_total(key.hash()), now);
     }
 
+    /// Logs a rejection of the client with hash `key`. Its `name` and its `admitted` count are
+    /// computed only if the log needs them.
     fn add_rejection(
         &self,
         key: u64,

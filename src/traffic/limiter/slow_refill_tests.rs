@@ -149,6 +149,8 @@ proptest! {
     }
 }
 
+/// A flood of 20,000 one-time clients must not evict the 100 clients that have used half of their
+/// monthly quota.
 #[test]
 fn full_table_keeps_clients_close_to_slow_limit() {
     for algorithm in [token_bucket(30 * DAY, 10), fixed_window(30 * DAY, 10)] {
@@ -200,6 +202,8 @@ fn usage_carries_over_when_limit_changes() {
     }
 }
 
+/// Changing the IPv6 prefix gives clients fresh buckets, but the cumulative total that is reported
+/// to peers keeps rising. `tenure` counts only the admissions since the change.
 #[test]
 fn key_change_resets_usage_but_not_totals() {
     let (start, registry) = (time::now(), LimiterRegistry::new());
@@ -216,6 +220,8 @@ fn key_change_resets_usage_but_not_totals() {
     assert!(report.total > 20 && report.tenure == 10, "{report:?}");
 }
 
+/// Other nodes have used most of a 30-day quota. Five days later, this node admits only the two
+/// remaining tokens and the five that have refilled.
 #[test]
 fn remote_usage_persists_across_days_of_idleness() {
     let start = time::now();

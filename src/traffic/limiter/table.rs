@@ -206,6 +206,7 @@ impl Table {
         self.shards.len() * DIRTY_BITS_PER_SHARD
     }
 
+    /// Hashes `key` to its shard and its position within that shard.
     pub(in crate::traffic) fn locate(&self, key: TableKey) -> Location {
         let product = u128::from(self.hasher.hash(key)) * self.shards.len() as u128;
         Location { shard: (product >> 64) as usize, offset: product as u64 }
@@ -242,8 +243,10 @@ impl Table {
         }
     }
 
-    /// Inserts a key that is not in the table, and returns its entry and the key that it evicted.
-    /// Returns `None` if the table is full and every candidate for eviction is emptier.
+    /// Inserts a key that is not in the table, with the bucket state `used`. `full` is the state of
+    /// an unused bucket, whose key can be evicted without loss. Returns the new entry and the key
+    /// that it evicted, if any. Returns `None` if the table is full and every candidate for
+    /// eviction has used more tokens than the new key.
     pub(in crate::traffic) fn insert<'a>(
         &self,
         shard: &'a mut Shard,
@@ -288,8 +291,9 @@ impl Table {
         Some((set.entry(way), evicted))
     }
 
-    /// Returns the best slot in the set of a new key, and its current occupant. The shard grows
-    /// until that slot is free or has refilled, or until the shard has its full size.
+    /// Returns the index of the best slot in a new key's set, and the slot's current occupant. The
+    /// shard grows until that slot is free or its bucket has refilled, or until the shard has its
+    /// maximum size.
     fn slot_for(
         &self,
         shard: &mut Shard,
@@ -321,7 +325,8 @@ impl Table {
         shard.max_evicted_total
     }
 
-    /// The initial total of a new key.
+    /// The cumulative admission count that a new key starts from. It is at least that of every
+    /// evicted key, so the count of a key that returns never decreases.
     pub(in crate::traffic) fn initial_total(&self, shard: &Shard) -> u64 {
         shard.max_evicted_total.max(self.total_floor.load(Ordering::Relaxed))
     }
@@ -411,7 +416,7 @@ impl Table {
         self.total_floor.fetch_max(floor, Ordering::Relaxed);
     }
 
-    /// An upper bound on every total that any key has had.
+    /// An upper bound on the cumulative admission count that any key has had.
     pub(in crate::traffic) fn highest_total(&self) -> u64 {
         let highest = self.shards().map(|mut shard| {
             let max_evicted_total = shard.max_evicted_total;
@@ -466,10 +471,13 @@ impl Shard {
         self.sets.iter_mut().flat_map(Set::entries).chain(overflow)
     }
 
+    /// Whether keys that do not fit in their set go to the overflow map. Only slowly refilling
+    /// limits use it, because an eviction would reset a long-lived quota.
     fn uses_overflow(&self) -> bool {
         self.meter.period() >= ticks_of(MIN_OVERFLOW_PERIOD)
     }
 
+    /// Evicts the overflow key that follows `location`, unless it has used more than `max_used`.
     fn evict_overflow(&mut self, location: Location, max_used: BucketState) -> Option<KeyState> {
         self.overflow.as_mut()?.evict_near(location, max_used)
     }

@@ -27,7 +27,9 @@ fn clustered_limiter(nodes: usize, plan: LimitPlan, start: Instant) -> Arc<Limit
     limiter
 }
 
-fn apply_level(limiter: &Limiter, now: Instant, client: IpAddr, level: f32, acked: u32) {
+/// Delivers an update from the key's owner node: `level` tokens are left cluster-wide, counting
+/// this node's first `acked` admissions.
+fn receive_level(limiter: &Limiter, now: Instant, client: IpAddr, level: f32, acked: u32) {
     let key = limiter.key(client).unwrap();
     limiter.apply_level(now, key, LevelUpdate { level, acked, remote: 0.0 });
 }
@@ -171,6 +173,8 @@ fn full_drain_reports_usage_below_threshold() {
     assert_eq!(drain_reports(&limiter, start, true), []);
 }
 
+/// Light usage of a key is not reported to its owner node until that node warns that few tokens
+/// are left.
 #[test]
 fn quiet_key_is_not_reported_until_it_runs_low() {
     let start = time::now();
@@ -207,12 +211,13 @@ fn drain_is_bounded_and_resumes_on_next_call() {
     }
 }
 
+/// The key's owner node reports four tokens left, but has counted only two of three admissions.
 #[test]
 fn received_level_is_reduced_by_unacked_usage() {
     let start = time::now();
     let limiter = clustered_limiter(2, plan(1.0, 10.0), start);
     count_admitted(&limiter, client(1), 3, start);
-    apply_level(&limiter, start, client(1), 4.0, 2);
+    receive_level(&limiter, start, client(1), 4.0, 2);
     // The level of four does not include one of the three admitted tokens.
     assert_eq!(count_admitted(&limiter, client(1), 10, start), 3);
     let report = drain_reports(&limiter, start, true)[0];
@@ -220,6 +225,8 @@ fn received_level_is_reduced_by_unacked_usage() {
     assert_eq!((limiter.counts().told, limiter.counts().spent_elsewhere), (1, 4));
 }
 
+/// The key's owner node has counted none of 500 admissions. Only the latest is deducted from the
+/// tokens that it reports, because the others have refilled.
 #[test]
 fn refilled_unacked_usage_is_not_deducted() {
     let start = time::now();
@@ -230,17 +237,19 @@ fn refilled_unacked_usage_is_not_deducted() {
         now += 40 * MS;
         assert_eq!(count_admitted(&limiter, client(1), 1, now), 1);
     }
-    apply_level(&limiter, now, client(1), 20.0, 0);
+    receive_level(&limiter, now, client(1), 20.0, 0);
     assert_eq!(count_admitted(&limiter, client(1), 30, now), 19);
 }
 
+/// An update from the key's owner node is stale if it acknowledges fewer admissions than an earlier
+/// update did.
 #[test]
 fn out_of_order_level_is_ignored() {
     let start = time::now();
     let limiter = clustered_limiter(2, plan(1.0, 10.0), start);
     count_admitted(&limiter, client(1), 5, start);
-    apply_level(&limiter, start, client(1), 2.0, 5);
-    apply_level(&limiter, start, client(1), 9.0, 3);
+    receive_level(&limiter, start, client(1), 2.0, 5);
+    receive_level(&limiter, start, client(1), 9.0, 3);
     assert_eq!(count_admitted(&limiter, client(1), 10, start), 2);
 }
 
@@ -248,14 +257,14 @@ fn out_of_order_level_is_ignored() {
 fn ignores_invalid_levels_and_levels_of_untracked_keys() {
     let start = time::now();
     let limiter = clustered_limiter(2, plan(1.0, 10.0), start);
-    apply_level(&limiter, start, client(9), -5.0, 0);
+    receive_level(&limiter, start, client(9), -5.0, 0);
     assert_eq!(limiter.counts().keys, 0);
     count_admitted(&limiter, client(1), 1, start);
     for level in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
-        apply_level(&limiter, start, client(1), level, 1);
+        receive_level(&limiter, start, client(1), level, 1);
         limiter.apply_low_level(start, limiter.key(client(1)).unwrap(), level);
     }
-    apply_level(&limiter, start, client(1), f32::MAX, 1);
+    receive_level(&limiter, start, client(1), f32::MAX, 1);
     assert_eq!(count_admitted(&limiter, client(1), 20, start), 10);
 }
 
@@ -268,16 +277,19 @@ fn low_level_warning_inserts_untracked_key() {
     assert_eq!(count_admitted(&limiter, client(1), 10, start), 2);
 }
 
+/// A hugely negative token count from the key's owner node blocks the client for only about 500 ms.
 #[test]
 fn debt_from_received_level_is_capped() {
     let start = time::now();
     let limiter = clustered_limiter(2, plan(100.0, 10.0), start);
     count_admitted(&limiter, client(1), 1, start);
-    apply_level(&limiter, start, client(1), -1e30, 1);
+    receive_level(&limiter, start, client(1), -1e30, 1);
     assert_eq!(count_admitted(&limiter, client(1), 1, start + 500 * MS), 0);
     assert_eq!(count_admitted(&limiter, client(1), 1, start + 511 * MS), 1);
 }
 
+/// While the key's owner node is silent, peers are assumed to keep using tokens at their last rate:
+/// 40 per second for 100 ms leaves 6 of 10.
 #[test]
 fn owner_silence_deducts_estimated_remote_usage() {
     let start = time::now();
@@ -299,7 +311,7 @@ fn report_includes_level_only_after_owner_responds() {
     let limiter = clustered_limiter(2, plan(1.0, 10.0), start);
     count_admitted(&limiter, client(1), 6, start);
     assert_eq!(drain_reports(&limiter, start, true)[0].level, None);
-    apply_level(&limiter, start, client(1), 4.0, 6);
+    receive_level(&limiter, start, client(1), 4.0, 6);
     count_admitted(&limiter, client(1), 1, start);
     assert_eq!(drain_reports(&limiter, start, true)[0].level, Some(3.0));
     let key = limiter.key(client(1)).unwrap();
@@ -344,7 +356,7 @@ fn received_level_applies_to_current_fixed_window_only() {
     let algorithm = Algorithm::FixedWindow { limit, window: Duration::from_secs(1) };
     let limiter = clustered_limiter(2, LimitPlan { algorithm, ..plan(1.0, 1.0) }, start);
     count_admitted(&limiter, client(1), 1, start);
-    apply_level(&limiter, start, client(1), 2.0, 1);
+    receive_level(&limiter, start, client(1), 2.0, 1);
     assert_eq!(count_admitted(&limiter, client(1), 10, start), 2);
     let report = drain_reports(&limiter, start, true)[0];
     assert_eq!((report.total, report.recent), (3, 3));
@@ -353,6 +365,8 @@ fn received_level_applies_to_current_fixed_window_only() {
     assert_eq!((report.total, report.recent), (13, 10));
 }
 
+/// Sums the reports as a key's owner node does: the increase of `total`, capped at the admissions
+/// since the key was inserted (`tenure`). The sum must not exceed the real admissions.
 #[test]
 fn evictions_do_not_cause_double_reporting() {
     let start = time::now();
@@ -443,6 +457,7 @@ fn concurrent_drains_lose_no_tokens_across_many_keys() {
     assert_eq!((reported.len(), reported.values().sum::<u64>()), (500, u64::from(total)));
 }
 
+/// Attempts an admission that must need a token from the key's owner node, and returns the query.
 fn owner_request(limiter: &Limiter, client: IpAddr, now: Instant) -> OwnerRequest {
     match limiter.admit(client, now) {
         Decision::Ask(request) => request,
@@ -531,6 +546,8 @@ fn denial_is_cached_for_one_second() {
     assert_eq!(limiter.answered(request, granted, later), Decision::Admit);
 }
 
+/// With one of three nodes alive, a burst of 99 shrinks to 33. Tokens that were used before or
+/// during the partition still count after it heals.
 #[test]
 fn proportional_share_divides_burst_and_preserves_usage() {
     let start = time::now();

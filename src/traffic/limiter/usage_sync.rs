@@ -42,7 +42,8 @@ const LOW_LEVEL_TTL_TENTHS: u16 = 20;
 const SLOW_REFILL: Duration = Duration::from_secs(10);
 
 impl Limiter {
-    /// Records that a token was taken, to be reported.
+    /// Records that a token was taken, and marks the key for the next usage report. Wakes the
+    /// cluster agent if enough tokens are unreported.
     pub(super) fn record_admission(
         &self,
         mut entry: Entry<'_>,
@@ -61,7 +62,8 @@ impl Limiter {
         }
     }
 
-    /// Applies a level from the owner of `key`.
+    /// Sets the bucket of `key` to the tokens left cluster-wide, as reported by the node that owns
+    /// the key, minus recent local admissions that it has not counted. Ignores stale updates.
     pub(in crate::traffic) fn apply_level(&self, now: Instant, key: KeyHash, update: LevelUpdate) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let location = self.state.table.locate(key);
@@ -100,8 +102,8 @@ impl Limiter {
         add(&counts.remote_tokens, (local_level - level).max(0.0).round() as u64);
     }
 
-    /// Applies a warning that `key` runs low, tracking the key if necessary. Never raises its
-    /// level.
+    /// Applies a warning from the key's owner node that only `level` tokens are left. Inserts the
+    /// key if necessary, never adds tokens, and briefly makes even small usage worth reporting.
     pub(in crate::traffic) fn apply_low_level(&self, now: Instant, key: KeyHash, level: f32) {
         let (now, key) = (self.ticks(now), TableKey::new(key.0));
         let location = self.state.table.locate(key);
@@ -147,7 +149,8 @@ impl Limiter {
         );
     }
 
-    /// Deducts other nodes' estimated usage for a further period of `silence` from the owner.
+    /// Deducts the tokens that other nodes probably used during `silence`, a further period in
+    /// which the node that owns `key` sent no update.
     pub(in crate::traffic) fn apply_owner_silence(
         &self,
         now: Instant,
@@ -175,8 +178,9 @@ impl Limiter {
         Some(self.build_report(key, slot, reports, &meter, now))
     }
 
-    /// Appends reports to `out` until it holds `max`. With `include_all`, it covers every key with
-    /// unreported usage, and otherwise only keys past their threshold. Quiet keys are skipped.
+    /// Appends usage reports to `out` until it contains `max`. With `include_all`, it covers every
+    /// key with unreported usage, and otherwise only keys past `urgent_threshold`. Keys whose
+    /// usage is too small to matter to other nodes are skipped.
     pub(in crate::traffic) fn drain(
         &self,
         now: Instant,
@@ -251,6 +255,9 @@ impl Limiter {
         }
     }
 
+    /// Builds the usage report for the node that owns `key`. `tenure` is the admissions since the
+    /// key was inserted. The tokens left (`level`) are included only once that node has
+    /// acknowledged some of those admissions.
     pub(super) fn build_report(
         &self,
         key: TableKey,
@@ -292,12 +299,14 @@ impl Limiter {
     }
 }
 
-/// Wraps every 65 s. At worst, a wrap delays a report by 5 ms.
+/// Converts `now` to 16-bit milliseconds, which wrap every 65 s. At worst, a wrap delays a report
+/// by 5 ms.
 pub(super) fn wrapping_millis(now: Ticks) -> u16 {
     (duration(now).as_millis() & 0xffff) as u16
 }
 
-/// Wraps every 6,553 s. At worst, a wrap makes a key count as low for 2 s.
+/// Converts `now` to 16-bit tenths of a second, which wrap every 6,553 s. At worst, a wrap makes a
+/// key count as low on tokens for 2 s.
 fn wrapping_tenths(now: Ticks) -> u16 {
     (duration(now).as_millis() / 100) as u16
 }

@@ -37,8 +37,9 @@ impl<T> HeavyHitters<T> {
         }
     }
 
-    /// Counts an event for `key` in the second `now` and returns the key's value. `create_value` creates the
-    /// value if the key is not in the table.
+    /// Counts an event for `key` in the second `now` and returns the key's value. If the key is not
+    /// in the table, `create_value` creates its value, and a full table evicts the key with the
+    /// lowest weight.
     pub(super) fn add(&mut self, key: u64, now: u32, create_value: impl FnOnce() -> T) -> &mut T {
         self.advance(now);
         let index = match self.keys.iter().position(|candidate| *candidate == key) {
@@ -64,6 +65,8 @@ impl<T> HeavyHitters<T> {
         self.keys.iter().copied().zip(&self.values)
     }
 
+    /// Advances to the second `now`. Instead of decaying the stored weights, it raises `gain`, the
+    /// weight of new events, and rescales all weights before `gain` overflows.
     fn advance(&mut self, now: u32) {
         if now <= self.second {
             return;
@@ -99,6 +102,7 @@ const _: () = assert!(CAPACITY.is_multiple_of(4));
 mod tests {
     use super::*;
 
+    /// Builds a table that counts `events`, each given as (key, second).
     fn table(events: impl IntoIterator<Item = (u64, u32)>) -> HeavyHitters<u32> {
         let mut table = HeavyHitters::new();
         for (key, now) in events {

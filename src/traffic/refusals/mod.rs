@@ -70,7 +70,7 @@ struct TrackedClient {
 
 #[derive(Clone, Copy, Debug)]
 struct Checkpoint {
-    at: Duration,
+    since_origin: Duration,
     rejections: u64,
     admitted: Option<u64>,
 }
@@ -115,12 +115,13 @@ impl Refusals {
             return;
         };
         let log = log.get_or_insert_with(|| Box::new(RejectionLog::new(now)));
-        let at = now.saturating_duration_since(log.origin);
-        log.totals.add(at, 1 + self.take_missed());
-        let create_client = || TrackedClient::new((rejection.name)(), at, (rejection.admitted)());
+        let since_origin = now.saturating_duration_since(log.origin);
+        log.totals.add(since_origin, 1 + self.take_missed());
+        let create_client =
+            || TrackedClient::new((rejection.name)(), since_origin, (rejection.admitted)());
         log.clients
-            .add(rejection.key, whole_seconds(at), create_client)
-            .record_rejection(at, rejection.admitted);
+            .add(rejection.key, whole_seconds(since_origin), create_client)
+            .record_rejection(since_origin, rejection.admitted);
     }
 
     /// Returns the recently rejected clients. `admitted` returns this node's admission count for a
@@ -132,12 +133,13 @@ impl Refusals {
     ) -> RefusedClients {
         let mut log = self.log.lock();
         let Some(log) = &mut *log else { return RefusedClients::default() };
-        let at = now.saturating_duration_since(log.origin);
-        log.totals.add(at, self.take_missed());
+        let since_origin = now.saturating_duration_since(log.origin);
+        log.totals.add(since_origin, self.take_missed());
         let clients = log.clients.iter().filter_map(|(key, client)| {
-            let refused = client.counts.sum(at);
-            let (last, is_recent) = (at.saturating_sub(client.last_rejected_at), refused.long > 0);
-            let request_rate = || client.request_rate(at, admitted(key));
+            let refused = client.counts.sum(since_origin);
+            let (last, is_recent) =
+                (since_origin.saturating_sub(client.last_rejected_at), refused.long > 0);
+            let request_rate = || client.request_rate(since_origin, admitted(key));
             is_recent.then(|| RefusedClient {
                 name: client.name.clone(),
                 refused,
@@ -145,7 +147,7 @@ impl Refusals {
                 asked: request_rate(),
             })
         });
-        RefusedClients { clients: clients.collect(), all: log.totals.sum(at) }
+        RefusedClients { clients: clients.collect(), all: log.totals.sum(since_origin) }
     }
 
     /// Returns and resets the number of rejections that found the lock held.
@@ -169,58 +171,68 @@ impl WindowCounts {
         WindowCounts { short: SlidingCounter::new(), long: SlidingCounter::new() }
     }
 
-    fn add(&mut self, at: Duration, rejections: u32) {
-        self.short.add(whole_seconds(at), rejections);
-        self.long.add(whole_seconds(at) / LONG_WINDOW.1, rejections);
+    /// Counts `rejections` in the 10-second and 5-minute windows. `since_origin` is the time since
+    /// the log was created, and `LONG_WINDOW.1` is the seconds per slot of the long window.
+    fn add(&mut self, since_origin: Duration, rejections: u32) {
+        self.short.add(whole_seconds(since_origin), rejections);
+        self.long.add(whole_seconds(since_origin) / LONG_WINDOW.1, rejections);
     }
 
-    fn sum(&self, at: Duration) -> RefusedCounts {
+    /// The rejections in the last 10 seconds and 5 minutes. `since_origin` is the time since the
+    /// log was created, and `LONG_WINDOW.1` is the seconds per slot of the long window.
+    fn sum(&self, since_origin: Duration) -> RefusedCounts {
         RefusedCounts {
-            short: self.short.sum(whole_seconds(at)),
-            long: self.long.sum(whole_seconds(at) / LONG_WINDOW.1),
+            short: self.short.sum(whole_seconds(since_origin)),
+            long: self.long.sum(whole_seconds(since_origin) / LONG_WINDOW.1),
         }
     }
 }
 
 impl TrackedClient {
-    fn new(name: ClientName, at: Duration, admitted: Option<u64>) -> Self {
-        let checkpoint = Checkpoint { at, rejections: 0, admitted };
+    fn new(name: ClientName, since_origin: Duration, admitted: Option<u64>) -> Self {
+        let checkpoint = Checkpoint { since_origin, rejections: 0, admitted };
         TrackedClient {
             name,
             counts: WindowCounts::new(),
-            last_rejected_at: at,
+            last_rejected_at: since_origin,
             rejections: 0,
             checkpoints: [checkpoint; 2],
         }
     }
 
-    fn record_rejection(&mut self, at: Duration, admitted: &dyn Fn() -> Option<u64>) {
+    /// Counts a rejection of this client. Every `RATE_WINDOW` seconds, it also takes a checkpoint
+    /// of the rejection and `admitted` counts, from which the request rate is measured.
+    fn record_rejection(&mut self, since_origin: Duration, admitted: &dyn Fn() -> Option<u64>) {
         let newest = self.checkpoints[1];
-        if at.saturating_sub(newest.at).as_secs_f64() >= RATE_WINDOW {
-            self.checkpoints =
-                [newest, Checkpoint { at, rejections: self.rejections, admitted: admitted() }];
+        if since_origin.saturating_sub(newest.since_origin).as_secs_f64() >= RATE_WINDOW {
+            self.checkpoints = [
+                newest,
+                Checkpoint { since_origin, rejections: self.rejections, admitted: admitted() },
+            ];
         }
-        self.counts.add(at, 1);
-        (self.last_rejected_at, self.rejections) = (at, self.rejections + 1);
+        self.counts.add(since_origin, 1);
+        (self.last_rejected_at, self.rejections) = (since_origin, self.rejections + 1);
     }
 
-    /// Returns the client's requests per second, given its current `admitted` count.
-    fn request_rate(&self, at: Duration, admitted: Option<u64>) -> Option<f64> {
-        if at.saturating_sub(self.last_rejected_at).as_secs_f64() >= RATE_WINDOW {
+    /// Returns the client's admitted plus rejected requests per second, given its current
+    /// `admitted` count. Returns `None` if it was not rejected recently or a count is unknown.
+    fn request_rate(&self, since_origin: Duration, admitted: Option<u64>) -> Option<f64> {
+        if since_origin.saturating_sub(self.last_rejected_at).as_secs_f64() >= RATE_WINDOW {
             return None;
         }
         let [older, newer] = self.checkpoints;
         // After a pause, an average that includes the pause would be misleading.
-        let paused = newer.at.saturating_sub(older.at).as_secs_f64() >= 2.0 * RATE_WINDOW;
+        let paused = newer.since_origin.saturating_sub(older.since_origin).as_secs_f64()
+            >= 2.0 * RATE_WINDOW;
         let baseline = if paused { newer } else { older };
         let admitted = admitted?.checked_sub(baseline.admitted?)?;
-        let seconds = at.saturating_sub(baseline.at).as_secs_f64().max(1.0);
+        let seconds = since_origin.saturating_sub(baseline.since_origin).as_secs_f64().max(1.0);
         Some((admitted + self.rejections - baseline.rejections) as f64 / seconds)
     }
 }
 
-fn whole_seconds(at: Duration) -> u32 {
-    u32::try_from(at.as_secs()).unwrap_or(u32::MAX)
+fn whole_seconds(since_origin: Duration) -> u32 {
+    u32::try_from(since_origin.as_secs()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

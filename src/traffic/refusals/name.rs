@@ -31,7 +31,8 @@ pub enum ClientName {
 }
 
 impl ClientName {
-    /// An IPv6 `address` must already be masked to `prefix` bits.
+    /// Creates the name for a client address. An IPv6 `address` must already be masked to `prefix`
+    /// bits.
     pub(in crate::traffic) fn address(address: IpAddr, prefix: u8) -> Self {
         let prefix = if address.is_ipv4() { 32 } else { prefix.min(128) };
         ClientName::Address(IpNet::new(address, prefix).unwrap_or_else(|_| address.into()))
@@ -42,7 +43,8 @@ impl ClientName {
     }
 
     /// Creates the name for header `name`, whose `value` hashes to `key`. `value` is `None` if only
-    /// the hash is known.
+    /// the hash is known. A possible credential is shown as a fingerprint, preceded by its first
+    /// `HINT.0` characters if it has at least `HINT.1`.
     pub(in crate::traffic) fn header(name: &str, value: Option<&[u8]>, key: u64) -> Self {
         let text = value.map(String::from_utf8_lossy).unwrap_or_default();
         let value = if !text.is_empty() && names_subject(name) && !looks_secret(&text) {

@@ -61,6 +61,7 @@ fn request_rate_includes_admitted_and_rejected_requests() {
     assert_eq!(find_client(&unknown, "192.0.2.1").unwrap().asked, None);
 }
 
+/// A rejection that finds the log locked is counted in the totals, but its client is not listed.
 #[test]
 fn contended_rejections_count_toward_the_totals() {
     let (refusals, now) = (Refusals::default(), Instant::now());

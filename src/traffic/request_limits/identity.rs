@@ -95,7 +95,9 @@ fn find_counterparts<'a>(
     pairs
 }
 
-/// Returns the ID of `plans[index]`. This is part of the wire protocol and of the usage file.
+/// Returns an ID for `plans[index]` that does not depend on its position in the list. It is derived
+/// from the key, the period's order of magnitude and the shadow flag. The exact size and period are
+/// added only if limits would collide. This is part of the wire protocol and of the usage file.
 fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId {
     let coarse_name = |plan: &RequestLimitPlan| {
         let (_, period) = size_and_period(plan);
@@ -115,6 +117,7 @@ fn stable_id(list: LimitId, plans: &[RequestLimitPlan], index: usize) -> LimitId
     list.part(&format!("{name} {size:.3} {period:.3} {ordinal}"))
 }
 
+/// Names the attribute that the limit counts by. The name is an input of the limit's ID.
 fn key_name(plan: &RequestLimitPlan) -> String {
     match (&plan.header, plan.limit.key) {
         _ if plan.per_user => "user".to_owned(),

@@ -30,7 +30,8 @@ impl RequestLimitPlan {
         if self.per_user { Some("user") } else { self.header.as_deref() }
     }
 
-    /// A rule-wide limit has a single bucket, so a header key needs a per-client table instead.
+    /// The plan for the underlying limiter. A rule-wide limiter has a single bucket, so a limit
+    /// keyed by header uses a per-client table instead.
     fn limiter_plan(&self) -> LimitPlan {
         match (&self.header, self.limit.key) {
             (Some(_), LimitKey::Rule) => LimitPlan { key: LimitKey::Client, ..self.limit.clone() },

@@ -63,6 +63,7 @@ impl<'a> PendingAdmission<'a> {
         self.shadow_rejections
     }
 
+    /// Returns all tokens that were reserved for this request to the nodes that granted them.
     fn release(&mut self) {
         for (limit, granted) in self.replies.granted.iter_mut().enumerate() {
             if let (Some(_), Some(key)) = (granted.take(), self.keys.0[limit]) {

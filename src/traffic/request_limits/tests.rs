@@ -256,6 +256,7 @@ fn algorithm() -> impl Strategy<Value = Algorithm> {
     })
 }
 
+/// Generates a key kind (0 for client, 1 for rule, 2 for header) and an algorithm.
 fn any_plan() -> impl Strategy<Value = (u8, Algorithm)> {
     (0..3u8, algorithm())
 }
@@ -263,6 +264,8 @@ fn any_plan() -> impl Strategy<Value = (u8, Algorithm)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
+    /// Random requests are admitted only if a reference bucket for every limit has a token, and
+    /// each limit's usage reports add up to the number of admissions.
     #[test]
     fn multiple_limits_match_reference_buckets_and_report_once(
         plans in vec(any_plan(), 1..5),

@@ -65,6 +65,8 @@ pub(super) async fn run_check(
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection).await;
 }
 
+/// Makes the `grpc.health.v1.Health/Check` call for `service`, and converts the response into a
+/// health result.
 async fn call_health_check(
     sender: SendRequest<Bytes>,
     request: Request<()>,
@@ -86,7 +88,8 @@ async fn call_health_check(
     Ok(trailers.as_ref().and_then(status_failure).unwrap_or_else(|| read_grpc_health(&message)))
 }
 
-/// The failure that a `grpc-status` other than OK describes.
+/// Returns a "down" result if `headers` contain a `grpc-status` other than OK. The description
+/// has the status name and any `grpc-message`.
 fn status_failure(headers: &HeaderMap) -> Option<Finding> {
     let status = GrpcStatus::parse(headers.get("grpc-status")?.as_bytes());
     let message = headers.get("grpc-message").map(|value| read_message(value.as_bytes()));

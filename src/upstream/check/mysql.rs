@@ -24,7 +24,9 @@ pub(in crate::upstream) enum MysqlTransport {
     TlsFailed,
 }
 
-/// Checks once. `outcome` always contains the result so far, because the caller may time out.
+/// Runs one MySQL login check, and retries over TLS if the server rejects plaintext.
+/// `transport` remembers between checks which of the two works. `outcome` always contains the
+/// result so far, because the caller may time out.
 pub(super) async fn run_check(
     user: &str,
     target: CheckTarget<'_>,
@@ -49,7 +51,8 @@ pub(super) async fn run_check(
     }
 }
 
-/// Returns whether the TLS handshake succeeded. If it did not, `outcome` is unchanged.
+/// Upgrades a new MySQL connection to TLS, logs in, and stores the result in `outcome`. Returns
+/// whether the TLS handshake succeeded. If it did not, `outcome` is unchanged.
 async fn check_over_tls(
     user: &str,
     target: CheckTarget<'_>,

@@ -18,8 +18,10 @@ use crate::upstream::shared::{OpenedConnection, SharedBackend, StreamGrant, open
 pub(super) type AcquiredStream = (Lease, MessageStream, bool, Duration);
 
 impl Pool {
-    /// Tries the backends of `selection` until one provides a stream. The stream belongs to a
-    /// connection that `find` supplies, or to a new dedicated connection that starts with `header`.
+    /// Tries the backends of `selection` until one provides an HTTP/2 stream or an HTTP/1.1
+    /// connection. `find` looks for an existing connection, and a new one starts with the PROXY
+    /// `header`. Returns the backend slot, the stream, whether its connection was reused, and the
+    /// time spent connecting.
     pub(super) async fn acquire_stream(
         self: &Arc<Self>,
         selection: &mut Selection<'_>,

@@ -60,7 +60,7 @@ impl PoolInner {
             return false;
         }
         let is_first = state.sources.set_error(source, error);
-        self.refresh(&mut state, time::now(), false);
+        self.publish_if_changed(&mut state, time::now(), false);
         is_first
     }
 
@@ -103,7 +103,7 @@ impl PoolInner {
             state.listed.push(ListedBackend { plan, entries });
         }
         self.sync_dns_tasks(state);
-        self.refresh(state, now, true);
+        self.publish_if_changed(state, now, true);
     }
 
     /// Runs exactly one DNS task for each listed host name.
@@ -229,6 +229,8 @@ impl PoolInner {
         entry
     }
 
+    /// Returns the counters for `address`. If a circuit breaker is configured, they are linked to
+    /// the circuit state that is shared with the cluster.
     fn counters_with_circuit(&self, address: SocketAddr) -> Arc<BackendCounters> {
         let counters = self.get_or_create_counters(address);
         if self.plan.breaker.is_some_and(|breaker| breaker.opens()) {
@@ -238,6 +240,8 @@ impl PoolInner {
         counters
     }
 
+    /// Returns the counters for `address`, reusing those that a previous pool or an open connection
+    /// still references.
     fn get_or_create_counters(&self, address: SocketAddr) -> Arc<BackendCounters> {
         let mut counters_by_address = self.counters_by_address.lock();
         if let Some(counters) = counters_by_address.get(&address).and_then(Weak::upgrade) {
@@ -253,6 +257,7 @@ impl PoolInner {
     }
 }
 
+/// Creates the TLS client for `backend`, and logs any setup error.
 fn new_originator(plan: &OriginatePlan, backend: &Endpoint) -> Originator {
     let tls = Originator::new(plan, backend);
     if let Some(error) = tls.fault() {

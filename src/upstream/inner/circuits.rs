@@ -60,9 +60,9 @@ impl PoolInner {
         breaker.filter(|failures| *failures > 0).unwrap_or(self.plan.outlier.failures)
     }
 
-    /// Opens the backend's circuit after enough consecutive failures, unless it must stay in
-    /// service. Returns whether the breaker handles consecutive failures instead of outlier
-    /// ejection.
+    /// Opens the backend's circuit after enough consecutive failures, if `max_ejected` allows it.
+    /// Returns `true` if the circuit breaker is responsible for consecutive failures, whether or
+    /// not the circuit opened. `false` means that the caller should apply outlier ejection instead.
     pub(in crate::upstream) fn open_circuit_if_failing(
         &self,
         counters: &BackendCounters,
@@ -89,7 +89,8 @@ impl PoolInner {
         true
     }
 
-    /// The cluster-wide permit to probe a backend, if this node can have peers.
+    /// Returns the cluster-wide limit that lets only one node at a time send a circuit breaker
+    /// probe to the backend. Returns `None` without a circuit breaker, or on a standalone node.
     pub(in crate::upstream) fn probe_cap(&self, backend_id: u64) -> Option<Arc<SharedCap>> {
         self.breaker().filter(|_| !self.deps.peers.alone())?;
         let limit = LimitId::of_rule(&self.plan.rule).part("probe");
@@ -106,7 +107,9 @@ impl PoolInner {
         }
     }
 
-    /// Applies timers, error rates and the peers' reports.
+    /// Evaluates each backend's circuit breaker periodically. A circuit opens if the error rate or
+    /// the failure streak is too high, or if the peers report it open, as far as `max_ejected`
+    /// allows.
     pub(in crate::upstream) fn tick_circuits(&self, state: &mut PoolState, now: Instant) {
         let Some(breaker) = self.breaker() else { return };
         if self.retryable_seen.swap(false, Ordering::Relaxed) {
@@ -180,7 +183,7 @@ impl PoolInner {
         self.open_circuits.store(open_count as u32, Ordering::Relaxed);
         let is_due = state.backends_due_for_probe(self, now).next().is_some();
         self.probe_due.store(is_due, Ordering::Relaxed);
-        self.refresh(state, now, false);
+        self.publish_if_changed(state, now, false);
     }
 
     /// The next time at which the circuits must be evaluated.
@@ -242,8 +245,9 @@ impl PoolState {
                 || candidates().any(|entry| entry.address() != counters.address && in_use(entry)))
     }
 
-    /// Whether `request` is suitable as a probe. A request that cannot be retried, or whose client
-    /// hashes to another backend, is used only after waiting for a better one.
+    /// Whether `request` may serve as the circuit breaker probe of the backend `entry`. A request
+    /// that cannot be retried, or that hashes to another backend, is used only after waiting for a
+    /// better one.
     fn is_suitable_probe(
         &self,
         entry: &BackendEntry,

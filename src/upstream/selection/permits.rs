@@ -22,7 +22,8 @@ const MAX_LOST_RACES: usize = 50;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Pool {
-    /// Requests permits for `backend` from the node that owns them.
+    /// Requests permits under the cluster-wide connection limit of `backend` from the node that
+    /// coordinates that limit. Returns `Nobody` if the backend has no such limit.
     pub(super) async fn request_permit(&self, backend: &PoolBackend) -> OwnerReply {
         match (&backend.shared_cap, backend.cap) {
             (Some(shared_cap), Some(cap)) => self.permits().request(shared_cap.key(), cap).await,
@@ -30,8 +31,9 @@ impl Pool {
         }
     }
 
-    /// Requests permits on behalf of the whole queue, then sleeps briefly. Only one waiter does
-    /// this at a time, and granted permits are handed out in queue order.
+    /// Requests more of the backends' cluster-wide connection limits (permits) for all queued
+    /// connections, then sleeps briefly. Only one waiter does this at a time, and the others only
+    /// sleep.
     pub(super) async fn request_permits_for_queue(
         &self,
         seed: PickSeed,
@@ -58,7 +60,8 @@ impl Pool {
 }
 
 impl Selection<'_> {
-    /// Requests another permit for a backend that has only used up this node's permits.
+    /// When this node has used up its share of a cluster-wide connection limit, requests more and
+    /// reserves a slot. Returns `Ok(None)` if the limits are per node or the cluster has no room.
     pub(super) async fn request_slot_from_cluster(
         &mut self,
     ) -> Result<Option<Lease>, WaitingDialError> {
@@ -77,7 +80,9 @@ impl Selection<'_> {
         .await
     }
 
-    /// Requests a permit for each backend in selection order until a slot is available.
+    /// Requests a cluster-wide connection permit for each backend in selection order, until a slot
+    /// can be reserved. If no coordinating node replies (`Nobody`), tries a slot without
+    /// confirmation.
     async fn request_permits(&mut self) -> Option<Lease> {
         for backend in self.backends_with_shared_caps().into_iter().take(MAX_BACKENDS) {
             for _ in 0..MAX_LOST_RACES {
@@ -90,7 +95,7 @@ impl Selection<'_> {
                     }
                     OwnerReply::Refused { .. } => break,
                     OwnerReply::Nobody => {
-                        match backend.try_acquire_slot_without_owner(self.pool.permits()) {
+                        match backend.try_acquire_unconfirmed_slot(self.pool.permits()) {
                             None => break,
                             lease => return lease,
                         }

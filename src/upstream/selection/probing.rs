@@ -10,7 +10,9 @@ use crate::upstream::inner::{ProbeRequest, StartedProbe};
 use crate::upstream::probe::Probe;
 
 impl Selection<'_> {
-    /// Takes a slot at a backend whose probe is due, if this request is suitable.
+    /// Uses this request as a circuit breaker probe, if one is due and the request is suitable, and
+    /// reserves a slot at the probed backend. In a cluster, this needs the permit that lets one
+    /// node probe at a time. Returns `None` if the request should be balanced normally.
     pub(super) async fn try_probe(&mut self) -> Option<Lease> {
         let Selection { pool, filter, seed, retryable, .. } = *self;
         let request = ProbeRequest { filter, hash_key: seed.client, retryable };
@@ -35,7 +37,7 @@ impl Selection<'_> {
         match pool.request_permit(&probe_backend).await {
             OwnerReply::Granted { .. } => probe_backend.try_acquire_slot(),
             OwnerReply::Refused { .. } => None,
-            OwnerReply::Nobody => probe_backend.try_acquire_slot_without_owner(pool.permits()),
+            OwnerReply::Nobody => probe_backend.try_acquire_unconfirmed_slot(pool.permits()),
         }
     }
 }

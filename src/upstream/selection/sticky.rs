@@ -61,7 +61,7 @@ impl Selection<'_> {
     /// none or it is unavailable.
     pub(super) async fn next_sticky(&mut self) -> Result<Option<Lease>, WaitingDialError> {
         let Some(sticky) = self.sticky.take() else { return Ok(None) };
-        match self.sticky_slot(sticky) {
+        match self.try_acquire_sticky_slot(sticky) {
             StickySlot::Free(lease) => Ok(Some(lease)),
             // Boxed, so that rare queuing does not enlarge every dial future.
             StickySlot::Full(sticky_address) => {
@@ -73,13 +73,16 @@ impl Selection<'_> {
 
     /// Takes a slot at the sticky backend if one is free now.
     pub(super) fn try_sticky(&mut self, sticky: &StickyBackend) -> Option<Lease> {
-        match self.sticky_slot(sticky) {
+        match self.try_acquire_sticky_slot(sticky) {
             StickySlot::Free(lease) => Some(lease),
             StickySlot::Full(_) | StickySlot::Unavailable => None,
         }
     }
 
-    fn sticky_slot(&mut self, sticky: &StickyBackend) -> StickySlot {
+    /// Reserves a slot at the client's sticky backend if that backend is allowed, usable and has
+    /// room. Returns `Full` if the client can wait for a slot there, and `Unavailable` if it must
+    /// move.
+    fn try_acquire_sticky_slot(&mut self, sticky: &StickyBackend) -> StickySlot {
         let pool = self.pool;
         let set = pool.view().load();
         let Some(index) = set.find(sticky) else { return StickySlot::Unavailable };

@@ -69,8 +69,9 @@ impl From<WaitingDialError> for DialError {
 }
 
 impl Selection<'_> {
-    /// Requests a permit or joins the queue, when all backends are full on this node and the queue
-    /// is empty.
+    /// Obtains a slot when all backends are full on this node and no connection is queued yet.
+    /// First requests more of any cluster-wide connection limit, and then joins the queue if that
+    /// is allowed.
     pub(super) async fn next_when_full(&mut self) -> Result<Lease, WaitingDialError> {
         if let Some(lease) = self.request_slot_from_cluster().await? {
             return Ok(lease);
@@ -136,6 +137,8 @@ impl Selection<'_> {
         }
     }
 
+    /// Joins the queue for a slot at one of the backends in `subset`, or at any backend if it is
+    /// `None`. A client that was queued before a reload keeps its position.
     fn enqueue(&mut self, subset: Option<Subset>) -> Result<QueueEntry, QueueFull> {
         let pool = self.pool;
         let request = SlotRequest {

@@ -21,6 +21,8 @@ struct Node {
 struct PeerVotes(Arc<Cluster>, u64);
 
 impl VoteSource for PeerVotes {
+    /// The health check results for `backend` from all other reachable nodes. `self.0` is the
+    /// cluster, and `self.1` is this node's ID.
     fn votes(&self, backend: &BackendKey) -> Vec<Vote> {
         let nodes = self.0.nodes.lock();
         let vote = |node: &Node| {
@@ -32,6 +34,8 @@ impl VoteSource for PeerVotes {
         nodes.iter().filter(|node| node.reachable && node.id != self.1).filter_map(vote).collect()
     }
 
+    /// The nodes that divide the health checks among themselves: this node, whose ID is `self.1`,
+    /// and all other reachable nodes.
     fn check_sharing(&self) -> CheckSharing {
         let nodes = self.0.nodes.lock();
         let others = nodes.iter().filter(|node| node.reachable && node.id != self.1);
@@ -131,6 +135,8 @@ async fn other_nodes_take_over_checks_from_unreachable_nodes() {
     .await;
 }
 
+/// The node leaves the checks of backend `b` to its 12 peers, which keep reporting it as up.
+/// After `b` stops, a failed connect must make the node check `b` itself.
 #[tokio::test]
 async fn failed_connect_triggers_local_check_of_delegated_backend() {
     // A network partition: the peers see this backend as up.
@@ -184,6 +190,7 @@ async fn failed_connect_triggers_local_check_of_delegated_backend() {
     .await;
 }
 
+/// A health check result that is valid until `until`.
 fn check_result(verdict: Verdict, until: std::time::Instant) -> crate::health::CheckResult {
     crate::health::CheckResult { verdict, streak: 1, latency: None, settled: until, until }
 }

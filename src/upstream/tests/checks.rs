@@ -52,6 +52,8 @@ async fn stopped_backend_is_marked_down_and_recovers() {
     );
 }
 
+/// The connection is opened with checks disabled. A reload then enables a check on a closed
+/// port.
 #[tokio::test]
 async fn connections_stay_open_when_backend_goes_down() {
     let a = Server::start().await;
@@ -74,6 +76,8 @@ async fn connections_stay_open_when_backend_goes_down() {
     assert!(pending_read.await.is_err(), "the connection was cut");
 }
 
+/// With `OnDown::Reset`, a session is closed by force (cut) when its backend goes down.
+/// Sessions that start after the recovery are unaffected.
 #[tokio::test]
 async fn sessions_are_cut_only_with_on_down_reset() {
     for (on_down, expected) in [(OnDown::Keep, None), (OnDown::Reset, Some(CutReason::Down))] {

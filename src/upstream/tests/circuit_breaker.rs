@@ -30,6 +30,7 @@ async fn acquire_lease_at(pool: &Pool, address: SocketAddr) -> Lease {
     panic!("{address} gets no requests")
 }
 
+/// Reports an immediate response with `status`, as worker 0.
 fn report_status(lease: &Lease, status: u16) {
     lease.report_request((0, time::now()), Ok((status, Duration::ZERO)));
 }
@@ -49,6 +50,8 @@ fn is_circuit_open(pool: &Pool, address: SocketAddr) -> bool {
     matches!(backend_status(pool, address).circuit, Some(CircuitStatus::Open(_)))
 }
 
+/// No connection is made. The test reports response statuses directly, so `dead_backend` only
+/// supplies addresses.
 #[tokio::test]
 async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
     let (failing, healthy) = (dead_backend(), dead_backend());
@@ -92,6 +95,8 @@ async fn consecutive_errors_open_circuit_and_probes_run_one_at_a_time() {
     assert_eq!(request_counts(&pool, 4).await, HashMap::from([(failing.1, 2), (healthy.1, 2)]));
 }
 
+/// The threshold is two failures, so the circuit must open on the second truncated response,
+/// whether or not its status or latency had already counted as a failure.
 #[tokio::test]
 async fn truncated_response_counts_as_exactly_one_failure() {
     let (failing, healthy) = (dead_backend(), dead_backend());
@@ -111,7 +116,8 @@ async fn truncated_response_counts_as_exactly_one_failure() {
     }
 }
 
-/// For example, a probe whose client stalls in its upload.
+/// The first circuit breaker probe never reports a result, as when its client stalls in an
+/// upload. A second probe must still become due, and its success closes the circuit.
 #[tokio::test]
 async fn stalled_probe_does_not_block_next_probe() {
     let (failing, healthy) = (dead_backend(), dead_backend());
@@ -125,6 +131,9 @@ async fn stalled_probe_does_not_block_next_probe() {
     assert!(!is_circuit_open(&pool, failing.1));
 }
 
+/// The circuit of backend `all[0]` is open. Its probe skips requests that hash elsewhere or
+/// cannot be retried (POSTs), but uses a POST once no retryable request has arrived for a
+/// while.
 #[tokio::test]
 async fn probe_prefers_retryable_request_that_hashes_to_backend() {
     let addresses = [dead_backend(), dead_backend(), dead_backend()].map(|dead| (dead.1, dead));
@@ -202,6 +211,9 @@ async fn failed_connects_open_circuit_instead_of_ejecting() {
     assert!(is_circuit_open(&pool, dead.1));
 }
 
+/// All requests fail. By default, one of two circuits stays closed until the other backend
+/// recovers, and a single backend's circuit never opens. With `max_ejected: 100%`, all circuits
+/// open.
 #[tokio::test]
 async fn last_backend_stays_in_service_unless_max_ejected_allows_all() {
     let (a, b) = (dead_backend(), dead_backend());
@@ -281,6 +293,8 @@ async fn requests_sent_before_circuit_closed_do_not_reopen_it() {
     assert!(is_circuit_open(&pool, failing.1));
 }
 
+/// A probe starts in the old pool and succeeds after the reload, which closes the circuit in
+/// the new pool. No connection is made, so `dead_backend` only supplies addresses.
 #[tokio::test]
 async fn reload_keeps_circuit_and_applies_in_flight_probe() {
     let (failing, healthy) = (dead_backend(), dead_backend());
@@ -313,6 +327,8 @@ fn old_deps(old: &Pool) -> PoolDeps {
     old.inner().deps.clone()
 }
 
+/// After its circuit closes, a backend starts at 10% of its weight. No connection is made, so
+/// `dead_backend` only supplies addresses.
 #[tokio::test]
 async fn successful_probe_begins_slow_start() {
     let (failing, healthy) = (dead_backend(), dead_backend());
@@ -385,6 +401,8 @@ async fn recovered_backend_is_probed_before_circuit_closes() {
     );
 }
 
+/// The only healthy backend is drained, and then removed. The backend with the open circuit is
+/// then used anyway, unless `max_ejected` is 100%.
 #[tokio::test]
 async fn open_circuit_is_bypassed_when_no_other_backend_remains() {
     for (max_ejected, expect_available) in [(50.0, true), (100.0, false)] {
@@ -407,6 +425,8 @@ async fn open_circuit_is_bypassed_when_no_other_backend_remains() {
     }
 }
 
+/// Under a cluster-wide connection limit, a circuit breaker probe must still obtain a slot at
+/// its backend, so that it can close the circuit.
 #[tokio::test]
 async fn probe_requests_permit_under_cluster_wide_limit() {
     let (failing, healthy) = (dead_backend(), dead_backend());

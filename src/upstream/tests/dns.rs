@@ -195,6 +195,8 @@ fn silent_name_server() -> (UdpSocket, Resolver) {
     (socket, resolver)
 }
 
+/// DNS never responds, so each pool's startup wait lasts until its deadline of 300 ms. Waiting
+/// for four pools in turn must not take four times as long.
 #[tokio::test]
 async fn first_check_waits_of_several_pools_overlap() {
     let (_socket, resolver) = silent_name_server();
@@ -219,7 +221,8 @@ async fn lookup_failure_after_close_is_ignored() {
     assert_eq!(pool.snapshot().total, 0);
 }
 
-/// For example, a container that gets a new address on every start.
+/// The host name's only address changes, as when a container restarts. A sticky client follows
+/// it.
 #[tokio::test]
 async fn sticky_client_follows_host_name_to_new_address() {
     let name_server = FakeNameServer::default();

@@ -118,6 +118,8 @@ async fn consecutive_request_failures_eject_backend() {
     assert_eq!(backend_status(&pool, address).connect_failures, 0);
 }
 
+/// `max_ejected` blocks the second ejection. After the first one is cancelled, the pool retries
+/// the second within 64 more failures (`EJECTION_RETRY_FAILURES`).
 #[tokio::test]
 async fn blocked_ejection_is_retried_after_further_failures() {
     let (a, b) = (dead_backend(), dead_backend());

@@ -134,6 +134,8 @@ async fn idle_connections_are_limited_in_time_and_number() {
     assert_eq!(worker.idle.len(), 3);
 }
 
+/// Idle connections are dropped when their backend is drained or ejected, or its pool is
+/// replaced.
 #[tokio::test]
 async fn unused_backend_keeps_no_idle_connections() {
     let (first, second) = (Server::start().await, Server::start().await);

@@ -45,6 +45,8 @@ async fn restarted_backup_is_used_when_primary_is_dead() {
     assert_eq!(pool.dial(client(), None).await.unwrap().lease.address().0, backup);
 }
 
+/// When all backends are down, they are still tried only if their check is a plain TCP connect
+/// to the traffic port. None of these checks is, so the restarted backend is not tried.
 #[tokio::test]
 async fn last_resort_requires_plain_connect_check() {
     let other_port = dead_backend();

@@ -80,6 +80,8 @@ impl Server {
 /// test gets the port.
 struct DeadBackend(tokio::net::TcpSocket, SocketAddr);
 
+/// Reserves a loopback address that refuses connections. Field `.1` of the result is the
+/// address.
 fn dead_backend() -> DeadBackend {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

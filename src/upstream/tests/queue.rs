@@ -42,8 +42,8 @@ impl Rule {
         let mut entry = None;
         loop {
             let watch = Some(ClientWatch::new(stream, ReceivedData::Request));
-            let (pool, waiters) = (self.pool(), WaitContext { client: watch, entry });
-            match pool.dial_waiting(client(), None, Preamble::default(), waiters).await {
+            let (pool, wait_context) = (self.pool(), WaitContext { client: watch, entry });
+            match pool.dial_waiting(client(), None, Preamble::default(), wait_context).await {
                 Err(WaitingDialError::PoolReplaced(queue_entry)) => entry = Some(queue_entry),
                 dialed => return dialed,
             }
@@ -142,7 +142,9 @@ async fn spawn_queued_dial(pool: &Arc<Pool>) -> JoinHandle<Dialed> {
     waiter
 }
 
-/// Includes a new rule with the same name, whose queue the old rule's connections do not notify.
+/// A queued connection is served when the cluster grants another connection permit. This also
+/// applies to a new rule with the same name, whose queue the old rule's connections do not
+/// notify.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn granted_permit_serves_queue() {
     let a = Server::start().await;

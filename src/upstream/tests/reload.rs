@@ -184,6 +184,8 @@ async fn backend_added_by_reload_gets_slow_start() {
     assert_eq!(dial_counts(&new, 22).await, HashMap::from([(a.address, 20), (b.address, 2)]));
 }
 
+/// After a reload disables health checks, the stored "down" result is removed and the backend
+/// is up.
 #[tokio::test]
 async fn disabling_checks_drops_verdicts() {
     let dead = dead_backend();
@@ -222,6 +224,7 @@ async fn slow_start_completes_between_checks() {
         .await;
 }
 
+/// The unexpired local health check results, each with its backend and its sequence number.
 fn fresh_verdicts(verdicts: &crate::health::LocalVerdicts) -> Vec<(BackendKey, Verdict, u64)> {
     let fresh = verdicts.fresh(time::now()).into_iter();
     fresh.map(|(key, local)| (key, local.report.verdict, local.report.seq)).collect()

@@ -111,6 +111,8 @@ async fn selection_excludes_failed_lease_from_try_lease() {
     }
 }
 
+/// The fast path selects a backend but finds no idle connection. Resuming with the returned
+/// seed must select the same backend, so that round robin advances only once per request.
 #[tokio::test]
 async fn resumed_selection_keeps_its_round_robin_position() {
     let addresses = [dead_backend().1, dead_backend().1];

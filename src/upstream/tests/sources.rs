@@ -104,6 +104,8 @@ async fn added_backend_is_checked_and_other_verdicts_are_kept() {
     );
 }
 
+/// The admin API (weight 5) and DNS (weight 2) both supply one address. It keeps the admin
+/// settings until that entry is removed, and then stays ejected under the DNS name.
 #[tokio::test]
 async fn shared_address_keeps_its_source_then_moves_with_its_health() {
     let shared = dead_backend();

@@ -38,6 +38,8 @@ fn endpoint_set(address: SocketAddr) -> HashSet<Endpoint> {
     HashSet::from([Endpoint::from(address)])
 }
 
+/// Sticky clients stay on a drained or zero-weight backend. `dismiss_clients` moves them off a
+/// drained one.
 #[tokio::test]
 async fn drained_or_zero_weight_backend_keeps_clients_until_dismissed() {
     let [a, b] = [dead_backend(), dead_backend()].map(|dead| dead.1);
@@ -62,8 +64,8 @@ async fn drained_or_zero_weight_backend_keeps_clients_until_dismissed() {
     assert_eq!(acquire_lease(&pool, None).await.unwrap().address().0, b);
 }
 
-/// Otherwise, clients that each send as many requests as there are backends, such as a page and its
-/// images, would all get the same backend.
+/// If sticky requests advanced round robin, clients that each send as many requests as there
+/// are backends, such as a page and its images, would all get the same backend.
 #[tokio::test]
 async fn sticky_requests_do_not_advance_round_robin() {
     let all = [dead_backend(), dead_backend(), dead_backend()].map(|dead| dead.1);

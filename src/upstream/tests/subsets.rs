@@ -229,6 +229,8 @@ async fn full_queue_does_not_block_dial_to_free_backend() {
     }
 }
 
+/// The only allowed backend refuses the connection. The dial fails immediately, although
+/// another connection is queued for a different backend.
 #[tokio::test]
 async fn dial_with_exhausted_subset_does_not_queue() {
     let (a, unreachable) = (Server::start().await, dead_backend());
@@ -340,6 +342,8 @@ async fn subset_mask_supports_more_than_64_backends() {
     }
 }
 
+/// Among queued connections with the same allowed backends, only one at a time may request
+/// cluster-wide connection permits. A filter that allows all backends counts as no filter.
 #[tokio::test]
 async fn one_waiter_per_subset_requests_permits() {
     let all: Vec<SocketAddr> = (1..=3).map(|n| SocketAddr::from(([127, 0, 0, 1], n))).collect();

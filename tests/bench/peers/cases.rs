@@ -99,6 +99,7 @@ fn idle_metrics(target: &'static str) -> Vec<Metric> {
     ]
 }
 
+/// The benchmark cases for plain TCP proxying.
 fn tcp_cases() -> Vec<Case> {
     let (proxy, others, both) = (CpuSet::Proxy, CpuSet::Others, CpuSet::Both);
     let all_proxies = || vec![Peer::Direct, Peer::Tidegate, Peer::Haproxy, Peer::Nginx];
@@ -229,7 +230,7 @@ fn tcp_cases() -> Vec<Case> {
     ]
 }
 
-/// The cases and peers selected on the command line.
+/// The cases selected on the command line, each limited to the selected proxies (`peers`).
 pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
     let mut cases = tcp_cases();
     cases.extend(tls::cases());
@@ -258,7 +259,7 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
     if cases.is_empty() { Err("no selected case uses these peers".into()) } else { Ok(cases) }
 }
 
-/// Runs a case. Each round measures every peer in order, and round 0 is a discarded warm-up.
+/// Runs a case. Each round measures every proxy in order, and round 0 is a discarded warm-up.
 pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> {
     eprintln!("{}: {}", case.name, case.title);
     let dir = WorkDir::new()?;

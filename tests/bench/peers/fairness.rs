@@ -87,6 +87,7 @@ impl Progress {
         }
     }
 
+    /// Counts `length` bytes for `stream`, and takes the snapshot once half of all bytes arrived.
     fn add(&mut self, stream: usize, length: usize) {
         self.received[stream] += length;
         self.bytes_until_half = self.bytes_until_half.saturating_sub(length);

@@ -64,7 +64,7 @@ pub(crate) fn soft_descriptor_limit() -> usize {
     descriptor_limit(0)
 }
 
-/// Column 0 is the soft limit, column 1 the hard one.
+/// The open file limit from `/proc/self/limits`: soft for `column` 0, hard for `column` 1.
 fn descriptor_limit(column: usize) -> usize {
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap_or_default();

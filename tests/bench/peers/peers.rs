@@ -279,6 +279,7 @@ fn tidegate_config(
     )
 }
 
+/// The configuration for `Peer::TidegateFull`: limits that are never reached, and a gossip peer.
 fn tidegate_full_config(
     listen: SocketAddr,
     server: SocketAddr,
@@ -304,6 +305,7 @@ struct BackgroundLoad {
 }
 
 impl BackgroundLoad {
+    /// Starts a second node that gossips with the measured node, and a thread that scrapes metrics.
     fn start(
         measured_gossip: SocketAddr,
         metrics_address: SocketAddr,

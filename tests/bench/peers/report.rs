@@ -133,6 +133,7 @@ impl Report {
     }
 }
 
+/// Formats a column's median for `metric`, with its ratio to the baseline if there is one.
 fn format_cell(case: &CaseResult, column: &Column, metric: usize, digits: usize) -> String {
     let Some(value) = column.median(metric) else { return "–".to_owned() };
     match case.baseline().and_then(|baseline| column.ratio(baseline, metric)) {

@@ -246,6 +246,7 @@ pub(crate) fn wait_for_listener(
     wait_until(process, log, || is_listening(address.port()))
 }
 
+/// Polls `ready`. Fails with the contents of `log` if `process` exits or startup times out.
 fn wait_until(
     process: &mut ChildProcess,
     log: &Path,

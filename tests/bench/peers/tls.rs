@@ -115,7 +115,7 @@ impl Client {
         Arc::new(config)
     }
 
-    fn wrap<S: Read + Write>(
+    fn wrap_in_tls<S: Read + Write>(
         &self,
         socket: S,
     ) -> Result<StreamOwned<ClientConnection, S>, BoxError> {
@@ -131,7 +131,7 @@ impl Client {
         let socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         socket.set_nodelay(true)?;
-        let mut stream = self.wrap(socket)?;
+        let mut stream = self.wrap_in_tls(socket)?;
         stream.write_all(b"PING\r\n")?;
         let mut response = [0; 7];
         stream.read_exact(&mut response)?;
@@ -171,6 +171,7 @@ impl Client {
         Ok((per_worker * CONCURRENT_HANDSHAKES) as f64 / start.elapsed().as_secs_f64())
     }
 
+    /// Connects, checks that the handshake was full or resumed as `expected`, and closes cleanly.
     fn handshake(&self, address: SocketAddr, expected: HandshakeKind) -> Result<(), BoxError> {
         let (mut stream, kind) = self.open(address)?;
         if kind != Some(expected) {
@@ -186,7 +187,8 @@ impl Client {
     pub(crate) fn download(&self, address: SocketAddr, bytes: u64) -> Result<(f64, f64), BoxError> {
         let socket = TcpStream::connect(address)?;
         socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        let mut stream = self.wrap(BufferedSocket(BufReader::with_capacity(128 * 1024, socket)))?;
+        let mut stream =
+            self.wrap_in_tls(BufferedSocket(BufReader::with_capacity(128 * 1024, socket)))?;
         let length = DOWNLOAD_SIZE.to_string();
         write!(stream, "SETRANGE big {} x\r\n", DOWNLOAD_SIZE - 1)?;
         let mut buffer = vec![0; 64 * 1024];

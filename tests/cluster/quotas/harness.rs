@@ -174,6 +174,7 @@ impl Harness {
             && self.fabric.running_hosts().iter().all(|node| self.nodes[*node].serving)
     }
 
+    /// The indexes of the nodes that currently accept requests.
     pub(super) fn serving_nodes(&self) -> Vec<usize> {
         let accepts = |node: &Node| {
             node.serving && !node.routes.is_empty() && !node.is_paused(self.fabric.now)
@@ -181,7 +182,8 @@ impl Harness {
         (0..self.nodes.len()).filter(|node| accepts(&self.nodes[*node])).collect()
     }
 
-    /// Starts a request now, and returns a function that passes its query to the cluster later.
+    /// Evaluates the local limits for a request now. Returns a function that continues the request
+    /// later, by querying the key's owner if that is required.
     pub(super) fn delayed_request(
         &self,
         node: usize,
@@ -190,9 +192,10 @@ impl Harness {
         let (now, limits) = (self.fabric.now, self.nodes[node].routes[client.0]);
         let keys = limits.keys(IpAddr::V4(client.1.into()).into(), |_| None);
         let (request, decision) = (limits.wait_for_owners(&keys, now), limits.admit(&keys, now));
-        move |harness| harness.advance((node, client, now), request, decision)
+        move |harness| harness.handle_decision((node, client, now), request, decision)
     }
 
+    /// Sends one request from `client` to `node`.
     pub(super) fn request(&mut self, node: usize, client: Client) {
         self.delayed_request(node, client)(self);
     }
@@ -208,7 +211,7 @@ impl Harness {
                 self.waiting.remove(&id)
             {
                 let decision = request.apply_reply(query.0, query.1, reply, now);
-                self.advance((node, client, since), request, decision);
+                self.handle_decision((node, client, since), request, decision);
             }
         }
         for (node, host) in self.nodes.iter_mut().zip(&self.fabric.hosts) {
@@ -235,7 +238,9 @@ impl Harness {
         self.run_until("all requests are decided", |harness| harness.waiting.is_empty());
     }
 
-    fn advance(
+    /// Sends the query to the key's owner if `decision` requires one. Otherwise, records the wait
+    /// and checks the final decision against the reference counter.
+    fn handle_decision(
         &mut self,
         (node, client, since): (usize, Client, Instant),
         request: PendingAdmission<'static>,
@@ -255,11 +260,22 @@ impl Harness {
         if !was_frozen {
             self.totals.longest_wait = self.totals.longest_wait.max(self.fabric.now - since);
         }
-        self.check(node, client, (decision == RequestDecision::Admit, was_frozen));
+        self.check_against_reference(
+            node,
+            client,
+            (decision == RequestDecision::Admit, was_frozen),
+        );
     }
 
-    /// Compares a decision with the reference counter, and counts an admission there.
-    fn check(&mut self, node: usize, client: Client, (admitted, was_frozen): (bool, bool)) {
+    /// Compares a decision with an exact reference counter, which also counts the admission.
+    /// Records a violation if an admission exceeds a quota by more than 3%, or if a rejection
+    /// leaves more than 5% of every quota unused.
+    fn check_against_reference(
+        &mut self,
+        node: usize,
+        client: Client,
+        (admitted, was_frozen): (bool, bool),
+    ) {
         let (now, limits) = (self.fabric.now, &self.routes[client.0]);
         let counters =
             self.reference.entry(client).or_insert_with(|| vec![(0.0, now); limits.len()]);

@@ -32,10 +32,12 @@ enum Event {
 const GRACEFUL: [Event; 3] = [Event::Restart, Event::Reload, Event::Replace];
 const FAILURES: [Event; 4] = [Event::Kill, Event::Freeze, Event::BrokenLink, Event::OneWayLink];
 
+/// A token bucket that holds `quota` tokens and refills completely in `seconds`.
 fn bucket(quota: f64, seconds: f64) -> LimitPlan {
     plan(quota / seconds, quota)
 }
 
+/// A fixed window of `quota` requests per day.
 fn daily_window(quota: u32) -> LimitPlan {
     let limit = NonZeroU32::new(quota).unwrap();
     LimitPlan {
@@ -93,6 +95,7 @@ impl Workload {
         assert!(finished, "timeout: {description}\n{}", self.harness.fabric.describe_views());
     }
 
+    /// Shuts `nodes` down gracefully, while the workload continues.
     fn stop(&mut self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.harness.fabric.input(*node, Input::Leaving));
         self.run(50 * STEP);
@@ -101,9 +104,11 @@ impl Workload {
         });
     }
 
+    /// Applies `event` to random nodes while the workload continues, and waits for the cluster to
+    /// recover.
     fn apply(&mut self, event: Event) {
-        let (living, rng) = (self.harness.fabric.running_hosts(), &mut self.harness.fabric.rng);
-        let pair: Vec<usize> = living.sample(rng, 2).copied().collect();
+        let (running, rng) = (self.harness.fabric.running_hosts(), &mut self.harness.fabric.rng);
+        let pair: Vec<usize> = running.sample(rng, 2).copied().collect();
         let (node, other, duration) = (pair[0], pair[1], STEP * rng.random_range(100..5000));
         let coin_flip = rng.random_bool(0.5);
         println!(
@@ -137,15 +142,15 @@ impl Workload {
                 self.harness.start(node);
             }
             Event::Reload => {
-                for node in living {
+                for node in running {
                     self.harness.reload(node, coin_flip);
                     self.run(duration / 10);
                 }
             }
             Event::Replace => {
-                living.iter().for_each(|_| _ = self.harness.add_node());
+                running.iter().for_each(|_| _ = self.harness.add_node());
                 self.run_until("the new nodes join", |harness| harness.is_fully_serving());
-                self.stop(&living);
+                self.stop(&running);
             }
         }
         self.run_until("all nodes are serving", |harness| harness.is_fully_serving());
@@ -173,16 +178,21 @@ fn run_schedules(links: Links, events: &[Event]) -> Vec<harness::Totals> {
     (1..=seeds).map(run).collect()
 }
 
+/// While nodes die, freeze or lose links, clients with quota left are not rejected, and used quota
+/// is not granted again. `run_schedules` asserts both.
 #[test]
 fn failures_keep_both_invariants() {
     run_schedules(LAN, &FAILURES);
 }
 
+/// With packet loss, failures and restarts, clients with quota left are not rejected, and used
+/// quota is not granted again. `run_schedules` asserts both.
 #[test]
 fn failures_and_graceful_changes_with_packet_loss_keep_both_invariants() {
     run_schedules(LOSSY, &[&FAILURES[..], &GRACEFUL].concat());
 }
 
+/// Restarts, reloads and node replacements cause no excess admission and no false rejection.
 #[test]
 fn graceful_changes_are_exact() {
     for totals in run_schedules(LAN, &GRACEFUL) {
@@ -203,6 +213,7 @@ fn request_all(harness: &mut Harness, clients: u32) -> u64 {
     harness.totals.admitted - before
 }
 
+/// Shuts `nodes` down gracefully, and waits until they have handed over their usage and exited.
 fn stop(harness: &mut Harness, nodes: &[usize]) {
     nodes.iter().for_each(|node| harness.fabric.input(*node, Input::Leaving));
     harness.run_until("the nodes exit", |harness| {
@@ -210,6 +221,8 @@ fn stop(harness: &mut Harness, nodes: &[usize]) {
     });
 }
 
+/// As many clients as the limit can track use their only request of the day. No kind of restart
+/// may grant any of them a second request.
 #[test]
 fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
     let limit = daily_window(1);
@@ -235,6 +248,8 @@ fn max_keys_quotas_survive_rolling_restarts_replacement_and_a_full_restart() {
     assert_eq!(request_all(&mut harness, keys), 0, "after a full restart");
 }
 
+/// Six clients have a quota of 99 each. The isolated node of three admits a third of it (33), the
+/// other side admits all 40 requests, and 26 remain after the partition heals.
 #[test]
 fn proportional_limit_is_divided_in_partition_and_summed_after() {
     for mut limit in [bucket(99.0, DAY), daily_window(99)] {
@@ -262,6 +277,8 @@ fn request_on(harness: &mut Harness, node: usize) -> u64 {
     harness.totals.admitted - before
 }
 
+/// Bursts of 200 requests are mostly rejected by a limit of 5/s. The daily quota of 100 must still
+/// be fully available to the admitted requests.
 #[test]
 fn burst_rejected_by_one_limit_consumes_nothing_from_another() {
     let mut harness = Harness::new(9, LAN, 3, vec![vec![daily_window(100), bucket(5.0, 1.0)]]);
@@ -272,6 +289,8 @@ fn burst_rejected_by_one_limit_consumes_nothing_from_another() {
     assert_eq!((harness.totals.admitted, harness.totals.falsely_rejected), (100, 0));
 }
 
+/// A request starts while quota is available, but reaches the key's owner only after three other
+/// requests have used it all.
 #[test]
 fn queued_request_is_rejected_if_quota_runs_out() {
     let mut harness = Harness::new(10, LAN, 3, vec![vec![daily_window(3)]]);

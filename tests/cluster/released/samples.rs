@@ -47,22 +47,27 @@ pub(super) fn peer_identity() -> Identity {
     identity(PEER, "[2001:db8::2]:9090")
 }
 
+/// Sample node metadata with these gossip key IDs and this push/pull address.
 fn meta(keys: Vec<u8>, sync: Option<&str>) -> Meta {
     let (name, digest, version) = ("n1".to_owned(), "d1".to_owned(), "0.1.0".to_owned());
     let sync = sync.map(|sync| sync.parse().unwrap());
     Meta { actor: LOCAL, seq: 1, name, digest, version, keys, sync }
 }
 
+/// Sample version data of an override, with the time until it expires (`left_ms`) and the time for
+/// which its record is retained (`keep_ms`).
 fn stamp(left_ms: Option<u64>, keep_ms: Option<u64>) -> Stamp {
     let issuer = "n1".to_owned();
     Stamp { version: 1_800_000_000_000, writer: LOCAL, by: issuer, left_ms, keep_ms }
 }
 
+/// A sample ban. `cut` is whether it closes open connections, and `None` means a lifted ban.
 fn ban(cut: Option<bool>) -> BanRow {
     let client = "203.0.113.0/24".to_owned();
     BanRow { client, cut, stamp: stamp(Some(600_000), Some(1_200_000)) }
 }
 
+/// A sample backend drain. A `fingerprint` of `None` means a lifted drain.
 fn drain(fingerprint: Option<u64>) -> DrainRow {
     let (rule, backend) = ("web".to_owned(), "app.internal:80".to_owned());
     DrainRow {
@@ -78,7 +83,7 @@ fn backend(change: Change) -> BackendRow {
     BackendRow { rule, backend, change, stamp: stamp(None, None) }
 }
 
-/// One of every record, and of every variant.
+/// A named sample of every gossip record type and variant. The names are the keys in `wire.txt`.
 pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
     let bucket = WireAlgorithm::Bucket { rate: 1000.0, burst: 200.0 };
     let window = WireAlgorithm::Window { limit: 60, window_ms: 60_000 };
@@ -93,7 +98,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         HealthRow { backend: 5, down: true, seq: 2, age_secs: 60, streak: 20, latency_us: 70_000 };
     let report_row = PermitReportRow {
         key: 9,
-        life: 3,
+        epoch: 3,
         seq: 300,
         used: 1,
         held: 2,
@@ -103,7 +108,7 @@ pub(super) fn sample_records() -> Vec<(&'static str, Record)> {
         taken: 5,
         flags: 1,
     };
-    let grant = PermitGrantRow { key: 9, life: 3, seq: 300, given: 6, flags: 6 };
+    let grant = PermitGrantRow { key: 9, epoch: 3, seq: 300, granted: 6, flags: 6 };
     vec![
         (
             "join",
@@ -306,6 +311,7 @@ const CLAIM: ClaimRow = ClaimRow {
 const GRANT: GrantRow = GrantRow { granted: 2, used: 1.5, retry: true };
 const FETCHED: FetchedRow = FetchedRow { reserved: 2, is_owner: true };
 
+/// Wraps `body` in a sample usage message that is relayed from `LOCAL` to `PEER`.
 fn usage(body: Body) -> Record {
     let relay = Some(Relay { from: LOCAL, to: PEER });
     Record::Usage(UsageMessage {

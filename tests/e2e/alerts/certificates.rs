@@ -43,6 +43,7 @@ pub(super) fn crl_and_ocsp_response_are_stale() -> Replay {
     restart_with(DaysToExpiry { crl: -1, ocsp: -1, ..VALID })
 }
 
+/// Replaces the server's key with one that does not match the certificate, so the TLS reload fails.
 pub(super) fn new_key_does_not_match() -> Replay {
     let (node, files) = start_with_valid_files();
     let timeline = Timeline::from_healthy(&[&node]);
@@ -52,20 +53,21 @@ pub(super) fn new_key_does_not_match() -> Replay {
     timeline.finish_steady(&[&node])
 }
 
-/// Simulates the passage of time by restarting the node with files that expire sooner.
+/// Simulates the passage of time: restarts a healthy node with TLS files that expire as in `days`.
 fn restart_with(days: DaysToExpiry) -> Replay {
     let (mut node, files) = start_with_valid_files();
     let timeline = Timeline::from_healthy(&[&node]);
     node.kill();
-    write_files(&files, days);
+    write_tls_files(&files, days);
     node.relaunch();
     node.wait_ready();
     timeline.finish_steady(&[&node])
 }
 
+/// Starts a node with an mTLS rule. Also returns the directory of its TLS files.
 fn start_with_valid_files() -> (Node, TempDir) {
     let files = temp_dir();
-    write_files(&files, VALID);
+    write_tls_files(&files, VALID);
     let (listen, dir) = (free_loopback_addr(), files.path().display());
     let config = format!(
         r#"rules:
@@ -83,7 +85,8 @@ fn start_with_valid_files() -> (Node, TempDir) {
     (start_node("n", &config), files)
 }
 
-fn write_files(files: &TempDir, days: DaysToExpiry) {
+/// Writes a CA, a server certificate and key, a CRL and an OCSP response that expire as in `days`.
+fn write_tls_files(files: &TempDir, days: DaysToExpiry) {
     let write = |name: &str, content: &[u8]| {
         let path = files.path().join(name);
         fs::write(&path, content).unwrap();

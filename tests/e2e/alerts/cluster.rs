@@ -48,16 +48,20 @@ pub(super) fn two_nodes_advertise_one_address() -> Replay {
     timeline.finish_steady(&[&a.node, &b.node, &duplicate.node])
 }
 
+/// Alert scenario: a node starts from a copy of another node's state file, in a cluster with keys.
 pub(super) fn state_is_copied_with_encrypted_gossip() -> Replay {
     let (_keys, setting) = generate_keys();
-    copy_state(&setting)
+    start_clone_from_copied_state(&setting)
 }
 
+/// Alert scenario: a node starts from a copy of another node's state file, with plaintext gossip.
 pub(super) fn state_is_copied_with_plaintext_gossip() -> Replay {
-    copy_state("")
+    start_clone_from_copied_state("")
 }
 
-fn copy_state(settings: &str) -> Replay {
+/// Starts a second node from a copy of the first node's state file, and records the metrics once
+/// the first node detects the clone. `settings` are added to both nodes' `cluster` sections.
+fn start_clone_from_copied_state(settings: &str) -> Replay {
     let states = [temp_dir(), temp_dir()];
     let [original, copy] = states.each_ref().map(|dir| dir.path());
     let a = Member::start("a", &[], &format!("state_dir: {}, {settings}", original.display()));
@@ -69,7 +73,8 @@ fn copy_state(settings: &str) -> Replay {
     timeline.finish_steady(&[&a.node, &b.node])
 }
 
-/// A node that has other peers backs off to one join attempt per minute, which is the replayed rate.
+/// A node of another cluster lists this node as a peer, and its join attempts are dropped. The
+/// replay repeats one attempt per minute, the rate to which a node with other peers backs off.
 pub(super) fn another_cluster_lists_this_node() -> Replay {
     const DROPPED: &str = "tidegate_gossip_dropped_total";
     let a = Member::start("a", &[], "");
@@ -85,6 +90,7 @@ pub(super) fn another_cluster_lists_this_node() -> Replay {
     })
 }
 
+/// Restarts a node that has gossip keys with a setting that still accepts plaintext gossip.
 pub(super) fn migration_to_keys_is_not_finished() -> Replay {
     let (_keys, setting) = generate_keys();
     let mut node = Member::start("a", &[], &setting).node;
@@ -97,7 +103,8 @@ pub(super) fn migration_to_keys_is_not_finished() -> Replay {
     timeline.finish_steady(&[&node])
 }
 
-/// A failed write is retried at least once a minute.
+/// Replaces the state directory with a file, so that saving a ban fails. The replay repeats the
+/// failure every minute, because a node retries a failed write at least that often.
 pub(super) fn state_directory_breaks() -> Replay {
     const WRITES: &str = "tidegate_state_writes_total";
     let parent = temp_dir();
@@ -140,6 +147,7 @@ cluster: {{ node_name: {name}, bind_addr: "{gossip}", peers: {peers:?}, {setting
         Member { node: Node::launch(Host::local(), name, &config), gossip }
     }
 
+    /// Like `launch`, but waits until the node is ready.
     fn start(name: &str, peers: &[SocketAddr], settings: &str) -> Member {
         let member = Member::launch(name, peers, settings);
         member.node.wait_ready();

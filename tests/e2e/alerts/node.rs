@@ -10,6 +10,7 @@ use crate::harness::server::free_loopback_addr;
 
 const ACCEPT_PAUSES: &str = "tidegate_accept_pauses_total";
 
+/// Alert scenario: the only node is killed, so Prometheus has nothing left to scrape.
 pub(super) fn only_node_dies() -> Replay {
     let (mut node, _) = start_responder("");
     let timeline = Timeline::from_healthy(&[&node]);
@@ -18,7 +19,8 @@ pub(super) fn only_node_dies() -> Replay {
     timeline.finish_steady(&[])
 }
 
-/// The node must also be able to serve the scrape in this state.
+/// Lowers the node's file descriptor limit and connects until the node pauses accepting. The node
+/// must still serve `/metrics` in this state.
 pub(super) fn descriptors_run_out() -> Replay {
     let (node, listen) = start_responder("");
     let timeline = Timeline::from_healthy(&[&node]);
@@ -35,6 +37,8 @@ pub(super) fn descriptors_run_out() -> Replay {
     })
 }
 
+/// Opens more connections than `max_handshakes` allows and sends no ClientHello, so that the node
+/// pauses accepting.
 pub(super) fn silent_clients_fill_the_handshake_slots() -> Replay {
     let (listen, backend) = (free_loopback_addr(), TcpListener::bind("127.0.0.1:0").unwrap());
     let backend_addr = backend.local_addr().unwrap();
@@ -66,7 +70,7 @@ pub(super) fn access_log_disk_is_full() -> Replay {
     })
 }
 
-/// Starts a node that responds to every request itself.
+/// Starts a node that returns 200 without a backend. Also returns its rule's address.
 fn start_responder(settings: &str) -> (Node, SocketAddr) {
     let listen = free_loopback_addr();
     let rule = format!(r#"{{ listen: "{listen}", protocol: http, routes: [{{ respond: 200 }}] }}"#);

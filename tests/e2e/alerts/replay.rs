@@ -1,4 +1,4 @@
-//! Records scrapes of real nodes and replays them through `run_promtool test rules`, one per simulated
+//! Records scrapes of real nodes and replays them through `promtool test rules`, one per simulated
 //! minute.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ impl Timeline {
         Timeline { healthy: scrape(nodes), failing: Vec::new() }
     }
 
-    /// Records one minute. The series of a node that is left out become stale.
+    /// Scrapes `nodes` as the next simulated minute. The series of an omitted node become stale.
     pub(super) fn record(&mut self, nodes: &[&Node]) {
         self.failing.push(scrape(nodes));
     }
@@ -89,6 +89,8 @@ impl Replay {
         }));
     }
 
+    /// Builds promtool's `input_series` for the metrics that the rules use: the healthy scrape for
+    /// `healthy_minutes`, then the failing scrapes, extrapolated for `failing_minutes`.
     fn input_series(&self, healthy_minutes: usize, failing_minutes: usize) -> Vec<Value> {
         let Timeline { healthy, failing } = &self.0;
         let scrapes: Vec<&Scrape> =

@@ -19,6 +19,7 @@ const NO_CHECK: &str = "health_check: { type: none }";
 /// Requests per simulated minute. The error rate alerts ignore up to 6 failures per minute.
 const REQUESTS_PER_MINUTE: usize = 10;
 
+/// Alert scenario: the only backend of a TCP rule, an HTTP rule and their routes is killed.
 pub(super) fn all_backends_stop() -> Replay {
     let mut backend = Backend::http("b");
     let (tcp, http, routed, backend_addr) =
@@ -56,6 +57,7 @@ pub(super) fn all_backends_stop() -> Replay {
     })
 }
 
+/// Alert scenario: the backends return 503 until a circuit breaker opens, and keep doing so.
 pub(super) fn backend_returns_errors() -> Replay {
     let backends = [Backend::http("a"), Backend::http("b")];
     let (http, a, b) = (free_loopback_addr(), backends[0].address(), backends[1].address());
@@ -89,6 +91,7 @@ pub(super) fn grpc_calls_fail() -> Replay {
     })
 }
 
+/// Alert scenario: a backend goes down and up five times, changing state every simulated minute.
 pub(super) fn backend_restarts_in_a_loop() -> Replay {
     let mut backend = Backend::http("b");
     let (tcp, backend_addr) = (free_loopback_addr(), backend.address());
@@ -116,6 +119,8 @@ pub(super) fn http_rule_runs_out_of_ports() -> Replay {
     isolated(|| run_out_of_ports("http"))
 }
 
+/// Uses up all ephemeral ports to the backend, so that a `protocol` rule cannot connect to it.
+/// The caller must be in a private network namespace.
 fn run_out_of_ports(protocol: &str) -> Replay {
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let (listen, backend_addr) = (free_loopback_addr(), backend.local_addr().unwrap());
@@ -134,6 +139,7 @@ fn run_out_of_ports(protocol: &str) -> Replay {
     })
 }
 
+/// Alert scenario: more distinct clients arrive than the rate limit's `max_keys` allows.
 pub(super) fn clients_overflow_the_limit_table() -> Replay {
     let http = free_loopback_addr();
     let config = format!(
@@ -160,13 +166,15 @@ pub(super) fn clients_overflow_the_limit_table() -> Replay {
     timeline.finish_repeating(&[&node], || (64..96).for_each(request))
 }
 
+/// Sends one simulated minute's requests, and asserts that each one fails.
 fn send_failing_requests(address: SocketAddr, path: &str) {
     for _ in 0..REQUESTS_PER_MINUTE {
         send_request(address, path).unwrap_err();
     }
 }
 
-/// A session is counted when it ends, which may be after its client has seen the result.
+/// Waits until the node has no open connections. The metrics count a session only when it ends,
+/// which may be after its client has seen the result.
 fn wait_until_idle(node: &Node) {
     wait_for_metric(node, "tidegate_connections_active", &[], |active| active == 0.0);
 }

@@ -26,6 +26,7 @@ fn wait_for_dialog_close(browser: &Browser) {
     browser.wait_until("the dialog is closed", "!document.querySelector('#ask').open");
 }
 
+/// Polls the admin API endpoint `/api/v1/{view}` until its JSON satisfies `predicate`.
 #[track_caller]
 fn wait_for_view(node: &Node, view: &str, description: &str, predicate: impl Fn(&Value) -> bool) {
     wait_until(description, DEFAULT_TIMEOUT, || predicate(&node.api_view(view)).then_some(()));

@@ -45,6 +45,8 @@ fn start_node(backend: &Backend) -> (Node, u16) {
     (node, malicious_port)
 }
 
+/// Opens the dashboard over plain HTTP. From a non-loopback address it must be read-only, and
+/// markup in rule and client names must appear as text. From loopback, actions must work.
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn remote_user_gets_escaped_read_only_page_without_tls() {

@@ -36,6 +36,7 @@ fn inner_text(browser: &Browser, selector: &str) -> String {
     found.as_str().unwrap().to_owned()
 }
 
+/// Counts the elements that match `selector` and whose text contains `needle`.
 fn count_containing(browser: &Browser, selector: &str, needle: &str) -> Value {
     browser.run_script(&format!(
         "return [...document.querySelectorAll({selector:?})].filter(one => one.textContent.includes({needle:?})).length"
@@ -176,6 +177,7 @@ fn detail_view_shows_settings_and_charts_with_keyboard_access() {
     assert_eq!(browser.log("browser"), [""; 0]);
 }
 
+/// Checks that the detail view plots its charts, and that mouse and keyboard can select a point.
 fn check_charts(browser: &Browser) {
     for line in ["rate", "status-2xx", "p99"] {
         let data = format!("document.querySelector('#detail path.{line}')?.getAttribute('d')");

@@ -40,6 +40,8 @@ fn ban_from_window(browser: &Browser, window: &Page, client: &str, observers: &[
     }
 }
 
+/// Dashboard windows share one event stream. A new ban must still reach every window after the
+/// window that holds the stream closes, and after other windows hang.
 #[test]
 #[ignore = "needs chromium: run with cargo test --test e2e -- --ignored"]
 fn windows_stay_live_when_others_close_or_hang() {
@@ -110,6 +112,7 @@ impl BlackholeProxy {
         proxy
     }
 
+    /// Makes all open connections discard data silently. New connections still work.
     fn drop_existing_connections(&self) {
         self.last_dropped.store(self.opened.load(SeqCst), SeqCst);
     }

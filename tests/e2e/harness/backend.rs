@@ -85,6 +85,7 @@ impl Drop for Backend {
     }
 }
 
+/// Starts a `tidegate backend-server` process in the network namespace of `host`.
 fn spawn(host: &Host, listen: SocketAddr, name: &str, options: &[&'static str]) -> Child {
     host.run_inside(|| {
         Command::new(binary())

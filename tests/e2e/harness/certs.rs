@@ -30,7 +30,7 @@ impl Certs {
         path_string(&self.0.path().join(name))
     }
 
-    /// Returns `cert: …, key: …` for a configuration file.
+    /// Returns the YAML entries `cert: …, key: …` for the files `{stem}.crt` and `{stem}.key`.
     pub(crate) fn yaml_pair(&self, stem: &str) -> String {
         let file = |extension: &str| self.path(&format!("{stem}.{extension}"));
         format!("cert: \"{}\", key: \"{}\"", file("crt"), file("key"))
@@ -123,6 +123,7 @@ impl Certs {
         fs::rename(temp_file, self.path("ca.crl")).unwrap();
     }
 
+    /// Returns the serial number of `{stem}.crt` in hexadecimal.
     fn serial(&self, stem: &str) -> String {
         let cert = self.path(&format!("{stem}.crt"));
         let output = run(

@@ -69,6 +69,7 @@ pub(crate) enum Requirement {
 }
 
 impl Requirement {
+    /// The scheduling class of a test with this requirement, which limits what runs alongside it.
     fn lane(self) -> Lane {
         match self {
             Requirement::Exclusive(resource) => Lane::Serial(resource),

@@ -98,7 +98,7 @@ impl Node {
         self.child = spawn(&self.host, &self.directory);
     }
 
-    /// Waits for the process to exit.
+    /// Waits for the process to exit. Returns its status and the time taken.
     #[track_caller]
     pub(crate) fn wait_exit(&mut self, timeout: Duration) -> (ExitStatus, Duration) {
         let description = format!("{} exits", self.name);
@@ -106,6 +106,7 @@ impl Node {
         wait_until(&description, timeout, || child.try_wait().unwrap())
     }
 
+    /// Waits until `/readyz` returns 200, and returns the time taken.
     #[track_caller]
     pub(crate) fn wait_ready(&self) -> Duration {
         let description = format!("{} is ready", self.name);
@@ -194,6 +195,7 @@ fn with_admin(admin: SocketAddr, config_text: &str) -> String {
     format!("admin: {{ listen: \"{admin}\" }}\n{config_text}")
 }
 
+/// Starts `tidegate run` in `directory`, and appends its output to the file `log` there.
 fn spawn(host: &Host, directory: &TempDir) -> Child {
     let log = File::options()
         .create(true)

@@ -63,11 +63,13 @@ impl Schedule {
         Schedule(BTreeMap::new())
     }
 
+    /// Counts one more test as waiting to start in `lane`.
     fn enqueue(&mut self, lane: Lane) {
         self.counts(lane).waiting += 1;
     }
 
-    /// Starts a waiting test of `lane` if the limits allow it.
+    /// Marks a waiting test of `lane` as running if the concurrency limits allow it. Returns whether
+    /// the test may start.
     fn try_start(&mut self, lane: Lane) -> bool {
         let allowed = self.counts(Lane::Isolated).running == 0
             && match lane {
@@ -84,10 +86,12 @@ impl Schedule {
         allowed
     }
 
+    /// Records that a running test of `lane` has ended.
     fn finish(&mut self, lane: Lane) {
         self.counts(lane).running -= 1;
     }
 
+    /// The numbers of waiting and running tests in `lane`.
     fn counts(&mut self, lane: Lane) -> &mut Counts {
         self.0.entry(lane).or_default()
     }
@@ -96,6 +100,7 @@ impl Schedule {
 mod tests {
     use super::*;
 
+    /// Queues a test in `lane`, and returns whether it may start immediately.
     fn enqueue_and_start(schedule: &mut Schedule, lane: Lane) -> bool {
         schedule.enqueue(lane);
         schedule.try_start(lane)

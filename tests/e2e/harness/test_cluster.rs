@@ -39,6 +39,8 @@ impl TestCluster {
         TestCluster::start_with_keys(extra_settings, None)
     }
 
+    /// Starts three backends and three nodes, and waits until the cluster is ready. `keys` is the
+    /// directory that holds `cluster.keys`, or `None` for plaintext gossip.
     fn start_with_keys(extra_settings: &[&str], keys: Option<TempDir>) -> TestCluster {
         let keys_setting = keys.as_ref().map(|keys| {
             format!("  keys_file: \"{}\"\n", keys.path().join("cluster.keys").display())
@@ -84,7 +86,7 @@ impl TestCluster {
         cluster
     }
 
-    /// Waits until every node sees all three alive.
+    /// Waits until every node sees all three members alive, and returns the time taken.
     #[track_caller]
     pub(crate) fn wait_converged(&self, timeout: Duration) -> Duration {
         let converged = || self.nodes.iter().all(|node| node.sees_alive(&NODE_NAMES)).then_some(());

@@ -1,4 +1,4 @@
-//! Runs the manual's authentication example with an `run_htpasswd` file, a minimal auth service and
+//! Runs the manual's authentication example with an `htpasswd` file, a minimal auth service and
 //! curl.
 
 use std::io::{BufRead, BufReader, Write};
@@ -28,6 +28,7 @@ fn start_auth_service() -> SocketAddr {
     address
 }
 
+/// Serves forward auth requests: 200 with the cookie `session=good`, otherwise a login redirect.
 fn serve_auth_requests(mut client: TcpStream) {
     let lines = BufReader::new(client.try_clone().unwrap()).lines();
     let (mut authorized, mut uri) = (false, String::new());
@@ -55,6 +56,7 @@ struct Site {
 }
 
 impl Site {
+    /// Starts a node that runs the manual's authentication example, with the user `alice`.
     fn start() -> Site {
         let backend = Backend::http("b");
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -135,7 +137,7 @@ fn htpasswd_file_is_reloaded_unless_invalid() {
     let Some(_permit) = acquire_permit(&[CURL, HTPASSWD]) else { return };
     let site = Site::start();
     let status = |user: &str| site.curl("/", &["--user", user])[9..12].to_owned();
-    // The default hash format of `run_htpasswd`, and the formats of its other options.
+    // The default hash format of `htpasswd`, and the formats of its other options.
     for (user, options) in [("bob", "-b"), ("carol", "-b5"), ("dave", "-b2"), ("erin", "-bs")] {
         assert_eq!(status(&format!("{user}:x")), "401");
         run_htpasswd(&site.users, &[options], user, "x");

@@ -27,6 +27,7 @@ fn start_backend() -> (SocketAddr, String) {
     (address, text)
 }
 
+/// Responds to each request with `body`. The path `/a/text/html` selects the type `text/html`.
 fn serve(mut client: TcpStream, body: &str) {
     let lines = BufReader::new(client.try_clone().unwrap()).lines();
     let mut content_type = String::new();

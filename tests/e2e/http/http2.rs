@@ -24,6 +24,7 @@ struct Site {
 }
 
 impl Site {
+    /// Starts a backend and a node that runs the manual's HTTP/2 example, with TLS and in cleartext.
     fn start() -> Site {
         let (backend, certs) = (Backend::http("b"), Certs::generate());
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);

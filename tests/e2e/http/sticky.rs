@@ -26,6 +26,7 @@ struct Shop {
 }
 
 impl Shop {
+    /// Starts three backends and a three-node cluster that runs the manual's sticky session example.
     fn start() -> Shop {
         let directory = tempfile::tempdir().unwrap();
         let keys = directory.path().join("cluster.keys");
@@ -80,7 +81,7 @@ impl Shop {
         name.unwrap_or_else(|| panic!("{response}")).to_owned()
     }
 
-    /// Asserts that every node routes the client to the backend `name`.
+    /// Asserts that every node routes the client with the cookie jar `jar` to the backend `name`.
     #[track_caller]
     fn assert_sticks_to(&self, jar: &str, name: &str) {
         for node_index in [0, 1, 2, 1] {

@@ -31,6 +31,7 @@ struct Site {
 }
 
 impl Site {
+    /// Starts nginx on a temporary directory, with gzip and PUT uploads, in plaintext and over TLS.
     fn start(certs: &Certs) -> Site {
         let root = tempfile::Builder::new().prefix("tidegate-e2e-").tempdir().unwrap();
         let (plain, secure) = (free_loopback_addr(), free_loopback_addr());

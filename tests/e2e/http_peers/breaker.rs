@@ -50,11 +50,13 @@ impl CountingBackend {
         backend
     }
 
+    /// Responds to each request with 200 or 500, depending on `healthy`, and counts concurrent
+    /// requests. Returns `None` when the connection ends.
     fn serve(&self, stream: TcpStream) -> Option<()> {
-        let mut count_in_log = BufReader::new(stream.try_clone().ok()?).lines();
+        let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
         loop {
             // Requests have no bodies.
-            while !count_in_log.next()?.ok()?.is_empty() {}
+            while !lines.next()?.ok()?.is_empty() {}
             self.requests.fetch_add(1, Ordering::SeqCst);
             let concurrent = self.in_flight.fetch_add(1, Ordering::SeqCst) + 1;
             self.max_in_flight.fetch_max(concurrent, Ordering::SeqCst);
@@ -73,11 +75,11 @@ impl CountingBackend {
     }
 }
 
-/// The manual's example, with a shorter `open_for`.
+/// Returns the `circuit_breaker` line of the manual's example, with `open_for` replaced.
 fn breaker_setting(open_for: &str) -> String {
     let example = example_with(&["circuit_breaker: "]);
-    let mut count_in_log = example.lines().map(str::trim_start);
-    let line = count_in_log.find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
+    let mut lines = example.lines().map(str::trim_start);
+    let line = lines.find(|line| line.starts_with("circuit_breaker: ")).expect("an example");
     assert!(line.contains("open_for: 10s"));
     line.replace("10s", open_for)
 }

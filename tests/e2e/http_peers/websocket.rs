@@ -24,6 +24,7 @@ struct EarlyFrameStream<S> {
 }
 
 impl<S> EarlyFrameStream<S> {
+    /// Wraps `stream` so that its first write is followed by a WebSocket frame with `text`.
     fn new(stream: S, role: Role, text: &str) -> EarlyFrameStream<S> {
         let mut socket = WebSocket::from_raw_socket(Cursor::new(Vec::new()), role, None);
         socket.send(Message::text(text)).unwrap();
@@ -64,6 +65,7 @@ fn start_server() -> SocketAddr {
     address
 }
 
+/// Serves one WebSocket: sends `welcome`, echoes messages, and closes on the text `enough`.
 fn serve(stream: TcpStream) -> Result<(), Error> {
     stream.set_nodelay(true)?;
     let accepted = tungstenite::accept(EarlyFrameStream::new(stream, Role::Server, "welcome"));

@@ -56,8 +56,8 @@ pub(crate) fn reference_decisions(attempts: &[Attempt], limit: Limit) -> Vec<boo
     admitted
 }
 
-/// Rejections in excess of a single bucket's, and the total arrivals, in an interval. Below the
-/// limit, these are the false rejections.
+/// Returns the false rejections and the total attempts between `from` and `until`. False
+/// rejections are those beyond the number that a single ideal token bucket would have made.
 pub(crate) fn false_rejections(
     attempts: &[Attempt],
     limit: Limit,
@@ -120,6 +120,7 @@ mod tests {
 
     const LIMIT: Limit = Limit { rate: 10.0, burst: 5.0 };
 
+    /// Builds `count` attempts, `step_ms` apart, that alternate between two nodes and take 1 ms each.
     fn make_attempts(step_ms: u64, count: u64, outcome: impl Fn(u64) -> Outcome) -> Vec<Attempt> {
         let make_attempt = |n: u64| {
             let start = Duration::from_millis(n * step_ms);
@@ -142,6 +143,8 @@ mod tests {
         assert!(worst < 0.0, "half of them may have been decided later: {worst}");
     }
 
+    /// 20 arrivals per second for 10 s meet a bucket of 10/s with a burst of 5, which admits about 105.
+    /// All were recorded as rejected, so each one that the bucket admits is a false rejection.
     #[test]
     fn reference_bucket_rejects_arrivals_above_its_rate() {
         let attempts = make_attempts(50, 200, |_| Outcome::Rejected);

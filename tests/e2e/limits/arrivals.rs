@@ -69,7 +69,7 @@ pub(crate) fn generate_arrivals(seed: u64, phases: &[LoadPhase]) -> Vec<Arrival>
     arrivals
 }
 
-/// Returns `count` simultaneous arrivals at one node.
+/// Returns `count` simultaneous arrivals at one node, `at` seconds after the start of the run.
 pub(crate) fn burst(at: f64, node: usize, count: usize) -> Vec<Arrival> {
     vec![Arrival { at: Duration::from_secs_f64(at), node }; count]
 }

@@ -67,6 +67,8 @@ impl Targets {
         self.enabled[node].store(enabled, Ordering::Relaxed);
     }
 
+    /// Returns the index and address of the first enabled node from `preferred` onward, or of
+    /// `preferred` if none is enabled.
     fn pick(&self, preferred: usize) -> (usize, SocketAddr) {
         let node_count = self.addresses.len();
         let mut candidates = (0..node_count).map(|step| (preferred + step) % node_count);
@@ -90,6 +92,8 @@ pub(crate) fn offer_load(
     })
 }
 
+/// Opens a connection for each arrival at its scheduled time, without waiting for earlier ones,
+/// and returns the outcomes. Skips arrivals while `MAX_IN_FLIGHT` connections are open.
 async fn offer_all(
     targets: &Arc<Targets>,
     arrivals: &[Arrival],
@@ -128,6 +132,7 @@ async fn offer_all(
     attempts
 }
 
+/// Connects and classifies the rate limit decision: data means admitted, and EOF means rejected.
 async fn attempt_connection(address: SocketAddr) -> Outcome {
     let Ok(mut stream) = TcpStream::connect(address).await else { return Outcome::Failed };
     let outcome = match stream.read(&mut [0; 64]).await {

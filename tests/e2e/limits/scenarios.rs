@@ -64,19 +64,21 @@ impl Pattern {
         }
     }
 
+    /// Expands the traffic pattern into one load phase per second, at `rate` arrivals per second
+    /// while the load is on.
     fn phases(self, nodes: usize, rate: f64, seconds: usize) -> Vec<LoadPhase> {
-        let phase_for = |phase_for: usize| match self {
+        let phase_for = |second: usize| match self {
             Pattern::Even => even(nodes, rate, 1.0),
             Pattern::Skew => skewed(nodes, 0, rate, 1.0),
             Pattern::Shift => {
                 let mut phase = even(nodes, rate, 1.0);
-                let hot_node = phase_for * 7 % nodes;
+                let hot_node = second * 7 % nodes;
                 phase.weights.iter_mut().enumerate().for_each(|(node, weight)| {
                     *weight = if node == hot_node { 1.0 } else { 0.0 };
                 });
                 phase
             }
-            Pattern::OnOff if phase_for.is_multiple_of(2) => even(nodes, rate, 1.0),
+            Pattern::OnOff if second.is_multiple_of(2) => even(nodes, rate, 1.0),
             Pattern::OnOff => idle(nodes, 1.0),
         };
         (0..seconds).map(phase_for).collect()
@@ -92,11 +94,13 @@ pub(crate) struct Rejections {
 }
 
 impl Rejections {
+    /// The fraction of attempts that were rejected although a single token bucket had room.
     pub(crate) fn false_ratio(self) -> f64 {
         self.false_rejections as f64 / self.attempted.max(1) as f64
     }
 }
 
+/// Counts attempts and false rejections between `from` and `until`, in seconds into the run.
 fn count_rejections(run: &RunResult, limit: Limit, from: f64, until: f64) -> Rejections {
     let (from, until) = (Duration::from_secs_f64(from), Duration::from_secs_f64(until));
     let (false_rejections, attempted) =
@@ -104,7 +108,7 @@ fn count_rejections(run: &RunResult, limit: Limit, from: f64, until: f64) -> Rej
     Rejections { false_rejections, attempted }
 }
 
-/// The worst overshoot in 1 s and in 10 s.
+/// The fractions by which the busiest 1 s window and the busiest 10 s window exceeded `limit`.
 fn worst_overshoots(run: &RunResult, limit: Limit) -> (f64, f64) {
     let attempts = &run.attempts;
     (
@@ -118,12 +122,13 @@ fn secs(seconds: u64) -> Duration {
 }
 
 impl Testbed {
+    /// Generates `rate` arrivals per second for `seconds`, spread evenly over the nodes.
     fn steady_load(&self, rate: f64, seconds: f64) -> Vec<Arrival> {
         generate_arrivals(1, &[even(self.nodes.len(), rate, seconds)])
     }
 
-    /// Offers three times the limit. Measures admissions against the limit for 10 s, after a 3 s
-    /// warm-up.
+    /// Offers three times the rate limit for 13 s. Returns the ratio of admissions to the limit
+    /// after a 3 s warm-up, and the full results.
     pub(crate) fn run_steady(&mut self) -> (f64, RunResult) {
         let arrivals = self.steady_load(3.0 * WEB.limit.rate, 13.0);
         let run = self.run(WEB.name, &arrivals, Vec::new());
@@ -131,8 +136,8 @@ impl Testbed {
         (admitted as f64 / (10.0 * WEB.limit.rate), run)
     }
 
-    /// Offers three times the limit in a pattern. Returns the worst overshoots and the fairness
-    /// index.
+    /// Offers three times the rate limit in `pattern`. Returns the worst overshoots in 1 s and 10 s,
+    /// and Jain's fairness index across the nodes.
     pub(crate) fn run_overload(&mut self, pattern: Pattern) -> ((f64, f64), f64) {
         let nodes = self.nodes.len();
         let arrivals = generate_arrivals(2, &pattern.phases(nodes, 3.0 * WEB.limit.rate, 14));
@@ -151,14 +156,14 @@ impl Testbed {
         (worst_overshoots(&run, rule.limit), offered, accuracy::quantile(lags, 0.99))
     }
 
-    /// Offers a fraction of the limit in a pattern.
+    /// Offers `load_factor` times the rate limit for 10 s in `pattern`, and counts false rejections.
     pub(crate) fn run_below_limit(&mut self, pattern: Pattern, load_factor: f64) -> Rejections {
         let phases = pattern.phases(self.nodes.len(), load_factor * WEB.limit.rate, 10);
         let run = self.run(WEB.name, &generate_arrivals(3, &phases), Vec::new());
         count_rejections(&run, WEB.limit, 0.0, 10.0)
     }
 
-    /// Sends the full burst to a single node, choosing a different node each second.
+    /// Sends a full burst to a single node each second for 10 s, and counts false rejections.
     pub(crate) fn run_bursts(&mut self) -> Rejections {
         let nodes = self.nodes.len();
         let burst_size = WEB.limit.burst as usize;
@@ -169,7 +174,8 @@ impl Testbed {
         count_rejections(&run, WEB.limit, 0.0, 11.0)
     }
 
-    /// Partitions even from odd nodes between seconds 3 and 18 of the run.
+    /// Offers `load_factor` times the rule's limit, and partitions the even nodes from the odd nodes
+    /// between seconds 3 and 18. The load continues for `seconds_after_heal`.
     fn run_partition(
         &mut self,
         rule: Rule,
@@ -211,8 +217,8 @@ impl Testbed {
         (admitted_in_partition / (20.0 * WEB.limit.rate) - 1.0, converged)
     }
 
-    /// A partition with a proportionally shared limit. Compares the admissions of both sides over
-    /// 10 s with a single limit.
+    /// Partitions an overloaded cluster whose sides split the rate limit proportionally. Returns the
+    /// fraction by which both sides together exceeded the limit over 10 s.
     pub(crate) fn run_proportional_partition(&mut self) -> f64 {
         let run = self.run_partition(PROPORTIONAL, 3.0, 1.0);
         let admitted_in_partition =
@@ -220,8 +226,9 @@ impl Testbed {
         admitted_in_partition / (10.0 * PROPORTIONAL.limit.rate + PROPORTIONAL.limit.burst) - 1.0
     }
 
-    /// Offers `load_factor` times the limit, kills the key's owner or backup after 5 s, and
-    /// restarts it 5 s later. The limit is exhausted first so that the key has an owner. No other
+    /// Offers `load_factor` times the limit, kills the node that counts the rate limit key (or its
+    /// `backup`) after 5 s, and restarts it 5 s later. Returns the worst overshoots in 1 s and 10 s,
+    /// and the false rejections. The limit is exhausted first so that the key has an owner. No other
     /// key may be in use.
     pub(crate) fn run_owner_killed(
         &mut self,
@@ -250,7 +257,7 @@ impl Testbed {
     }
 
     /// Offers `load_factor` times the limit while each node in turn is killed and, 4 s later,
-    /// restarted.
+    /// restarted. Returns the worst overshoots in 1 s and 10 s, and the false rejections.
     pub(crate) fn run_each_node_killed(&mut self, load_factor: f64) -> ((f64, f64), Rejections) {
         let nodes = self.nodes.len();
         let end = 4.0 + 8.0 * nodes as f64;
@@ -265,7 +272,8 @@ impl Testbed {
         (worst_overshoots(&run, WEB.limit), count_rejections(&run, WEB.limit, 0.0, end))
     }
 
-    /// Offers three times the limit of a 1 s fixed window. Measures the busiest wall-clock second.
+    /// Offers three times the limit of a 1 s fixed window. Returns the fraction by which the busiest
+    /// wall-clock second exceeded the limit.
     pub(crate) fn run_fixed_window(&mut self) -> f64 {
         let arrivals = self.steady_load(3.0 * FIXED_WINDOW.limit.rate, 10.0);
         let run = self.run(FIXED_WINDOW.name, &arrivals, Vec::new());

@@ -60,7 +60,8 @@ fn row(
     Row { name: name.into(), target, measure: Box::new(measure) }
 }
 
-/// The scenarios that can run in sequence on one cluster.
+/// The accuracy table's rows whose scenarios can run in sequence on one cluster. Row names
+/// abbreviate the limit's rate as R and its burst as B.
 fn shared_cluster_rows() -> Vec<Row> {
     let mut rows = vec![row("3x demand for 10 s, against 10 R", "±2 %", |testbed| {
         format_percent(testbed.run_steady().0 - 1.0)
@@ -137,7 +138,8 @@ fn shared_cluster_rows() -> Vec<Row> {
     rows
 }
 
-/// The scenarios that need a cluster with no other keys, so that the key's owner can be identified.
+/// The accuracy table's rows that kill the node that counts a rate limit key, or its backup. Each
+/// needs a new cluster with no other keys, so that this node can be identified.
 fn kill_rows() -> Vec<Row> {
     let killed = |load_factor: f64| {
         move |testbed: &mut Testbed| {
@@ -169,6 +171,8 @@ fn format_rejections(rejections: Rejections) -> String {
     }
 }
 
+/// Measures rate limit accuracy for each scenario and cluster size, and writes the results to
+/// docs/internals/limits.md.
 #[test]
 #[ignore = "writes docs/internals/limits.md in some twenty minutes: run it by name"]
 fn generate_accuracy_table() {

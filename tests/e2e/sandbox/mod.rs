@@ -85,6 +85,8 @@ fn access_log_reaches_the_journal_through_a_device_path() {
     }
 }
 
+/// If the access log is on a read-only file system, startup must fail with an error that suggests
+/// systemd's `ReadWritePaths=`.
 #[test]
 #[ignore = "mounts a file system: run with cargo test --test e2e -- --ignored"]
 fn access_log_in_a_read_only_directory_names_the_unit_setting() {

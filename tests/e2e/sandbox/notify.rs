@@ -46,6 +46,7 @@ fn monotonic_clock() -> Duration {
     Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
+/// A node reports readiness, watchdog pings, reloading and stopping to systemd's `NOTIFY_SOCKET`.
 #[test]
 #[ignore = "starts processes: run with cargo test --test e2e -- --ignored"]
 fn abstract_socket_receives_every_state() {

@@ -22,6 +22,7 @@ const HTPASSWD: &str = "user:$apr1$sandbox$h5BxWcuZ0V/.k4pgM1ohc0\n";
 /// The default admin address, which `ExecReload=` relies on. Each test has a private network.
 const ADMIN: ([u8; 4], u16) = ([127, 0, 0, 1], 9900);
 
+/// Traces a node with strace, and checks that the systemd unit's sandbox allows every system call.
 #[test]
 #[ignore = "needs root, strace and systemd-analyze: run with cargo test --test e2e -- --ignored"]
 fn node_does_nothing_that_the_unit_denies() {
@@ -43,6 +44,8 @@ fn node_does_nothing_that_the_unit_denies() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// Runs the systemd unit's start and reload commands under strace with a varied workload, and
+/// returns both traces. The caller must be in private network and mount namespaces.
 fn trace_commands(unit: &Unit, root: &Path, certs: &Certs) -> String {
     // The host has IPv4 connectivity only, but the backend's name also has an IPv6 address.
     run(Command::new("ip").args(["address", "add", "10.0.0.1/32", "dev", "lo"]), DEFAULT_TIMEOUT);

@@ -25,6 +25,8 @@ pub(super) struct Unit {
 }
 
 impl Unit {
+    /// Reads the shipped systemd unit and resolves its `SystemCallFilter=` lines to the allowed
+    /// calls. The unit's absolute paths are relocated below `root`.
     pub(super) fn read(root: &Path) -> Unit {
         let text = fs::read_to_string(repo_root().join("deploy/system/tidegate.service")).unwrap();
         let mut unit =
@@ -79,6 +81,8 @@ impl Unit {
         trace.lines().filter_map(violation).collect()
     }
 
+    /// Returns the systemd sandbox setting that would deny this system call, or `None` if the call is
+    /// allowed. `arguments` is the call's argument text from strace.
     fn denied_by(&self, call: &str, arguments: &str) -> Option<&'static str> {
         let has = |flag: &str| arguments.contains(flag);
         let paths = || arguments.split('"').skip(1).step_by(2).map(Path::new);
@@ -123,6 +127,7 @@ impl Unit {
         .find_map(|(setting, denied)| denied.then_some(setting))
     }
 
+    /// The value of each `key=` line in the unit file.
     fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
     }

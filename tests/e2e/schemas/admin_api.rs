@@ -120,6 +120,7 @@ impl Client {
         value
     }
 
+    /// Queues `value` for validation against the OpenAPI schema at the JSON pointer `pointer`.
     fn add_case(&mut self, name: &str, pointer: &str, value: &Value) {
         self.cases.push(json!({ "name": name, "pointer": pointer, "value": value }));
     }
@@ -135,6 +136,7 @@ impl Client {
 const TEMPLATES: [(&str, &str); 2] =
     [("/docs/{page}", "/docs/runbook"), ("/dashboard/{file}", "/dashboard/style.css")];
 
+/// Maps a request path to its OpenAPI path template, such as `/docs/{page}`.
 fn template(path: &str) -> &str {
     TEMPLATES.iter().find(|(_, example)| *example == path).map_or(path, |(template, _)| template)
 }
@@ -246,6 +248,7 @@ rules:
     );
 }
 
+/// Calls the admin API's read-only endpoints, and queues their responses for schema validation.
 fn call_read_operations(api: &mut Client) {
     for path in ["/livez", "/readyz", "/dashboard/style.css"] {
         api.call(&format!("GET {path}"), "", &Value::Null, 200);
@@ -266,6 +269,7 @@ fn call_read_operations(api: &mut Client) {
     api.add_case("the overview stream", "/components/schemas/Overview", &overview);
 }
 
+/// Calls the admin API's write endpoints. `a` and `b` are the addresses of the two backends.
 fn call_write_operations(api: &mut Client, a: &str, b: &str) {
     api.post("bans/lift", &json!({ "client": "192.0.2.7" }), 200);
     api.post("backends/undrain", &json!({ "backend": b, "rule": "tls" }), 200);
@@ -282,6 +286,8 @@ fn call_write_operations(api: &mut Client, a: &str, b: &str) {
     api.call("DELETE /api/v1/session", AUTH_HEADER, &Value::Null, 200);
 }
 
+/// Sends invalid requests, so that error responses are validated too. `a` is the address of the
+/// only backend of the rule `tcp`.
 fn provoke_errors(api: &mut Client, a: &str) {
     api.call("GET /api/v1/status?nodes=some", AUTH_HEADER, &Value::Null, 400);
     api.call("GET /api/v1/status", "", &Value::Null, 401);

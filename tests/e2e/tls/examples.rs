@@ -124,6 +124,8 @@ fn check_sni_certificates(text: &str) {
     }
 }
 
+/// Checks the manual's example of TLS passthrough by SNI. The certificate's subject identifies the
+/// backend that was reached.
 fn check_sni_passthrough(text: &str) {
     let certs = Certs::generate();
     let (db, one, other) = (
@@ -151,6 +153,8 @@ fn check_sni_passthrough(text: &str) {
     wait_for_sessions(&node, "no_route", 1);
 }
 
+/// Checks the manual's example of TLS passthrough by ALPN. The certificate's subject identifies the
+/// backend that was reached.
 fn check_alpn_passthrough(text: &str) {
     let certs = Certs::generate();
     // nginx rejects unknown ALPN protocols.
@@ -183,6 +187,7 @@ fn check_alpn_passthrough(text: &str) {
     );
 }
 
+/// Checks that the manual's re-encryption example reaches all four backends with the right SNI.
 fn check_backend_tls(text: &str) {
     let certs = Certs::generate();
     // The last certificate is pinned, so its name and issuer do not matter.
@@ -208,6 +213,8 @@ fn check_backend_tls(text: &str) {
     assert_eq!(prefixes, ["Reply from", "nginx ", "nginx app.internal", "nginx other.internal"]);
 }
 
+/// Checks that the manual's mTLS example limits each client identity to its allowed backends, and
+/// rejects unauthorized, invalid and missing certificates.
 fn check_mtls_authorization(text: &str) {
     let certs = Certs::generate();
     certs.issue("client.z", &P256, &["z.example"]);
@@ -245,6 +252,8 @@ fn check_mtls_authorization(text: &str) {
     wait_for_sessions(&node, "tls_no_certificate", 1);
 }
 
+/// Checks that the manual's example with optional client certificates rate-limits an identified
+/// and an anonymous client separately, and still rejects a revoked certificate.
 fn check_optional_client_certs(text: &str) {
     let (certs, backend) = (Certs::generate(), Backend::http("b"));
     let (node, web) = start_example(&certs, text, &[("127.0.0.1:8000", backend.address())]);
@@ -267,6 +276,8 @@ fn check_optional_client_certs(text: &str) {
     wait_for_sessions(&node, "tls_revoked_certificate", 1);
 }
 
+/// Checks that the manual's PROXY protocol example passes on the client address from HAProxy, and
+/// rejects a connection without a header.
 fn check_proxy_protocol(text: &str) {
     let certs = Certs::generate();
     let backend = proxy_headers::start_nginx(&certs, false);

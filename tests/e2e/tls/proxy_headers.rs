@@ -203,6 +203,8 @@ fn uses_client_address_from_trusted_proxy_header() {
     }
 }
 
+/// HAProxy terminates mTLS and adds the TLS details to its PROXY v2 header. The client address must
+/// still reach the backend.
 #[test]
 #[ignore = "needs haproxy: run with cargo test --test e2e -- --ignored"]
 fn accepts_v2_header_with_haproxy_ssl_tlvs() {

@@ -12,8 +12,8 @@ use tidegate::cluster::membership::driver::Driver;
 
 use super::datagram::{EPOCH_MS, LOCAL, PEER, identity};
 
-/// The input is a message.
-pub fn take(message: &[u8]) {
+/// Checks that a SWIM `message` round-trips through the codec and triggers at most 8 replies.
+pub fn fuzz(message: &[u8]) {
     let mut driver = Driver::new(identity(LOCAL), Profile::Lan, StdRng::seed_from_u64(1));
     let mut codec = SwimCodec::new(identity(LOCAL));
     let mut rest = message;

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use tidegate::config::{parse, summary};
 
-/// The input is the text of a file.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a configuration file, which must yield a summary or an error that names it.
+pub fn fuzz(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     // Resolve referenced files in a directory that does not exist.
     match parse(text, "lb.yaml", Path::new("/nonexistent")) {

@@ -5,8 +5,9 @@ use tidegate::auth::{Credentials, Users};
 use tidegate::base::file_kind::FileKind;
 use tidegate::base::redact::{MASK, Syntax, redact, redact_userinfo};
 
-/// The input is an `Authorization` header value or a file.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as an `Authorization` header value, a key file, text to redact and an htpasswd
+/// file, and checks the invariants of each result.
+pub fn fuzz(bytes: &[u8]) {
     if let Some(credentials) = Credentials::parse(bytes) {
         assert!(
             !credentials.user().contains(':')

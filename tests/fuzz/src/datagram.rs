@@ -61,7 +61,7 @@ const fn actor(node: u64) -> Actor {
     Actor { node: NodeId(node), boot: BootId::new(node) }
 }
 
-/// The socket address of an actor.
+/// The gossip address of a test node.
 pub fn address(actor: Actor) -> SocketAddr {
     let last_octet = match actor {
         PEER => 1,
@@ -71,7 +71,7 @@ pub fn address(actor: Actor) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last_octet], 9090))
 }
 
-/// The foca identity of an actor.
+/// The SWIM membership identity of a test node.
 pub fn identity(actor: Actor) -> Identity {
     Identity { actor, address: address(actor), generation: EPOCH_MS }
 }
@@ -82,8 +82,8 @@ pub fn encode_step(sender: u8, kind: u8, bytes: &[u8]) -> Vec<u8> {
     [&[sender, kind], &length[..], bytes].concat()
 }
 
-/// The input is a sequence of steps.
-pub fn take(mut input: &[u8]) {
+/// Runs `input` as a sequence of steps (see `encode_step`) against a new gossip machine.
+pub fn fuzz(mut input: &[u8]) {
     let mut harness = Harness::new();
     for _ in 0..MAX_STEPS {
         let Some((head, rest)) = input.split_at_checked(4) else { return };
@@ -107,7 +107,7 @@ pub struct Harness {
 }
 
 impl Harness {
-    /// Joins the member in the normal way, by responding to a challenge.
+    /// Creates a machine and joins `PEER` to it in the normal way, by responding to a challenge.
     pub fn new() -> Harness {
         let now = time::now();
         let setup = Setup {
@@ -125,15 +125,16 @@ impl Harness {
             peer: PlainCodec::new(&label, PEER),
             unknown_node: PlainCodec::new(&label, UNKNOWN_NODE),
         };
-        harness.join(0);
+        harness.send_join(0);
         let nonce = harness.take_challenge().expect("a joining node is challenged").nonce;
-        harness.join(nonce);
+        harness.send_join(nonce);
         assert_eq!(harness.machine.alive_count(), 2, "the member is admitted");
-        harness.drain();
+        harness.drain_datagrams();
         harness
     }
 
-    fn join(&mut self, nonce: u64) {
+    /// Delivers a join request from `PEER`. `nonce` is 0 at first, then the challenge's nonce.
+    fn send_join(&mut self, nonce: u64) {
         let text = || "x".to_owned();
         let (name, digest, version) = (text(), text(), text());
         let meta = Meta {
@@ -145,15 +146,16 @@ impl Harness {
             keys: vec![1],
             sync: Some(address(PEER)),
         };
-        let join = Record::Join(Join { identity: identity(PEER), nonce, meta }).to_bytes();
+        let send_join = Record::Join(Join { identity: identity(PEER), nonce, meta }).to_bytes();
         // Only the first request is not addressed to a specific node.
         let to = (nonce != 0).then_some(LOCAL.node);
-        let bytes = self.peer.encode(Kind::Join, to, &join);
+        let bytes = self.peer.encode(Kind::Join, to, &send_join);
         self.machine.handle(self.now, Input::Datagram { from: address(PEER), bytes: &bytes });
     }
 
+    /// Drains the sent datagrams, and returns the first join challenge among them.
     fn take_challenge(&mut self) -> Option<Challenge> {
-        let sent = self.drain();
+        let sent = self.drain_datagrams();
         sent.iter().find_map(|bytes| {
             let decoded = self.peer.decode(bytes).ok()?;
             let records = decode_records(decoded.payload).ok()?;
@@ -164,7 +166,8 @@ impl Harness {
         })
     }
 
-    /// Runs one step, and returns the number of datagrams accepted as a result.
+    /// Delivers `bytes` or advances time, as selected by `sender` (a `source` constant). Returns 1
+    /// if the machine accepted a datagram, otherwise 0.
     pub fn step(&mut self, sender: u8, kind: u8, bytes: &[u8]) -> u64 {
         let kind = Kind::ALL[usize::from(kind) % Kind::ALL.len()];
         let payload = &bytes[..bytes.len().min(MAX_PAYLOAD)];
@@ -194,10 +197,10 @@ impl Harness {
     }
 
     /// Delivers a datagram and checks the invariants. Returns 1 if it was accepted, otherwise 0.
-    fn deliver(&mut self, from: Actor, bytes: &[u8], may_change: bool) -> u64 {
+    fn deliver(&mut self, from: Actor, bytes: &[u8], may_change_membership: bool) -> u64 {
         // Run due timers first, so that any change is caused by the datagram.
         self.machine.handle(self.now, Input::Tick);
-        self.drain();
+        self.drain_datagrams();
         let members = self.machine.members();
         let (accepted, dropped) = self.datagram_counts();
         self.machine.handle(self.now, Input::Datagram { from: address(from), bytes });
@@ -207,15 +210,16 @@ impl Harness {
             accepted + dropped + 1,
             "each datagram is counted once"
         );
-        let sent = self.drain().len();
+        let sent = self.drain_datagrams().len();
         assert!(sent <= MAX_REPLIES, "{sent} replies to one datagram");
         assert!(self.machine.members().len() <= MAX_MEMBERS);
-        if !may_change {
+        if !may_change_membership {
             assert_eq!(self.machine.members(), members, "an unknown node changed the membership");
         }
         accepted_after - accepted
     }
 
+    /// Advances virtual time and fires due timers. Panics if the machine wakes up too often.
     pub(super) fn advance(&mut self, duration: Duration) {
         let until = (self.now + duration).min(self.started_at + MAX_DURATION);
         let mut wakeups = 0;
@@ -223,7 +227,7 @@ impl Harness {
             // Like a runtime timer, fire only after a minimum delay.
             self.now = self.machine.poll_timeout().max(self.now + Duration::from_micros(10));
             self.machine.handle(self.now, Input::Tick);
-            self.drain();
+            self.drain_datagrams();
             wakeups += 1;
             let max_wakeups = (MAX_WAKEUPS_PER_SEC as f64 * duration.as_secs_f64()) as u32 + 100;
             assert!(wakeups <= max_wakeups, "woken {wakeups} times in {duration:?}");
@@ -231,7 +235,8 @@ impl Harness {
         self.now = self.now.max(until);
     }
 
-    fn drain(&mut self) -> Vec<Vec<u8>> {
+    /// Returns the datagrams that the machine has sent, and queues its stream outputs in `streams`.
+    fn drain_datagrams(&mut self) -> Vec<Vec<u8>> {
         let mut sent = Vec::new();
         while let Some(output) = self.machine.poll_output() {
             match output {
@@ -248,18 +253,18 @@ impl Harness {
         sent
     }
 
-    /// Advances time until the machine opens a stream to the member.
+    /// Advances time by one second, and returns the stream that the machine opened, if any.
     pub(super) fn wait_for_connect(&mut self) -> Option<StreamId> {
         self.advance(Duration::from_secs(1));
-        self.take_outputs().into_iter().find_map(|output| match output {
+        self.take_stream_outputs().into_iter().find_map(|output| match output {
             Output::Connect { stream, .. } => Some(stream),
             _ => None,
         })
     }
 
     /// Returns the stream outputs produced since the last call.
-    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
-        self.drain();
+    pub(super) fn take_stream_outputs(&mut self) -> Vec<Output> {
+        self.drain_datagrams();
         std::mem::take(&mut self.streams)
     }
 

@@ -3,8 +3,9 @@
 use tidegate::health::{Finding, read_grpc_health};
 use tidegate::http::grpc::{is_grpc, parse_timeout, read_message, write_message};
 
-/// The input is a header value, trailers, or a response body.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a `grpc-timeout`, a `grpc-message`, a content type and a health check
+/// response, and checks each result.
+pub fn fuzz(bytes: &[u8]) {
     if let Some(timeout) = parse_timeout(bytes) {
         let text = std::str::from_utf8(bytes).expect("digits and a letter");
         let (digits, unit) = text.split_at(text.len() - 1);

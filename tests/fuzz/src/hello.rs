@@ -6,8 +6,8 @@ use tidegate::net::{ClientHello, ClientHelloError, read_hello};
 
 use super::parse_with_prefixes;
 
-/// The input is the first bytes from a client.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a TLS ClientHello, and checks that the result is consistent with the input.
+pub fn fuzz(bytes: &[u8]) {
     match parse_with_prefixes(bytes, read_hello) {
         Ok(Some(ClientHello { server_name, alpn })) => {
             if let Some(name) = server_name {

@@ -8,8 +8,9 @@ use tidegate::http::head::{FieldStorage, HeadLimits};
 use tidegate::http::response::parse_response;
 use tidegate::http::sink::{FieldSink as _, HeadSink as _};
 
-/// The input is used both as client data and as backend data.
-pub fn take(bytes: &[u8]) {
+/// Checks that the frame headers in `bytes` do not depend on how reads are split, then converts
+/// `bytes` as an HTTP/1 response.
+pub fn fuzz(bytes: &[u8]) {
     let unsplit = read_frame_headers(&[bytes]);
     let (first, rest) = bytes.split_at(bytes.len() / 3);
     assert_eq!(read_frame_headers(&[first, rest]), unsplit);
@@ -25,9 +26,10 @@ fn read_frame_headers(reads: &[&[u8]]) -> Vec<FrameHeader> {
     headers
 }
 
+/// Converts an HTTP/1 response head to HTTP/2, and checks that no hop-by-hop header remains.
 fn convert_response(bytes: &[u8]) {
-    let mut space = FieldStorage::new();
-    let Ok(Some(head)) = parse_response(bytes, &mut space, &HeadLimits::default(), "GET") else {
+    let mut storage = FieldStorage::new();
+    let Ok(Some(head)) = parse_response(bytes, &mut storage, &HeadLimits::default(), "GET") else {
         return;
     };
     let mut builder = HeadBuilder::default();

@@ -11,12 +11,13 @@ use super::hyper_peer;
 struct FilterOutput {
     sent: Vec<u8>,
     consumed: usize,
-    content: usize,
+    content_length: usize,
     ended: bool,
 }
 
-/// The input is the bytes after a message head.
-pub fn take(bytes: &[u8]) {
+/// Filters `bytes` as a chunked body. The result must not depend on how the input is split, and
+/// must match both a reference decoder and hyper.
+pub fn fuzz(bytes: &[u8]) {
     let [chunks, content] = [Output::Chunks, Output::Content].map(|output| {
         let unsplit = filter(output, [bytes]);
         for length in [1, 2, 3, 7, 100] {
@@ -33,7 +34,10 @@ pub fn take(bytes: &[u8]) {
         return;
     };
     assert_eq!((chunks.consumed, chunks.ended), (content.consumed, content.ended));
-    assert_eq!((chunks.content, content.content), (content.sent.len(), content.sent.len()));
+    assert_eq!(
+        (chunks.content_length, content.content_length),
+        (content.sent.len(), content.sent.len())
+    );
     assert!(chunks.ended || chunks.consumed == bytes.len());
     assert_eq!(decode(&chunks.sent), (content.sent.clone(), chunks.ended));
 
@@ -65,7 +69,7 @@ fn filter<'b>(
         );
         total.sent.extend_from_slice(&buffer[..progress.forward]);
         total.consumed += progress.consumed;
-        total.content += progress.content;
+        total.content_length += progress.content;
         if progress.ended {
             total.ended = true;
             total.sent.extend_from_slice(body.trailers());

@@ -7,8 +7,9 @@ use tidegate::http::message::{Field, Framing};
 use tidegate::http::request::parse_request;
 use tidegate::http::response::parse_response;
 
-/// The input is a request head followed by its response head.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a request head followed by its response head, and checks the negotiated
+/// encoding and the rewritten response headers.
+pub fn fuzz(bytes: &[u8]) {
     let limits = HeadLimits::default();
     let (mut request_storage, mut response_storage) = (FieldStorage::new(), FieldStorage::new());
     let Ok(Some(request)) = parse_request(bytes, &mut request_storage, &limits) else { return };
@@ -43,7 +44,7 @@ pub fn take(bytes: &[u8]) {
     assert!(matches!(rewritten.body, Framing::None | Framing::Chunked));
 }
 
-/// All values of the fields called `name`.
+/// Concatenates the values of all fields called `name`, each followed by a comma.
 fn values(fields: &[Field<'_>], name: &str) -> String {
     let matching =
         fields.iter().filter(|field| field.name.replace('_', "-").eq_ignore_ascii_case(name));

@@ -5,8 +5,9 @@ use tidegate::http::cookie::{cookies, write_filtered};
 use tidegate::http::message::Field;
 use tidegate::http::sticky_cookie::CookieKeys;
 
-/// The input is a `Cookie` header value.
-pub fn take(bytes: &[u8]) {
+/// Treats `bytes` as a `Cookie` header value. Removing one cookie must preserve the others, and a
+/// valid sticky session cookie must re-encode to the same bytes.
+pub fn fuzz(bytes: &[u8]) {
     let original = [Field { name: "Cookie", value: bytes.trim_ascii() }];
     let keys = CookieKeys::default();
     for (name, value) in cookies(&original).take(8) {

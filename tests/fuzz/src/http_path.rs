@@ -21,8 +21,8 @@ static ROUTER: LazyLock<Router> = LazyLock::new(|| {
     Router::new(paths.map(plan).into()).unwrap()
 });
 
-/// The input is a path before normalization.
-pub fn take(bytes: &[u8]) {
+/// Treats `bytes` as a raw request path, and checks normalization, routing and prefix rewrites.
+pub fn fuzz(bytes: &[u8]) {
     let Ok(raw_path) = std::str::from_utf8(bytes) else { return };
     check_overrides(raw_path);
     let normalized = normalize(raw_path);
@@ -44,7 +44,7 @@ pub fn take(bytes: &[u8]) {
 
     check_interpretations(raw_path, &normalized);
 
-    let route = |path: &str| ROUTER.find(&head(raw_path), path);
+    let route = |path: &str| ROUTER.find(&get_request(raw_path), path);
     // None of these separates segments.
     let is_pchar = |byte: u8| is_unreserved(byte) || b"!$&'()*+,;=:@".contains(&byte);
     let respelled =
@@ -58,7 +58,8 @@ pub fn take(bytes: &[u8]) {
     }
 }
 
-/// The interpretations include the normal form, are bounded, and stay below a stripped prefix.
+/// Checks the ways in which a backend might interpret the path. They must be bounded in number,
+/// include `normalized`, and stay below a stripped prefix.
 fn check_interpretations(raw_path: &str, normalized: &str) {
     let all = interpretations(raw_path, None).unwrap_or_default();
     assert!(all.len() <= 48, "{raw_path:?}");
@@ -79,12 +80,13 @@ fn check_interpretations(raw_path: &str, normalized: &str) {
     }
 }
 
-/// Uses `text` as a query and as override headers, which cannot yield more than they contain.
+/// Uses `text` as an `X-Original-URL` header and as a `_method` query parameter. The extracted
+/// paths and methods must not be longer than `text`.
 fn check_overrides(text: &str) {
     let fields = [Field { name: "X-Original-URL", value: text.as_bytes() }];
     assert!(overrides::paths(&fields).all(|path| text.starts_with(path) && !path.contains('?')));
     let query = format!("_method={text}");
-    let post = RequestHead { method: "POST", query: Some(&query), ..head("/") };
+    let post = RequestHead { method: "POST", query: Some(&query), ..get_request("/") };
     let lengths: Vec<_> = overrides::methods(&post).map(|method| method.len()).collect();
     assert!(!lengths.is_empty() && lengths.iter().sum::<usize>() <= text.len(), "{text:?}");
 }
@@ -106,7 +108,7 @@ fn check_replace_prefix(raw_path: &str, normalized: &str, prefix: &str, replacem
     assert_eq!(actual, expected.map(Ok), "{raw_path:?} with {replacement:?} for {prefix:?}");
 }
 
-/// Whether a path is unambiguous.
+/// Whether `path` is absolute, printable ASCII without `//`, dot segments, `?`, `#` or `\`.
 fn is_unambiguous(path: &str) -> bool {
     path.starts_with('/')
         && !path.contains("//")
@@ -135,7 +137,7 @@ fn percent_encode(path: &str, should_encode: impl Fn(u8) -> bool) -> String {
     String::from_utf8(out).expect("only ASCII was replaced")
 }
 
-fn head(path: &str) -> RequestHead<'_> {
+fn get_request(path: &str) -> RequestHead<'_> {
     RequestHead {
         method: "GET",
         path,

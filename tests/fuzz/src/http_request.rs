@@ -32,8 +32,8 @@ const ALL_HEADERS: ForwardedHeaders = ForwardedHeaders {
     via: true,
 };
 
-/// The input is the bytes from a client.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a request head, and compares the result and its forwarded form with hyper.
+pub fn fuzz(bytes: &[u8]) {
     let parse = |bytes: &[u8]| {
         let mut storage = FieldStorage::new();
         let head = parse_request(bytes, &mut storage, &LIMITS)?;

@@ -14,11 +14,12 @@ use super::{hyper_peer, parse_with_prefixes};
 /// Small enough for the fuzzer to reach.
 const LIMITS: HeadLimits = HeadLimits { head: 2048, target: 256 };
 
-/// The input is the bytes from a backend.
-pub fn take(bytes: &[u8]) {
+/// Checks `bytes` as a backend's response to a GET and to a HEAD request.
+pub fn fuzz(bytes: &[u8]) {
     ["GET", "HEAD"].iter().for_each(|method| check_response(bytes, method));
 }
 
+/// Parses a response head, and compares it and its forwarded forms with hyper.
 fn check_response(bytes: &[u8], method: &str) {
     let parse = |bytes: &[u8]| {
         let mut storage = FieldStorage::new();
@@ -75,6 +76,7 @@ fn check_forwarded(head: &ResponseHead<'_>, method: &str, version: Version, via:
     compare_with_hyper(&sent, &reparsed, method);
 }
 
+/// Checks that hyper finds the same body framing in `bytes` as tidegate did in `head`.
 fn compare_with_hyper(bytes: &[u8], head: &ResponseHead<'_>, method: &str) {
     // hyper does not expose interim responses, and HTTP ends after a 101.
     if head.status < 200 {

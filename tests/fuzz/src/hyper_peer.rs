@@ -79,6 +79,7 @@ pub fn response(head: &[u8], method: &str) -> Option<ParsedMessage> {
     Some(ParsedMessage { target: String::new(), framing, content, ended })
 }
 
+/// The framing of a body whose length is known from the headers, otherwise `None`.
 fn declared_framing(body: &Incoming) -> Option<Framing> {
     body.size_hint().exact().map(|length| match length {
         0 => Framing::None,

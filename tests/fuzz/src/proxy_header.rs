@@ -7,8 +7,8 @@ use tidegate::net::{Header, HeaderVersion, ProxyInfo, read_header, write_header}
 
 use super::parse_with_prefixes;
 
-/// The input is the first bytes of a connection.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as a PROXY protocol header, and round-trips its addresses through v1 and v2.
+pub fn fuzz(bytes: &[u8]) {
     let Ok(Some((header, consumed))) = parse_with_prefixes(bytes, read_header) else { return };
     assert_eq!(
         read_header(&bytes[..consumed]),

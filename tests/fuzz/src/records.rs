@@ -2,8 +2,8 @@
 
 use tidegate::cluster::wire::records::decode_records;
 
-/// The input is a payload of records.
-pub fn take(payload: &[u8]) {
+/// Decodes `payload` as gossip records, and checks that re-encoding them is stable.
+pub fn fuzz(payload: &[u8]) {
     let Ok(decoded) = decode_records(payload) else { return };
     let mut encoded = Vec::new();
     decoded.iter().for_each(|record| record.encode_into(&mut encoded));

@@ -4,8 +4,8 @@ use tidegate::base::time;
 use tidegate::cluster::overrides::{MAX_BACKEND_OVERRIDES, MAX_BANS, Overrides};
 use tidegate::cluster::state::{MAX_SAVED_PEERS, SavedState};
 
-/// The input is a state file.
-pub fn take(file: &[u8]) {
+/// Decodes `file` as a node's saved state, and checks that its peers and overrides are bounded.
+pub fn fuzz(file: &[u8]) {
     match SavedState::decode(file) {
         Ok(saved) => {
             assert!(saved.node.0 != 0 && saved.state.peers.len() <= MAX_SAVED_PEERS);

@@ -40,12 +40,13 @@ pub fn encode_piece(mode: u8, bytes: &[u8]) -> Vec<u8> {
     [&[mode], &length[..], bytes].concat()
 }
 
-/// The input is a push/pull exchange.
-pub fn take(input: &[u8]) {
+/// Runs `input` as a push/pull state exchange between a peer and the gossip machine.
+pub fn fuzz(input: &[u8]) {
     run_exchange(input);
 }
 
-/// Runs a push/pull exchange, and returns whether it completed.
+/// Runs a push/pull state exchange, and returns whether it completed. The first byte of `input`
+/// selects the initiator. The rest is pieces (see `encode_piece`) that the peer sends.
 pub fn run_exchange(input: &[u8]) -> bool {
     let Some((initiator, mut rest)) = input.split_first() else { return false };
     let Some(mut member) = Member::connect(initiator % 2 == 0) else { return false };
@@ -68,16 +69,16 @@ struct Member {
     harness: Harness,
     stream: StreamId,
     /// The half that the member writes, once both hellos were sent.
-    half: Option<StreamHalf>,
+    write_half: Option<StreamHalf>,
     /// Bytes that the machine wrote.
-    received: usize,
+    received_bytes: usize,
     closed: bool,
 }
 
 const HELLO: StreamHello = StreamHello { key_id: 0, actor: PEER, nonce: [9; 16] };
 
 impl Member {
-    /// Connects and exchanges hellos.
+    /// Opens a stream between this peer and a new gossip machine, and exchanges stream hellos.
     fn connect(member_initiates: bool) -> Option<Member> {
         let mut harness = Harness::new();
         let stream = if member_initiates {
@@ -89,46 +90,50 @@ impl Member {
             // The machine connects as soon as it has a peer.
             harness.wait_for_connect()?
         };
-        let mut member = Member { harness, stream, half: None, received: 0, closed: false };
+        let mut member =
+            Member { harness, stream, write_half: None, received_bytes: 0, closed: false };
         if member_initiates {
-            member.event(StreamEvent::Bytes(&HELLO.encode()));
+            member.deliver_event(StreamEvent::Bytes(&HELLO.encode()));
             let machine_hello = StreamHello::decode(&member.receive()).ok()??;
             let [half, _] = stream_halves(None, "default", &HELLO, &machine_hello);
-            member.half = Some(half);
+            member.write_half = Some(half);
         } else {
-            member.event(StreamEvent::Connected);
+            member.deliver_event(StreamEvent::Connected);
             let machine_hello = StreamHello::decode(&member.receive()).ok()??;
             assert_eq!(machine_hello.actor, LOCAL);
             let [_, half] = stream_halves(None, "default", &machine_hello, &HELLO);
-            member.half = Some(half);
-            member.event(StreamEvent::Bytes(&HELLO.encode()));
+            member.write_half = Some(half);
+            member.deliver_event(StreamEvent::Bytes(&HELLO.encode()));
             member.receive();
         }
         Some(member)
     }
 
+    /// Sends `bytes` to the machine, raw or framed as `mode` selects, and consumes the reply.
     fn send(&mut self, mode: u8, bytes: &[u8]) {
         let mut framed = Vec::new();
-        match (&mut self.half, mode) {
+        match (&mut self.write_half, mode) {
             (Some(half), framing::MORE | framing::LAST) => {
                 let records = &bytes[..bytes.len().min(MAX_FRAME_PAYLOAD)];
                 half.encode_frame(mode == framing::MORE, records, &mut framed);
             }
             _ => framed.extend_from_slice(bytes),
         }
-        self.event(StreamEvent::Bytes(&framed));
+        self.deliver_event(StreamEvent::Bytes(&framed));
         self.receive();
     }
 
-    fn event(&mut self, event: StreamEvent<'_>) {
+    fn deliver_event(&mut self, deliver_event: StreamEvent<'_>) {
         let stream = self.stream;
-        self.harness.machine.handle(self.harness.now, Input::Stream { stream, event });
+        self.harness
+            .machine
+            .handle(self.harness.now, Input::Stream { stream, event: deliver_event });
     }
 
     /// Returns the bytes that the machine wrote since the last call.
     fn receive(&mut self) -> Vec<u8> {
         let mut written = Vec::new();
-        for output in self.harness.take_outputs() {
+        for output in self.harness.take_stream_outputs() {
             match output {
                 Output::Write { stream, bytes } if stream == self.stream => {
                     assert!(!self.closed, "write after close");
@@ -138,8 +143,8 @@ impl Member {
                 _ => {}
             }
         }
-        self.received += written.len();
-        assert!(self.received <= MAX_STREAM_BYTES, "{} bytes sent", self.received);
+        self.received_bytes += written.len();
+        assert!(self.received_bytes <= MAX_STREAM_BYTES, "{} bytes sent", self.received_bytes);
         written
     }
 }

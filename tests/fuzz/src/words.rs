@@ -20,8 +20,9 @@ const COMMANDS: [CommandKind; 8] = [
     CommandKind::Forget,
 ];
 
-/// Passes the input to each parser.
-pub fn take(bytes: &[u8]) {
+/// Parses `bytes` as each admin command body, a `NOTIFY_SOCKET` address, an endpoint and an admin
+/// API target.
+pub fn fuzz(bytes: &[u8]) {
     for kind in COMMANDS {
         if let Err(error) = kind.parse_command(bytes) {
             assert!(!error.message().is_empty());

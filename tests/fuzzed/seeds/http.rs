@@ -86,6 +86,7 @@ pub(crate) fn paths() -> Vec<Vec<u8>> {
     PATHS.split(' ').map(|path| path.as_bytes().to_vec()).collect()
 }
 
+/// Converts each line of `text` to a message head, replacing `|` with CRLF.
 fn heads(text: &str) -> Vec<Vec<u8>> {
     text.lines().map(|head| format!("{}\r\n\r\n", head.replace('|', "\r\n")).into_bytes()).collect()
 }

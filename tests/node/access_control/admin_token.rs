@@ -24,6 +24,8 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
+/// Replacing the admin token invalidates a dashboard session: its cookie, its open event streams,
+/// and a command whose body has not arrived yet.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_token_ends_sessions_streams_and_pending_commands() {
     let (host, dir) = (unique_host(), tempfile::tempdir().unwrap());

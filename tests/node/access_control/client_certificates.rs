@@ -26,8 +26,9 @@ impl Pki {
         pki
     }
 
-    fn revoke(&self, pairs: &[&TestCert]) {
-        fs::copy(&self.ca.crl(pairs).file, self.dir.path().join("crl")).unwrap();
+    /// Replaces the CRL file with a list that revokes exactly `certs`.
+    fn revoke(&self, certs: &[&TestCert]) {
+        fs::copy(&self.ca.crl(certs).file, self.dir.path().join("crl")).unwrap();
     }
 
     /// The `tls` key of a rule. `DIR` in `extra_keys` stands for the directory of the CA and the CRL.
@@ -45,8 +46,8 @@ async fn new_crl_rejects_next_request_of_revoked_clients_only() {
     let tls = pki.tls("client_ca: DIR/ca, client_crl: DIR/crl");
     let node = TestNode::start(host, &http_rule(host, &format!("{tls}, {ALWAYS_200}"))).await;
     let mut clients = Vec::new();
-    for (pair, status) in [(&alice, 403), (&bob, 200)] {
-        let mut config = pki.ca.client_config(TLS13, Some(pair));
+    for (cert, status) in [(&alice, 403), (&bob, 200)] {
+        let mut config = pki.ca.client_config(TLS13, Some(cert));
         let mut http1 = Client::tls(Version::Http1, node.address(8001), config.clone()).await;
         config.alpn_protocols = vec![b"h2".to_vec()];
         let stream =
@@ -65,6 +66,8 @@ async fn new_crl_rejects_next_request_of_revoked_clients_only() {
     }
 }
 
+/// After a reload, a request on an open connection gets 403 if its client certificate is no longer
+/// trusted, and 421 if the connection needs a new handshake.
 #[tokio::test(flavor = "multi_thread")]
 async fn stricter_tls_settings_apply_to_the_next_request() {
     let (host, pki, other_ca) = (unique_host(), Pki::new(), TestCa::with_name("another CA"));
@@ -72,7 +75,7 @@ async fn stricter_tls_settings_apply_to_the_next_request() {
     let rule = |tls: &str| http_rule(host, &format!("{}, {ALWAYS_200}", pki.tls(tls)));
     let before = rule("client_ca: DIR/ca, client_auth: optional");
     let node = TestNode::start(host, &before).await;
-    for (after, pair, status) in [
+    for (after, cert, status) in [
         (&*format!("client_ca: {}", other_ca.cert_file().display()), Some(&alice), 403),
         ("client_ca: DIR/ca", None, 421),
         ("client_ca: DIR/ca, client_auth: optional, min_version: \"1.3\"", None, 421),
@@ -81,7 +84,7 @@ async fn stricter_tls_settings_apply_to_the_next_request() {
         ("client_ca: DIR/ca", Some(&alice), 200),
     ] {
         node.reload(&before).await;
-        let config = pki.ca.client_config(TLS12, pair);
+        let config = pki.ca.client_config(TLS12, cert);
         let mut client = Client::tls(Version::Http1, node.address(8001), config).await;
         assert_eq!(client.get("/", &[]).await, Some(200));
         assert_eq!(node.reload(&rule(after)).await, ReloadOutcome::Applied);
@@ -100,6 +103,7 @@ async fn plaintext_connection_is_rejected_once_rule_requires_tls() {
     assert_eq!(client.get("/", &[]).await, Some(421));
 }
 
+/// Authorization rules also cover routes that respond or redirect without a backend.
 #[tokio::test(flavor = "multi_thread")]
 async fn authorization_applies_to_local_responses_on_open_connections() {
     let (host, pki) = (unique_host(), Pki::new());

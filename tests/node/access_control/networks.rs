@@ -51,6 +51,8 @@ async fn changed_access_list_or_route_applies_to_next_request() {
     }
 }
 
+/// An open connection from a proxy gets 403 after a reload that stops trusting the proxy, denies
+/// the proxy, or denies the client behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_denied_or_no_longer_trusted_proxy() {
     let host = unique_host();
@@ -102,6 +104,7 @@ async fn ban_of_client_or_its_proxy_applies_to_next_request() {
     }
 }
 
+/// A denied client gets 403 for existing and unknown paths alike, never a revealing 404.
 #[tokio::test(flavor = "multi_thread")]
 async fn denied_client_behind_proxy_cannot_discover_routes() {
     let host = unique_host();
@@ -114,6 +117,8 @@ async fn denied_client_behind_proxy_cannot_discover_routes() {
     }
 }
 
+/// After a reload removes a rule, the next request on an open connection is served by the rule's
+/// successor or gets 421. The connection then closes.
 #[tokio::test(flavor = "multi_thread")]
 async fn removed_rule_serves_no_further_requests() {
     let host = unique_host();

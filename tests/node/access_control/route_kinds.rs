@@ -16,6 +16,8 @@ const WEBSOCKET: &[(&str, &str)] = &[
     ("sec-websocket-key", "AAAAAAAAAAAAAAAAAAAAAA=="),
 ];
 
+/// Access lists, basic auth and forward auth block plain, WebSocket and gRPC requests for every
+/// route action, whether they are set on the rule or on the route.
 #[tokio::test(flavor = "multi_thread")]
 async fn http_settings_cover_every_route_action_and_request_kind() {
     let (host, dir, backend) = (unique_host(), tempfile::tempdir().unwrap(), Backend::echo().await);

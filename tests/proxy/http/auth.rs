@@ -23,6 +23,7 @@ const ALICE: &str = "alice:$2y$05$ZFIUaeNmdKoVqKJ8OAckKOf78W0m47df7TmhCG.UyH5.h2
 pub(super) const VALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0\r\n";
 const INVALID_AUTH: &str = "Authorization: Basic YWxpY2U6c2VjcmV0cw==\r\n";
 
+/// Basic authentication that admits only `alice` with the password `secret`.
 pub(super) fn basic_auth() -> AuthPlan {
     let file = UserFile { path: "users".into(), users: Users::parse(ALICE).unwrap() };
     let method = AuthMethod::Basic { realm: "the \"staff\"".into(), file: Arc::new(file) };
@@ -49,6 +50,7 @@ pub(super) fn forward_auth_plan(forward: ForwardPlan) -> AuthPlan {
     AuthPlan { by: method, allow_preflight: false, hide_credentials: false }
 }
 
+/// An HTTP rule for `backends` that requires `auth` on its default route.
 pub(super) fn protected_plan(backends: &[SocketAddr], auth: AuthPlan) -> RulePlan {
     let options = HttpOptions { auth: Some(Arc::new(auth)), ..Default::default() };
     let http = Some(HttpPlan { options, ..Default::default() });
@@ -216,6 +218,8 @@ async fn auth_service_failure_returns_503() {
     assert_eq!(backend.connections(), 0);
 }
 
+/// The body of the auth service's 403 reaches the client if it is small. An oversized body is
+/// dropped entirely rather than truncated.
 #[tokio::test]
 async fn denial_body_is_forwarded_complete_or_dropped() {
     let auth_service = Backend::with_handler(|request| {
@@ -342,6 +346,8 @@ async fn uploads_and_upgrades_proceed_after_auth() {
     }
 }
 
+/// Publishes a rule that requires authentication but lacks the runtime state to perform it. Even
+/// valid credentials must get 503.
 #[tokio::test]
 async fn route_without_authenticator_fails_closed() {
     let backend = Backend::echo().await;

@@ -129,6 +129,8 @@ async fn peak_ewma_prefers_faster_backend_until_it_saturates() {
     assert!(slow * 3 > fast, "{fast} and {slow}: the slow backend was underused");
 }
 
+/// Long polls that never finish exceed the adaptive concurrency limit, so requests queue. A normal
+/// request must still be served.
 #[tokio::test]
 async fn long_polls_do_not_exhaust_adaptive_limit() {
     let backend = BoundedBackend::start(200, Duration::ZERO, 1).await;
@@ -148,6 +150,8 @@ async fn long_polls_do_not_exhaust_adaptive_limit() {
     assert!(Client::connect(&proxy).await.request(GET).await.starts_with("HTTP/1.1 200 "));
 }
 
+/// With 64 clients on a backend that handles four requests at a time, the adaptive concurrency
+/// limit must queue most requests, even while long polls and streams stay open.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "timing-sensitive: run it by name on an idle host"]
 async fn adaptive_limit_tracks_capacity_despite_polls_and_streams() {

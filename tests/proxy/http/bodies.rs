@@ -53,6 +53,8 @@ async fn forwards_close_delimited_response() {
     assert!(response.ends_with("\r\n\r\nto the end"), "{response}");
 }
 
+/// The backend closes the connection partway through a body. The client must be able to tell,
+/// either from the framing or from a TCP reset.
 #[tokio::test]
 async fn truncated_response_is_forwarded_and_detectable() {
     const SENT: usize = 2 << 20;
@@ -245,6 +247,8 @@ async fn time_small_bodies(plan: RulePlan, upload: bool, reconnect: bool) -> Dur
     started_at.elapsed()
 }
 
+/// Fifty 1,000-byte bodies at 50,000 bytes per second must take about 1 s, whether the bandwidth
+/// limit is on the rule, the route or the backend.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bandwidth_limit_applies_to_many_small_bodies() {
     let backend = Backend::with_handler(|request| match request.starts_with("POST /up ") {

@@ -68,6 +68,8 @@ async fn truncated_responses_count_as_failures() {
     assert_eq!(errors, [3, 0]);
 }
 
+/// After `open_for`, a backend with an open circuit must get a probe request, although the client
+/// could keep using a pooled connection to the healthy backend.
 #[tokio::test]
 async fn probes_backend_despite_pooled_connections_to_another() {
     let open_for = Duration::from_millis(50);

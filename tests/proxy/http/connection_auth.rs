@@ -78,6 +78,8 @@ impl NtlmBackend {
     }
 }
 
+/// Serves one HTTP/1.1 connection with NTLM-style login state. `/busy` returns 503, `/brief`
+/// advertises a 1 s keep-alive timeout, and `/proxy` challenges with 407 instead of 401.
 async fn serve_http1(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let mut login = Login::default();
     while let Some(request) = read_message(&mut stream).await {
@@ -103,6 +105,7 @@ async fn serve_http1(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     }
 }
 
+/// Serves one HTTP/2 connection whose streams share one NTLM-style login state.
 async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin) {
     let mut connection = h2::server::handshake(stream).await.unwrap();
     let mut login = Login::default();
@@ -126,7 +129,7 @@ pub(super) async fn get(client: &mut Client, headers: &str) -> String {
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-/// Runs the three legs of a login.
+/// Performs the three-request NTLM-style login as `user`. Returns the logged-in client.
 pub(super) async fn log_in(proxy: &Proxy, scheme: &str, user: &str) -> Client {
     let mut client = Client::connect(proxy).await;
     assert_eq!(get(&mut client, "").await, "anonymous");
@@ -136,13 +139,16 @@ pub(super) async fn log_in(proxy: &Proxy, scheme: &str, user: &str) -> Client {
     client
 }
 
-/// Uses 12 clients in order to reach both workers and all backends.
+/// Asserts that new clients do not inherit a login through a pooled backend connection. Uses 12
+/// clients in order to reach both workers and all backends.
 pub(super) async fn assert_new_clients_are_anonymous(proxy: &Proxy) {
     for _ in 0..12 {
         assert_eq!(get(&mut Client::connect(proxy).await, "").await, "anonymous");
     }
 }
 
+/// Logs in two users with the connection-based auth `scheme`. Asserts that each keeps its login,
+/// and that new clients stay anonymous.
 async fn assert_logins_are_private(plan: RulePlan, scheme: &str) {
     let proxy = Proxy::start(plan).await;
     let mut alice = log_in(&proxy, scheme, "alice").await;
@@ -188,6 +194,8 @@ async fn logins_are_private_with_every_connection_setting() {
     }
 }
 
+/// A route splits traffic between two backend groups. An NTLM client must keep using the backend
+/// connection on which it logged in.
 #[tokio::test]
 async fn login_stays_in_its_traffic_group() {
     let (a, b) = (NtlmBackend::start().await, NtlmBackend::start().await);
@@ -198,6 +206,8 @@ async fn login_stays_in_its_traffic_group() {
     assert_logins_are_private(plan, "NTLM").await;
 }
 
+/// A Negotiate ticket logs in without a 401 challenge. The backend connection must still be
+/// reserved for that client, and close when the client leaves.
 #[tokio::test]
 async fn unchallenged_credentials_make_connection_private() {
     for protocol in [BackendProtocol::Http1, BackendProtocol::Http2] {
@@ -232,6 +242,8 @@ async fn logins_are_private_on_http2_backends() {
     assert_logins_are_private(plan, "NTLM").await;
 }
 
+/// A backend that offers both HTTP versions by ALPN authenticates only HTTP/1.1 connections, so an
+/// NTLM login must use HTTP/1.1.
 #[tokio::test]
 async fn login_uses_http1_if_protocol_is_negotiated() {
     let ca = TestCa::new();
@@ -338,6 +350,8 @@ async fn retries_neither_share_nor_lose_a_login() {
     assert_new_clients_are_anonymous(&proxy).await;
 }
 
+/// The backend sends an NTLM challenge before the request body is complete. Neither the client nor
+/// the backend connection may close, because the login continues on them.
 #[tokio::test]
 async fn early_challenge_keeps_both_connections() {
     let backend = ManualBackend::new().await;
@@ -354,6 +368,8 @@ async fn early_challenge_keeps_both_connections() {
     assert!(upstream.read_head().await.starts_with("restGET /next "));
 }
 
+/// Each NTLM login reserves a backend connection. With a limit of two, the third login closes the
+/// first user's connection.
 #[tokio::test]
 async fn private_connections_count_toward_the_backend_connection_limit() {
     let backend = NtlmBackend::start().await;
@@ -443,6 +459,8 @@ async fn grpc_call_negotiates_http2_after_http1_login() {
     assert!(status.is_some_and(|status| status == "0"), "{response:?}");
 }
 
+/// A backend connection reserved by an NTLM-style login must close at its keep-alive timeout, even
+/// while its client keeps sending requests to another backend.
 #[tokio::test]
 async fn expired_connection_closes_while_client_uses_other_backend() {
     let a = NtlmBackend::start().await;

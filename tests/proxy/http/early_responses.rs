@@ -198,6 +198,7 @@ async fn bodyless_responses_keep_connection_usable() {
     assert_eq!(backend.connections(), 2);
 }
 
+/// Asserts that HEAD, 204, 304 and 103 responses end with their headers and keep `client` open.
 async fn assert_bodyless_responses<S: AsyncRead + AsyncWrite + Unpin>(mut client: Client<S>) {
     for (request, status, has_length) in [
         ("GET /204", "204", false),
@@ -270,6 +271,8 @@ async fn forwards_trailers_except_framing_and_routing_headers() {
     assert!(received.ends_with("0\r\nDigest: x\r\n\r\n"), "{received:?}");
 }
 
+/// The proxy responds itself before the request body arrives. It must discard that body rather than
+/// parse it as the next request.
 #[tokio::test]
 async fn local_response_drains_small_body_and_keeps_connection() {
     let mut plan = http_plan(&[]);

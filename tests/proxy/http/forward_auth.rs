@@ -10,7 +10,8 @@ use super::http2::H2Client;
 use super::route_bypass::open_route;
 use super::*;
 
-/// Sends `request` and returns the subrequest that the auth service receives.
+/// Sends `request` and returns the subrequest that the auth service receives. `is_trusted` makes
+/// the client a trusted proxy.
 async fn capture_subrequest(request: &str, is_trusted: bool) -> String {
     let auth_service = ManualBackend::new().await;
     let backend_headers = vec!["Remote-User".to_owned(), "X-Tenant".to_owned()];
@@ -53,6 +54,8 @@ async fn auth_service_receives_routed_host_and_verified_address() {
     }
 }
 
+/// The auth service returns 304 or 416 because of the client's conditional headers. The proxy must
+/// not treat those statuses as the auth decision.
 #[tokio::test]
 async fn conditional_headers_do_not_cause_auth_denial() {
     let backend = Backend::echo().await;
@@ -98,6 +101,8 @@ async fn backend_receives_path_that_auth_service_allowed() {
     }
 }
 
+/// Cookies that the auth service sets must reach the client even if the proxy generates the
+/// response itself: a redirect, a fixed response or an error.
 #[tokio::test]
 async fn renewed_cookie_is_sent_with_every_local_response() {
     const COOKIES: &str = "Set-Cookie: a=1\r\nSet-Cookie: b=2\r\n";
@@ -145,6 +150,8 @@ async fn renewed_cookie_is_sent_with_every_local_response() {
     }
 }
 
+/// On a route with forward auth, headers such as `X-Forwarded-Host` and `X-Original-URL` must not
+/// give the backend a host or path that the auth service did not check.
 #[tokio::test]
 async fn backend_receives_no_unevaluated_host_or_path() {
     let (backend, auth_service) = (Backend::echo().await, Backend::echo().await);

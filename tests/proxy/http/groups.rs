@@ -56,7 +56,8 @@ async fn unhealthy_group_share_goes_to_other_groups() {
     assert!(hits.iter().all(|count| *count > 0), "{hits:?}");
 }
 
-/// No health check detects the unusable group.
+/// One backend group refuses connections or returns 503, and no health check detects it. Every
+/// request must succeed through the other group.
 #[tokio::test]
 async fn failed_request_is_retried_in_another_group() {
     let closed = ManualBackend::new().await.address;
@@ -79,6 +80,8 @@ async fn failed_request_is_retried_in_another_group() {
     }
 }
 
+/// Health checks mark both backend groups as down, and never mark them up. Once one backend
+/// listens again, it must serve every request despite its low weight.
 #[tokio::test]
 async fn restarted_backend_serves_all_requests_when_all_groups_are_down() {
     let [restarting, dead] = [(); 2].map(|()| {

@@ -104,6 +104,8 @@ impl Drop for H2Backend {
     }
 }
 
+/// Streams the request's body and trailers back. The response header `asked` holds the request's
+/// method and URI, and `fields` lists its header names.
 async fn echo(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) {
     let (head, mut body) = request.into_parts();
     let response = Response::builder()

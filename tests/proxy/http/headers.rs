@@ -37,6 +37,8 @@ async fn rule_headers_apply_to_backend_and_local_responses() {
     }
 }
 
+/// Requests for all hosts of one route are counted under that route, and unmatched requests under
+/// `#none`.
 #[tokio::test]
 async fn route_with_several_hosts_shares_counters() {
     let mut plan = http_plan(&[]);

@@ -9,6 +9,8 @@ use super::http2::H2Client;
 use super::route_bypass::{limit_first_route, open_route, restricted_route};
 use super::*;
 
+/// Starts a proxy with `routes` and a `default` backend. `is_trusted` makes the test's client a
+/// trusted proxy.
 async fn start_proxy(routes: Vec<RoutePlan>, default: SocketAddr, is_trusted: bool) -> Proxy {
     let trusted_proxies = Vec::from_iter(is_trusted.then(|| "127.0.0.1/32".parse().unwrap()));
     let http = Some(HttpPlan { routes, trusted_proxies, ..Default::default() });
@@ -27,6 +29,8 @@ fn staff_route(backend: &Backend) -> RoutePlan {
     }
 }
 
+/// Spellings such as `X_Forwarded_For` must neither affect access control nor reach the backend.
+/// Other headers with such separators still pass.
 #[tokio::test]
 async fn forwarded_header_variants_are_ignored_and_dropped() {
     let backend = Backend::echo().await;
@@ -63,6 +67,8 @@ async fn only_trusted_proxy_may_send_client_cert_header() {
     }
 }
 
+/// If one route sets a header to the authenticated user's name, no route may forward a client's
+/// value for that header.
 #[tokio::test]
 async fn identity_header_is_reserved_on_all_routes() {
     let backend = Backend::echo().await;
@@ -84,6 +90,7 @@ async fn identity_header_is_reserved_on_all_routes() {
     }
 }
 
+/// Listing a header in `Connection` must not make the proxy drop one that the backend relies on.
 #[tokio::test]
 async fn connection_header_removes_no_trusted_header() {
     let backend = Backend::echo().await;
@@ -100,6 +107,7 @@ async fn connection_header_removes_no_trusted_header() {
     }
 }
 
+/// Identity and forwarding headers that a client sends as trailers must not reach the backend.
 #[tokio::test]
 async fn trailers_carry_no_identity() {
     const FORGED: [&str; 5] =
@@ -141,6 +149,8 @@ async fn route_does_not_match_client_supplied_identity_header() {
     }
 }
 
+/// A client cannot escape a header-keyed rate limit by forging a header that the proxy sets, or by
+/// respelling the header's name. A different API key does get a separate bucket.
 #[tokio::test]
 async fn client_cannot_choose_rate_limit_bucket() {
     let backend = Backend::echo().await;
@@ -167,6 +177,8 @@ async fn client_cannot_choose_rate_limit_bucket() {
     }
 }
 
+/// Behind a trusted proxy, a rate limit keyed by a forwarding header must use the verified client
+/// address rather than values that the client prepended.
 #[tokio::test]
 async fn proxied_client_cannot_choose_rate_limit_bucket() {
     let backend = Backend::echo().await;
@@ -188,6 +200,8 @@ async fn proxied_client_cannot_choose_rate_limit_bucket() {
     }
 }
 
+/// One route overwrites `User-Agent` and `CF-Connecting-IP`. Other routes must still forward
+/// `User-Agent`, and also `CF-Connecting-IP` if it comes from a trusted proxy.
 #[tokio::test]
 async fn route_does_not_reserve_headers_that_other_routes_need() {
     let backend = Backend::echo().await;

@@ -42,6 +42,8 @@ async fn start_rejecting_proxy(backend: SocketAddr, advertise: bool) -> Proxy {
     start_limited_proxy(Action::Reject, backend, advertise).await
 }
 
+/// Starts a proxy whose routes share a rate limit with a burst of 2 and one request per 10 s.
+/// `action` applies over the limit, and `advertise` adds `RateLimit` headers to admitted responses.
 async fn start_limited_proxy(action: Action, backend: SocketAddr, advertise: bool) -> Proxy {
     let mut plan = http_plan(&[backend]);
     plan.http.as_mut().unwrap().routes.push(fixed_route());

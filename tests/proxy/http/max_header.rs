@@ -42,6 +42,8 @@ async fn response_status(proxy: &Proxy, request: &str) -> u16 {
 
 const PROTOCOLS: [BackendProtocol; 2] = [BackendProtocol::Http1, BackendProtocol::Http2];
 
+/// A `max_header` above 32 KiB raises the limit on response headers, but a smaller one does not
+/// lower it. Each case is `max_header` in KiB, the header size in KiB and the expected status.
 #[tokio::test]
 async fn response_header_limit_is_raised_but_never_lowered() {
     for (max_header, size, expected) in [(44, 40, 200), (36, 40, 502), (32, 40, 502), (2, 30, 200)]
@@ -58,6 +60,8 @@ async fn response_header_limit_is_raised_but_never_lowered() {
     }
 }
 
+/// A `max_header` above 32 KiB also raises the 8 KiB limit on the request target. Each case is
+/// `max_header` in KiB, the target size in KiB and the expected status.
 #[tokio::test]
 async fn request_target_limit_is_raised_but_never_lowered() {
     let backend = Backend::with_handler(|_| ok("")).await;
@@ -93,6 +97,8 @@ async fn health_check_accepts_largest_response_headers() {
     assert_eq!(status.state, BackendState::Up, "{}", status.last_check);
 }
 
+/// A `max_header` above 32 KiB also raises the limit on trailers, but a smaller one does not lower
+/// it. Each case is `max_header` and the trailer size, both in KiB.
 #[tokio::test]
 async fn trailer_limit_is_raised_but_never_lowered() {
     for (max_header, size) in [(44, 40), (2, 30)] {
@@ -113,6 +119,8 @@ async fn trailer_limit_is_raised_but_never_lowered() {
     }
 }
 
+/// A `max_header` above 32 KiB also raises the limit on an auth service's response headers. Each
+/// case is `max_header` in KiB, the header size in KiB and the expected status.
 #[tokio::test]
 async fn auth_response_limit_is_raised_but_never_lowered() {
     let backend = Backend::with_handler(|_| ok("")).await;

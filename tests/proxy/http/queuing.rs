@@ -37,6 +37,7 @@ fn single_slot_plan(backend: SocketAddr, on_route: bool, timeout: Duration) -> R
     plan
 }
 
+/// The number of requests queued by the first rule's route concurrency limits and backend pool.
 pub(super) fn queue_len(proxy: &Proxy) -> u32 {
     let snapshot = proxy.snapshot.current();
     let http = snapshot.rules[0].http.as_ref().unwrap();

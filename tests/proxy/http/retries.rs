@@ -27,6 +27,7 @@ fn retry_rule(backends: &[SocketAddr], change: impl FnOnce(&mut RetryPlan)) -> R
     plan
 }
 
+/// Leaves the retry settings at their defaults, as the `change` argument of `retry_rule`.
 fn with_defaults(_: &mut RetryPlan) {}
 
 fn with_all_methods(plan: &mut RetryPlan) {
@@ -83,7 +84,8 @@ async fn returns_last_backend_response_when_all_attempts_fail() {
     .await;
 }
 
-/// The body is larger than any read-ahead buffer.
+/// The first backend returns 503 and the retry gets no valid response, so the client must receive
+/// that 503 in full. Its body is larger than any read-ahead buffer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returns_earlier_response_when_retry_gets_none() {
     let long = "0123456789".repeat(100_000);
@@ -133,8 +135,8 @@ async fn retries_post_only_if_all_methods_are_enabled() {
     );
 }
 
-/// The proxy knows that the backend did not read the request only if the close arrived first, which
-/// is the usual case.
+/// A POST may be retried if the backend closed the connection without reading it. The proxy knows
+/// this only if the close arrives before it sends the request, so the test repeats until then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_post_sent_to_closed_connection() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -389,7 +391,8 @@ async fn retries_upgrade_request() {
     assert!(client.request("PING / HTTP/1.1\r\nHost: b\r\n\r\n").await.contains("PING / HTTP/1.1"));
 }
 
-/// Otherwise the backend would read the next request as the rest of the body.
+/// The backend responds before it has the full request body. Its connection must close, or the
+/// backend would read the next request as the rest of that body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_with_incomplete_request_is_not_reused() {
     const LENGTH: usize = 1 << 20;

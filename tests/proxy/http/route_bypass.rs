@@ -19,7 +19,7 @@ use super::limits::fixed_route;
 use super::*;
 use crate::limits::set_rate_limit;
 
-/// An open route for `=/exact`, `~regex` or a prefix.
+/// A route to `backend` without access restrictions. `path` is `=/exact`, `~regex` or a prefix.
 pub(super) fn open_route(path: &str, backend: &Backend) -> RoutePlan {
     let pattern = match path.split_at(1) {
         ("=", exact) => PathMatch::Exact(exact.into()),
@@ -179,6 +179,8 @@ async fn ordinary_paths_reach_the_backend_unchanged() {
     }
 }
 
+/// The default backends require a password and some routes do not. A path that matches an open
+/// route, but that a backend could read as a protected path, must get 400.
 #[tokio::test]
 async fn open_route_cannot_reach_protected_default_backends() {
     let backend = Backend::echo().await;
@@ -192,6 +194,8 @@ async fn open_route_cannot_reach_protected_default_backends() {
     assert_status(&proxy, 401, &["/public;x/a", "/PUBLIC/a"]).await;
 }
 
+/// Without default backends, a path that matches a route but that a backend could read as an
+/// unrouted path must get 400.
 #[tokio::test]
 async fn routes_without_default_backends_are_an_allowlist() {
     let backend = Backend::echo().await;
@@ -202,6 +206,8 @@ async fn routes_without_default_backends_are_an_allowlist() {
     assert_status(&proxy, 404, &["/api;x"]).await;
 }
 
+/// A backend could read a path such as `/staff;x` as another route's path. The proxy returns 400
+/// only if that route is more restricted, by auth, access list, fixed error or rate limit.
 #[tokio::test]
 async fn rejects_ambiguity_only_if_other_route_is_stricter() {
     let backend = Backend::echo().await;
@@ -231,6 +237,8 @@ async fn rejects_ambiguity_only_if_other_route_is_stricter() {
     assert_status(&proxy, 400, &["/login;x", "/LOGIN"]).await;
 }
 
+/// The check for paths that a backend could read as a protected route also covers routes that strip
+/// or replace a prefix.
 #[tokio::test]
 async fn checks_path_after_rewrite() {
     let backend = Backend::echo().await;
@@ -302,6 +310,8 @@ async fn rejects_alternate_forms_of_protected_host() {
     assert!(Client::connect(&proxy).await.request(mismatch).await.starts_with("HTTP/1.1 400 "));
 }
 
+/// A path or method override header causes 400 only if it reaches the backend and could select a
+/// protected route.
 #[tokio::test]
 async fn harmless_override_headers_are_not_ambiguous() {
     let backend = Backend::echo().await;
@@ -325,6 +335,8 @@ async fn harmless_override_headers_are_not_ambiguous() {
         .await;
 }
 
+/// An ambiguous path that could belong to another Basic auth route is allowed if that route has the
+/// same user file, and gets 400 if it has a different one.
 #[tokio::test]
 async fn other_realm_with_same_users_is_not_stricter() {
     let backend = Backend::echo().await;

@@ -308,6 +308,8 @@ async fn client_stays_on_canary_until_weight_is_zero() {
     assert_eq!(backend_name(&browser.get(&proxy, "/app").await), backend_name(&moved));
 }
 
+/// Two routes use the same backends, one of them through weighted groups. A client that alternates
+/// between them must stay on one backend without getting a new sticky cookie.
 #[tokio::test]
 async fn cookie_shared_by_grouped_and_plain_routes_is_stable() {
     let (a, b) = (named_backend("a").await, named_backend("b").await);
@@ -395,6 +397,8 @@ async fn pins_clients_by_address_or_header() {
     assert_eq!(used, ["a", "b", "c", "d"], "both groups are used");
 }
 
+/// One backend returns 500 and the other sends no valid response. The sticky cookie must name the
+/// backend whose response the client received, whichever was tried last.
 #[tokio::test]
 async fn cookie_names_responding_backend_after_failed_retry() {
     let failing = Backend::with_handler(|request| match request.starts_with("GET /fail ") {

@@ -13,6 +13,7 @@ use crate::support::backend;
 const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
+/// Starts an HTTP proxy for `backend`, after applying `change` to its rule.
 async fn proxy_with(backend: SocketAddr, change: impl FnOnce(&mut RulePlan)) -> Proxy {
     let mut plan = http_plan(&[backend]);
     change(&mut plan);
@@ -241,7 +242,8 @@ fn only_log_line(proxy: Proxy, dir: &Path) -> serde_json::Value {
     serde_json::from_str(&std::fs::read_to_string(dir.join("access.log")).unwrap()).unwrap()
 }
 
-/// Neither the proxy nor the backend buffers the whole body, so the client must read.
+/// The client uploads without reading the echoed response, so both directions stall once the
+/// buffers are full. The idle timeout must end the connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_timeout_aborts_deadlocked_full_duplex_transfer() {
     let backend = backend::Backend::start(serve_streaming_echo).await;

@@ -37,7 +37,8 @@ async fn first_byte(proxy: &Proxy) -> Option<u8> {
     (read == 1).then_some(byte[0])
 }
 
-/// A connection attempt stays pending until the backend completes its handshake.
+/// Connections that await a backend's TLS handshake count toward `max_handshakes`. Accepting must
+/// pause at the limit, and resume once the backend completes its handshakes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backend_handshakes_over_limit_wait() {
     let ca = TestCa::new();

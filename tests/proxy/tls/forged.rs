@@ -32,6 +32,7 @@ struct Forger {
 }
 
 impl Forger {
+    /// Completes a TLS 1.3 handshake, and extracts the client's key so that tests can craft records.
     async fn connect(proxy: &Proxy, ca: &TestCa) -> Forger {
         let mut config = ca.client_config(TLS13, None);
         config.enable_secret_extraction = true;
@@ -47,6 +48,7 @@ impl Forger {
         Forger { stream, key, iv: iv.as_ref().try_into().unwrap(), sequence }
     }
 
+    /// Builds the next encrypted TLS 1.3 record, with content type `kind` and `padding` zero bytes.
     fn encrypt_record(&mut self, kind: u8, content: &[u8], padding: usize) -> Vec<u8> {
         let mut inner = [content, &[kind], &vec![0; padding]].concat();
         let length = (inner.len() + 16) as u16;
@@ -62,7 +64,7 @@ impl Forger {
         [&header[..], &inner].concat()
     }
 
-    /// Waits for a record with four bytes of plaintext.
+    /// Waits for the backend's greeting, which is recognized as a record with four bytes of plaintext.
     async fn wait_for_greeting(&mut self) {
         let reading = async {
             loop {
@@ -139,6 +141,8 @@ async fn record_padding_is_not_counted_as_data() {
     assert_eq!((proxy.counts().bytes_up, proxy.counts().bytes_down), (100, 100));
 }
 
+/// The client sends a TLS KeyUpdate in fragments. Data from the backend must keep reaching the
+/// client between the fragments.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backend_data_flows_during_partial_client_message() {
     let ca = TestCa::new();

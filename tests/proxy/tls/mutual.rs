@@ -26,7 +26,8 @@ fn mtls_plan(ca: &TestCa, required: bool) -> TerminatePlan {
     TerminatePlan { clients, ..terminate_plan(&[&ca.issue(&[SERVER_NAME])]) }
 }
 
-/// Connects with `cert` and returns the backend's first byte or a TLS alert.
+/// Connects with `cert` and returns the backend's first byte. The error holds the TLS alert, or
+/// `None` if the connection ended without one.
 async fn first_byte(
     proxy: &Proxy,
     ca: &TestCa,

@@ -189,6 +189,8 @@ const HEALTH_CHECK_HEADERS: [&[u8]; 3] = [
     b"PROXY UNKNOWN\r\n",
 ];
 
+/// PROXY headers that mark a load balancer's health check are exempt from access lists, connection
+/// limits and rate limits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_balancer_health_checks_bypass_limits() {
     let (backend, mut receiver) = recording_backend().await;

@@ -230,8 +230,8 @@ async fn client_with_large_certificate_can_reconnect() {
     }
 }
 
-/// The same check for the async stream API: it must not resume the session and then reject a client
-/// that has a valid certificate.
+/// A client holds a session ticket for a revoked certificate, but has a renewed one. The
+/// terminator's stream API must request the new certificate rather than resume and reject.
 #[tokio::test]
 async fn stream_api_requests_renewed_certificate() {
     let ca = TestCa::new();

@@ -9,6 +9,7 @@ use crate::admin::overview::{DownBackend, MetricsCoverage, NodeProblem};
 /// 23 December 2026.
 const NOW: u64 = 1_798_000_000_000;
 
+/// A cluster with one failed node, one node with a different configuration, and one backend down.
 fn degraded_views() -> LocalViews {
     let FakeNode { status, members, rules, backends, limits, bans, .. } = FakeNode::sample();
     LocalViews { status, members, rules, backends, limits, bans }
@@ -238,6 +239,8 @@ fn down_reason_is_independent_of_response_order() {
     assert_eq!(reason(&responses).as_deref(), Some("no answer"));
 }
 
+/// Two nodes run different configurations. The second is flagged as drifting since the later of the
+/// two load times, whichever node that time belongs to.
 #[test]
 fn drift_starts_with_the_later_configuration() {
     let mut views = degraded_views();

@@ -174,6 +174,8 @@ mod tests {
         assert!(!history.report(usize::MAX).truncated);
     }
 
+    /// A backend that returns with old counter values must not show them as new traffic. The 60
+    /// requests of the last step are averaged over three 2 s steps, which gives 10 per second.
     #[test]
     fn readded_backend_uses_baseline_and_new_one_starts_at_zero() {
         let mut history = BackendHistory::default();

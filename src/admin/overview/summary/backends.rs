@@ -12,8 +12,9 @@ const MAX_NAMES: usize = 3;
 /// The backends of each pool (`rule` or `rule/route`).
 type Pools<'a> = BTreeMap<&'a str, Vec<&'a BackendRow>>;
 
-/// One problem for each set of pools that share failed backends, and one for the pools whose backends
-/// are all drained. `groups` has the pool weights of each route that splits its traffic.
+/// Lists the dashboard's backend problems: one for each set of pools that share failed backends,
+/// and one for all pools whose backends are drained. `groups` has the pool weights of each route
+/// that splits its traffic. A pool has no outage while another pool of its route can serve.
 pub(super) fn problems(backends: &[BackendRow], groups: &[&BTreeMap<String, u32>]) -> Vec<Problem> {
     let mut pools = Pools::new();
     for backend in backends {
@@ -52,7 +53,8 @@ fn has_failed(backend: &BackendRow) -> bool {
     ["down", "ejected"].contains(&backend.state.as_str())
 }
 
-/// The rows of failed backends, grouped so that no address and no pool appears in two groups.
+/// Groups the failed backends into incidents. Failures belong to one incident if they are linked by
+/// a common pool or a common address, directly or through other failures.
 fn group_incidents<'a>(pools: &Pools<'a>) -> Vec<Vec<&'a BackendRow>> {
     let failed = |pool: &str| pools[pool].iter().copied().filter(|backend| has_failed(backend));
     let mut pools_by_address: HashMap<&str, Vec<&str>> = HashMap::new();
@@ -79,7 +81,8 @@ fn group_incidents<'a>(pools: &Pools<'a>) -> Vec<Vec<&'a BackendRow>> {
     incidents
 }
 
-/// The problem for one incident; `failed` is not empty.
+/// Describes one group of related backend failures. It is an outage if any affected pool
+/// `has_outage`, and otherwise a warning. `failed` must not be empty.
 fn incident_problem(
     failed: &[&BackendRow],
     pools: &Pools,

@@ -39,6 +39,7 @@ impl Download {
 pub(in crate::cli::bench) type BulkConnection = (Box<dyn Stream>, Vec<u8>);
 
 impl Bulk {
+    /// Opens a connection and allocates its transfer buffer.
     async fn open(&self) -> Result<BulkConnection, Failure> {
         Ok((self.connector.open().await?.0, vec![0; self.size]))
     }
@@ -51,6 +52,7 @@ impl Exchange for Upload {
         self.0.open().await
     }
 
+    /// Sends one chunk on the connection in `slot`, or on a new connection if `slot` is empty.
     async fn exchange(
         &self,
         slot: &mut Option<BulkConnection>,
@@ -79,6 +81,7 @@ impl Exchange for Download {
         self.0.open().await
     }
 
+    /// Receives one chunk on the connection in `slot`, or on a new connection if `slot` is empty.
     async fn exchange(
         &self,
         slot: &mut Option<BulkConnection>,

@@ -13,11 +13,12 @@ impl Exchange for Connect {
     type Connection = ();
     const REUSES_CONNECTIONS: bool = false;
 
-    /// Only checks that the target is reachable.
+    /// Connects and closes immediately, which checks that the target is reachable.
     async fn open(&self) -> Result<(), Failure> {
         self.0.open().await.map(drop)
     }
 
+    /// Opens and closes one connection, which is the operation that this benchmark times.
     async fn exchange(&self, _: &mut Option<()>) -> Result<ExchangeOutcome, Failure> {
         self.open().await.map(|()| ExchangeOutcome::default())
     }

@@ -44,6 +44,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for CountingStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> CountingStream<S> {
+    /// Adds the bytes of a successful write to the sent count, and passes the result through.
     fn record_write(&self, record_write: io::Result<usize>) -> Poll<io::Result<usize>> {
         self.counts.sent.fetch_add(*record_write.as_ref().unwrap_or(&0) as u64, Ordering::Relaxed);
         Poll::Ready(record_write)

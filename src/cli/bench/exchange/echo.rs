@@ -44,6 +44,7 @@ impl Exchange for Echo {
         })
     }
 
+    /// Sends one message and reads its echo. `slot` holds the connection between calls.
     async fn exchange(
         &self,
         slot: &mut Option<EchoConnection>,
@@ -70,6 +71,7 @@ struct EchoProgress {
 }
 
 impl EchoProgress {
+    /// Writes the rest of the message and reads the echo. Ready once the echo is complete.
     fn poll(
         &mut self,
         EchoConnection { stream, request, buffer }: &mut EchoConnection,

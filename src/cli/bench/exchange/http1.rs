@@ -61,6 +61,7 @@ impl Exchange for Http1 {
         Ok(Http1Connection { stream, buffer: vec![0; INITIAL_BUFFER_SIZE] })
     }
 
+    /// Sends one request and reads its response. `slot` holds the keep-alive connection, if any.
     async fn exchange(
         &self,
         slot: &mut Option<Http1Connection>,

@@ -23,7 +23,7 @@ pub(in crate::cli::bench) struct Http2Connection {
 }
 
 impl Http2Connection {
-    /// Returns `None` if the connection accepts no more requests.
+    /// Waits until the connection can open a stream. Returns `None` if it accepts no more requests.
     async fn ready(self) -> Option<Http2Connection> {
         let sender = self.sender.ready().await.ok()?;
         Some(Http2Connection { sender, ..self })
@@ -89,6 +89,7 @@ impl Exchange for Http2 {
         self.ready_connection().await
     }
 
+    /// Sends one request and reads its response. `slot` caches a handle to the shared connection.
     async fn exchange(
         &self,
         slot: &mut Option<Http2Connection>,

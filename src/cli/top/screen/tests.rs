@@ -94,6 +94,8 @@ fn narrow_terminal_keeps_the_essential_columns() {
     assert!(text.contains("LAST CHECK") && text.contains("refused"), "{text}");
 }
 
+/// `G` selects the last row, `k` the previous row and `g` the first. The table must scroll to
+/// each.
 #[test]
 fn selected_row_is_always_visible() {
     let mut state = sample_state(200);

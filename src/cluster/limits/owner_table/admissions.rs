@@ -10,8 +10,9 @@ use crate::traffic::limiter::meter::Meter;
 const MIN_REFILL: f64 = 0.001;
 
 impl OwnerTable {
-    /// Counts a reporter's latest `fresh` admissions as of `granted_at`, skipping any that its row
-    /// already includes. Returns the key if any were new.
+    /// Debits the last `fresh` requests that a node admitted, as of `granted_at`. `total` is the
+    /// node's cumulative count, so admissions that were already debited are skipped. Returns the
+    /// key's slot if any were new.
     pub fn count_admissions(
         &mut self,
         (now, granted_at): (TableTime, TableTime),
@@ -43,8 +44,9 @@ impl OwnerTable {
         (new_tokens > 0).then_some(KeySlot(entry.key))
     }
 
-    /// Tokens that are counted for `reporter` beyond its own `total`. They were reserved when it
-    /// stopped responding, and are assumed used. Its next requests get them first.
+    /// Returns the tokens debited for `reporter` beyond the `total` that it reports. They were
+    /// reserved when the node stopped responding, and were assumed used. Its next requests get them
+    /// first.
     pub fn prepaid_tokens(&self, key: KeyHash, reporter: Reporter, total: u32) -> u32 {
         let entry = self.find(KeySlot::from_key(key)).map(|index| &self.entries[index]);
         entry.and_then(|entry| self.rows.find(entry.first_row, reporter)).map_or(0, |row| {
@@ -57,15 +59,17 @@ impl OwnerTable {
         meter.burst() - self.level(now, meter, index)
     }
 
+    /// Attributes `tokens` of the usage of the key at `index` to `reporter`.
     pub(super) fn add_share(&mut self, index: usize, reporter: Reporter, tokens: u32) {
         if let Some(row) = self.rows.find_mut(self.entries[index].first_row, reporter) {
             row.share += tokens as f32;
         }
     }
 
-    /// Reduces the shares of a key until they add up to at most its usage, and returns their sum.
-    /// The reporter that has been silent longest is refilled first, so a row has no share left by
-    /// the time it expires.
+    /// Subtracts refilled tokens from the usage attributed to each reporter (its share), until the
+    /// shares add up to at most the key's current usage. Returns the sum of the shares. The
+    /// reporter that has been silent longest is reduced first, so a row has no share left when it
+    /// expires.
     pub(super) fn subtract_refill(&mut self, now: TableTime, meter: &Meter, index: usize) -> f64 {
         let (first_row, used) =
             (self.entries[index].first_row, self.tokens_used(now, meter, index));

@@ -37,8 +37,9 @@ struct MergeSide {
 }
 
 impl MergeSide {
-    /// Returns this side's usage plus the usage that only `other` has seen. Unattributed usage on
-    /// this side may already include the reporters that only `other` knows, so it offsets them.
+    /// Returns the tokens used according to this copy of a key, plus those that only `other` has
+    /// seen. Usage that this copy attributes to no node may already include the nodes that only
+    /// `other` knows, so it is subtracted from their usage.
     fn combined_usage(&self, other: &MergeSide) -> f64 {
         let unattributed = (self.used - self.attributed).max(0.0);
         self.used + other.ahead + (other.exclusive - unattributed).max(0.0)
@@ -70,7 +71,9 @@ impl OwnerTable {
         Some(KeyCopy { key, used: self.tokens_used(now, meter, index) as f32, totals })
     }
 
-    /// Merges a copy. Returns whether it added anything, or `None` if there is no room for the key.
+    /// Merges another copy of a key's usage into this table. Comparing each node's cumulative total
+    /// shows the usage that only one side has seen, so nothing is counted twice. Returns whether
+    /// the key's usage grew, or `None` if there is no room for the key.
     pub fn merge_copy(&mut self, now: TableTime, meter: &Meter, copy: &KeyCopy) -> Option<bool> {
         let used = f64::from(copy.used).max(0.0);
         let Some(index) = self.find_or_insert(now, meter, copy.key, used) else {

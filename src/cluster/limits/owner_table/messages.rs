@@ -46,7 +46,8 @@ pub enum LowLevelCheck {
 }
 
 impl OwnerTable {
-    /// Returns the level for `reporter`, and records it as sent.
+    /// Returns the message that gives `reporter` the key's level (tokens left), and records it as
+    /// sent. Returns `None` if the key or the reporter's row has been evicted.
     pub fn level_message_for(
         &mut self,
         now: TableTime,
@@ -141,6 +142,7 @@ impl OwnerTable {
         slots
     }
 
+    /// Returns the tokens per second that all nodes except `reporter` use of the key at `index`.
     fn rate_of_others(&self, now: TableTime, index: usize, reporter: Reporter) -> f64 {
         let others = self
             .rows

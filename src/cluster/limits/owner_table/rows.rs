@@ -95,6 +95,7 @@ impl RowPool {
         self.iter_list(first).find(|row| row.reporter() == reporter)
     }
 
+    /// Finds the row of `reporter` in the linked list that starts at index `first`.
     pub(super) fn find_mut(&mut self, first: u32, reporter: Reporter) -> Option<&mut Row> {
         let mut index = first;
         while self.rows.get(index as usize)?.reporter() != reporter {

@@ -81,7 +81,9 @@ impl OwnerTable {
         self.index.get(&slot.0).map(|index| *index as usize)
     }
 
-    /// Finds or inserts `key`. In a full table, it can replace a key that has used at most `spent`.
+    /// Returns the index of `key`, inserting it if needed. A full table evicts the least used of a
+    /// sample of keys, unless that key has used more than the new key's `spent` tokens, in which
+    /// case the result is `None`.
     pub(super) fn find_or_insert(
         &mut self,
         now: TableTime,
@@ -117,6 +119,8 @@ impl OwnerTable {
         Some(index as usize)
     }
 
+    /// Adds a reporter's row to the key at `index`. If the row pool is full and no row can be
+    /// evicted, the row is dropped and counted in `untracked`.
     pub(super) fn add_row(&mut self, now: TableTime, index: usize, row: Row) {
         let max_rows = ROWS_PER_KEY * self.max_keys;
         if self.rows.count() >= max_rows {

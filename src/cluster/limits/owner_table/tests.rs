@@ -36,6 +36,7 @@ impl TestReporter {
         CounterReport { total: self.total, tenure: self.total, recent }
     }
 
+    /// Uses `tokens` more tokens of `KEY`, and reports them to `table` at time `ms`.
     fn spend(&mut self, table: &mut OwnerTable, meter: &Meter, ms: u64, tokens: u32) -> KeySlot {
         self.total += tokens;
         let report = self.report(tokens);
@@ -88,6 +89,8 @@ fn duplicate_and_stale_reports_are_ignored() {
     assert!((level(&table, &meter, 20) - 150.0).abs() < 0.01);
 }
 
+/// A large cumulative total includes tokens that have long been refilled, so only the report's
+/// `recent` tokens are debited.
 #[test]
 fn first_report_and_report_after_silence_debit_only_recent_usage() {
     let (mut table, meter) = (table(), meter(100.0, 200.0));
@@ -128,6 +131,7 @@ fn late_report_does_not_debit_already_refilled_tokens() {
     assert_eq!(level(&table, &meter, 900), 30.0);
 }
 
+/// A report of a million tokens puts the bucket into debt, but only by a bounded amount.
 #[test]
 fn negative_level_is_bounded() {
     let (mut table, meter) = (table(), meter(100.0, 20.0));
@@ -138,6 +142,8 @@ fn negative_level_is_bounded() {
     assert_eq!(level(&table, &meter, 1), -50.0);
 }
 
+/// A new owner lacks the key's history, so it briefly uses the lowest level (tokens left) that
+/// any reporter has.
 #[test]
 fn new_table_adopts_lowest_reported_level_without_double_counting() {
     let (mut table, meter) = (table(), meter(0.001, 200.0));
@@ -156,6 +162,8 @@ fn new_table_adopts_lowest_reported_level_without_double_counting() {
     assert_eq!(report_and_get_level(500, B, 1005, 35, Some(5.0)), 75.0);
 }
 
+/// A new table takes its level from its reporters. Their levels already include each other's
+/// usage, which must not be subtracted again.
 #[test]
 fn adoption_does_not_double_count_for_slow_limit() {
     let (mut table, meter) = (table(), meter(0.001, 10.0));
@@ -185,6 +193,9 @@ fn new_table_sums_reports_that_carry_no_level() {
     assert_eq!(level(&table, &meter, 10).round(), 50.0);
 }
 
+/// A reporter is sent a new level once its last one is off by 5% of the burst (10 tokens), or
+/// by 0.5% in strict mode. The returned flag means that a level is due but must wait for the 5
+/// ms.
 #[test]
 fn view_off_by_5_percent_is_corrected_at_most_every_5_ms() {
     let (mut table, meter) = (table(), meter(1.0, 200.0));
@@ -242,6 +253,8 @@ fn granted_token_is_not_counted_again_when_reported() {
     }
 }
 
+/// Three tokens are granted, but the node reports only two. The third is refunded after the
+/// node has been silent for more than a second.
 #[test]
 fn unused_granted_token_is_refunded() {
     let (mut table, meter) = (table(), meter(0.001, 5.0));
@@ -444,6 +457,8 @@ fn new_owner_continues_from_merged_copy() {
     );
 }
 
+/// Both tables know A's first 10 admissions. One then sees 20 more by A, and the other 25 by B.
+/// Repeated merges leave 100 - 55 tokens in both.
 #[test]
 fn merge_adds_usage_from_both_sides_of_partition() {
     let meter = meter(0.001, 100.0);
@@ -462,6 +477,8 @@ fn merge_adds_usage_from_both_sides_of_partition() {
     }
 }
 
+/// The table has room for 32 rows. The other 8 reporters get no row, but their tokens are
+/// debited.
 #[test]
 fn report_without_free_row_debits_recent_usage() {
     let (mut table, meter) = (OwnerTable::new(8, 1, INTERVAL), meter(0.001, 1000.0));

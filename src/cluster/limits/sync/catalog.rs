@@ -20,7 +20,8 @@ impl LimitSync {
         current.copied().unwrap_or(LimitId(id))
     }
 
-    /// Returns the ID by which `peer` knows `limit`.
+    /// Returns the ID by which `peer` knows `limit`. A peer that may run an older version gets the
+    /// ID derived from the limit's position in the configuration.
     pub(super) fn limit_id_for_peer(&self, peer: Actor, limit: LimitId) -> LimitId {
         let catalog =
             self.catalog.as_ref().filter(|_| self.peers.support(peer) != ProtocolSupport::Current);
@@ -43,7 +44,9 @@ impl LimitSync {
         self.placed_for_legacy = None;
     }
 
-    /// Places keys by positional IDs while a legacy peer is running, and by stable IDs otherwise.
+    /// Chooses the limit IDs that are hashed to select key owners. Older versions identify a limit
+    /// by its position in the configuration, so all nodes use those IDs while such a peer is
+    /// running.
     pub(super) fn update_placement(&mut self, now: Instant) {
         let has_legacy =
             self.peers.peers().any(|peer| self.peers.support(peer) == ProtocolSupport::Legacy);
@@ -62,6 +65,8 @@ impl LimitSync {
         }
     }
 
+    /// Moves the usage stored under a limit's old ID `from` to its current ID `into`, and starts
+    /// handing the keys over to their new owners.
     fn merge_tables(&mut self, now: Instant, from: LimitId, into: LimitId, levels: &dyn LevelSink) {
         let Some(source) = self.tables.remove(&from) else { return };
         let Some(meter) = self.ensure_table(now, into, None, levels) else { return };

@@ -61,6 +61,7 @@ pub(super) struct FetchResult {
 }
 
 impl CatchUp {
+    /// Replaces the tracked peers, and assumes that each may have usage that this node lacks.
     pub(super) fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = Actor>) {
         let mut previous = std::mem::take(&mut self.peers);
         if previous.is_empty() {
@@ -82,7 +83,8 @@ impl CatchUp {
         self.peers.values_mut().for_each(|status| status.mark_out_of_sync(now));
     }
 
-    /// Updates the sender's sync status from the header fields of a message.
+    /// Updates the sync status from a message header. The sender is out of sync if it still has
+    /// keys queued for this node. All peers are if the sender considered this node unresponsive.
     pub(super) fn record_header(&mut self, now: Instant, from: Actor, message: &UsageMessage) {
         if message.bypassed {
             self.mark_peers_out_of_sync(now);
@@ -101,6 +103,8 @@ impl CatchUp {
         }
     }
 
+    /// Applies a peer's response to status request `seq`. The peer is polled again unless it
+    /// reports `in_sync` and has not been marked out of sync since the request was sent.
     pub(super) fn record_status(&mut self, now: Instant, from: Actor, seq: u32, in_sync: bool) {
         let Some(status) = self.peers.get_mut(&from) else { return };
         let Some((_, outdated)) = status.request.take_if(|(sent_seq, _)| *sent_seq == seq) else {
@@ -110,12 +114,16 @@ impl CatchUp {
         status.next_request_at = status.may_have_newer_usage.then_some(now + STATUS_INTERVAL);
     }
 
+    /// Forgets the failed status request `seq`, so that another one can be sent.
     pub(super) fn record_status_failure(&mut self, to: Actor, seq: u32) {
         if let Some(status) = self.peers.get_mut(&to) {
             status.request.take_if(|(sent_seq, _)| *sent_seq == seq);
         }
     }
 
+    /// Records a peer's response to request `seq`, which fetched the usage of `keys`. `rows` match
+    /// `keys` by position, and keys beyond the last row are requested again. A key is `contested`
+    /// if the peer still considers itself its owner.
     pub(super) fn record_fetched(
         &mut self,
         now: Instant,
@@ -154,6 +162,7 @@ impl CatchUp {
         self.joined_at.is_none_or(|at| now < at + Duration::from_secs(2))
     }
 
+    /// Returns when the next status request is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let idle = self.peers.values().filter(|status| status.request.is_none());
         idle.filter_map(|status| status.next_request_at).min()
@@ -161,6 +170,8 @@ impl CatchUp {
 }
 
 impl PeerStatus {
+    /// Notes that the peer may have usage that this node lacks, and schedules a status request. The
+    /// response to a request that is already in flight cannot clear this state.
     fn mark_out_of_sync(&mut self, now: Instant) {
         self.may_have_newer_usage = true;
         self.next_request_at.get_or_insert(now);
@@ -185,8 +196,8 @@ impl LimitSync {
         !self.is_active() || self.catch_up.peers.iter().all(agrees)
     }
 
-    /// Fetches `key` from the peers that may have newer usage. Returns `None` until all of them
-    /// have responded.
+    /// Fetches the usage of `key` from the peers that may have newer usage than this node. Returns
+    /// `None` until all of them have responded, and the caller tries again later.
     pub(super) fn fetch(&mut self, now: Instant, key: LimitedKey) -> Option<FetchResult> {
         let ttl = self.fetch_ttl();
         let CatchUp { peers, fetches, unsent, .. } = &mut self.catch_up;
@@ -210,6 +221,7 @@ impl LimitSync {
         None
     }
 
+    /// Sends the queued requests for peers' usage of keys, and records their sequence numbers.
     pub(super) fn send_fetches(&mut self, now: Instant) {
         for ((peer, limit), keys) in std::mem::take(&mut self.catch_up.unsent) {
             for keys in keys.chunks(MAX_FETCH_KEYS) {
@@ -251,6 +263,7 @@ impl LimitSync {
         }
     }
 
+    /// Removes completed fetches of peers' usage whose results are too old to reuse.
     pub(super) fn expire_fetches(&mut self, now: Instant) {
         let ttl = self.fetch_ttl();
         self.catch_up
@@ -258,6 +271,7 @@ impl LimitSync {
             .retain(|_, fetch| !fetch.pending.is_empty() || now < fetch.updated_at + ttl);
     }
 
+    /// How long the result of fetching a key's usage from peers can be reused.
     fn fetch_ttl(&self) -> Duration {
         FETCH_TTL.max(3 * self.peers.slowest_rtt())
     }

@@ -66,10 +66,13 @@ impl Claims {
         }
     }
 
+    /// Postpones the timeouts of all token requests by the time that this node was stalled.
     pub(super) fn postpone(&mut self, stall: Duration) {
         self.open.values_mut().for_each(|(claim, _)| claim.postpone(stall));
     }
 
+    /// Records that token request `seq` to the node `to` failed, and schedules its keys for a
+    /// retry.
     pub(super) fn record_failure(
         &mut self,
         (to, seq): (Actor, u32),
@@ -117,7 +120,9 @@ impl LimitSync {
         std::mem::take(&mut self.claims.replies)
     }
 
-    pub(super) fn take_outcomes(
+    /// Collects from the workers whether each request was admitted or released its token, and
+    /// schedules the reports to the keys' owners.
+    pub(super) fn collect_token_outcomes(
         &mut self,
         now: Instant,
         usage: &dyn UsageSource,
@@ -145,7 +150,8 @@ impl LimitSync {
         }
     }
 
-    /// Sends the rows of all claims that have changed or are due.
+    /// Sends the pending token requests and admission counts of every key that has changed or whose
+    /// timer has expired, batched by recipient and limit.
     pub(super) fn advance_claims(&mut self, now: Instant, levels: &dyn LevelSink) {
         self.expire_legacy_requests(now);
         let expired = self.claims.timers.iter().take_while(|(at, _)| *at <= now);
@@ -167,7 +173,9 @@ impl LimitSync {
         }
     }
 
-    /// Applies an owner's decisions to the claims that were sent in one request.
+    /// Applies an owner's token decisions, and queues the replies to the waiting workers. `request`
+    /// is the owner and the request's sequence number. `window_left` is the milliseconds left in
+    /// the owner's fixed window.
     pub(super) fn apply_grants<'a>(
         &mut self,
         now: Instant,
@@ -189,6 +197,9 @@ impl LimitSync {
         }
     }
 
+    /// Fails the timed-out token requests for `key`, and returns the messages to send for it, each
+    /// with its recipient. If the granting node runs an older version, the waiting requests are
+    /// sent to it individually instead.
     fn advance_claim(
         &mut self,
         now: Instant,
@@ -221,6 +232,8 @@ impl LimitSync {
         rows
     }
 
+    /// Sends token requests and admission counts to the owner `to`. If that is this node, they are
+    /// served and the result is applied immediately.
     fn send_claims(
         &mut self,
         now: Instant,
@@ -261,6 +274,8 @@ impl LimitSync {
         self.owners.first_usable(limit, key, is_usable)
     }
 
+    /// Returns the nodes to contact about a key: the node that grants its tokens, unless that node
+    /// runs an older version, and the key's responsive owners.
     fn targets(&self, owners: KeyOwners, grantor: Option<Actor>) -> Targets {
         let is_legacy = |node: &Actor| self.peers.support(*node) == ProtocolSupport::Legacy;
         let is_responsive = |node: &Actor| *node == self.local || self.peers.is_responsive(*node);

@@ -48,7 +48,8 @@ impl LimitSync {
         levels.set_has_peers(!peers.is_empty());
     }
 
-    /// Handles a message that the peer `sender` created or relayed.
+    /// Handles a usage protocol message that the peer `sender` created or relayed. A request is
+    /// served and its response queued, and a response completes this node's request.
     pub fn receive_usage(
         &mut self,
         now: Instant,
@@ -108,7 +109,7 @@ impl LimitSync {
     ) -> Vec<(Actor, Vec<u8>)> {
         self.detect_stall(now);
         self.refresh_catalog(now, levels);
-        self.take_outcomes(now, usage, levels);
+        self.collect_token_outcomes(now, usage, levels);
         if self.paced_until > now + PACING_BURST {
             return Vec::new();
         }
@@ -166,6 +167,8 @@ impl LimitSync {
         self.catch_up.mark_all_out_of_sync(now);
     }
 
+    /// Passes a peer's response to the component that sent the request. A response that does not
+    /// match its request counts as a failure.
     fn handle_response(
         &mut self,
         now: Instant,
@@ -201,6 +204,7 @@ impl LimitSync {
         }
     }
 
+    /// Reports a request that got no valid response to the component that sent it.
     fn handle_failure(&mut self, SentRequest { to, seq, request }: SentRequest) {
         match request {
             Request::Status => self.catch_up.record_status_failure(to, seq),
@@ -210,6 +214,8 @@ impl LimitSync {
         }
     }
 
+    /// Packs the queued usage messages into datagram payloads, each with its next hop. Messages
+    /// that this node created, rather than relays, first get their remaining header fields.
     fn pack_messages(&mut self) -> Vec<(Actor, Vec<u8>)> {
         let mut by_hop: BTreeMap<Actor, Vec<Vec<u8>>> = BTreeMap::new();
         for (hop, mut message) in self.peers.take_output() {

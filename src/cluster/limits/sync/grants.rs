@@ -18,7 +18,9 @@ const ROUNDING_TOLERANCE: f64 = 1e-4;
 const FAST_RATE_THRESHOLD: f64 = 50.0;
 
 impl LimitSync {
-    /// Handles the claims that `from` sent in request `seq`. `from` may be this node.
+    /// Serves token request `seq` as the keys' owner: counts the admissions that `from` reports,
+    /// and reserves the tokens that it wants. `from` may be this node. `same_view` is whether both
+    /// nodes select the same key owners.
     pub(super) fn serve_claims(
         &mut self,
         now: Instant,
@@ -93,7 +95,8 @@ impl LimitSync {
         }
     }
 
-    /// Counts a node's latest `fresh` admissions. Returns whether any were new.
+    /// Debits the last `fresh` requests that `node` admitted, out of its cumulative `total`.
+    /// Returns whether any had not been counted yet.
     fn count_admissions(
         &mut self,
         now: Instant,
@@ -120,8 +123,9 @@ impl LimitSync {
         true
     }
 
-    /// Replaces the reservation of `node` with its held tokens plus the wanted tokens that are
-    /// free.
+    /// Decides how many of the tokens that `node` wants are granted, and reserves them together
+    /// with the tokens that it still holds. A repeated request `seq` gets its earlier result. The
+    /// reply says to retry if tokens are missing but may still become available.
     fn reserve(
         &mut self,
         now: Instant,
@@ -170,8 +174,10 @@ impl LimitSync {
         GrantRow { granted, used: used as f32, retry: granted < claim.wanted && !denied }
     }
 
-    /// Returns the tokens that are reserved on other nodes, or `None` if this node must not grant
-    /// yet.
+    /// Checks that this node may grant tokens of `key`, and returns the tokens reserved on other
+    /// nodes. Returns `None` while peers' usage is being fetched, and, without `force`, while
+    /// ownership of the key is uncertain. `same_view` is whether the requester selects the same key
+    /// owners.
     fn prepare_to_grant(
         &mut self,
         now: Instant,
@@ -191,8 +197,8 @@ impl LimitSync {
             .map(|fetched| fetched.reserved)
     }
 
-    /// If no owner has a record of the key, both were lost, and the requester's cache is the best
-    /// source.
+    /// Initializes an unknown key with the `used` tokens that the requester has cached. If no owner
+    /// has a record of the key, both owners were lost, and that cache is the best source.
     fn adopt_cached_usage(
         &mut self,
         now: Instant,
@@ -208,6 +214,8 @@ impl LimitSync {
         }
     }
 
+    /// Returns the tokens debited for `node` beyond the `total` that it reports. They were assumed
+    /// used while the node was unresponsive, so it may still use them.
     fn prepaid_tokens(
         &mut self,
         now: Instant,

@@ -82,7 +82,7 @@ impl HandoverQueue {
 }
 
 impl Handover {
-    /// Starts a scan of `limits`, because the owners are no longer `former_owners`.
+    /// Starts scanning the tables of `limits` for keys whose owners differ from `former_owners`.
     pub(super) fn start_scan(
         &mut self,
         former_owners: Owners,
@@ -108,6 +108,7 @@ impl Handover {
         self.queues.get(&peer).is_some_and(|queue| !queue.is_empty())
     }
 
+    /// Records that `peer` acknowledged one batch of handed-over keys.
     pub(super) fn record_stored(&mut self, now: Instant, peer: Actor) {
         if let Some(queue) = self.queues.get_mut(&peer) {
             queue.in_flight = queue.in_flight.saturating_sub(1);
@@ -124,7 +125,8 @@ impl Handover {
         }
     }
 
-    /// Queues `key` for each current owner that was not an owner all along.
+    /// Queues `key` for handover to each current owner that did not own it under all former owner
+    /// sets.
     fn queue_if_moved(&mut self, local: Actor, owners: &Owners, (limit, key): LimitedKey) {
         let Some(current) = owners.for_key(limit, key) else { return };
         let mut is_new = [false; 2];
@@ -152,7 +154,7 @@ impl LimitSync {
         self.handover.last_progress
     }
 
-    /// Queues `key` for its other owners, apart from `except`.
+    /// Queues a copy of the key's usage for its owners, other than this node and `except`.
     pub(super) fn forward_to_owners(&mut self, key: LimitedKey, except: Option<Actor>) {
         let owners = self.owners.for_key(key.0, key.1).into_iter().flat_map(|owners| owners.iter());
         for owner in owners.filter(|owner| *owner != self.local && Some(*owner) != except) {
@@ -161,7 +163,8 @@ impl LimitSync {
         }
     }
 
-    /// Whether `peer` has everything that this node knows about its keys.
+    /// Whether `peer` has all usage that this node knows for the peer's keys: the handover to it
+    /// has finished, and this node has no tokens reserved for those keys.
     pub(super) fn is_synced_to(&self, peer: Actor) -> bool {
         let is_owned_by_peer = |(key, ..): (LimitedKey, _, _)| {
             self.owners.for_key(key.0, key.1).is_some_and(|owners| owners.primary == peer)
@@ -171,9 +174,10 @@ impl LimitSync {
             && !self.reservations.iter().any(is_owned_by_peer)
     }
 
-    /// Continues the scan, and sends about `budget_bytes` of queued keys.
+    /// Copies usage to the new owners of keys. Continues the scan for moved keys, and sends about
+    /// `budget_bytes` of queued keys, taking the peers in turn.
     pub(super) fn hand_over(&mut self, now: Instant, levels: &dyn LevelSink, budget_bytes: usize) {
-        self.scan(now, levels);
+        self.scan_for_moved_keys(now, levels);
         let mut datagrams = budget_bytes.div_ceil(MAX_DATAGRAM);
         let mut peers: VecDeque<Actor> = self.handover.queues.keys().copied().collect();
         while let Some(peer) = peers.pop_front().filter(|_| datagrams > 0) {
@@ -191,7 +195,8 @@ impl LimitSync {
         }
     }
 
-    fn scan(&mut self, now: Instant, levels: &dyn LevelSink) {
+    /// Scans up to `SCAN_STEP` more table entries, and queues the keys that have new owners.
+    fn scan_for_moved_keys(&mut self, now: Instant, levels: &dyn LevelSink) {
         let (table_time, mut budget) = (self.table_time(now), SCAN_STEP);
         while let Some(limit) = self.handover.unscanned.front().copied().filter(|_| budget > 0) {
             let start = self.handover.position;
@@ -218,7 +223,8 @@ impl LimitSync {
         }
     }
 
-    /// Sends `peer` one request. Returns `false` if it has nothing queued, or too much in flight.
+    /// Sends `peer` the next batch of keys that are being handed over to it. Returns `false` if
+    /// nothing is queued for the peer, or too many batches are unacknowledged.
     fn send_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
         let Some(mut queue) = self.handover.queues.remove(&peer) else { return false };
         // The peer may have been classified as legacy by mistake.
@@ -242,9 +248,9 @@ impl LimitSync {
         limit.is_some()
     }
 
-    /// Fills a record from `keys`, and returns it with the key that did not fit. A key with very
-    /// many reporters can produce several records. If the limit has no table, all keys are
-    /// consumed.
+    /// Packs the usage of `keys` into one datagram-sized record. Returns the records, and the first
+    /// key that did not fit. A key with very many reporters adds extra records. If the limit has no
+    /// table, all keys are consumed and nothing is returned.
     pub(super) fn pack_keys(
         &self,
         now: Instant,
@@ -277,6 +283,8 @@ impl LimitSync {
         (records, left_over)
     }
 
+    /// Hands one batch of keys over to a peer that runs an older version. Such a peer does not
+    /// acknowledge, so each key is sent again after a delay. Returns `false` if no keys are due.
     fn send_legacy_batch(&mut self, now: Instant, peer: Actor, levels: &dyn LevelSink) -> bool {
         let is_leaving = !self.owners.members().contains(&self.local);
         let Some(queue) = self.handover.queues.get_mut(&peer) else { return false };

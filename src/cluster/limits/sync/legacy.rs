@@ -29,8 +29,8 @@ pub(super) struct LegacyRequest {
 }
 
 impl LimitSync {
-    /// Grants or denies a legacy node's request. There is no reply if the table has no room for the
-    /// key.
+    /// Grants or denies a token request from a node that runs an older version. There is no reply
+    /// if the table has no room for the key.
     pub fn receive_token_request(
         &mut self,
         now: Instant,
@@ -38,7 +38,7 @@ impl LimitSync {
         request: TokenRequest,
         levels: &dyn LevelSink,
     ) {
-        let TokenRequest { request_id: ticket, limit, algorithm, row } = request;
+        let TokenRequest { request_id, limit, algorithm, row } = request;
         let (limit, key) = (self.resolve_limit_id(limit), KeyHash::from_be_bytes(row.key));
         let Some(meter) = self.ensure_table(now, limit, Some(algorithm), levels) else { return };
         let (table_time, reserved) =
@@ -53,15 +53,11 @@ impl LimitSync {
             table.keys.grant(table_time, &meter, (key, reporter), counter, row.level, reserved)
         {
             self.change_count += 1;
-            self.enqueue(
-                now,
-                from,
-                Record::TokenReply(TokenReply { request_id: ticket, granted, level }),
-            );
+            self.enqueue(now, from, Record::TokenReply(TokenReply { request_id, granted, level }));
         }
     }
 
-    /// Handles the reply of a legacy owner.
+    /// Passes a token reply from an owner that runs an older version to the waiting worker.
     pub fn receive_token_reply(&mut self, now: Instant, from: Actor, reply: TokenReply) {
         let (id, level) = (RequestId(reply.request_id), reply.level);
         let Some(request) = self.legacy_requests.get(&id).filter(|request| request.owner == from)
@@ -78,7 +74,7 @@ impl LimitSync {
         self.claims.replies.push((id, reply));
     }
 
-    /// Merges the keys that a legacy node hands over.
+    /// Merges the usage that a node running an older version hands over to this node.
     pub fn receive_key_records(
         &mut self,
         now: Instant,
@@ -106,7 +102,8 @@ impl LimitSync {
         }
     }
 
-    /// Sends a worker's request to `owner`, or lets the worker decide if there is none.
+    /// Sends a worker's token request to an `owner` that runs an older version. If there is no
+    /// owner, the worker decides from its local table.
     pub(super) fn request_legacy_token(
         &mut self,
         now: Instant,
@@ -122,6 +119,7 @@ impl LimitSync {
         self.enqueue(now, owner, Record::TokenRequest(request));
     }
 
+    /// Fails the token requests to older-version owners that have timed out.
     pub(super) fn expire_legacy_requests(&mut self, now: Instant) {
         while let Some(oldest) =
             self.legacy_requests.first_entry().filter(|oldest| now >= oldest.get().deadline)
@@ -130,8 +128,8 @@ impl LimitSync {
         }
     }
 
-    /// Reports an admission to the key's legacy owners. The grantor must reply, so that its
-    /// silence causes a failover.
+    /// Reports an admission to the key's owners that run an older version. The node that grants the
+    /// key's tokens (`grantor`) must reply, so that its silence causes a failover.
     pub(super) fn report_to_legacy_owners(
         &mut self,
         now: Instant,
@@ -152,7 +150,8 @@ impl LimitSync {
         }
     }
 
-    /// Packs copies into records that each fit a datagram.
+    /// Packs key usage for a peer that runs an older version, into records that each fit a
+    /// datagram. Each record lists its nodes once, and its rows refer to them by index.
     pub(super) fn pack_legacy_records(
         &self,
         to: Actor,

@@ -80,6 +80,8 @@ impl LimitSync {
         }
     }
 
+    /// Sends a key's level (tokens left) to `to`, or applies it directly if that is this node.
+    /// `seq` identifies the reports that it responds to, or is 0 for an unsolicited update.
     fn send_level(
         &mut self,
         now: Instant,
@@ -98,7 +100,8 @@ impl LimitSync {
         self.outbox.levels.entry((to, limit, seq)).or_default().push(row);
     }
 
-    /// Sends a key's level to the reporters whose view is outdated.
+    /// Sends a key's level (tokens left) to the nodes that use the key and have an outdated level.
+    /// With `strict`, much smaller differences count as outdated.
     fn update_outdated_reporters(
         &mut self,
         now: Instant,
@@ -124,6 +127,8 @@ impl LimitSync {
         }
     }
 
+    /// Warns the members that `key` has only `level` tokens left. Peers in `reporters` are skipped,
+    /// because they receive the key's level anyway.
     fn send_low_warning(
         &mut self,
         now: Instant,

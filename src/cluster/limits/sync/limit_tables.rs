@@ -58,6 +58,7 @@ pub(super) struct ForeignLimits {
 }
 
 impl ForeignLimits {
+    /// Counts the table of a limit that only other nodes have configured.
     fn add(&mut self, table: &LimitTable) {
         self.limits += 1;
         self.keys += table.keys.capacity();
@@ -75,8 +76,10 @@ impl LimitTable {
 }
 
 impl LimitSync {
-    /// Creates the table of `limit` if needed, and returns its meter. The local configuration takes
-    /// precedence over the `reported` parameters.
+    /// Creates the owner table of `limit` if needed, and returns its meter. The local configuration
+    /// takes precedence over the algorithm that a peer `reported`. Returns `None` if neither gives
+    /// a valid algorithm, or if there are too many limits that only other nodes have (foreign
+    /// limits).
     pub(super) fn ensure_table(
         &mut self,
         now: Instant,

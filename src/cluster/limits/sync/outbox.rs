@@ -42,7 +42,8 @@ impl LimitSync {
         self.queued.entry(to).or_insert_with(new_queue).records.push(record);
     }
 
-    /// Takes the payloads that are due.
+    /// Packs the queued reports, levels, warnings, copies and due requests into datagram payloads,
+    /// and returns each with its recipient.
     pub fn take_payloads(&mut self, now: Instant) -> Vec<(Actor, Vec<u8>)> {
         let outbox = std::mem::take(&mut self.outbox);
         let mut records: BTreeMap<Actor, Vec<Record>> = BTreeMap::new();

@@ -29,7 +29,8 @@ impl LimitSync {
         self.change_count
     }
 
-    /// Adds some more keys to `snapshot`. Returns `true` when it is complete.
+    /// Adds the next `SCAN_STEP` table entries to the usage file in `snapshot`, so that a large
+    /// table does not delay gossip. Returns `true` when the snapshot is complete.
     pub fn extend_snapshot(
         &self,
         (now, unix_ms): (Instant, u64),
@@ -90,8 +91,9 @@ impl LimitSync {
         })
     }
 
-    /// Merges records into an owner table. With `forward_from`, the keys that they change are also
-    /// copied to their owners other than that node.
+    /// Merges usage records from a peer or the usage file into an owner table. If `forward_from`
+    /// names the sender, each key whose usage grew is also forwarded to its owners other than the
+    /// sender.
     pub(super) fn merge_records(
         &mut self,
         now: Instant,
@@ -139,7 +141,8 @@ impl LimitSync {
         grew
     }
 
-    /// Responds with the usage of as many of the first `keys` as fit in a datagram.
+    /// Responds to a peer's request for the usage of `keys`. The response covers as many keys as
+    /// fit in a datagram, in order.
     pub(super) fn serve_fetch(
         &self,
         now: Instant,
@@ -189,7 +192,7 @@ impl LimitSync {
         }
     }
 
-    /// The totals of `copy`, with actors in place of reporter numbers.
+    /// Returns each reporting node of `copy`, with its cumulative total and its share of the usage.
     pub(super) fn totals_by_actor(&self, copy: &KeyCopy) -> Vec<(Actor, u32, f32)> {
         let with_actor =
             |&(reporter, total, share)| Some((self.reporters.actor(reporter)?, total, share));

@@ -22,6 +22,7 @@ struct MockLimiter {
 }
 
 impl MockLimiter {
+    /// Queues a usage report in which `key` has used `total` tokens.
     fn spend(&self, key: u64, total: u64) {
         let recent = total as u32;
         let (key, level) = (KeyHash(key), None);
@@ -155,6 +156,8 @@ fn owner_applies_level_locally_without_datagram() {
     assert_eq!(node1.limiter.levels.lock()[0].1.level.round(), 140.0);
 }
 
+/// Node 2 owns the key and uses most of its tokens. Node 1 has reported the key and gets the
+/// new level, while node 3 has not and gets a warning.
 #[test]
 fn reporters_get_new_level_and_other_members_get_low_warning() {
     let now = time::now();
@@ -172,6 +175,7 @@ fn reporters_get_new_level_and_other_members_get_low_warning() {
     assert_eq!(*node3.limiter.low_keys.lock(), [KeyHash(key)]);
 }
 
+/// Only node 2, the key's owner, may set its level. The backup and unknown nodes are ignored.
 #[test]
 fn ignores_levels_from_nodes_other_than_responder() {
     let now = time::now();
@@ -259,6 +263,8 @@ fn stalled_owner_still_receives_reports_after_failover() {
     assert_eq!(node2.limiter.levels.lock()[0].1.level.round(), 50.0);
 }
 
+/// The owner does not have the limit in its configuration, so it counts with the parameters in
+/// the report.
 #[test]
 fn foreign_limit_gets_table_until_idle() {
     let now = time::now();
@@ -282,7 +288,9 @@ fn foreign_limit_gets_table_until_idle() {
     assert_eq!(node2.sync.memory_usage(), 0);
 }
 
-/// Configurations may differ during a rollout, and usage must be preserved.
+/// Two nodes report different bursts for a limit that the owner lacks, as during a rollout. The
+/// first burst applies until it is no longer reported, and usage is preserved across the
+/// switch.
 #[test]
 fn first_spec_of_foreign_limit_applies_while_reported() {
     let now = time::now();
@@ -314,6 +322,7 @@ fn first_spec_of_foreign_limit_applies_while_reported() {
     );
 }
 
+/// Reports for limits that this node has not configured create only a bounded number of tables.
 #[test]
 fn foreign_limit_count_is_bounded() {
     let now = time::now();

@@ -143,6 +143,8 @@ fn probing_continues_after_generation_change() {
     assert_eq!(member_state(&driver, 2), State::Down);
 }
 
+/// The timers run 60 s late, as after a pause of this process. They are postponed and the local
+/// health score worsens, but no peer is blamed.
 #[test]
 fn local_stall_does_not_create_suspects() {
     let start = now();
@@ -194,6 +196,8 @@ fn departed_node_does_not_rejoin_when_declared_down() {
     assert!(!driver.take_rejoined());
 }
 
+/// A node changes its generation and then receives gossip addressed to the old one. Its reply
+/// must update the sender's member list.
 #[test]
 fn announces_current_generation_to_outdated_sender() {
     let start = now();

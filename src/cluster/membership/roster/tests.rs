@@ -91,6 +91,8 @@ fn failed_node_is_listed_for_3_days_and_counted_for_10_minutes() {
     assert!(fixture.apply_view(74 * HOUR, &[]).is_empty());
 }
 
+/// All peers have the same name. A failed peer stays listed next to one that ran concurrently,
+/// and is removed only when a new peer arrives.
 #[test]
 fn failed_node_is_replaced_only_by_new_node_with_same_name() {
     let mut fixture = Fixture::new("debian");
@@ -105,6 +107,8 @@ fn failed_node_is_replaced_only_by_new_node_with_same_name() {
     assert_eq!(fixture.apply_view(4 * HOUR, &with_replacement), [(2, alive), (3, alive)]);
 }
 
+/// Node 9 fails, and node 5 (with a lower generation) starts at the same address. Only one row
+/// remains. `refresh` returns the number of member changes.
 #[test]
 fn restart_with_lower_generation_replaces_old_row() {
     let mut fixture = Fixture::new("peer");

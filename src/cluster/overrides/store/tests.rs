@@ -89,6 +89,7 @@ fn ban_keeps_remaining_time_across_unsynchronized_clocks() {
     assert_eq!(&*entry.issued_by.0, "n1");
 }
 
+/// A node whose clock is behind can still lift a ban from a node whose clock is ahead.
 #[test]
 fn new_override_wins_despite_clock_skew() {
     let start = now();
@@ -251,6 +252,7 @@ fn key(index: u8) -> OverrideKey {
     }
 }
 
+/// Picks one of the values that are valid for `key`, based on `index`.
 fn value(key: &OverrideKey, index: u8) -> OverrideValue {
     let values = [
         OverrideValue::Lifted,
@@ -265,6 +267,7 @@ fn value(key: &OverrideKey, index: u8) -> OverrideValue {
     valid[usize::from(index) % valid.len()]
 }
 
+/// Returns each override's key, value and whether it is active, sorted by key.
 fn snapshot(store: &OverrideStore, now: Instant) -> Vec<(String, OverrideValue, bool)> {
     let mut all: Vec<_> = store
         .iter()

@@ -23,6 +23,7 @@ fn report_to_owner(
     report[0].map(|(_, report)| report)
 }
 
+/// Builds the owner's reply to `report`, with `granted` cumulative permits.
 fn grant(report: &HolderReport, granted: u32) -> Grant {
     Grant { epoch: report.epoch, seq: report.seq, granted, ..Grant::default() }
 }
@@ -62,6 +63,8 @@ fn owner_change_starts_new_epoch_and_ignores_old_grants() {
     assert_eq!(borrower.receive(now, key(1), non_owner, &grant(&old, 5), &permit_usage), None);
 }
 
+/// A grant that acknowledges a report this node never sent adds no permits. The next report
+/// uses higher numbers, so that the owner does not discard it as stale.
 #[test]
 fn grant_for_forged_report_starts_later_epoch() {
     let (mut borrower, now) = (Borrower::default(), time::now());
@@ -118,6 +121,8 @@ fn claim_is_removed_after_final_report_is_acknowledged() {
     assert!(borrower.refreshes.is_empty(), "{}", borrower.refreshes.len());
 }
 
+/// Request 2 arrives after the report was sent, so the owner's "limit reached" reply rejects
+/// only request 1.
 #[test]
 fn full_grant_rejects_only_reported_requests() {
     let (mut borrower, now) = (Borrower::default(), time::now());
@@ -136,6 +141,8 @@ fn full_grant_rejects_only_reported_requests() {
     assert_eq!(borrower.take_waiters(key(1)), [RequestId(2)]);
 }
 
+/// A waiting request is rejected only if it has waited long enough and the owner also reports
+/// that nodes are competing for the key's permits.
 #[test]
 fn waiter_times_out_only_while_key_is_contended() {
     let (mut borrower, start) = (Borrower::default(), time::now());
@@ -171,6 +178,8 @@ fn long_wait_backs_off_reports_and_fails_over_to_backup() {
     assert!(!reports[0].failover && reports[1..].iter().all(|report| report.failover));
 }
 
+/// Five spare permits are kept while connections keep arriving, and are returned once the key
+/// is idle.
 #[test]
 fn reserve_is_kept_while_connections_arrive() {
     let (mut borrower, start) = (Borrower::default(), time::now());

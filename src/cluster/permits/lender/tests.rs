@@ -51,6 +51,8 @@ fn loans_never_exceed_cap_and_needs_are_met_once() {
     assert_eq!(lender.total_lent(), 5);
 }
 
+/// A report with an implausibly high epoch or sequence number is rejected, because it would
+/// make all later reports appear stale.
 #[test]
 fn forged_report_does_not_block_genuine_reports() {
     let (mut lender, now) = (Lender::new(time::now()), time::now());
@@ -63,6 +65,8 @@ fn forged_report_does_not_block_genuine_reports() {
     assert_eq!(lender.total_lent(), 3);
 }
 
+/// The node gets the 1 permit that it needs. Its spares are capped at half of an equal share of
+/// the free permits: 60 / (2 * 3 nodes) = 10.
 #[test]
 fn spare_permits_are_granted_in_small_amounts() {
     let (mut lender, now) = (Lender::new(time::now()), time::now());
@@ -96,6 +100,8 @@ fn permits_are_recalled_before_replying_full() {
     assert_eq!(grants[0].1.granted, 1);
 }
 
+/// Node 1 has the only permit and ignores the recall. Node 2 gets a "full" reply only after the
+/// 50 ms recall timeout.
 #[test]
 fn recall_times_out_if_holder_is_silent() {
     let (mut lender, start) = (Lender::new(time::now()), time::now());

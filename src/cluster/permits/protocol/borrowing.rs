@@ -23,7 +23,8 @@ impl PermitProtocol {
         }
     }
 
-    /// Returns the key's idle permits, and reports any change to its owners.
+    /// Gives up this node's idle permits for `key`, and reports any change to the key's owners.
+    /// Waiting requests fail if no owner is responsive.
     pub(super) fn update_claim(&mut self, cx: &mut Context<'_>, key: CapKey) {
         let Some(cap) = self.borrower.cap(key) else { return };
         let empty_usage = PermitUsage { cap, ..PermitUsage::default() };
@@ -60,6 +61,8 @@ impl PermitProtocol {
         }
     }
 
+    /// Adds the permits that an owner granted to the local store, and replies to the waiting
+    /// requests that the grant admits or rejects.
     pub(super) fn receive_grant(
         &mut self,
         cx: &mut Context<'_>,

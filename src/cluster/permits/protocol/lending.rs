@@ -39,6 +39,9 @@ enum LoanKnowledge {
 }
 
 impl PermitProtocol {
+    /// Records a node's report of the permits that it holds and needs. This node lends permits if
+    /// it is the key's primary, or the backup of an unresponsive primary. Otherwise it only
+    /// acknowledges.
     pub(super) fn receive_report(
         &mut self,
         cx: &mut Context<'_>,
@@ -87,7 +90,8 @@ impl PermitProtocol {
         }
     }
 
-    /// Merges one part of the reply to a pull, and starts lending once all replies are complete.
+    /// Merges one part of a previous owner's list of lent permits. Lending starts once all queried
+    /// nodes have sent all parts.
     pub(super) fn receive_loans(
         &mut self,
         cx: &mut Context<'_>,
@@ -214,7 +218,9 @@ impl PermitProtocol {
         }
     }
 
-    /// Pulls the key's loans from the two nodes that would own it without this node.
+    /// Requests the key's lent permits from the two nodes that would own it without this node.
+    /// Returns whether the loans are now known, still being pulled, or lost because no node
+    /// responds.
     fn pull_loans(&mut self, cx: &mut Context<'_>, key: CapKey) -> LoanKnowledge {
         let now = cx.now;
         let others = cx.ownership.nodes().iter().copied().filter(|node| *node != cx.local.actor);

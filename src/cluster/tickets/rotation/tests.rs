@@ -59,6 +59,8 @@ fn no_secret_is_generated_without_randomness() {
     assert_eq!(local.advance(START_MS), TicketSet::default());
 }
 
+/// A node waits 3 s for the cluster's secret, plus 2 s per node ranked ahead of it, before it
+/// generates its own.
 #[test]
 fn node_without_secret_waits_according_to_rank() {
     for rank in 0..4u32 {
@@ -75,6 +77,7 @@ fn node_without_secret_waits_according_to_rank() {
     }
 }
 
+/// Each node ranked ahead adds 1/72 of an epoch to the wait, for at most 20 nodes.
 #[test]
 fn next_secret_is_generated_half_an_epoch_ahead_by_rank() {
     for (rank, rank_delay) in
@@ -110,6 +113,8 @@ fn newly_joined_node_waits_before_generating_next_secret() {
     );
 }
 
+/// If two secrets exist for one epoch, all nodes switch to the one with the smaller ID, 10 s
+/// after receiving it.
 #[test]
 fn smaller_id_becomes_active_after_propagation_delay() {
     let [small, large] = ordered_pair(FIRST_EPOCH);

@@ -74,6 +74,8 @@ pub fn is_accessible_to_others(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| is_exposed(meta.permissions().mode(), meta.uid()))
 }
 
+/// Whether file permissions `mode` give access to the group or to others. Group read access is
+/// allowed if the `owner` is root.
 fn is_exposed(mode: u32, owner: u32) -> bool {
     let allowed_bits = if owner == 0 { 0o040 } else { 0 };
     mode & 0o077 & !allowed_bits != 0

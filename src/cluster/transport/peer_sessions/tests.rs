@@ -76,6 +76,8 @@ fn datagram_from_known_boot_is_accepted_once() {
     assert_eq!(pair.receive(&sent), Err(Reason::Replay));
 }
 
+/// A peer process gets a session only by echoing the receiver's challenge nonce. A datagram
+/// that it sent before then is rejected as a replay.
 #[test]
 fn boot_stays_unknown_until_it_echoes_nonce() {
     let mut pair = Pair::new();
@@ -142,8 +144,8 @@ fn restarted_receiver_treats_replayed_sender_as_unknown() {
 fn decryption_requires_matching_recipient_key_and_label() {
     let mut pair = Pair::established();
     let sent = pair.send(b"hello");
-    let receive_as = |own, label: &str, keys: &[u8]| {
-        receive(&mut PeerSessions::new(own, label, ring(keys)), now(), &sent).map(|o| o.status)
+    let receive_as = |local, label: &str, keys: &[u8]| {
+        receive(&mut PeerSessions::new(local, label, ring(keys)), now(), &sent).map(|o| o.status)
     };
     let b = actor(2, 1);
     assert_eq!(receive_as(b, "default", &[1]), Ok(SenderStatus::Unknown));
@@ -189,6 +191,8 @@ fn sessions_survive_key_rotation() {
     assert_eq!(send(&mut pair), Err(Reason::UnknownKey));
 }
 
+/// `a` includes the nonce of `b`'s challenge in every datagram until `b` sends a regular
+/// payload, which shows that the response arrived.
 #[test]
 fn nonce_is_echoed_until_challenger_sends_payload() {
     let mut pair = Pair::established();
@@ -204,6 +208,8 @@ fn nonce_is_echoed_until_challenger_sends_payload() {
     assert!(!echoes_nonce(&pair.send(b"")));
 }
 
+/// The decryption key of a sender with a session is cached. A sender without one needs a new
+/// key derivation for every datagram, and gets no entry in the session table.
 #[test]
 fn derived_key_is_cached_only_for_known_boots() {
     let mut pair = Pair::established();
@@ -245,9 +251,9 @@ proptest! {
         let mut pair = Pair::established();
         let _ = pair.receive(&bytes);
         // Repeat with the same bytes after a valid header.
-        let mut behind = pair.send(b"")[..24].to_vec();
-        behind.extend_from_slice(&bytes);
-        prop_assert!(pair.receive(&behind).is_err());
+        let mut with_valid_header = pair.send(b"")[..24].to_vec();
+        with_valid_header.extend_from_slice(&bytes);
+        prop_assert!(pair.receive(&with_valid_header).is_err());
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub struct ResponsePart {
 }
 
 impl Query {
+    /// Rejects a decoded query that exceeds `MAX_QUERY_SIZE`.
     pub(super) fn checked(self) -> Result<Query, Undecodable> {
         if self.payload.len() <= MAX_QUERY_SIZE { Ok(self) } else { Err(Undecodable) }
     }

@@ -18,6 +18,7 @@ pub struct ClockSkew {
 }
 
 impl ClockSkew {
+    /// Rejects a decoded record whose sender name is unsafe to log.
     pub(super) fn checked(self) -> Result<ClockSkew, Undecodable> {
         if is_safe_to_display(&self.sender_name) { Ok(self) } else { Err(Undecodable) }
     }

@@ -134,6 +134,7 @@ pub struct InactiveMember {
 }
 
 impl Join {
+    /// Rejects a decoded join request whose metadata is invalid or describes another process.
     pub(super) fn checked(self) -> Result<Join, Undecodable> {
         let meta = self.meta.checked()?;
         let same_actor = self.identity.actor == meta.actor;
@@ -142,6 +143,7 @@ impl Join {
 }
 
 impl Meta {
+    /// Rejects decoded metadata that has too many keys, or text that is unsafe to log.
     pub(super) fn checked(self) -> Result<Meta, Undecodable> {
         let valid = [&self.name, &self.digest, &self.version]
             .into_iter()
@@ -152,6 +154,8 @@ impl Meta {
 }
 
 impl InactiveMember {
+    /// Rejects a decoded record whose identity or metadata is invalid, or whose metadata describes
+    /// another process.
     pub(super) fn checked(self) -> Result<InactiveMember, Undecodable> {
         let meta = self.meta.checked()?;
         let valid = self.identity.actor == meta.actor && self.identity.is_valid();
@@ -160,12 +164,14 @@ impl InactiveMember {
 }
 
 impl Challenge {
+    /// Rejects a decoded challenge whose node name is unsafe to log.
     pub(super) fn checked(self) -> Result<Challenge, Undecodable> {
         if is_safe_to_display(&self.name) { Ok(self) } else { Err(Undecodable) }
     }
 }
 
 impl JoinRejection {
+    /// Rejects a decoded record if the name of the node that holds the address is unsafe to log.
     pub(super) fn checked(self) -> Result<JoinRejection, Undecodable> {
         if is_safe_to_display(&self.holder) { Ok(self) } else { Err(Undecodable) }
     }

@@ -127,10 +127,10 @@ fn rejects_truncated_records() {
 fn full_datagrams_fit_decode_limit() {
     let (key, max) = ([255; 8], u32::MAX);
     let row = ReportRow { key, total: max, tenure: max, recent: max, level: Some(1.0) };
-    let (seq, limit, counts) =
+    let (seq, limit, window) =
         (max, u64::MAX, WireAlgorithm::Window { limit: max, window_ms: u64::MAX });
     let rows = vec![row; MAX_REPORT_ROWS];
-    let reports = Record::Reports(Reports { seq, limit, algorithm: counts, rows });
+    let reports = Record::Reports(Reports { seq, limit, algorithm: window, rows });
     let level = LevelRow { key, level: 1.0, acked: max, remote: 1.0 };
     let levels = Record::Levels(Levels { seq, limit, rows: vec![level; MAX_LEVEL_ROWS] });
     let low_keys = Record::LowKeys(LowKeys {

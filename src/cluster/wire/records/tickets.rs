@@ -29,7 +29,8 @@ pub struct TicketRow {
 }
 
 impl TicketsDigest {
-    /// Returns the sum for `epoch`, or `None` if the digest does not cover it.
+    /// Returns the checksum of the session ticket secrets of `epoch`. Returns `None` unless `epoch`
+    /// is the sender's previous, current or next epoch.
     pub fn sum(&self, epoch: u64) -> Option<u64> {
         let index = epoch.checked_add(1)?.checked_sub(self.epoch)?;
         self.sums.get(usize::try_from(index).ok()?).copied()

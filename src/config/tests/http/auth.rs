@@ -9,13 +9,14 @@ use crate::proxy::auth_plan::{AuthMethod, AuthPlan};
 fn user_files_dir() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: String| fs::write(dir.path().join(name), text).unwrap();
-    write("users", BASIC_EXAMPLE.to_owned());
-    write("weak", format!("{BASIC_EXAMPLE}\r\nbob:$apr1$TPJZfxPy$raeEsv2c1I3enWVb36w9S0\r\n"));
+    write("users", USERS.to_owned());
+    write("weak", format!("{USERS}\r\nbob:$apr1$TPJZfxPy$raeEsv2c1I3enWVb36w9S0\r\n"));
     write("broken", "alice:secret\n\nbob\n".into());
     write("nobody", "# soon\n".into());
     dir
 }
 
+/// Identifies the auth setting in effect by its basic auth realm or its forward auth path.
 fn realm_or_target(options: &HttpOptions) -> Option<&str> {
     match &options.auth.as_deref()?.by {
         AuthMethod::Basic { realm, .. } => Some(realm),
@@ -125,7 +126,7 @@ fn reloads_user_file_and_warns_about_weak_hashes() {
     let plan = loaded.plan;
     assert_eq!(plan.material_files(), [dir.path().join("weak")]);
     assert_eq!(plan.reload_material(), (plan.clone(), Vec::new()), "nothing has changed");
-    fs::write(dir.path().join("weak"), BASIC_EXAMPLE.replace("alice", "carol")).unwrap();
+    fs::write(dir.path().join("weak"), USERS.replace("alice", "carol")).unwrap();
     let (new, _) = plan.reload_material();
     assert_ne!(new, plan);
     let http = new.rules[0].http.as_ref().unwrap();

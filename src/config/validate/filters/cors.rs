@@ -32,6 +32,7 @@ pub(super) fn plan(
     Some(policy)
 }
 
+/// Builds a CORS policy, and reports settings that browsers would reject or that are unsafe.
 fn policy(
     config: &file::Cors,
     context: RuleContext<'_>,

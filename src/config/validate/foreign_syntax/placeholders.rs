@@ -142,6 +142,8 @@ pub(super) fn is_bare_query(token: &str) -> bool {
 /// The length and syntax of a placeholder at the start of a text.
 type Match = Option<(usize, Syntax)>;
 
+/// Matches a regex capture (`$1`, `${1}` or `\1`) at the start of `text`, and returns its
+/// length.
 fn match_capture(text: &str, context: Context) -> Match {
     if !matches!(context, Context::Redirect | Context::Header | Context::Rewrite) {
         return None;
@@ -158,6 +160,8 @@ fn match_capture(text: &str, context: Context) -> Match {
     Some((length, Syntax::Capture))
 }
 
+/// Matches an nginx or shell variable such as `$host` at the start of `text`, and returns its
+/// length. `before` is the preceding text.
 fn match_variable(before: &str, text: &str, context: Context) -> Match {
     let name = leading_word(&text[1..]);
     if name.is_empty() || name.starts_with(|first: char| first.is_ascii_digit()) {
@@ -181,11 +185,13 @@ fn match_variable(before: &str, text: &str, context: Context) -> Match {
     is_suspicious.then_some((length, Syntax::CustomVariable))
 }
 
-/// OData's query options start with `$`: `?$top=10&$skip=20`.
+/// Whether a `$` after `before` starts an OData query option, as in `?$top=10&$skip=20`.
 fn is_query_option(before: &str) -> bool {
     before.ends_with(['?', '&'])
 }
 
+/// Matches an HAProxy expression (`%[src]`, `%{+Q}` or `%ci`) at the start of `text`, and
+/// returns its length.
 fn match_haproxy(text: &str) -> Match {
     let length = match text.as_bytes().get(1)? {
         b'[' => text.find(']')? + 1,
@@ -198,6 +204,8 @@ fn match_haproxy(text: &str) -> Match {
     Some((length, Syntax::Haproxy))
 }
 
+/// Matches an Envoy operator (`%NAME%` or `%NAME(args)%`) at the start of `text`, and returns
+/// its length. Percent-encoded text is not matched.
 fn match_envoy(text: &str) -> Match {
     let name = leading_word(&text[1..]);
     let rest = &text[1 + name.len()..];
@@ -212,6 +220,8 @@ fn match_envoy(text: &str) -> Match {
     is_name.then_some((name.len() + end + 2, Syntax::Envoy))
 }
 
+/// Matches a Go template action such as `{{ .Name }}` at the start of `text`, and returns its
+/// length.
 fn match_go_template(text: &str) -> Match {
     let (action, _) = text.strip_prefix("{{")?.split_once("}}")?;
     let is_action = [".", "env ", "$"]
@@ -220,6 +230,8 @@ fn match_go_template(text: &str) -> Match {
     is_action.then_some((action.len() + 4, Syntax::GoTemplate))
 }
 
+/// Matches a `{name}` placeholder at the start of `text`, where it would not be expanded, and
+/// returns its length. `before` is the preceding text.
 fn match_braces(before: &str, text: &str, context: Context) -> Match {
     // The template parser rejects unknown placeholders, and `${` was escaped on purpose.
     if matches!(context, Context::Redirect | Context::Header) || before.ends_with('$') {
@@ -231,12 +243,15 @@ fn match_braces(before: &str, text: &str, context: Context) -> Match {
     (is_known || is_parameter).then_some((name.len() + 2, Syntax::Braces))
 }
 
+/// The tidegate placeholder for another proxy's `token`, such as `{host}` for `$host`.
 fn equivalent(token: &str) -> Option<&'static str> {
     let matches =
         |spellings: &str| spellings.split(' ').any(|spelling| spelling.eq_ignore_ascii_case(token));
     EQUIVALENTS.iter().find(|(_, spellings)| matches(spellings)).map(|(native, _)| *native)
 }
 
+/// Whether `name` is one of `names` or starts with one of `prefixes`, both space-separated
+/// lists.
 fn is_listed(name: &str, names: &str, prefixes: &str) -> bool {
     names.split_whitespace().any(|known| known == name)
         || prefixes.split_whitespace().any(|prefix| name.starts_with(prefix))

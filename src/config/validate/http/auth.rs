@@ -64,6 +64,8 @@ pub(super) fn plan(
     Some(Arc::new(AuthPlan { by, allow_preflight, hide_credentials }))
 }
 
+/// Builds the forward auth plan for the auth service at `url`. Returns `None` if its TLS
+/// settings were rejected.
 fn forward_plan(
     config: &file::Auth,
     url: &Url,

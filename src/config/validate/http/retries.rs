@@ -50,6 +50,7 @@ pub(super) fn plan(
     (plan.attempts > 1).then(|| Arc::new(plan))
 }
 
+/// Converts `retries.methods`, and reports `idempotent` or `all` combined with other values.
 fn methods(
     config: &file::Retries,
     context: RuleContext<'_>,

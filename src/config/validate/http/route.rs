@@ -11,6 +11,7 @@ use crate::proxy::http_plan::{Group, HttpOptions, PathMatch, RouteAction, RouteM
 use crate::traffic::{AccessPlan, BandwidthPlan, Rates};
 use crate::upstream::PoolPlan;
 
+/// Builds the plan of one route. Settings that the route omits come from its rule, in `base`.
 pub(super) fn plan(
     route: &file::Route,
     name: String,
@@ -110,6 +111,8 @@ fn can_start_with(paths: &[PathMatch], prefix: &str) -> bool {
 /// Maximum number of host and path combinations per route. The router stores each combination.
 const MAX_MATCHES: usize = 10_000;
 
+/// Builds a route's match conditions. Reports conflicting path keys, and too many combinations
+/// of host and path.
 fn route_match(
     config: &file::Match,
     context: RuleContext<'_>,
@@ -151,6 +154,8 @@ fn route_match(
     RouteMatch { hosts, paths, methods, headers: headers.collect() }
 }
 
+/// Builds a route's action: forward, redirect or respond. Reports an error unless exactly one
+/// action key is set.
 fn route_action(
     route: &file::Route,
     base: &RuleDefaults<'_>,
@@ -211,6 +216,8 @@ fn warn_unused_backend_keys(context: RuleContext<'_>, diagnostics: &mut Diagnost
     }
 }
 
+/// Builds the weighted backend pools of a route: one for `backends`, or one per item of
+/// `groups`. Each pool starts from the rule's pool settings.
 fn backend_groups(
     route: &file::Route,
     base: &RuleDefaults<'_>,
@@ -308,8 +315,8 @@ fn check_loops(
     }
 }
 
-/// The route's own prefix settings. Without `strip_prefix`, `rewrite_prefix` replaces the matched
-/// prefix.
+/// Returns the route's own `strip_prefix` and `rewrite_prefix`. If only `rewrite_prefix` is
+/// set, the matched `path_prefix` is stripped.
 fn prefixes(
     route: &file::Route,
     context: RuleContext<'_>,

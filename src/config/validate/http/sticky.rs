@@ -11,8 +11,8 @@ use crate::upstream::PoolPlan;
 /// Keys that configure the cookie.
 const COOKIE_KEYS: [&str; 6] = ["name", "ttl", "path", "domain", "secure", "same_site"];
 
-/// Returns `None` if sticky sessions are off. `balance` is the setting in the same rule or route,
-/// and `hosts` are the matched hosts.
+/// Builds the sticky session plan, or returns `None` if sticky sessions are off. `balance` is
+/// the setting in the same rule or route, and `hosts` are the hosts that the route matches.
 pub(super) fn plan(
     config: &Sticky,
     balance: Option<Balance>,
@@ -46,6 +46,8 @@ pub(super) fn plan(
     Some(plan)
 }
 
+/// Builds the sticky cookie's settings, and reports combinations that browsers would reject.
+/// `hosts` are the hosts that the route matches.
 fn cookie_plan(
     config: &Sticky,
     hosts: &[String],

@@ -37,7 +37,9 @@ pub(super) fn check(context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>)
     check_limits(&rule.rate_limit, context.path, &destinations, context, diagnostics);
 }
 
-/// Checks the `limits` of the rule or route at `path`.
+/// Checks the rate `limits` of the rule or route at `path` against the authentication of the
+/// `destinations` that they cover. `key: user` requires authentication, and a header key must
+/// not be a header that the auth service sets.
 fn check_limits(
     limits: &Items<RateLimit>,
     path: &str,
@@ -82,7 +84,8 @@ fn check_limits(
     }
 }
 
-/// Returns an error and a hint if requests to `destination` never have a user.
+/// Returns an error and a hint if requests to `destination` never have an authenticated user.
+/// `inherited` is true if the rate limit is set on the rule and `destination` is a route.
 fn missing_user(destination: &Destination<'_>, inherited: bool) -> Option<(String, &'static str)> {
     let name = &destination.name;
     match destination.auth {

@@ -9,8 +9,9 @@ use crate::proxy::http::match_plans;
 use crate::proxy::http_plan::{HttpPlan, RouteAction, RoutePlan};
 use crate::traffic::AccessPlan;
 
-/// Warns at most once per route. Warnings are shown only for a valid file, where the routes of the
-/// plan have the same indexes as in the file.
+/// Warns, at most once per route, if another route with a specific host or a regex takes its
+/// requests. Warnings are shown only for a valid file, where the routes of the plan have the
+/// same indexes as in the file.
 pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut Diagnostics<'_>) {
     let (mut route_indexes, mut plans) = (Vec::<usize>::new(), Vec::<MatchPlan>::new());
     for (index, route) in http.routes.iter().enumerate() {
@@ -52,7 +53,8 @@ pub(super) fn check(http: &HttpPlan, context: RuleContext<'_>, diagnostics: &mut
     }
 }
 
-/// Whether `winner` lacks an access control that `protected` adds to those of the rule.
+/// Whether the route `winner`, which takes requests from the route `protected`, lacks an access
+/// control that `protected` adds to those of the rule.
 fn bypasses_access_control(winner: &RoutePlan, protected: &RoutePlan, rule: &HttpPlan) -> bool {
     let blocks =
         |route: &RoutePlan| matches!(route.action, RouteAction::Respond { status: 400.., .. });

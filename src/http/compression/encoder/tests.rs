@@ -77,6 +77,7 @@ fn zstd_window_is_within_rfc_9659_limit() {
     assert!(10 + (compressed[5] >> 3) <= 23, "{:x}", compressed[5]);
 }
 
+/// Generates the writes of a body: the bytes of each write, and whether a flush follows it.
 fn pieces() -> impl Strategy<Value = Vec<(Vec<u8>, bool)>> {
     let repeated = (any::<u8>(), 0..40_000_usize).prop_map(|(byte, length)| vec![byte; length]);
     let words = (0..20_000_usize).prop_map(sample_text);

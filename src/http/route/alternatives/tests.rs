@@ -21,7 +21,8 @@ fn plan(text: &str) -> MatchPlan {
     }
 }
 
-/// The alternatives of a request that a trusted proxy sent to port 8443.
+/// The routes that a lenient backend's readings of `request` select. The request arrives from a
+/// trusted proxy on port 8443.
 fn alternatives(routes: &[&str], request: &str) -> Option<Vec<Alternative>> {
     let plans: Vec<_> = routes.iter().map(|text| plan(text)).enumerate().collect();
     let router = Router::from_indexed(plans.clone()).unwrap();
@@ -48,6 +49,8 @@ fn reaches_first_route(routes: &[&str], request: &str) -> bool {
     alternatives(routes, request).unwrap().contains(&Alternative::Route(0))
 }
 
+/// In each case, a backend that ignores case, path parameters or ports, or that honors override
+/// headers, could read the request as one for the first route.
 #[test]
 fn lenient_spellings_reach_the_route() {
     for (routes, request) in [
@@ -74,6 +77,8 @@ fn lenient_spellings_reach_the_route() {
     }
 }
 
+/// None of these requests counts as one for the first route, mostly because the configuration
+/// deliberately gives that spelling another route.
 #[test]
 fn spellings_distinguished_by_config_stay_separate() {
     for (routes, request) in [
@@ -119,6 +124,8 @@ fn interpretation_count_is_bounded() {
     assert_eq!(alternatives(&["PUT /a"], &format!("GET {path}\n{methods}")), None);
 }
 
+/// A request for another port matches the wildcard route, but a backend that ignores ports would
+/// serve the more specific host. Routes that differ only in their port stay separate.
 #[test]
 fn wildcard_route_does_not_hide_specific_host_with_port() {
     let request = "GET /\nHost: c.b.a:1";

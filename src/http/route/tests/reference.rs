@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use super::*;
 
+/// The index of the route for a request. HEAD falls back to GET unless the match lists HEAD.
 pub(super) fn find(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usize> {
     let found = search(plans, head, path);
     let lists_head = |index: &usize| plans[*index].methods.contains(&"HEAD".to_owned());
@@ -13,6 +14,7 @@ pub(super) fn find(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> O
     search(plans, &RequestHead { method: "GET", ..*head }, path)
 }
 
+/// Tests every route and returns the index of the best match, by host, then path, then conditions.
 fn search(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usize> {
     let matching = plans.iter().enumerate().filter_map(|(index, plan)| {
         let by_host = match &plan.host {
@@ -32,7 +34,8 @@ fn search(plans: &[MatchPlan], head: &RequestHead<'_>, path: &str) -> Option<usi
     matching.min().map(|(_, _, (_, _, index))| index)
 }
 
-/// Exact, then wildcards by length; with a port before without.
+/// The sort key of a host `pattern`, or `None` if it does not match `host`. Lower keys win: exact
+/// hosts, then longer wildcards, and a pattern with a port before one without.
 fn host_rank(pattern: &str, host: &str) -> Option<(u8, Reverse<usize>, bool)> {
     let host = host.to_lowercase().replace("[0:0::1]", "[::1]");
     let parts = |host: &str| match host.rfind(':').filter(|_| !host.ends_with(']')) {
@@ -50,7 +53,8 @@ fn host_rank(pattern: &str, host: &str) -> Option<(u8, Reverse<usize>, bool)> {
     rank.filter(|_| same_port).map(|(kind, length)| (kind, length, port.is_empty()))
 }
 
-/// Exact, then expressions, then prefixes by length.
+/// The sort key of a path `pattern`, or `None` if it does not match `path`. Lower keys win: exact
+/// paths, then regexes, then longer prefixes.
 fn path_rank(pattern: &PathPattern, path: &str) -> Option<(u8, Reverse<usize>)> {
     match pattern {
         PathPattern::Any => Some((2, Reverse(0))),

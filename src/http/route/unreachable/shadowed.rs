@@ -16,8 +16,9 @@ type MatchKey<'p> =
     (&'p Option<HostPattern>, (&'p str, &'p str), &'p [String], &'p [(String, Vec<String>)]);
 
 impl MatchPlan {
-    /// Returns `(shadowed, winner)` for each match that loses requests to a match with a more specific
-    /// host but a broader path or fewer conditions. A host that repeats the shadowed match is exempt.
+    /// Finds routes that lose requests to a route with a more specific host but a broader path or
+    /// fewer conditions, as `/admin` on every host loses to `a.example/`. Returns `(shadowed, winner)`
+    /// indexes into `plans`. A host that declares its own copy of the shadowed route is not reported.
     pub fn shadowed_by_host(plans: &[MatchPlan]) -> Vec<(usize, usize)> {
         let mut by_host_and_path: HashMap<_, Vec<usize>> = HashMap::new();
         let mut prefixes: HashMap<_, Vec<usize>> = HashMap::new();
@@ -100,7 +101,8 @@ fn index_key(path: &PathPattern) -> Option<&str> {
     }
 }
 
-/// The keys of the paths that may cover `path`.
+/// The index keys of the routes that may match `path` too: each parent prefix, the path itself, and
+/// `None` for regex routes. A regex `path` is represented by its literal prefix.
 fn covering_keys(path: &PathPattern) -> impl Iterator<Item = Option<&str>> {
     let text = match path {
         PathPattern::Regex(regex) => literal_prefix(regex.0.as_str()).map_or("", |(text, _)| text),
@@ -136,7 +138,9 @@ fn is_broader(competitor: &MatchPlan, plan: &MatchPlan) -> bool {
     }
 }
 
-/// The path below which `plan` selects requests at any depth, by an expression, a method or a header.
+/// The path prefix below which `plan` selects some requests at any depth, by a regex, a method or a
+/// header. Returns `None` for an exact path, a prefix without conditions, or a regex whose scope is
+/// unknown.
 fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
     match &plan.path {
         PathPattern::Regex(regex) => unbounded_scope(regex.0.as_str()),
@@ -146,7 +150,9 @@ fn scope_at_any_depth(plan: &MatchPlan) -> Option<&str> {
     }
 }
 
-/// Whether the prefix of `competitor` is below `scope` and takes the requests there from `plan`.
+/// Whether `competitor`, a prefix route with a more specific host, takes requests from `plan` in a
+/// subtree of the path `scope`. It does not if that host has its own copy of `plan` among the
+/// `declared` routes.
 fn shadows_subtree<'p>(
     competitor: &'p MatchPlan,
     plan: &'p MatchPlan,

@@ -264,6 +264,8 @@ async fn one_task_transfers_bodies_in_both_directions() {
     }
 }
 
+/// The receiver responds and closes in the middle of an upload, which is copied (small body) or
+/// spliced (large body).
 #[tokio::test]
 async fn early_response_is_readable_after_a_write_error() {
     for transport in TRANSPORTS {
@@ -307,6 +309,8 @@ async fn shared_pacer_limits_a_series_of_short_bodies() {
     assert!(elapsed >= Duration::from_millis(330), "{elapsed:?}");
 }
 
+/// The callback uses 50 of 60 bytes, so 10 stay buffered. A limit of 10 bytes per second then
+/// stops single-byte reads after a few.
 #[tokio::test]
 async fn inspected_bytes_are_charged_and_unused_bytes_stay_on_the_stream() {
     let (mut sender, from) = stream_pair(TestTransport::Tcp).await;

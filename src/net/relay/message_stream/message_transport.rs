@@ -87,8 +87,8 @@ impl MessageTransport {
         }
     }
 
-    /// Writes both parts without concatenating them. Returns `None` if that would take an extra
-    /// system call, as it does with TLS.
+    /// Writes `parts` (headers, then body) without concatenating them. Returns `None` for TLS,
+    /// where separate writes would take an extra system call, so the caller must concatenate them.
     pub(super) fn poll_write_head_and_body(
         &mut self,
         cx: &mut Context<'_>,

@@ -55,6 +55,8 @@ enum PendingRecords {
 }
 
 impl TlsStream {
+    /// Whether the TLS connection is open and has no unread application data. With `query_kernel`,
+    /// the socket is always checked with a system call, instead of by its cached readiness.
     fn is_reusable(&mut self, query_kernel: bool) -> bool {
         if !has_no_input(&self.stream, query_kernel)
             && self.read_records() != PendingRecords::NoData
@@ -81,7 +83,8 @@ impl TlsStream {
     }
 }
 
-/// Whether `socket` has no pending data, EOF or error.
+/// Whether `socket` has no pending data, EOF or error. Without `query_kernel`, the system call
+/// is skipped unless Tokio has marked the socket readable.
 fn has_no_input(socket: &TcpStream, query_kernel: bool) -> bool {
     let peek = || SockRef::from(socket).peek(&mut [MaybeUninit::uninit()]);
     let peeked = if query_kernel { peek() } else { socket.try_io(Interest::READABLE, peek) };

@@ -18,7 +18,7 @@ fn secret(number: u8) -> TicketSecret {
     TicketSecret { id: [number; 16], epoch: number.into(), secret: [!number; 32] }
 }
 
-/// The first of `numbers` is the encryption secret.
+/// Builds a set with one test secret per number. The first secret encrypts new tickets.
 fn ticket_set(numbers: &[u8]) -> TicketSet {
     TicketSet {
         secrets: numbers.iter().map(|number| secret(*number)).collect(),

@@ -55,7 +55,8 @@ struct Cache {
 }
 
 impl BasicAuth {
-    /// `previous` is the instance for the last version of the same file.
+    /// Creates the verifier for a password `file`. It shares the credential cache of `previous`, the
+    /// verifier for the same file before a reload.
     pub(super) fn new(
         file: Arc<UserFile>,
         threads: Arc<PasswordThreads>,
@@ -94,6 +95,9 @@ impl BasicAuth {
         timeout(VERIFY_TIMEOUT, verdict).await.ok().and_then(Result::ok).unwrap_or(Verdict::Busy)
     }
 
+    /// Queues `credentials` for verification on a password thread, or joins a pending verification
+    /// of the same credentials. Returns the receiver for the result, or `None` if the queue is full
+    /// or the file has no users.
     fn enqueue(
         self: &Arc<Self>,
         credentials: &Credentials,
@@ -132,7 +136,8 @@ impl BasicAuth {
         }
     }
 
-    /// Runs on a password thread.
+    /// Verifies the password on a password thread, caches valid credentials, and sends the result to
+    /// all requests that wait under `tag`. Skips the work if none is still waiting.
     fn verify_blocking(&self, tag: CredentialsTag, credentials: &Credentials) {
         {
             let mut cache = self.shared.cache.lock();

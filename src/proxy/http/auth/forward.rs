@@ -84,11 +84,13 @@ impl<'a> AuthRequest<'a> {
         result.map_err(|reason| ProxyError::upstream(503, reason))
     }
 
+    /// Writes the subrequest's head. `is_unconditional` omits the client's `If-*` and `Range` headers.
     fn write_head(&self, out: &mut impl HeadSink, is_unconditional: bool) {
         let reserved = self.rule.identity_headers.names();
         self.request.write_auth_head(out, (self.route, self.plan), reserved, is_unconditional);
     }
 
+    /// Identifies the client for which an NTLM or Negotiate connection to the auth service is kept.
     fn owner(&self) -> ConnectionOwner {
         ConnectionOwner { client: self.request.client.ip(), is_auth_service: true }
     }
@@ -110,7 +112,8 @@ enum Body {
 }
 
 impl Subrequest<'_> {
-    /// Fetches the decision, and again without conditional headers if those caused the denial.
+    /// Gets the auth service's decision. If the client's conditional or range headers caused a 304,
+    /// 412 or 416, the subrequest is repeated without them.
     async fn decide(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
         let decision = self.fetch_decision(pool).await?;
         // The client's conditions are about the backend's resource, not about this response.
@@ -124,6 +127,8 @@ impl Subrequest<'_> {
         Ok(decision)
     }
 
+    /// Sends one subrequest to the auth service in `pool`, with failover between its instances, and
+    /// returns whether it allows or denies the request. The error is the reason to log.
     async fn fetch_decision(&mut self, pool: &Arc<Pool>) -> Result<Decision, RequestReason> {
         let Err(error) = fetch(pool, self, RETRY_POLICY).await else {
             return self.decision.take().ok_or(RequestReason::AuthBadResponse);
@@ -138,7 +143,9 @@ impl Subrequest<'_> {
         })
     }
 
-    fn read_decision(&self, head: &ResponseHead<'_>) -> Decision {
+    /// Interprets the auth service's response. A 2xx allows the request and supplies the configured
+    /// headers and user name. Any other response is a denial that is kept for the client.
+    fn decision_from_head(&self, head: &ResponseHead<'_>) -> Decision {
         if !(200..300).contains(&head.status) {
             return Decision::Deny(Box::new(BufferedResponse {
                 cause: ProxyError::client(head.status, RequestReason::AuthDenied),
@@ -212,10 +219,12 @@ impl Caller for Subrequest<'_> {
         self.auth.write_head(out, self.is_unconditional);
     }
 
-    fn choice(&self, _: &Pool) -> SelectionParams<'_> {
+    fn selection_params(&self, _: &Pool) -> SelectionParams<'_> {
         SelectionParams::for_client(self.auth.request.client)
     }
 
+    /// Stores the auth service's decision, and reads the body bytes that arrived with the head.
+    /// Returns the state for reading the rest, or `None` if the body is complete.
     fn on_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -224,7 +233,7 @@ impl Caller for Subrequest<'_> {
         if head.status == 101 {
             return Err(RequestReason::UnsolicitedUpgrade);
         }
-        self.decision = Some(self.read_decision(head));
+        self.decision = Some(self.decision_from_head(head));
         let max_header = self.request().response_limits.head;
         let rules = BodyRules { max_header, ..BodyRules::default() };
         let Some(mut reader) = BodyReader::new(head.body, &start, rules) else { return Ok(None) };
@@ -242,6 +251,8 @@ impl Caller for Subrequest<'_> {
         }
     }
 
+    /// Reads the rest of the auth service's response, and buffers it if it is a denial. A body that
+    /// is too large is abandoned, so its connection is not reused.
     fn receive_body(
         &mut self,
         mut body: Body,

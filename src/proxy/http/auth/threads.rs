@@ -39,6 +39,8 @@ struct State {
 }
 
 impl State {
+    /// Dequeues the oldest job of a client other than the one served last, or else the oldest job.
+    /// This keeps one client from starving the others.
     fn next_job(&mut self) -> Option<Job> {
         let other_client_index =
             self.queue.iter().position(|(client, _)| Some(*client) != self.last_client);
@@ -86,6 +88,7 @@ impl PasswordThreads {
         true
     }
 
+    /// The loop of a password thread: runs queued jobs, and exits after `IDLE_TIMEOUT` without any.
     fn run_jobs(&self) {
         lower_thread_priority();
         let mut state = self.state.lock();
@@ -129,6 +132,8 @@ mod tests {
         assert_eq!(receiver.try_iter().collect::<Vec<u8>>(), [1, 2, 1, 3, 1, 1]);
     }
 
+    /// Two blocking jobs occupy both threads while the queue fills up to its per-client and total
+    /// limits. The two jobs then panic, and all queued jobs must still run.
     #[test]
     fn threads_and_queue_are_bounded_and_survive_a_panic() {
         let threads = Arc::new(PasswordThreads { max_threads: 2, ..PasswordThreads::default() });

@@ -43,6 +43,9 @@ struct HeadWait {
 }
 
 impl<C: Caller> Fetch<'_, C> {
+    /// Runs one attempt on `connection`: sends the request, waits for the response head, passes the
+    /// response to the caller, and reports the result to the backend's health statistics. It also
+    /// resumes a connection that was set aside while another backend was tried.
     pub(super) async fn attempt(
         &mut self,
         connection: &mut BackendConnection,
@@ -51,7 +54,7 @@ impl<C: Caller> Fetch<'_, C> {
         let is_resumed = connection.upload.has_sent_head;
         // A resumed backend cannot get the part of the body that another attempt did not buffer.
         let is_body_incomplete = is_resumed && !connection.upload.is_complete && self.is_body_lost;
-        let mut wait = self.prepare(connection);
+        let mut wait = self.prepare_attempt(connection);
         let mut attempt = {
             let BackendConnection { backend, lease, upload, started_at, .. } = connection;
             let (lease, bandwidth) = (&*lease, bandwidth.as_deref());
@@ -80,7 +83,7 @@ impl<C: Caller> Fetch<'_, C> {
                 }
                 self.send_request(cx, &mut attempt);
             }
-            self.poll_head(cx, &mut attempt, &mut wait)
+            self.poll_response_head(cx, &mut attempt, &mut wait)
         });
         let AcceptedHead { status, received_at, reuse, finishes_upload, body } = accepted.await?;
 
@@ -112,8 +115,10 @@ impl<C: Caller> Fetch<'_, C> {
         Ok(completed)
     }
 
-    /// Sets up the upload and the timer for an attempt on `connection`.
-    fn prepare(&mut self, connection: &mut BackendConnection) -> HeadWait {
+    /// Sets up the request body writer and the response timeout for an attempt on `connection`.
+    /// `per_try_timeout` applies only if another attempt could follow. Returns the initial state of
+    /// the wait for the response head.
+    fn prepare_attempt(&mut self, connection: &mut BackendConnection) -> HeadWait {
         let request = self.caller.request();
         let (framing, timeouts) = (request.framing, request.timeouts);
         // No other connection shares a private connection's login, so a retry would only get a 401.
@@ -126,7 +131,7 @@ impl<C: Caller> Fetch<'_, C> {
         let attempt_timeout = plan.map(|plan| plan.per_try_timeout).filter(|timeout| {
             !timeout.is_zero() && (first_byte_timeout.is_zero() || *timeout < first_byte_timeout)
         });
-        let may_resend = self.plan().is_some() || connection.backend.is_multiplexed();
+        let may_resend = self.retry_plan().is_some() || connection.backend.is_multiplexed();
         connection.upload.is_replayable = may_resend && !self.is_body_lost;
         let CallerIo { timer, body, .. } = self.caller.io();
         if !connection.upload.has_sent_head {
@@ -146,6 +151,8 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
+    /// Sends the request head and the buffered part of the body to the backend. A resumed attempt has
+    /// already sent its head.
     fn send_request(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt<'_>) {
         let head = (!attempt.upload.state.has_sent_head).then(|| {
             let mut head = OutgoingHead::for_stream(attempt.backend);
@@ -171,8 +178,9 @@ impl<C: Caller> Fetch<'_, C> {
         result
     }
 
-    /// Forwards the request body until the head of the final response arrives.
-    fn poll_head(
+    /// Forwards the request body and interim responses until the backend's final response head
+    /// arrives. Fails on a timeout, an invalid or retryable response, or a disconnection.
+    fn poll_response_head(
         &mut self,
         cx: &mut Context<'_>,
         attempt: &mut Attempt<'_>,
@@ -184,7 +192,7 @@ impl<C: Caller> Fetch<'_, C> {
             Err(UploadError::Invalid(error)) => {
                 return Poll::Ready(Err(AttemptError::Rejected(error)));
             }
-            Ok(true) => self.restart_timer(wait),
+            Ok(true) => self.restart_response_timer(wait),
             Ok(false) => {}
         }
         // Interim responses must not accumulate for a client that does not read.
@@ -208,7 +216,7 @@ impl<C: Caller> Fetch<'_, C> {
                 Poll::Ready(Ok(PolledHead::Head(Some(result)))) => return Poll::Ready(result),
                 Poll::Ready(Ok(PolledHead::Head(None))) => {
                     wait.has_interim = true;
-                    self.restart_timer(wait);
+                    self.restart_response_timer(wait);
                     // An endless series of interim responses must not outlast the deadline.
                     if self.is_past_deadline() { break } else { continue }
                 }
@@ -237,21 +245,25 @@ impl<C: Caller> Fetch<'_, C> {
         self.poll_timeout(cx, attempt, wait).map(Err)
     }
 
-    fn restart_timer(&mut self, wait: &mut HeadWait) {
+    /// Restarts the per-try or first-byte timeout after upload progress or an interim response.
+    fn restart_response_timer(&mut self, wait: &mut HeadWait) {
         wait.last_activity = time::now();
-        let timeout = match self.plan() {
+        let timeout = match self.retry_plan() {
             Some(plan) if wait.has_attempt_timeout => plan.per_try_timeout,
             _ => self.caller.request().timeouts.first_byte(),
         };
         self.set_timer(wait.last_activity, timeout);
     }
 
+    /// Sets the timer to `timeout` after `start`, or to the request's deadline if that is earlier.
     fn set_timer(&mut self, start: Instant, timeout: Duration) {
         let deadline = self.caller.request().timeouts.deadline_after(start, timeout);
         self.caller.io().timer.set(deadline);
     }
 
-    /// Resolves to the attempt's error once the applicable timeout has expired.
+    /// Resolves to the attempt's error when the wait for the response head times out. This is a
+    /// per-try timeout if the request can be retried, 408 if the client is late with its body, and
+    /// 504 otherwise.
     fn poll_timeout(
         &mut self,
         cx: &mut Context<'_>,
@@ -290,7 +302,8 @@ impl<C: Caller> Fetch<'_, C> {
         })
     }
 
-    /// Passes a head to the caller, or leaves it unread for a retry. `None` is an interim response.
+    /// Passes a backend's response head to the caller, or leaves it unread if its status is retried.
+    /// The inner value is `None` for an interim response, and otherwise the result of the attempt.
     fn handle_head(
         &mut self,
         cx: &mut Context<'_>,
@@ -327,7 +340,8 @@ impl<C: Caller> Fetch<'_, C> {
         }))
     }
 
-    /// The error for a response whose HTTP or gRPC status is retried.
+    /// Returns `AttemptError::RetryableStatus` if the HTTP or gRPC status of the response calls for a
+    /// retry and one is possible. `None` means that the response goes to the caller.
     fn retryable_status(
         &self,
         head: &ResponseHead<'_>,
@@ -383,7 +397,9 @@ struct AttemptProgress {
     may_retry: bool,
 }
 
-/// The error for a backend that closed without sending anything.
+/// The error for a backend that closed without sending anything. If the request provably went
+/// unprocessed and can be replayed, this is `StaleConnection` or `RefusedStream`, which are safe to
+/// resend. Otherwise it is `Closed`.
 fn classify_close(attempt: &Attempt<'_>) -> AttemptError {
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);

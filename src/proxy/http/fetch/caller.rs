@@ -34,15 +34,17 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
     /// The current properties of the request. This is called often and must be cheap.
     fn request(&self) -> FetchRequest<'_>;
 
+    /// The HTTP method of the request.
     fn method(&self) -> &str;
 
+    /// Borrows the timer, the client's stream and the request body for an attempt.
     fn io(&mut self) -> CallerIo<'_>;
 
     /// Encodes the head of the request. This is called once per attempt.
     fn write_head(&self, out: &mut OutgoingHead);
 
     /// How `pool` should choose a backend for this request.
-    fn choice(&self, pool: &Pool) -> SelectionParams<'_>;
+    fn selection_params(&self, pool: &Pool) -> SelectionParams<'_>;
 
     /// Consumes the head of the final response. Returns the state for [`Caller::receive_body`], or
     /// `None` if the response is complete.
@@ -73,6 +75,7 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
         None
     }
 
+    /// The client's bandwidth limits, if any.
     fn bandwidth(&self) -> Option<Arc<ClientBandwidth>> {
         None
     }
@@ -221,6 +224,7 @@ impl BackendPolicy<'_> {
         self.authorizations.iter().any(Option::is_some)
     }
 
+    /// Whether the rule's and the route's policies both let the client's identity use this backend.
     pub(super) fn allows(&self, name: &Endpoint, address: SocketAddr) -> bool {
         let destination = Destination { name, address, route: self.route };
         self.authorizations.iter().flatten().all(|authorization| {

@@ -49,7 +49,9 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Reports an accepted head. `was_parked` is set if its latency was reported when it was parked.
+    /// Reports the status and latency of an accepted response to its backend's statistics. A gRPC
+    /// result is deferred until the trailers. `was_parked` means that the response was set aside
+    /// during a retry, and its latency was reported then.
     pub(super) fn report_head(
         &mut self,
         attempt: &Attempt<'_>,
@@ -80,7 +82,9 @@ impl<C: Caller> Fetch<'_, C> {
         self.report_response(attempt, timing)
     }
 
-    /// Reports the end of an accepted response, which failed with `error` if that is set.
+    /// Reports the end of an accepted response to its backend's statistics: a deferred gRPC result,
+    /// or a truncation that the backend caused. `report` is the result of `report_head`, and `error`
+    /// is set if the body failed.
     pub(super) fn report_body(
         &mut self,
         attempt: &Attempt<'_>,
@@ -110,7 +114,8 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Reports an attempt that produced no response for the caller.
+    /// Reports an attempt that produced no usable response to its backend's latency and health
+    /// statistics. Stale pooled connections and very short gRPC deadlines do not count as failures.
     pub(super) fn report_failure(&self, error: &AttemptError, connection: &BackendConnection) {
         let (lease, stamp) = (&connection.lease, self.request_stamp(connection.started_at));
         if self.is_internal() {
@@ -165,17 +170,20 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Identifies a request that started at `started_at` in the backend's counters.
+    /// The worker index and the start time, which a backend's counters need to record a request.
     pub(super) fn request_stamp(&self, started_at: Instant) -> (usize, Instant) {
         (self.caller.request().worker.index, started_at)
     }
 
+    /// Reports a response's status and latency to its backend's health statistics, records the
+    /// result of a retry, and discards the responses kept from earlier attempts. Returns whether the
+    /// response counted as a failure.
     fn report_response(&mut self, attempt: &Attempt<'_>, timing: &ResponseTiming) -> HeadReport {
         let (status, stamp) = (self.health_status(timing), self.request_stamp(attempt.started_at));
         let latency = timing.sent_at.map_or(Duration::ZERO, |sent_at| {
             timing.received_at.saturating_duration_since(sent_at)
         });
-        let is_retryable = self.plan().is_some_and(|plan| {
+        let is_retryable = self.retry_plan().is_some_and(|plan| {
             let grpc = self.caller.request().grpc.and_then(|call| call.status());
             plan.is_failure(status) || grpc.is_some_and(|status| plan.grpc.contains(&status))
         });

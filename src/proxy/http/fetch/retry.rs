@@ -15,7 +15,8 @@ use super::upload::UploadState;
 const MAX_REFUSED_STREAMS: u8 = 8;
 
 impl<C: Caller> Fetch<'_, C> {
-    /// Prepares a new attempt. It replaces a parked attempt that exceeded `per_try_timeout`.
+    /// Wraps the `acquired` connection in the state of a new attempt. An earlier attempt that is
+    /// still waiting after `per_try_timeout` is dropped and reported as timed out.
     pub(super) fn start_connection(&mut self, acquired: AcquiredConnection) -> BackendConnection {
         if self.awaits_slow_backend()
             && let Some(slow_attempt) = self.parked.pop()
@@ -46,7 +47,8 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Takes the connection for [`Step::Resume`].
+    /// Takes back the latest connection that was set aside during a retry, so that its response is
+    /// used after all.
     pub(super) fn resume_parked(&mut self) -> Result<BackendConnection, ProxyError> {
         let connection = self.parked.pop().ok_or(AttemptError::Closed)?;
         self.caller.observe(FetchEvent::Resumed { pool: self.pool, lease: &connection.lease });
@@ -57,7 +59,7 @@ impl<C: Caller> Fetch<'_, C> {
     /// selection already included the backends that failed before.
     pub(super) fn after_select_error(&mut self, error: AttemptError, has_backed_off: bool) -> Step {
         let previous_error = self.last_error;
-        let Some(plan) = self.plan() else {
+        let Some(plan) = self.retry_plan() else {
             let is_backend_error = matches!(error, AttemptError::Backend(_));
             return self.give_up(previous_error.filter(|_| is_backend_error).unwrap_or(error));
         };
@@ -90,7 +92,9 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Reports a failed attempt, parks or closes its connection, and returns the next step.
+    /// Reports a failed attempt, and decides whether to resend, retry or give up. After a retryable
+    /// status or a per-try timeout, the connection is kept in `parked`, in case no other backend
+    /// responds. Any other connection is closed.
     pub(super) fn after_attempt_error(
         &mut self,
         error: AttemptError,
@@ -166,17 +170,21 @@ impl<C: Caller> Fetch<'_, C> {
         true
     }
 
+    /// Takes a token from the pool's retry budget to resend an HTTP/2 stream that an overloaded
+    /// backend refused. Returns whether a token was available.
     fn take_budget_for_refused_stream(&mut self) -> bool {
-        let budget = self.plan().map_or_else(|| RetryPlan::default().budget, |plan| plan.budget);
+        let budget =
+            self.retry_plan().map_or_else(|| RetryPlan::default().budget, |plan| plan.budget);
         let is_granted = self.pool.retry_budget().take(budget, time::now());
         // With a plan, `retry` follows and counts the result.
-        if !is_granted && self.plan().is_none() {
+        if !is_granted && self.retry_plan().is_none() {
             self.caller.observe(FetchEvent::Retried(RetryResult::NoBudget));
         }
         is_granted
     }
 
-    /// Counts a failed attempt, and retries it if `plan` and the pool's budget allow that.
+    /// Counts a failed attempt, and retries it if `plan` and the pool's retry budget allow that.
+    /// `failure` is the retry condition that `error` meets, or `None` if it is not retryable.
     fn retry(&mut self, plan: &RetryPlan, error: AttemptError, failure: Option<Failure>) -> Step {
         self.failures += 1;
         if self.failures > 1 {
@@ -209,7 +217,9 @@ impl<C: Caller> Fetch<'_, C> {
         Step::Select
     }
 
-    /// Ends the retries. The caller gets the latest parked response, if there is one.
+    /// Ends the retries. If an earlier attempt's connection was set aside in `parked`, the fetch
+    /// resumes it, unless the client is gone or the request was rejected. Otherwise it fails with
+    /// `error`.
     fn give_up(&mut self, error: AttemptError) -> Step {
         self.is_exhausted = true;
         let is_wanted = !matches!(error, AttemptError::ClientGone | AttemptError::Rejected(_));

@@ -14,7 +14,8 @@ use super::caller::Caller;
 use super::state::{BackendConnection, CompletedAttempt, Fetch, FetchOutcome, ReuseInfo};
 
 impl<C: Caller> Fetch<'_, C> {
-    /// Determines from the response headers how the connection can be reused.
+    /// Determines from the response headers how long the backend connection may stay idle, and
+    /// whether an NTLM or Negotiate login ties it to this client.
     pub(super) fn reuse_from_response(&self, head: &ResponseHead<'_>) -> ReuseInfo {
         let has_connection_auth = head.fields.iter().any(is_challenge);
         // A private connection has no substitute, so it is kept even if the backend's timeout is short.
@@ -26,8 +27,9 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Whether the rest of the request body is forwarded after an early response. The next leg of a
-    /// login needs both connections, so neither may be closed with the upload incomplete.
+    /// Whether the rest of the request body is forwarded although the backend has already responded.
+    /// This applies to an NTLM or Negotiate challenge: the next step of the login needs the same
+    /// client and backend connections, and an incomplete upload would close both.
     pub(super) fn finishes_upload(&self, reuse: ReuseInfo) -> bool {
         let request = self.caller.request();
         reuse.is_challenge
@@ -37,7 +39,7 @@ impl<C: Caller> Fetch<'_, C> {
             && !request.awaits_continue
     }
 
-    /// Ends a successful fetch.
+    /// Ends a successful fetch, and keeps the backend connection for reuse if the response allows it.
     pub(super) fn complete(
         &mut self,
         connection: BackendConnection,
@@ -50,7 +52,7 @@ impl<C: Caller> Fetch<'_, C> {
         FetchOutcome { is_request_sent, last_failure: self.last_failure }
     }
 
-    /// Discards the parked responses.
+    /// Discards the responses of earlier attempts, which were kept in case the retries failed.
     pub(super) fn release_parked(&mut self) {
         for connection in std::mem::take(&mut self.parked) {
             self.discard_response(connection);
@@ -82,7 +84,8 @@ impl<C: Caller> Fetch<'_, C> {
         }
     }
 
-    /// Stores a connection whose response was read completely, or closes it.
+    /// Keeps a connection whose response was read completely for reuse, or else closes it. It goes to
+    /// the worker's idle pool, unless an NTLM or Negotiate login reserves it for this client.
     fn release_connection(&self, connection: BackendConnection, reuse: ReuseInfo, now: Instant) {
         let request = self.caller.request();
         let BackendConnection { mut backend, lease, upload, .. } = connection;

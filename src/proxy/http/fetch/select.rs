@@ -38,6 +38,8 @@ impl<C: Caller> Fetch<'_, C> {
         Box::pin(self.connect_to_any_pool(seed)).await
     }
 
+    /// Sleeps for a jittered exponential backoff, at most until the request's deadline. Fails if the
+    /// client disconnects in the meantime.
     async fn back_off(&mut self) -> Result<(), AttemptError> {
         const JITTER_STEPS: u32 = 1000;
         let request = self.caller.request();
@@ -59,11 +61,12 @@ impl<C: Caller> Fetch<'_, C> {
         waited.ok_or(AttemptError::ClientGone)
     }
 
-    /// Takes an idle connection. The error is the seed with which to continue the same selection.
+    /// Selects a backend and takes an idle connection to it without waiting. On failure, `Err` has
+    /// the random seed, if any, that lets `connect` continue the same selection.
     fn select_idle(&self) -> Result<AcquiredConnection, Option<PickSeed>> {
         let policy = self.caller.backend_policy();
         let is_allowed = |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
-        let choice = self.build_choice(self.pool, &policy, &is_allowed);
+        let choice = self.build_selection_params(self.pool, &policy, &is_allowed);
         self.pool.try_acquire_connection(choice, time::now(), self.connection_finder(self.pool))
     }
 
@@ -88,6 +91,7 @@ impl<C: Caller> Fetch<'_, C> {
         Err(first_error)
     }
 
+    /// Connects to a backend of `pool`, and fails with 504 if the request's deadline passes first.
     async fn connect_with_deadline(
         &mut self,
         pool: &Arc<Pool>,
@@ -125,7 +129,7 @@ impl<C: Caller> Fetch<'_, C> {
                     |name: &Endpoint, address: SocketAddr| policy.allows(name, address);
                 let choice = SelectionParams {
                     resume_seed: seed.take(),
-                    ..self.build_choice(pool, &policy, &is_allowed)
+                    ..self.build_selection_params(pool, &policy, &is_allowed)
                 };
                 let find = self.connection_finder(pool);
                 pool.acquire_connection(
@@ -176,13 +180,15 @@ impl<C: Caller> Fetch<'_, C> {
         Ok(acquired)
     }
 
-    fn build_choice<'c>(
+    /// The parameters for selecting a backend of `pool`: the caller's preferences, restricted to the
+    /// backends that the client may use and that have not failed this request.
+    fn build_selection_params<'c>(
         &'c self,
         pool: &Pool,
         policy: &BackendPolicy<'_>,
         is_allowed: BackendFilter<'c>,
     ) -> SelectionParams<'c> {
-        let (choice, request) = (self.caller.choice(pool), self.caller.request());
+        let (choice, request) = (self.caller.selection_params(pool), self.caller.request());
         // The backend that has the client's login takes precedence over sticky sessions.
         let login_backend =
             request.connections.private_scope.and_then(|scope| scope.backend.as_ref());
@@ -227,6 +233,8 @@ fn may_fall_back(error: &AttemptError) -> bool {
     }
 }
 
+/// Maps a failure to get a backend connection to an HTTP status. `Rejected` marks errors that are
+/// not a backend's failure, such as a full queue, and `Backend` marks the others.
 fn classify_dial_error(error: &DialError, pool: &Pool) -> AttemptError {
     let outcome = Outcome::from(error);
     let with_status = |status| ProxyError::from_outcome(status, outcome);

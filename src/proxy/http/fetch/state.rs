@@ -183,18 +183,20 @@ impl<'f, C: Caller> Fetch<'f, C> {
         }
     }
 
-    pub(super) fn plan(&self) -> Option<&'f RetryPlan> {
+    /// The route's `retries` settings, if this fetch uses them.
+    pub(super) fn retry_plan(&self) -> Option<&'f RetryPlan> {
         match self.policy {
             RetryPolicy::Configured(plan) => Some(plan),
             RetryPolicy::Never | RetryPolicy::Failover { .. } => None,
         }
     }
 
-    /// The plan, if it allows an attempt after the current one.
+    /// The route's `retries` settings, if they allow an attempt after the current one.
     pub(super) fn plan_with_attempts_left(&self) -> Option<&'f RetryPlan> {
-        self.plan().filter(|plan| self.failures + 1 < plan.attempts && !self.is_exhausted)
+        self.retry_plan().filter(|plan| self.failures + 1 < plan.attempts && !self.is_exhausted)
     }
 
+    /// Whether the proxy itself issued the request, as for an auth subrequest.
     pub(super) fn is_internal(&self) -> bool {
         matches!(self.policy, RetryPolicy::Failover { .. })
     }

@@ -26,6 +26,8 @@ impl AccessFilter {
         }
     }
 
+    /// Rejects a disallowed TRACE (405), a denied client address (403), a path that a backend could
+    /// read as a more protected route (400), and a declared body above `max_body` (413).
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>) -> Result<(), ProxyError> {
         if !self.allows_trace && cx.head.method.eq_ignore_ascii_case("TRACE") {
             return Err(ProxyError::client(405, RequestReason::MethodNotAllowed));

@@ -49,6 +49,7 @@ impl AuthFilter {
         })
     }
 
+    /// Stores the request's Basic credentials, and whether it is a CORS preflight that needs none.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let is_exempt = self.plan.allow_preflight && is_preflight(cx.head);
         let is_basic = matches!(self.plan.by, AuthMethod::Basic { .. });
@@ -56,6 +57,7 @@ impl AuthFilter {
         request.auth = Some(Box::new(AuthState { is_exempt, credentials, ..Default::default() }));
     }
 
+    /// Authenticates the request. If a rate limit is keyed by user, it also applies the route's limits.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
         match &self.user_limits {
             // Boxed so that routes without such a limit do not pay for the larger future.
@@ -64,6 +66,8 @@ impl AuthFilter {
         }
     }
 
+    /// Adds the Basic realm and the auth service's headers for the client. A relayed denial is marked
+    /// `no-store`, and its content and login headers are exempt from the route's edits.
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
         if let AuthMethod::Basic { realm, .. } = &self.plan.by {
             response.realm = Some(realm);
@@ -84,7 +88,8 @@ impl AuthFilter {
         }
     }
 
-    /// Returns the user that the auth service named, if there is one.
+    /// Authenticates the request with the password file or the auth service. Returns the user name
+    /// that the auth service reported, if any. `Err` is the response that rejects the request.
     async fn authenticate(&self, cx: &mut RequestContext<'_>) -> Result<Option<String>, Reply> {
         let (Some(authenticator), Some(state)) = (&self.authenticator, &cx.request.auth) else {
             return Err(unavailable_reply());
@@ -100,6 +105,8 @@ impl AuthFilter {
     }
 }
 
+/// Verifies the request's Basic credentials, from the cache if possible. Fails with 401 if they are
+/// missing or wrong, and with 503 if the password threads are overloaded.
 async fn verify_password(basic: &Arc<BasicAuth>, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
     let credentials = cx.request.auth.as_ref().and_then(|auth| auth.credentials.as_ref());
     let credentials = credentials.ok_or(ProxyError::client(401, RequestReason::AuthRequired))?;

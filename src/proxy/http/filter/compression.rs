@@ -17,11 +17,13 @@ use super::response::Response;
 pub(in crate::proxy::http) struct CompressionFilter(pub(super) Arc<CompressionPlan>);
 
 impl CompressionFilter {
+    /// Selects the content encoding for the response from the request's headers.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         request.coding =
             self.0.select_encoding(cx.head.fields, cx.origin.host.unwrap_or(cx.head.host));
     }
 
+    /// Sets up the compression of an eligible backend response, and the matching header changes.
     pub(super) fn on_response(&self, request: &Request, response: &mut Response<'_>) {
         // A route that sets `Content-Encoding` declares how its backends encode their responses.
         let head = response.backend_head().filter(|_| !response.edits.writes("Content-Encoding"));
@@ -94,7 +96,7 @@ impl BodyFilter for Compressor {
         }
     }
 
-    /// A digest describes the bytes that the backend sent.
+    /// Removes digest trailers, which describe the body before compression.
     fn on_trailers(&mut self, trailers: &mut HeaderList) {
         trailers.retain(|name| !is_digest(name));
     }

@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(in crate::proxy::http) struct ConcurrencyFilter(pub(super) Arc<ConnectionCaps>);
 
 impl ConcurrencyFilter {
+    /// Acquires a permit under the route's concurrency limits, waiting in the queue if necessary.
     pub(super) async fn on_request(&self, cx: &mut RequestContext<'_>) -> Result<(), Reply> {
         let caps = &self.0;
         // A new request must not overtake the queue.
@@ -38,6 +39,8 @@ impl ConcurrencyFilter {
         Ok(())
     }
 
+    /// The error for a request that got no permit: 504 after its deadline, 429 at the per-client
+    /// limit, and otherwise 503 with `Retry-After`. The last two are recorded as rejections.
     fn reject(&self, cx: &RequestContext<'_>, outcome: Outcome) -> ProxyError {
         if outcome.reason == Reason::ClientGone {
             return ProxyError::CLIENT_GONE;
@@ -54,8 +57,9 @@ impl ConcurrencyFilter {
     }
 }
 
-/// Gets a permit from the cluster after a local `denial`, or else from the queue. Returns `None` if
-/// a reload removes the limit in the meantime.
+/// Waits for a concurrency permit. If this node has just denied one (`denial`), the cluster is
+/// queried first. The request then waits in the route's queue, if there is one. `Ok(None)` means
+/// that a reload removed the limit in the meantime.
 async fn wait_for_permit(
     cx: &RequestContext<'_>,
     caps: &Arc<ConnectionCaps>,
@@ -71,6 +75,8 @@ async fn wait_for_permit(
     wait_in_queue(cx, Arc::clone(caps)).await
 }
 
+/// Waits in the route's FIFO queue for a concurrency permit. Fails if the queue is full, the wait
+/// times out or the client disconnects. `Ok(None)` means that a reload removed the limit.
 async fn wait_in_queue(
     cx: &RequestContext<'_>,
     mut caps: Arc<ConnectionCaps>,
@@ -124,7 +130,8 @@ async fn wait_in_queue(
     }
 }
 
-/// Resolves when a reload has replaced or removed `caps`.
+/// Waits until a reload changes the route's concurrency limits `caps`. Returns the new limits, or
+/// `None` if the route no longer has any.
 async fn wait_for_new_caps(
     cx: &RequestContext<'_>,
     caps: &Arc<ConnectionCaps>,

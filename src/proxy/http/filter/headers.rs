@@ -13,6 +13,8 @@ use crate::proxy::http::request::Request;
 use super::context::HeadersContext;
 use super::response::{Response, ResponseSource};
 
+/// Stops a request that has `Max-Forwards: 0` or is in a `Via` loop, and applies the route's prefix
+/// rewrite to the path for the backend.
 pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) -> Result<(), ProxyError> {
     if !cx.route.is_forwarding() {
         return Ok(());

@@ -33,6 +33,7 @@ impl RateLimitFilter {
         (!limits.is_empty()).then_some(RateLimitFilter { limits, is_enforced_by_auth })
     }
 
+    /// Computes the request's key for each rate limit, from its address, identity or headers.
     pub(super) fn on_headers(&self, cx: &HeadersContext<'_>, request: &mut Request) {
         let client = LimitSubject { address: cx.origin.client, identity: cx.identity };
         let fields = cx.head.fields.iter().copied();
@@ -60,6 +61,9 @@ impl RateLimitFilter {
         }
     }
 
+    /// Reports the remaining quotas in `RateLimit` headers: all limits if the request was rate
+    /// limited, and otherwise only those with `advertise_quota`. Redirects and denials by the auth
+    /// service get none.
     pub(super) fn on_response<'r>(&'r self, request: &Request, response: &mut Response<'r>) {
         let rejection = response.error().filter(|error| error.has_reason(Reason::RateLimited));
         let keys = request.limit_keys.as_ref();

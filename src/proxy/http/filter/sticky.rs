@@ -12,6 +12,7 @@ use crate::upstream::{Pool, SelectionParams};
 use super::context::HeadersContext;
 use super::response::Response;
 
+/// Reads the request's sticky cookie or hash key, which backend selection uses later.
 pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     let (Some(sticky), Action::Forward(groups)) = (&cx.route.sticky, &cx.route.action) else {
         return;
@@ -24,6 +25,7 @@ pub(super) fn on_headers(cx: &HeadersContext<'_>, request: &mut Request) {
     request.binding = Some(binding);
 }
 
+/// Adds the sticky cookie to a backend's response if the client's cookie is missing or outdated.
 pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
     let sticky = request.route.as_ref().and_then(|route| route.sticky.as_ref());
     if let (Some(sticky), Some(binding), Some(head)) =
@@ -36,8 +38,9 @@ pub(super) fn on_response(request: &Request, response: &mut Response<'_>) {
     }
 }
 
-/// The pool of the group to which `binding` ties the client, if that group has a weight and a
-/// usable backend.
+/// Selects the backend group for a sticky session. A hash picks a group by weight. A cookie picks
+/// the group that contains its backend, or else the group that it names. Returns `None` if there is
+/// no cookie, or its group has no weight or no usable backend.
 pub(in crate::proxy::http) fn sticky_pool<'r>(
     binding: &Binding,
     route: &Route,

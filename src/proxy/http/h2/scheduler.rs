@@ -139,18 +139,20 @@ impl<F: Future> Scheduler<F> {
         entry.waker.wake_by_ref();
     }
 
-    /// Resets the budget. Call this each time the connection's task is polled.
+    /// Resets the number of request polls allowed before the task yields. Call this each time the
+    /// connection's task is polled.
     pub(super) fn reset_budget(&mut self) {
         self.budget = POLLS_PER_TURN;
     }
 
-    /// Resets the budget so that every request can be polled in this turn.
+    /// Raises the poll budget so that every request can be polled before the task yields.
     pub(super) fn reset_budget_for_all(&mut self) {
         self.budget = POLLS_PER_TURN + self.len();
     }
 
-    /// Ready with the output of the next request that ends, or with `None` if there are no requests.
-    /// Pending if none is queued or the turn is over. The caller must poll the connection next.
+    /// Polls the woken requests in order. Ready with the output of the next request that ends, or
+    /// with `None` if there are no requests. Pending if none is woken or the poll budget is spent.
+    /// The caller must poll the HTTP/2 connection next.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<F::Output>> {
         while let Some(slot) = self.next_slot(cx) {
             if slot == CONNECTION_SLOT {
@@ -177,7 +179,8 @@ impl<F: Future> Scheduler<F> {
         if self.is_empty() { Poll::Ready(None) } else { Poll::Pending }
     }
 
-    /// The next queued slot. After `None`, the task is woken when there is one.
+    /// Dequeues the slot index of the next woken request. Returns `None` when the current batch or the
+    /// poll budget is used up, and arranges for the task to be woken when there is more work.
     fn next_slot(&mut self, cx: &mut Context<'_>) -> Option<usize> {
         let mut state = self.queue.0.lock();
         let entries_left = self.entries_left.unwrap_or(state.slots.len());
@@ -223,7 +226,7 @@ mod tests {
         }
     }
 
-    /// 400 reads are far more than tokio allows in one poll.
+    /// Polling stays fair with 400 ready requests, although tokio allows only 128 reads per poll.
     #[tokio::test]
     async fn every_request_is_polled_once_before_any_is_polled_twice() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

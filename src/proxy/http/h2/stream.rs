@@ -138,7 +138,8 @@ pub(super) fn record_rejection(client: &Http2Client<'_>, rejection: StreamReject
     RequestRecord::new(session, rule, &request).finish(error.status, error.reason, error.side);
 }
 
-/// Ends or resets the stream after its request was served.
+/// Ends or resets the stream after its request was served, waiting at most `timeout` for that.
+/// Returns `RapidReset` if the client cancelled the request within `RAPID_RESET_THRESHOLD`.
 async fn finish(
     stream: &mut MessageStream,
     request: &Request,

@@ -63,7 +63,8 @@ impl Request {
         });
     }
 
-    /// Writes the head for the auth service of `route`. The `reserved` headers are withheld.
+    /// Writes the head for the auth service of `route`. The `reserved` headers are withheld, and so
+    /// are `If-*` and `Range` if `is_unconditional` is set.
     pub(in crate::proxy::http) fn write_auth_head(
         &self,
         out: &mut impl HeadSink,
@@ -92,8 +93,8 @@ impl Request {
         });
     }
 
-    /// Whether the head that `write` encodes carries connection-bound credentials. Edits can add or
-    /// remove them, so the head is encoded if there is any source for them.
+    /// Whether the outgoing head, as encoded by `write`, carries NTLM or Negotiate credentials. Edits
+    /// can add or remove them, so the head is encoded and inspected unless no source could supply them.
     pub(in crate::proxy::http) fn sends_connection_auth(
         &self,
         route: &Route,
@@ -108,6 +109,7 @@ impl Request {
         head.fields().any(|field| is_login(&field))
     }
 
+    /// Whether the cookie `name` is the route's sticky cookie, which is not forwarded.
     fn hides_cookie(&self, route: &Route, name: &[u8]) -> bool {
         let bound = route.sticky.as_ref().zip(self.binding.as_ref());
         bound.is_some_and(|(sticky, binding)| sticky.hides_cookie(name, binding))

@@ -28,6 +28,7 @@ pub(in crate::proxy::http) struct PrefixRewrite {
 }
 
 impl RouteEdits {
+    /// Compiles the configured header edits and their value templates, and validates a `Host` value.
     pub(in crate::proxy::http) fn new(plan: &HeaderEdits) -> Result<Self, HttpPlanError> {
         fn names(edits: &[(String, String)]) -> Vec<&str> {
             edits.iter().map(|(name, _)| name.as_str()).collect()

@@ -49,7 +49,8 @@ impl Groups {
         pick_by_weight(Vec::from_iter(usable).into_iter(), random_below)
     }
 
-    /// If every group is down, returns the next pool that is not in `tried` and may have restarted.
+    /// If every group is down, returns a pool that is not in `tried` and whose backends may have
+    /// restarted since they were marked down. Returns `None` while any group is usable.
     pub(in crate::proxy::http) fn last_resort(&self, tried: &[Arc<Pool>]) -> Option<&Arc<Pool>> {
         if self.pools().any(|pool| pool.has_available_backend()) {
             return None;
@@ -58,6 +59,7 @@ impl Groups {
     }
 }
 
+/// Picks a pool at random, in proportion to its weight. Returns `None` if there are no pools.
 fn pick_by_weight<'g>(
     mut weighted: impl Iterator<Item = &'g (u32, Arc<Pool>)> + Clone,
     mut random_below: impl FnMut(u32) -> u32,

@@ -35,7 +35,8 @@ impl Protection {
         protections.into_iter().flatten().collect()
     }
 
-    /// Whether `client` evades this protection on a route with `other_protections` and `limits`.
+    /// Whether `client` would bypass this restriction if its request were served by another route,
+    /// which enforces only `other_protections` and the rate `limits`.
     pub(super) fn is_evaded(
         &self,
         other_protections: &[Protection],

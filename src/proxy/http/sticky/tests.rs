@@ -67,6 +67,8 @@ fn cookie_is_valid_until_ttl_and_renewed_after_half() {
     assert_eq!(found.map(|found| found.needs_renewal), Some(false));
 }
 
+/// The test routes have the backends 1 and 2. A cookie for backend 2 is accepted whichever route set
+/// it, and a cookie for the unknown backend 9 only by the route that set it.
 #[test]
 fn cookie_is_shared_only_by_routes_with_same_backends() {
     for pool_name in ["web", "web/a", "other"] {

@@ -36,7 +36,8 @@ impl<'a> Pump<'a> {
         self.is_flushing || self.transfer.is_write_blocked()
     }
 
-    /// Whether bytes moved, or a pacer held them back, since the last call.
+    /// Returns and clears the activity flag: whether any bytes were transferred, or delayed by a
+    /// bandwidth limit, since the last call.
     pub(in crate::proxy::http) fn take_active(&mut self) -> bool {
         self.transfer.take_active() | std::mem::take(&mut self.has_flushed_bytes)
     }
@@ -101,6 +102,8 @@ impl<'a> Pump<'a> {
         Poll::Ready(Ok(()))
     }
 
+    /// Copies an unfiltered, unchunked HTTP/1 body directly from `source` to `destination`, and
+    /// updates the byte count of `reader`.
     fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,
@@ -125,6 +128,7 @@ impl<'a> Pump<'a> {
         })
     }
 
+    /// Flushes `destination`, and records whether it made progress and whether it is blocked.
     fn poll_flush(
         &mut self,
         cx: &mut Context<'_>,

@@ -139,7 +139,7 @@ impl BodyReader {
         match start {
             BodyStart::None => Ok(consume(cx, self.frame(&[]))),
             BodyStart::Http1 { bytes, used } if self.is_plain() => {
-                *used = self.take_data(bytes.len())?;
+                *used = self.consume_unframed(bytes.len())?;
                 Ok(consume(cx, self.frame(&bytes[..*used])))
             }
             BodyStart::Http1 { bytes, used } => {
@@ -245,7 +245,9 @@ impl BodyReader {
         Frame { data, trailers: self.trailers(), end: self.has_ended }
     }
 
-    /// Like [`BodyReader::decode`] for one read of `stream`, which may have reached its end.
+    /// Decodes one read from `stream` in place. If the stream has ended, it also checks that the body
+    /// is complete and collects HTTP/2 trailers. Returns the length of the decoded data and the
+    /// number of input bytes consumed.
     fn decode_read(
         &mut self,
         stream: &mut MessageStream,
@@ -273,11 +275,11 @@ impl BodyReader {
         Ok((length, used))
     }
 
-    /// Decodes `bytes` in place. Returns the length of the data at their start, and how many of
-    /// them belong to the body.
+    /// Decodes `bytes` in place. Returns the length of the decoded data at the start of `bytes`, and
+    /// the number of input bytes that belonged to the body.
     fn decode(&mut self, bytes: &mut [u8]) -> Result<(usize, usize), BodyError> {
         let Source::Chunked(body) = &mut self.source else {
-            return self.take_data(bytes.len()).map(|length| (length, length));
+            return self.consume_unframed(bytes.len()).map(|length| (length, length));
         };
         let decoded = body.filter(bytes).map_err(BodyError::Malformed)?;
         let trailers = body.trailer_fields();
@@ -288,8 +290,9 @@ impl BodyReader {
         Ok((decoded.forward, decoded.consumed))
     }
 
-    /// Returns how many of `available` unframed bytes belong to the body.
-    fn take_data(&mut self, available: usize) -> Result<usize, BodyError> {
+    /// Counts up to `available` bytes of an unchunked body as read, and returns how many of them
+    /// belong to the body.
+    fn consume_unframed(&mut self, available: usize) -> Result<usize, BodyError> {
         let Some(remaining) = &mut self.remaining else {
             return self.add_content_length(available).map(|()| available);
         };
@@ -302,6 +305,7 @@ impl BodyReader {
         Ok(length)
     }
 
+    /// Counts `content` more bytes of the body, and fails if it now exceeds `max_length`.
     fn add_content_length(&mut self, content: usize) -> Result<(), BodyError> {
         self.length += content as u64;
         match self.rules.max_length {
@@ -310,6 +314,7 @@ impl BodyReader {
         }
     }
 
+    /// Marks the body as ended and stores its trailers, except those that the route's edits replace.
     fn finish(&mut self, mut trailers: Option<HeaderList>) {
         if let (Some(trailers), Some(edits)) = (&mut trailers, &self.rules.edits) {
             trailers.retain(|name| !edits.replaces(name));

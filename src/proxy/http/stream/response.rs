@@ -82,6 +82,8 @@ pub(in crate::proxy::http) fn poll_response<T>(
     polled.map_ok(|polled| polled.unwrap_or(PolledHead::Closed))
 }
 
+/// Reads the next response head from an HTTP/2 backend stream and passes it to `handle`. If `handle`
+/// leaves the head unread, it is put back for the next poll.
 fn poll_http2<T>(
     cx: &mut Context<'_>,
     backend: &mut MessageStream,

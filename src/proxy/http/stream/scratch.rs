@@ -15,6 +15,7 @@ thread_local! {
 pub(in crate::proxy::http) struct ScratchBuffer(Vec<u8>);
 
 impl ScratchBuffer {
+    /// Takes an empty buffer from the thread's free list, or creates one.
     pub(super) fn take() -> Self {
         ScratchBuffer(FREE_BUFFERS.with_borrow_mut(Vec::pop).unwrap_or_default())
     }

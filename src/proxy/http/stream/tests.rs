@@ -28,8 +28,9 @@ struct TransferOutcome {
     leftover: Vec<u8>,
 }
 
-/// Transfers a body that arrives in pieces ending at `split_points`. The first piece arrives with
-/// the head.
+/// Relays the body `input` between two socket pairs, converting its framing and optionally
+/// compressing it. The body arrives in pieces that end at `split_points`, and the first piece
+/// arrives with the head.
 async fn transfer(
     (input_framing, output_framing): (Framing, Framing),
     compresses: bool,
@@ -152,6 +153,8 @@ async fn discarding_body_keeps_next_message() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
+    /// A body survives any combination of input framing, output framing, compression and read
+    /// boundaries, and the next message on the source stays unread.
     #[test]
     fn content_is_preserved_for_any_framing_and_split(
         content in prop::collection::vec(prop::sample::select(b"ab \r\n0".to_vec()), 1..6000),

@@ -132,6 +132,8 @@ impl BodyWriter {
         self.encode(cx, stream, None, Frame { data: &data, ..Frame::default() })
     }
 
+    /// Passes `frame` through the body filter, if any, and writes the result to `stream`. `head` is an
+    /// encoded HTTP/1 head to send in the same write.
     fn filter_and_encode(
         &mut self,
         cx: &mut Context<'_>,
@@ -202,6 +204,8 @@ impl BodyWriter {
         }
     }
 
+    /// Writes a frame's data to an HTTP/2 stream. For the last frame, the total length and trailers
+    /// are declared first, so that the stream ends with this data.
     fn write_http2(
         &mut self,
         cx: &mut Context<'_>,

@@ -133,7 +133,8 @@ fn route_name(route: Option<&TlsRoute>) -> Option<&str> {
     route?.server_name.as_deref()
 }
 
-/// Whether `route`, or the default if there is none, leads to the backend configured as `name`.
+/// Whether the TLS `route` leads to the backend configured as `name`. Without a route, every backend
+/// qualifies except those that are reserved for routes.
 fn routes_to_backend(route: Option<&TlsRoute>, plan: &RulePlan, name: &Endpoint) -> bool {
     match route {
         Some(route) => route.backends.contains(name),

@@ -104,7 +104,8 @@ impl Simulation {
         self.in_flight.iter().filter(|request| request.node == node).count() as u32
     }
 
-    /// Admits a request on `node` if its limit allows.
+    /// Admits a request on `node` if its limit allows. `work` is its CPU time in milliseconds, or
+    /// `None` for a long poll that lasts until `ends_at`.
     fn try_admit(&mut self, node: usize, work: Option<f64>, ends_at: f64) -> bool {
         let now = self.instant_at(self.now);
         let limit = self.fixed_limit.unwrap_or_else(|| self.nodes[node].limit());
@@ -117,6 +118,7 @@ impl Simulation {
         admitted
     }
 
+    /// Advances virtual time by `seconds`, processing CPU work, completions, gossip and arrivals.
     fn run(&mut self, seconds: f64) {
         let end = self.now + seconds * 1000.0;
         while self.now < end {
@@ -246,6 +248,8 @@ fn overloaded_server_keeps_its_throughput() {
     }
 }
 
+/// The server becomes slower because a dependency does, not because of load. The limit must stop
+/// rejecting requests within seconds, and still handle real overload afterwards.
 #[test]
 fn intrinsic_slowdown_limits_only_briefly() {
     for (dependency_wait, seconds) in [(30.0, 1.0), (100.0, 1.0), (200.0, 2.0), (1000.0, 6.0)] {
@@ -327,6 +331,7 @@ fn limit_grows_when_long_polls_fill_it() {
     assert!(measured.rejected < 0.1, "{measured:?}");
 }
 
+/// A few very cheap requests during a quiet period must not make normal latency look like overload.
 #[test]
 fn fast_requests_at_idle_do_not_distort_the_baseline() {
     let mut sim = Simulation::new(1, 1000, 5.0);

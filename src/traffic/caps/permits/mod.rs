@@ -205,13 +205,14 @@ impl PermitStore {
         shared_cap
     }
 
-    /// Acquires a held permit for the client `key`. Returns `false` if one must be requested.
+    /// Acquires one of the permits already granted to this node for the client `key`. Returns
+    /// `false` if none is free, so that more must be requested from the node that owns the key.
     pub fn acquire(&self, key: CapKey, cap: u32) -> bool {
         self.change(key, cap, PermitCount::acquire)
     }
 
-    /// Acquires a permit for the client `key` when no owner responds, up to this node's equal
-    /// share.
+    /// Acquires a permit for the client `key` when the node that grants its permits does not
+    /// respond. Allows up to this node's equal share of `cap`.
     pub fn acquire_unconfirmed(&self, key: CapKey, cap: u32) -> bool {
         let equal_share = self.agent.equal_share(cap);
         let acquired = self.change(key, cap, |count| count.acquire_unconfirmed(equal_share));
@@ -219,7 +220,8 @@ impl PermitStore {
         acquired
     }
 
-    /// Releases a permit of the client `key`.
+    /// Releases a permit of the client `key`, and notifies the cluster agent if this node now
+    /// holds too many or too few.
     pub fn release(&self, key: CapKey) {
         let mut shard = self.shard(key).lock();
         let Some(client) = shard.get_mut(&key) else { return };
@@ -233,7 +235,8 @@ impl PermitStore {
         }
     }
 
-    /// Like [`PermitStore::acquire_unconfirmed`], for a shared cap.
+    /// Acquires a permit of `shared_cap` when the node that grants its permits does not respond.
+    /// Allows up to this node's equal share of the limit.
     pub fn acquire_shared_unconfirmed(&self, shared_cap: &SharedCap) -> bool {
         let max = self.agent.equal_share(shared_cap.cap.load(Ordering::Relaxed));
         let acquired = shared_cap.change(|count| count.acquire_unconfirmed(max)).is_some();
@@ -267,7 +270,9 @@ impl PermitStore {
         sums
     }
 
-    /// Applies `change` to a client's count, which starts empty. Returns whether it succeeded.
+    /// Applies `change` to a client's permit count, which starts empty. Queues the key for the
+    /// cluster agent if permits should be fetched or returned. Returns `false` if `change` returns
+    /// `None`.
     fn change(
         &self,
         key: CapKey,
@@ -302,7 +307,8 @@ impl PermitStore {
         self.shared.lock().get(&key).and_then(Weak::upgrade)
     }
 
-    /// Changes the count of a shared cap or client without marking it for the agent.
+    /// Changes the permit count of `key`, if it has one, without notifying the cluster agent. A
+    /// client that holds no permits afterwards is removed.
     fn update(&self, key: CapKey, change: impl Fn(PermitCount) -> PermitCount) {
         if let Some(shared_cap) = self.find_shared(key) {
             shared_cap.update(change);
@@ -403,6 +409,7 @@ impl AgentLink {
         cap / self.nodes.load(Ordering::Relaxed).saturating_mul(RESERVE_DIVISOR)
     }
 
+    /// Queues `key` and wakes the cluster agent, which fetches or returns permits for it.
     fn mark(&self, key: CapKey) {
         self.keys.lock().push(key);
         self.wakeup.notify();
@@ -439,12 +446,14 @@ impl SharedCap {
         PermitCount::from_bits(self.count.load(Ordering::SeqCst))
     }
 
+    /// Applies `change` to the permit count atomically, without notifying the cluster agent.
     fn update(&self, change: impl Fn(PermitCount) -> PermitCount) {
         let apply = |bits| Some(change(PermitCount::from_bits(bits)).to_bits());
         let _ = self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, apply);
     }
 
-    /// Applies `change` atomically, and marks the key for the agent if necessary. Sequential
+    /// Applies `change` to the permit count atomically, or returns `None` if `change` does. Queues
+    /// the key for the cluster agent if permits should be fetched or returned. Sequential
     /// consistency prevents lost wakeups in `upstream::queue`.
     fn change(&self, change: impl Fn(PermitCount) -> Option<PermitCount>) -> Option<()> {
         let reserve = self.agent.reserve(self.cap.load(Ordering::Relaxed));

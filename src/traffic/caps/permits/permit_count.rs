@@ -36,7 +36,8 @@ impl PermitCount {
         (self.used < self.held).then(|| PermitCount { used: self.used + 1, arrived: true, ..self })
     }
 
-    /// Acquires a permit without the owner's confirmation, up to `max` in use.
+    /// Acquires a free permit, or else adds one that the key's owner node has not granted, as long
+    /// as at most `max` are then in use.
     pub(super) fn acquire_unconfirmed(self, max: u32) -> Option<PermitCount> {
         self.acquire().or_else(|| {
             let used = self.used + 1;
@@ -64,7 +65,9 @@ impl PermitCount {
         PermitCount { held: self.held.min(keep.max(self.used)), ..self }
     }
 
-    /// Whether the agent should fetch or return permits. `min_reserve` is the minimum reserve.
+    /// Whether the cluster agent should fetch or return permits: too few or too many are free, or
+    /// other nodes are waiting for the free ones. `min_reserve` is the lowest target for free
+    /// permits.
     pub(super) fn needs_agent(self, min_reserve: u32) -> bool {
         let spare = spare_permits(self.used, min_reserve);
         let too_few = self.free() < spare.div_ceil(2);
@@ -77,6 +80,7 @@ impl PermitCount {
         self.held == 0
     }
 
+    /// Packs the count into one word: `held` in bits 0 to 29, `used` in 30 to 59, and the flags.
     pub(super) fn to_bits(self) -> u64 {
         let flags = [(self.arrived, ARRIVED), (self.contended, CONTENDED), (self.marked, MARKED)];
         let flags = flags.iter().map(|(set, flag)| u64::from(*set) * flag).sum::<u64>();

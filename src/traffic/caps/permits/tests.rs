@@ -2,6 +2,7 @@ use super::*;
 
 const CAP: u32 = 9;
 
+/// The key of client `n`. The rotation moves `n` into the high bits, which select the shard.
 fn key(n: u64) -> CapKey {
     CapKey { limit: LimitId(1), key: KeyHash(n.rotate_right(6)) }
 }
@@ -11,6 +12,7 @@ fn usage(store: &PermitStore, key: CapKey) -> Option<(u32, u32, u32)> {
     store.usage(key).map(|PermitUsage { used, held, cap, .. }| (used, held, cap))
 }
 
+/// Takes the keys that are queued for the cluster agent to fetch or return permits.
 fn drain_keys(store: &PermitStore) -> Vec<CapKey> {
     let mut out = Vec::new();
     store.drain(1000, &mut out);
@@ -40,6 +42,7 @@ fn keeps_used_permits_and_removes_empty_clients() {
     assert_eq!((store.usage(key(1)), store.clients()), (None, 0));
 }
 
+/// A key whose free permits run low is queued for the cluster agent only once per drain.
 #[test]
 fn key_is_marked_once_until_drained() {
     let store = PermitStore::default();
@@ -60,6 +63,8 @@ fn key_is_marked_once_until_drained() {
     assert_eq!(drain_keys(&store), [key(1)], "nothing is in use");
 }
 
+/// With a limit of 8,000 on five nodes, each keeps 100 free permits. The key is queued for the
+/// cluster agent once fewer than half of them remain.
 #[test]
 fn large_limit_keeps_a_reserve_and_tracks_arrivals() {
     let store = PermitStore::default();
@@ -77,6 +82,7 @@ fn large_limit_keeps_a_reserve_and_tracks_arrivals() {
     assert_eq!(drain_keys(&store), [key(1)]);
 }
 
+/// While other nodes wait for permits, even a small surplus queues the key for the cluster agent.
 #[test]
 fn every_release_is_reported_under_contention() {
     let store = PermitStore::default();
@@ -95,6 +101,7 @@ fn every_release_is_reported_under_contention() {
     assert_eq!(drain_keys(&store), [key(1)]);
 }
 
+/// When no node grants permits, each of four nodes admits 3 connections of a limit of 9.
 #[test]
 fn node_admits_an_equal_share_without_an_owner() {
     let store = PermitStore::default();

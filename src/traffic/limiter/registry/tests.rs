@@ -73,6 +73,8 @@ fn flooded_limit_does_not_starve_other_reports() {
     assert_eq!(drain(&registry, start, 0), []);
 }
 
+/// Peers keep the highest admission total that they have seen. A limit that is removed and added
+/// again must therefore report totals above its old ones. `tenure` counts only the new admissions.
 #[test]
 fn retained_limiter_keeps_totals_and_readded_one_starts_higher() {
     let start = now();
@@ -111,6 +113,7 @@ fn new_limiter_inherits_cluster_size() {
     assert_eq!(drain(&registry, start, 10).len(), 1);
 }
 
+/// Several keys become due for an urgent report, but the callback runs only once between drains.
 #[test]
 fn threshold_wakes_agent_once_per_drain() {
     use std::sync::atomic::AtomicUsize;

@@ -145,7 +145,7 @@ impl KeyState {
 }
 
 impl Slot {
-    /// Unreported tokens. Saturates somewhere above 2³¹.
+    /// Tokens admitted since the key's last usage report. Saturates somewhere above 2³¹.
     pub(in crate::traffic) fn unreported(&self) -> u32 {
         (self.total as u32).wrapping_sub(self.reported)
     }
@@ -167,7 +167,7 @@ impl ReportState {
         (slot.total as u32).wrapping_sub(self.acked)
     }
 
-    /// Records a level from the owner that includes all but `unacked` tokens.
+    /// Records that the key's owner node has counted all but `unacked` of this node's admissions.
     pub(in crate::traffic) fn ack(&mut self, slot: &Slot, unacked: u32) {
         self.acked = (slot.total as u32).wrapping_sub(unacked);
     }
@@ -182,8 +182,8 @@ impl Entry<'_> {
         }
     }
 
-    /// Clamps the differences between totals to below `CLAMP_INTERVAL`, so they cannot wrap before
-    /// the next call.
+    /// Advances the 32-bit snapshots of `total` (last reported, initial and acknowledged) to within
+    /// `CLAMP_INTERVAL` of it, so that the differences cannot wrap before the next call.
     #[cold]
     fn clamp_differences(&mut self) {
         let total = self.slot.total as u32;
@@ -200,6 +200,8 @@ impl Entry<'_> {
 mod tests {
     use super::*;
 
+    /// The counts since the last report, insertion and acknowledgment are 32-bit differences from a
+    /// 64-bit total. They must stay large when the total passes multiples of 2³¹.
     #[test]
     fn unreported_count_saturates_instead_of_wrapping() {
         let mut set = Set::default();
@@ -226,6 +228,7 @@ mod tests {
         assert_eq!((entry.slot.unreported(), entry.reports.unacked(entry.slot)), (1, 4));
     }
 
+    /// All keys of a set share one cache line, and no slot straddles two lines.
     #[test]
     fn decision_reads_two_cache_lines() {
         let cache_line = |pointer: *const u8| pointer.addr() / 64;

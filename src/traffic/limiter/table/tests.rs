@@ -17,6 +17,7 @@ fn spec(keys: usize) -> TableSpec {
     TableSpec { meter: meter(100.0), effective_at: 0, max_keys: keys }
 }
 
+/// The state of a 100-token bucket that has used `tokens` at tick 0.
 fn used(tokens: u64) -> BucketState {
     meter(100.0).debit(full(), 0, tokens as f64)
 }
@@ -26,7 +27,8 @@ fn full() -> BucketState {
     meter(100.0).full(0)
 }
 
-/// Inserts a new key that has used `tokens`, and returns the outcome.
+/// Inserts a new key that has used `tokens`. Returns `None` if there is no room, `Some(None)` if
+/// nothing was evicted, and otherwise the evicted key's state.
 fn insert(table: &Table, key: u64, tokens: u64, full: BucketState) -> Option<Option<KeyState>> {
     let key = TableKey::new(key);
     let location = table.locate(key);
@@ -87,6 +89,8 @@ fn no_key_is_evicted_below_max_keys() {
     }
 }
 
+/// The table is full of keys whose buckets have refilled. New keys must replace those, and only
+/// rarely evict each other.
 #[test]
 fn refilled_buckets_in_a_full_table_do_not_cause_evictions() {
     const KEYS: u64 = 4096;
@@ -128,6 +132,7 @@ fn key_state_survives_table_growth() {
     assert_eq!(table.highest_total(), 4999);
 }
 
+/// Visiting a key's dirty bit must reach that key, however far the shard has grown.
 #[test]
 fn dirty_bit_covers_its_key_at_any_shard_size() {
     for keys in [1, 8, 1000, 3000, 1 << 14] {
@@ -197,6 +202,8 @@ fn totals_never_decrease_across_evictions() {
     assert_eq!(find(&table, 200, |entry| entry.slot.total), Some(9_000));
 }
 
+/// Lowering `max_keys` keeps the keys that have used the most tokens. An evicted key that returns
+/// continues at or above its earlier admission count.
 #[test]
 fn shrinking_keeps_emptiest_buckets_and_monotonic_totals() {
     let table = table(1 << 14);

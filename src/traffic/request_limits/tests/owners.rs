@@ -39,6 +39,8 @@ fn decide(
     decision
 }
 
+/// Each limit's token comes from the node that owns its key. No limit counts the request until both
+/// nodes have granted one.
 #[test]
 fn all_owners_grant_before_any_token_is_taken() {
     let start = time::now();
@@ -111,6 +113,8 @@ fn canceled_request_releases_its_tokens() {
     assert_eq!(outcomes(&registry), [(2, TokenUse::Released)]);
 }
 
+/// The per-second limit rejects first, so the daily limit is not queried. `Retry-After` must still
+/// be the 864 s that one of 100 daily tokens takes to refill.
 #[test]
 fn retry_after_covers_an_exhausted_limit_that_was_not_queried() {
     let start = time::now();

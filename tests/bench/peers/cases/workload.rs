@@ -150,6 +150,7 @@ pub(super) fn run_round(
     }
 }
 
+/// A round's values, in the order of `steady_rate_metrics`.
 fn steady_rate_values(latencies: &Latencies, cpu_seconds_used: Option<f64>) -> Vec<Option<f64>> {
     let cpu_us_per_op = cpu_seconds_used.map(|cpu| cpu * 1e6 / latencies.count as f64);
     vec![Some(latencies.p99), Some(latencies.median), cpu_us_per_op, Some(latencies.rate)]
@@ -170,14 +171,17 @@ fn measure_idle(
     let count = args.connections().min((soft_descriptor_limit().saturating_sub(200)) / 2);
     let private_memory = || proxy.process.as_ref().map(|process| process.private_memory() as f64);
     let open_descriptors = || proxy.process.as_ref().map(|process| process.descriptors() as f64);
-    let (user, files, kernel) = (private_memory(), open_descriptors(), kernel_memory() as f64);
+    let (user_memory, descriptors, kernel_usage) =
+        (private_memory(), open_descriptors(), kernel_memory() as f64);
     let connections = IdleConnections::open(proxy.address, kind, client, count)?;
     std::thread::sleep(IDLE_DELAY);
     let per_connection = |after: f64, before: f64| (after - before) / connections.len() as f64;
-    let user =
-        private_memory().zip(user).map(|(after, before)| per_connection(after, before) / 1000.0);
-    let files = open_descriptors().zip(files).map(|(after, before)| per_connection(after, before));
-    let kernel = per_connection(kernel_memory() as f64, kernel) / 1000.0;
+    let user_memory = private_memory()
+        .zip(user_memory)
+        .map(|(after, before)| per_connection(after, before) / 1000.0);
+    let descriptors =
+        open_descriptors().zip(descriptors).map(|(after, before)| per_connection(after, before));
+    let kernel_usage = per_connection(kernel_memory() as f64, kernel_usage) / 1000.0;
     // Wait until the proxy has finished setting up new connections. tidegate enables TCP keepalive
     // on them after 5 seconds.
     std::thread::sleep(SETUP_DELAY);
@@ -187,5 +191,5 @@ fn measure_idle(
         process.cpu_time().saturating_sub(cpu).as_secs_f64() * 1000.0
             / start.elapsed().as_secs_f64()
     });
-    Ok(vec![user, Some(kernel), files, idle_cpu, Some(connections.len() as f64)])
+    Ok(vec![user_memory, Some(kernel_usage), descriptors, idle_cpu, Some(connections.len() as f64)])
 }

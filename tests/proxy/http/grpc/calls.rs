@@ -21,6 +21,7 @@ pub(super) fn grpc_plan(backends: &[SocketAddr]) -> RulePlan {
     plan
 }
 
+/// Starts a gRPC server, a proxy in front of it, and a client connected to the proxy.
 async fn setup() -> (Server, Proxy, GrpcClient) {
     let server = Server::start().await;
     let proxy = Proxy::start(grpc_plan(&[server.address])).await;
@@ -127,7 +128,8 @@ async fn local_errors_map_to_grpc_statuses() {
     assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "body_too_large"));
 }
 
-/// Otherwise the server would wait forever for the rest of the call.
+/// A streaming call that exceeds `max_body` must end on both sides. Otherwise the server would wait
+/// forever for the rest of the call.
 #[tokio::test]
 async fn stream_over_max_body_is_aborted() {
     let server = Server::start().await;

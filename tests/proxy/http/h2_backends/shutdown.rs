@@ -136,7 +136,8 @@ async fn reload_finishes_requests_and_closes_old_connection() {
     wait_until("the connection to the old backend has ended", || old.open_connections() == 0).await;
 }
 
-/// Servers treat frequent stream resets as an attack.
+/// The backend sends END_STREAM 30 ms after the last body byte. The proxy must not reset the stream
+/// meanwhile, because servers treat frequent resets as an attack.
 #[tokio::test]
 async fn stream_with_late_end_stream_is_not_reset() {
     let resets = Arc::new(AtomicUsize::new(0));
@@ -164,7 +165,8 @@ async fn stream_with_late_end_stream_is_not_reset() {
     assert_eq!(resets.load(Ordering::SeqCst), 0);
 }
 
-/// Simulates an unreachable host behind a load balancer that still accepts data.
+/// The path to an HTTP/2 backend starts to discard data silently. The proxy must detect this in
+/// 15 to 30 s and resend the request on a new connection.
 #[tokio::test]
 #[ignore = "takes 20 s of silence"]
 async fn detects_unresponsive_backend() {

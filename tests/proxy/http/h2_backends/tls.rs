@@ -17,6 +17,7 @@ async fn alpn_backend(ca: &TestCa, protocols: &[&str]) -> backend::Backend {
     tls::backend(config, serve_negotiated).await
 }
 
+/// Serves a connection in the protocol that ALPN selected. The response body names that version.
 async fn serve_negotiated(stream: TlsStream<TcpStream>) {
     if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
         return serve(stream, |_| ok("by 1.1")).await;

@@ -3,7 +3,8 @@
 use super::frames::*;
 use super::*;
 
-/// Sends `round` repeatedly until the proxy closes the connection, and returns the error code.
+/// Sends the frames of `round(0)`, `round(1)` and so on until the proxy sends GOAWAY. Returns the
+/// GOAWAY error code.
 async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'static) -> u32 {
     let RawH2Client(stream) = RawH2Client::connect(proxy).await;
     let (read, mut write) = stream.into_split();
@@ -38,6 +39,7 @@ async fn flood(proxy: &Proxy, mut round: impl FnMut(u32) -> Vec<u8> + Send + 'st
     goaway.expect("closed without GOAWAY")
 }
 
+/// The ID of the client's stream with this zero-based number. Client stream IDs are odd.
 fn stream_id(number: u32) -> u32 {
     2 * number + 1
 }

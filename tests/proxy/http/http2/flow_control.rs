@@ -9,7 +9,7 @@ use super::*;
 /// A transfer with no progress for this long is considered stalled.
 const STALL_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Sends data until the flow-control windows are exhausted.
+/// Sends data until the flow-control windows are exhausted, and returns the number of bytes sent.
 async fn fill_window(body: &mut SendStream<Bytes>) -> usize {
     let mut sent = 0;
     loop {
@@ -104,6 +104,7 @@ async fn response_passes_through_one_byte_window() {
     assert_eq!(body, b"hello");
 }
 
+/// During a 4 MiB upload, the proxy must send SETTINGS that enlarge the initial stream window.
 #[tokio::test]
 async fn long_upload_grows_window() {
     let sink = Backend::with_handler(|request| ok(&request.len().to_string())).await;

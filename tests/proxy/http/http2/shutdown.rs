@@ -7,6 +7,7 @@ use tidegate::proxy::http_plan::HttpOptions;
 use super::frames::*;
 use super::*;
 
+/// An HTTP rule for `backend`, with `change` applied to its options.
 fn with_options(backend: SocketAddr, change: impl FnOnce(&mut HttpOptions)) -> RulePlan {
     let mut plan = http_plan(&[backend]);
     change(&mut plan.http.as_mut().unwrap().options);
@@ -115,7 +116,8 @@ async fn closes_connection_when_client_stops_reading() {
     proxy.wait_for_outcome("ok", 1).await;
 }
 
-/// The cut notification wakes the connection task and does not identify individual requests.
+/// Closing a drained backend's connections must reset an HTTP/2 stream that awaits its response,
+/// although the notification wakes only the connection's task and names no request.
 #[tokio::test]
 async fn cutting_drained_backend_resets_stream() {
     let backend = ManualBackend::new().await;

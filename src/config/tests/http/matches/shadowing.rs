@@ -55,6 +55,7 @@ fn disjoint_routes_and_deliberate_overrides_are_not_reported() {
     }
 }
 
+/// The shadowing warning suggests repeating the blocking route for the specific host.
 #[test]
 fn suggested_route_copy_removes_warning() {
     let copy = "{ match: { host: \"a.example\", path_prefix: /admin }, respond: 403 }";
@@ -77,6 +78,8 @@ fn route_authorization_that_denies_nobody_is_reported() {
     );
 }
 
+/// A route for one host and prefix takes requests that a blocking route would match by regex or
+/// method. That causes a warning, unless the blocking route is repeated for the host.
 #[test]
 fn host_prefix_shadows_route_that_matches_at_any_depth() {
     let served = "host: a.example, path_prefix: /app/v1";

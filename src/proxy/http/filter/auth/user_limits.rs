@@ -17,7 +17,9 @@ use crate::traffic::request_limits::RequestKeys;
 use super::AuthFilter;
 
 impl AuthFilter {
-    /// Authenticates the request and charges all limits of `filter`, or none of them.
+    /// Authenticates the request, then charges it to all rate limits of `filter` or to none. Limits
+    /// keyed by user need the user name, so they are only checked before authentication. Failed
+    /// logins are charged too, which throttles password guessing.
     pub(super) async fn authenticate_and_limit(
         &self,
         filter: &RateLimitFilter,

@@ -77,6 +77,7 @@ impl ClosedLoopSimulation {
         }
     }
 
+    /// Advances virtual time by `seconds`. A backend takes about 50 ms to process each request.
     fn run(&mut self, seconds: f64) {
         let end = self.now + seconds * 1000.0;
         loop {
@@ -100,6 +101,7 @@ impl ClosedLoopSimulation {
         self.now = end;
     }
 
+    /// Applies `event` for a request that was sent to backend `index` at `sent_at` milliseconds.
     fn handle_event(&mut self, event: Event, index: usize, sent_at: f64) {
         let completed = self.after_jitter();
         let backend = &mut self.backends[index];
