@@ -111,7 +111,7 @@ impl Router {
         self.select_where(head, &to_comparable(path), is_eligible).map(|found| found.index)
     }
 
-    /// As the most specific route for a `path` that `to_comparable` has already converted. HEAD
+    /// Finds the most specific route for a `path` that `to_comparable` has already converted. HEAD
     /// uses the route for GET unless the matching route lists HEAD.
     fn select(&self, head: &RequestHead<'_>, path: &str) -> Option<&Conditions> {
         self.select_where(head, path, |_| true)

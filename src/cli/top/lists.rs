@@ -345,7 +345,7 @@ mod tests {
             name: name.into(),
             state: state.into(),
             ready: true,
-            connections: connections,
+            connections,
             ..NodeRow::default()
         };
         let nodes = vec![

@@ -73,7 +73,7 @@ impl BucketSums {
         self.buckets.iter().flat_map(|sum| sum.to_be_bytes()).collect()
     }
 
-    /// Returns the hash bucket of `key` if its local sum differs from the peer's in `remote_sums` if the sums match, or if `remote_sums` has the wrong number of buckets.
+    /// Returns the hash bucket of `key` if its local sum differs from the peer's in `remote_sums`.
     pub(super) fn differing_bucket(&self, remote_sums: &[u8], key: &OverrideKey) -> Option<usize> {
         let bucket = bucket_of(key);
         let (sums, _) = remote_sums.as_chunks::<4>();

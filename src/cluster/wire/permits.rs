@@ -120,18 +120,8 @@ pub const MAX_ROWS_PER_PART: usize = 40;
 impl PermitReportRow {
     /// Converts a node's report of its concurrency permits for `key` to the wire format.
     pub fn new(key: KeyHash, report: &HolderReport) -> Self {
-        let HolderReport {
-            epoch: epoch,
-            seq,
-            used,
-            held,
-            needed,
-            wanted,
-            cap,
-            taken,
-            eager,
-            failover: failover,
-        } = *report;
+        let HolderReport { epoch, seq, used, held, needed, wanted, cap, taken, eager, failover } =
+            *report;
         let flags = u8::from(eager) | u8::from(failover) << 1;
         PermitReportRow { key: key.0, epoch, seq, used, held, needed, wanted, cap, taken, flags }
     }
@@ -141,18 +131,7 @@ impl PermitReportRow {
         let PermitReportRow { key: _, epoch, seq, used, held, needed, wanted, cap, taken, flags } =
             *self;
         let (eager, failover) = (flags & 1 != 0, flags & 2 != 0);
-        HolderReport {
-            epoch: epoch,
-            seq,
-            used,
-            held,
-            needed,
-            wanted,
-            cap,
-            taken,
-            eager,
-            failover: failover,
-        }
+        HolderReport { epoch, seq, used, held, needed, wanted, cap, taken, eager, failover }
     }
 }
 
@@ -235,7 +214,7 @@ mod tests {
             let (eager, failover) = (flags & 1 != 0, flags & 2 != 0);
             let report = HolderReport {
                 eager,
-                failover: failover,
+                failover,
                 ..PermitReportRow::new(KeyHash(1), &EMPTY_REPORT).report()
             };
             assert_eq!(PermitReportRow::new(KeyHash(1), &report).report(), report);

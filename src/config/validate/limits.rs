@@ -54,7 +54,7 @@ pub(super) fn rate_limits(
             limit: plan,
             header,
             per_user,
-            advertise_quota: advertise_quota,
+            advertise_quota,
         });
     }
     plans

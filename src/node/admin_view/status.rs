@@ -149,7 +149,7 @@ fn gossip_status(node: &Node, cluster: &Cluster) -> api_types::GossipStatus {
         state: state_dir(node)
             .map(|dir| api_types::StateStatus { dir, error: cluster.state_write_error() }),
         keys: metrics.key_ids,
-        plaintext_until: plaintext_until,
+        plaintext_until,
         cloned: cluster.duplicate_id_error(),
         keys_fault: node.keys_error.lock().clone(),
     }

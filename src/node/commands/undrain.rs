@@ -48,7 +48,7 @@ pub(super) fn plan_undrain(
                 let configured = pool.and_then(|pool| backend_overrides::find_backend(pool, other));
                 let value = OverrideValue::Drain {
                     fingerprint: backend_overrides::fingerprint(configured),
-                    close_connections: close_connections,
+                    close_connections,
                 };
                 let single_address = BackendRef { rule: rule.clone(), backend: other.clone() };
                 result.overrides.push((OverrideKey::Drain(single_address), value));

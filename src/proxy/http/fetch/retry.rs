@@ -42,7 +42,7 @@ impl<C: Caller> Fetch<'_, C> {
             has_response: false,
             measures_latency: false,
             started_at: connected_at.checked_sub(connect).unwrap_or(connected_at),
-            connected_at: connected_at,
+            connected_at,
             upload: UploadState::default(),
         }
     }
