@@ -71,7 +71,9 @@ impl FileKind {
             .or_else(|| detect_text(String::from_utf8_lossy(bytes).trim()))
     }
 
-    /// Identifies a binary file.
+    /// Identifies a Java keystore by its magic number, or a DER file (such as a key or certificate)
+    /// by its outer ASN.1 structure. Returns `None` for other formats, including PEM. The contents
+    /// are not validated.
     pub fn detect_binary(bytes: &[u8]) -> Option<FileKind> {
         if bytes.starts_with(b"\xfe\xed\xfe\xed") || bytes.starts_with(b"\xce\xce\xce\xce") {
             return Some(FileKind::JavaKeystore);

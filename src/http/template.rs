@@ -265,8 +265,9 @@ impl Template {
         }
     }
 
-    /// Writes a placeholder's value. A header percent-encodes only control characters, and a
-    /// redirect percent-encodes everything except unreserved characters.
+    /// Writes a placeholder's value. `Kind::Header` percent-encodes only control characters.
+    /// Redirects (`Kind::Url` and `Kind::Path`) percent-encode everything except unreserved
+    /// characters.
     fn write_text(&self, out: &mut Vec<u8>, text: &str) {
         for &byte in text.as_bytes() {
             let is_allowed = match self.kind {

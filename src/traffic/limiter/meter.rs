@@ -348,8 +348,12 @@ impl Window {
         let elapsed_nanos = u128::from(unix_ms) * 1_000_000 % length.as_nanos();
         let offset = ticks_of(Duration::from_nanos(u64::try_from(elapsed_nanos).unwrap_or(0)));
         let length = ticks_of(length);
-        // The count gets at most the bits that window numbers do not need. That is 26 bits for a 1
-        // ms window, which caps its limit at about 67 million.
+        // The state is one `u64`, with the window number in the high bits and the count in the low
+        // `count_bits`. `* 4` adds two bits of headroom, because debits can push the count above
+        // the limit. `.min(32)` is enough for any configured limit (a `u32`), and leaves at least
+        // 32 bits for the window number. The count also gets at most the bits that window numbers
+        // do not need (`max_bits`). That is 26 bits for a 1 ms window, which caps its limit at
+        // about 67 million.
         let max_bits = (u64::MAX / length).leading_zeros();
         let count_bits = (64 - limit.saturating_mul(4).leading_zeros()).min(32).min(max_bits);
         Window { limit: limit.min((1 << count_bits) - 1), length, offset, count_bits }

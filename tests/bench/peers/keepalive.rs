@@ -32,7 +32,9 @@ pub(crate) fn run_requests(
     runtime.block_on(run_on_pool(connect_tls, path, load))
 }
 
-/// Sends each request on an idle connection.
+/// Runs `load` on a pool of `load.connections` keep-alive connections, each warmed up with one
+/// unmeasured request. Each request for `path` takes an idle connection and then returns it to the
+/// pool. Latencies include the wait for an idle connection.
 async fn run_on_pool<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     connect: impl AsyncFn() -> Result<S, BoxError>,
     path: &'static str,

@@ -376,7 +376,9 @@ fn fixed_window_usage_is_kept_until_window_ends() {
 #[test]
 fn recent_usage_is_capped_by_tokens_missing_from_bucket() {
     let (mut table, meter) = (table(), meter(1.0, 100.0));
-    // The reporter's recent count is still high, but the bucket was full before this token.
+    // `tenure` counts the tokens spent since the reporter began to track the key. The reporter
+    // spent 50 of those 70 recently, but its bucket has refilled to 99 of 100 tokens. The owner
+    // debits only the 1 missing token, so its level is also 99.
     let report = CounterReport { total: 70, tenure: 70, recent: 50 };
     table.apply_report(at_ms(0), &meter, (KEY, A, true), report, Some(99.0)).unwrap();
     assert_eq!(level(&table, &meter, 0), 99.0);

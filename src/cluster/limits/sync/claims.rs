@@ -173,9 +173,11 @@ impl LimitSync {
         }
     }
 
-    /// Applies an owner's token decisions, and queues the replies to the waiting workers. `request`
-    /// is the owner and the request's sequence number. `window_left` is the milliseconds left in
-    /// the owner's fixed window.
+    /// Records how many tokens the owner granted for each key, and queues a grant or a rejection
+    /// for each waiting request that the owner decided. `request` is the owner and the token
+    /// request's sequence number. `window_left` is the milliseconds left in the owner's fixed
+    /// window. If the owner is in a different window than this node, its grants and rejections
+    /// still apply, but the level in the replies ignores the usage that the owner reported.
     pub(super) fn apply_grants<'a>(
         &mut self,
         now: Instant,

@@ -93,6 +93,7 @@ impl LimitSync {
     }
 
     /// Records outgoing reports that require a response, and returns their sequence number.
+    /// `.max(1)` skips 0 on wraparound, because 0 marks reports that need no response.
     fn record_sent(&mut self, now: Instant, to: Actor, limit: LimitId, rows: &[ReportRow]) -> u32 {
         self.seq = self.seq.wrapping_add(1).max(1);
         let keys = rows.iter().map(|row| KeyHash::from_be_bytes(row.key)).collect();

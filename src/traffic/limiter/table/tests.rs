@@ -132,7 +132,8 @@ fn key_state_survives_table_growth() {
     assert_eq!(table.highest_total(), 4999);
 }
 
-/// Visiting a key's dirty bit must reach that key, however far the shard has grown.
+/// One dirty bit marks a group of slots in a shard, not a single key. Visiting the group for a
+/// key's dirty bit must reach that key, however far the shard has grown.
 #[test]
 fn dirty_bit_covers_its_key_at_any_shard_size() {
     for keys in [1, 8, 1000, 3000, 1 << 14] {
