@@ -147,9 +147,11 @@ pub fn header_map(fields: HeaderList) -> HeaderMap {
     headers
 }
 
-/// Calls `add` with each header that HTTP/2 allows. All values share the list's buffer.
+/// Calls `add` with each header that HTTP/2 allows. All values share one buffer.
 fn for_each_header(list: HeaderList, mut add: impl FnMut(HeaderName, HeaderValue)) {
-    let values = Bytes::from(list.values);
+    // The HPACK table keeps indexed values for as long as the connection lives, and with them
+    // their buffer. A copy has no spare capacity.
+    let values = Bytes::copy_from_slice(&list.values);
     for field in (Fields { names: &list.names, values: &values }) {
         let value = HeaderValue::from_maybe_shared(values.slice_ref(field.value.trim_ascii()));
         if let (Ok(name), Ok(value)) = (HeaderName::from_bytes(field.name.as_bytes()), value)

@@ -1,7 +1,7 @@
 //! An HTTP/2 client connection. Its requests run concurrently, each as a future of its own.
 //!
 //! ```text
-//!   Link ◀──▶ h2::server::Connection ── HEADERS ──▶ stream::accept ──▶ Scheduler
+//!   ClientTransport ◀──▶ h2::server::Connection ── HEADERS ──▶ stream::accept ──▶ Scheduler
 //!     └── frame flood ──▶ GOAWAY ◀── idle timeout, drain, or a reload that removes the rule
 //! ```
 
