@@ -2,16 +2,21 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use foca::{Codec, Header, Member, Message, State};
-use tidegate::base::time;
+use tidegate::base::{KeyHash, LimitId, time};
+use tidegate::cluster::limits::usage_file::UsageFile;
 use tidegate::cluster::membership::codec::SwimCodec;
 use tidegate::cluster::overrides::{
     BackendRef, OverrideKey, OverrideValue, Overrides, OverridesDigest,
 };
 use tidegate::cluster::state::{self, SavedState, StateDir};
+use tidegate::cluster::wire::limits::WireAlgorithm;
 use tidegate::cluster::wire::records::{Meta, Record, StateDigest, ViewDigest};
 use tidegate::cluster::wire::{Kind, PlainCodec};
+use tidegate::traffic::cluster_api::SavedBuckets;
+use tidegate::traffic::{Algorithm, Quota};
 
 use tidegate::net::{
     HeaderVersion, ProxyInfo, ProxyTlsInfo, read_header, read_hello, write_header, write_local,
@@ -19,6 +24,7 @@ use tidegate::net::{
 
 use crate::targets::datagram::{Harness, LOCAL, PEER, UNKNOWN_NODE, encode_step, identity, source};
 use crate::targets::stream::{self, encode_piece, framing};
+use crate::targets::usage::RESTART_MS;
 
 mod http;
 
@@ -42,6 +48,7 @@ pub(crate) fn for_target(target: &str) -> Vec<Vec<u8>> {
         "records" => golden_records(),
         "state" => saved_states(),
         "stream" => push_pulls(),
+        "usage" => usage_files(),
         "words" => operator_inputs(),
         other => panic!("no seeds for {other}"),
     }
@@ -182,6 +189,23 @@ fn config_files() -> Vec<Vec<u8>> {
     let mut shipped: Vec<_> = shipped.map(|file| file.path()).collect();
     shipped.sort();
     blocks.chain(shipped.iter().filter_map(|path| fs::read(path).ok())).collect()
+}
+
+/// Usage files for a token bucket and a fixed window, without the checksum that the target adds.
+fn usage_files() -> Vec<Vec<u8>> {
+    let bucket = Algorithm::TokenBucket(Quota { rate: 0.1, burst: 100.0 });
+    let window = WireAlgorithm::Window { limit: 100, window_ms: 3_600_000 }.to_algorithm().unwrap();
+    let file_for = |algorithm| {
+        let (at, window_left) = (time::now(), Duration::from_secs(60));
+        let used = vec![(KeyHash(7), 10.0), (KeyHash(8), 0.5)];
+        let mut file = UsageFile::default();
+        let buckets = SavedBuckets { limit: LimitId(1), algorithm, at, window_left, used };
+        file.push_local(RESTART_MS - 10_000, &buckets);
+        let mut bytes = file.finish();
+        bytes.truncate(bytes.len() - size_of::<u64>());
+        bytes
+    };
+    vec![file_for(bucket), file_for(window)]
 }
 
 /// State files: one empty, and one with peers and overrides.

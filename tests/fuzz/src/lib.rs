@@ -24,13 +24,14 @@ pub mod proxy_header;
 pub mod records;
 pub mod state;
 pub mod stream;
+pub mod usage;
 pub mod words;
 
 /// A target and its name, which is also the name of its binary and its corpus.
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const ALL: [Target; 18] = [
+pub const ALL: [Target; 19] = [
     ("codec", codec::fuzz),
     ("config", config::fuzz),
     ("credentials", credentials::fuzz),
@@ -48,6 +49,7 @@ pub const ALL: [Target; 18] = [
     ("records", records::fuzz),
     ("state", state::fuzz),
     ("stream", stream::fuzz),
+    ("usage", usage::fuzz),
     ("words", words::fuzz),
 ];
 
