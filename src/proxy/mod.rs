@@ -24,6 +24,7 @@ mod outcome;
 mod pending_close;
 pub mod plan;
 mod registry;
+mod renamed;
 mod retry_counts;
 mod rule;
 mod session_record;
@@ -46,6 +47,8 @@ pub use http::{
 pub use live_connection::{Activity, ConnectionId, ConnectionIdError, LiveConnection, Protocol};
 pub use outcome::{Level, Outcome, Reason, Side};
 pub use plan::{AccessLogFormat, AccessLogOutput, AccessLogPlan, RulePlan};
+#[expect(deprecated, reason = "released names")]
+pub use renamed::{Hidden, HttpFault};
 pub use rule::{Rule, RuleTls, Snapshot};
 pub use stats::{Phase, RuleCounts, RuleStats};
 pub use survey::{ConnectionFilter, ConnectionOrder, MOST_ROWS, SurveyAim, Surveyed};

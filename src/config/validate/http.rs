@@ -98,7 +98,7 @@ pub(super) fn plan(
         }
         routes.push(route);
     }
-    for ShadowedRoute { route, shadowed_by: behind, part } in HttpRule::shadowed_routes(&matches) {
+    for ShadowedRoute { route, behind, part } in HttpRule::shadowed_routes(&matches) {
         let path = format!("{}.routes[{}]", context.path, file_indexes[route]);
         let other = file_indexes[behind];
         match part {

@@ -14,7 +14,7 @@ pub struct ShadowedRoute {
     /// The index of the shadowed route.
     pub route: usize,
     /// The index of the route that gets its requests.
-    pub shadowed_by: usize,
+    pub behind: usize,
     /// The first shadowed host and path, or `None` if the whole route is shadowed.
     pub part: Option<String>,
 }
@@ -60,7 +60,7 @@ pub(super) fn find_shadowed(matches: &[RouteMatch]) -> Vec<ShadowedRoute> {
         // A duplicate value is shadowed by its own route, which does not count.
         let first = entries.iter().find(|entry| route_indices[entry.shadowed_by] != route)?;
         let part = (entries.len() < plan_counts[route]).then(|| plans[first.route].label());
-        Some(ShadowedRoute { route, shadowed_by: route_indices[first.shadowed_by], part })
+        Some(ShadowedRoute { route, behind: route_indices[first.shadowed_by], part })
     };
     by_route.into_iter().filter_map(describe).collect()
 }
@@ -110,8 +110,8 @@ mod tests {
         let target = route_match(&["a.example", "b.example"], &["/x", "/y"]);
         let shadowed_after =
             |others: &[RouteMatch]| find_shadowed(&[others, slice::from_ref(&target)].concat());
-        let shadowed = |shadowed_by, route, part: Option<&str>| {
-            vec![ShadowedRoute { route, shadowed_by, part: part.map(str::to_owned) }]
+        let shadowed = |behind, route, part: Option<&str>| {
+            vec![ShadowedRoute { route, behind, part: part.map(str::to_owned) }]
         };
         assert_eq!(shadowed_after(&[]), []);
         assert_eq!(
