@@ -106,6 +106,7 @@ impl LimitId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash(pub u64);
 
+#[cfg(feature = "node")]
 impl KeyHash {
     /// Decodes the big-endian form that cluster messages use.
     pub(crate) fn from_be_bytes(bytes: [u8; 8]) -> Self {

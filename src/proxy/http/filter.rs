@@ -3,13 +3,13 @@
 //! Each route has a list of filters, built when the configuration is loaded. A filter has up to
 //! three hooks, and each hook runs in list order:
 //!
-//! 1. [`Filter::on_headers`] runs while the head is read. It cannot wait.
-//! 2. [`Filter::on_request`] runs if no filter has rejected the head. It may wait, and may reply
+//! 1. `Filter::on_headers` runs while the head is read. It cannot wait.
+//! 2. `Filter::on_request` runs if no filter has rejected the head. It may wait, and may reply
 //!    instead of the backend.
-//! 3. [`Filter::on_response`] runs for every final response, whether proxied or local. It also runs
+//! 3. `Filter::on_response` runs for every final response, whether proxied or local. It also runs
 //!    if an earlier filter ended the request before this filter's other hooks.
 //!
-//! [`RuleFilters::on_route`] runs before these hooks, for decisions that involve all routes of a rule.
+//! `RuleFilters::on_route` runs before these hooks, for decisions that involve all routes of a rule.
 
 mod access;
 mod auth;

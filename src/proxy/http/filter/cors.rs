@@ -1,8 +1,8 @@
 //! Cross-origin resource sharing (CORS), as defined by the Fetch standard.
 //!
-//! [`Preflights`] ends preflight requests before a route's filters see them. [`CorsFilter`] writes
+//! `Preflights` ends preflight requests before a route's filters see them. `CorsFilter` writes
 //! the CORS headers of every response, including the response to a preflight. The decisions are
-//! made by [`CorsPolicy`], which depends only on the request's headers.
+//! made by `CorsPolicy`, which depends only on the request's headers.
 
 mod origin;
 mod policy;
