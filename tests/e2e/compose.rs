@@ -25,6 +25,9 @@ const PROJECT: &str = "tidegate-e2e";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 /// Maximum time until a killed or partitioned node is reported as failed.
 const MAX_DETECTION_TIME: Duration = Duration::from_secs(5);
+/// Maximum time until an isolated node suspects all its peers. Its failed probes lower its local
+/// health score, which makes it probe less often.
+const MAX_ISOLATION_TIME: Duration = Duration::from_secs(30);
 /// Maximum time until all nodes see a restarted node, including container startup.
 const MAX_REJOIN_TIME: Duration = Duration::from_secs(5);
 /// Maximum time until the cluster merges after a partition heals.
@@ -292,13 +295,12 @@ fn cluster_heals_partition_and_avoids_stopped_backend() {
     let admins: Vec<AdminClient> = nodes.iter().map(AdminClient::from_container).collect();
     partition_rules("-A");
     let (_, detection_time) =
-        wait_until("both sides detect the partition", MAX_DETECTION_TIME, || {
-            // An isolated node suspects itself first, so it is slower to declare other nodes failed.
-            let minority_alone = admins[0].sees_alive(&["node1"]);
-            (minority_alone
-                && admins[1..].iter().all(|admin| admin.member_state("node1") == "failed"))
-            .then_some(())
+        wait_until("the majority sees node1 failed", MAX_DETECTION_TIME, || {
+            admins[1..].iter().all(|admin| admin.member_state("node1") == "failed").then_some(())
         });
+    wait_until("node1 suspects both peers", MAX_ISOLATION_TIME, || {
+        admins[0].sees_alive(&["node1"]).then_some(())
+    });
     partition_rules("-D");
     let heal_time = wait_converged(&nodes, MAX_HEAL_TIME);
     report(&format!(

@@ -71,19 +71,24 @@ impl RuleFilterSettings {
 }
 
 /// The filters of a rule that belong to no route.
+#[derive(Default)]
 pub(super) struct RuleFilters {
     /// The filters for the responses to requests that match no route. Only
     /// [`Filter::on_response`] runs for them.
     pub(super) unrouted: Box<[Filter]>,
     preflights: Option<Preflights>,
+    /// Whether any route of the rule matches on `Origin`.
+    matches_origin: bool,
 }
 
 impl RuleFilters {
     pub(super) fn new(plan: &HttpPlan, settings: &RuleFilterSettings) -> Self {
-        let cors = CorsFilter::new(&settings.rule, cors::matches_origin(plan)).map(Filter::Cors);
+        let matches_origin = cors::matches_origin(plan);
+        let cors = CorsFilter::new(&settings.rule, matches_origin).map(Filter::Cors);
         RuleFilters {
             unrouted: cors.into_iter().chain([Filter::Grpc]).collect(),
             preflights: Preflights::new(plan, settings),
+            matches_origin,
         }
     }
 }
@@ -108,7 +113,7 @@ impl Filter {
         plan: &RoutePlan,
         parts: &RouteParts,
         settings: &FilterSettings,
-        rule_matches_origin: bool,
+        rule_filters: &RuleFilters,
     ) -> Box<[Filter]> {
         let options = &plan.options;
         let filters = [
@@ -119,7 +124,7 @@ impl Filter {
             options.sticky.is_some().then_some(Filter::Sticky),
             Some(Filter::Headers),
             options.compression.clone().map(CompressionFilter).map(Filter::Compression),
-            CorsFilter::new(settings, rule_matches_origin).map(Filter::Cors),
+            CorsFilter::new(settings, rule_filters.matches_origin).map(Filter::Cors),
             Some(Filter::Grpc),
         ];
         filters.into_iter().flatten().collect()

@@ -15,7 +15,7 @@ use crate::proxy::http_plan::{HttpOptions, RouteAction, RoutePlan};
 use crate::traffic::Authorization;
 use crate::upstream::Pool;
 
-use super::filter::{Filter, FilterSettings};
+use super::filter::{Filter, FilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::matches_delimiter;
 use super::plan_error::HttpPlanError;
@@ -69,7 +69,7 @@ impl Route {
         plan: &RoutePlan,
         parts: RouteParts,
         settings: &FilterSettings,
-        rule_matches_origin: bool,
+        rule_filters: &RuleFilters,
         identity_headers: &IdentityHeaders,
     ) -> Result<Route, HttpPlanError> {
         let (options, pools) = (&plan.options, &parts.pools);
@@ -99,7 +99,7 @@ impl Route {
             name: plan.name.as_str().into(),
             options: options.clone(),
             action,
-            filters: Filter::for_route(plan, &parts, settings, rule_matches_origin),
+            filters: Filter::for_route(plan, &parts, settings, rule_filters),
             prefix: PrefixRewrite::new(
                 plan.strip_prefix.as_deref(),
                 plan.rewrite_prefix.as_deref(),

@@ -14,7 +14,6 @@ use crate::proxy::http_plan::{
 };
 use crate::traffic::request_limits::RequestLimit;
 
-use super::filter::cors::matches_origin;
 use super::filter::{FilterSettings, RuleFilterSettings, RuleFilters};
 use super::identity_headers::IdentityHeaders;
 use super::matches::{ShadowedRoute, find_shadowed, match_plans};
@@ -80,9 +79,9 @@ impl HttpRule {
         let mut matched_headers = plan.routes.iter().flat_map(|route| &route.matches.headers);
         let matches_trusted_header =
             matched_headers.any(|(name, _)| identity_headers.requires_trusted_proxy(name));
-        let rule_matches_origin = matches_origin(plan);
+        let filters = RuleFilters::new(plan, settings);
         let build = |plan: &RoutePlan, parts, settings: &FilterSettings| {
-            Route::new(plan, parts, settings, rule_matches_origin, &identity_headers).map(Arc::new)
+            Route::new(plan, parts, settings, &filters, &identity_headers).map(Arc::new)
         };
         let routes = plan.routes.iter().zip(parts).enumerate();
         let routes =
@@ -103,7 +102,7 @@ impl HttpRule {
             routes,
             fallback: fallback.transpose()?,
             response_edits: RouteEdits::new(&plan.response_headers)?,
-            filters: RuleFilters::new(plan, settings),
+            filters,
             filter_settings: settings.clone(),
             unrouted: Arc::default(),
         })
@@ -122,7 +121,8 @@ impl HttpRule {
     pub fn validate_route(route: &RoutePlan) -> Result<(), HttpPlanError> {
         match_plans(&route.matches)?;
         let (parts, settings) = (RouteParts::default(), FilterSettings::default());
-        Route::new(route, parts, &settings, false, &IdentityHeaders::default()).map(drop)
+        Route::new(route, parts, &settings, &RuleFilters::default(), &IdentityHeaders::default())
+            .map(drop)
     }
 
     /// Validates `edits`.

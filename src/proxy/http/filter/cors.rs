@@ -59,7 +59,7 @@ impl CorsFilter {
 
 /// Whether any route of the rule matches on `Origin`. That header then selects the policy, so even
 /// the responses of a policy that allows every origin depend on it.
-pub(in crate::proxy::http) fn matches_origin(plan: &HttpPlan) -> bool {
+pub(super) fn matches_origin(plan: &HttpPlan) -> bool {
     let mut conditions = plan.routes.iter().flat_map(|route| &route.matches.headers);
     conditions.any(|(name, _)| name.eq_ignore_ascii_case("Origin"))
 }

@@ -59,16 +59,24 @@ async fn responses_are_interleaved_across_streams() {
     let backend = Backend::with_handler(move |_| ok(&body)).await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = RawH2Client::connect(&proxy).await;
-    // Maximize the flow-control windows.
+    // Maximize the stream windows.
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff])).await;
-    client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
     for number in 0..STREAMS {
         client.send_request(2 * number + 1, END_STREAM, &[]).await;
     }
     let (mut received, mut ended) = (HashMap::<u32, usize>::new(), 0);
-    let mut bytes_at_half = None;
+    let (mut started, mut bytes_at_half) = (0, None);
     while ended < STREAMS {
-        let data = client.wait_for_frame(&[DATA, RST_STREAM, GOAWAY]).await;
+        let data = client.wait_for_frame(&[HEADERS, DATA, RST_STREAM, GOAWAY]).await;
+        if data.kind == HEADERS {
+            // Open the connection window only when every response has started, so that the result
+            // does not depend on how fast the backend responds.
+            started += 1;
+            if started == STREAMS {
+                client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
+            }
+            continue;
+        }
         assert_eq!(data.kind, DATA, "{data:?}");
         *received.entry(data.stream).or_default() += data.payload.len();
         ended += u32::from(data.flags & END_STREAM != 0);
