@@ -13,6 +13,7 @@ pub mod hex;
 mod histogram;
 pub mod id;
 pub mod identity;
+pub(crate) mod memory;
 #[doc(hidden)]
 pub mod metrics;
 pub mod ratio;
