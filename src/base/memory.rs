@@ -6,23 +6,23 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// The bytes allocated for one client connection: the sum of its [`MemoryCharge`]s. Clones share
 /// the sum.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryAccount(Arc<AtomicUsize>);
+pub struct MemoryAccount(Arc<AtomicUsize>);
 
 /// The bytes that one buffer or encoder contributes to an account. They are released on drop.
 #[derive(Debug)]
-pub(crate) struct MemoryCharge {
+pub struct MemoryCharge {
     account: MemoryAccount,
     bytes: usize,
 }
 
 impl MemoryAccount {
     /// The bytes that are currently charged.
-    pub(crate) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.0.load(Relaxed)
     }
 
     /// Adds a charge of `bytes`.
-    pub(crate) fn charge(&self, bytes: usize) -> MemoryCharge {
+    pub fn charge(&self, bytes: usize) -> MemoryCharge {
         let mut charge = MemoryCharge { account: self.clone(), bytes: 0 };
         charge.set(bytes);
         charge
@@ -31,12 +31,12 @@ impl MemoryAccount {
 
 impl MemoryCharge {
     /// The account that is charged.
-    pub(crate) fn account(&self) -> &MemoryAccount {
+    pub fn account(&self) -> &MemoryAccount {
         &self.account
     }
 
     /// Changes the charge to `bytes`.
-    pub(crate) fn set(&mut self, bytes: usize) {
+    pub fn set(&mut self, bytes: usize) {
         let previous = std::mem::replace(&mut self.bytes, bytes);
         if bytes != previous {
             // Wrapping addition also subtracts.

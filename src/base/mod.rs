@@ -13,7 +13,8 @@ pub mod hex;
 mod histogram;
 pub mod id;
 pub mod identity;
-pub(crate) mod memory;
+#[doc(hidden)]
+pub mod memory;
 #[doc(hidden)]
 pub mod metrics;
 pub mod ratio;
@@ -24,6 +25,7 @@ pub mod secrecy;
 pub mod tasks;
 pub mod text;
 pub mod time;
+pub(crate) mod timer;
 pub mod whole_file;
 
 pub use self::hex::hex;

@@ -8,10 +8,14 @@
 //!
 //! The protocol: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 
+mod authority;
+mod boundary;
 mod call;
 mod message;
 mod status;
 
+pub use authority::target_hosts;
+pub use boundary::MessageBoundary;
 pub use call::{Call, is_grpc, parse_timeout};
 pub use message::{read_message, write_message};
 pub use status::GrpcStatus;

@@ -98,6 +98,11 @@ impl OwnedRequestHead {
         self.has_query.then(|| self.part(Part::Query))
     }
 
+    /// The approximate size of the head in bytes.
+    pub fn size(&self) -> usize {
+        self.storage.names.len() + self.storage.values.len()
+    }
+
     /// The headers, in order.
     pub fn fields(&self) -> Fields<'_> {
         Fields { names: &self.storage.names[self.names_start()..], values: &self.storage.values }

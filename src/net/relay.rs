@@ -28,7 +28,7 @@ use super::Keepalive;
 
 mod batch;
 pub(crate) mod body;
-mod buffer;
+pub(in crate::net) mod buffer;
 mod closing;
 mod direction;
 mod duplex;

@@ -18,10 +18,10 @@ const MAX_LINGER_BYTES: usize = 64 * 1024;
 /// The linger timeout for a client that was sent a response. The client may still be sending a
 /// large request, and a reset would destroy the response. Some clients read nothing until they
 /// have sent everything.
-const RESPONSE_LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The read timeout during that wait.
-const RESPONSE_LINGER_READ_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_RESPONSE_LINGER_BYTES: usize = 64 * 1024 * 1024;
+pub(super) const RESPONSE_LINGER_READ_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const MAX_RESPONSE_LINGER_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of lingering connections per worker or library balancer. Further ones are closed
 /// immediately, so that a flood of rejected clients cannot exhaust the file descriptors.
 const MAX_LINGERING: u32 = 256;

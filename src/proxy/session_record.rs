@@ -47,6 +47,7 @@ pub(super) struct SessionRecord {
     /// Bytes delivered. Only one task writes them; they are atomic to allow a shared reference.
     up: AtomicU64,
     down: AtomicU64,
+    memory: std::sync::OnceLock<crate::base::memory::MemoryAccount>,
 }
 
 impl SessionRecord {
@@ -77,12 +78,17 @@ impl SessionRecord {
             serves_requests: false,
             up: AtomicU64::new(0),
             down: AtomicU64::new(0),
+            memory: Default::default(),
         }
     }
 
     /// The identity from the client certificate.
     pub(super) fn identity(&self) -> Option<&str> {
         self.tls.as_ref()?.identity.as_deref()
+    }
+
+    pub(super) fn memory(&self) -> &crate::base::memory::MemoryAccount {
+        self.memory.get_or_init(Default::default)
     }
 
     /// The current version of `rule` if a reload has replaced it. Returns `None` if the rule is

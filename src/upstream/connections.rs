@@ -9,6 +9,7 @@ use super::plan::BackendProtocol;
 use super::pool::Pool;
 use super::private::PrivateScope;
 use super::shared::{SharedBackend, SharedConnections};
+use crate::net::h2::ClientKey;
 use crate::net::{MessageStream, SharedStream};
 
 /// Idle HTTP/1.1 connections and shared HTTP/2 connections.
@@ -19,12 +20,18 @@ pub(crate) struct WorkerConnections {
 }
 
 /// A request's requirements for its connection.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionRequirements {
     /// The request cannot be retried; see [`IdleConnections::take`].
     pub(crate) non_retryable: bool,
     /// The request may upgrade to a WebSocket.
     pub(crate) websocket: bool,
+    /// The request is a gRPC call, which needs HTTP/2.
+    pub(crate) grpc: bool,
+    /// A backend has required HTTP/1.1 for the request.
+    pub(crate) http1: bool,
+    /// The request may share an HTTP/2 connection only with this client's other requests.
+    pub(crate) client: ClientKey,
 }
 
 /// The result of looking for a reusable connection.
@@ -37,7 +44,7 @@ pub(crate) enum ConnectionLookup {
         reused: bool,
     },
     /// HTTP/2 connections on which the request can wait for a stream.
-    Shared(Arc<SharedBackend>),
+    Shared(Arc<SharedBackend>, ClientKey),
     /// The request needs a new connection.
     NeedsNew,
     /// The request needs a new connection, which must use HTTP/1.1 if the protocol is negotiated.
@@ -88,7 +95,7 @@ impl WorkerConnections {
     }
 
     /// Looks for a free stream on the worker's HTTP/2 connections to the backend, or else returns
-    /// those connections to wait on. With `Auto`, it uses HTTP/1.1 if the backend negotiated that,
+    /// those connections to wait on. With `Auto`, it uses HTTP/1.1 if the backend negotiated or required that,
     /// or if a WebSocket request finds no stream that supports it.
     fn find_shared(
         &mut self,
@@ -99,13 +106,21 @@ impl WorkerConnections {
         protocol: BackendProtocol,
     ) -> ConnectionLookup {
         let Some(shared) = self.shared.for_lease(pool, lease) else {
-            return ConnectionLookup::NeedsNew;
+            return match requirements.http1 {
+                true => ConnectionLookup::NeedsNewHttp1,
+                false => ConnectionLookup::NeedsNew,
+            };
         };
         let negotiates_protocol = protocol == BackendProtocol::Auto;
         if negotiates_protocol && shared.has_negotiated_http1(now) {
             return self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNew);
         }
-        let free_stream = shared.take_stream();
+        if negotiates_protocol
+            && (requirements.http1 || !requirements.grpc && shared.has_required_http1(now))
+        {
+            return self.find_idle(lease, now, requirements, ConnectionLookup::NeedsNewHttp1);
+        }
+        let free_stream = shared.take_stream(requirements.client);
         if negotiates_protocol
             && requirements.websocket
             && !free_stream.as_ref().is_some_and(|(stream, _)| stream.supports_websocket())
@@ -114,10 +129,10 @@ impl WorkerConnections {
         }
         match free_stream {
             Some((stream, reused)) => {
-                let stream: Box<dyn SharedStream> = Box::new(stream);
+                let stream: Box<dyn SharedStream> = stream;
                 ConnectionLookup::Ready { stream: stream.into(), reused }
             }
-            None => ConnectionLookup::Shared(Arc::clone(shared)),
+            None => ConnectionLookup::Shared(Arc::clone(shared), requirements.client),
         }
     }
 

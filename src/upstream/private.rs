@@ -82,7 +82,7 @@ enum Connection {
     /// Stored only while it is idle.
     Http1(IdleStream, Arc<BackendCounters>),
     /// Stays stored while it carries requests.
-    Http2(Box<SharedConnection>),
+    Http2(SharedConnection),
 }
 
 impl PrivateConnections {
@@ -147,12 +147,12 @@ impl PrivateScope {
                         return Some(stream.into());
                     }
                 }
-                Connection::Http2(mut connection) => {
+                Connection::Http2(connection) => {
                     // Without a free stream the connection is dropped. Its requests still complete.
                     if let Some(stream) = connection.try_open_stream() {
                         let connection = Connection::Http2(connection);
                         entries.push(Entry { connection, expires_at: now + IDLE_TIMEOUT, ..entry });
-                        let stream: Box<dyn SharedStream> = Box::new(stream);
+                        let stream: Box<dyn SharedStream> = stream;
                         return Some(stream.into());
                     }
                 }
@@ -187,7 +187,7 @@ impl PrivateScope {
         self.insert(Entry {
             owner: self.owner,
             destination: Destination::from_lease(lease),
-            connection: Connection::Http2(Box::new(connection)),
+            connection: Connection::Http2(connection),
             is_challenged: false,
             expires_at: time::now() + IDLE_TIMEOUT,
         });

@@ -1,9 +1,5 @@
 //! Validates HTTP/2 requests (RFC 9113, section 8.3.1).
 
-use ::http::header::{COOKIE, HOST};
-use ::http::request::Parts;
-use ::http::{HeaderMap, HeaderValue};
-
 use super::super::authority::Authority;
 use super::super::error::HeadError;
 use super::super::framing::declared_framing;
@@ -12,82 +8,76 @@ use super::super::message::{Field, Framing, RequestHead, Version};
 use super::super::partial;
 use super::super::request::{ControlFields, Target, resolve_host};
 use super::super::websocket;
+use super::field_block::{FieldBlock, Pseudo};
 
-/// Joins multiple `Cookie` headers into one, as HTTP/1 and applications expect (RFC 9113, section
-/// 8.2.3).
-pub fn join_cookies(fields: &mut HeaderMap) {
-    let mut all = fields.get_all(COOKIE).iter();
-    if all.next().is_none() || all.next().is_none() {
-        return;
-    }
-    let cookies: Vec<_> = fields.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
-        fields.insert(COOKIE, joined);
-    }
-}
-
-/// The parameters of an extended CONNECT (RFC 8441).
-#[derive(Clone, Copy, Debug)]
-pub struct Tunnel<'b> {
-    /// `:protocol`.
-    pub protocol: &'b str,
-    /// `Sec-WebSocket-Key` for the backend.
-    pub key: &'b str,
+/// The values that a request needs in addition to its header block.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestState<'b> {
+    /// The request has no body.
+    pub has_ended: bool,
+    /// The `Sec-WebSocket-Key` for the backend, if the request has a `:protocol`.
+    pub websocket_key: &'b str,
+    /// Replaces the request's `:authority`.
+    pub authority: Option<&'b str>,
 }
 
 /// Validates a request head, as [`parse_request`](super::super::request::parse_request) does for
-/// HTTP/1. `ended` means that the request has no body. `fields` must be empty.
+/// HTTP/1. `block` must be [well-formed](FieldBlock::is_request) or too large, and `fields` must be
+/// empty.
 ///
-/// A request with a `tunnel` is converted to its HTTP/1.1 equivalent, a GET with `Upgrade`.
+/// An extended CONNECT (RFC 8441) is converted to its HTTP/1.1 equivalent, a GET with `Upgrade`.
 ///
 /// # Errors
 /// The request is invalid. Only its stream is affected.
 pub fn read<'b>(
-    parts: &'b Parts,
-    tunnel: Option<Tunnel<'b>>,
-    ended: bool,
+    block: &'b FieldBlock,
+    state: RequestState<'b>,
     fields: &'b mut Vec<Field<'b>>,
     limits: &HeadLimits,
 ) -> Result<RequestHead<'b>, HeadError> {
-    let (method, ended) = match (parts.method.as_str(), tunnel) {
+    if block.is_too_large() {
+        // Pseudo-headers come first, so an oversized target is the usual reason for a missing one.
+        let has_path = block.pseudo(Pseudo::Path).is_some();
+        return Err(if has_path { HeadError::HeadTooLarge } else { HeadError::TargetTooLong });
+    }
+    let protocol = block.pseudo(Pseudo::Protocol);
+    let (method, has_ended) = match (block.pseudo(Pseudo::Method).unwrap_or_default(), protocol) {
         ("CONNECT", None) => return Err(HeadError::Connect),
-        (_, Some(tunnel)) if !tunnel.protocol.eq_ignore_ascii_case(websocket::PROTOCOL) => {
+        (_, Some(protocol)) if !protocol.eq_ignore_ascii_case(websocket::PROTOCOL) => {
             return Err(HeadError::Protocol);
         }
         // The data that follows is tunneled, not a request body.
         (_, Some(_)) => ("GET", true),
-        (method, None) => (method, ended),
+        (method, None) => (method, state.has_ended),
     };
-    let target = &parts.uri;
-    let (path, query) = (target.path(), target.query());
+    let (path, query) = split_target(block);
     if !(path.starts_with('/') || path == "*" && method == "OPTIONS") {
         return Err(HeadError::Target);
     }
     if path.len() + query.map_or(0, |query| query.len() + 1) > limits.max_target() {
         return Err(HeadError::TargetTooLong);
     }
-    let to_field = |(name, value): (&'b ::http::HeaderName, &'b HeaderValue)| Field {
-        name: name.as_str(),
-        value: value.as_bytes(),
-    };
-    fields.extend(parts.headers.iter().map(to_field));
-    if let Some(Tunnel { key, .. }) = tunnel {
+    fields.extend(block.fields());
+    if protocol.is_some() {
         fields.retain(|field| field.name != "sec-websocket-key");
-        fields.push(Field { name: "Sec-WebSocket-Key", value: key.as_bytes() });
+        fields.push(Field { name: "Sec-WebSocket-Key", value: state.websocket_key.as_bytes() });
     }
     let fields: &[Field<'_>] = fields;
     let length = fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
     limits.check(length, fields)?;
-    let default_port = match target.scheme_str() {
-        Some("http") => 80,
-        Some("https") | None => 443,
-        Some(_) => return Err(HeadError::Target),
+    let default_port = match block.pseudo(Pseudo::Scheme).unwrap_or_default() {
+        scheme if scheme.eq_ignore_ascii_case("http") => 80,
+        scheme if scheme.eq_ignore_ascii_case("https") => 443,
+        _ => return Err(HeadError::Target),
     };
-    let authority = match target.authority() {
-        None => None,
-        Some(authority) => {
-            let authority = Authority::parse(authority.as_str().as_bytes());
-            Some((authority.ok_or(HeadError::Host)?, default_port))
+    let authority = match state.authority.or(block.pseudo(Pseudo::Authority)) {
+        None | Some("") => None,
+        // A backend might decode the name and serve a host other than the one that was routed.
+        Some(text) if state.authority.is_none() && text.as_bytes().contains(&b'%') => {
+            return Err(HeadError::Host);
+        }
+        Some(text) => {
+            Some((Authority::parse(text.as_bytes()).ok_or(HeadError::Host)?, default_port))
         }
     };
     let control = ControlFields::from_fields(fields)?;
@@ -95,7 +85,7 @@ pub fn read<'b>(
         return Err(HeadError::Expectation);
     }
     let body = match declared_framing(Version::Http2, fields)? {
-        _ if ended => Framing::None,
+        _ if has_ended => Framing::None,
         // END_STREAM delimits the body.
         None => Framing::Chunked,
         Some(body) => body,
@@ -112,103 +102,107 @@ pub fn read<'b>(
         // A stream carries only one request.
         keep_alive: false,
         expects_continue: control.expects_continue,
-        upgrade: tunnel.map(|_| websocket::PROTOCOL.as_bytes()),
+        upgrade: protocol.map(|_| websocket::PROTOCOL.as_bytes()),
         is_grpc: control.is_grpc,
         length,
     })
 }
 
 /// Extracts the loggable parts of a request that [`read`] rejected.
-pub fn read_partial(parts: &Parts) -> RequestHead<'_> {
-    let host_header = || parts.headers.get(HOST).and_then(|host| host.to_str().ok());
-    let host = parts.uri.authority().map(|authority| authority.as_str()).or_else(host_header);
+pub fn read_partial(block: &FieldBlock) -> RequestHead<'_> {
+    let host_header = || str::from_utf8(block.fields().value_of("host")?).ok();
+    let (path, query) = split_target(block);
     RequestHead {
-        host: host.unwrap_or_default(),
+        host: block.pseudo(Pseudo::Authority).or_else(host_header).unwrap_or_default(),
         version: Version::Http2,
-        ..partial::minimal_head(parts.method.as_str(), parts.uri.path(), parts.uri.query())
+        ..partial::minimal_head(block.pseudo(Pseudo::Method).unwrap_or_default(), path, query)
     }
+}
+
+/// The path and the query. A fragment is dropped, so that no backend mistakes it for either.
+fn split_target(block: &FieldBlock) -> (&str, Option<&str>) {
+    let target = block.pseudo(Pseudo::Path).unwrap_or_default();
+    let Some(path_len) = target.bytes().position(|byte| matches!(byte, b'?' | b'#')) else {
+        return (target, None);
+    };
+    let (path, rest) = target.split_at(path_len);
+    (path, rest.strip_prefix('?').and_then(|query| query.split('#').next()))
 }
 
 #[cfg(test)]
 mod tests {
-    use ::http::Request;
-
+    use super::super::field_block::tests::{GET, block};
     use super::*;
 
-    fn parts(uri: &str, fields: &[(&str, &str)]) -> Parts {
-        let mut request = Request::builder().uri(uri);
-        for (name, value) in fields {
-            request = request.header(*name, *value);
-        }
-        request.body(()).unwrap().into_parts().0
+    /// A GET request in which `changes` replace pseudo-headers and add other fields.
+    fn request(changes: &[(&str, &str)]) -> FieldBlock {
+        let is_kept = |field: &&(&str, &str)| changes.iter().all(|change| change.0 != field.0);
+        block(&Vec::from_iter(GET.iter().filter(is_kept).chain(changes).copied()))
     }
 
-    fn error(uri: &str, fields: &[(&str, &str)]) -> Option<HeadError> {
-        read(&parts(uri, fields), None, true, &mut Vec::new(), &HeadLimits::default()).err()
+    fn error(changes: &[(&str, &str)]) -> Option<HeadError> {
+        let state = RequestState { has_ended: true, ..RequestState::default() };
+        read(&request(changes), state, &mut Vec::new(), &HeadLimits::default()).err()
     }
 
     #[test]
-    fn converts_request_and_joins_cookies() {
-        let mut parts = parts(
-            "https://a.example:8443/b%20c?d=e",
-            &[("cookie", "f=1"), ("x", "y"), ("cookie", "g=2")],
-        );
-        join_cookies(&mut parts.headers);
-        let mut fields = Vec::new();
-        let head = read(&parts, None, false, &mut fields, &HeadLimits::default()).unwrap();
-        assert_eq!((head.method, head.path, head.query), ("GET", "/b%20c", Some("d=e")));
-        assert_eq!((head.host, head.body), ("a.example:8443", Framing::Chunked));
-        let cookies: Vec<_> = head.fields.iter().filter(|field| field.name == "cookie").collect();
-        assert_eq!((cookies.len(), cookies[0].value), (1, &b"f=1; g=2"[..]));
+    fn converts_request_and_drops_fragment() {
+        for (target, path, query) in [
+            ("/b%20c?d=e?", "/b%20c", Some("d=e?")),
+            ("/b?#c", "/b", Some("")),
+            ("/b#c?d", "/b", None),
+        ] {
+            let block = request(&[(":authority", "a.example:8443"), (":path", target)]);
+            let (mut fields, limits) = (Vec::new(), HeadLimits::default());
+            let head = read(&block, RequestState::default(), &mut fields, &limits).unwrap();
+            assert_eq!((head.method, head.path, head.query), ("GET", path, query));
+            assert_eq!((head.host, head.body), ("a.example:8443", Framing::Chunked));
+        }
     }
 
     #[test]
     fn authority_and_host_must_match() {
-        assert_eq!(error("https://a/", &[("host", "a:443")]), None);
-        assert_eq!(error("https://a/", &[]), None);
-        assert_eq!(error("https://a/", &[("host", "b")]), Some(HeadError::HostMismatch));
-        assert_eq!(error("https://u@a/", &[]), Some(HeadError::Host));
-        assert_eq!(error("/", &[("host", "a")]), None);
-        assert_eq!(error("/", &[]), Some(HeadError::HostMissing));
+        assert_eq!(error(&[("host", "a:443")]), None);
+        assert_eq!(error(&[]), None);
+        assert_eq!(error(&[("host", "b")]), Some(HeadError::HostMismatch));
+        assert_eq!(error(&[(":authority", "u@a")]), Some(HeadError::Host));
+        assert_eq!(error(&[(":authority", "%61")]), Some(HeadError::Host));
+        assert_eq!(error(&[(":authority", ""), ("host", "a")]), None);
+        assert_eq!(error(&[(":authority", "")]), Some(HeadError::HostMissing));
     }
 
     #[test]
     fn target_must_be_path_or_options_asterisk() {
-        assert_eq!(error("ftp://a/", &[]), Some(HeadError::Target));
-        let mut star = parts("*", &[("host", "a")]);
-        let path = |parts: &Parts| {
-            let mut fields = Vec::new();
-            let head = read(parts, None, true, &mut fields, &HeadLimits::default());
-            head.map(|head| head.path.to_owned())
-        };
-        assert_eq!(path(&star), Err(HeadError::Target));
-        star.method = ::http::Method::OPTIONS;
-        assert_eq!(path(&star).as_deref(), Ok("*"));
+        assert_eq!(error(&[(":scheme", "ftp")]), Some(HeadError::Target));
+        assert_eq!(error(&[(":path", "*")]), Some(HeadError::Target));
+        assert_eq!(error(&[(":path", "*"), (":method", "OPTIONS")]), None);
     }
 
     #[test]
     fn extended_connect_becomes_websocket_upgrade() {
-        let mut parts = parts("https://a/chat", &[("sec-websocket-key", "x"), ("origin", "b")]);
-        parts.method = ::http::Method::CONNECT;
-        let read = |protocol, fields| {
-            let tunnel = Some(Tunnel { protocol, key: "k" });
-            read(&parts, tunnel, false, fields, &HeadLimits::default())
+        let connect = |protocol| {
+            let key = ("sec-websocket-key", "x");
+            [(":method", "CONNECT"), (":protocol", protocol), key, ("origin", "b")]
         };
-        let mut fields = Vec::new();
-        let head = read("WebSocket", &mut fields).unwrap();
-        assert_eq!((head.method, head.path, head.body), ("GET", "/chat", Framing::None));
+        let (block, mut fields) = (request(&connect("WebSocket")), Vec::new());
+        let state = RequestState { websocket_key: "k", ..RequestState::default() };
+        let head = read(&block, state, &mut fields, &HeadLimits::default()).unwrap();
+        assert_eq!((head.method, head.path, head.body), ("GET", "/", Framing::None));
         assert_eq!(head.upgrade, Some(&b"websocket"[..]));
         let sent: Vec<_> = head.fields.iter().map(|field| (field.name, field.value)).collect();
         assert_eq!(sent, [("origin", &b"b"[..]), ("Sec-WebSocket-Key", b"k")]);
-        assert_eq!(read("connect-udp", &mut Vec::new()).err(), Some(HeadError::Protocol));
+        assert_eq!(error(&connect("connect-udp")), Some(HeadError::Protocol));
     }
 
     #[test]
     fn applies_same_limits_as_http1() {
-        let long = format!("https://a/{}", "b".repeat(8 * 1024));
-        assert_eq!(error(&long, &[]), Some(HeadError::TargetTooLong));
-        let large = "c".repeat(40 * 1024);
-        assert_eq!(error("https://a/", &[("x", &large)]), Some(HeadError::HeadTooLarge));
-        assert_eq!(error("https://a/", &vec![("x", "y"); 101]), Some(HeadError::TooManyFields));
+        for length in [8 * 1024, 70 * 1024] {
+            let long = format!("/{}", "b".repeat(length));
+            assert_eq!(error(&[(":path", &long)]), Some(HeadError::TargetTooLong));
+        }
+        for length in [40 * 1024, 70 * 1024] {
+            assert_eq!(error(&[("x", &"c".repeat(length))]), Some(HeadError::HeadTooLarge));
+        }
+        assert_eq!(error(&[("x", "y"); 101]), Some(HeadError::TooManyFields));
     }
 }

@@ -1,12 +1,13 @@
 //! Responses from HTTP/2 backends.
 
-use ::http::response::Parts;
+use ::http::StatusCode;
 
 use super::super::error::HeadError;
 use super::super::framing::response_framing;
 use super::super::grpc::is_grpc;
 use super::super::head::HeadLimits;
 use super::super::message::{Field, Framing, MAX_FIELDS, PROXY_FIELDS, ResponseHead, Version};
+use super::field_block::FieldBlock;
 
 /// The stream state needed to interpret a response head.
 #[derive(Clone, Copy, Debug)]
@@ -26,15 +27,19 @@ pub struct StreamState<'a> {
 /// # Errors
 /// The head exceeds `limits`, or its `content-length` is invalid.
 pub fn read<'b>(
-    parts: &'b Parts,
+    block: &'b FieldBlock,
     stream: StreamState<'b>,
     fields: &'b mut Vec<Field<'b>>,
     limits: &HeadLimits,
 ) -> Result<ResponseHead<'b>, HeadError> {
-    let mut status = parts.status;
-    fields.extend(super::fields(&parts.headers));
+    if block.is_too_large() {
+        return Err(HeadError::HeadTooLarge);
+    }
+    let status = block.status().and_then(|status| StatusCode::from_u16(status).ok());
+    let mut status = status.ok_or(HeadError::Status)?;
+    fields.extend(block.fields());
     if let Some(accept) = stream.websocket_accept.filter(|_| status.is_success()) {
-        status = ::http::StatusCode::SWITCHING_PROTOCOLS;
+        status = StatusCode::SWITCHING_PROTOCOLS;
         fields.retain(|field| !matches!(field.name, "content-length" | "sec-websocket-accept"));
         fields.push(Field { name: "sec-websocket-accept", value: accept.as_bytes() });
         fields.push(Field { name: "upgrade", value: b"websocket" });
@@ -92,21 +97,18 @@ fn announces_trailers(fields: &[Field<'_>]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ::http::Response;
-
+    use super::super::field_block::tests::block;
     use super::*;
 
-    fn parts(status: u16, fields: &[(&str, &str)]) -> Parts {
-        let mut response = Response::builder().status(status);
-        for (name, value) in fields {
-            response = response.header(*name, *value);
-        }
-        response.body(()).unwrap().into_parts().0
+    fn response(status: u16, fields: &[(&str, &str)]) -> FieldBlock {
+        block(&[&[(":status", &*status.to_string())], fields].concat())
     }
 
     fn framing(status: u16, fields: &[(&str, &str)], has_ended: bool, method: &str) -> Framing {
         let stream = StreamState { has_ended, is_head: method == "HEAD", websocket_accept: None };
-        read(&parts(status, fields), stream, &mut Vec::new(), &HeadLimits::default()).unwrap().body
+        read(&response(status, fields), stream, &mut Vec::new(), &HeadLimits::default())
+            .unwrap()
+            .body
     }
 
     #[test]
@@ -132,8 +134,8 @@ mod tests {
     #[test]
     fn accepted_extended_connect_becomes_101() {
         let stream = StreamState { has_ended: false, is_head: false, websocket_accept: Some("a") };
-        let (parts, mut fields) = (parts(200, &[("sec-websocket-accept", "b")]), Vec::new());
-        let head = read(&parts, stream, &mut fields, &HeadLimits::default()).unwrap();
+        let (block, mut fields) = (response(200, &[("sec-websocket-accept", "b")]), Vec::new());
+        let head = read(&block, stream, &mut fields, &HeadLimits::default()).unwrap();
         let fields: Vec<_> = head.fields.iter().map(|field| (field.name, field.value)).collect();
         assert_eq!((head.status, head.body), (101, Framing::None));
         assert_eq!(fields, [("sec-websocket-accept", &b"a"[..]), ("upgrade", b"websocket")]);

@@ -1,132 +1,119 @@
 //! The stream of a request to a backend.
 
 use std::io;
-use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use bytes::Bytes;
-use h2::RecvStream;
-use h2::client::{ResponseFuture, SendRequest};
-use h2::ext::Protocol;
-use http::header::{CONTENT_LENGTH, SEC_WEBSOCKET_KEY};
-use http::response::Parts;
-use http::uri::Scheme;
-use http::{HeaderMap, Method, Request, Response, StatusCode};
-use tokio::time::timeout;
-
+use crate::base::memory::MemoryAccount;
+use crate::base::time;
+use crate::http::h2::connection::{Client, OpenOptions, ResponseBlock, StreamError};
+use crate::http::h2::encode::HeadBuilder;
+use crate::http::h2::field_block::FieldBlock;
+use crate::http::h2::frame::ErrorCode;
 use crate::http::h2::response::may_have_body;
 use crate::http::websocket;
 use crate::net::client_watch::CancellableStream;
 use crate::net::relay::message_stream::SharedStream;
 use crate::net::relay::transport::RelayIo;
 
-use super::recv_body::RecvBody;
-use super::send_body::{BodyState, SendBody};
-use super::stream_slots::StreamSlot;
-use super::to_io_error;
-
-/// How long to wait for the end of a stream whose body was read completely.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+use super::shared_connection::{ClientKey, StreamObserver, StreamSlot};
+use super::stream_io::{Sending, StreamIo, to_io_error};
 
 /// One request to a backend, and its response.
 #[derive(Debug)]
 pub(crate) struct ClientStream {
-    request: SendState,
-    response: RecvState,
+    pub(super) io: StreamIo<Client>,
+    slot: StreamSlot,
+    account: Option<MemoryAccount>,
     /// A final head that was put back by [`ClientStream::put_back_head`].
     pending_head: Option<Box<ReceivedHead>>,
     is_head_request: bool,
     websocket_accept: Option<String>,
     /// Bytes of the response body that are still to be read, if its length is known.
     remaining: Option<u64>,
-    /// The backend is known not to have processed the request.
-    is_unprocessed: bool,
-    /// Only this stream was refused, and the connection stays usable.
-    is_overloaded: bool,
-    slot: StreamSlot,
+    /// Why no final response arrived.
+    failure: Option<StreamError>,
 }
 
 /// The head of an interim or final response.
 #[derive(Debug)]
 pub(crate) struct ReceivedHead {
-    pub(crate) parts: Parts,
+    pub(crate) block: FieldBlock,
     /// Nothing follows this head.
     pub(crate) has_ended: bool,
     /// The `Sec-WebSocket-Accept` for the request's key, if it was sent as an extended CONNECT.
     pub(crate) websocket_accept: Option<String>,
 }
 
-#[derive(Debug)]
-enum SendState {
-    Head(SendRequest<Bytes>, Scheme),
-    Body(SendBody),
-    /// The head could not be sent.
-    Failed,
-}
-
-#[derive(Debug)]
-enum RecvState {
-    Idle,
-    Head(ResponseFuture),
-    Body(RecvBody),
+/// A backend's objection to a request. Unlike other failures, it says nothing about the backend's
+/// health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestRejection {
+    /// The request must be sent over HTTP/1.1 instead.
+    Http1Required,
+    /// The request is invalid or too large for the backend. HTTP/1.1 would have returned a 4xx.
+    Invalid,
 }
 
 impl ClientStream {
-    pub(super) fn new(sender: SendRequest<Bytes>, scheme: Scheme, slot: StreamSlot) -> Self {
+    pub(super) fn new(io: StreamIo<Client>, slot: StreamSlot) -> Self {
         ClientStream {
-            request: SendState::Head(sender, scheme),
-            response: RecvState::Idle,
+            io,
+            slot,
+            account: None,
             pending_head: None,
             is_head_request: false,
             websocket_accept: None,
             remaining: None,
-            is_unprocessed: false,
-            is_overloaded: false,
-            slot,
+            failure: None,
         }
     }
 
-    /// Sends the head that `build` returns for the connection's scheme. If `offers_websocket`, it is
-    /// sent as an extended CONNECT (RFC 8441).
+    /// Makes the stream report to `observer`, as a stream of `client`.
+    pub(crate) fn set_observer(&mut self, observer: Arc<dyn StreamObserver>, client: ClientKey) {
+        self.slot.observer = Some((observer, client));
+    }
+
+    /// Names the account for the buffered response, and whether the request is a gRPC call.
+    pub(crate) fn set_caller(&mut self, account: Option<&MemoryAccount>, is_grpc: bool) {
+        self.account = account.cloned();
+        if is_grpc {
+            self.slot.usage.carries_grpc.store(true, Relaxed);
+        }
+    }
+
+    /// Sends `head`. A WebSocket upgrade is sent as an extended CONNECT (RFC 8441) if the backend
+    /// supports that.
     ///
     /// # Errors
-    /// `build` returned `None`, or the connection accepts no more streams.
-    pub(crate) fn send_request(
-        &mut self,
-        build: impl FnOnce(&Scheme) -> Option<Request<()>>,
-        has_body: bool,
-        offers_websocket: bool,
-    ) -> io::Result<()> {
-        let SendState::Head(mut sender, scheme) =
-            std::mem::replace(&mut self.request, SendState::Failed)
-        else {
+    /// The connection accepts no more streams, or a request was already sent.
+    pub(crate) fn send_request(&mut self, head: &HeadBuilder, has_body: bool) -> io::Result<()> {
+        if !self.slot.take_reservation() {
             return Err(io::ErrorKind::BrokenPipe.into());
-        };
-        let mut head = build(&scheme).ok_or(io::ErrorKind::InvalidData)?;
-        self.is_head_request = *head.method() == Method::HEAD;
-        let is_tunnel = offers_websocket && sender.is_extended_connect_protocol_enabled();
-        if is_tunnel {
-            let key = head.headers_mut().remove(SEC_WEBSOCKET_KEY);
-            self.websocket_accept =
-                Some(websocket::accept(key.as_ref().map_or(&[], |key| key.as_bytes())));
-            *head.method_mut() = Method::CONNECT;
-            head.extensions_mut().insert(Protocol::from_static(websocket::PROTOCOL));
         }
-        let state = BodyState::after_head(has_body, is_tunnel);
-        let (response, body) =
-            sender.send_request(head, state == BodyState::Ended).map_err(|error| {
-                self.is_unprocessed = true;
-                self.slot.close_connection();
-                to_io_error(error)
-            })?;
-        self.response = RecvState::Head(response);
-        self.request = SendState::Body(SendBody::for_request(body, state));
+        let mut connection = self.io.connection.lock();
+        let is_tunnel = connection.supports_extended_connect() && head.offers_websocket();
+        if is_tunnel {
+            let key = head.fields().value_of("sec-websocket-key");
+            self.websocket_accept = Some(websocket::accept(key.unwrap_or_default()));
+        }
+        self.is_head_request = head.is_head_request();
+        self.io.sending = Sending::after_head(has_body, is_tunnel);
+        let options = OpenOptions {
+            scheme: self.slot.usage.scheme,
+            is_tunnel,
+            is_last: self.io.sending == Sending::Nothing,
+            account: &self.account.take().unwrap_or_default(),
+        };
+        let opened = connection.open(head, options);
+        self.failure = opened.err();
+        self.io.id = opened.map_err(to_io_error)?;
         Ok(())
     }
 
     /// Polls for the headers of the next interim (1xx) or final response. Ready with `None` if the
-    /// request was never sent or the backend did not process it.
+    /// backend did not process the request.
     ///
     /// # Errors
     /// The stream or its connection failed.
@@ -134,29 +121,20 @@ impl ClientStream {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<Option<ReceivedHead>>> {
-        let RecvState::Head(response) = &mut self.response else {
-            return Poll::Ready(Ok(self.pending_head.take().map(|head| *head)));
-        };
-        if let Poll::Ready(Some(Ok(interim))) = response.poll_informational(cx) {
-            let (parts, ()) = interim.into_parts();
-            if parts.status == StatusCode::SWITCHING_PROTOCOLS {
-                // HTTP/2 does not have this status (RFC 9113, section 8.6).
-                return Poll::Ready(Err(io::ErrorKind::InvalidData.into()));
-            }
-            let head = ReceivedHead { parts, has_ended: true, websocket_accept: None };
-            return Poll::Ready(Ok(Some(head)));
+        if let Some(head) = self.pending_head.take() {
+            return Poll::Ready(Ok(Some(*head)));
         }
-        Poll::Ready(match ready!(Pin::new(response).poll(cx)) {
-            Ok(response) => Ok(Some(self.start_body(response))),
-            Err(error) if is_unprocessed(&error) => {
-                (self.is_unprocessed, self.is_overloaded) = (true, error.is_reset());
-                if self.is_overloaded {
-                    self.slot.record_refusal();
+        let error = match self.failure {
+            Some(error) => error,
+            None => {
+                let polled = self.io.connection.lock().poll_response(self.io.id, cx);
+                match ready!(polled) {
+                    Ok(response) => return Poll::Ready(Ok(Some(self.receive_head(response)))),
+                    Err(error) => self.record_failure(error),
                 }
-                Ok(None)
             }
-            Err(error) => Err(to_io_error(error)),
-        })
+        };
+        Poll::Ready(if self.was_unprocessed() { Ok(None) } else { Err(to_io_error(error)) })
     }
 
     /// Makes [`ClientStream::poll_response`] return the final `head` again.
@@ -164,80 +142,82 @@ impl ClientStream {
         self.pending_head = Some(Box::new(head));
     }
 
-    pub(super) fn take_trailers(&mut self) -> Option<HeaderMap> {
-        let RecvState::Body(body) = &mut self.response else { return None };
-        body.take_trailers()
+    /// Ready when the backend has taken on the request, so that no GOAWAY can exclude it.
+    pub(crate) fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.io.connection.lock().poll_confirmed(self.io.id, cx)
     }
 
-    pub(super) fn send_body(&mut self) -> Option<&mut SendBody> {
-        let SendState::Body(body) = &mut self.request else { return None };
-        Some(body)
+    /// The backend's objection, if that is why no response arrived.
+    pub(crate) fn rejection(&self) -> Option<RequestRejection> {
+        use StreamError::{ConnectionClosed, Reset, Unprocessed};
+        match self.failure? {
+            Reset(ErrorCode::HTTP_1_1_REQUIRED) | Unprocessed(ErrorCode::HTTP_1_1_REQUIRED) => {
+                Some(RequestRejection::Http1Required)
+            }
+            Reset(code) | ConnectionClosed(Some(code)) => matches!(
+                code,
+                ErrorCode::PROTOCOL_ERROR
+                    | ErrorCode::FRAME_SIZE_ERROR
+                    | ErrorCode::COMPRESSION_ERROR
+                    | ErrorCode::ENHANCE_YOUR_CALM
+                    | ErrorCode::HTTP_1_1_REQUIRED
+            )
+            .then_some(RequestRejection::Invalid),
+            _ => None,
+        }
     }
 
-    /// Switches to receiving the body of the final `response`, and returns its head.
-    fn start_body(&mut self, response: Response<RecvStream>) -> ReceivedHead {
-        self.slot.record_frame();
+    fn receive_head(&mut self, ResponseBlock { head, has_ended }: ResponseBlock) -> ReceivedHead {
+        let Some(status @ 200..) = head.status() else {
+            return ReceivedHead { block: head, has_ended, websocket_accept: None };
+        };
         self.slot.record_response();
-        let (parts, body) = response.into_parts();
-        let has_ended = body.is_end_stream();
-        self.remaining = match may_have_body(parts.status.as_u16(), self.is_head_request) {
-            true => content_length(&parts.headers),
+        self.remaining = match may_have_body(status, self.is_head_request) {
+            true => head.content_length(),
             false => Some(0),
         };
-        self.response = RecvState::Body(RecvBody::new(body));
-        ReceivedHead { parts, has_ended, websocket_accept: self.websocket_accept.take() }
+        ReceivedHead { block: head, has_ended, websocket_accept: self.websocket_accept.take() }
+    }
+
+    fn record_failure(&mut self, error: StreamError) -> StreamError {
+        self.failure = Some(error);
+        if self.was_refused_for_overload() {
+            self.slot.record_refusal();
+        }
+        if self.rejection() == Some(RequestRejection::Http1Required)
+            && let Some((observer, _)) = &self.slot.observer
+        {
+            observer.on_http1_required();
+        }
+        error
     }
 }
 
 impl Drop for ClientStream {
-    /// Many servers end a body of known length with a separate empty frame. Dropping the stream
-    /// before it arrives would send a reset, and servers treat frequent resets as an attack.
     fn drop(&mut self) {
-        let (Some(0), SendState::Body(request)) = (self.remaining, &self.request) else { return };
-        if !request.has_ended() {
-            return;
-        }
-        let RecvState::Body(body) = std::mem::replace(&mut self.response, RecvState::Idle) else {
-            return;
-        };
-        let mut stream = body.into_stream();
-        if !stream.is_end_stream()
-            && let Ok(runtime) = tokio::runtime::Handle::try_current()
-        {
-            let slot = self.slot.acquire_extra();
-            runtime.spawn(async move {
-                let _ = timeout(LINGER_TIMEOUT, stream.data()).await;
-                drop(slot);
-            });
+        let is_content_read = self.remaining == Some(0);
+        if self.io.connection.lock().release(self.io.id, is_content_read, time::now) {
+            self.slot.usage.cancellations.fetch_add(1, Relaxed);
         }
     }
-}
-
-fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
-}
-
-/// Whether the peer guarantees that it did not process the stream: it sent REFUSED_STREAM, or a
-/// GOAWAY with a lower stream ID (RFC 9113, section 8.7).
-fn is_unprocessed(error: &h2::Error) -> bool {
-    let is_refused = error.is_reset() && error.reason() == Some(h2::Reason::REFUSED_STREAM);
-    error.is_remote() && (is_refused || error.is_go_away())
 }
 
 impl SharedStream for ClientStream {
+    fn write_capacity(&self) -> usize {
+        self.io.write_capacity()
+    }
+
+    /// True after REFUSED_STREAM, or a GOAWAY with a lower stream ID (RFC 9113, section 8.7).
     fn was_unprocessed(&self) -> bool {
-        self.is_unprocessed
+        matches!(self.failure, Some(StreamError::Unprocessed(_))) || self.was_refused_for_overload()
     }
 
     fn was_refused_for_overload(&self) -> bool {
-        self.is_overloaded
+        self.failure == Some(StreamError::Reset(ErrorCode::REFUSED_STREAM))
     }
 
     fn supports_websocket(&self) -> bool {
-        match &self.request {
-            SendState::Head(sender, _) => sender.is_extended_connect_protocol_enabled(),
-            _ => false,
-        }
+        self.io.connection.lock().supports_extended_connect()
     }
 }
 
@@ -255,39 +235,30 @@ impl RelayIo for ClientStream {
         buf: &mut [u8],
         max: usize,
     ) -> Poll<io::Result<usize>> {
-        let RecvState::Body(body) = &mut self.response else {
-            return Poll::Ready(Err(io::ErrorKind::NotConnected.into()));
-        };
-        let read = ready!(body.poll_read(cx, buf, max))?;
-        if read > 0 {
-            self.slot.record_frame();
-        }
+        let read = ready!(self.io.poll_read(cx, buf, max))?;
         self.remaining = self.remaining.map(|remaining| remaining.saturating_sub(read as u64));
         Poll::Ready(Ok(read))
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        match self.send_body() {
-            Some(body) => body.poll_write(cx, bytes),
-            None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-        }
+        self.io.poll_write(cx, bytes)
     }
 
     fn poll_flush(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The connection's own task flushes.
+        // The connection's own task writes to the socket.
         Poll::Ready(Ok(()))
     }
 
     fn poll_end(&mut self, _: &mut Context<'_>, is_complete: bool) -> Poll<io::Result<()>> {
-        Poll::Ready(self.send_body().map_or(Ok(()), |body| body.close(is_complete)))
+        Poll::Ready(self.io.close(is_complete))
     }
 
     /// True unless the request body is still open.
     fn close_signals_end(&self) -> bool {
-        !matches!(&self.request, SendState::Body(body) if !body.has_ended())
+        matches!(self.io.sending, Sending::Head | Sending::Nothing)
     }
 
     fn is_input_complete(&self, _: bool) -> bool {
-        matches!(&self.response, RecvState::Body(body) if body.has_ended())
+        self.io.is_input_complete
     }
 }

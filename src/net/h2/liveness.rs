@@ -1,110 +1,129 @@
-//! Detects unresponsive HTTP/2 peers.
+//! Detects unresponsive HTTP/2 backends.
 //!
 //! The kernel only detects unacknowledged data. A hung process, or an intermediate load balancer
-//! whose backend is gone, acknowledges data but never responds, which only a PING reveals. Servers
-//! limit PINGs: gRPC servers close the connection at the third within 5 minutes if they sent
-//! nothing in between. PINGs within one period of silence are therefore spaced further apart.
+//! whose backend is gone, acknowledges data but never responds, which only a probe reveals.
+//!
+//! Servers limit probes while they send no responses. gRPC servers close the connection at the
+//! third or fourth PING, so later probes are empty SETTINGS frames, which must be acknowledged too.
+//! Tomcat counts both kinds and allows about eight, so other connections are then probed rarely.
 
 use std::time::{Duration, Instant};
 
-/// How long the peer may be silent, with a response outstanding, before it is pinged.
-const PING_AFTER_SILENCE: Duration = Duration::from_secs(10);
-/// Timeout for the PING reply.
-const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between PINGs within one period of silence.
-const MIN_PING_INTERVAL: Duration = Duration::from_secs(310);
+/// How long the backend may be silent, with a request outstanding, before it is probed.
+const PROBE_AFTER_SILENCE: Duration = Duration::from_secs(10);
+/// Timeout for the reply to a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum PINGs between two parts of a response.
+const MAX_PINGS: u32 = 2;
+/// After this many probes without a response, a connection without gRPC calls is probed only after
+/// a new request or [`RARE_PROBE_INTERVAL`].
+const MAX_FREQUENT_PROBES: u32 = 4;
+const RARE_PROBE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The liveness state of a peer.
+/// The liveness state of a backend connection.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
     /// When the current silence was first observed.
     silent_since: Option<Instant>,
-    /// When the outstanding PING was sent. Socket activity restarts this timer.
-    ping_sent_at: Option<Instant>,
-    /// When the last PING of the current silence was sent.
-    last_ping_at: Option<Instant>,
+    /// When the outstanding probe was sent.
+    probe_sent_at: Option<Instant>,
+    /// Probes since the last part of a response.
+    probes: u32,
+    /// The number of those that were PINGs.
+    pings: u32,
+    /// A request was sent after the last probe and the last part of a response.
+    has_new_request: bool,
 }
 
 /// The activity since the last check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PeerActivity {
-    /// Responses are outstanding.
     pub(super) has_open_streams: bool,
-    /// Something other than a PING reply was received.
-    pub(super) received_frame: bool,
-    pub(super) received_pong: bool,
-    /// The socket has read or written data.
-    pub(super) socket_active: bool,
+    pub(super) carries_grpc: bool,
+    pub(super) sent_request: bool,
+    /// Part of a response arrived.
+    pub(super) received_message: bool,
+    /// The backend has sent anything, or has read from a full socket. A probe may be queued behind
+    /// large bodies.
+    pub(super) is_responsive: bool,
 }
 
 /// The action to take after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LivenessAction {
+    /// No check is needed until the next request.
+    Sleep,
     Wait,
     SendPing,
+    SendSettings,
     Close,
 }
 
 impl Liveness {
     /// Updates the state and returns the next action. Call this about once per second.
     pub(super) fn check(&mut self, now: Instant, activity: PeerActivity) -> LivenessAction {
-        if activity.received_frame {
+        self.has_new_request |= activity.sent_request;
+        if activity.received_message {
             *self = Liveness::default();
+        } else if activity.is_responsive {
+            (self.silent_since, self.probe_sent_at) = (None, None);
         }
-        if activity.received_pong {
-            self.ping_sent_at = None;
+        if let Some(sent_at) = self.probe_sent_at {
+            let has_timed_out = now.saturating_duration_since(sent_at) >= PROBE_TIMEOUT;
+            return if has_timed_out { LivenessAction::Close } else { LivenessAction::Wait };
         }
-        if let Some(ping_sent_at) = &mut self.ping_sent_at {
-            if activity.socket_active {
-                // The PING or its reply may be queued behind large bodies.
-                *ping_sent_at = now;
-            }
-            let ping_sent_at = *ping_sent_at;
-            let timed_out = now.saturating_duration_since(ping_sent_at) >= PING_TIMEOUT;
-            return if timed_out { LivenessAction::Close } else { LivenessAction::Wait };
-        }
-        if !activity.has_open_streams {
+        // Requests with short deadlines end before a probe is due, but their silence still counts.
+        if !activity.has_open_streams && !self.has_new_request {
             self.silent_since = None;
+            return LivenessAction::Sleep;
+        }
+        let is_frequent =
+            activity.carries_grpc || self.has_new_request || self.probes < MAX_FREQUENT_PROBES;
+        let interval = if is_frequent { PROBE_AFTER_SILENCE } else { RARE_PROBE_INTERVAL };
+        if now.saturating_duration_since(*self.silent_since.get_or_insert(now)) < interval {
             return LivenessAction::Wait;
         }
-        let silence = now.saturating_duration_since(*self.silent_since.get_or_insert(now));
-        let interval_elapsed = |last| now.saturating_duration_since(last) >= MIN_PING_INTERVAL;
-        if silence < PING_AFTER_SILENCE || !self.last_ping_at.is_none_or(interval_elapsed) {
-            return LivenessAction::Wait;
-        }
-        (self.ping_sent_at, self.last_ping_at) = (Some(now), Some(now));
-        LivenessAction::SendPing
+        // The second PING is kept for a new request. gRPC servers also object to PINGs without calls.
+        let uses_ping = activity.has_open_streams
+            && (self.pings == 0 || self.has_new_request && self.pings < MAX_PINGS);
+        self.probes += 1;
+        self.pings += u32::from(uses_ping);
+        (self.probe_sent_at, self.has_new_request) = (Some(now), false);
+        if uses_ping { LivenessAction::SendPing } else { LivenessAction::SendSettings }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::LivenessAction::{Close, SendPing, SendSettings};
     use super::*;
 
     const BUSY: PeerActivity = PeerActivity {
         has_open_streams: true,
-        received_frame: false,
-        received_pong: false,
-        socket_active: false,
+        carries_grpc: false,
+        sent_request: false,
+        received_message: false,
+        is_responsive: false,
     };
+    const GRPC: PeerActivity = PeerActivity { carries_grpc: true, ..BUSY };
 
-    /// Returns the seconds at which the peer is pinged or declared dead. If `acks_pings`, the peer
-    /// acknowledges each PING immediately.
+    /// The probes and the close during 700 s, with their times. The backend acknowledges probes
+    /// until it freezes.
     fn simulate(
-        mut activity_at: impl FnMut(u64) -> PeerActivity,
-        acks_pings: bool,
+        activity_at: impl Fn(u64) -> PeerActivity,
+        freezes_at: u64,
     ) -> Vec<(u64, LivenessAction)> {
         let (mut liveness, start) = (Liveness::default(), Instant::now());
-        let (mut actions, mut pinged) = (Vec::new(), false);
+        let (mut actions, mut was_probed) = (Vec::new(), false);
         for second in 0..700 {
-            let activity =
-                PeerActivity { received_pong: pinged && acks_pings, ..activity_at(second) };
+            let mut activity = activity_at(second);
+            activity.is_responsive |= was_probed && second < freezes_at;
             let action = liveness.check(start + Duration::from_secs(second), activity);
-            pinged = action == LivenessAction::SendPing;
-            if action != LivenessAction::Wait {
+            was_probed = matches!(action, SendPing | SendSettings);
+            if was_probed || action == Close {
                 actions.push((second, action));
             }
-            if action == LivenessAction::Close {
+            if action == Close {
                 break;
             }
         }
@@ -112,38 +131,41 @@ mod tests {
     }
 
     #[test]
-    fn silent_peer_is_pinged_and_closed_without_a_pong() {
-        assert_eq!(
-            simulate(|_| BUSY, false),
-            [(10, LivenessAction::SendPing), (20, LivenessAction::Close)]
-        );
-        assert_eq!(simulate(|_| PeerActivity::default(), false), []);
-        // While data is moving, the reply may still be in flight.
-        let uploading = |second| PeerActivity { socket_active: second < 60, ..BUSY };
-        assert_eq!(
-            simulate(uploading, false),
-            [(10, LivenessAction::SendPing), (69, LivenessAction::Close)]
-        );
-        // Any other frame also proves liveness.
-        let late_frame = |second| PeerActivity { received_frame: second == 15, ..BUSY };
-        assert_eq!(
-            simulate(late_frame, false)[..2],
-            [(10, LivenessAction::SendPing), (25, LivenessAction::SendPing)]
-        );
+    fn silent_backend_is_probed_and_then_closed() {
+        assert_eq!(simulate(|_| BUSY, 0), [(10, SendPing), (20, Close)]);
+        assert_eq!(simulate(|_| PeerActivity::default(), 0), []);
+        let uploading = |second| PeerActivity { is_responsive: second < 60, ..BUSY };
+        assert_eq!(simulate(uploading, 0), [(69, SendPing), (79, Close)]);
     }
 
     #[test]
-    fn pings_are_rate_limited_during_long_requests() {
-        assert_eq!(
-            simulate(|_| BUSY, true),
-            [
-                (10, LivenessAction::SendPing),
-                (320, LivenessAction::SendPing),
-                (630, LivenessAction::SendPing)
-            ]
-        );
-        // Each response resets the PING interval.
-        let periodic_responses = |second| PeerActivity { received_frame: second % 30 == 0, ..BUSY };
-        assert!(simulate(periodic_responses, true).iter().all(|(second, _)| second % 30 == 10));
+    fn new_and_short_requests_do_not_hide_a_frozen_backend() {
+        let sent_request = PeerActivity { sent_request: true, ..BUSY };
+        assert_eq!(simulate(|_| sent_request, 0), [(10, SendPing), (20, Close)]);
+        let already_cancelled = PeerActivity { has_open_streams: false, ..sent_request };
+        assert_eq!(simulate(|_| already_cancelled, 0), [(10, SendSettings), (20, Close)]);
+    }
+
+    #[test]
+    fn freeze_is_detected_within_30_seconds_of_a_grpc_silence_or_a_new_request() {
+        for freezes_at in 0..650 {
+            let new_request = |second| PeerActivity { sent_request: second == freezes_at, ..BUSY };
+            for actions in [simulate(|_| GRPC, freezes_at), simulate(new_request, freezes_at)] {
+                let &(second, action) = actions.last().unwrap();
+                assert!(action == Close && second < freezes_at + 30, "{freezes_at}: {actions:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn probes_stay_within_the_limits_of_servers() {
+        let new_calls = |second| PeerActivity { sent_request: second % 7 == 0, ..GRPC };
+        let pings = simulate(new_calls, u64::MAX).into_iter().filter(|probe| probe.1 == SendPing);
+        assert_eq!(pings.count(), 2);
+        let seconds = simulate(|_| BUSY, u64::MAX).into_iter().map(|probe| probe.0);
+        assert_eq!(Vec::from_iter(seconds), [10, 21, 32, 43, 344, 645]);
+        // Each response allows PINGs again.
+        let responses = |second| PeerActivity { received_message: second % 15 == 0, ..BUSY };
+        assert!(simulate(responses, u64::MAX).iter().all(|probe| probe.1 == SendPing));
     }
 }

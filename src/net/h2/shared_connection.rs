@@ -1,173 +1,192 @@
-//! A multiplexed HTTP/2 connection to a backend.
+//! A multiplexed HTTP/2 connection to a backend, and the accounting of its streams.
 
 use std::fmt;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
-use bytes::Bytes;
-use h2::client::{Builder, SendRequest};
-use h2::{Ping, PingPong};
-use http::uri::Scheme;
+use parking_lot::Mutex;
 use socket2::SockRef;
-use tokio::task::AbortHandle;
+use tokio::sync::oneshot;
 
+use crate::http::h2::connection::{Client, Connection};
 use crate::net::{Keepalive, MaybeTlsStream};
 
-use super::backend_io::BackendIo;
+use super::client_driver::ClientDriver;
 use super::client_stream::ClientStream;
-use super::liveness::{Liveness, LivenessAction, PeerActivity};
-use super::stream_slots::{CapacityObserver, StreamSlots};
+use super::stream_io::StreamIo;
 
-/// Response bytes that may be buffered per stream before the client reads them.
-const STREAM_WINDOW: u32 = 256 * 1024;
-/// The maximum window, so that a few slow clients cannot stall the other streams.
-const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// Maximum size of a received frame. Larger frames need fewer reads.
-const MAX_FRAME_SIZE: u32 = 64 * 1024;
-/// Maximum request body bytes buffered per stream.
-const MAX_SEND_BUFFER_SIZE: usize = 64 * 1024;
 /// How long sent data may remain unacknowledged (`TCP_USER_TIMEOUT`).
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum size of response headers.
-const MAX_HEADER_LIST_SIZE: u32 = 64 * 1024;
 
-/// A backend connection shared by concurrent requests. If it is dropped, existing streams continue
-/// and the connection closes after the last one.
+/// A backend connection for concurrent requests. If it is dropped, existing streams continue and the
+/// connection closes after the last one.
 #[derive(Debug)]
 pub(crate) struct SharedConnection {
-    sender: SendRequest<Bytes>,
-    scheme: Scheme,
-    slots: Arc<StreamSlots>,
-    ping_pong: Option<PingPong>,
-    liveness: Liveness,
-    /// Set on socket activity.
-    activity_flag: Arc<AtomicBool>,
-    driver: AbortHandle,
+    state: Arc<Mutex<Connection<Client>>>,
+    usage: Arc<Usage>,
+}
+
+/// The client that a stream belongs to. Streams with different keys never share a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClientKey {
+    /// Unique among the open client connections.
+    pub(crate) connection: usize,
+    /// A trusted proxy may send the requests of several clients over one connection.
+    pub(crate) address: IpAddr,
+}
+
+/// Receives the events of streams that matter to the pool of their connections.
+pub(crate) trait StreamObserver: fmt::Debug + Send + Sync {
+    /// Called after a stream of `client` was dropped.
+    fn on_stream_end(self: Arc<Self>, client: ClientKey);
+
+    /// Called when the backend requires HTTP/1.1 for a request.
+    fn on_http1_required(&self);
+}
+
+/// The counters that a connection shares with its streams.
+#[derive(Debug)]
+pub(super) struct Usage {
+    pub(super) scheme: &'static str,
+    pub(super) carries_grpc: Arc<AtomicBool>,
+    /// Streams that we reset before their end.
+    pub(super) cancellations: AtomicUsize,
+    /// Existing [`ClientStream`]s.
+    streams: AtomicUsize,
+    /// The number of those that have not sent their request yet.
+    reserved: AtomicUsize,
+    /// A temporary stream limit learned from refusals, which may be below the advertised limit.
+    learned_limit: AtomicUsize,
+    has_response: AtomicBool,
+    /// The driver closes the connection after this is dropped.
+    _in_use: oneshot::Sender<()>,
+}
+
+/// The share of one stream in its connection, released on drop.
+#[derive(Debug)]
+pub(super) struct StreamSlot {
+    pub(super) usage: Arc<Usage>,
+    pub(super) observer: Option<(Arc<dyn StreamObserver>, ClientKey)>,
+    is_reserved: bool,
 }
 
 impl SharedConnection {
-    /// Starts HTTP/2 on `stream` and waits for the peer's stream limit. `observer` is notified when
-    /// there may be capacity for another stream.
+    /// Starts HTTP/2 on `socket`, and waits until the backend's settings allow a stream.
     ///
     /// # Errors
     /// The connection failed, or the peer does not speak HTTP/2.
-    pub(crate) async fn open(
-        stream: MaybeTlsStream,
-        keepalive: &Keepalive,
-        observer: Weak<dyn CapacityObserver>,
-    ) -> io::Result<SharedConnection> {
+    pub(crate) async fn open(socket: MaybeTlsStream, keepalive: &Keepalive) -> io::Result<Self> {
         // Errors are ignored, because a broken socket fails the handshake immediately.
-        let socket = SockRef::from(stream.socket());
-        let _ = keepalive.apply(&socket);
-        let _ = socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
-        let is_tls = matches!(stream, MaybeTlsStream::Sealed(_));
-        let scheme = if is_tls { Scheme::HTTPS } else { Scheme::HTTP };
-        let (io, activity_flag) = BackendIo::new(stream);
-        let handshake = Builder::new()
-            .enable_push(false)
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(MAX_FRAME_SIZE)
-            .max_send_buffer_size(MAX_SEND_BUFFER_SIZE)
-            .max_header_list_size(MAX_HEADER_LIST_SIZE)
-            // Resets would accumulate over the connection's lifetime and eventually fail all its
-            // requests.
-            .max_local_error_reset_streams(None)
-            // Open no streams until the peer has advertised its limit.
-            .initial_max_send_streams(0)
-            .handshake(io);
-        let (sender, mut connection) = handshake.await.map_err(handshake_error)?;
-        poll_fn(|cx| match Pin::new(&mut connection).poll(cx) {
-            Poll::Ready(Err(error)) => Poll::Ready(Err(handshake_error(error))),
-            Poll::Ready(Ok(())) => {
-                Poll::Ready(Err(handshake_error("the backend closed the connection")))
-            }
-            Poll::Pending if connection.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
-            Poll::Pending => Poll::Pending,
-        })
-        .await?;
-        let slots = Arc::new(StreamSlots::new(observer));
-        let ping_pong = connection.ping_pong();
-        let driver_slots = Arc::clone(&slots);
-        let driver = tokio::spawn(async move {
-            // The guard also runs if the task is aborted.
-            let _close_guard = CloseOnDrop(driver_slots);
-            // Errors are reported through the streams.
-            let _ = connection.await;
+        let options = SockRef::from(socket.socket());
+        let _ = keepalive.apply(&options);
+        let _ = options.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT));
+        let scheme = if socket.tls_session().is_some() { "https" } else { "http" };
+        let state = Arc::new(Mutex::new(Connection::client()));
+        let (carries_grpc, (in_use, unused)) = (Arc::default(), oneshot::channel());
+        let mut driver =
+            ClientDriver::new(socket, Arc::clone(&state), Arc::clone(&carries_grpc), unused);
+        poll_fn(|cx| driver.poll_handshake(cx)).await.map_err(|cause| {
+            io::Error::new(io::ErrorKind::Unsupported, format!("HTTP/2 handshake failed: {cause}"))
+        })?;
+        tokio::spawn(poll_fn(move |cx| driver.poll(cx)));
+        let usage = Arc::new(Usage {
+            scheme,
+            carries_grpc,
+            cancellations: AtomicUsize::new(0),
+            streams: AtomicUsize::new(0),
+            reserved: AtomicUsize::new(0),
+            learned_limit: AtomicUsize::new(usize::MAX),
+            has_response: AtomicBool::new(false),
+            _in_use: in_use,
         });
-        let (liveness, driver) = (Liveness::default(), driver.abort_handle());
-        Ok(SharedConnection { sender, scheme, slots, ping_pong, liveness, activity_flag, driver })
+        Ok(SharedConnection { state, usage })
     }
 
     /// Whether the connection has permanently stopped accepting streams.
     pub(crate) fn is_closed(&self) -> bool {
-        self.slots.is_closed()
-    }
-
-    /// Closes the connection if the peer is unresponsive. Call this about once per second.
-    pub(crate) fn check_liveness(&mut self, now: Instant) {
-        let Some(ping_pong) = &mut self.ping_pong else { return };
-        let received_frame = self.slots.take_received_frame();
-        let cx = &mut Context::from_waker(Waker::noop());
-        let received_pong = matches!(ping_pong.poll_pong(cx), Poll::Ready(Ok(_)));
-        let has_open_streams = self.slots.active_count() > 0;
-        let socket_active = self.activity_flag.swap(false, Relaxed);
-        match self.liveness.check(
-            now,
-            PeerActivity { has_open_streams, received_frame, received_pong, socket_active },
-        ) {
-            LivenessAction::Wait => {}
-            LivenessAction::SendPing => _ = ping_pong.send_ping(Ping::opaque()),
-            // Aborting the driver fails all streams.
-            LivenessAction::Close => self.driver.abort(),
-        }
+        !self.state.lock().accepts_streams()
     }
 
     /// Whether the connection has no streams.
     pub(crate) fn is_idle(&self) -> bool {
-        self.slots.active_count() == 0
+        self.usage.streams.load(Relaxed) == 0
+    }
+
+    /// Whether the body of a new request would have to wait for the backend to read earlier ones.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.state.lock().is_congested()
     }
 
     /// Whether any request on the connection has received a response.
     pub(crate) fn has_received_response(&self) -> bool {
-        self.slots.has_received_response()
+        self.usage.has_response.load(Relaxed)
+    }
+
+    /// The number of streams that were cancelled since [`SharedConnection::clear_cancellations`].
+    pub(crate) fn cancellations(&self) -> usize {
+        self.usage.cancellations.load(Relaxed)
+    }
+
+    pub(crate) fn clear_cancellations(&self) {
+        self.usage.cancellations.store(0, Relaxed);
     }
 
     /// The peer's limit on concurrent streams.
     pub(crate) fn max_concurrent_streams(&self) -> usize {
-        self.sender.current_max_send_streams()
+        self.state.lock().max_concurrent_streams()
     }
 
-    /// Opens a stream for one request if there is capacity. Never notifies the observer.
-    pub(crate) fn try_open_stream(&mut self) -> Option<ClientStream> {
-        if self.is_closed() {
-            return None;
-        }
-        // An error such as GOAWAY is reported on the first poll.
-        if let Poll::Ready(Err(_)) = self.sender.poll_ready(&mut Context::from_waker(Waker::noop()))
+    /// Reserves a stream for one request if there is capacity.
+    pub(crate) fn try_open_stream(&self) -> Option<Box<ClientStream>> {
+        let (state, usage) = (self.state.lock(), &self.usage);
+        let limit = state.max_concurrent_streams().min(usage.learned_limit.load(Relaxed));
+        if !state.accepts_streams() || state.open_streams() + usage.reserved.load(Relaxed) >= limit
         {
-            self.slots.mark_closed();
             return None;
         }
-        let slot = self.slots.try_acquire(self.max_concurrent_streams())?;
-        Some(ClientStream::new(self.sender.clone(), self.scheme.clone(), slot))
+        usage.streams.fetch_add(1, Relaxed);
+        usage.reserved.fetch_add(1, Relaxed);
+        let slot = StreamSlot { usage: Arc::clone(usage), observer: None, is_reserved: true };
+        Some(Box::new(ClientStream::new(StreamIo::new(Arc::clone(&self.state), 0), slot)))
     }
 }
 
-struct CloseOnDrop(Arc<StreamSlots>);
+impl StreamSlot {
+    /// Ends the reservation, because the stream is opened or dropped. Returns whether it had one.
+    pub(super) fn take_reservation(&mut self) -> bool {
+        let was_reserved = std::mem::take(&mut self.is_reserved);
+        if was_reserved {
+            self.usage.reserved.fetch_sub(1, Relaxed);
+        }
+        was_reserved
+    }
 
-impl Drop for CloseOnDrop {
+    /// Records a response on the stream. If refused streams have lowered the connection's stream
+    /// limit, each response raises that limit by one.
+    pub(super) fn record_response(&self) {
+        let Usage { has_response, learned_limit, .. } = &*self.usage;
+        has_response.store(true, Relaxed);
+        learned_limit.store(learned_limit.load(Relaxed).saturating_add(1), Relaxed);
+    }
+
+    /// Records that the backend refused this stream (REFUSED_STREAM), and lowers the connection's
+    /// stream limit to the number of its other streams, but at least 1.
+    pub(super) fn record_refusal(&self) {
+        let other_streams = self.usage.streams.load(Relaxed).saturating_sub(1);
+        self.usage.learned_limit.store(other_streams.max(1), Relaxed);
+    }
+}
+
+impl Drop for StreamSlot {
     fn drop(&mut self) {
-        self.0.close();
+        self.take_reservation();
+        self.usage.streams.fetch_sub(1, Relaxed);
+        if let Some((observer, client)) = self.observer.take() {
+            observer.on_stream_end(client);
+        }
     }
-}
-
-/// The error for a peer that does not speak HTTP/2 or rejects the connection.
-fn handshake_error(error: impl fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, format!("HTTP/2 handshake failed: {error}"))
 }

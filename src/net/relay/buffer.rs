@@ -11,6 +11,6 @@ thread_local! {
 }
 
 /// Calls `f` with the thread's buffer. Calls must not be nested.
-pub(super) fn with_shared_buffer<T>(f: impl FnOnce(&mut [u8]) -> T) -> T {
+pub(in crate::net) fn with_shared_buffer<T>(f: impl FnOnce(&mut [u8]) -> T) -> T {
     SHARED_BUFFER.with_borrow_mut(|buffer| f(buffer))
 }

@@ -191,6 +191,14 @@ impl MessageStream {
         (&mut **stream as &mut dyn Any).downcast_mut()
     }
 
+    /// The bytes that a multiplexed stream would accept now. A socket reports no limit.
+    pub(crate) fn write_capacity(&self) -> usize {
+        match &self.stream {
+            MessageTransport::Dedicated(_) => usize::MAX,
+            MessageTransport::Multiplexed(stream) => stream.write_capacity(),
+        }
+    }
+
     /// The number of bytes that were accepted for sending but not written yet.
     pub(crate) fn unsent_len(&self) -> usize {
         self.unsent.len()

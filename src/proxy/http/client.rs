@@ -23,7 +23,7 @@ use super::record::RequestRecord;
 use super::reload::{LAST_REQUEST_TIMEOUT, Replacement, find_replacement, follow_reload, readmit};
 use super::request::{ReadOutcome, Request, RequestReader};
 use super::rule::HttpRule;
-use super::timer::Timer;
+use crate::base::timer::Timer;
 
 /// The next message from a client.
 enum NextMessage {

@@ -2,7 +2,6 @@
 
 use crate::http::chunked::ChunkedError;
 use crate::http::error::HeadError;
-use crate::http::h2::flood::StreamRejection;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 use crate::upstream::CutReason;
 
@@ -79,15 +78,6 @@ impl From<HeadError> for ProxyError {
     }
 }
 
-impl From<StreamRejection> for ProxyError {
-    fn from(rejection: StreamRejection) -> Self {
-        match rejection {
-            StreamRejection::HeadTooLarge => HeadError::HeadTooLarge.into(),
-            StreamRejection::Malformed => ProxyError::client(400, RequestReason::StreamRefused),
-        }
-    }
-}
-
 impl From<CutReason> for ProxyError {
     /// The client gets no response, so the status is 0.
     fn from(reason: CutReason) -> Self {
@@ -129,7 +119,7 @@ macro_rules! request_reasons {
 request_reasons! {
     Redirect = "redirect",
     HeaderTimeout = "header_timeout",
-    /// The `h2` crate rejected a malformed request.
+    /// An HTTP/2 request is malformed, so its stream was reset.
     StreamRefused = "stream_refused",
     BadPath = "bad_path",
     /// A backend could interpret the path as belonging to a route with stricter protection.

@@ -5,9 +5,12 @@ mod relay;
 use std::sync::Arc;
 use std::task::Context;
 
+use crate::base::memory::MemoryAccount;
 use crate::http::forward::ClientFraming;
+use crate::http::grpc::GrpcStatus;
 use crate::http::head::HeadLimits;
 use crate::http::message::{Framing, ResponseHead, Version};
+use crate::net::h2::ClientKey;
 use crate::net::{ByteCounter as _, HeaderVersion, MessageStream};
 use crate::proxy::live_connection::Activity;
 use crate::proxy::outcome::{Outcome, Reason, Side};
@@ -182,6 +185,9 @@ impl<'a, 'c> ProxiedRequest<'a, 'c> {
             cx.record.finish_with_sent_status(reason, error.side);
             return Disposition::Ended(error.outcome());
         }
+        if let (Some(call), RequestReason::BodyTooLarge) = (&cx.request.grpc, error.reason) {
+            call.set_status(GrpcStatus::ResourceExhausted);
+        }
         cx.record.finish_with_sent_status(error.reason, error.side);
         let shows_truncation = error.has_reason(Reason::AnswerTruncated)
             && framing.framing != Framing::UntilClose
@@ -234,6 +240,10 @@ impl Caller for ProxiedRequest<'_, '_> {
         // A login needs its connection to stay open.
         let keep_alive = self.route.keeps_connections || self.private_scope.is_some();
         self.cx.request.write_backend_head(out, self.route, self.cx.info.identity(), keep_alive);
+    }
+
+    fn client_key(&self) -> ClientKey {
+        self.cx.request.client_key(&self.cx.info.private_connections)
     }
 
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_> {
@@ -361,6 +371,10 @@ impl Caller for ProxiedRequest<'_, '_> {
 
     fn client(&self) -> Option<&MessageStream> {
         Some(self.cx.client)
+    }
+
+    fn memory(&self) -> Option<&MemoryAccount> {
+        Some(self.cx.session.memory())
     }
 
     fn bandwidth(&self) -> Option<Arc<ClientBandwidth>> {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 use std::time::Duration;
 
-use ::http::{HeaderMap, HeaderValue};
-
 use crate::http::grpc::{Call, GrpcStatus};
+use crate::http::header_list::HeaderList;
 use crate::http::message::Field;
+use crate::http::sink::FieldSink as _;
 use crate::proxy::outcome::{Outcome, Reason, Side};
 
 use super::error::RequestReason;
@@ -71,13 +71,21 @@ impl GrpcCall {
         })
     }
 
-    /// The trailers for a response that was aborted with `outcome` after `elapsed`.
-    pub(super) fn abort_trailers(&self, elapsed: Duration, outcome: Outcome) -> HeaderMap {
+    /// The status and the trailers for a response that was aborted with `outcome` after `elapsed`.
+    pub(super) fn abort_trailers(
+        &self,
+        elapsed: Duration,
+        outcome: Outcome,
+    ) -> (GrpcStatus, HeaderList) {
         let status = self.final_status(elapsed, 0, outcome.reason.into(), outcome.side);
-        let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", u16::from(status.code()).into());
-        trailers.insert("grpc-message", HeaderValue::from_static("the response was truncated"));
-        trailers
+        let message = match status {
+            GrpcStatus::ResourceExhausted => RequestReason::BodyTooLarge.label(),
+            _ => "the response was truncated",
+        };
+        let mut trailers = HeaderList::default();
+        trailers.add_number("grpc-status", status.code().into());
+        trailers.add("grpc-message", message.as_bytes());
+        (status, trailers)
     }
 }
 

@@ -37,7 +37,6 @@ mod rule;
 mod sticky;
 mod stream;
 mod timeouts;
-mod timer;
 mod worker;
 
 pub use auth::{Authenticator, PasswordThreads};

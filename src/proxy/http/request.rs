@@ -4,6 +4,7 @@ mod backend_head;
 mod reader;
 
 use std::net::SocketAddr;
+use std::ptr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,8 +18,10 @@ use crate::http::owned_head::OwnedRequestHead;
 use crate::http::retry::is_idempotent;
 use crate::http::template::Values;
 use crate::http::upgrade::UpgradeOffer;
+use crate::net::h2::ClientKey;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::request_limits::RequestKeys;
+use crate::upstream::PrivateConnections;
 
 use super::error::ProxyError;
 use super::grpc_call::GrpcCall;
@@ -26,6 +29,10 @@ use super::route::Route;
 use super::sticky::Binding;
 use super::stream::RequestBody;
 pub(super) use reader::{ReadOutcome, RequestReader};
+
+/// A request with a larger head gets an HTTP/2 backend connection of its own. nginx closes the whole
+/// connection if one header exceeds 8 KiB.
+const MAX_SHARED_HEAD: usize = 8000;
 
 /// One request.
 pub(super) struct Request {
@@ -158,6 +165,17 @@ impl Request {
 
     pub(super) fn origin(&self) -> Origin<'_> {
         self.origin.with_host(self.head.forwarded_host())
+    }
+
+    /// Identifies the requests with which this one may share an HTTP/2 backend connection: those of
+    /// the same client on the client connection that owns `connections`.
+    pub(super) fn client_key(&self, connections: &PrivateConnections) -> ClientKey {
+        // The address of a value is unique while the value exists.
+        let connection = match self.head.size() > MAX_SHARED_HEAD {
+            true => ptr::from_ref(self).addr(),
+            false => ptr::from_ref(connections).addr(),
+        };
+        ClientKey { connection, address: self.client.ip() }
     }
 
     /// Whether the request can be sent to a backend twice.

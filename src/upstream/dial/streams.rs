@@ -1,6 +1,6 @@
 //! Obtains an HTTP/2 stream, or an HTTP/1.1 connection as a fallback, for one request.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::base::time;
@@ -12,7 +12,7 @@ use crate::upstream::error::DialError;
 use crate::upstream::plan::BackendProtocol;
 use crate::upstream::pool::Pool;
 use crate::upstream::selection::{Selection, WaitingDialError};
-use crate::upstream::shared::{OpenedConnection, SharedBackend, StreamGrant, open_connection};
+use crate::upstream::shared::{OpenedConnection, StreamGrant, open_connection};
 
 /// The lease, the stream, whether its connection was reused, and the time spent connecting.
 pub(super) type AcquiredStream = (Lease, MessageStream, bool, Duration);
@@ -41,12 +41,14 @@ impl Pool {
                 ConnectionLookup::Ready { stream, reused } => {
                     return Ok((lease, stream, reused, connect_time));
                 }
-                ConnectionLookup::Shared(shared) => match shared.wait_for_stream(deadline).await {
-                    Ok(StreamGrant::NeedsNew) => {
-                        self.open_dedicated(lease.backend(), header, deadline, drop).await
+                ConnectionLookup::Shared(shared, client) => {
+                    match shared.wait_for_stream(client, deadline).await {
+                        Ok(StreamGrant::NeedsNew) => {
+                            self.open_dedicated(lease.backend(), header, deadline, drop).await
+                        }
+                        grant => grant,
                     }
-                    grant => grant,
-                },
+                }
                 ConnectionLookup::NeedsNewHttp1
                     if self.plan().protocol == BackendProtocol::Auto =>
                 {
@@ -64,7 +66,7 @@ impl Pool {
             connect_time += time::now().saturating_duration_since(started_at);
             match grant {
                 Ok(StreamGrant::Stream(stream, reused)) => {
-                    let stream: Box<dyn SharedStream> = Box::new(stream);
+                    let stream: Box<dyn SharedStream> = stream;
                     return Ok((lease, stream.into(), reused, connect_time));
                 }
                 Ok(StreamGrant::Http1(stream)) => {
@@ -93,10 +95,9 @@ impl Pool {
         deadline: Instant,
         store_connection: impl FnOnce(SharedConnection),
     ) -> Result<StreamGrant, DialError> {
-        let no_observer = Weak::<SharedBackend>::new();
-        Ok(match open_connection(self, backend, header, deadline, no_observer).await? {
+        Ok(match open_connection(self, backend, header, deadline).await? {
             OpenedConnection::Http1(stream) => StreamGrant::Http1(stream),
-            OpenedConnection::Http2(mut connection) => match connection.try_open_stream() {
+            OpenedConnection::Http2(connection) => match connection.try_open_stream() {
                 Some(stream) => {
                     store_connection(connection);
                     StreamGrant::Stream(stream, false)

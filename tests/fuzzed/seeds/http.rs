@@ -106,7 +106,7 @@ pub(super) fn grpc() -> Vec<Vec<u8>> {
     .into()
 }
 
-/// The first bytes from an HTTP/2 client, and responses to convert to frames.
+/// The first bytes from an HTTP/2 client and from a backend, and responses to convert to frames.
 pub(crate) fn frames() -> Vec<Vec<u8>> {
     // SETTINGS, HEADERS, DATA, PING, and the beginning of another.
     let frames = [
@@ -117,5 +117,15 @@ pub(crate) fn frames() -> Vec<Vec<u8>> {
         b"\0\0",
     ];
     let client = [tidegate::http::h2::PREFACE, &frames.concat()].concat();
-    responses().into_iter().chain([client]).collect()
+    // An interim response, a padded response with a Huffman-coded value, trailers, and a GOAWAY.
+    let backend = [
+        &b"\0\0\0\x04\0\0\0\0\0"[..],
+        b"\0\0\x05\x01\x04\0\0\0\x01\x08\x03103",
+        b"\0\0\x03\x01\x08\0\0\0\x01\x01\x88\0",
+        b"\0\0\x04\x09\x04\0\0\0\x01\x76\x82\x1b\x1f",
+        b"\0\0\x02\0\0\0\0\0\x01ok",
+        b"\0\0\x01\x01\x05\0\0\0\x01\xbe",
+        b"\0\0\x08\x07\0\0\0\0\0\0\0\0\x01\0\0\0\0",
+    ];
+    responses().into_iter().chain([client, backend.concat()]).collect()
 }

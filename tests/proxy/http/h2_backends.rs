@@ -13,6 +13,7 @@ use crate::support::wait_until;
 
 mod bodies;
 mod connections;
+mod isolation;
 mod shutdown;
 mod tls;
 mod websockets;

@@ -14,6 +14,9 @@ use crate::net::tcp_info::unacknowledged_bytes;
 
 /// A stream for one request and its response. Reads and writes carry only their bodies.
 pub(crate) trait SharedStream: RelayIo + CancellableStream + Any + Send {
+    /// The bytes that a write would accept now.
+    fn write_capacity(&self) -> usize;
+
     /// Whether the peer is known not to have processed the request.
     fn was_unprocessed(&self) -> bool;
 

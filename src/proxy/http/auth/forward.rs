@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::time::timeout_at;
 
+use crate::base::timer::Timer;
 use crate::http::body::Frame;
 use crate::http::forward::{copy_fields, has_conditional_headers};
 use crate::http::head::HeadLimits;
@@ -14,6 +15,7 @@ use crate::http::header_list::HeaderList;
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::sink::HeadSink;
 use crate::net::body::BodyTransfer;
+use crate::net::h2::ClientKey;
 use crate::proxy::auth_plan::ForwardPlan;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::fetch::{
@@ -26,7 +28,6 @@ use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::stream::{BodyError, BodyReader, BodyRules, OutgoingHead};
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::http::timer::Timer;
 use crate::proxy::outcome::Reason;
 use crate::proxy::worker_context::WorkerContext;
 use crate::upstream::{ConnectionOwner, Pool, PrivateConnections, PrivateScope, SelectionParams};
@@ -217,6 +218,10 @@ impl Caller for Subrequest<'_> {
 
     fn write_head(&self, out: &mut OutgoingHead) {
         self.auth.write_head(out, self.is_unconditional);
+    }
+
+    fn client_key(&self) -> ClientKey {
+        self.auth.request.client_key(self.auth.private_connections)
     }
 
     fn selection_params(&self, _: &Pool) -> SelectionParams<'_> {

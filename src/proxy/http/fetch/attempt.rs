@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::base::time;
 use crate::http::grpc::GrpcStatus;
 use crate::http::message::ResponseHead;
+use crate::net::h2::{ClientStream, RequestRejection};
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::stream::{
@@ -155,6 +156,9 @@ impl<C: Caller> Fetch<'_, C> {
     /// already sent its head.
     fn send_request(&mut self, cx: &mut Context<'_>, attempt: &mut Attempt<'_>) {
         let head = (!attempt.upload.state.has_sent_head).then(|| {
+            if let Some(stream) = attempt.backend.downcast_mut::<ClientStream>() {
+                stream.set_caller(self.caller.memory(), self.caller.request().grpc.is_some());
+            }
             let mut head = OutgoingHead::for_stream(attempt.backend);
             self.caller.write_head(&mut head);
             head
@@ -226,15 +230,14 @@ impl<C: Caller> Fetch<'_, C> {
                 Poll::Ready(_) if wait.has_interim || attempt.backend.has_read_ahead() => {
                     AttemptError::bad_gateway(Reason::AnswerTruncated)
                 }
-                Poll::Ready(Ok(PolledHead::Closed)) => classify_close(attempt),
-                Poll::Ready(Err(_)) => AttemptError::Closed,
+                Poll::Ready(result) => classify_close(attempt, result.is_ok()),
             };
             return Poll::Ready(Err(error));
         }
         // This comes last, because sending an available response also detects a disconnection.
         if wait.watches_client
-            && attempt.upload.is_complete()
             && let Some(client) = self.caller.io().client
+            && (attempt.upload.is_complete() || client.is_multiplexed())
             && let Poll::Ready(is_disconnected) = client.poll_disconnected(cx, wait.last_activity)
         {
             if is_disconnected {
@@ -397,17 +400,23 @@ struct AttemptProgress {
     may_retry: bool,
 }
 
-/// The error for a backend that closed without sending anything. If the request provably went
-/// unprocessed and can be replayed, this is `StaleConnection` or `RefusedStream`, which are safe to
-/// resend. Otherwise it is `Closed`.
-fn classify_close(attempt: &Attempt<'_>) -> AttemptError {
+/// The error for a backend that ended the connection or the stream without sending anything, in an
+/// orderly way if `is_clean`. If the request provably went unprocessed and can be replayed, this is
+/// `StaleConnection`, `RefusedStream` or `Http1Required`, which are safe to resend.
+fn classify_close(attempt: &mut Attempt<'_>, is_clean: bool) -> AttemptError {
     let state = &attempt.upload.state;
     let written = usize::try_from(state.writer.written()).unwrap_or(usize::MAX);
-    if !state.is_replayable || !attempt.backend.closed_before_receiving(written) {
-        AttemptError::Closed
-    } else if attempt.backend.was_refused_for_overload() {
-        AttemptError::RefusedStream
-    } else {
-        AttemptError::StaleConnection
+    let stream = attempt.backend.downcast_mut::<ClientStream>();
+    match stream.and_then(|stream| stream.rejection()) {
+        Some(RequestRejection::Http1Required) if state.is_replayable => AttemptError::Http1Required,
+        Some(_) => AttemptError::RejectedStream,
+        None if !(is_clean
+            && state.is_replayable
+            && attempt.backend.closed_before_receiving(written)) =>
+        {
+            AttemptError::Closed
+        }
+        None if attempt.backend.was_refused_for_overload() => AttemptError::RefusedStream,
+        None => AttemptError::StaleConnection,
     }
 }

@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
+use crate::base::memory::MemoryAccount;
+use crate::base::timer::Timer;
 use crate::base::{Endpoint, Identity};
 use crate::http::head::HeadLimits;
 use crate::http::message::{Framing, ResponseHead};
 use crate::http::upgrade::UpgradeOffer;
+use crate::net::h2::ClientKey;
 use crate::net::{HeaderVersion, MessageStream};
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::grpc_call::GrpcCall;
 use crate::proxy::http::stream::{BodyStart, OutgoingHead, RequestBody};
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::http::timer::Timer;
 use crate::proxy::retry_counts::RetryResult;
 use crate::proxy::worker_context::WorkerContext;
 use crate::traffic::{Authorization, Destination, Pacer, Permission};
@@ -42,6 +44,9 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
 
     /// Encodes the head of the request. This is called once per attempt.
     fn write_head(&self, out: &mut OutgoingHead);
+
+    /// Identifies the requests with which this one may share an HTTP/2 backend connection.
+    fn client_key(&self) -> ClientKey;
 
     /// How `pool` should choose a backend for this request.
     fn selection_params(&self, pool: &Pool) -> SelectionParams<'_>;
@@ -72,6 +77,11 @@ pub(in crate::proxy::http) trait Caller: Send + Sync {
 
     /// The client, whose disconnection cancels the request.
     fn client(&self) -> Option<&MessageStream> {
+        None
+    }
+
+    /// The account for the buffered part of the response.
+    fn memory(&self) -> Option<&MemoryAccount> {
         None
     }
 

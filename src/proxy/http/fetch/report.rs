@@ -115,12 +115,15 @@ impl<C: Caller> Fetch<'_, C> {
     }
 
     /// Reports an attempt that produced no usable response to its backend's latency and health
-    /// statistics. Stale pooled connections and very short gRPC deadlines do not count as failures.
+    /// statistics. Stale pooled connections, very short gRPC deadlines and HTTP/2 streams that the
+    /// backend rejected do not count as failures.
     pub(super) fn report_failure(&self, error: &AttemptError, connection: &BackendConnection) {
         let (lease, stamp) = (&connection.lease, self.request_stamp(connection.started_at));
         if self.is_internal() {
             // A pooled connection may have been closed just before it was used.
-            if !connection.is_reused {
+            let is_rejection =
+                matches!(error, AttemptError::RejectedStream | AttemptError::Http1Required);
+            if !connection.is_reused && !is_rejection {
                 lease.report(Err(&ProxyError::from(*error).reason.label()));
             }
             return;

@@ -5,7 +5,7 @@ use crate::http::retry::{Failure, RetryPlan};
 use crate::proxy::http::error::ProxyError;
 use crate::proxy::outcome::Reason;
 use crate::proxy::retry_counts::RetryResult;
-use crate::upstream::AcquiredConnection;
+use crate::upstream::{AcquiredConnection, BackendProtocol};
 
 use super::caller::{Caller, FetchEvent};
 use super::state::{AttemptError, BackendConnection, Fetch, RetryPolicy, Step};
@@ -138,6 +138,12 @@ impl<C: Caller> Fetch<'_, C> {
     /// Whether the connection failed rather than the backend, and the request is safe to send on
     /// another connection. This does not count as a retry.
     fn may_resend(&mut self, error: &AttemptError, connection: &BackendConnection) -> bool {
+        if matches!(error, AttemptError::Http1Required) {
+            // gRPC does not work over HTTP/1.1.
+            let may_fall_back = self.pool.plan().protocol == BackendProtocol::Auto
+                && self.caller.request().grpc.is_none();
+            return may_fall_back && !std::mem::replace(&mut self.needs_http1, true);
+        }
         let is_http2 = connection.backend.is_multiplexed();
         let is_unprocessed = self.refused_streams < MAX_REFUSED_STREAMS
             && match error {
@@ -152,12 +158,15 @@ impl<C: Caller> Fetch<'_, C> {
         let is_safe = match (self.policy, error) {
             (RetryPolicy::Failover { .. }, _) => true,
             _ if self.has_resent => false,
-            (RetryPolicy::Never, AttemptError::Closed) => connection.is_repeatable,
+            (RetryPolicy::Never, AttemptError::Closed | AttemptError::RejectedStream) => {
+                connection.is_repeatable
+            }
             (RetryPolicy::Configured(_), _) if self.is_body_lost || !self.may_reuse => false,
             (RetryPolicy::Configured(_), AttemptError::StaleConnection) => true,
-            (RetryPolicy::Configured(plan), AttemptError::Closed) => {
-                plan.methods.contains(self.caller.method())
-            }
+            (
+                RetryPolicy::Configured(plan),
+                AttemptError::Closed | AttemptError::RejectedStream,
+            ) => plan.methods.contains(self.caller.method()),
             _ => false,
         };
         if !(is_safe && connection.is_reused) {
@@ -243,7 +252,7 @@ fn retry_condition(error: &AttemptError) -> Option<Failure> {
     use AttemptError::*;
     match error {
         StaleConnection | RefusedStream => Some(Failure::StaleConnection),
-        Closed | Cut(_) => Some(Failure::ClosedWithoutResponse),
+        Closed | RejectedStream | Http1Required | Cut(_) => Some(Failure::ClosedWithoutResponse),
         RetryableStatus { grpc: Some(status), .. } => Some(Failure::Grpc(*status)),
         RetryableStatus { status, .. } => Some(Failure::Status(*status)),
         PerTryTimeout => Some(Failure::Timeout),

@@ -210,12 +210,15 @@ impl<C: Caller> Fetch<'_, C> {
         let wanted = ConnectionRequirements {
             non_retryable: !request.is_repeatable,
             websocket: request.upgrade.is_some(),
+            grpc: is_grpc,
+            http1: self.needs_http1,
+            client: self.caller.client_key(),
         };
         let may_reuse = self.may_reuse;
         move |lease, now| match scope {
             Some(scope) => scope.find(pool, lease, now, is_grpc),
             None if may_reuse => worker.http.lock().connections.find(pool, lease, now, wanted),
-            None if wanted.websocket => ConnectionLookup::NeedsNewHttp1,
+            None if wanted.websocket || wanted.http1 => ConnectionLookup::NeedsNewHttp1,
             None => ConnectionLookup::NeedsNew,
         }
     }

@@ -9,6 +9,7 @@ use crate::http::grpc::GrpcStatus;
 use crate::http::retry::RetryPlan;
 use crate::net::MessageStream;
 use crate::proxy::http::error::{ProxyError, RequestReason};
+use crate::proxy::outcome::Reason;
 use crate::upstream::{CutReason, Lease, Pool};
 
 use super::caller::Caller;
@@ -43,6 +44,8 @@ pub(super) struct Fetch<'f, C> {
     pub(super) policy: RetryPolicy<'f>,
     /// The next attempt may use a pooled connection.
     pub(super) may_reuse: bool,
+    /// A backend has required HTTP/1.1 for the request.
+    pub(super) needs_http1: bool,
     /// The request was already resent after a stale connection.
     pub(super) has_resent: bool,
     /// Part of the request body was not buffered, so the request cannot be retried.
@@ -120,6 +123,10 @@ pub(super) enum AttemptError {
     StaleConnection,
     /// The backend refused the HTTP/2 stream because it is overloaded.
     RefusedStream,
+    /// The backend reset the HTTP/2 stream or closed its connection because of the request.
+    RejectedStream,
+    /// The backend did not process the request, because it requires HTTP/1.1 for it.
+    Http1Required,
     /// The response has a status that is retried, and was left unread.
     RetryableStatus {
         status: u16,
@@ -155,9 +162,13 @@ impl From<AttemptError> for ProxyError {
             Backend(error) | Rejected(error) | Body(error) => error,
             ClientGone => ProxyError::CLIENT_GONE,
             Cut(reason) => reason.into(),
-            Closed | StaleConnection | RefusedStream | RetryableStatus { .. } | PerTryTimeout => {
-                ProxyError::upstream(502, RequestReason::NoResponse)
-            }
+            Http1Required => ProxyError::upstream(502, Reason::BackendHttp2),
+            Closed
+            | StaleConnection
+            | RefusedStream
+            | RejectedStream
+            | RetryableStatus { .. }
+            | PerTryTimeout => ProxyError::upstream(502, RequestReason::NoResponse),
         }
     }
 }
@@ -169,6 +180,7 @@ impl<'f, C: Caller> Fetch<'f, C> {
             may_reuse: caller.request().connections.may_reuse,
             caller,
             policy,
+            needs_http1: false,
             has_resent: false,
             is_body_lost: false,
             is_exhausted: false,

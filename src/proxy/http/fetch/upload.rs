@@ -4,6 +4,7 @@ use std::task::{Context, Poll};
 
 use crate::http::chunked::ChunkedError;
 use crate::net::MessageStream;
+use crate::net::h2::ClientStream;
 use crate::proxy::http::error::{ProxyError, RequestReason};
 use crate::proxy::http::stream::{BodyError, BodyWriter, OutgoingHead, Pump, RequestBody};
 use crate::traffic::Pacer;
@@ -64,6 +65,8 @@ pub(in crate::proxy::http) struct Upload<'a> {
     pub(super) state: &'a mut UploadState,
     /// `None` once the body has ended or failed. Most requests never need one.
     pump: Option<Box<Pump<'a>>>,
+    /// The replay buffer is full, and the backend has not confirmed the request yet.
+    awaits_confirmation: bool,
 }
 
 impl<'a> Upload<'a> {
@@ -75,7 +78,11 @@ impl<'a> Upload<'a> {
     ) -> Self {
         let is_pending = body.is_some_and(|body| !body.reader.has_ended());
         (state.is_complete, state.has_streamed) = (!is_pending, false);
-        Upload { state, pump: is_pending.then(|| Box::new(Pump::new(pacers))) }
+        Upload {
+            state,
+            pump: is_pending.then(|| Box::new(Pump::new(pacers))),
+            awaits_confirmation: false,
+        }
     }
 
     /// Whether the client has sent the whole request, so that its next bytes are another request.
@@ -84,13 +91,13 @@ impl<'a> Upload<'a> {
     }
 
     /// Whether part of the body is still to be forwarded.
-    pub(super) fn is_pending(&self) -> bool {
+    pub(in crate::proxy::http) fn is_pending(&self) -> bool {
         self.pump.is_some()
     }
 
     /// Whether the upload is waiting for the client rather than the backend.
     pub(super) fn awaits_client(&self) -> bool {
-        self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
+        !self.awaits_confirmation && self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
     }
 
     /// Sends `head`, unless the attempt is resumed, and the buffered part of `body`.
@@ -114,7 +121,8 @@ impl<'a> Upload<'a> {
     }
 
     /// Forwards the bytes that the client has sent, and returns whether there was any progress. A
-    /// replayable body is also buffered, until it exceeds [`MAX_REPLAY_BYTES`].
+    /// replayable body is also buffered, until it exceeds [`MAX_REPLAY_BYTES`]. At that size, it
+    /// pauses until an HTTP/2 backend has confirmed the request.
     ///
     /// # Errors
     /// The client disconnected, or the body is invalid.
@@ -125,12 +133,26 @@ impl<'a> Upload<'a> {
         backend: &mut MessageStream,
         body: &mut RequestBody,
     ) -> Result<bool, UploadError> {
-        let (Some(pump), state) = (&mut self.pump, &mut *self.state) else { return Ok(false) };
+        let (Some(pump), state) = (&mut self.pump, &mut *self.state) else {
+            // The end of the body may still wait for the backend's flow control window.
+            let unsent = backend.unsent_len();
+            if unsent > 0 {
+                let _ = backend.poll_flush(cx);
+            }
+            return Ok(backend.unsent_len() < unsent);
+        };
         let mut polled = Poll::Pending;
+        self.awaits_confirmation = false;
         if state.is_replayable {
             polled = pump.poll_buffer(cx, client, body, MAX_REPLAY_BYTES);
             let _ = state.writer.send(cx, backend, body.replay(&mut state.offset));
-            state.is_replayable = polled.is_ready() || !body.is_full(MAX_REPLAY_BYTES);
+            if polled.is_pending() && body.is_full(MAX_REPLAY_BYTES) {
+                // Until then, a GOAWAY could exclude the request, and it would have to be resent.
+                let stream = backend.downcast_mut::<ClientStream>();
+                self.awaits_confirmation =
+                    stream.is_some_and(|stream| stream.poll_confirmed(cx).is_pending());
+                state.is_replayable = self.awaits_confirmation;
+            }
         }
         if !state.is_replayable {
             body.release_buffer();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::base::timer::Timer;
 use crate::http::chunked::ChunkedError;
 use crate::http::client::Origin;
 use crate::http::error::HeadError;
@@ -16,7 +17,6 @@ use crate::proxy::http::request::Request;
 use crate::proxy::http::route::Route;
 use crate::proxy::http::rule::HttpRule;
 use crate::proxy::http::timeouts::Timeouts;
-use crate::proxy::http::timer::Timer;
 use crate::proxy::http_plan::HttpOptions;
 use crate::proxy::rule::Rule;
 use crate::proxy::session_record::SessionRecord;

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::task::{Poll, ready};
 
 use crate::base::time;
+use crate::net::h2::ServerStream;
 use crate::net::{self, ByteCounter as _, RelayEnd, RelayOptions};
 use crate::proxy::http::bandwidth::ClientBandwidth;
 use crate::proxy::http::disposition::Disposition;
@@ -44,6 +45,11 @@ pub(super) async fn stream_bodies(
                 Err(error) if cx.request.grpc.is_some() => return Poll::Ready(Err(error.into())),
                 // The response is already on its way, so the request's error no longer matters.
                 Err(_) => {}
+            }
+            // The client may not read the response before it has sent its whole request.
+            let is_abandoned = !attempt.upload.is_pending() && !attempt.upload.is_complete();
+            if is_abandoned && let Some(stream) = cx.client.downcast_mut::<ServerStream>() {
+                stream.discard_body(task);
             }
         }
         let (source, destination) = (&mut *attempt.backend, &mut *cx.client);

@@ -21,18 +21,15 @@ use parking_lot::Mutex;
 const POLLS_PER_TURN: usize = 32;
 /// Slots that an idle connection keeps for later requests.
 const MAX_SPARE_SLOTS: usize = 16;
-/// The queue entry for the connection itself.
-const CONNECTION_SLOT: usize = usize::MAX;
 
 /// The request futures of one connection.
 pub(super) struct Scheduler<F> {
     slots: Vec<Slot<F>>,
     free_slots: Vec<usize>,
     queue: Arc<ReadyQueue>,
-    connection_waker: Arc<SlotWaker>,
     /// Polls left in this turn.
     budget: usize,
-    /// Queue entries to process before the connection is polled. A request's output must be flushed
+    /// Queue entries to process before the socket is written. A request's output must be flushed
     /// before that request is polled again.
     entries_left: Option<usize>,
 }
@@ -88,22 +85,13 @@ impl Wake for SlotWaker {
 
 impl<F: Future> Scheduler<F> {
     pub(super) fn new() -> Self {
-        let queue = Arc::<ReadyQueue>::default();
-        let connection_waker = SlotWaker::new(CONNECTION_SLOT, &queue);
         Scheduler {
             slots: Vec::new(),
             free_slots: Vec::new(),
-            queue,
-            connection_waker,
+            queue: Arc::default(),
             budget: POLLS_PER_TURN,
             entries_left: None,
         }
-    }
-
-    /// The waker for the connection itself. It is always polled after its requests, so their writes
-    /// need not wake its task.
-    pub(super) fn waker(&self) -> Waker {
-        Arc::clone(&self.connection_waker).into()
     }
 
     /// Queues every request, for an event that woke only the connection's task.
@@ -134,31 +122,27 @@ impl<F: Future> Scheduler<F> {
         });
         let entry = &mut self.slots[slot];
         entry.request = Some(request);
-        // The task is running, so it needs no wakeup.
-        self.queue.0.lock().task = None;
         entry.waker.wake_by_ref();
     }
 
     /// Resets the number of request polls allowed before the task yields. Call this each time the
-    /// connection's task is polled.
-    pub(super) fn reset_budget(&mut self) {
+    /// connection's task is polled, before anything wakes a request.
+    pub(super) fn start_turn(&mut self) {
+        // The task is running, so it needs no wakeup.
+        self.queue.0.lock().task = None;
         self.budget = POLLS_PER_TURN;
     }
 
     /// Raises the poll budget so that every request can be polled before the task yields.
-    pub(super) fn reset_budget_for_all(&mut self) {
+    pub(super) fn raise_budget_for_all(&mut self) {
         self.budget = POLLS_PER_TURN + self.len();
     }
 
     /// Polls the woken requests in order. Ready with the output of the next request that ends, or
     /// with `None` if there are no requests. Pending if none is woken or the poll budget is spent.
-    /// The caller must poll the HTTP/2 connection next.
+    /// The caller must write the connection's output next.
     pub(super) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<F::Output>> {
         while let Some(slot) = self.next_slot(cx) {
-            if slot == CONNECTION_SLOT {
-                self.connection_waker.is_queued.store(false, Ordering::Release);
-                continue;
-            }
             // Wakers may outlive their requests.
             let Some(Slot { request, slot_waker, waker }) = self.slots.get_mut(slot) else {
                 continue;
@@ -189,8 +173,6 @@ impl<F: Future> Scheduler<F> {
             return state.slots.pop_front();
         }
         self.entries_left = None;
-        state.slots.retain(|slot| *slot != CONNECTION_SLOT);
-        self.connection_waker.is_queued.store(false, Ordering::Release);
         if state.slots.is_empty() {
             state.task = Some(cx.waker().clone());
         } else {
@@ -217,7 +199,7 @@ mod tests {
     async fn run_to_completion<F: Future>(requests: &mut Scheduler<F>) {
         loop {
             let next = poll_fn(|cx| {
-                requests.reset_budget();
+                requests.start_turn();
                 requests.poll_next(cx)
             });
             if next.await.is_none() {
@@ -260,7 +242,7 @@ mod tests {
         requests.push(Box::pin(std::future::pending::<()>()));
         let next_request = poll_fn(|cx| {
             polls += 1;
-            requests.reset_budget();
+            requests.start_turn();
             requests.poll_next(cx)
         });
         assert!(

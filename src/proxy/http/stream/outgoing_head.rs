@@ -27,18 +27,15 @@ impl OutgoingHead {
 
 /// Sends `head` as a response on a client's stream, or as a request on a backend's stream.
 pub(super) fn send_http2(
-    head: HeadBuilder,
+    head: &HeadBuilder,
     stream: &mut MessageStream,
     has_body: bool,
 ) -> io::Result<()> {
     if let Some(client) = stream.downcast_mut::<ServerStream>() {
-        let is_tunnel = head.switches_protocols();
-        let response = head.into_response().ok_or(io::ErrorKind::InvalidData)?;
-        return client.send_response(response, has_body, is_tunnel);
+        return client.send_response(head, has_body);
     }
     let backend = stream.downcast_mut::<ClientStream>().ok_or(io::ErrorKind::InvalidInput)?;
-    let offers_websocket = head.offers_websocket();
-    backend.send_request(|scheme| head.into_request(scheme), has_body, offers_websocket)
+    backend.send_request(head, has_body)
 }
 
 impl FieldSink for OutgoingHead {

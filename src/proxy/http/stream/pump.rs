@@ -15,6 +15,10 @@ const YIELD_BUDGET_BYTES: usize = 512 * 1024;
 /// How many times more it costs to filter a byte than to forward it.
 const FILTER_COST: usize = 8;
 
+/// The size of a read while an HTTP/2 destination accepts less. That much stays buffered for a paused
+/// stream. Some read is needed, because the end of a body passes without a flow control window.
+const MIN_READ: usize = 16 * 1024;
+
 /// The transfer of one body between two streams.
 pub(in crate::proxy::http) struct Pump<'a> {
     transfer: BodyTransfer<'a>,
@@ -65,10 +69,10 @@ impl<'a> Pump<'a> {
             if budget == 0 {
                 return yield_to_reactor(cx);
             }
-            let polled =
-                reader.poll_frame(cx, &mut self.transfer, source, usize::MAX, |cx, frame| {
-                    writer.send(cx, destination, frame).map(|()| frame.data.len())
-                });
+            let max = destination.write_capacity().max(MIN_READ);
+            let polled = reader.poll_frame(cx, &mut self.transfer, source, max, |cx, frame| {
+                writer.send(cx, destination, frame).map(|()| frame.data.len())
+            });
             let Poll::Ready(sent) = polled else {
                 writer.flush_filter(cx, destination)?;
                 ready!(self.poll_flush(cx, destination))?;

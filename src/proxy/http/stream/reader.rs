@@ -13,6 +13,9 @@ use crate::net::{MessageStream, h2};
 
 use super::scratch::ScratchBuffer;
 
+/// Maximum HTTP/2 data that is read together with its head. The destination may not accept it yet.
+const MAX_START_LEN: usize = 16 * 1024;
+
 /// The location of the body bytes that arrived with the head.
 pub(in crate::proxy::http) enum BodyStart<'a> {
     /// The head ended its HTTP/2 stream.
@@ -155,7 +158,7 @@ impl BodyReader {
                 let transfer = &mut BodyTransfer::until_close();
                 let polled = match self.has_ended {
                     true => Poll::Pending,
-                    false => self.poll_frame(cx, transfer, stream, usize::MAX, |cx, frame| {
+                    false => self.poll_frame(cx, transfer, stream, MAX_START_LEN, |cx, frame| {
                         consume.take().map(|consume| consume(cx, frame))
                     }),
                 };
@@ -267,9 +270,8 @@ impl BodyReader {
             return if bytes.is_empty() { Err(BodyError::Read) } else { Ok((length, used)) };
         }
         let BodyRules { has_metadata, max_header, .. } = self.rules;
-        let trailers = h2::take_trailers(stream).map(|trailers| {
-            filter_trailers(crate::http::h2::fields(&trailers), has_metadata, max_header)
-        });
+        let trailers = h2::take_trailers(stream)
+            .map(|trailers| filter_trailers(trailers.iter(), has_metadata, max_header));
         let trailers = trailers.transpose().map_err(BodyError::Malformed)?;
         self.finish(trailers);
         Ok((length, used))

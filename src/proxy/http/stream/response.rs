@@ -102,8 +102,8 @@ fn poll_http2<T>(
         is_head,
         websocket_accept: received.websocket_accept.as_deref(),
     };
-    let mut fields = Vec::with_capacity(received.parts.headers.len() + 2);
-    let head = match h2_response::read(&received.parts, state, &mut fields, limits) {
+    let mut fields = Vec::with_capacity(16);
+    let head = match h2_response::read(&received.block, state, &mut fields, limits) {
         Ok(head) => head,
         Err(error) => return Poll::Ready(Ok(PolledHead::Invalid(error))),
     };

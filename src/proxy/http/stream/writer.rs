@@ -5,7 +5,6 @@ use std::task::Context;
 
 use crate::http::body::{BodyFilter, Frame};
 use crate::http::chunked::{ChunkedBody, Output};
-use crate::http::h2::encode::header_map;
 use crate::http::header_list::HeaderList;
 use crate::http::message::Framing;
 use crate::http::sink::FieldSink as _;
@@ -85,7 +84,7 @@ impl BodyWriter {
                 self.filter_and_encode(cx, stream, Some(text), frame)
             }
             (OutgoingHead::Http2(head), _) => {
-                send_http2(head, stream, first_frame.is_some()).map_err(|_| BodyError::Write)?;
+                send_http2(&head, stream, first_frame.is_some()).map_err(|_| BodyError::Write)?;
                 first_frame.map_or(Ok(()), |frame| self.send(cx, stream, frame))
             }
         }
@@ -215,7 +214,7 @@ impl BodyWriter {
         if frame.end {
             let trailers = frame.trailers.filter(|trailers| !trailers.is_empty()).cloned();
             let length = self.written + frame.data.len() as u64;
-            h2::end_body(stream, length, trailers.map(header_map)).map_err(|_| BodyError::Write)?;
+            h2::end_body(stream, length, trailers).map_err(|_| BodyError::Write)?;
         }
         self.write_bytes(cx, stream, frame.data)
     }

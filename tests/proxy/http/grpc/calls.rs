@@ -142,7 +142,8 @@ async fn stream_over_max_body_is_aborted() {
     assert_eq!(timeout(TEST_TIMEOUT, responses.next()).await.unwrap().unwrap().unwrap().len(), 500);
     sender.send(vec![0; 600].into()).unwrap();
     let end = timeout(TEST_TIMEOUT, responses.next()).await.expect("no end in time");
-    assert!(matches!(end, Some(Err(_))), "{end:?}");
+    let status = end.expect("the call ended without an error").unwrap_err();
+    assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, "body_too_large"));
     wait_until("the call has ended", || server.in_flight.load(Ordering::SeqCst) == 0).await;
 }
 

@@ -8,23 +8,6 @@ use tidegate::http::retry::RetryPlan;
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_requests_share_one_connection_per_worker() {
-    let barrier = Arc::new(tokio::sync::Barrier::new(1000));
-    let backend = H2Backend::start(Builder::new(), move |_, mut respond| {
-        let barrier = Arc::clone(&barrier);
-        async move {
-            barrier.wait().await;
-            respond_with(&mut respond, "hello");
-        }
-    })
-    .await;
-    let proxy = Proxy::start(h2_plan(&[backend.address])).await;
-    let responses = send_concurrently(&proxy, 1000, GET).await;
-    assert!(responses.iter().all(|response| response.ends_with("hello")));
-    assert!(backend.connections() <= 2, "{} connections", backend.connections());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn respects_backend_max_concurrent_streams() {
     let mut builder = Builder::new();
     builder.max_concurrent_streams(1);

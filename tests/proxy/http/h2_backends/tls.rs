@@ -25,7 +25,11 @@ async fn serve_negotiated(stream: TlsStream<TcpStream>) {
     let mut connection = Builder::new().handshake(stream).await.unwrap();
     while let Some(Ok((request, mut respond))) = connection.accept().await {
         assert_eq!(request.uri().scheme_str(), Some("https"));
-        respond_with(&mut respond, "by 2");
+        match request.uri().path() {
+            "/reset" => respond.send_reset(Reason::HTTP_1_1_REQUIRED),
+            "/goaway" => connection.abrupt_shutdown(Reason::HTTP_1_1_REQUIRED),
+            _ => respond_with(&mut respond, "by 2"),
+        }
     }
 }
 
@@ -58,7 +62,23 @@ async fn selects_protocol_by_alpn_and_configuration() {
             }
         }
         if expected == "by 2" {
-            assert!(backend.connections() <= 2, "{} connections", backend.connections());
+            // One per concurrent client, and one more if a worker has none of those.
+            assert!(backend.connections() <= 31, "{} connections", backend.connections());
+        }
+    }
+}
+
+#[tokio::test]
+async fn request_is_resent_over_http1_if_the_backend_requires_it() {
+    let ca = TestCa::new();
+    let backend = alpn_backend(&ca, &["h2", "http/1.1"]).await;
+    for (protocol, expected) in [(BackendProtocol::Auto, "by 1.1"), (BackendProtocol::Http2, "502")]
+    {
+        for path in ["/reset", "/goaway"] {
+            let proxy = Proxy::start(tls_backend_plan(&ca, backend.address, protocol)).await;
+            let post = format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi");
+            let response = Client::connect(&proxy).await.request(&post).await;
+            assert!(response.contains(expected), "{protocol:?} {path}: {response}");
         }
     }
 }

@@ -57,14 +57,13 @@ async fn floods_close_connection_and_are_counted() {
     let open_stream =
         |number: u32| if number == 0 { headers_frame(0, END_HEADERS) } else { Vec::new() };
     type Round = Box<dyn FnMut(u32) -> Vec<u8> + Send>;
-    let rounds: [(&str, Round); 11] = [
+    let rounds: [(&str, Round); 10] = [
         ("PING", Box::new(|_| frame(PING, 0, 0, &[0; 8]))),
         ("SETTINGS", Box::new(|_| frame(SETTINGS, 0, 0, &[0, 4, 0, 1, 0, 0]))),
         ("PRIORITY", Box::new(|_| frame(PRIORITY, 0, 1, &[0, 0, 0, 0, 1]))),
         ("WINDOW_UPDATE", Box::new(|_| frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1]))),
         ("an unknown type", Box::new(|_| frame(0xfa, 0, 0, &[]))),
         ("empty DATA", Box::new(move |n| [open_stream(n), frame(DATA, 0, 1, &[])].concat())),
-        ("tiny DATA", Box::new(move |n| [open_stream(n), frame(DATA, 0, 1, b"a")].concat())),
         (
             "resets",
             Box::new(move |n| {
@@ -139,4 +138,33 @@ async fn legitimate_control_frames_are_not_a_flood() {
     }
     client.send(&frame(PING, 0, 0, b"the last")).await;
     while client.wait_for_frame(&[PING]).await.payload != b"the last" {}
+}
+
+#[tokio::test]
+async fn tiny_data_frames_within_the_window_are_not_a_flood() {
+    let backend =
+        Backend::with_handler(|request| ok(&request.matches('#').count().to_string())).await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    client.send_request(1, 0, &[("content-length", "60000")]).await;
+    client.send(&frame(DATA, 0, 1, b"#").repeat(60_000)).await;
+    client.send(&frame(DATA, END_STREAM, 1, &[])).await;
+    assert_eq!(client.read_response().await.1, b"60000");
+}
+
+/// Each request reaches the backend before it is cancelled, as with a gRPC deadline.
+#[tokio::test]
+async fn cancellations_keep_the_connection_open() {
+    let backend = ManualBackend::new().await;
+    let proxy = Proxy::start(http_plan(&[backend.address])).await;
+    let mut client = RawH2Client::connect(&proxy).await;
+    client.0.set_nodelay(true).unwrap();
+    for number in 0..1500 {
+        client.send(&headers_frame(number, END_HEADERS | END_STREAM)).await;
+        let mut upstream = backend.accept().await;
+        upstream.read_head().await;
+        client.send(&frame(RST_STREAM, 0, stream_id(number), &8_u32.to_be_bytes())).await;
+    }
+    client.send(&frame(PING, 0, 0, b"the last")).await;
+    assert_eq!(client.wait_for_frame(&[PING, GOAWAY]).await.kind, PING);
 }

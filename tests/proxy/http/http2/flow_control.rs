@@ -32,14 +32,14 @@ async fn stalled_uploads_do_not_block_other_streams() {
         let (response, mut body) =
             client.start_request(Request::post("http://a/").body(()).unwrap()).await;
         let upstream = stalled.accept().await;
-        assert!(fill_window(&mut body).await > 500_000);
+        assert!(fill_window(&mut body).await > 250_000);
         uploads.push((response, body, upstream));
     }
     proxy.reload(http_plan(&[echo.address])).await;
     let (response, mut body) =
         client.start_request(Request::post("http://a/").body(()).unwrap()).await;
-    body.reserve_capacity(300_000);
-    while body.capacity() < 300_000 {
+    body.reserve_capacity(200_000);
+    while body.capacity() < 200_000 {
         let capacity = std::future::poll_fn(|cx| body.poll_capacity(cx));
         timeout(TEST_TIMEOUT, capacity)
             .await
@@ -47,8 +47,8 @@ async fn stalled_uploads_do_not_block_other_streams() {
             .unwrap()
             .unwrap();
     }
-    body.send_data(vec![b'y'; 300_000].into(), true).unwrap();
-    assert!(read_response(response).await.unwrap().body.matches('y').count() >= 300_000);
+    body.send_data(vec![b'y'; 200_000].into(), true).unwrap();
+    assert!(read_response(response).await.unwrap().body.matches('y').count() >= 200_000);
 }
 
 #[tokio::test]
@@ -112,38 +112,6 @@ async fn response_passes_through_one_byte_window() {
     assert_eq!(body, b"hello");
 }
 
-/// During a 4 MiB upload, the proxy must send SETTINGS that enlarge the initial stream window.
-#[tokio::test]
-async fn long_upload_grows_window() {
-    let sink = Backend::with_handler(|request| ok(&request.len().to_string())).await;
-    let proxy = Proxy::start(http_plan(&[sink.address])).await;
-    let mut client = RawH2Client::connect(&proxy).await;
-    let initial_settings = client.wait_for_frame(&[SETTINGS]).await;
-    let window = |settings: &Frame| {
-        let value = settings.payload.chunks(6).find(|setting| setting[..2] == [0, 4]);
-        value.map(|setting| u32::from_be_bytes(setting[2..].try_into().unwrap()))
-    };
-    client.send(&frame(SETTINGS, ACK, 0, &[])).await;
-    client.send_request(1, 0, &[("content-length", "4194304")]).await;
-    let mut remaining = window(&initial_settings).unwrap() as usize;
-    for _ in 0..256 {
-        while remaining < 16 * 1024 {
-            let update = client.wait_for_frame(&[WINDOW_UPDATE, SETTINGS]).await;
-            match update.kind {
-                WINDOW_UPDATE if update.stream == 1 => remaining += update.error_code() as usize,
-                SETTINGS if update.flags & ACK == 0 => {
-                    assert!(window(&update) > window(&initial_settings));
-                    return;
-                }
-                _ => {}
-            }
-        }
-        client.send(&frame(DATA, 0, 1, &[b'x'; 16 * 1024])).await;
-        remaining -= 16 * 1024;
-    }
-    panic!("the window did not grow");
-}
-
 #[tokio::test]
 async fn stream_over_max_streams_gets_refused_stream() {
     let backend = ManualBackend::new().await;
@@ -163,17 +131,37 @@ async fn stream_over_max_streams_gets_refused_stream() {
     assert_eq!(client.read_response().await.1, b"one");
 }
 
-/// Some clients discard a response if the stream is reset while they are still sending.
+/// Some clients read nothing until they have sent their whole request, and discard a response if
+/// the stream is reset before that.
 #[tokio::test]
-async fn early_response_does_not_reset_stream_immediately() {
+async fn upload_can_finish_after_an_early_response() {
     let mut plan = http_plan(&[]);
     plan.http.as_mut().unwrap().options.max_body = Some(1000);
     let proxy = Proxy::start(plan).await;
+    let mut client = H2Client::connect(&proxy).await;
+    let request = Request::post("http://a/").header("content-length", 20 << 20).body(()).unwrap();
+    let (response, mut body) = client.start_request(request).await;
+    let mut remaining = 20 << 20;
+    while remaining > 0 {
+        body.reserve_capacity(remaining);
+        let capacity = timeout(TEST_TIMEOUT, std::future::poll_fn(|cx| body.poll_capacity(cx)));
+        let capacity = capacity.await.expect("no window in time").expect("reset").unwrap();
+        remaining -= capacity;
+        body.send_data(vec![0; capacity].into(), remaining == 0).unwrap();
+    }
+    assert_eq!(read_response(response).await.unwrap().head.status(), 413);
+}
+
+#[tokio::test]
+async fn stream_is_reset_when_its_window_never_opens() {
+    let backend = Backend::with_handler(|_| ok("hello")).await;
+    let mut plan = http_plan(&[backend.address]);
+    plan.idle_timeout = Duration::from_millis(100);
+    // The reset must not wait for this timeout.
+    plan.http.as_mut().unwrap().options.header_timeout = 2 * TEST_TIMEOUT;
+    let proxy = Proxy::start(plan).await;
     let mut client = RawH2Client::connect(&proxy).await;
-    client.send_request(1, 0, &[("content-length", "5000000")]).await;
-    let response = client.wait_for_frame(&[HEADERS]).await;
-    assert_eq!(response.stream, 1);
-    client.send(&frame(DATA, 0, 1, &[0; 16_384])).await;
-    client.send(&frame(PING, 0, 0, b"12345678")).await;
-    assert_eq!(client.wait_for_frame(&[RST_STREAM, PING]).await.kind, PING);
+    client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])).await;
+    client.send_request(1, END_STREAM, &[]).await;
+    assert_eq!(client.wait_for_frame(&[DATA, RST_STREAM]).await.kind, RST_STREAM);
 }

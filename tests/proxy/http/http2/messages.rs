@@ -90,7 +90,7 @@ async fn malformed_requests_reach_no_backend() {
     assert_eq!(backend.connections(), 0);
 }
 
-/// This includes requests that `h2` rejects without passing them to the proxy.
+/// This includes malformed requests, whose streams are reset.
 #[tokio::test]
 async fn rejected_request_is_logged() {
     let long = "y".repeat(3000);
@@ -101,7 +101,7 @@ async fn rejected_request_is_logged() {
         (("content-length", "6"), Some("hello"), r#""host":"a","path":"/","status":400,"#),
         (("host", "b"), None, r#""method":"GET","host":"a","path":"/","status":400,"#),
         (("x", &long), None, r#""reason":"head_too_large","#),
-        (("x", &long), Some(""), r#""path":null,"status":431,"#),
+        (("x", &long), Some(""), r#""path":"/","status":431,"#),
     ] {
         let (dir, backend) = (tempfile::tempdir().unwrap(), Backend::echo().await);
         let mut plan = http_plan(&[backend.address]);
@@ -210,7 +210,7 @@ async fn forwards_trailers_after_last_chunk() {
 }
 
 #[tokio::test]
-async fn strips_pseudo_headers_from_trailers() {
+async fn pseudo_header_in_trailers_is_malformed() {
     let backend = ManualBackend::new().await;
     let proxy = Proxy::start(http_plan(&[backend.address])).await;
     let mut client = RawH2Client::connect(&proxy).await;
@@ -218,9 +218,7 @@ async fn strips_pseudo_headers_from_trailers() {
     client.send(&frame(DATA, 0, 1, b"hello")).await;
     let trailers = header_block(&[(":path", "/b"), ("x", "y")]);
     client.send(&frame(HEADERS, END_STREAM | END_HEADERS, 1, &trailers)).await;
-    let mut upstream = backend.accept().await;
-    let received = upstream.read_until("0\r\nx: y\r\n\r\n").await;
-    assert!(!received.contains("/b"), "{received}");
+    assert_eq!(client.wait_for_frame(&[RST_STREAM]).await.error_code(), PROTOCOL_ERROR);
 }
 
 /// Each case gives a backend response and what the client sees: the status, the content length, and

@@ -11,6 +11,7 @@ use super::*;
 use crate::support::tls::{TLS13, TestCa, connect_over, terminate_plan, terminating_tls};
 
 mod alpn;
+mod authority;
 mod floods;
 mod flow_control;
 mod frames;
@@ -69,7 +70,7 @@ impl H2Client {
 }
 
 /// Reads a complete response.
-async fn read_response(response: ResponseFuture) -> Result<H2Response, h2::Error> {
+pub(super) async fn read_response(response: ResponseFuture) -> Result<H2Response, h2::Error> {
     let response = timeout(TEST_TIMEOUT, response).await.expect("no response in time")?;
     let (head, mut body) = response.into_parts();
     let (text, trailers) =

@@ -6,6 +6,7 @@ use tidegate::proxy::http_plan::HttpOptions;
 
 use super::frames::*;
 use super::*;
+use crate::support::wait_until;
 
 /// An HTTP rule for `backend`, with `change` applied to its options.
 fn with_options(backend: SocketAddr, change: impl FnOnce(&mut HttpOptions)) -> RulePlan {
@@ -113,7 +114,26 @@ async fn closes_connection_when_client_stops_reading() {
     client.send(&frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff])).await;
     client.send(&frame(WINDOW_UPDATE, 0, 0, &0x7000_0000_u32.to_be_bytes())).await;
     client.send_request(1, END_STREAM, &[]).await;
-    proxy.wait_for_outcome("ok", 1).await;
+    proxy.wait_for_outcome("idle_timeout", 1).await;
+}
+
+#[tokio::test]
+async fn incomplete_header_block_times_out() {
+    let backend = Backend::echo().await;
+    let short_timeout = |options: &mut HttpOptions| options.header_timeout = Duration::from_secs(1);
+    let proxy = Proxy::start(with_options(backend.address, short_timeout)).await;
+    let whole = frame(HEADERS, END_STREAM, 1, &header_block(&GET));
+    for start in [&whole[..], &whole[..12]] {
+        let mut client = RawH2Client::connect(&proxy).await;
+        client.send(start).await;
+        assert_ne!(client.wait_for_frame(&[GOAWAY]).await.error_code(), NO_ERROR);
+    }
+    wait_until("both requests are counted as 408", || {
+        let snapshot = proxy.snapshot.current();
+        let mut by_route = snapshot.rules[0].http.as_ref().unwrap().counts();
+        by_route.any(|(_, counts)| counts.by_class[3] == 2)
+    })
+    .await;
 }
 
 /// Closing a drained backend's connections must reset an HTTP/2 stream that awaits its response,

@@ -9,7 +9,7 @@ use tokio::time::{Sleep, sleep_until};
 /// A movable deadline. Postponing it costs nothing: when the timer fires too early, it is reset to
 /// the remaining time.
 #[derive(Debug)]
-pub(super) struct Timer {
+pub(crate) struct Timer {
     sleep: Pin<Box<Sleep>>,
     deadline: Instant,
     /// The timer holds the waker of the task that polls it.
@@ -17,19 +17,19 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    pub(super) fn new(deadline: Instant) -> Self {
+    pub(crate) fn new(deadline: Instant) -> Self {
         Timer { sleep: Box::pin(sleep_until(deadline.into())), deadline, armed: false }
     }
 
     /// Prepares the timer for another task, with a new deadline.
-    pub(super) fn reuse(mut self, deadline: Instant) -> Self {
+    pub(crate) fn reuse(mut self, deadline: Instant) -> Self {
         self.set(deadline);
         self.armed = false;
         self
     }
 
     /// Sets the deadline.
-    pub(super) fn set(&mut self, deadline: Instant) {
+    pub(crate) fn set(&mut self, deadline: Instant) {
         self.deadline = deadline;
         if deadline < self.sleep.deadline().into_std() {
             self.sleep.as_mut().reset(deadline.into());
@@ -38,7 +38,7 @@ impl Timer {
     }
 
     /// Ready when the deadline has passed.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if std::mem::replace(&mut self.armed, true) && !self.sleep.is_elapsed() {
             return Poll::Pending;
         }
