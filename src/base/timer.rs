@@ -1,9 +1,10 @@
 //! The single timer of a connection or stream, which serves each of its deadlines in turn.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep_until};
 
 /// A movable deadline. Postponing it costs nothing: when the timer fires too early, it is reset to
@@ -43,7 +44,8 @@ impl Timer {
             return Poll::Pending;
         }
         loop {
-            ready!(self.sleep.as_mut().poll(cx));
+            // With the task's cooperative budget spent, `Sleep` would not register the waker.
+            ready!(pin!(unconstrained(self.sleep.as_mut())).poll(cx));
             if self.deadline <= self.sleep.deadline().into_std() {
                 return Poll::Ready(());
             }
@@ -58,6 +60,20 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn timer_fires_although_it_was_first_polled_without_budget() {
+        let started = tokio::time::Instant::now();
+        let mut timer = Timer::new(started.into_std() + Duration::from_secs(1));
+        let expiry = poll_fn(|cx| {
+            while started.elapsed().is_zero() && tokio::task::coop::has_budget_remaining() {
+                let _ = pin!(tokio::task::coop::consume_budget()).poll(cx);
+            }
+            timer.poll(cx)
+        });
+        tokio::time::timeout(Duration::from_secs(5), expiry).await.unwrap();
+        assert!(started.elapsed() < Duration::from_secs(2));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn timer_fires_at_last_deadline_set() {

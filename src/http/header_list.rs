@@ -31,6 +31,11 @@ impl HeaderList {
         self.values.is_empty()
     }
 
+    /// Bytes of heap memory in use.
+    pub fn allocated(&self) -> usize {
+        self.names.capacity() + self.values.capacity()
+    }
+
     /// The headers, in order.
     pub fn iter(&self) -> Fields<'_> {
         Fields { names: &self.names, values: &self.values }

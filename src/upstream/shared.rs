@@ -172,6 +172,12 @@ impl StreamObserver for SharedBackend {
         self.dispatch_streams(client);
     }
 
+    /// After a reboot of the backend's host, its idle connections are dead too, and the request must
+    /// not be resent on one of them.
+    fn on_connection_lost(&self) {
+        self.state.lock().clients.close_idle();
+    }
+
     fn on_http1_required(&self) {
         self.state.lock().requires_http1_until = Some(time::now() + HTTP1_FALLBACK_TTL);
     }

@@ -5,7 +5,7 @@
 //!   socket ◀─ output ◀─ frames ◀──────────────── poll_write ─── request
 //! ```
 //!
-//! Memory is bounded in both directions. A stream queues at most its flow control window of unread
+//! The memory for bodies is bounded in both directions. A stream queues at most its flow control window of unread
 //! data, and nothing for sending: `poll_write` accepts only what fits the peer's windows and the
 //! connection's one output buffer.
 
@@ -80,6 +80,9 @@ pub trait Role: Sized + fmt::Debug {
 
     /// The size to which the receive window of a busy stream may grow.
     fn max_stream_window(&self) -> u32;
+
+    /// The stream ID for a GOAWAY, if the client has opened the streams up to `last_stream_id`.
+    fn last_processed_id(&self, last_stream_id: StreamId) -> StreamId;
 
     /// Handles a header block that is not the trailers of an open stream.
     ///
@@ -158,6 +161,17 @@ pub enum StreamError {
     /// We reset the stream for another reason.
     #[error("the HTTP/2 stream was cancelled")]
     Cancelled,
+}
+
+impl StreamError {
+    /// The error code that the peer has sent.
+    pub fn code(self) -> Option<ErrorCode> {
+        match self {
+            StreamError::Reset(code) | StreamError::Unprocessed(code) => Some(code),
+            StreamError::ConnectionClosed(code) => code,
+            StreamError::Malformed | StreamError::Cancelled => None,
+        }
+    }
 }
 
 /// Why a connection carries no more frames.
@@ -249,7 +263,7 @@ impl<R: Role> Connection<R> {
     /// Sends GOAWAY with `code`, and fails all streams.
     pub fn abort(&mut self, code: ErrorCode) {
         if self.closed.is_none() {
-            self.output.goaway(if R::IS_SERVER { self.last_stream_id } else { 0 }, code);
+            self.output.goaway(self.role.last_processed_id(self.last_stream_id), code);
             self.close(CloseCause::Aborted(code));
         }
     }
@@ -279,7 +293,7 @@ impl<R: Role> Connection<R> {
         let was_open = stream.fail(error);
         self.open_streams -= usize::from(was_open);
         // A response stays readable, but a cancelled request is of no use.
-        if R::IS_SERVER {
+        if R::IS_SERVER && was_open {
             self.output.window_update(0, self.receive_window.release(stream.clear_data()));
         }
         was_open

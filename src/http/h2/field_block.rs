@@ -110,7 +110,7 @@ impl FieldBlock {
 
     /// Bytes of heap memory in use.
     pub fn allocated(&self) -> usize {
-        self.fields.names.capacity() + self.fields.values.capacity() + self.pseudo_text.capacity()
+        self.fields.allocated() + self.pseudo_text.capacity()
     }
 
     /// Whether the block has a pseudo-header, which trailers must not have.

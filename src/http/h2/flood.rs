@@ -1,7 +1,7 @@
 //! Limits on work that a client can cause without making progress.
 //!
-//! Flow control and the stream limit bound requests and their data, so those are never counted.
-//! Only work that escapes both bounds needs a rate limit.
+//! Flow control and the stream limit bound open requests and their data. Only work that escapes
+//! both bounds needs a rate limit.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(super) struct FloodLimits {
     /// Frames that carry no part of a message, such as PING. Messages in either direction earn
-    /// tokens, so clients that send a few such frames per message frame never run out.
-    pub(super) overhead: TokenBucket<1000, 100>,
+    /// tokens, so clients that send a few such frames per message frame never run out. Many can be
+    /// saved, because a client may buffer megabytes of responses before it updates its windows.
+    pub(super) overhead: TokenBucket<1000, 100, 1_000_000>,
     /// Streams that ended before they were started: malformed, refused or reset immediately.
     pub(super) unstarted_streams: TokenBucket<1000, 2500>,
     /// Requests that were reset after they were started, but before their response. A backend may
@@ -19,9 +20,13 @@ pub(super) struct FloodLimits {
     pub(super) cancellations: TokenBucket<1000, 1000>,
 }
 
-/// A token bucket that can go into debt.
+/// A token bucket that can go into debt. Time refills it to `CAPACITY`, and work to `MAX_EARNED`.
 #[derive(Debug)]
-pub(super) struct TokenBucket<const CAPACITY: i64, const PER_SECOND: i64> {
+pub(super) struct TokenBucket<
+    const CAPACITY: i64,
+    const PER_SECOND: i64,
+    const MAX_EARNED: i64 = CAPACITY,
+> {
     tokens: i64,
     refilled_at: Instant,
 }
@@ -36,7 +41,9 @@ impl FloodLimits {
     }
 }
 
-impl<const CAPACITY: i64, const PER_SECOND: i64> TokenBucket<CAPACITY, PER_SECOND> {
+impl<const CAPACITY: i64, const PER_SECOND: i64, const MAX_EARNED: i64>
+    TokenBucket<CAPACITY, PER_SECOND, MAX_EARNED>
+{
     const NANOS_PER_TOKEN: u64 = 1_000_000_000 / PER_SECOND as u64;
 
     fn full(now: Instant) -> Self {
@@ -45,7 +52,7 @@ impl<const CAPACITY: i64, const PER_SECOND: i64> TokenBucket<CAPACITY, PER_SECON
 
     /// Adds tokens for useful work.
     pub(super) fn earn(&mut self, tokens: u32) {
-        self.tokens = (self.tokens + i64::from(tokens)).min(CAPACITY);
+        self.tokens = (self.tokens + i64::from(tokens)).min(MAX_EARNED);
     }
 
     /// Takes `tokens`, and returns whether the bucket had that many.
@@ -53,7 +60,8 @@ impl<const CAPACITY: i64, const PER_SECOND: i64> TokenBucket<CAPACITY, PER_SECON
         let elapsed = now.saturating_duration_since(self.refilled_at).as_nanos() as u64;
         let refill = elapsed / Self::NANOS_PER_TOKEN;
         self.refilled_at += Duration::from_nanos(refill * Self::NANOS_PER_TOKEN);
-        self.tokens = (self.tokens + refill as i64).min(CAPACITY) - i64::from(tokens);
+        let refilled = (self.tokens + refill as i64).min(CAPACITY);
+        self.tokens = self.tokens.max(refilled) - i64::from(tokens);
         self.tokens >= 0
     }
 

@@ -88,15 +88,14 @@ impl ClientDriver {
         if self.next_check.is_some_and(|time| time <= now) && !self.check_liveness(now) {
             return Poll::Ready(());
         }
+        let probe_at = self.state.lock().request_confirmation(now);
+        let is_flushed = self.send(cx);
         let mut state = self.state.lock();
-        let probe_at = state.request_confirmation(now);
-        if state.open_streams() == 0 && (self.unused.is_none() || !state.accepts_streams()) {
+        let is_unusable = self.unused.is_none() || !state.accepts_streams();
+        // The end of the last request may still wait for the socket. `TCP_USER_TIMEOUT` bounds that.
+        if is_unusable && is_flushed && state.open_streams() == 0 {
             state.abort(ErrorCode::NO_ERROR);
-        }
-        // After a failed write, the input may still contain responses, or a GOAWAY with the reason.
-        if !self.has_write_failed {
-            let sent = self.transport.poll_send(cx, &mut state);
-            self.has_write_failed = matches!(sent, Poll::Ready(Err(_)));
+            let _ = self.transport.poll_send(cx, &mut state);
         }
         if state.close_cause().is_some() {
             // A backend that does not read would miss the GOAWAY and the close_notify anyway.
@@ -114,6 +113,17 @@ impl ClientDriver {
             }
         }
         Poll::Pending
+    }
+
+    /// Writes the output. Returns `false` if some of it still waits for the socket.
+    fn send(&mut self, cx: &mut Context<'_>) -> bool {
+        // After a failed write, the input may still contain responses, or a GOAWAY with the reason.
+        if self.has_write_failed {
+            return true;
+        }
+        let sent = self.transport.poll_send(cx, &mut self.state.lock());
+        self.has_write_failed = matches!(sent, Poll::Ready(Err(_)));
+        sent.is_ready()
     }
 
     /// Probes a silent backend. Returns `false` if the backend is unresponsive.

@@ -142,7 +142,7 @@ impl ClientStream {
         self.pending_head = Some(Box::new(head));
     }
 
-    /// Ready when the backend has taken on the request, so that no GOAWAY can exclude it.
+    /// Ready when the backend has accepted the request, so that no GOAWAY can exclude it.
     pub(crate) fn poll_confirmed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.io.connection.lock().poll_confirmed(self.io.id, cx)
     }
@@ -184,10 +184,14 @@ impl ClientStream {
         if self.was_refused_for_overload() {
             self.slot.record_refusal();
         }
-        if self.rejection() == Some(RequestRejection::Http1Required)
-            && let Some((observer, _)) = &self.slot.observer
-        {
-            observer.on_http1_required();
+        match (error, &self.slot.observer) {
+            (_, Some((observer, _))) if error.code() == Some(ErrorCode::HTTP_1_1_REQUIRED) => {
+                observer.on_http1_required();
+            }
+            (StreamError::ConnectionClosed(None), Some((observer, _))) => {
+                observer.on_connection_lost();
+            }
+            _ => {}
         }
         error
     }

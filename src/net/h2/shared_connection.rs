@@ -46,6 +46,9 @@ pub(crate) trait StreamObserver: fmt::Debug + Send + Sync {
 
     /// Called when the backend requires HTTP/1.1 for a request.
     fn on_http1_required(&self);
+
+    /// Called when a request fails because its connection ended without a GOAWAY.
+    fn on_connection_lost(&self);
 }
 
 /// The counters that a connection shares with its streams.
@@ -53,7 +56,7 @@ pub(crate) trait StreamObserver: fmt::Debug + Send + Sync {
 pub(super) struct Usage {
     pub(super) scheme: &'static str,
     pub(super) carries_grpc: Arc<AtomicBool>,
-    /// Streams that we reset before their end.
+    /// Streams that we reset before their end. Each later response offsets one.
     pub(super) cancellations: AtomicUsize,
     /// Existing [`ClientStream`]s.
     streams: AtomicUsize,
@@ -126,13 +129,9 @@ impl SharedConnection {
         self.usage.has_response.load(Relaxed)
     }
 
-    /// The number of streams that were cancelled since [`SharedConnection::clear_cancellations`].
+    /// The number of cancelled streams that later responses have not offset.
     pub(crate) fn cancellations(&self) -> usize {
         self.usage.cancellations.load(Relaxed)
-    }
-
-    pub(crate) fn clear_cancellations(&self) {
-        self.usage.cancellations.store(0, Relaxed);
     }
 
     /// The peer's limit on concurrent streams.
@@ -168,7 +167,8 @@ impl StreamSlot {
     /// Records a response on the stream. If refused streams have lowered the connection's stream
     /// limit, each response raises that limit by one.
     pub(super) fn record_response(&self) {
-        let Usage { has_response, learned_limit, .. } = &*self.usage;
+        let Usage { has_response, learned_limit, cancellations, .. } = &*self.usage;
+        cancellations.store(cancellations.load(Relaxed).saturating_sub(1), Relaxed);
         has_response.store(true, Relaxed);
         learned_limit.store(learned_limit.load(Relaxed).saturating_add(1), Relaxed);
     }

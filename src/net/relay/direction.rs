@@ -271,6 +271,7 @@ impl<'a> Direction<'a> {
         max_len: usize,
         remaining: Option<u64>,
     ) -> Poll<Result<usize, TransferError>> {
+        let max_len = max_len.min(to.preferred_write_len());
         with_shared_buffer(|buffer| {
             let read = ready!(from.poll_read(cx, buffer, max_len)).map_err(TransferError::Read)?;
             if read == 0 {

@@ -34,6 +34,9 @@ const READ_BUFFER_SIZE: usize = 64 * 1024;
 const MAX_COALESCED_BODY: usize = 4096;
 /// Maximum pipelined data to read from a waiting client. One more TLS record may be read beyond it.
 const MAX_READ_AHEAD: usize = 16 * 1024;
+/// The size of a write while a multiplexed stream accepts less. Some read from the source is always
+/// needed, because the end of a body passes without a flow control window.
+const MIN_WRITE_LEN: usize = 16 * 1024;
 
 thread_local! {
     /// The buffers for reading a head. A nested read allocates its own.
@@ -191,11 +194,11 @@ impl MessageStream {
         (&mut **stream as &mut dyn Any).downcast_mut()
     }
 
-    /// The bytes that a multiplexed stream would accept now. A socket reports no limit.
-    pub(crate) fn write_capacity(&self) -> usize {
+    /// How much to read from a source for this stream, so that little stays buffered if it is paused.
+    pub(crate) fn preferred_write_len(&self) -> usize {
         match &self.stream {
             MessageTransport::Dedicated(_) => usize::MAX,
-            MessageTransport::Multiplexed(stream) => stream.write_capacity(),
+            MessageTransport::Multiplexed(stream) => stream.write_capacity().max(MIN_WRITE_LEN),
         }
     }
 
@@ -441,6 +444,10 @@ impl RelayIo for MessageStream {
         } else {
             None
         }
+    }
+
+    fn preferred_write_len(&self) -> usize {
+        MessageStream::preferred_write_len(self)
     }
 
     /// Reads at most `max_len` bytes, and buffers any excess from a TLS record.

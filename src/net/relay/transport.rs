@@ -25,6 +25,11 @@ pub(crate) trait RelayIo {
         None
     }
 
+    /// The most that should be read for one write to this side. The excess would stay buffered.
+    fn preferred_write_len(&self) -> usize {
+        usize::MAX
+    }
+
     /// Reads up to about `max_len` bytes. Returns 0 at EOF.
     fn poll_read(
         &mut self,

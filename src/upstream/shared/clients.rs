@@ -25,6 +25,10 @@ const MAX_IDLE: usize = 1024;
 /// still be running those requests, and may delay new ones or close the connection because of them.
 const MAX_CANCELLATIONS: usize = 16;
 
+/// Up to this many connection attempts continue although their requests were cancelled, so that
+/// calls with a deadline shorter than the handshake get a connection eventually.
+const MAX_UNWANTED_CONNECTS: usize = 8;
+
 /// A request that waits for a stream.
 pub(super) type Waiter = oneshot::Sender<Result<StreamGrant, Arc<DialError>>>;
 
@@ -36,6 +40,8 @@ pub(super) struct Clients {
     idle: VecDeque<(SharedConnection, Instant)>,
     /// The stream limit of the latest connection.
     stream_limit: Option<usize>,
+    /// The connection attempts of all clients.
+    pending_connects: usize,
 }
 
 /// A client that has streams, waiting requests or connection attempts.
@@ -100,13 +106,25 @@ impl Clients {
         let needed = client.waiters.len().div_ceil(self.stream_limit.unwrap_or(usize::MAX));
         let missing = needed.saturating_sub(client.pending_connects);
         client.pending_connects += missing;
+        self.pending_connects += missing;
         missing
+    }
+
+    /// Whether a connection attempt for `key` should stop, because no request waits for it and enough
+    /// other attempts are in flight.
+    pub(super) fn is_connect_unwanted(&self, key: ClientKey) -> bool {
+        self.pending_connects > MAX_UNWANTED_CONNECTS
+            && self
+                .active
+                .get(&key)
+                .is_none_or(|client| client.waiters.iter().all(Waiter::is_closed))
     }
 
     /// Counts the end of a connection attempt for `key`.
     pub(super) fn end_connect(&mut self, key: ClientKey) {
         if let Some(client) = self.active.get_mut(&key) {
             client.pending_connects -= 1;
+            self.pending_connects -= 1;
         }
     }
 
@@ -145,7 +163,6 @@ impl Clients {
         };
         for connection in client.get_mut().connections.extract_if(.., is_released) {
             if !connection.is_closed() {
-                connection.clear_cancellations();
                 self.idle.push_back((connection, now()));
             }
         }
@@ -153,6 +170,10 @@ impl Clients {
         if client.get().is_unused() {
             client.remove();
         }
+    }
+
+    pub(super) fn close_idle(&mut self) {
+        self.idle.clear();
     }
 
     /// Drops the closed and the expired connections, or all of them unless `is_reusable`.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::base::{BackendAddr, time};
 use crate::net::MaybeTlsStream;
@@ -20,6 +20,8 @@ use super::{HTTP1_FALLBACK_TTL, SharedBackend, StreamGrant};
 /// A backend has failed if it closes more than this many connections in a row before any stream is
 /// used.
 const MAX_UNUSED_CONNECTIONS: u32 = 3;
+/// How often a connection attempt checks whether a request still waits for it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A new connection.
 pub(in crate::upstream) enum OpenedConnection {
@@ -34,8 +36,7 @@ pub(super) struct PendingConnect {
 }
 
 impl PendingConnect {
-    /// Starts the attempt in a task of its own. It continues if the requests are cancelled, so that
-    /// calls with a deadline shorter than the handshake still get a connection eventually.
+    /// Starts the attempt in a task of its own, because any of the requests may be cancelled.
     pub(super) fn spawn(shared: Arc<SharedBackend>, client: ClientKey) {
         let (Some(pool), Ok(runtime)) =
             (shared.pool.upgrade(), tokio::runtime::Handle::try_current())
@@ -45,9 +46,27 @@ impl PendingConnect {
         let pending = PendingConnect { shared, client };
         runtime.spawn(async move {
             let deadline = time::now() + pool.plan().connect_timeout;
-            let result = open_connection(&pool, &pending.shared.backend, &[], deadline).await;
-            pending.finish(&pool, result);
+            tokio::select! {
+                result = open_connection(&pool, &pending.shared.backend, &[], deadline) => {
+                    pending.finish(&pool, result);
+                }
+                () = pending.until_unwanted() => pending.end(),
+            }
         });
+    }
+
+    async fn until_unwanted(&self) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if self.shared.state.lock().clients.is_connect_unwanted(self.client) {
+                return;
+            }
+        }
+    }
+
+    fn end(&self) {
+        self.shared.state.lock().clients.end_connect(self.client);
+        self.shared.dispatch_streams(self.client);
     }
 
     /// Fails the waiting requests, because the pool or the worker has shut down.
@@ -59,7 +78,7 @@ impl PendingConnect {
 
     /// Stores a new HTTP/2 connection, hands an HTTP/1.1 connection to the first waiter, or reports
     /// the error to the waiters.
-    fn finish(self, pool: &Pool, result: Result<OpenedConnection, DialError>) {
+    fn finish(&self, pool: &Pool, result: Result<OpenedConnection, DialError>) {
         let result = result.and_then(|connection| match connection {
             OpenedConnection::Http1(stream) => {
                 self.fall_back_to_http1(stream);
@@ -72,8 +91,7 @@ impl PendingConnect {
             // Sending fails if the request was cancelled.
             waiters.into_iter().for_each(|waiter| _ = waiter.send(Err(Arc::clone(&error))));
         }
-        self.shared.state.lock().clients.end_connect(self.client);
-        self.shared.dispatch_streams(self.client);
+        self.end();
     }
 
     fn add_connection(&self, pool: &Pool, connection: SharedConnection) -> Result<(), DialError> {

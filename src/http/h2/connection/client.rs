@@ -1,5 +1,5 @@
 //! Our end of a connection to a backend: opening streams, receiving responses, and finding out which
-//! requests the backend has taken on.
+//! requests the backend has accepted.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -33,12 +33,13 @@ const MIN_FREE_CAPACITY: usize = 1024;
 /// The client [`Role`].
 #[derive(Debug, Default)]
 pub struct Client {
-    /// The backend has taken on all streams up to this one, so no GOAWAY will exclude them.
+    /// The backend has accepted all streams up to this one, so no GOAWAY will exclude them.
     confirmed_id: StreamId,
     /// The highest stream whose owner waits for that confirmation.
     wanted_id: StreamId,
-    /// For each SETTINGS frame that is not acknowledged yet, the last stream opened before it.
-    unacknowledged_settings: VecDeque<StreamId>,
+    /// While a SETTINGS frame is not acknowledged, the last stream that was opened before it. There
+    /// is one probe at a time, because Go servers acknowledge several frames together.
+    probed_id: Option<StreamId>,
     last_probe_at: Option<Instant>,
     /// Released streams that still wait for END_STREAM, with the time of their release.
     lingering: VecDeque<(StreamId, Instant)>,
@@ -75,7 +76,7 @@ pub struct OpenOptions<'a> {
 pub struct ResponseBlock {
     /// A well-formed response, or the start of one that is too large.
     pub head: FieldBlock,
-    /// Neither data nor trailers follow this head.
+    /// This is an interim head, or a final one that neither data nor trailers follow.
     pub has_ended: bool,
 }
 
@@ -91,7 +92,7 @@ pub struct PeerProgress {
 impl Connection<Client> {
     /// A connection whose output starts with the client preface.
     pub fn client() -> Self {
-        let role = Client { unacknowledged_settings: [0].into(), ..Client::default() };
+        let role = Client { probed_id: Some(0), ..Client::default() };
         let settings =
             [(setting::ENABLE_PUSH, 0), (setting::MAX_HEADER_LIST_SIZE, MAX_HEADER_LIST_SIZE)];
         // The stream windows bound the memory. With the largest connection window, paused streams
@@ -166,7 +167,7 @@ impl Connection<Client> {
         stream.error.map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
     }
 
-    /// Ready when the backend has taken on the request, so that it will not have to be sent again
+    /// Ready when the backend has accepted the request, so that it will not have to be sent again
     /// after a GOAWAY. Stays pending if the stream fails, which `poll_response` reports.
     ///
     /// Any frame on this stream or a later one is proof. Without such a frame, the acknowledgement of
@@ -214,16 +215,14 @@ impl Connection<Client> {
     /// Sends an empty SETTINGS frame, which the backend must acknowledge.
     pub fn send_probe(&mut self, now: Instant) {
         self.output.settings(&[]);
-        self.role.unacknowledged_settings.push_back(self.last_stream_id);
+        self.role.probed_id.get_or_insert(self.last_stream_id);
         self.role.last_probe_at = Some(now);
     }
 
     /// Sends a probe if [`Connection::poll_confirmed`] needs one. If it is too early for another
     /// probe, returns when to call this again.
     pub fn request_confirmation(&mut self, now: Instant) -> Option<Instant> {
-        let Client { confirmed_id, wanted_id, unacknowledged_settings, .. } = &self.role;
-        let covered_id = unacknowledged_settings.back().map_or(0, |id| *id).max(*confirmed_id);
-        if *wanted_id <= covered_id {
+        if self.role.wanted_id <= self.role.confirmed_id || self.role.probed_id.is_some() {
             return None;
         }
         let allowed_at = self.role.last_probe_at.map(|last| last + MIN_PROBE_INTERVAL);
@@ -246,7 +245,7 @@ impl Connection<Client> {
         std::mem::take(&mut self.role.progress)
     }
 
-    /// Records that the backend has taken on all streams up to `id`.
+    /// Records that the backend has accepted all streams up to `id`.
     fn confirm(&mut self, id: StreamId) {
         let previous = self.role.confirmed_id;
         self.role.confirmed_id = previous.max(id);
@@ -268,8 +267,9 @@ impl Connection<Client> {
     /// Fails the streams that the backend will not process.
     fn receive_goaway(&mut self, last_id: StreamId, code: ErrorCode) {
         let mut excluded = Vec::from_iter(self.streams.range(last_id + 1..).map(|(id, _)| *id));
-        // The backend requires HTTP/1.1 for the request that it has just seen.
-        if code == ErrorCode::HTTP_1_1_REQUIRED && excluded.is_empty() {
+        // With several requests in flight, the one that needs HTTP/1.1 is unknown, and the others may
+        // have been processed.
+        if code == ErrorCode::HTTP_1_1_REQUIRED && self.open_streams == 1 {
             excluded.push(last_id.min(self.last_stream_id));
         }
         for id in excluded {
@@ -289,6 +289,11 @@ impl Role for Client {
 
     fn max_stream_window(&self) -> u32 {
         MAX_STREAM_WINDOW
+    }
+
+    fn last_processed_id(&self, _: StreamId) -> StreamId {
+        // A backend opens no streams.
+        0
     }
 
     fn on_head(
@@ -339,14 +344,14 @@ impl Role for Client {
             Event::WindowUpdate(id) => connection.confirm(id),
             Event::StreamFailed(id) => connection.remove_if_lingering(id),
             Event::SettingsAck => {
-                if let Some(id) = connection.role.unacknowledged_settings.pop_front() {
+                if let Some(id) = connection.role.probed_id.take() {
                     connection.confirm(id);
                 }
             }
             Event::GoAway(last_id, code) => {
                 connection.receive_goaway(last_id, code);
-                // A server may stop acknowledging SETTINGS now. The highest ID only announces a
-                // later GOAWAY, which will cover every request that was sent before this one arrived.
+                // A server may stop acknowledging SETTINGS now. A last stream ID of 2^31-1 only announces
+                // a later GOAWAY, which will cover every request that was sent before this one arrived.
                 connection.confirm(connection.last_stream_id);
             }
             Event::PingAck => {}

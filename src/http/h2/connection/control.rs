@@ -20,7 +20,12 @@ impl<R: Role> Connection<R> {
         now: Instant,
     ) -> Result<(), ErrorCode> {
         let (id, is_ack) = (header.stream, header.has(flag::ACK));
-        let cost = if header.kind == kind::SETTINGS && !is_ack { SETTINGS_COST } else { 1 };
+        let cost = match header.kind {
+            kind::SETTINGS if !is_ack => SETTINGS_COST,
+            // The limits on cancellations apply instead.
+            kind::RST_STREAM if self.streams.get(&id).is_some_and(|stream| stream.is_open()) => 0,
+            _ => 1,
+        };
         self.role.charge_overhead(cost, now)?;
         match (header.kind, payload) {
             (kind::SETTINGS | kind::PING | kind::GOAWAY, _) if id != 0 => {

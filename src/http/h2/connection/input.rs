@@ -167,7 +167,7 @@ impl<R: Role> Connection<R> {
         if bytes.len() + payload.len() > MAX_BLOCK_LEN {
             return Err(ErrorCode::ENHANCE_YOUR_CALM);
         }
-        // The size limit bounds the number of all other frames.
+        // The size limit already bounds the number of frames that are not empty.
         self.role.charge_overhead(payload.is_empty().into(), now)?;
         bytes.extend_from_slice(payload);
         if header.has(flag::END_HEADERS) {

@@ -48,6 +48,7 @@ impl<R: Role> Connection<R> {
         }
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.trailers = Some(fields.into_fields());
+            stream.update_charge();
         }
         self.end_receiving(id, now)?;
         R::on_event(self, Event::Message(id), now)
@@ -71,7 +72,7 @@ impl<R: Role> Connection<R> {
         self.output.window_update(0, self.receive_window.release(consumed));
         if data.is_empty() && !(ends_stream && queued.is_ok()) {
             self.role.charge_overhead(1, now)?;
-        } else {
+        } else if queued.is_ok() {
             self.role.credit_progress(1);
         }
         match queued {

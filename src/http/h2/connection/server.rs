@@ -12,7 +12,7 @@ use super::super::frame::{ErrorCode, MAX_STREAM_ID, StreamId, kind, setting};
 use super::stream::{Receiving, Stream};
 use super::{Connection, Event, ReceivedBlock, Role, StreamError, has_elapsed};
 
-/// 15 stalled uploads do not block the other streams.
+/// The window of the connection. Several uploads can stall without blocking the others.
 const CONNECTION_WINDOW: u32 = 16 * Server::STREAM_WINDOW;
 /// The window of an upload from a distant client. It allows 80 Mbit/s at a round trip of 100 ms.
 const DISTANT_STREAM_WINDOW: u32 = 1024 * 1024;
@@ -23,7 +23,7 @@ const REQUEST_MEMORY: usize = 6 * 1024;
 /// Beyond this much memory for requests that wait to be accepted, new streams are refused.
 const MAX_WAITING_MEMORY: usize = 8 * 1024 * 1024;
 /// No request is accepted while the client leaves more output than this unread. Header blocks are
-/// exempt from flow control, so nothing else bounds them.
+/// exempt from flow control, so the responses to further requests would accumulate.
 const MAX_OUTPUT_FOR_ACCEPT: usize = 512 * 1024;
 /// The overhead frames that a request pays for. Clients may send a priority, a WINDOW_UPDATE, a
 /// RST_STREAM and a PING for a request that never gets a response.
@@ -72,8 +72,8 @@ enum Shutdown {
     NotStarted,
     /// The first GOAWAY was sent. Requests that are in transit are still served.
     Announced,
-    /// The final GOAWAY was sent. Later streams are ignored.
-    Final,
+    /// The final GOAWAY was sent with this stream ID. Later streams are ignored.
+    Final(StreamId),
 }
 
 /// A request whose stream now belongs to the caller, who must [release](Connection::release) it.
@@ -159,10 +159,15 @@ impl Connection<Server> {
         head: &HeadBuilder,
         is_last: bool,
     ) -> Result<(), StreamError> {
+        // Optional interim responses must not accumulate for a client that does not read.
+        if (102..200).contains(&head.status()) && self.output.data_capacity() == 0 {
+            return Ok(());
+        }
+        let is_final = head.status() == 101 || head.status() >= 200;
         self.send_block(id, is_last, |block| {
             head.emit_response(|name, value| block.field(name, value));
         })?;
-        if let Some(stream) = self.streams.get_mut(&id).filter(|_| head.status() >= 200) {
+        if let Some(stream) = self.streams.get_mut(&id).filter(|_| is_final) {
             stream.state = Progress::Responding;
             self.role.limits.cancellations.earn(1);
             self.role.limits.unstarted_streams.earn(1);
@@ -188,6 +193,11 @@ impl Connection<Server> {
         self.streams.is_empty()
     }
 
+    /// Whether a request was accepted and not released yet.
+    pub fn has_running_requests(&self) -> bool {
+        self.role.accepted > 0
+    }
+
     /// When the first bytes of a header block arrived, if the block is still incomplete.
     pub fn incomplete_head_since(&self) -> Option<Instant> {
         self.input.block_started_at
@@ -205,21 +215,21 @@ impl Connection<Server> {
 
     /// Whether the final GOAWAY of a graceful shutdown was sent.
     pub fn has_shut_down(&self) -> bool {
-        self.role.shutdown == Shutdown::Final
+        matches!(self.role.shutdown, Shutdown::Final(_))
     }
 
     /// Handles the header block that opens a stream.
     fn open_stream(&mut self, block: ReceivedBlock, now: Instant) -> Result<(), ErrorCode> {
         let ReceivedBlock { stream: id, fields: head, ends_stream, depends_on_itself } = block;
         self.last_stream_id = id;
-        if self.role.shutdown == Shutdown::Final {
+        if self.has_shut_down() {
             self.last_reset_id = id;
             return self.role.charge_unstarted_stream(now);
         }
         if depends_on_itself || !(head.is_too_large() || head.is_request()) {
             self.send_reset(id, ErrorCode::PROTOCOL_ERROR);
             self.role.malformed += 1;
-            self.role.charge_overhead(2, now)?;
+            self.role.charge_overhead(1, now)?;
             return self.role.charge_unstarted_stream(now);
         }
         self.role.credit_progress(CREDIT_PER_REQUEST);
@@ -282,6 +292,11 @@ impl Role for Server {
         if self.is_distant { DISTANT_STREAM_WINDOW } else { Self::STREAM_WINDOW }
     }
 
+    fn last_processed_id(&self, last_stream_id: StreamId) -> StreamId {
+        // A later GOAWAY must not name a higher stream.
+        if let Shutdown::Final(id) = self.shutdown { id } else { last_stream_id }
+    }
+
     fn on_head(
         connection: &mut Connection<Self>,
         head: ReceivedBlock,
@@ -312,7 +327,7 @@ impl Role for Server {
                 }
             }
             Event::PingAck if role.shutdown == Shutdown::Announced => {
-                role.shutdown = Shutdown::Final;
+                role.shutdown = Shutdown::Final(connection.last_stream_id);
                 connection.output.goaway(connection.last_stream_id, ErrorCode::NO_ERROR);
             }
             // After its GOAWAY, a client waits for its responses and then closes the connection.

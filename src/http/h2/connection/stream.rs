@@ -99,8 +99,9 @@ impl<S> Stream<S> {
         was_open
     }
 
-    /// Drops the unread data, and returns its length.
+    /// Drops the unread data and trailers, and returns the length of the data.
     pub(super) fn clear_data(&mut self) -> usize {
+        self.trailers = None;
         let length = std::mem::take(&mut self.data).len();
         self.update_charge();
         length
@@ -123,10 +124,11 @@ impl<S> Stream<S> {
         Some(increment + self.receive_window.grow(max_window))
     }
 
-    /// Call this after `data` or `unaccepted` has changed.
+    /// Call this after `data`, `trailers` or `unaccepted` has changed.
     pub(super) fn update_charge(&mut self) {
         let received = self.data.allocated().max(self.reserved_memory);
-        self.charge.set(self.base_memory + received + self.unaccepted);
+        let trailers = self.trailers.as_ref().map_or(0, HeaderList::allocated);
+        self.charge.set(self.base_memory + received + trailers + self.unaccepted);
     }
 
     pub(super) fn register(&mut self, waker: &Waker) {

@@ -173,8 +173,8 @@ impl<C: Caller> Fetch<'_, C> {
             return false;
         }
         self.has_resent = true;
-        // Other idle HTTP/1 connections may be stale too. All requests that shared an HTTP/2
-        // connection should share its replacement.
+        // Other idle HTTP/1 connections may be stale too. The HTTP/2 pool closes its own after
+        // such a failure, and the client's requests should share the replacement.
         self.may_reuse &= is_http2;
         true
     }

@@ -65,8 +65,8 @@ pub(in crate::proxy::http) struct Upload<'a> {
     pub(super) state: &'a mut UploadState,
     /// `None` once the body has ended or failed. Most requests never need one.
     pump: Option<Box<Pump<'a>>>,
-    /// The replay buffer is full, and the backend has not confirmed the request yet.
-    awaits_confirmation: bool,
+    /// The body is still replayable, and waits for the window or the confirmation of an HTTP/2 backend.
+    awaits_backend: bool,
 }
 
 impl<'a> Upload<'a> {
@@ -81,7 +81,7 @@ impl<'a> Upload<'a> {
         Upload {
             state,
             pump: is_pending.then(|| Box::new(Pump::new(pacers))),
-            awaits_confirmation: false,
+            awaits_backend: false,
         }
     }
 
@@ -97,7 +97,7 @@ impl<'a> Upload<'a> {
 
     /// Whether the upload is waiting for the client rather than the backend.
     pub(super) fn awaits_client(&self) -> bool {
-        !self.awaits_confirmation && self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
+        !self.awaits_backend && self.pump.as_ref().is_some_and(|pump| !pump.is_blocked())
     }
 
     /// Sends `head`, unless the attempt is resumed, and the buffered part of `body`.
@@ -142,16 +142,27 @@ impl<'a> Upload<'a> {
             return Ok(backend.unsent_len() < unsent);
         };
         let mut polled = Poll::Pending;
-        self.awaits_confirmation = false;
-        if state.is_replayable {
-            polled = pump.poll_buffer(cx, client, body, MAX_REPLAY_BYTES);
+        self.awaits_backend = false;
+        while state.is_replayable {
+            // Data that the backend does not accept would be buffered twice.
+            if backend.is_multiplexed() && backend.poll_flush(cx).is_pending() {
+                self.awaits_backend = true;
+                break;
+            }
+            let limit = MAX_REPLAY_BYTES
+                .min(body.buffer.len().saturating_add(backend.preferred_write_len()));
+            polled = pump.poll_buffer(cx, client, body, limit);
             let _ = state.writer.send(cx, backend, body.replay(&mut state.offset));
-            if polled.is_pending() && body.is_full(MAX_REPLAY_BYTES) {
-                // Until then, a GOAWAY could exclude the request, and it would have to be resent.
+            if polled.is_ready() || !body.is_full(limit) {
+                break;
+            }
+            if limit == MAX_REPLAY_BYTES {
+                // Until it is confirmed, a GOAWAY could exclude the request, which is then resent.
                 let stream = backend.downcast_mut::<ClientStream>();
-                self.awaits_confirmation =
+                self.awaits_backend =
                     stream.is_some_and(|stream| stream.poll_confirmed(cx).is_pending());
-                state.is_replayable = self.awaits_confirmation;
+                state.is_replayable = self.awaits_backend;
+                break;
             }
         }
         if !state.is_replayable {

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use crate::base::timer::Timer;
-use crate::http::h2::connection::CloseCause;
+use crate::http::h2::connection::{CloseCause, Connection, Server};
 use crate::http::h2::frame::ErrorCode;
 use crate::net::h2::ServerConnection;
 use crate::proxy::http::error::{ProxyError, RequestReason};
@@ -97,7 +97,7 @@ impl Lifecycle {
         let deadlines = match self.phase {
             Phase::Closing(_) => [Some(self.idle_deadline(client)), None, None],
             _ => [
-                state.is_idle().then(|| self.idle_deadline(client)),
+                (state.is_idle() || self.is_stalled(&state)).then(|| self.idle_deadline(client)),
                 head_deadline,
                 state.next_accept(now),
             ],
@@ -158,9 +158,7 @@ impl Lifecycle {
         match self.phase {
             Phase::Handshake if is_expired => Some(Outcome::new(Reason::ClientGone, Side::Client)),
             Phase::Closing(outcome) => (is_flushed || is_expired).then_some(outcome),
-            Phase::Serving | Phase::Draining { .. }
-                if state.is_idle() && is_expired && self.blocked_since.is_some() =>
-            {
+            Phase::Serving | Phase::Draining { .. } if is_expired && self.is_stalled(&state) => {
                 Some(Outcome::new(Reason::IdleTimeout, Side::Proxy))
             }
             // Open streams continue, and so do requests that are already in transit.
@@ -175,6 +173,12 @@ impl Lifecycle {
             }
             _ => None,
         }
+    }
+
+    /// Whether the connection only waits for the client to read its socket. Running requests have
+    /// timeouts of their own, but those that wait to be accepted do not.
+    fn is_stalled(&self, state: &Connection<Server>) -> bool {
+        self.blocked_since.is_some() && !state.has_running_requests()
     }
 
     fn enter(&mut self, phase: Phase, deadline: Instant) {

@@ -15,10 +15,6 @@ const YIELD_BUDGET_BYTES: usize = 512 * 1024;
 /// How many times more it costs to filter a byte than to forward it.
 const FILTER_COST: usize = 8;
 
-/// The size of a read while an HTTP/2 destination accepts less. That much stays buffered for a paused
-/// stream. Some read is needed, because the end of a body passes without a flow control window.
-const MIN_READ: usize = 16 * 1024;
-
 /// The transfer of one body between two streams.
 pub(in crate::proxy::http) struct Pump<'a> {
     transfer: BodyTransfer<'a>,
@@ -69,7 +65,7 @@ impl<'a> Pump<'a> {
             if budget == 0 {
                 return yield_to_reactor(cx);
             }
-            let max = destination.write_capacity().max(MIN_READ);
+            let max = destination.preferred_write_len();
             let polled = reader.poll_frame(cx, &mut self.transfer, source, max, |cx, frame| {
                 writer.send(cx, destination, frame).map(|()| frame.data.len())
             });

@@ -34,7 +34,7 @@ async fn goaway_under_load_loses_no_request() {
     }
     clients.join_all().await;
     assert_eq!(backend.requests(), 1000, "a request was duplicated");
-    assert!(backend.connections() > 10, "{} connections", backend.connections());
+    assert!(backend.connections() > 40, "{} connections", backend.connections());
 }
 
 #[tokio::test]

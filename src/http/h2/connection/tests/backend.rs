@@ -109,3 +109,13 @@ fn released_stream_waits_a_while_for_its_end() {
     assert_eq!(harness.take_values(RST_STREAM), [(silent, ErrorCode::CANCEL.0)]);
     assert_eq!(harness.connection.open_streams(), 0);
 }
+
+#[test]
+fn goaway_that_requires_http1_excludes_a_request_only_if_it_is_the_only_one() {
+    for count in [1, 2] {
+        let mut harness = Harness::client();
+        let last = (0..count).map(|_| harness.open(true)).max().unwrap();
+        harness.send(GOAWAY, 0, 0, &goaway(last, ErrorCode::HTTP_1_1_REQUIRED));
+        assert_eq!(harness.poll_status(last).is_ready(), count == 1);
+    }
+}

@@ -172,3 +172,61 @@ fn unread_replies_are_bounded() {
     assert_eq!(harness.connection.close_cause(), FLOODED);
     assert!(harness.connection.output().len() < 300_000);
 }
+
+/// Go clients buffer up to 4 MiB per stream, and then update both windows for each 4 KiB they read.
+#[test]
+fn window_updates_long_after_the_data_are_not_a_flood() {
+    let mut harness = Harness::server(10);
+    harness.send(SETTINGS, 0, 0, &[0, 4, 0, 0x40, 0, 0]);
+    harness.send(WINDOW_UPDATE, 0, 0, &[0, 0x40, 0, 0]);
+    harness.accept(1);
+    harness.respond(1, false);
+    while harness.connection.poll_write(1, &mut cx(), &[0; 65_536], false).is_ready() {
+        harness.take_frames();
+    }
+    for id in [0, 1].repeat(1024) {
+        harness.send(WINDOW_UPDATE, 0, id, &4096_u32.to_be_bytes());
+    }
+    harness.assert_open();
+}
+
+#[test]
+fn output_for_a_client_that_does_not_read_is_bounded() {
+    let mut harness = Harness::server(10);
+    harness.accept(1);
+    let mut head = HeadBuilder::default();
+    head.add("link", &[b'{'; 1000]);
+    head.start_response(103, "");
+    (0..1000).for_each(|_| harness.connection.send_response(1, &head, false).unwrap());
+    assert!(harness.connection.output().len() < 128 * 1024);
+    head.start_response(204, "");
+    for id in (3..2000).step_by(2) {
+        harness.send_head(id, END_STREAM, &GET);
+        if harness.connection.accept(harness.now).is_some() {
+            harness.connection.send_response(id, &head, true).unwrap();
+            harness.connection.release(id);
+        }
+    }
+    assert!(harness.connection.output().len() < 600 * 1024);
+}
+
+#[test]
+fn reset_of_a_closed_stream_keeps_its_unread_data() {
+    let mut harness = Harness::server(10);
+    harness.accept(1);
+    harness.respond(1, true);
+    harness.send(DATA, END_STREAM, 1, b"end");
+    harness.cancel(1);
+    assert_eq!(harness.read(1), (b"end".to_vec(), Poll::Ready(Ok(()))));
+}
+
+#[test]
+fn error_after_the_final_goaway_does_not_raise_its_stream_id() {
+    let mut harness = Harness::server(10);
+    harness.accept(1);
+    harness.connection.shut_down();
+    harness.send(PING, ACK, 0, b"shutdown");
+    harness.send_head(3, END_STREAM, &GET);
+    harness.send(DATA, 0, 0, &[]);
+    assert_eq!(harness.take_frames().pop().unwrap().1, [0, 0, 0, 1, 0, 0, 0, 1]);
+}
