@@ -24,16 +24,27 @@ pub(crate) struct Args {
     /// nginx, …)
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub peers: Vec<String>,
-    /// Number of measured rounds, after one warm-up round [default: 5, with --quick 2]
+    /// Run the main cases in short rounds, and also print their results as a single table
+    #[arg(long)]
+    pub summary: bool,
+    /// Number of measured rounds [default: 5, with --summary 7, with --quick 2]
     #[arg(long)]
     rounds: Option<usize>,
+    /// Length of a round in the cases that run for a fixed time; some cases have a minimum
+    /// [default: 5, with --summary or --quick 1]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: Option<u64>,
+    /// Skip the warm-up round
+    #[arg(long)]
+    pub no_warm_up: bool,
     /// Run 20% of the work and fewer rounds, to test the harness; do not cite the results
     #[arg(long)]
     pub quick: bool,
     /// How to print the result
     #[arg(long, value_enum, default_value = "table")]
     pub format: Format,
-    /// Number of idle connections for memory measurements [default: 9000, with --quick 2000]
+    /// Number of idle connections for memory measurements [default: 9000, with --summary or
+    /// --quick 2000]
     #[arg(long)]
     connections: Option<usize>,
     /// Use this tidegate binary instead of the one that cargo built
@@ -45,6 +56,16 @@ pub(crate) struct Args {
     /// Use this haproxy binary instead of the one on the path
     #[arg(long, value_name = "PATH", default_value = "haproxy")]
     pub haproxy: PathBuf,
+    /// Use this nginx binary instead of the one on the path, as a proxy and as the backend
+    #[arg(long, value_name = "PATH", default_value = "nginx")]
+    pub nginx: PathBuf,
+    /// Load this stream module, unless it is built into the nginx binary
+    #[arg(
+        long,
+        value_name = "PATH",
+        default_value = "/usr/lib/nginx/modules/ngx_stream_module.so"
+    )]
+    pub nginx_stream_module: PathBuf,
     /// Passed by cargo; ignored
     #[arg(long, hide = true)]
     bench: bool,
@@ -53,16 +74,36 @@ pub(crate) struct Args {
 impl Args {
     /// The number of measured rounds.
     pub(crate) fn rounds(&self) -> usize {
-        self.rounds.unwrap_or(if self.quick { 2 } else { 5 }).max(1)
+        let default = match (self.quick, self.summary) {
+            (true, _) => 2,
+            (false, true) => 7,
+            (false, false) => 5,
+        };
+        self.rounds.unwrap_or(default).max(1)
     }
 
-    /// `full` units of work, or 20% of that with `--quick`.
+    /// The number of rounds for a memory case. Memory use varies little between rounds.
+    pub(crate) fn memory_rounds(&self) -> usize {
+        if self.summary { self.rounds().min(3) } else { self.rounds() }
+    }
+
+    /// The length of a timed round. Only `--quick` goes below the case's `minimum`.
+    pub(crate) fn seconds(&self, minimum: u64) -> u64 {
+        let seconds = self.seconds.unwrap_or(if self.quick || self.summary { 1 } else { 5 });
+        if self.quick { seconds } else { seconds.max(minimum) }
+    }
+
+    /// `full` units of work, 50% of that with `--summary`, or 20% with `--quick`.
     pub(crate) fn scale_work(&self, full: u64) -> u64 {
-        if self.quick { full / 5 } else { full }
+        match (self.quick, self.summary) {
+            (true, _) => full / 5,
+            (false, true) => full / 2,
+            (false, false) => full,
+        }
     }
 
     /// Idle connections to open.
     pub(crate) fn connections(&self) -> usize {
-        self.connections.unwrap_or(if self.quick { 2000 } else { 9000 })
+        self.connections.unwrap_or(if self.quick || self.summary { 2000 } else { 9000 })
     }
 }

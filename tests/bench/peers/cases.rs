@@ -7,6 +7,7 @@ use crate::process::CpuSet;
 use crate::report::{CaseResult, Column};
 use crate::servers::{Server, ServerKind, WorkDir};
 use crate::tls::Certificates;
+use crate::{production, summary};
 
 mod http1;
 mod http2;
@@ -54,13 +55,11 @@ impl Case {
             Workload::Idle | Workload::Handshakes(..) | Workload::Download(_) => {
                 vec![("redis-server", "redis-server")]
             }
-            Workload::Bulk(_) => vec![("iperf3", "iperf3")],
+            Workload::Bulk => vec![("iperf3", "iperf3")],
             Workload::Wrk(_) => vec![("wrk", "wrk"), ("nginx", "nginx-light")],
             Workload::H2load(_) => vec![("h2load", "nghttp2-client"), ("nginx", "nginx-light")],
-            Workload::GrpcCalls(_)
-            | Workload::SteadyHttp1(..)
-            | Workload::StreamFairness(_)
-            | Workload::SlowStreams(_) => {
+            Workload::GrpcCalls(_) | Workload::GrpcSaturation(_) => Vec::new(),
+            Workload::SteadyHttp1(..) | Workload::StreamFairness(_) | Workload::SlowStreams(_) => {
                 vec![("nginx", "nginx-light")]
             }
         };
@@ -147,7 +146,7 @@ fn tcp_cases() -> Vec<Case> {
                 metric("ms CPU per GB", 0, "≤ 0.75 × haproxy-splice"),
                 metric("Gbit/s", 2, ""),
             ],
-            workload: Workload::Bulk(3),
+            workload: Workload::Bulk,
             kind: ServerKind::Iperf,
             cpus: (proxy, others),
         },
@@ -243,6 +242,12 @@ pub(crate) fn select_cases(args: &Args) -> Result<Vec<Case>, BoxError> {
     if !args.cases.is_empty() {
         cases.retain(|case| args.cases.iter().any(|name| name == case.name));
     }
+    if args.summary {
+        cases.retain(|case| summary::CASES.contains(&case.name));
+        for case in &mut cases {
+            summary::select_peers(&mut case.peers, case.baseline);
+        }
+    }
     if args.before.is_some() {
         cases.retain(|case| case.peers.contains(&Peer::Tidegate));
         for case in &mut cases {
@@ -266,7 +271,7 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
     if case.kind.has_tls() {
         Certificates::generate(&dir, args)?;
     }
-    let server = Server::start(case.kind, case.cpus.1, &dir)?;
+    let server = Server::start(case.kind, case.cpus.1, &dir, args)?;
     let start = |index: usize| {
         let (peer, server) = (case.peers[index], server.address(index));
         Proxy::start(peer, server, case.kind, case.cpus.0, &dir, args)
@@ -277,11 +282,20 @@ pub(crate) fn measure(case: &Case, args: &Args) -> Result<CaseResult, BoxError> 
     let mut proxies = Vec::new();
     if !restart_each_round {
         for index in 0..case.peers.len() {
-            proxies.push(start(index)?);
+            let proxy = start(index)?;
+            if matches!(case.kind, ServerKind::HttpProduction(_)) {
+                production::verify_features(&proxy, &dir).map_err(|error| {
+                    format!("{}, {}: {error}", case.name, case.peers[index].name())
+                })?;
+            }
+            proxies.push(proxy);
         }
     }
     let mut columns: Vec<Column> = case.peers.iter().map(|peer| Column::new(peer.name())).collect();
-    for round in 0..=args.rounds() {
+    let rounds = if restart_each_round { args.memory_rounds() } else { args.rounds() };
+    // A warm-up round has no effect on a process that is started later.
+    let first_round = usize::from(restart_each_round || args.no_warm_up);
+    for round in first_round..=rounds {
         for (index, column) in columns.iter_mut().enumerate() {
             let values = if restart_each_round {
                 run_round(case, case.peers[index], &start(index)?, &dir, args)

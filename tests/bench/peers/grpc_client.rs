@@ -1,8 +1,11 @@
-//! Unary gRPC calls at a steady rate.
+//! Unary gRPC calls, at a steady rate or at full speed.
+
+use std::time::Instant;
 
 use bytes::Bytes;
 use h2::client::SendRequest;
 use http::Request;
+use tokio::task::JoinSet;
 
 use crate::BoxError;
 use crate::http2::Client;
@@ -24,6 +27,35 @@ pub(crate) fn run_calls(client: &Client, load: SteadyLoad) -> Result<Latencies, 
         let mut round_robin = (0..load.connections).cycle();
         load.run(async || connections[round_robin.next().unwrap_or_default()].clone(), call_once)
             .await
+    })
+}
+
+/// Makes `count` calls at full speed, with 10 concurrent calls on each of 16 connections. Returns
+/// the calls per second.
+pub(crate) fn saturate(client: &Client, count: u64) -> Result<f64, BoxError> {
+    const CONNECTIONS: u64 = 16;
+    const CALLERS: u64 = CONNECTIONS * 10;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut connections = Vec::new();
+        for _ in 0..CONNECTIONS {
+            connections.push(client.open().await?);
+        }
+        let (start, mut callers) = (Instant::now(), JoinSet::new());
+        for (caller, connection) in (0..CALLERS).zip(connections.iter().cycle()) {
+            let connection = connection.clone();
+            let calls = count / CALLERS + u64::from(caller < count % CALLERS);
+            callers.spawn(async move {
+                for _ in 0..calls {
+                    call_once(connection.clone()).await?;
+                }
+                Ok::<_, String>(())
+            });
+        }
+        while let Some(result) = callers.join_next().await {
+            result??;
+        }
+        Ok(count as f64 / start.elapsed().as_secs_f64())
     })
 }
 

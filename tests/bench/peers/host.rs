@@ -9,15 +9,19 @@ use serde_json::{Value, json};
 use crate::BoxError;
 use crate::args::Args;
 use crate::cases::Case;
-
-const NGINX_STREAM_MODULE: &str = "/usr/lib/nginx/modules/ngx_stream_module.so";
+use crate::versions::{self, NginxBuild};
 
 /// The missing prerequisites of `cases`, each with an installation hint.
-pub(crate) fn missing_prerequisites(cases: &[Case]) -> Vec<String> {
+pub(crate) fn missing_prerequisites(cases: &[Case], args: &Args) -> Vec<String> {
     let mut missing = Vec::new();
     let mut require = |program: &str, package: &str| {
-        if !is_on_path(program) {
-            missing.push(format!("{program}: `apt-get install {package}`"));
+        let program = match program {
+            "haproxy" => args.haproxy.as_path(),
+            "nginx" => args.nginx.as_path(),
+            _ => Path::new(program),
+        };
+        if !is_installed(program) {
+            missing.push(format!("{}: `apt-get install {package}`", program.display()));
         }
     };
     for (program, package) in [
@@ -33,8 +37,12 @@ pub(crate) fn missing_prerequisites(cases: &[Case]) -> Vec<String> {
             require(program, package);
         }
     }
-    if cases.iter().any(Case::needs_nginx_stream) && !Path::new(NGINX_STREAM_MODULE).exists() {
-        missing.push(format!("{NGINX_STREAM_MODULE}: `apt-get install libnginx-mod-stream`"));
+    if cases.iter().any(Case::needs_nginx_stream)
+        && !NginxBuild::detect(&args.nginx).has_static_stream_module
+        && !args.nginx_stream_module.exists()
+    {
+        let module = args.nginx_stream_module.display();
+        missing.push(format!("{module}: `apt-get install libnginx-mod-stream`"));
     }
     if cpu_count() < 2 {
         missing.push("a second CPU: the proxy needs a dedicated CPU".to_owned());
@@ -43,7 +51,10 @@ pub(crate) fn missing_prerequisites(cases: &[Case]) -> Vec<String> {
     missing
 }
 
-fn is_on_path(program: &str) -> bool {
+fn is_installed(program: &Path) -> bool {
+    if program.components().count() > 1 {
+        return program.exists();
+    }
     // Debian keeps servers in sbin, which is not on every user's path.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     path.split(':').any(|dir| Path::new(dir).join(program).exists())
@@ -99,24 +110,8 @@ pub(crate) fn describe(args: &Args) -> Value {
         "kernel": kernel.trim(),
         "rounds": args.rounds(),
         "quick": args.quick,
-        "versions": {
-            "tidegate": version(&args.tidegate, "--version"),
-            "haproxy": version(&args.haproxy, "-v"),
-            "nginx": version(Path::new("nginx"), "-v"),
-            "openssl": version(Path::new("openssl"), "version"),
-            "redis": version(Path::new("redis-server"), "--version"),
-            "iperf3": version(Path::new("iperf3"), "--version"),
-        },
+        "versions": versions::describe(args),
     })
-}
-
-/// The first line that a program prints about its version (nginx prints it on stderr).
-fn version(program: &Path, flag: &str) -> String {
-    let Ok(output) = Command::new(program).arg(flag).output() else {
-        return "not installed".to_owned();
-    };
-    let text = [output.stdout, output.stderr].concat();
-    String::from_utf8_lossy(&text).lines().next().unwrap_or_default().trim().to_owned()
 }
 
 /// Kernel memory in slabs and socket buffers, in bytes. The value is host-wide, so only differences

@@ -1,13 +1,15 @@
 //! The HTTP backend server and the wrk client.
 
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::Duration;
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::BoxError;
 use crate::process::{ChildProcess, CpuSet, run_client};
+use crate::production;
 use crate::servers::{ServerKind, WorkDir, wait_for_response};
 
 /// The response body for paths that have no file.
@@ -47,7 +49,7 @@ pub(crate) struct WrkLoad {
     pub routes: Option<usize>,
     /// Whether requests accept gzip.
     pub gzip: bool,
-    /// The duration of the run.
+    /// The duration of the run. In a case's definition, the minimum duration.
     pub seconds: u64,
 }
 
@@ -65,6 +67,7 @@ pub(crate) struct WrkResult {
 
 /// Starts nginx as the server, on the first `address_count` addresses of `127.0.0.0/8`.
 pub(crate) fn start(
+    nginx: &Path,
     port: u16,
     address_count: usize,
     cpus: CpuSet,
@@ -84,16 +87,17 @@ pub(crate) fn start(
         "daemon off;\nworker_processes 1;\npid {pid};\nerror_log stderr error;\n\
          events {{ worker_connections 15000; }}\n\
          http {{\n  access_log off; sendfile on; tcp_nopush on; keepalive_requests 1000000000;\n{temporary}  \
-         server {{ {listen_directives}root {root};\n    location / {{ return 200 \"{small}\"; }} {files}\n  }}\n}}\n",
+         server {{ {listen_directives}root {root};\n    location / {{ return 200 \"{small}\"; }} {files}{probes}\n  }}\n}}\n",
         pid = dir.path("web.pid").display(),
         temporary = temporary_paths(dir, "web"),
         root = root.display(),
+        probes = production::backend_locations(dir),
         small = SMALL_BODY.escape_default(),
     );
     let config = dir.write("web.conf", &config)?;
     let log = dir.path("web.log");
     let args = ["-e", "stderr", "-c", config.to_str().ok_or("the path is not valid UTF-8")?];
-    let mut process = ChildProcess::start(Path::new("nginx"), &args, cpus, true, &log)?;
+    let mut process = ChildProcess::start(nginx, &args, cpus, true, &log)?;
     wait_for_response(
         SocketAddr::from(([127, 0, 0, 1], port)),
         ServerKind::Http,
@@ -121,6 +125,15 @@ pub(crate) fn send_request(stream: &mut (impl Read + Write)) -> Result<(), BoxEr
         }
     }
     if response.starts_with(b"HTTP/1.1 200") { Ok(()) } else { Err("unexpected status".into()) }
+}
+
+/// Requests `path` on a new connection, and returns the complete response, including its headers.
+pub(crate) fn fetch(address: SocketAddr, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(Duration::from_secs(5)))?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    std::io::read_to_string(stream)
 }
 
 /// Runs wrk with one thread.

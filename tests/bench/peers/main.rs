@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! cargo bench --bench peers [-- --case NAME]… [-- --peers a,b] [-- --rounds N] [-- --quick] [-- --format json]
+//! cargo bench --bench peers -- --summary [--haproxy PATH] [--nginx PATH --nginx-stream-module PATH]
 //! ```
 //!
 //! Method:
@@ -15,7 +16,9 @@
 //! - The clients and servers are standard tools: redis-benchmark against redis-server, iperf3, and
 //!   wrk and h2load against nginx. A built-in client makes TLS handshakes and downloads, so that
 //!   every proxy gets the same key exchange and close sequence. It also sends the steady-rate
-//!   requests, which those tools do not support.
+//!   requests and the gRPC calls, which those tools do not support.
+//! - Every proxy does the same work. A column whose name ends in `-bare` is the exception: that
+//!   proxy sends no forwarding headers.
 //! - When run as root, the harness starts the proxies as `nobody`, as in production. The kernel
 //!   applies lower limits, such as pipe sizes, to unprivileged users.
 //!
@@ -40,11 +43,14 @@ mod idle;
 mod keepalive;
 mod peers;
 mod process;
+mod production;
 mod report;
 mod servers;
 mod slow_streams;
 mod steady;
+mod summary;
 mod tls;
+mod versions;
 
 use std::process::ExitCode;
 
@@ -73,7 +79,7 @@ fn main() -> ExitCode {
 
 fn run(args: &args::Args) -> Result<(), BoxError> {
     let cases = cases::select_cases(args)?;
-    let missing = host::missing_prerequisites(&cases);
+    let missing = host::missing_prerequisites(&cases, args);
     if !missing.is_empty() {
         return Err(
             format!("cannot measure, something is missing:\n  {}", missing.join("\n  ")).into()
@@ -86,6 +92,9 @@ fn run(args: &args::Args) -> Result<(), BoxError> {
     }
     let report = report::Report { host: host::describe(args), cases: results };
     match args.format {
+        args::Format::Table if args.summary => {
+            print!("{}\n{}", summary::to_markdown(&report), report.to_markdown());
+        }
         args::Format::Table => print!("{}", report.to_markdown()),
         args::Format::Json => println!("{}", serde_json::to_string_pretty(&report.to_json())?),
     }

@@ -1,23 +1,23 @@
 //! Configures and starts the proxies under comparison. Each has one worker unless noted.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 
 use crate::BoxError;
 use crate::args::Args;
-use crate::host;
 use crate::process::{ChildProcess, CpuSet};
 use crate::servers::{
     ServerKind, WorkDir, free_address, wait_for_listener, wait_for_response, wait_for_tls_response,
 };
 use crate::tls::Certificates;
 
+mod background;
 mod http_config;
+mod production_config;
+mod tcp_config;
+
+use background::{MetricsScraper, SecondNode};
+pub(crate) use production_config::LogFormat;
 
 /// A proxy that is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,12 +41,15 @@ pub(crate) enum Peer {
     TidegateRoutes,
     /// tidegate with 2000 HTTP routes.
     TidegateManyRoutes,
-    /// HAProxy with `option splice-auto`. Its heuristic never splices for a fast client.
+    /// HAProxy with `option splice-auto`. Its heuristic never splices for a fast client. For HTTP
+    /// it sends the same forwarding headers as tidegate.
     Haproxy,
     /// HAProxy with `option splice-request` and `splice-response`: it splices always.
     HaproxySplice,
     /// HAProxy without splicing.
     HaproxyPlain,
+    /// HAProxy for HTTP, without forwarding headers.
+    HaproxyNoForwardingHeaders,
     /// nginx, with the stream module for TCP. For HTTP it sends the same forwarding headers as
     /// tidegate.
     Nginx,
@@ -70,6 +73,7 @@ impl Peer {
             Peer::Haproxy => "haproxy",
             Peer::HaproxySplice => "haproxy-splice",
             Peer::HaproxyPlain => "haproxy-plain",
+            Peer::HaproxyNoForwardingHeaders => "haproxy-bare",
             Peer::Nginx => "nginx",
             Peer::NginxNoForwardingHeaders => "nginx-bare",
         }
@@ -87,9 +91,10 @@ impl Peer {
     /// The required program and its package. cargo builds tidegate.
     pub(crate) fn required_program(self) -> Option<(&'static str, &'static str)> {
         match self {
-            Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
-                Some(("haproxy", "haproxy"))
-            }
+            Peer::Haproxy
+            | Peer::HaproxySplice
+            | Peer::HaproxyPlain
+            | Peer::HaproxyNoForwardingHeaders => Some(("haproxy", "haproxy")),
             Peer::Nginx | Peer::NginxNoForwardingHeaders => {
                 Some(("nginx", "nginx-light libnginx-mod-stream"))
             }
@@ -104,7 +109,12 @@ pub(crate) struct Proxy {
     pub address: SocketAddr,
     /// The proxy's processes, or `None` without a proxy.
     pub process: Option<ChildProcess>,
-    _background: Option<BackgroundLoad>,
+    /// The access log, if the proxy writes one.
+    pub access_log: Option<PathBuf>,
+    /// The address of the admin API, if the proxy is tidegate.
+    pub admin: Option<SocketAddr>,
+    _scraper: Option<MetricsScraper>,
+    _second_node: Option<SecondNode>,
 }
 
 impl Proxy {
@@ -118,29 +128,47 @@ impl Proxy {
         args: &Args,
     ) -> Result<Proxy, BoxError> {
         if peer == Peer::Direct {
-            return Ok(Proxy { address: server, process: None, _background: None });
+            return Ok(Proxy {
+                address: server,
+                process: None,
+                access_log: None,
+                admin: None,
+                _scraper: None,
+                _second_node: None,
+            });
         }
         let listen = free_address()?;
-        let mut background = None;
+        let name = format!("{}-{}", peer.name(), listen.port());
+        let log = dir.path(&format!("{name}.log"));
+        let mut access_log = production_config::access_log_path(dir, listen);
+        let (mut admin_address, mut scraper, mut second_node) = (None, None, None);
         let certificates = kind.terminates_tls().then(|| Certificates::in_dir(dir));
         let certificates = certificates.as_ref();
         let (program, arguments, config): (PathBuf, Vec<&str>, String) = match peer {
-            Peer::Haproxy | Peer::HaproxySplice | Peer::HaproxyPlain => {
+            Peer::Haproxy
+            | Peer::HaproxySplice
+            | Peer::HaproxyPlain
+            | Peer::HaproxyNoForwardingHeaders => {
+                // HAProxy cannot open a log file, so it logs to its standard output.
+                access_log.clone_from(&log);
                 let config = match kind.is_http() {
-                    true => http_config::haproxy(kind, listen, server, certificates),
-                    false => haproxy_config(peer, listen, server, certificates),
+                    true => http_config::haproxy(peer, kind, listen, server, certificates),
+                    false => tcp_config::haproxy(peer, listen, server, certificates),
                 };
                 (args.haproxy.clone(), vec!["-db", "-f"], config)
             }
             Peer::Nginx | Peer::NginxNoForwardingHeaders => {
                 let config = match kind.is_http() {
-                    true => http_config::nginx(peer, kind, listen, server, dir, certificates),
-                    false => nginx_config(listen, server, dir, certificates),
+                    true => http_config::nginx(peer, kind, listen, server, dir, certificates, args),
+                    false => tcp_config::nginx(listen, server, dir, certificates, args),
                 };
-                ("nginx".into(), vec!["-e", "stderr", "-c"], config)
+                (args.nginx.clone(), vec!["-e", "stderr", "-c"], config)
             }
             _ => {
                 let admin = free_address()?;
+                admin_address = Some(admin);
+                let baseline = args.before.as_ref().filter(|_| peer == Peer::TidegateBaseline);
+                let program = baseline.unwrap_or(&args.tidegate);
                 let extra_config = [
                     certificates.map(tidegate_tls_config).unwrap_or_default(),
                     if kind.is_http() {
@@ -150,40 +178,44 @@ impl Proxy {
                     },
                 ]
                 .concat();
-                let config = match peer {
-                    Peer::TidegateFull => {
-                        let gossip = free_address()?;
-                        let peer_node = BackgroundLoad::start(gossip, admin, server, dir, args)?;
-                        let config =
-                            tidegate_full_config(listen, server, admin, gossip, peer_node.gossip);
-                        background = Some(peer_node);
-                        config
+                let mut clustered = |config: &dyn Fn(SocketAddr, SocketAddr) -> String| {
+                    let node = SecondNode::start(program, config, dir)?;
+                    let config = config(listen, admin) + &node.measured_node_config();
+                    second_node = Some(node);
+                    Ok::<_, BoxError>(config)
+                };
+                let config = match (peer, kind) {
+                    (_, ServerKind::HttpProduction(format)) => clustered(&|listen, admin| {
+                        let features = production_config::tidegate(format, dir, listen);
+                        tidegate_config(1, listen, server, admin, &features)
+                    })?,
+                    (Peer::TidegateFull, _) => {
+                        scraper = Some(MetricsScraper::start(admin));
+                        clustered(&|listen, admin| tidegate_full_config(listen, server, admin))?
                     }
-                    Peer::TidegatePaced => {
+                    (Peer::TidegatePaced, _) => {
                         tidegate_config(1, listen, server, admin, BANDWIDTH_LIMIT_CONFIG)
                     }
-                    Peer::TidegateTwoWorkers => {
+                    (Peer::TidegateTwoWorkers, _) => {
                         tidegate_config(2, listen, server, admin, &extra_config)
                     }
-                    Peer::TidegatePassthrough => {
+                    (Peer::TidegatePassthrough, _) => {
                         tidegate_config(1, listen, server, admin, PASSTHROUGH_CONFIG)
                     }
                     _ => tidegate_config(1, listen, server, admin, &extra_config),
                 };
-                let baseline = args.before.as_ref().filter(|_| peer == Peer::TidegateBaseline);
-                (baseline.unwrap_or(&args.tidegate).clone(), vec!["run", "--config"], config)
+                (program.clone(), vec!["run", "--config"], config)
             }
         };
-        let name = format!("{}-{}", peer.name(), listen.port());
         let config = dir.write(&format!("{name}.conf"), &config)?;
         let mut arguments = arguments;
         arguments.push(config.to_str().ok_or("the path is not valid UTF-8")?);
-        let log = dir.path(&format!("{name}.log"));
         let mut process = ChildProcess::start(&program, &arguments, cpus, true, &log)?;
         match kind {
-            ServerKind::Redis | ServerKind::Http | ServerKind::HttpGzip => {
-                wait_for_response(listen, kind, &mut process, &log)
-            }
+            ServerKind::Redis
+            | ServerKind::Http
+            | ServerKind::HttpProduction(_)
+            | ServerKind::HttpGzip => wait_for_response(listen, kind, &mut process, &log),
             ServerKind::Iperf | ServerKind::Https | ServerKind::Http2 | ServerKind::Grpc => {
                 wait_for_listener(listen, &mut process, &log)
             }
@@ -192,51 +224,15 @@ impl Proxy {
             }
         }
         .map_err(|error| format!("{}: {error}", peer.name()))?;
-        Ok(Proxy { address: listen, process: Some(process), _background: background })
+        Ok(Proxy {
+            address: listen,
+            process: Some(process),
+            access_log: matches!(kind, ServerKind::HttpProduction(_)).then_some(access_log),
+            admin: admin_address,
+            _scraper: scraper,
+            _second_node: second_node,
+        })
     }
-}
-
-fn haproxy_config(
-    peer: Peer,
-    listen: SocketAddr,
-    server: SocketAddr,
-    certificates: Option<&Certificates>,
-) -> String {
-    let tls = certificates
-        .map(|certificates| format!(" ssl crt {}", certificates.combined_pem()))
-        .unwrap_or_default();
-    // Two descriptors per connection must fit under the limit, or HAProxy does not start.
-    let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
-    let splice = match peer {
-        Peer::Haproxy => "option splice-auto",
-        Peer::HaproxySplice => "option splice-request\n  option splice-response",
-        _ => "",
-    };
-    format!(
-        "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n\
-         defaults\n  mode tcp\n  timeout connect 2s\n  timeout client 10m\n  timeout server 10m\n  {splice}\n\
-         listen bench\n  bind {listen} backlog 4096{tls}\n  server backend {server}\n"
-    )
-}
-
-fn nginx_config(
-    listen: SocketAddr,
-    server: SocketAddr,
-    dir: &WorkDir,
-    certificates: Option<&Certificates>,
-) -> String {
-    let (ssl, files) = match certificates {
-        None => ("", String::new()),
-        Some(certificates) => (" ssl", nginx_tls_config(certificates)),
-    };
-    let connections = host::soft_descriptor_limit().saturating_sub(50);
-    let pid = dir.path(&format!("nginx-{}.pid", listen.port()));
-    format!(
-        "load_module modules/ngx_stream_module.so;\ndaemon off;\nworker_processes 1;\npid {};\nerror_log stderr error;\n\
-         events {{ worker_connections {connections}; }}\n\
-         stream {{ server {{ listen {listen} backlog=4096{ssl}; {files}proxy_pass {server}; proxy_timeout 10m; }} }}\n",
-        pid.display()
-    )
 }
 
 /// TLS termination settings for nginx, whose defaults do not enable TLS 1.3.
@@ -279,75 +275,12 @@ fn tidegate_config(
     )
 }
 
-/// The configuration for `Peer::TidegateFull`: limits that are never reached, and a gossip peer.
-fn tidegate_full_config(
-    listen: SocketAddr,
-    server: SocketAddr,
-    admin: SocketAddr,
-    gossip: SocketAddr,
-    peer_gossip: SocketAddr,
-) -> String {
+/// The configuration for `Peer::TidegateFull`: health checks, and limits that are never reached.
+fn tidegate_full_config(listen: SocketAddr, server: SocketAddr, admin: SocketAddr) -> String {
     format!(
         "workers: 1\nshutdown_timeout: 1s\nlog: {{ level: warn }}\nadmin: {{ listen: \"{admin}\" }}\nrules:\n  - name: bench\n    \
          listen: \"{listen}\"\n    backends: [\"{server}\"]\n    \
          rate_limit: {{ enabled: true, requests_per_second: 1000000, burst: 2000000 }}\n    \
-         connection_limit: {{ per_client: 15000, total: 15000 }}\n\
-         cluster:\n  enabled: true\n  bind_addr: \"{gossip}\"\n  peers: [\"{peer_gossip}\"]\n  node_name: measured\n"
+         connection_limit: {{ per_client: 15000, total: 15000 }}\n"
     )
-}
-
-/// Background activity for a node: a gossip peer, and a metrics scrape every second.
-struct BackgroundLoad {
-    gossip: SocketAddr,
-    stop: Arc<AtomicBool>,
-    scraper: Option<JoinHandle<()>>,
-    _node: ChildProcess,
-}
-
-impl BackgroundLoad {
-    /// Starts a second node that gossips with the measured node, and a thread that scrapes metrics.
-    fn start(
-        measured_gossip: SocketAddr,
-        metrics_address: SocketAddr,
-        server: SocketAddr,
-        dir: &WorkDir,
-        args: &Args,
-    ) -> Result<BackgroundLoad, BoxError> {
-        let (listen, admin, gossip) = (free_address()?, free_address()?, free_address()?);
-        let config = tidegate_full_config(listen, server, admin, gossip, measured_gossip)
-            .replace("measured", "company");
-        let config = dir.write(&format!("company-{}.conf", listen.port()), &config)?;
-        let log = dir.path(&format!("company-{}.log", listen.port()));
-        let arguments = ["run", "--config", config.to_str().ok_or("the path is not valid UTF-8")?];
-        let mut node =
-            ChildProcess::start(Path::new(&args.tidegate), &arguments, CpuSet::Others, true, &log)?;
-        wait_for_listener(listen, &mut node, &log)?;
-        let stop = Arc::new(AtomicBool::new(false));
-        let scraper = std::thread::spawn({
-            let stop = Arc::clone(&stop);
-            move || {
-                while !stop.load(Ordering::Relaxed) {
-                    let _ = scrape_metrics(metrics_address);
-                    std::thread::sleep(Duration::from_secs(1));
-                }
-            }
-        });
-        Ok(BackgroundLoad { gossip, stop, scraper: Some(scraper), _node: node })
-    }
-}
-
-impl Drop for BackgroundLoad {
-    fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(scraper) = self.scraper.take() {
-            let _ = scraper.join();
-        }
-    }
-}
-
-fn scrape_metrics(address: SocketAddr) -> std::io::Result<usize> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(Duration::from_secs(1)))?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: bench\r\nconnection: close\r\n\r\n")?;
-    stream.read_to_end(&mut Vec::new())
 }

@@ -51,8 +51,7 @@ impl ChildProcess {
         log: &Path,
     ) -> Result<ChildProcess, BoxError> {
         let log_file = fs::File::create(log)?;
-        let mut command = Command::new("taskset");
-        command.args(["-c", cpus.taskset_list()]);
+        let mut command = pinned_command(cpus);
         if unprivileged && is_root() {
             command.args([
                 "setpriv",
@@ -124,6 +123,14 @@ impl Drop for ChildProcess {
     }
 }
 
+/// A command that runs its arguments on `cpus`. It ignores the host's OpenSSL configuration, which
+/// can select a more expensive key exchange.
+fn pinned_command(cpus: CpuSet) -> Command {
+    let mut command = Command::new("taskset");
+    command.args(["-c", cpus.taskset_list()]).env("OPENSSL_CONF", "/dev/null");
+    command
+}
+
 /// The CPU time of all threads of `pid`, from `schedstat`. It equals `utime + stime` in
 /// `/proc/PID/stat`, but in nanoseconds instead of 10 ms ticks. Falls back to ticks on a kernel
 /// without `schedstat`.
@@ -166,8 +173,8 @@ fn private_memory(pid: u32) -> u64 {
 
 /// Runs a client to completion on `cpus`, and returns its standard output.
 pub(crate) fn run_client(program: &str, args: &[&str], cpus: CpuSet) -> Result<String, BoxError> {
-    let mut child = Command::new("taskset")
-        .args(["-c", cpus.taskset_list(), program])
+    let mut child = pinned_command(cpus)
+        .arg(program)
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -19,12 +19,13 @@ impl Column {
         Column { peer, rounds: Vec::new() }
     }
 
-    fn median(&self, metric: usize) -> Option<f64> {
+    /// The median of `metric` over all rounds.
+    pub(crate) fn median(&self, metric: usize) -> Option<f64> {
         median(self.rounds.iter().filter_map(|round| round[metric]).collect())
     }
 
     /// The median of the ratios of each round to the same round of `baseline`.
-    fn ratio(&self, baseline: &Column, metric: usize) -> Option<f64> {
+    pub(crate) fn ratio(&self, baseline: &Column, metric: usize) -> Option<f64> {
         let rounds = self.rounds.iter().zip(&baseline.rounds);
         median(
             rounds
@@ -82,8 +83,10 @@ impl Report {
             if host["quick"] == true { " (quick run; do not cite)" } else { "" },
         );
         if let Some(versions) = host["versions"].as_object() {
-            let versions: Vec<String> = versions.values().map(to_text).collect();
-            let _ = writeln!(text, "versions: {}", versions.join(" · "));
+            text.push('\n');
+            for (program, version) in versions {
+                let _ = writeln!(text, "- {program}: {}", to_text(version));
+            }
         }
         for case in &self.cases {
             let _ = writeln!(text, "\n**{}** — {}\n", case.name, case.title);

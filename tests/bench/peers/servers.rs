@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 use crate::BoxError;
+use crate::args::Args;
+use crate::peers::LogFormat;
 use crate::process::{ChildProcess, CpuSet};
 use crate::tls::{Certificates, Client};
 use crate::{grpc_server, http1};
@@ -72,6 +74,8 @@ pub(crate) enum ServerKind {
     RedisTlsPassthrough,
     /// nginx with a few fixed responses; see [`crate::http1`].
     Http,
+    /// nginx, with the features of [`crate::production`] at the proxy.
+    HttpProduction(LogFormat),
     /// nginx, with TLS termination at the proxy.
     Https,
     /// nginx in plaintext, with gzip compression at the proxy.
@@ -95,8 +99,13 @@ impl ServerKind {
 
     /// Whether the proxies parse HTTP requests.
     pub(crate) fn is_http(self) -> bool {
-        matches!(self, ServerKind::Http | ServerKind::Https | ServerKind::HttpGzip)
-            || self.is_http2()
+        matches!(
+            self,
+            ServerKind::Http
+                | ServerKind::HttpProduction(_)
+                | ServerKind::Https
+                | ServerKind::HttpGzip
+        ) || self.is_http2()
     }
 
     /// Whether clients speak HTTP/2.
@@ -145,14 +154,19 @@ impl Server {
     }
 
     /// Starts the server on `cpus` and waits until it responds.
-    pub(crate) fn start(kind: ServerKind, cpus: CpuSet, dir: &WorkDir) -> Result<Server, BoxError> {
+    pub(crate) fn start(
+        kind: ServerKind,
+        cpus: CpuSet,
+        dir: &WorkDir,
+        args: &Args,
+    ) -> Result<Server, BoxError> {
         let address = free_address()?;
         if kind == ServerKind::Grpc {
             let runtime = grpc_server::start(address.port(), ADDRESS_COUNT)?;
             return Ok(Server { address, kind, _handle: ServerHandle::InProcess(runtime) });
         }
         if kind.is_http() {
-            let process = http1::start(address.port(), ADDRESS_COUNT, cpus, dir)?;
+            let process = http1::start(&args.nginx, address.port(), ADDRESS_COUNT, cpus, dir)?;
             return Ok(Server { address, kind, _handle: ServerHandle::External(process) });
         }
         let port = address.port().to_string();

@@ -17,7 +17,7 @@ pub(crate) struct SteadyLoad {
     pub rate: u64,
     /// The number of connections.
     pub connections: usize,
-    /// The duration of the run.
+    /// The duration of the run. In a case's definition, the minimum duration.
     pub seconds: u64,
 }
 

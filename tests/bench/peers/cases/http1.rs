@@ -2,7 +2,7 @@
 
 use super::{Case, Metric, Workload, metric};
 use crate::http1::WrkLoad;
-use crate::peers::Peer;
+use crate::peers::{LogFormat, Peer};
 use crate::process::CpuSet;
 use crate::servers::ServerKind;
 use crate::steady::SteadyLoad;
@@ -14,8 +14,15 @@ const KEEPALIVE_LOAD: WrkLoad = WrkLoad {
     close_connections: false,
     routes: None,
     gzip: false,
-    seconds: 5,
+    seconds: 1,
 };
+
+/// A round starts with one TLS handshake per connection, and must be long enough to amortize them.
+const TLS_LOAD: WrkLoad = WrkLoad { seconds: 3, ..KEEPALIVE_LOAD };
+
+/// For expensive responses. The requests in flight at the end of a round use CPU time but are not
+/// counted, so the round must be long enough to make them a small share.
+const LARGE_RESPONSE_LOAD: WrkLoad = WrkLoad { seconds: 2, ..KEEPALIVE_LOAD };
 
 /// A case that compares tidegate with the other proxies, one worker each.
 fn http_case(name: &'static str, title: &'static str, target: &'static str, load: WrkLoad) -> Case {
@@ -31,6 +38,15 @@ fn http_case(name: &'static str, title: &'static str, target: &'static str, load
     }
 }
 
+/// A case with the features of a typical deployment; see [`crate::production`].
+fn production_case(name: &'static str, title: &'static str, format: LogFormat) -> Case {
+    Case {
+        peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
+        kind: ServerKind::HttpProduction(format),
+        ..http_case(name, title, "≤ 0.80 × nginx", KEEPALIVE_LOAD)
+    }
+}
+
 /// A case with the same load for every proxy: the highest that CPU 1 can serve without becoming the
 /// bottleneck.
 fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate: u64) -> Case {
@@ -38,7 +54,7 @@ fn steady_case(name: &'static str, title: &'static str, path: &'static str, rate
         metrics: super::steady_rate_metrics("≤ 1.0 × nginx"),
         workload: Workload::SteadyHttp1(
             path,
-            SteadyLoad { rate, connections: KEEPALIVE_LOAD.connections, seconds: 5 },
+            SteadyLoad { rate, connections: KEEPALIVE_LOAD.connections, seconds: 1 },
         ),
         ..http_case(name, title, "", KEEPALIVE_LOAD)
     }
@@ -55,13 +71,23 @@ fn metrics(cpu_target: &'static str, p99_target: &'static str) -> Vec<Metric> {
 pub(super) fn cases() -> Vec<Case> {
     vec![
         http_case("http", "HTTP, small responses: wrk -t1 -c64", "≤ 0.85 × nginx", KEEPALIVE_LOAD),
+        production_case(
+            "production",
+            "HTTP with a JSON access log, a rate limit, retries, a request ID and a response header: wrk -t1 -c64",
+            LogFormat::Json,
+        ),
+        production_case(
+            "production-combined",
+            "the production case with the combined log format: wrk -t1 -c64",
+            LogFormat::Combined,
+        ),
         Case {
             kind: ServerKind::Https,
             ..http_case(
                 "http-tls",
                 "HTTP over TLS 1.3, small responses: wrk -t1 -c64",
                 "≤ 0.85 × nginx",
-                KEEPALIVE_LOAD,
+                TLS_LOAD,
             )
         },
         http_case(
@@ -74,12 +100,12 @@ pub(super) fn cases() -> Vec<Case> {
             "http-1m",
             "HTTP, 1 MiB responses: wrk -t1 -c64",
             "≤ 0.60 × nginx",
-            WrkLoad { path: "/1m", ..KEEPALIVE_LOAD },
+            WrkLoad { path: "/1m", ..LARGE_RESPONSE_LOAD },
         ),
         http_case(
             "http-connect",
             "HTTP, new connection per request: wrk -t1 -c64 -H 'Connection: close'",
-            "≤ 1.0 × nginx",
+            "≤ 0.95 × nginx",
             WrkLoad { close_connections: true, ..KEEPALIVE_LOAD },
         ),
         steady_case(
@@ -114,7 +140,7 @@ pub(super) fn cases() -> Vec<Case> {
                 "http-gzip",
                 "HTTP, 64 KiB of JSON, gzip level 2: wrk -t1 -c64 -H 'Accept-Encoding: gzip'",
                 "",
-                WrkLoad { path: "/records", gzip: true, ..KEEPALIVE_LOAD },
+                WrkLoad { path: "/records", gzip: true, ..LARGE_RESPONSE_LOAD },
             )
         },
         Case {

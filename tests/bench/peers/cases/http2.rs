@@ -28,7 +28,7 @@ fn http2_case(
 }
 
 /// The highest load that CPU 1 can serve without becoming the bottleneck.
-const GRPC_LOAD: SteadyLoad = SteadyLoad { rate: 4000, connections: 16, seconds: 5 };
+const GRPC_LOAD: SteadyLoad = SteadyLoad { rate: 4000, connections: 16, seconds: 1 };
 
 pub(super) fn cases() -> Vec<Case> {
     let cpu_metrics =
@@ -51,7 +51,7 @@ pub(super) fn cases() -> Vec<Case> {
             ..http2_case(
                 "http2-idle",
                 "idle HTTP/2 connections over TLS 1.3 (after one request each)",
-                super::idle_metrics("≤ 45 KB"),
+                super::idle_metrics("≤ 1.0 × haproxy"),
                 Workload::Idle,
             )
         },
@@ -90,6 +90,22 @@ pub(super) fn cases() -> Vec<Case> {
                 "gRPC, 4000 unary calls/s at random times, 16 connections",
                 super::steady_rate_metrics("≤ 1.1 × nginx"),
                 Workload::GrpcCalls(GRPC_LOAD),
+            )
+        },
+        Case {
+            peers: vec![
+                Peer::Tidegate,
+                Peer::Nginx,
+                Peer::Haproxy,
+                Peer::HaproxyNoForwardingHeaders,
+            ],
+            baseline: Peer::Haproxy,
+            kind: ServerKind::Grpc,
+            ..http2_case(
+                "grpc-unary",
+                "gRPC, unary calls at full speed, 16 connections with 10 concurrent calls each",
+                cpu_metrics("≤ 1.0 × haproxy"),
+                Workload::GrpcSaturation(80_000),
             )
         },
     ]

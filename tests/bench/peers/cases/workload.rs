@@ -8,12 +8,13 @@ use super::Case;
 use crate::BoxError;
 use crate::args::Args;
 use crate::clients::{iperf, redis_benchmark};
-use crate::grpc_client::run_calls;
+use crate::grpc_client::{run_calls, saturate};
 use crate::host::{kernel_memory, soft_descriptor_limit};
 use crate::http1::{WrkLoad, wrk};
 use crate::http2::{self, H2loadWorkload, h2load};
 use crate::idle::IdleConnections;
 use crate::peers::{Peer, Proxy};
+use crate::production::WorkDone;
 use crate::servers::{ServerKind, WorkDir};
 use crate::steady::{Latencies, SteadyLoad};
 use crate::tls::{Certificates, Client};
@@ -26,8 +27,8 @@ pub(super) enum Workload {
     Redis(&'static [&'static str], u64),
     /// redis-benchmark with many connections and this number of operations.
     RedisManyClients(u64),
-    /// iperf3 for this number of seconds.
-    Bulk(u64),
+    /// One iperf3 stream.
+    Bulk,
     /// Many idle connections.
     Idle,
     /// This number of connections, each with a TLS handshake of this version and kind.
@@ -40,6 +41,8 @@ pub(super) enum Workload {
     H2load(H2loadWorkload),
     /// gRPC calls on a schedule that does not depend on the responses.
     GrpcCalls(SteadyLoad),
+    /// This number of gRPC calls, as fast as the proxy completes them.
+    GrpcSaturation(u64),
     /// HTTP/1.1 requests for this path, on the same kind of schedule.
     SteadyHttp1(&'static str, SteadyLoad),
     /// This number of streams on one connection, all downloading the same file.
@@ -59,6 +62,7 @@ pub(super) fn run_round(
     let cpu_time = || proxy.process.as_ref().map(|process| process.cpu_time());
     let certificates = Certificates::in_dir(dir);
     let client = |version, resumption| Client::new(&certificates, version, resumption);
+    let work_before = WorkDone::read(proxy)?;
     let cpu_before = cpu_time();
     let cpu_seconds_used = || Some(cpu_time()?.saturating_sub(cpu_before?).as_secs_f64());
     match case.workload {
@@ -83,9 +87,8 @@ pub(super) fn run_round(
                 redis_benchmark(proxy.address, &["-c", &clients, "-t", "get"], ops, case.cpus.1)?;
             Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e6 / ops as f64), Some(rate)])
         }
-        Workload::Bulk(seconds) => {
-            let bulk =
-                iperf(proxy.address, seconds.min(args.scale_work(seconds) + 1), case.cpus.1)?;
+        Workload::Bulk => {
+            let bulk = iperf(proxy.address, args.seconds(1), case.cpus.1)?;
             let per_gb = cpu_seconds_used().map(|cpu| cpu * 1e3 / (bulk.bytes / 1e9));
             Ok(vec![per_gb, Some(bulk.bits_per_second / 1e9)])
         }
@@ -108,10 +111,13 @@ pub(super) fn run_round(
             ])
         }
         Workload::Wrk(load) => {
-            let seconds = args.scale_work(load.seconds);
+            let seconds = args.seconds(load.seconds);
             let load = WrkLoad { seconds, routes: peer.route_count(), ..load };
             let result = wrk(proxy.address, case.kind.has_tls(), load, dir, case.cpus.1)?;
             let cpu_us_per_op = cpu_seconds_used().map(|cpu| cpu * 1e6 / result.count);
+            if let Some(work_before) = work_before {
+                work_before.verify_increase(proxy, result.count as u64)?;
+            }
             Ok(vec![cpu_us_per_op, Some(result.p99), Some(result.rate), Some(result.size)])
         }
         Workload::H2load(load) => {
@@ -120,12 +126,17 @@ pub(super) fn run_round(
             Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e6 / load.requests as f64), Some(rate)])
         }
         Workload::GrpcCalls(load) => {
-            let load = SteadyLoad { seconds: args.scale_work(load.seconds), ..load };
+            let load = SteadyLoad { seconds: args.seconds(load.seconds), ..load };
             let latencies = run_calls(&http2::Client::new(proxy.address, None), load)?;
             Ok(steady_rate_values(&latencies, cpu_seconds_used()))
         }
+        Workload::GrpcSaturation(calls) => {
+            let calls = args.scale_work(calls);
+            let rate = saturate(&http2::Client::new(proxy.address, None), calls)?;
+            Ok(vec![cpu_seconds_used().map(|cpu| cpu * 1e6 / calls as f64), Some(rate)])
+        }
         Workload::SteadyHttp1(path, load) => {
-            let load = SteadyLoad { seconds: args.scale_work(load.seconds), ..load };
+            let load = SteadyLoad { seconds: args.seconds(load.seconds), ..load };
             let client = case.kind.has_tls().then(|| client(&version::TLS13, false)).transpose()?;
             let latencies = keepalive::run_requests(proxy.address, client.as_ref(), path, load)?;
             Ok(steady_rate_values(&latencies, cpu_seconds_used()))
@@ -182,10 +193,11 @@ fn measure_idle(
     let descriptors =
         open_descriptors().zip(descriptors).map(|(after, before)| per_connection(after, before));
     let kernel_usage = per_connection(kernel_memory() as f64, kernel_usage) / 1000.0;
-    // Wait until the proxy has finished setting up new connections. tidegate enables TCP keepalive
-    // on them after 5 seconds.
-    std::thread::sleep(SETUP_DELAY);
-    let idle_cpu = proxy.process.as_ref().map(|process| {
+    // The summary omits the idle CPU usage, which takes most of a round to measure.
+    let idle_cpu = proxy.process.as_ref().filter(|_| !args.summary).map(|process| {
+        // Wait until the proxy has finished setting up new connections. tidegate enables TCP
+        // keepalive on them after 5 seconds.
+        std::thread::sleep(SETUP_DELAY);
         let (start, cpu) = (Instant::now(), process.cpu_time());
         std::thread::sleep(2 * IDLE_DELAY);
         process.cpu_time().saturating_sub(cpu).as_secs_f64() * 1000.0

@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 
+use crate::args::Args;
 use crate::host;
 use crate::http1::temporary_paths;
 use crate::servers::{ServerKind, WorkDir};
 use crate::tls::Certificates;
+use crate::versions::NginxBuild;
 
-use super::{Peer, nginx_tls_config};
+use super::{Peer, nginx_tls_config, production_config};
 
 /// An HTTP rule. If the peer has routes, they all share the backend.
 pub(super) fn tidegate_rule(peer: Peer, kind: ServerKind, server: SocketAddr) -> String {
@@ -38,11 +40,16 @@ const FORWARDED_HEADERS: [(&str, &str); 4] = [
     ("X-Request-Id", "$request_id"),
 ];
 
+/// The same headers in HAProxy, which forwards `Host` by default.
+const HAPROXY_FORWARDED_HEADERS: &str = "  option forwardfor\n  unique-id-format %[uuid]\n  \
+                                         unique-id-header X-Request-Id\n";
+
 /// The concurrent stream limit for all proxies, high enough for every case.
 const MAX_STREAMS: usize = 1000;
 
 /// The nginx settings for backend keep-alive. [`Peer::Nginx`] also sends the same forwarding
-/// headers as tidegate.
+/// headers as tidegate. The keep-alive settings are explicit, because their defaults changed in
+/// nginx 1.29.7.
 pub(super) fn nginx(
     peer: Peer,
     kind: ServerKind,
@@ -50,6 +57,7 @@ pub(super) fn nginx(
     server: SocketAddr,
     dir: &WorkDir,
     certificates: Option<&Certificates>,
+    args: &Args,
 ) -> String {
     let (ssl, files) = match certificates {
         None => ("", String::new()),
@@ -57,7 +65,19 @@ pub(super) fn nginx(
     };
     let connections = host::soft_descriptor_limit().saturating_sub(50);
     let name = format!("{}-{}", peer.name(), listen.port());
-    let http2 = if kind.is_http2() { " http2" } else { "" };
+    let http2 = match kind.is_http2() {
+        false => "",
+        true if NginxBuild::detect(&args.nginx).has_http2_directive() => "; http2 on",
+        true => " http2",
+    };
+    let (features, backup_server) = match kind {
+        // nginx makes at most one attempt per `server` entry, so a retry needs a second entry.
+        ServerKind::HttpProduction(format) => (
+            production_config::nginx(format, dir, listen),
+            format!(" max_fails=0; server {server} backup"),
+        ),
+        _ => ("access_log off;".to_owned(), String::new()),
+    };
     // Use the same compression level as tidegate.
     let gzip = match kind {
         ServerKind::HttpGzip => {
@@ -81,8 +101,8 @@ pub(super) fn nginx(
     format!(
         "daemon off;\nworker_processes 1;\npid {pid};\nerror_log stderr error;\n\
          events {{ worker_connections {connections}; }}\n\
-         http {{\n  access_log off; keepalive_requests 1000000000; http2_max_concurrent_streams {MAX_STREAMS}; {gzip}\n{temporary}  \
-         upstream backend {{ server {server}; keepalive {MAX_STREAMS}; keepalive_requests 1000000000; }}\n  \
+         http {{\n  {features} keepalive_requests 1000000000; http2_max_concurrent_streams {MAX_STREAMS}; {gzip}\n{temporary}  \
+         upstream backend {{ server {server}{backup_server}; keepalive {MAX_STREAMS}; keepalive_requests 1000000000; }}\n  \
          server {{ listen {listen} backlog=4096{ssl}{http2}; {files}location / {{\n    \
          {pass}{header_directives}\n  }} }}\n}}\n",
         pid = dir.path(&format!("{name}.pid")).display(),
@@ -90,7 +110,9 @@ pub(super) fn nginx(
     )
 }
 
+/// The HAProxy settings. [`Peer::Haproxy`] sends the same forwarding headers as tidegate.
 pub(super) fn haproxy(
+    peer: Peer,
     kind: ServerKind,
     listen: SocketAddr,
     server: SocketAddr,
@@ -104,11 +126,22 @@ pub(super) fn haproxy(
         ServerKind::Grpc => (" proto h2", " proto h2"),
         _ => ("", ""),
     };
+    let scheme = if certificates.is_some() { "https" } else { "http" };
+    let headers = match peer {
+        Peer::HaproxyNoForwardingHeaders => String::new(),
+        _ => format!(
+            "{HAPROXY_FORWARDED_HEADERS}  http-request set-header X-Forwarded-Proto {scheme}\n"
+        ),
+    };
+    let features = match kind {
+        ServerKind::HttpProduction(format) => production_config::haproxy(format),
+        _ => String::new(),
+    };
     let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
     format!(
         "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n  tune.h2.max-concurrent-streams {MAX_STREAMS}\n\
          defaults\n  mode http\n  timeout connect 2s\n  timeout client 10m\n  timeout server 10m\n  \
-         option splice-auto\n  option forwardfor\n  http-reuse always\n\
-         listen bench\n  bind {listen} backlog 4096{tls}{bind_options}\n  server backend {server}{server_options}\n"
+         option splice-auto\n  http-reuse always\n\
+         listen bench\n  bind {listen} backlog 4096{tls}{bind_options}\n{headers}{features}  server backend {server}{server_options}\n"
     )
 }
