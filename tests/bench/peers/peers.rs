@@ -216,9 +216,11 @@ impl Proxy {
             | ServerKind::Http
             | ServerKind::HttpProduction(_)
             | ServerKind::HttpGzip => wait_for_response(listen, kind, &mut process, &log),
-            ServerKind::Iperf | ServerKind::Https | ServerKind::Http2 | ServerKind::Grpc => {
-                wait_for_listener(listen, &mut process, &log)
-            }
+            ServerKind::Iperf
+            | ServerKind::Https
+            | ServerKind::Http2
+            | ServerKind::Http2ManyStreams
+            | ServerKind::Grpc => wait_for_listener(listen, &mut process, &log),
             ServerKind::RedisTlsTermination | ServerKind::RedisTlsPassthrough => {
                 wait_for_tls_response(listen, dir, &mut process, &log)
             }

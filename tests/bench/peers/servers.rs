@@ -82,6 +82,8 @@ pub(crate) enum ServerKind {
     HttpGzip,
     /// nginx, with HTTP/2 over TLS between the client and the proxy.
     Http2,
+    /// The same, with a limit of 1000 concurrent streams.
+    Http2ManyStreams,
     /// The built-in gRPC server, [`crate::grpc_server`], with cleartext HTTP/2 on both sides.
     Grpc,
 }
@@ -94,7 +96,13 @@ impl ServerKind {
 
     /// Whether the proxy terminates TLS.
     pub(crate) fn terminates_tls(self) -> bool {
-        matches!(self, ServerKind::RedisTlsTermination | ServerKind::Https | ServerKind::Http2)
+        matches!(
+            self,
+            ServerKind::RedisTlsTermination
+                | ServerKind::Https
+                | ServerKind::Http2
+                | ServerKind::Http2ManyStreams
+        )
     }
 
     /// Whether the proxies parse HTTP requests.
@@ -110,7 +118,13 @@ impl ServerKind {
 
     /// Whether clients speak HTTP/2.
     pub(crate) fn is_http2(self) -> bool {
-        matches!(self, ServerKind::Http2 | ServerKind::Grpc)
+        matches!(self, ServerKind::Http2 | ServerKind::Http2ManyStreams | ServerKind::Grpc)
+    }
+
+    /// The concurrent stream limit for all proxies. It stays close to their defaults where
+    /// possible, because HAProxy 3.2 uses more memory per connection with a higher limit.
+    pub(crate) fn max_streams(self) -> usize {
+        if self == ServerKind::Http2ManyStreams { 1000 } else { 128 }
     }
 
     /// Sends one request on `stream` and reads the response.

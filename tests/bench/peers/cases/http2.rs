@@ -57,6 +57,7 @@ pub(super) fn cases() -> Vec<Case> {
         },
         Case {
             peers: vec![Peer::Tidegate, Peer::Nginx, Peer::Haproxy],
+            kind: ServerKind::Http2ManyStreams,
             ..http2_case(
                 "http2-fair",
                 "1000 streams on one connection download 256 KiB each",

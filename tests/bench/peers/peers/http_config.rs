@@ -14,7 +14,9 @@ use super::{Peer, nginx_tls_config, production_config};
 /// An HTTP rule. If the peer has routes, they all share the backend.
 pub(super) fn tidegate_rule(peer: Peer, kind: ServerKind, server: SocketAddr) -> String {
     let extra_config = match kind {
-        ServerKind::Http2 => format!("http: {{ max_streams: {MAX_STREAMS} }}"),
+        ServerKind::Http2 | ServerKind::Http2ManyStreams => {
+            format!("http: {{ max_streams: {} }}", kind.max_streams())
+        }
         ServerKind::Grpc => "http: { backend_protocol: h2 }".to_owned(),
         ServerKind::HttpGzip => "compression: { algorithms: [gzip] }".to_owned(),
         _ => String::new(),
@@ -44,8 +46,8 @@ const FORWARDED_HEADERS: [(&str, &str); 4] = [
 const HAPROXY_FORWARDED_HEADERS: &str = "  option forwardfor\n  unique-id-format %[uuid]\n  \
                                          unique-id-header X-Request-Id\n";
 
-/// The concurrent stream limit for all proxies, high enough for every case.
-const MAX_STREAMS: usize = 1000;
+/// The size of nginx's backend connection pool, large enough for every case.
+const POOL_SIZE: usize = 1000;
 
 /// The nginx settings for backend keep-alive. [`Peer::Nginx`] also sends the same forwarding
 /// headers as tidegate. The keep-alive settings are explicit, because their defaults changed in
@@ -101,10 +103,11 @@ pub(super) fn nginx(
     format!(
         "daemon off;\nworker_processes 1;\npid {pid};\nerror_log stderr error;\n\
          events {{ worker_connections {connections}; }}\n\
-         http {{\n  {features} keepalive_requests 1000000000; http2_max_concurrent_streams {MAX_STREAMS}; {gzip}\n{temporary}  \
-         upstream backend {{ server {server}{backup_server}; keepalive {MAX_STREAMS}; keepalive_requests 1000000000; }}\n  \
+         http {{\n  {features} keepalive_requests 1000000000; http2_max_concurrent_streams {max_streams}; {gzip}\n{temporary}  \
+         upstream backend {{ server {server}{backup_server}; keepalive {POOL_SIZE}; keepalive_requests 1000000000; }}\n  \
          server {{ listen {listen} backlog=4096{ssl}{http2}; {files}location / {{\n    \
          {pass}{header_directives}\n  }} }}\n}}\n",
+        max_streams = kind.max_streams(),
         pid = dir.path(&format!("{name}.pid")).display(),
         temporary = temporary_paths(dir, &name),
     )
@@ -122,7 +125,7 @@ pub(super) fn haproxy(
         .map(|certificates| format!(" ssl crt {}", certificates.combined_pem()))
         .unwrap_or_default();
     let (bind_options, server_options) = match kind {
-        ServerKind::Http2 => (" alpn h2", ""),
+        ServerKind::Http2 | ServerKind::Http2ManyStreams => (" alpn h2", ""),
         ServerKind::Grpc => (" proto h2", " proto h2"),
         _ => ("", ""),
     };
@@ -137,9 +140,10 @@ pub(super) fn haproxy(
         ServerKind::HttpProduction(format) => production_config::haproxy(format),
         _ => String::new(),
     };
+    let max_streams = kind.max_streams();
     let maxconn = host::soft_descriptor_limit().saturating_sub(300).clamp(1000, 20_000) / 2;
     format!(
-        "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n  tune.h2.max-concurrent-streams {MAX_STREAMS}\n\
+        "global\n  nbthread 1\n  maxconn {maxconn}\n  maxpipes 64\n  tune.h2.max-concurrent-streams {max_streams}\n\
          defaults\n  mode http\n  timeout connect 2s\n  timeout client 10m\n  timeout server 10m\n  \
          option splice-auto\n  http-reuse always\n\
          listen bench\n  bind {listen} backlog 4096{tls}{bind_options}\n{headers}{features}  server backend {server}{server_options}\n"
